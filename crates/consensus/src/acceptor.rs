@@ -1,60 +1,63 @@
-//! What an acceptor is asked, answers and remembers. Storing it is the caller's.
+//! The Paxos acceptor: its requests, responses and state. The caller persists the state.
 
 use serde::{Deserialize, Serialize};
 
 use crate::rule::PaxosRule;
 
-/// Names one attempt of one proposer. Compared field by field, in this order.
+/// A ballot number, which identifies one attempt of one proposer. Ballots are compared field by field, in
+/// declaration order.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub struct Ballot {
-    /// Of the set of acceptors: any ballot of a later set outbids all of an earlier one.
+    /// The epoch of the acceptor set. Every ballot of a later epoch is higher than all ballots of an earlier
+    /// one.
     pub epoch: u64,
-    /// From 1; raised to outbid another.
+    /// The round, starting at 1. A proposer raises it to preempt another ballot.
     pub round: u64,
-    /// The proposer.
+    /// The proposer's id.
     pub member: u64,
-    /// Which start of the proposer, so that it need not remember its rounds.
+    /// Identifies this start of the proposer, so that it need not persist its rounds.
     pub generation: u64,
 }
 
 impl Ballot {
-    /// The same proposer's next round.
+    /// Returns the ballot for the same proposer's next round.
     pub(crate) const fn next(self) -> Self {
         Self { round: self.round.saturating_add(1), ..self }
     }
 }
 
-/// What a proposer asks.
+/// A request from a proposer to an acceptor.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub enum PaxosRequest<V> {
-    /// Accept nothing below this ballot, and say what you have accepted.
+    /// Phase 1: promise to accept no lower ballot, and return the last accepted value.
     Prepare(Ballot),
-    /// Accept this value, unless you have promised a higher ballot.
+    /// Phase 2: accept this value, unless a higher ballot has been promised.
     Accept(Ballot, V),
 }
 
-/// What an acceptor answers.
+/// An acceptor's response.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub enum PaxosResponse<V> {
-    /// To `Prepare`, with what it accepted last.
+    /// The response to `Prepare`, with the last accepted ballot and value, if any.
     Promise(Option<(Ballot, V)>),
-    /// To `Accept`.
+    /// The response to an `Accept` that succeeded.
     Accepted,
-    /// To either: it has promised this ballot.
+    /// The request was rejected, because the acceptor has promised this ballot.
     Nack(Ballot),
 }
 
-/// An answer, and when it may be sent.
+/// An acceptor's response, together with the condition for sending it.
 #[derive(Debug, Clone, PartialEq, Eq)]
 #[must_use]
 pub enum AcceptorReply<V> {
-    /// Now: the vote is as it was.
+    /// The acceptor's state is unchanged, so the response may be sent immediately.
     Immediate(PaxosResponse<V>),
-    /// Once the vote would survive a loss of power.
+    /// The response may be sent only after the acceptor's state is durable.
     AfterSync(PaxosResponse<V>),
 }
 
-/// All that an acceptor must remember of one decision.
+/// The state that an acceptor must persist for one Paxos instance: its promised ballot, and its last accepted
+/// ballot and value.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct AcceptorState<V> {
     pub(crate) promised: Ballot,
@@ -68,7 +71,8 @@ impl<V> Default for AcceptorState<V> {
 }
 
 impl<V: Clone> AcceptorState<V> {
-    /// Promises, accepts or refuses. No ballot is promised twice, so one that is used twice cannot carry two values.
+    /// Handles a request with a promise, an acceptance or a nack. No ballot is promised twice, so even a
+    /// reused ballot cannot carry two values.
     pub fn handle_request(&mut self, request: PaxosRequest<V>) -> AcceptorReply<V> {
         match request {
             PaxosRequest::Prepare(ballot)
@@ -88,7 +92,7 @@ impl<V: Clone> AcceptorState<V> {
         }
     }
 
-    /// The value that was accepted last. It may or may not have been chosen.
+    /// Returns the last accepted value. It may or may not have been chosen.
     pub fn accepted(&self) -> Option<&V> {
         self.accepted.as_ref().map(|(_, value)| value)
     }

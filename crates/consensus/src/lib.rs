@@ -1,18 +1,23 @@
-//! Single-decree Paxos (Lamport, "Paxos Made Simple", 2001) without tasks, clocks or disks.
+//! Single-decree Paxos (Lamport, "Paxos Made Simple", 2001) as sans-IO state machines, with no tasks, clocks
+//! or disks.
 //!
-//! An acceptor keeps a [`AcceptorState`]. A [`Proposal`] is one ballot: it gathers promises, shows its caller the value that a majority
-//! may have accepted before, and proposes what the caller makes of it. To decide something once, propose what was found. To
-//! keep a [`register`], propose a function of it (Rystsov, "CASPaxos", 2018). Deadlines and retries are the caller's.
+//! An acceptor keeps a [`AcceptorState`]. A [`Proposal`] runs one ballot: it collects promises, shows its
+//! caller the value that may already have been chosen, and proposes the value that the caller returns. To
+//! decide a value once, propose the value that was found, if any. To implement a [`register`], propose a
+//! function of that value (Rystsov, "CASPaxos: Replicated State Machines without logs", 2018). The caller
+//! handles timeouts and retries.
 //!
 //! ```
-//! use chinwag_consensus::{Ballot, Next, Proposal, Reply, Vote};
+//! use chinwag_consensus::{AcceptorReply, AcceptorState, Ballot, Proposal, ProposalEvent};
 //!
-//! let mut vote = Vote::default();
-//! let (mut proposal, prepare) = Proposal::prepare([7].into(), Ballot { epoch: 1, round: 1, member: 7, boot: 1 });
-//! let Reply::Synced(promise) = vote.answer(prepare) else { unreachable!() };
-//! let Next::Choose { found } = proposal.handle(7, promise) else { unreachable!() };
-//! let Reply::Synced(accepted) = vote.answer(proposal.propose(found.unwrap_or("mine"))) else { unreachable!() };
-//! assert_eq!(proposal.handle(7, accepted), Next::Chosen("mine"));
+//! let mut acceptor = AcceptorState::default();
+//! let ballot = Ballot { epoch: 1, round: 1, member: 7, generation: 1 };
+//! let (mut proposal, prepare) = Proposal::prepare([7].into(), ballot);
+//! let AcceptorReply::AfterSync(promise) = acceptor.handle_request(prepare) else { unreachable!() };
+//! let ProposalEvent::Prepared { found } = proposal.handle(7, promise) else { unreachable!() };
+//! let accept = proposal.propose(found.unwrap_or("mine"));
+//! let AcceptorReply::AfterSync(accepted) = acceptor.handle_request(accept) else { unreachable!() };
+//! assert_eq!(proposal.handle(7, accepted), ProposalEvent::Chosen("mine"));
 //! ```
 
 mod acceptor;

@@ -1,46 +1,48 @@
-//! One ballot of one proposer: counts answers. Which value is proposed is the caller's.
+//! The Paxos proposer for one ballot. It counts responses; the caller picks the value to propose.
 
 use std::collections::BTreeSet;
 
 use crate::acceptor::{Ballot, PaxosRequest, PaxosResponse};
 
-/// One ballot, and at most one value. Answers may come late, twice, or from strangers; they must be to this ballot.
+/// One ballot, which proposes at most one value. Responses may be late, duplicated or from unknown acceptors,
+/// but they must belong to this ballot.
 #[derive(Debug)]
 pub struct Proposal<V> {
     acceptors: BTreeSet<u64>,
     ballot: Ballot,
-    /// Who has agreed in the present phase.
+    /// The acceptors that have responded positively in the current phase.
     agreed: BTreeSet<u64>,
     phase: ProposalPhase<V>,
 }
 
 #[derive(Debug)]
 enum ProposalPhase<V> {
-    /// With the highest of what those have accepted that promised.
+    /// Holds the accepted value with the highest ballot among the promises so far.
     Preparing(Option<(Ballot, V)>),
     Prepared,
     Accepting(V),
     Finished,
 }
 
-/// What follows from an answer.
+/// The result of handling a response.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum ProposalEvent<V> {
-    /// Nothing yet.
+    /// More responses are needed.
     Wait,
-    /// A majority has promised: call [`Proposal::propose`].
+    /// A majority has promised. The caller should now call [`Proposal::propose`].
     Prepared {
-        /// The value that may have been chosen before. If there is none, none was.
+        /// The value that may have been chosen in an earlier ballot. `None` means that no value was.
         found: Option<V>,
     },
-    /// A majority has accepted this.
+    /// A majority has accepted this value.
     Chosen(V),
-    /// Somebody has promised this higher ballot. What was proposed may still be chosen, by whoever finds it.
+    /// An acceptor has promised this higher ballot. A value that was already proposed may still be chosen by
+    /// a proposer that finds it.
     Preempted(Ballot),
 }
 
 impl<V: Clone> Proposal<V> {
-    /// Begins a ballot; returns it with what all `acceptors` are to be asked.
+    /// Starts a ballot. Returns the proposal and the prepare request to send to all `acceptors`.
     pub fn prepare(acceptors: BTreeSet<u64>, ballot: Ballot) -> (Self, PaxosRequest<V>) {
         (
             Self { acceptors, ballot, agreed: BTreeSet::new(), phase: ProposalPhase::Preparing(None) },
@@ -48,7 +50,7 @@ impl<V: Clone> Proposal<V> {
         )
     }
 
-    /// Takes up a ballot that a majority has promised before: [`propose`](Self::propose) is next.
+    /// Resumes a ballot that a majority has already promised. The next step is [`propose`](Self::propose).
     pub(crate) fn resume(acceptors: BTreeSet<u64>, ballot: Ballot) -> Self {
         Self { acceptors, ballot, agreed: BTreeSet::new(), phase: ProposalPhase::Prepared }
     }
@@ -57,7 +59,7 @@ impl<V: Clone> Proposal<V> {
         self.ballot
     }
 
-    /// Takes in an acceptor's answer.
+    /// Handles the response of acceptor `from`.
     pub fn handle(&mut self, from: u64, response: PaxosResponse<V>) -> ProposalEvent<V> {
         if !self.acceptors.contains(&from) {
             return ProposalEvent::Wait;
@@ -89,10 +91,10 @@ impl<V: Clone> Proposal<V> {
         }
     }
 
-    /// Proposes a value; returns what all acceptors are to be asked.
+    /// Proposes `value`, and returns the accept request to send to all acceptors.
     ///
     /// # Panics
-    /// Unless this is the first call after [`ProposalEvent::Prepared`].
+    /// Panics unless this is the first call after [`ProposalEvent::Prepared`].
     pub fn propose(&mut self, value: V) -> PaxosRequest<V> {
         assert!(
             matches!(self.phase, ProposalPhase::Prepared),

@@ -1,41 +1,43 @@
-//! Safety rules by name, so that this crate's tests can take one away and see what breaks. In any other build all of them hold.
+//! Named safety rules of the consensus protocol. This crate's tests can disable one rule to show that it is
+//! necessary. In all other builds every rule is enabled.
 
-/// One rule. `docs/registers.md` has the shortest failure without each.
+/// A safety rule. `docs/registers.md` gives the shortest failing schedule without each rule.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum PaxosRule {
     /// No ballot is promised twice.
     PromiseOnce,
     /// A promise is durable before it is sent.
     SyncPromise,
-    /// So is an acceptance.
+    /// An acceptance is durable before it is sent.
     SyncAccept,
-    /// So is what a read is shown.
+    /// The state that a read returns is durable before it is sent.
     SyncRead,
-    /// Ballots of a later epoch outbid all of an earlier one.
+    /// Ballots of a later epoch are higher than all ballots of an earlier one.
     EpochBallot,
-    /// A ballot is not used beyond its epoch.
+    /// A prepared ballot is not used in a later epoch.
     PreparedInSameEpoch,
-    /// A read takes one round only if a majority shows the same ballot.
+    /// A read completes in one round only if a majority reports the same ballot.
     ReadSameBallot,
-    /// And only if that is of the present epoch: copies are no votes.
+    /// A read completes in one round only if the ballot is of the current epoch, because transferred records
+    /// are not votes.
     ReadCurrentEpoch,
-    /// A change that was in any accept may have been applied, whoever refused it.
+    /// A change that was part of any accept request may have been applied, even if acceptors nacked it.
     SentMayBeApplied,
-    /// An operation that the register remembers is not carried out again.
+    /// A change whose outcome the register remembers is not applied again.
     Dedup,
-    /// Nor is one that it may have forgotten.
+    /// A change whose outcome may have been evicted is not applied.
     RejectEvicted,
-    /// Nor one that its client has had the answer to.
+    /// A change whose outcome its client has already received is not applied.
     RejectAcked,
-    /// A mismatch is remembered too.
+    /// The outcome of a change whose condition failed is also recorded.
     RecordMismatch,
-    /// A register is forgotten only once all acceptors hold its absence.
+    /// A register is purged only after all acceptors have accepted its absence.
     PurgeNeedsAll,
-    /// The floor refuses what the forgotten registers would have.
+    /// The GC watermark rejects the ballots that the purged records would have rejected.
     WatermarkRejects,
-    /// It stands for their promises too.
+    /// The GC watermark includes the promised ballots of the purged records, not only the accepted ones.
     WatermarkKeepsPromises,
-    /// A register that is made anew begins above the floor's version and operations.
+    /// A re-created register starts above the GC watermark's version and operation timestamp.
     StartAboveWatermark,
 }
 

@@ -1,4 +1,5 @@
-//! Three acceptors and rival proposers, over a network that loses, repeats and reorders.
+//! Tests of single-decree Paxos with three acceptors and competing proposers, over a network that loses,
+//! duplicates and reorders messages.
 
 use proptest::prelude::*;
 use proptest::sample::Index;
@@ -13,7 +14,8 @@ enum Message {
     Response(PaxosResponse<Value>),
 }
 
-/// The values that are chosen, in the order of their ballots. A last proposer has the network to itself, so there is one.
+/// Runs a schedule and returns the chosen values in ballot order. A final proposer runs without faults, so at
+/// least one value is chosen.
 fn chosen(schedule: Vec<(u8, Index)>, choose: fn(Option<Value>, u64) -> Value) -> Vec<Value> {
     let mut acceptors = [(); 3].map(|()| AcceptorState::default());
     let (mut proposals, mut network, mut chosen) = (Vec::new(), Vec::new(), Vec::new());

@@ -1,7 +1,9 @@
-//! What a configuration weighs, and what spreading one costs: `cargo bench -p chinwag-membership --bench topology`.
+//! Measures the size of a configuration and the cost of disseminating one. Run it with `cargo bench -p
+//! chinwag-membership --bench topology`.
 //!
-//! Members are their [`RumorSchedule`] alone, and take their rounds in step: who learns in one round tells in the next, where a real member
-//! does so at once. One greeting in twenty is lost.
+//! Each node is modeled by its [`RumorSchedule`] alone, and rounds are synchronous: a node that learns the
+//! configuration in one round forwards it in the next, whereas a real node does so immediately. One message
+//! in twenty is lost.
 
 use std::error::Error;
 use std::io::{self, Write};
@@ -45,7 +47,7 @@ fn main() -> Result<(), Box<dyn Error>> {
     Ok(writeln!(out, "a join is three decisions")?)
 }
 
-/// The configuration that admits the last of so many members, and what a member at rest reports.
+/// Returns the configuration in which the last of `members` nodes joins, and the report of an idle member.
 fn join_configuration(members: usize) -> Result<(ClusterConfiguration, NodeReport), Box<dyn Error>> {
     let partitions = Partitions::recommended(members);
     let parameters = ClusterParameters {
@@ -66,7 +68,8 @@ fn join_configuration(members: usize) -> Result<(ClusterConfiguration, NodeRepor
     Ok((next.ok_or("nobody was admitted")?, report))
 }
 
-/// After how many rounds all know what one did, and how many greetings it took until the last fell silent.
+/// Simulates the dissemination of a configuration from one node. Returns the number of rounds until all nodes
+/// know it, and the number of messages until the last rumor ends.
 fn disseminate(members: usize, seed: u64) -> (u32, usize) {
     let (mut rng, nodes) = (StdRng::seed_from_u64(seed), Vec::from_iter(0..members));
     let mut rumors = vec![RumorSchedule::default(); members];

@@ -1,4 +1,4 @@
-//! Who a member is: its name, and the compact handle derived from it. Knows nothing of addresses or liveness.
+//! Node identity: a member's name, and the compact id derived from it.
 
 use std::fmt;
 use std::str::FromStr;
@@ -8,33 +8,34 @@ use md5::{Digest, Md5};
 use serde::{Deserialize, Serialize};
 use thiserror::Error;
 
-/// Longest name of a member, in bytes.
+/// The maximum length of a member's name, in bytes.
 pub const NAME_BYTES_MAX: usize = 64;
 
-/// The name of a member: its identity for ever, across restarts, addresses and data directories.
+/// A member's name. It identifies the member permanently, across restarts, address changes and data
+/// directories.
 ///
-/// 1 to [`NAME_BYTES_MAX`] bytes of ASCII letters, digits, `.`, `_` and `-`. Cheap to clone.
+/// A name has 1 to [`NAME_BYTES_MAX`] ASCII letters, digits, `.`, `_` or `-`. It is cheap to clone.
 #[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 #[serde(try_from = "String", into = "String")]
 pub struct Name(Arc<str>);
 
-/// Why a text is not a name. Nothing was changed; choose another name.
+/// The reason why a string is not a valid name.
 #[derive(Debug, Clone, PartialEq, Eq, Error)]
 pub enum NameError {
-    /// The text is empty or longer than [`NAME_BYTES_MAX`].
+    /// The string is empty or longer than [`NAME_BYTES_MAX`].
     #[error("a member's name has 1 to {NAME_BYTES_MAX} characters, this one has {0}")]
     Length(usize),
-    /// The text has a character that is not allowed in a name.
+    /// The string contains a character that is not allowed in a name.
     #[error("a member's name is made of letters, digits, '.', '_' and '-'; {0:?} is not allowed")]
     Character(char),
 }
 
 impl Name {
-    /// Checks `text` and makes it a name.
+    /// Validates `text` and returns it as a name.
     ///
     /// # Errors
     ///
-    /// If the text is empty, too long, or has a character that is not allowed.
+    /// Returns a [`NameError`] if `text` is empty, is too long, or contains a character that is not allowed.
     pub fn new(text: impl AsRef<str>) -> Result<Self, NameError> {
         let text = text.as_ref();
         if text.is_empty() || text.len() > NAME_BYTES_MAX {
@@ -46,13 +47,13 @@ impl Name {
         }
     }
 
-    /// The name as text.
+    /// Returns the name as a string.
     #[must_use]
     pub fn as_str(&self) -> &str {
         &self.0
     }
 
-    /// The handle of the member with this name.
+    /// Returns the id of the member with this name.
     #[must_use]
     pub fn id(&self) -> NodeId {
         NodeId::of(self)
@@ -93,14 +94,15 @@ impl From<Name> for String {
     }
 }
 
-/// A compact handle for a member: the first 8 bytes, big endian, of the MD5 of its name.
+/// A member's compact id: the first 8 bytes, big-endian, of the MD5 hash of its name.
 ///
-/// The name is the identity. A member whose name meets the handle of another name is refused at the door.
+/// The name is the real identity. A node whose id collides with that of another name is rejected when it
+/// tries to join.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 pub struct NodeId(#[serde(with = "postcard::fixint::be")] pub u64);
 
 impl NodeId {
-    /// The handle of the member called `name`.
+    /// Returns the id of the member called `name`.
     #[must_use]
     pub fn of(name: &Name) -> Self {
         Self(md5_prefix(name.as_str().as_bytes()))
@@ -119,12 +121,12 @@ impl fmt::Debug for NodeId {
     }
 }
 
-/// MD5 as one number, most significant byte first.
+/// Returns the MD5 hash as a big-endian integer.
 pub(crate) fn md5_u128(bytes: &[u8]) -> u128 {
     u128::from_be_bytes(Md5::digest(bytes).into())
 }
 
-/// The first 8 bytes of MD5 as one number, most significant byte first.
+/// Returns the first 8 bytes of the MD5 hash as a big-endian integer.
 pub(crate) fn md5_prefix(bytes: &[u8]) -> u64 {
     u64::try_from(md5_u128(bytes) >> 64).expect("a u128 shifted by 64 bits fits a u64")
 }

@@ -1,29 +1,36 @@
-//! SWIM membership and the ring: who is alive, and who owns what.
+//! Cluster membership and data placement: SWIM failure detection, the consistent-hashing ring, and cluster
+//! configurations.
 //!
-//! Two independent halves. The [`topology`] of configurations says which members own a key, starting from their
-//! tokens on the [`Ring`]; it never looks at liveness. The **view** ([`Membership`]) says which members are alive; it is a
-//! sans-IO machine: it is told the time, gets a seed, and answers every input with outputs to be polled. Neither
-//! opens a socket, reads a clock, or starts a task.
+//! The crate has two independent halves:
 //!
-//! `cargo bench -p chinwag-membership --bench cluster` shows how clusters of up to ten thousand such machines fare in a
-//! simulation, beside others.
+//! - The [`topology`] module decides which members own a key, starting from their tokens on the [`Ring`]
+//!   (DeCandia et al., "Dynamo: Amazon's Highly Available Key-value Store", 2007). Ownership never depends on
+//!   liveness.
+//! - [`Membership`] tracks which members are alive (Das, Gupta and Motivala, "SWIM: Scalable
+//!   Weakly-consistent Infection-style Process Group Membership Protocol", 2002). It is a sans-IO state
+//!   machine: the caller supplies the time, a random seed and inputs, and polls for outputs.
+//!
+//! Neither half opens a socket, reads a clock or spawns a task.
+//!
+//! `cargo bench -p chinwag-membership --bench cluster` simulates clusters of up to 10,000 nodes and compares
+//! this implementation with others.
 //!
 //! ```
 //! use chinwag_membership::{
-//!     Config, Copies, Founding, Generation, KeySpace, MemberRecord, Membership, Name, Partitioner, Partitions, Ring,
-//!     Time, Tokens,
+//!     ClusterParameters, Config, Generation, KeySpace, MemberRecord, Membership, MonotonicTime, Name,
+//!     Partitioner, Partitions, ReplicationFactor, Ring, Tokens,
 //! };
 //!
 //! # fn main() -> Result<(), Box<dyn std::error::Error>> {
-//! let founding = Founding {
+//! let parameters = ClusterParameters {
 //!     partitions: Partitions::default(),
 //!     partitioner: Partitioner::Md5,
 //!     key_space: KeySpace::Bytes,
-//!     n: Copies::default(),
+//!     n: ReplicationFactor::default(),
 //! };
 //! let me = MemberRecord {
 //!     name: Name::new("a")?,
-//!     directory: 7,
+//!     directory_id: 7,
 //!     generation: Generation::new(1)?,
 //!     revision: 0,
 //!     address: "127.0.0.1:7001".parse()?,
@@ -31,11 +38,12 @@
 //!     tokens: Tokens::default(),
 //!     version: "0.1.0".to_owned(),
 //! };
-//! let membership = Membership::new(Config::default().validate()?, me, founding.clone(), Vec::new(), 42, Time::ORIGIN)?;
+//! let config = Config::default().validate()?;
+//! let membership = Membership::new(config, me, parameters.clone(), Vec::new(), 42, MonotonicTime::ORIGIN)?;
 //!
 //! let tokens = membership.members().map(|member| (member.id(), member.record().positions()));
-//! let ring = Ring::build(founding.partitions, founding.n, tokens);
-//! let partition = founding.partitions.of(founding.partitioner.position(b"a key"));
+//! let ring = Ring::build(parameters.partitions, parameters.n, tokens);
+//! let partition = parameters.partitions.of(parameters.partitioner.position(b"a key"));
 //! assert_eq!(ring.owners(partition), [membership.id()]);
 //! # Ok(())
 //! # }

@@ -1,4 +1,4 @@
-//! What an operator asks of a cluster: how it stands, who is to be a member, which buckets there are. Types only.
+//! The message types for cluster administration: status, ring changes and bucket settings.
 
 use std::fmt;
 use std::time::Duration;
@@ -7,80 +7,83 @@ use serde::{Deserialize, Serialize};
 
 use crate::staleness::StaleReads;
 
-/// How a cluster stands, as one member finds by asking all others.
+/// The status of a cluster, which one node collects from all its peers.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
 pub struct ClusterStatus {
-    /// The member that was asked.
+    /// The name of the node that served the request.
     pub member: String,
-    /// The cluster's id, in hexadecimal; `None` before its first decision.
+    /// The cluster's id, in hexadecimal. Not set before the cluster's first configuration is decided.
     pub cluster: Option<String>,
-    /// How many decisions there were.
+    /// The epoch of the cluster's configuration, which increases by one with each reconfiguration.
     pub epoch: u64,
-    /// Members, and those that run and are none, in name order.
+    /// All members, and all running nodes that are not members, sorted by name.
     pub members: Vec<MemberStatus>,
-    /// Replicas of partitions that are on their way to a new owner.
+    /// The number of partition replicas in the current move.
     pub moving: u64,
-    /// Those of them that have arrived.
+    /// The number of moving replicas that have been streamed to their new node.
     pub moved: u64,
-    /// Partitions of which fewer than N complete copies answer.
+    /// The number of partitions for which fewer than N complete replicas respond.
     pub under_replicated: u64,
-    /// What is under way, for a person; nothing once all own their share and hold nothing else.
+    /// Human-readable descriptions of the changes in progress. Empty when every member owns its share and
+    /// stores no other partitions.
     pub under_way: Vec<String>,
-    /// What holds changes up until an operator acts, for a person.
+    /// Human-readable descriptions of problems that block changes until an operator acts.
     pub obstacles: Vec<String>,
-    /// Why the member that was asked should not be stopped now; nothing if it may.
+    /// The reasons why the node that served the request should not be stopped now. Empty if it is safe to
+    /// stop.
     pub unsafe_to_stop: Vec<String>,
-    /// How stale reads were, over all members that answer and since the start of each.
+    /// Statistics of stale reads, summed over all nodes that responded. Each node counts from its own start.
     pub staleness: Vec<StaleReads>,
 }
 
-/// One line of a [`ClusterStatus`].
+/// The status of one node of a cluster.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
 pub struct MemberStatus {
-    /// Its name.
+    /// The node's name.
     pub name: String,
-    /// What it is to the cluster.
+    /// The node's relation to the cluster.
     pub standing: NodeStatus,
-    /// Whether it takes part in decisions.
+    /// Whether the node votes on configuration changes.
     pub is_voter: bool,
-    /// What fails together with it.
+    /// The node's failure domain, if it has one.
     pub zone: Option<String>,
-    /// Its share is in proportion to this.
+    /// The node's share of the partitions is proportional to this weight.
     pub weight: u16,
-    /// Partitions that it owns once nothing moves, with the cluster's N.
+    /// The number of partitions that the node owns after all moves have finished, at the cluster's default
+    /// replication factor.
     pub partitions: u64,
-    /// `None` if it did not answer.
+    /// The amount of data that the node stores. Not set if the node did not respond.
     pub holds: Option<NodeUsage>,
 }
 
-/// What a member holds.
+/// The amount of data that a node stores.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
 pub struct NodeUsage {
-    /// Keys with a record, deleted ones included.
+    /// The number of keys with a stored record, including tombstones.
     pub keys: u64,
-    /// Writes that it owes to others.
+    /// The number of hints that the node stores for other nodes.
     pub hints: u64,
 }
 
-/// What a process is to a cluster.
+/// A node's relation to a cluster.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
 #[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
 pub enum NodeStatus {
-    /// It runs and has not been admitted.
+    /// The node is running but has not joined the ring.
     Waiting,
-    /// It is being filled, and no read asks it yet.
+    /// Partitions are being streamed to the node, and it does not serve reads yet.
     Joining,
-    /// It has its share.
+    /// The node owns its share of the partitions.
     Member,
-    /// It hands over what it holds.
+    /// The node is being decommissioned and is handing off its data.
     Leaving,
-    /// It has left or was removed, and still runs.
+    /// The node has left or was removed, but is still running.
     Gone,
-    /// It has the secret, and follows another cluster's decisions.
+    /// The node has the cluster secret, but follows the configuration of another cluster.
     Foreign,
 }
 
@@ -97,73 +100,77 @@ impl fmt::Display for NodeStatus {
     }
 }
 
-/// Who is to come and go, by name, in one decision. What is so already is passed over.
+/// A request to add and remove nodes, by name, in a single reconfiguration. Parts that are already in effect
+/// are skipped.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct RingChange {
-    /// They run, and wait to be admitted.
+    /// Running nodes that are waiting to join the ring.
     pub join: Vec<String>,
-    /// They run, hand over, and end.
+    /// Running members to decommission. They hand off their data and then stop.
     pub leave: Vec<String>,
-    /// They do not run, and will not come back.
+    /// Dead members that will not come back.
     pub remove: Vec<String>,
-    /// Remove them even if acknowledged writes may go with them.
+    /// Removes the members in `remove` even if acknowledged writes may be lost with them.
     pub data_is_lost: bool,
-    /// Say what would move, and decide nothing.
+    /// Returns the plan without changing the configuration.
     pub dry_run: bool,
 }
 
-/// What a [`RingChange`] moves, with what was moving before.
+/// The partition moves that a [`RingChange`] causes, including those that were already in progress.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct RebalancePlan {
-    /// The epoch from which it holds, or would.
+    /// The epoch in which the change takes effect, or would in a dry run.
     pub epoch: u64,
-    /// For each member that gains or loses anything, in name order.
+    /// One entry for each member that gains or loses partitions, sorted by name.
     pub moves: Vec<MemberMove>,
-    /// Partitions of which acknowledged writes may be lost.
+    /// The partitions in which acknowledged writes may be lost.
     pub endangered: Vec<u16>,
 }
 
-/// One member's part in a [`RebalancePlan`].
+/// One member's part of a [`RebalancePlan`].
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct MemberMove {
-    /// Its name.
+    /// The member's name.
     pub member: String,
-    /// Partitions that it is given; one counts once for each N that buckets have.
+    /// The number of partitions that the member gains. A partition counts once for each replication factor in
+    /// use.
     pub gains: u64,
-    /// Partitions that it gives up, likewise.
+    /// The number of partitions that the member loses. A partition counts once for each replication factor in
+    /// use.
     pub loses: u64,
-    /// Keys in those that it is given.
+    /// The number of keys in the partitions that the member gains.
     pub keys: u64,
-    /// Their keys and values, estimated from a sample.
+    /// The size of those keys and their values in bytes, estimated from a sample.
     pub bytes: u64,
 }
 
-/// A bucket's settings. In a request `None` leaves one as it is, or as it is by default.
+/// A bucket's settings. In a request, `None` keeps the current setting, or selects the default for a new
+/// bucket.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct BucketSettings {
-    /// 1 to 64 letters, digits, `.`, `_` or `-`.
+    /// The bucket's name: 1 to 64 letters, digits, `.`, `_` or `-`.
     pub name: String,
-    /// What becomes of concurrent writes. Never changes.
+    /// How concurrent writes are resolved. It cannot be changed later.
     pub kind: Option<BucketKind>,
-    /// How many members own each key, 1 to 7. Never changes.
+    /// The replication factor, 1 to 7. It cannot be changed later.
     pub n: Option<u8>,
-    /// How long values live that are put from now on; zero is for ever.
+    /// The time to live of values that are written from now on. Zero means that they never expire.
     pub ttl: Option<Duration>,
-    /// Longest value in bytes.
+    /// The maximum size of a value, in bytes.
     pub value_bytes_max: Option<usize>,
-    /// Most siblings that a put may leave.
+    /// The maximum number of siblings that a put may leave.
     pub siblings_max: Option<usize>,
 }
 
-/// What becomes of concurrent writes to a key.
+/// How a bucket resolves concurrent writes to a key.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
 #[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
 pub enum BucketKind {
-    /// They stay side by side until somebody who has seen them writes.
+    /// Concurrent writes are kept as siblings until a write whose causal context covers them replaces them.
     Siblings,
-    /// The last writer wins, by the members' clocks.
+    /// The last writer wins, by the timestamps that the nodes assign.
     Lww,
-    /// A majority of the owners puts them in one order: each key is a linearizable register.
+    /// Each key is a linearizable register: a majority of its replicas agrees on the order of writes.
     Register,
 }

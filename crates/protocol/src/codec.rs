@@ -1,49 +1,51 @@
-//! Bytes of a message: a version byte, then postcard. Owns the version and the bounds; knows no message in particular.
+//! The encoding of messages: one protocol version byte, followed by the message in postcard format.
 
 use bytes::Bytes;
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 
-/// First byte of every message, and part of the protocol's name in the handshake. A change that old builds would misread
-/// raises it: builds of different versions refuse each other.
+/// The protocol version. It is the first byte of every message, and part of the protocol name in the
+/// handshake. Raise it for any change that older builds would misread. Builds with different versions reject
+/// each other.
 pub const PROTOCOL_VERSION: u8 = 12;
 
-/// Longest message accepted from the network, in bytes. Larger ones end the connection.
+/// The maximum size of a message from the network, in bytes. A larger message closes the connection.
 pub const MESSAGE_BYTES_MAX: usize = 16 << 20;
 
-/// The bytes are no message of this protocol. Whoever sent them is broken or of another version.
+/// The bytes are not a valid message. The sender is faulty or uses another protocol version.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum DecodeError {
-    /// Another version of the protocol.
+    /// The message has another protocol version.
     #[error("message has protocol version {0}, this build speaks {PROTOCOL_VERSION}")]
     Version(u8),
-    /// No version byte at all.
+    /// The message is empty, and so has no version byte.
     #[error("message is empty")]
     Empty,
-    /// Not the shape that was expected.
+    /// The message cannot be decoded as the expected type.
     #[error("message is malformed: {0}")]
     Malformed(#[from] postcard::Error),
-    /// Something follows the message.
+    /// This many extra bytes follow the message.
     #[error("message is followed by {0} stray bytes")]
     Trailing(usize),
 }
 
-/// What most messages fit into.
+/// A buffer size that is enough for most messages.
 const MESSAGE_BYTES_TYPICAL: usize = 512;
 
-/// The bytes of `message`.
+/// Encodes `message`, prefixed with the protocol version.
 pub fn encode<T: Serialize>(message: &T) -> Bytes {
     encode_append(message, Vec::with_capacity(MESSAGE_BYTES_TYPICAL)).into()
 }
 
-/// The same after other bytes.
+/// Appends the protocol version and the encoded `message` to `bytes`, and returns the buffer.
 pub fn encode_append<T: Serialize>(message: &T, mut bytes: Vec<u8>) -> Vec<u8> {
     bytes.push(PROTOCOL_VERSION);
     postcard::serialize_with_flavor(message, ReservingBuffer(bytes))
         .expect("messages hold no type that postcard cannot write, and a Vec grows")
 }
 
-/// Keeps room behind a large value, which would otherwise be moved for the few bytes that follow it.
+/// An output buffer that reserves spare capacity after a large value, so that the few bytes that follow do
+/// not cause the value to be copied again.
 struct ReservingBuffer(Vec<u8>);
 
 impl postcard::ser_flavors::Flavor for ReservingBuffer {
@@ -69,10 +71,10 @@ impl postcard::ser_flavors::Flavor for ReservingBuffer {
     }
 }
 
-/// The message that `bytes` hold.
+/// Decodes a message.
 ///
 /// # Errors
-/// [`DecodeError`] whenever `bytes` are not exactly one message of this version.
+/// Returns a [`DecodeError`] unless `bytes` are exactly one message of this protocol version.
 pub fn decode<T: DeserializeOwned>(bytes: &[u8]) -> Result<T, DecodeError> {
     let (&version, body) = bytes.split_first().ok_or(DecodeError::Empty)?;
     if version != PROTOCOL_VERSION {
@@ -95,7 +97,7 @@ mod tests {
         #[test]
         fn arbitrary_bytes_never_panic(mut bytes in proptest::collection::vec(any::<u8>(), 0..200)) {
             decode::<Request>(&bytes).ok();
-            // Past the version byte, too.
+            // Repeat with a valid version byte.
             bytes.insert(0, PROTOCOL_VERSION);
             decode::<Request>(&bytes).ok();
             decode::<Response>(&bytes).ok();

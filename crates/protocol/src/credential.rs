@@ -1,8 +1,9 @@
-//! Who may enter: certificates derived from the cluster secret, and the TLS settings made of them. Refuses to know addresses.
+//! Authentication: certificates derived from the cluster secret, and the TLS configurations that use them.
 //!
-//! Every holder of the secret derives the same certificate authority and mints its own Ed25519 certificate. The
-//! certificate names the role: a handshake with a member asks for [`Role::Member`]'s name, so a client credential
-//! opens the client protocol and can neither pose as a member nor speak the members' protocol.
+//! Every holder of the secret derives the same certificate authority and issues its own Ed25519 certificate.
+//! The DNS name in the certificate states the holder's role. A connection to a node verifies the name of
+//! [`Role::Member`], so a client credential gives access to the client protocol, but can neither impersonate
+//! a node nor use the peer protocol.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -17,26 +18,26 @@ use rustls::{RootCertStore, version};
 use crate::codec::PROTOCOL_VERSION;
 use crate::secret::ClusterSecret;
 
-/// What is spoken on the streams of clients and members, and in members' datagrams.
+/// The ALPN protocol names for request streams and for gossip datagrams, without the version.
 const ALPN_REQUESTS: &str = "chinwag";
 const ALPN_GOSSIP: &str = "chinwag-gossip";
 
-/// How long a minted certificate is valid.
+/// How long a certificate is valid after it is issued.
 pub const VALIDITY: Duration = Duration::from_secs(400 * 24 * 3600);
-/// How far the clocks of two machines may differ before a fresh certificate is refused.
+/// The maximum clock difference between two machines at which a new certificate is still accepted.
 const CLOCK_SKEW: Duration = Duration::from_secs(24 * 3600);
 
-/// What the holder of a certificate may do.
+/// The access that a certificate grants to its holder.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Role {
-    /// Speaks for itself in gossip, stores and repairs: everything.
+    /// Full access: gossip, replication and repair, in addition to client requests.
     Member,
-    /// Reads and writes through a coordinator.
+    /// Access to the client protocol only: reads and writes through a coordinator.
     Client,
 }
 
 impl Role {
-    /// The DNS name a certificate of this role carries.
+    /// Returns the DNS name that certificates of this role contain.
     pub fn server_name(self) -> &'static str {
         match self {
             Self::Member => "member.chinwag.internal",
@@ -44,7 +45,8 @@ impl Role {
         }
     }
 
-    /// The role a verified certificate gives its holder: the least one unless it names a member.
+    /// Returns the role of an already verified certificate: `Member` if it has that role's DNS name, and
+    /// `Client` otherwise.
     pub fn from_certificate(certificate: &CertificateDer<'_>) -> Self {
         let names_member = || {
             let parsed = ParsedCertificate::try_from(certificate).ok()?;
@@ -55,34 +57,35 @@ impl Role {
     }
 }
 
-/// Where handshakes take their cryptography, randomness and time from.
+/// The cryptography, randomness and clock that TLS handshakes use.
 #[derive(Debug, Clone)]
 pub struct TlsEnvironment {
-    /// Cipher suites, key exchange and randomness.
+    /// The cipher suites, key exchange groups and source of randomness.
     pub provider: Arc<CryptoProvider>,
-    /// The wall time by which certificates are judged.
+    /// The wall clock against which certificates are validated.
     pub time: Arc<dyn TimeProvider>,
 }
 
-/// The cryptography of all handshakes.
+/// Returns the crypto provider for all handshakes.
 #[expect(
     deprecated,
     reason = "what knows post-quantum algorithms takes long to build: see docs/decisions.md"
 )]
 pub(crate) fn provider() -> CryptoProvider {
-    // The library's own list begins with P-384, which costs ring many times as much.
+    // The library's default list starts with P-384, which is many times slower in ring.
     let kx_groups = vec![rustls::crypto::ring::kx_group::X25519];
     CryptoProvider { kx_groups, ..rustls::crypto::ring::default_provider() }
 }
 
 impl Default for TlsEnvironment {
-    /// The operating system's randomness and clock.
+    /// Uses the operating system's randomness and clock.
     fn default() -> Self {
         Self { provider: Arc::new(provider()), time: Arc::new(rustls::time_provider::DefaultTimeProvider) }
     }
 }
 
-/// A certificate with its key and the authorities it trusts: what a handshake needs on either side.
+/// A certificate, its private key and the trusted certificate authorities: everything that either side of a
+/// handshake needs.
 #[derive(Debug)]
 pub struct Credential {
     tls: TlsEnvironment,
@@ -93,35 +96,37 @@ pub struct Credential {
     key: PrivateKeyDer<'static>,
 }
 
-/// No certificate could be made or used. Nothing was changed.
+/// A certificate could not be issued or used.
 #[derive(Debug, thiserror::Error)]
 pub enum CredentialError {
-    /// Anybody could guess the private key.
+    /// The key seed is all zeros, so the private key would be guessable.
     #[error(
         "the key seed is all zeros: fill it from the operating system, or let `Client::connect` draw one"
     )]
     ZeroSeed,
-    /// A certificate could not be made.
+    /// The certificate could not be generated.
     #[error("cannot mint a certificate: {0}")]
     Mint(#[from] rcgen::Error),
-    /// A TLS configuration could not be made of it.
+    /// A TLS configuration could not be built from the certificate.
     #[error("cannot set up TLS: {0}")]
     Tls(#[from] rustls::Error),
-    /// The client verifier could not be made of the authority.
+    /// The client certificate verifier could not be built from the certificate authority.
     #[error("cannot set up TLS client verification: {0}")]
     Verifier(#[from] rustls::server::VerifierBuilderError),
-    /// TLS 1.3 with AES-128-GCM, which QUIC needs for its first packets, is missing.
+    /// The crypto provider lacks TLS 1.3 with AES-128-GCM, which QUIC needs for its initial packets.
     #[error("the TLS library lacks the cipher suite that QUIC begins with")]
     InitialCipherSuite(#[from] quinn::crypto::rustls::NoInitialCipherSuite),
 }
 
 impl Credential {
-    /// Mints a certificate for `role`, valid from a day before `now` (time since 1970).
+    /// Issues a certificate for `role`. It is valid from one day before `now`, the time since the Unix epoch,
+    /// until [`VALIDITY`] after it.
     ///
-    /// `key_seed` must be fresh randomness for each call: it is the private key.
+    /// `key_seed` becomes the private key, so it must be fresh randomness for each call.
     ///
     /// # Errors
-    /// [`CredentialError`] if `now` cannot stand in a certificate, or `key_seed` is all zeros.
+    /// Returns a [`CredentialError`] if `key_seed` is all zeros, or if `now` cannot be encoded in a
+    /// certificate.
     pub fn mint(
         secret: &ClusterSecret,
         role: Role,
@@ -136,7 +141,7 @@ impl Credential {
         let mut params = CertificateParams::new(vec![role.server_name().to_owned()])?;
         params.not_before = to_date_time(now.saturating_sub(CLOCK_SKEW));
         params.not_after = to_date_time(now + VALIDITY);
-        // The library's default is a hash of the key, whose encoded length varies.
+        // The library's default serial number is a hash of the key, whose encoded length varies.
         params.serial_number = Some(SerialNumber::from(1u64));
         let key = ed25519(key_seed)?;
         let certificate = params.signed_by(&key, &authorities[0])?.der().clone();
@@ -146,28 +151,30 @@ impl Credential {
         Ok(Self { tls, role, protocol: ALPN_REQUESTS, authorities, certificate, key })
     }
 
-    /// The same credential with other cryptography, randomness and time, as simulations need.
+    /// Replaces the credential's cryptography, randomness and clock. Simulations use this to be
+    /// deterministic.
     pub fn with_tls(mut self, tls: TlsEnvironment) -> Self {
         self.tls = tls;
         self
     }
 
-    /// The same credential for the addresses at which members gossip, so that who takes such an address for one that answers
-    /// requests, or the other way round, is refused in the handshake.
+    /// Switches the credential to the gossip protocol. Gossip and requests use different ALPN names, so that
+    /// connecting to the wrong kind of address fails in the handshake.
     pub fn for_gossip(mut self) -> Self {
         self.protocol = ALPN_GOSSIP;
         self
     }
 
-    /// The role this credential gives.
+    /// Returns the role that this credential grants.
     pub fn role(&self) -> Role {
         self.role
     }
 
-    /// QUIC client settings: trusts this cluster's members only, and presents this certificate.
+    /// Returns a QUIC client configuration that presents this certificate and trusts only this cluster's
+    /// certificate authorities.
     ///
     /// # Errors
-    /// [`CredentialError`] if the TLS library refuses the certificate.
+    /// Returns a [`CredentialError`] if the TLS library rejects the certificate.
     pub fn quic_client(&self) -> Result<quinn::crypto::rustls::QuicClientConfig, CredentialError> {
         let mut config =
             rustls::ClientConfig::builder_with_details(self.tls.provider.clone(), self.tls.time.clone())
@@ -179,10 +186,10 @@ impl Credential {
         Ok(config.try_into()?)
     }
 
-    /// QUIC server settings: lets in who shows a certificate of this cluster, whatever its role.
+    /// Returns a QUIC server configuration that accepts any certificate of this cluster, regardless of role.
     ///
     /// # Errors
-    /// [`CredentialError`] if the TLS library refuses the certificate.
+    /// Returns a [`CredentialError`] if the TLS library rejects the certificate.
     pub fn quic_server(&self) -> Result<quinn::crypto::rustls::QuicServerConfig, CredentialError> {
         let roots = Arc::new(self.roots()?);
         let verifier =
@@ -197,8 +204,8 @@ impl Credential {
         Ok(config.try_into()?)
     }
 
-    /// The protocol's name in the handshake (ALPN, RFC 7301). It has the version of messages, so that builds which would
-    /// misread each other part here.
+    /// Returns the ALPN protocol name (RFC 7301). It includes the protocol version, so that incompatible
+    /// builds fail in the handshake.
     fn alpn(&self) -> Vec<u8> {
         format!("{}/{PROTOCOL_VERSION}", self.protocol).into_bytes()
     }
@@ -210,7 +217,7 @@ impl Credential {
     }
 }
 
-/// The certificate authority every holder of the secret derives alike.
+/// Derives the certificate authority from the secret. All holders of the secret get the same one.
 fn authority(secret: &ClusterSecret) -> Result<CertifiedIssuer<'static, KeyPair>, CredentialError> {
     let mut params = CertificateParams::new(Vec::new())?;
     params.distinguished_name.push(DnType::CommonName, "chinwag cluster");
@@ -219,24 +226,25 @@ fn authority(secret: &ClusterSecret) -> Result<CertifiedIssuer<'static, KeyPair>
     Ok(CertifiedIssuer::self_signed(params, ed25519(secret.derive("certificate authority"))?)?)
 }
 
-/// Why one side refused the other in a handshake. Nothing was sent; trying again helps once somebody has mended it.
+/// The reason why one side rejected the other in a handshake. No request was processed, and retries fail
+/// until the cause is fixed.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 pub enum HandshakeMismatch {
-    /// A certificate is of another secret.
+    /// A certificate was issued under another cluster secret.
     #[error("is it the same cluster secret?")]
     Secret,
-    /// A certificate is not valid at this time, as the side that was shown it sees the time.
+    /// A certificate is expired or not yet valid, according to the verifier's clock.
     #[error(
         "are both clocks right? A certificate is valid from a day before its owner made it to 400 days after that"
     )]
     Clock,
-    /// The other side speaks another protocol.
+    /// The other side uses another protocol or protocol version.
     #[error("is it a chinwag of this version, and not its address for gossip?")]
     Protocol,
 }
 
 impl HandshakeMismatch {
-    /// What ended a handshake with `error`; `None` if neither side refused the other.
+    /// Classifies a handshake error. Returns `None` if neither side rejected the other.
     #[must_use]
     pub fn from_error(error: &quinn::ConnectionError) -> Option<Self> {
         let code = match error {
@@ -247,9 +255,9 @@ impl HandshakeMismatch {
         };
         // TLS alerts arrive as QUIC errors 0x100 + alert (RFC 9001 section 4.8); RFC 8446 section 6 has their numbers.
         match u64::from(code).checked_sub(0x100)? {
-            // certificate_expired is said of one that is not valid yet, too.
+            // certificate_expired is also sent for a certificate that is not valid yet.
             45 => Some(Self::Clock),
-            // All that is said of certificates and who signed them.
+            // All other alerts about certificates and their issuers.
             42..=44 | 46 | 48 | 49 | 51 | 116 => Some(Self::Secret),
             0..=255 => Some(Self::Protocol),
             _ => None,
@@ -257,13 +265,13 @@ impl HandshakeMismatch {
     }
 }
 
-/// A member could not be connected to. Nothing was sent.
+/// A connection to a node could not be established. No request was processed.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum DialError {
-    /// It did not answer, or cannot be reached; it may be later.
+    /// The node did not respond or is unreachable. A retry may succeed.
     #[error("{0}")]
     Failed(String),
-    /// One side refused the other, and will until somebody has mended it.
+    /// One side rejected the other. Retries fail until the cause is fixed.
     #[error("the handshake was refused ({0}): {1}")]
     Rejected(String, HandshakeMismatch),
 }
@@ -278,8 +286,10 @@ impl From<quinn::ConnectionError> for DialError {
     }
 }
 
-/// What the other side said if it ended `connection` over this side's certificate. With TLS 1.3 a connection is open to who
-/// dialled it before the other side has looked at that; what was sent meanwhile was not read.
+/// Returns the error if `connection` was closed because a certificate was rejected.
+///
+/// In TLS 1.3 the client sees the connection as open before the server has verified the client's certificate.
+/// If the server then rejects it, the server has not read any data that was sent in the meantime.
 #[must_use]
 pub fn certificate_rejection(connection: &quinn::Connection) -> Option<DialError> {
     let closed = DialError::from(connection.close_reason()?);
@@ -310,7 +320,7 @@ mod tests {
     const NOW: Duration = Duration::from_secs(1_800_000_000);
     const DAY: Duration = Duration::from_secs(24 * 3600);
 
-    /// A wall clock that stands.
+    /// A wall clock that always returns the same time.
     #[derive(Debug)]
     struct FixedClock(Duration);
 
@@ -353,7 +363,7 @@ mod tests {
         member.quic_server().unwrap();
     }
 
-    /// How a client learns that it and a server refuse each other.
+    /// Connects `client` to `server`, and returns the client's error for the rejected handshake.
     async fn handshake_error(
         client: &Credential,
         server: quinn::crypto::rustls::QuicServerConfig,
@@ -382,10 +392,11 @@ mod tests {
         let client = |now| credential_at(1, Role::Client, now);
         for (member, mismatch) in [
             (credential(2, Role::Member), HandshakeMismatch::Secret),
-            // The member refuses the client's certificate as not yet valid, and then the client the member's.
+            // First the node rejects the client's certificate as not yet valid, and then the client rejects
+            // the node's.
             (credential_at(1, Role::Member, NOW - 3 * DAY), HandshakeMismatch::Clock),
             (credential_at(1, Role::Member, NOW + 3 * DAY), HandshakeMismatch::Clock),
-            // It has run for too long.
+            // The node's certificate has expired.
             (credential_at(1, Role::Member, NOW - 401 * DAY), HandshakeMismatch::Clock),
         ] {
             let error = handshake_error(&client(NOW), member.quic_server().unwrap()).await;

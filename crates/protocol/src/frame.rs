@@ -1,12 +1,14 @@
-//! Frames on a QUIC stream: many requests share one stream, each frame says to which call it belongs.
+//! Framing on a QUIC stream. Many calls are multiplexed on one stream, and each frame carries the id of its
+//! call.
 //!
 //! ```text
 //! 0        4                 12
 //! ├ length ┼ call ───────────┼ body: `length` bytes ┤      numbers are little-endian
 //! ```
 //!
-//! Frames that are handed in together are written together, and those that arrive together can be taken up together: that is
-//! what makes requests cheap. `call` is the caller's half; answering is the member's business.
+//! Frames that are queued together are written together, and frames that arrive together can be processed
+//! together. This batching makes requests cheap. [`Caller`] is the calling side; the node implements the
+//! responding side.
 
 mod call;
 
@@ -27,42 +29,45 @@ use crate::socket::JUMBO_BYTES;
 pub use call::{CallError, Caller, ResponseListener};
 
 const HEADER_BYTES: usize = 12;
-/// Most frames that wait to be written; whoever can wait with more does.
+/// The maximum number of queued frames. Beyond it, senders that can wait are blocked.
 pub const QUEUE_MAX: usize = 1024;
-/// Most bytes that wait likewise.
+/// The maximum number of queued bytes. Beyond it, senders that can wait are blocked.
 const QUEUE_BYTES_MAX: usize = 4 << 20;
 
-/// After so many bytes of frames that had all arrived already, others have their turn: datagrams wait to be received meanwhile.
+/// After returning this many bytes of frames, a reader yields to other tasks, so that incoming datagrams are
+/// not starved.
 const YIELD_AFTER_BYTES: usize = 256 << 10;
 
-/// What a stream keeps to write and read into while nothing comes: large messages are rare on most.
+/// The maximum buffer capacity that an idle stream retains. Large messages are rare on most streams.
 const SPARE_BYTES_MAX: usize = 64 << 10;
 
-/// The most that one read of a stream usually brings.
+/// The usual maximum size of one read from a stream.
 const PACKET_BYTES: usize = JUMBO_BYTES as usize;
 
-/// Frames of this call say nothing: they are sent to be acknowledged, and readers pass over them.
+/// The call id of keepalive frames. They are empty, only elicit a QUIC acknowledgement, and are skipped by
+/// readers.
 const KEEPALIVE: u64 = u64::MAX;
 
-/// A frame of this call is the last that a member sends before it stops: whatever it has not answered by then it has not read.
+/// The call id of the last frame that a node sends before it stops. Requests that have no response by then
+/// were not read.
 pub const GOODBYE: u64 = u64::MAX - 1;
 
-/// One message of one call.
+/// One request or response on a stream.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Frame {
-    /// Chosen by the caller, echoed in the answer.
+    /// The call id, which the caller chooses and the response repeats.
     pub call: u64,
     /// The encoded message.
     pub body: Bytes,
 }
 
-/// The stream cannot be read further; the connection is closed or must be.
+/// The stream cannot be read any further. The connection is closed, or must be closed.
 #[derive(Debug, thiserror::Error)]
 pub enum FrameError {
     /// The connection or stream ended.
     #[error("stream ended: {0}")]
     Read(#[from] quinn::ReadError),
-    /// A frame longer than [`MESSAGE_BYTES_MAX`] was announced.
+    /// A frame header declared a length above [`MESSAGE_BYTES_MAX`].
     #[error("a frame of {0} bytes was announced, the limit is {MESSAGE_BYTES_MAX}")]
     TooLong(usize),
 }
@@ -72,20 +77,20 @@ pub enum FrameError {
 pub struct FrameReader {
     stream: quinn::RecvStream,
     buffer: BytesMut,
-    /// Bytes of frames since others had their turn.
+    /// The bytes of frames that were returned since the last yield.
     bytes_since_yield: usize,
 }
 
 impl FrameReader {
-    /// A reader at the start of `stream`.
+    /// Creates a reader at the start of `stream`.
     pub fn new(stream: quinn::RecvStream) -> Self {
         Self { stream, buffer: BytesMut::new(), bytes_since_yield: 0 }
     }
 
-    /// The next frame, or `None` at the end of the stream. Cancel-safe: a dropped call loses nothing.
+    /// Returns the next frame, or `None` at the end of the stream. This method is cancel-safe.
     ///
     /// # Errors
-    /// [`FrameError`] when the stream broke or a frame is too long.
+    /// Returns a [`FrameError`] if the stream fails or a frame is too long.
     pub async fn next(&mut self) -> Result<Option<Frame>, FrameError> {
         if self.bytes_since_yield > YIELD_AFTER_BYTES {
             self.bytes_since_yield = 0;
@@ -102,10 +107,10 @@ impl FrameReader {
         }
     }
 
-    /// The next frame if it came together with the last.
+    /// Returns the next frame if it is already buffered, without reading from the stream.
     ///
     /// # Errors
-    /// [`FrameError::TooLong`].
+    /// Returns [`FrameError::TooLong`] if a frame is too long.
     pub fn next_buffered(&mut self) -> Result<Option<Frame>, FrameError> {
         while let Some(frame) = split_frame(&mut self.buffer)? {
             if frame.call != KEEPALIVE {
@@ -117,20 +122,21 @@ impl FrameReader {
     }
 }
 
-/// How much is read next: no more than fits behind a long frame, which would be moved otherwise.
+/// Returns the size of the next read. It is limited to the spare capacity, so that a partly read large frame
+/// is not reallocated.
 fn next_read_size(buffer: &BytesMut) -> usize {
     PACKET_BYTES.max(buffer.capacity() - buffer.len())
 }
 
 fn append(buffer: &mut BytesMut, chunk: &[u8]) {
-    // A burst of short frames may have grown it.
+    // Release the capacity left over from a burst of small frames.
     if buffer.is_empty() && buffer.capacity() > SPARE_BYTES_MAX {
         *buffer = BytesMut::new();
     }
     buffer.extend_from_slice(chunk);
 }
 
-/// Takes one whole frame off the front of `buffer`, if there is one.
+/// Removes one complete frame from the front of `buffer`, if there is one.
 fn split_frame(buffer: &mut BytesMut) -> Result<Option<Frame>, FrameError> {
     let Some(mut header) = buffer.get(..HEADER_BYTES) else { return Ok(None) };
     let length = usize::try_from(header.get_u32_le()).unwrap_or(usize::MAX);
@@ -139,20 +145,22 @@ fn split_frame(buffer: &mut BytesMut) -> Result<Option<Frame>, FrameError> {
         return Err(FrameError::TooLong(length));
     }
     if let Some(missing) = (HEADER_BYTES + length).checked_sub(buffer.len()).filter(|&it| it > 0) {
-        // A long one is not moved again and again as it grows, nor for the beginning of the next.
+        // Reserve the whole frame and the start of the next, so that a large frame is not copied repeatedly
+        // as it grows.
         buffer.reserve(missing + PACKET_BYTES);
         return Ok(None);
     }
     buffer.advance(HEADER_BYTES);
     let body = buffer.split_to(length).freeze();
     if length > SPARE_BYTES_MAX {
-        // What follows would keep all of its memory for as long as the stream is silent.
+        // Otherwise the remaining bytes would keep the large allocation alive for as long as the stream is
+        // idle.
         *buffer = BytesMut::from(&buffer[..]);
     }
     Ok(Some(Frame { call, body }))
 }
 
-/// Where frames are handed in to be written. The stream is finished once all clones are gone.
+/// The sending end of a frame queue. The stream is finished when all clones have been dropped.
 #[derive(Debug, Clone)]
 pub struct FrameSender(Arc<SenderHandle>);
 
@@ -166,11 +174,12 @@ impl Drop for SenderHandle {
     }
 }
 
-/// What waits for the writer of a stream.
+/// The state shared between the senders and the writer of a stream.
 #[derive(Debug, Default)]
 struct SharedQueue {
     queue: Mutex<Queue>,
-    /// How many frames and bytes are in it. They are set under its lock, and read without, several times for each request.
+    /// The numbers of queued frames and bytes. They are written under the queue's lock, and read without it
+    /// several times per request.
     frames: AtomicUsize,
     bytes: AtomicUsize,
     has_frames: Notify,
@@ -184,7 +193,7 @@ impl SharedQueue {
             .store(queue.chunks.iter().map(|it| it.0.len()).sum::<usize>() + queue.bytes.len(), Relaxed);
     }
 
-    /// Says that some have left the queue.
+    /// Updates the counters and wakes waiting senders, after frames have left the queue.
     fn notify_space(&self, queue: &Queue) {
         self.update_counters(queue);
         self.has_space.notify_waiters();
@@ -197,37 +206,39 @@ impl SharedQueue {
 
 #[derive(Debug, Default)]
 struct Queue {
-    /// Pieces that go first, and are too long to be moved for more to follow them; each with the number of frames that end in it.
+    /// Finished chunks, which are written first. They are too large to be copied when more frames are
+    /// appended. Each has the number of frames that end in it.
     chunks: VecDeque<(Bytes, usize)>,
-    /// Whole frames.
+    /// The chunk to which new frames are appended.
     bytes: Vec<u8>,
-    /// Of both.
+    /// The number of frames in `chunks` and `bytes` together.
     frames: usize,
-    /// How many were taken last, and how long they were.
+    /// The number of frames and bytes in the previous batch.
     last_batch_frames: usize,
     last_batch_bytes: usize,
-    /// What was taken last is still being written: QUIC has no room for it yet.
+    /// True if the previous batch is still being written, because QUIC cannot accept it yet.
     is_writing: bool,
-    /// Nothing follows.
+    /// True if all senders have been dropped.
     is_finished: bool,
-    /// Nobody writes any more.
+    /// True if the writer has stopped.
     is_closed: bool,
 }
 
 impl Queue {
-    /// Whether frames come in groups, so that it pays to wait for the rest of this one.
+    /// Returns true if frames are arriving in batches, so that it pays to wait for the rest of this one.
     fn expects_more(&self) -> bool {
         self.frames.max(self.last_batch_frames) > 1
     }
 
-    /// Adds a frame whose body is what `write` adds, and says how long that is.
+    /// Appends a frame whose body is produced by `write`, and returns the body's length.
     fn add(&mut self, call: u64, write: impl FnOnce(Vec<u8>) -> Vec<u8>) -> Result<usize, EnqueueError> {
         if self.bytes.len() > SPARE_BYTES_MAX {
             self.finish_chunk();
         }
         let mut bytes = std::mem::take(&mut self.bytes);
         if self.frames == 0 {
-            // Filling it brings it into the processor's cache all at once. Otherwise every frame would wait for its part.
+            // Zeroing the buffer brings it into the CPU cache in one pass. Otherwise each frame would cause
+            // its own cache miss.
             bytes.resize(self.last_batch_bytes.next_power_of_two().min(SPARE_BYTES_MAX), 0);
             bytes.clear();
         }
@@ -241,7 +252,7 @@ impl Queue {
         Ok(length)
     }
 
-    /// Adds a frame whose body is a piece of its own.
+    /// Appends a frame whose body becomes a separate chunk, without copying it.
     fn add_shared(&mut self, call: u64, body: &Bytes) -> Result<usize, EnqueueError> {
         self.bytes.extend(header(call, body.len())?);
         self.finish_chunk();
@@ -265,12 +276,12 @@ fn header(call: u64, length: usize) -> Result<[u8; HEADER_BYTES], EnqueueError> 
     Ok(header)
 }
 
-/// The stream's writer has stopped: the frame was not sent.
+/// The frame was not sent, because the stream's writer has stopped.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 #[error("the stream is closed")]
 pub struct StreamClosed;
 
-/// A frame was not sent.
+/// The reason why a frame was not queued.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 pub enum EnqueueError {
     /// The stream's writer has stopped.
@@ -282,28 +293,29 @@ pub enum EnqueueError {
 }
 
 impl FrameSender {
-    /// Queues `frame`; waits while the queue is full.
+    /// Queues `frame`, waiting while the queue is full.
     ///
     /// # Errors
-    /// [`StreamClosed`] if the frame will not be sent.
+    /// Returns [`StreamClosed`] if the writer has stopped or the frame is too long.
     pub async fn send(&self, frame: Frame) -> Result<(), StreamClosed> {
         self.wait_for_capacity().await;
         self.push_bytes(frame.call, &frame.body).map(drop).map_err(|_error| StreamClosed)
     }
 
-    /// Queues a message at once, however much waits, and says how many bytes it takes: whoever does so many times sees to it that
-    /// there is [room](Self::wait_for_capacity).
+    /// Encodes and queues a message without waiting, even if the queue is full. Returns the encoded length. A
+    /// caller that pushes many messages must apply backpressure with
+    /// [`wait_for_capacity`](Self::wait_for_capacity).
     ///
     /// # Errors
-    /// [`EnqueueError`] if it will not be sent.
+    /// Returns an [`EnqueueError`] if the writer has stopped or the message is too long.
     pub fn push<T: Serialize>(&self, call: u64, message: &T) -> Result<usize, EnqueueError> {
         self.add(|queue| queue.add(call, |bytes| codec::encode_append(message, bytes)))
     }
 
-    /// The same with a message that is encoded already.
+    /// Queues an already encoded message without waiting, even if the queue is full. Returns its length.
     ///
     /// # Errors
-    /// [`EnqueueError`] if it will not be sent.
+    /// Returns an [`EnqueueError`] if the writer has stopped or the message is too long.
     pub fn push_bytes(&self, call: u64, body: &[u8]) -> Result<usize, EnqueueError> {
         let write = |mut bytes: Vec<u8>| {
             bytes.extend_from_slice(body);
@@ -312,7 +324,8 @@ impl FrameSender {
         self.add(|queue| queue.add(call, write))
     }
 
-    /// The same with one that others are sent too: a long one is not copied.
+    /// Queues an encoded message that is also sent on other streams. A large body is shared instead of
+    /// copied.
     fn push_shared(&self, call: u64, body: &Bytes) -> Result<usize, EnqueueError> {
         if body.len() <= SPARE_BYTES_MAX {
             return self.push_bytes(call, body);
@@ -339,11 +352,11 @@ impl FrameSender {
         added
     }
 
-    /// Waits until the queue is not full, or nobody writes any more.
+    /// Waits until the queue is not full, or the writer has stopped.
     pub async fn wait_for_capacity(&self) {
         let shared = &self.0.0;
         while !shared.has_capacity() {
-            // Made before the second look, so that no room that there is after it goes unnoticed.
+            // Register before checking again, so that a notification after the check is not missed.
             let mut notified = pin!(shared.has_space.notified());
             notified.as_mut().enable();
             if !shared.has_capacity() {
@@ -352,24 +365,25 @@ impl FrameSender {
         }
     }
 
-    /// How many frames wait to be written.
+    /// Returns the number of queued frames.
     pub fn queued(&self) -> usize {
         self.0.0.frames.load(Relaxed)
     }
 }
 
-/// A queue of frames: where they are handed in, and where they come out.
+/// Creates a frame queue, and returns its sending and receiving ends.
 pub fn frame_queue() -> (FrameSender, FrameQueue) {
     let shared = Arc::new(SharedQueue::default());
     (FrameSender(Arc::new(SenderHandle(shared.clone()))), FrameQueue(shared))
 }
 
-/// Where queued frames come out.
+/// The receiving end of a frame queue.
 #[derive(Debug)]
 pub struct FrameQueue(Arc<SharedQueue>);
 
 impl FrameQueue {
-    /// What is to be written next; `None` once nothing follows.
+    /// Returns the next chunk of bytes to write, or `None` once all senders are dropped and the queue is
+    /// empty.
     pub async fn next(&mut self) -> Option<Bytes> {
         loop {
             {
@@ -393,7 +407,8 @@ impl FrameQueue {
             }
             self.0.has_frames.notified().await;
             if self.0.queue.lock().expects_more() {
-                // Once for all that is ready to run, and once for the answers that wait for the append which follows.
+                // Yield once for the tasks that are ready now, and once for the responses that wait for the
+                // WAL append that follows.
                 yield_now().await;
                 yield_now().await;
             }
@@ -409,7 +424,8 @@ impl Drop for FrameQueue {
     }
 }
 
-/// A queue of frames for `stream` and the future that writes them, which ends when all senders are gone or the stream is.
+/// Creates a frame queue for `stream`. Returns its sender, and a future that writes the frames. The future
+/// ends when all senders are dropped or the stream fails.
 pub fn frame_writer(stream: quinn::SendStream) -> (FrameSender, impl Future<Output = ()> + Send + 'static) {
     let (sender, queue) = frame_queue();
     (sender, write_frames(stream, queue))
@@ -422,7 +438,7 @@ async fn write_frames(mut stream: quinn::SendStream, mut queue: FrameQueue) {
             return;
         }
     }
-    // An error here means the stream is gone already, which is what finishing asks for.
+    // An error means that the stream is already closed, which is the goal here.
     stream.finish().ok();
 }
 

@@ -1,4 +1,4 @@
-//! QUIC connection ids drawn from a seed that is handed in, where the library would draw them for itself.
+//! QUIC connection ids from a seeded random number generator, in place of the library's own randomness.
 
 use std::fmt;
 use std::sync::Arc;
@@ -9,19 +9,21 @@ use quinn::{ConnectionId, ConnectionIdGenerator};
 use rand::rngs::StdRng;
 use rand::{RngExt, SeedableRng};
 
-/// Bytes of the ids this side hands out.
+/// The length of the connection ids that this endpoint issues, in bytes.
 const LOCAL_ID_BYTES: usize = 8;
-/// Bytes of the id a client makes up for its first packet (RFC 9000 section 7.2 asks for 8 at least).
+/// The length of the destination id in a client's initial packet, in bytes. RFC 9000 section 7.2 requires at
+/// least 8.
 const INITIAL_ID_BYTES: usize = 20;
 
-/// Connection ids of this side.
+/// A seeded generator of this endpoint's connection ids.
 ///
-/// It takes any id for one of its own, so that a restarted member answers its predecessor's connections with a reset:
-/// one that discarded unknown ids would leave its correspondents talking into a black hole for 30 s.
+/// It treats every id as valid, so that a restarted node responds to packets of its previous run's
+/// connections with a stateless reset. If unknown ids were discarded, peers would keep sending for 30 s
+/// without a response.
 pub struct SeededIds(StdRng);
 
 impl SeededIds {
-    /// A function that makes generators, as an endpoint's configuration wants it.
+    /// Returns a factory of generators, for use in an endpoint configuration.
     pub fn factory(rng: &mut StdRng) -> impl Fn() -> Box<dyn ConnectionIdGenerator> + Send + Sync + 'static {
         let rng = Mutex::new(StdRng::from_rng(rng));
         move || {
@@ -51,7 +53,7 @@ impl ConnectionIdGenerator for SeededIds {
     }
 }
 
-/// A function that makes up the ids of first packets, as a client's configuration wants it.
+/// Returns a generator of initial destination connection ids, for use in a client configuration.
 pub fn initial_id_provider(rng: &mut StdRng) -> Arc<dyn Fn() -> ConnectionId + Send + Sync> {
     let rng = Mutex::new(StdRng::from_rng(rng));
     Arc::new(move || {

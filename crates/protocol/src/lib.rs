@@ -1,11 +1,14 @@
-//! What travels between members and clients, and who may take part.
+//! The protocol between clients and nodes: its messages, framing and authentication.
 //!
-//! Both ends of a connection link this crate: the client, and every member of a cluster. It owns the bytes of a message and
-//! the proof of a role; it refuses to ask or to answer anything.
+//! Both the client and the node link this crate. It defines the encoding of messages and the credentials that
+//! prove a role. It does not implement the handling of requests.
 //!
-//! Reading order: [`secret`] and [`credential`] (who may enter), [`wire`], [`session`], [`register`], [`staleness`],
-//! [`listing`], [`admin`] and [`metrics`] (what is said), [`codec`] (its
-//! bytes), [`frame`] (many calls on one stream), [`socket`] (what carries it).
+//! Suggested reading order:
+//!
+//! 1. Authentication: [`secret`] and [`credential`].
+//! 2. Messages: [`wire`], [`session`], [`register`], [`staleness`], [`listing`], [`admin`] and [`metrics`].
+//! 3. Transport: [`codec`] (encoding), [`frame`] (multiplexing calls on one stream) and [`socket`] (UDP
+//!    sockets).
 
 pub mod admin;
 pub mod codec;

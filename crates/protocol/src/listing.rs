@@ -1,4 +1,5 @@
-//! Which keys there are, and which have changed. Members tell of keys alone: clients read the values. Types only.
+//! The message types for listing keys and watching for changed keys. Nodes return only keys; clients read the
+//! values separately.
 
 use std::collections::BTreeMap;
 
@@ -7,20 +8,20 @@ use serde::{Deserialize, Serialize};
 
 use crate::wire::Consistency;
 
-/// Most keys of a page.
+/// The maximum number of keys in a page.
 pub const PAGE_KEYS_MAX: usize = 1000;
 
-/// One key, or many.
+/// Selects one key, or all keys with a prefix.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub enum KeySelector {
-    /// This one.
+    /// Exactly this key.
     One(Bytes),
-    /// Those that begin so: all of a bucket if it is empty.
+    /// All keys that start with this prefix. An empty prefix selects the whole bucket.
     Prefix(Bytes),
 }
 
 impl KeySelector {
-    /// Whether `key` is among them.
+    /// Returns true if `key` is selected.
     pub fn contains(&self, key: &[u8]) -> bool {
         match self {
             Self::One(one) => key == one,
@@ -29,83 +30,86 @@ impl KeySelector {
     }
 }
 
-/// Whom a question about many keys goes to.
+/// The replicas that a request about many keys must cover.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Coverage {
-    /// To all owners of this bucket; `None` for `default`.
+    /// The bucket whose replicas are queried. `None` means `default`.
     pub bucket: Option<String>,
-    /// How many owners of each partition must answer. Of registers a majority must.
+    /// How many replicas of each partition must respond. A register bucket requires a majority.
     pub consistency: Consistency,
-    /// Milliseconds that they have.
+    /// How long the replicas have to respond, in milliseconds.
     pub timeout_ms: u32,
 }
 
-/// Asks for a page of keys.
+/// A request for one page of keys.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ListRequest {
-    /// Who is asked.
+    /// The replicas to query.
     pub coverage: Coverage,
-    /// What they begin with.
+    /// Only keys with this prefix are listed.
     pub prefix: Bytes,
-    /// The key after which the page begins; empty for the first.
+    /// The page starts after this key. It is empty for the first page.
     pub after: Bytes,
-    /// Most keys, from 1 to [`PAGE_KEYS_MAX`].
+    /// The maximum number of keys, from 1 to [`PAGE_KEYS_MAX`].
     pub limit: usize,
 }
 
-/// The keys for which any owner holds a value, in order.
+/// One page of the keys for which any replica has a value, in key order.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ListResponse {
-    /// Each with whether all owners that answered hold one. If not, only a read can tell a new key from a deleted one.
+    /// Each key, and whether all responding replicas have a value for it. If they do not, only a read can
+    /// distinguish a new key from a deleted one.
     pub keys: Vec<(Bytes, bool)>,
-    /// The next page's `after`; `None` at the end.
+    /// The `after` for the next page, or `None` on the last page.
     pub next: Option<Bytes>,
-    /// Why keys may be missing, for a person; `None` if enough owners of every partition answered.
+    /// A human-readable reason why keys may be missing. `None` if enough replicas of every partition
+    /// responded.
     pub incomplete: Option<String>,
-    /// Whether the keys are registers.
+    /// True if the keys are registers.
     pub has_registers: bool,
 }
 
-/// An entry of one member's journal of changes: its number and its term.
+/// A position in one node's change log: an entry's number and its term.
 pub type WireChangeLogOffset = (u64, u64);
 
-/// Asks which keys have changed, and waits until any has.
+/// A long-poll request for changed keys. The response is sent as soon as a selected key has changed.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ChangesRequest {
-    /// Who is asked.
+    /// The replicas to query.
     pub coverage: Coverage,
-    /// Of which.
+    /// The keys to watch.
     pub keys: KeySelector,
-    /// How far each journal was read, by the id of its member.
+    /// The offset up to which each node's change log has been read, by node id.
     pub after: BTreeMap<u64, WireChangeLogOffset>,
-    /// Milliseconds after which it is answered at the latest.
+    /// The maximum time to wait for a change, in milliseconds.
     pub wait_ms: u32,
 }
 
-/// What the owners' journals hold.
+/// The new entries in the replicas' change logs.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ChangesResponse {
-    /// Of every owner, by its id; `None` if it did not answer.
+    /// The entries of each replica, by node id. `None` if the replica did not respond.
     pub change_logs: BTreeMap<u64, Option<ChangeLogSegment>>,
-    /// Whether the keys are registers.
+    /// True if the keys are registers.
     pub has_registers: bool,
 }
 
 impl ChangesResponse {
-    /// Whether a change since these offsets may go untold: some journal does not reach back to its offset, or has gone with its owner.
+    /// Returns true if a change since the offsets in `after` may be missing: a change log does not reach back
+    /// to its offset, or its node is no longer a replica.
     pub fn has_gap(&self, after: &BTreeMap<u64, WireChangeLogOffset>) -> bool {
         self.change_logs.values().flatten().any(|it| it.entries.is_none())
             || !after.keys().all(|id| self.change_logs.contains_key(id))
     }
 }
 
-/// A stretch of one journal.
+/// A range of one node's change log.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ChangeLogSegment {
-    /// Those of its entries that were asked for, with their keys. `None` if what has happened before `end` is not known.
+    /// The entries that match the request, with their keys. `None` if the changes before `end` are not known.
     pub entries: Option<Vec<(WireChangeLogOffset, Bytes)>>,
-    /// Its last entry.
+    /// The offset of the last entry in the range.
     pub end: WireChangeLogOffset,
-    /// Whether more follows.
+    /// True if more entries follow.
     pub has_more: bool,
 }

@@ -1,5 +1,5 @@
-//! What a member counts and measures of itself, as it travels and as Prometheus reads it. Owns names' and labels' form;
-//! knows no metric in particular.
+//! Generic metric types: their wire form, a duration histogram, and the Prometheus text format. The node
+//! defines the individual metrics.
 
 use std::fmt::{Display, Write as _};
 use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
@@ -7,26 +7,27 @@ use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
 
-/// One metric: a number, or several told apart by labels. A member's are whole.
+/// A metric with one sample, or several that differ in their labels. Nodes report integer values.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Metric<V = u64> {
-    /// `chinwag_<subsystem>_<what>_<unit>`, or `…_total` if it only grows.
+    /// The name, of the form `chinwag_<subsystem>_<name>_<unit>`. Counters end in `_total`.
     pub name: String,
-    /// What it counts, in a sentence.
+    /// A one-sentence description.
     pub help: String,
-    /// Whether it only grows.
+    /// The metric's type.
     pub kind: MetricKind,
-    /// Its numbers, in an order that does not change from one answer to the next.
+    /// The samples, in an order that is stable across responses.
     pub samples: Vec<MetricSample<V>>,
 }
 
 impl<V: Display> Metric<V> {
-    /// Its name as users see it. Times travel as whole numbers of small units, and are shown in seconds.
+    /// Returns the name that users see. Durations are sent as integers in small units, but displayed in
+    /// seconds.
     pub fn display_name(&self) -> String {
         self.name.replace("_milliseconds", "_seconds")
     }
 
-    /// One of its numbers, in the unit of [that name](Self::display_name).
+    /// Formats a sample's value in the unit of the [display name](Self::display_name).
     pub fn display_value(&self, MetricSample { labels, value }: &MetricSample<V>) -> String {
         match self.kind {
             MetricKind::Histogram if labels.iter().all(|(name, _)| name != "le") => format!("{value}e-6"),
@@ -36,19 +37,20 @@ impl<V: Display> Metric<V> {
     }
 }
 
-/// How a metric's numbers move.
+/// The type of a metric.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub enum MetricKind {
-    /// They only grow, from zero at the member's start.
+    /// A value that starts at zero when the node starts, and only increases.
     Counter,
-    /// They rise and fall.
+    /// A value that can rise and fall.
     Gauge,
-    /// Of durations. A number with the label `le` counts those of up to so many seconds; one without is their sum in microseconds.
+    /// A histogram of durations. A sample with the label `le` counts the durations of at most that many
+    /// seconds. A sample without it is their sum in microseconds.
     Histogram,
 }
 
 impl MetricKind {
-    /// As Prometheus calls it.
+    /// Returns the Prometheus name of the type.
     pub const fn name(self) -> &'static str {
         match self {
             Self::Counter => "counter",
@@ -80,7 +82,7 @@ const BUCKET_BOUNDS_US: [u64; 18] = [
     600_000_000,
 ];
 
-/// Counts durations by their length.
+/// A lock-free histogram of durations with fixed buckets.
 #[derive(Debug, Default)]
 pub struct Histogram {
     counts: [AtomicU64; BUCKET_BOUNDS_US.len() + 1],
@@ -88,14 +90,15 @@ pub struct Histogram {
 }
 
 impl Histogram {
-    /// Counts one more.
+    /// Records one duration.
     pub fn observe(&self, duration: Duration) {
         let micros = duration.as_micros().try_into().unwrap_or(u64::MAX);
         self.counts[BUCKET_BOUNDS_US.partition_point(|&bound| bound < micros)].fetch_add(1, Relaxed);
         self.sum_us.fetch_add(micros, Relaxed);
     }
 
-    /// Its numbers for a metric of [that kind](MetricKind::Histogram).
+    /// Returns the samples for a [histogram metric](MetricKind::Histogram): the cumulative count of each
+    /// bucket, and then the sum.
     pub fn samples(&self, labels: &[(&str, &str)]) -> Vec<MetricSample> {
         let bounds = BUCKET_BOUNDS_US
             .iter()
@@ -109,7 +112,7 @@ impl Histogram {
     }
 }
 
-/// A number with these labels.
+/// Creates a sample with the given labels and value.
 pub fn sample(labels: &[(&str, &str)], value: u64) -> MetricSample {
     MetricSample {
         labels: labels.iter().map(|&(name, value)| (name.to_owned(), value.to_owned())).collect(),
@@ -117,16 +120,16 @@ pub fn sample(labels: &[(&str, &str)], value: u64) -> MetricSample {
     }
 }
 
-/// One number.
+/// One value of a metric.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct MetricSample<V = u64> {
-    /// Names and values that tell it from the metric's other numbers.
+    /// The label names and values that distinguish this sample from the metric's others.
     pub labels: Vec<(String, String)>,
-    /// The number.
+    /// The value.
     pub value: V,
 }
 
-/// Metrics in Prometheus' text exposition format, version 0.0.4.
+/// Formats metrics in the Prometheus text exposition format, version 0.0.4.
 pub fn prometheus_text<V: Display>(metrics: &[Metric<V>]) -> String {
     let mut text = String::new();
     for metric @ Metric { help, kind, samples, .. } in metrics {

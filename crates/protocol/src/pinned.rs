@@ -1,6 +1,8 @@
-//! Handshakes whose every random byte comes from a seed, so that a simulated run can be repeated to the byte. Such
-//! handshakes protect nothing: anyone who knows the seed can read them. Behind the feature `pinned`, which only the
-//! observer turns on and only its simulations use.
+//! Deterministic TLS for simulations: all randomness in a handshake comes from a seed, so that a run is
+//! reproducible byte for byte.
+//!
+//! These handshakes are insecure, because anyone who knows the seed can decrypt them. The module requires the
+//! feature `pinned`, which only the observer enables, and only for its simulations.
 
 use std::fmt;
 use std::sync::Arc;
@@ -19,13 +21,15 @@ use x25519_dalek::{PublicKey, StaticSecret};
 
 use crate::credential::{TlsEnvironment, provider};
 
-/// Seeded TLS for one endpoint of a simulation, which believes it is always `now` (time since 1970).
+/// Returns seeded TLS settings for one simulated endpoint. Their clock is fixed at `now`, the time since the
+/// Unix epoch.
 ///
-/// The library wants these to live for ever, so each call leaks about a hundred bytes: a few per simulated member.
+/// rustls requires `'static` references, so each call leaks about 100 bytes. A simulation makes a few calls
+/// per node.
 pub fn tls(seed: [u8; 32], now: Duration) -> TlsEnvironment {
     let mut rng = StdRng::from_seed(seed);
     let mut provider = provider();
-    // One suite, so that a choice by hardware does not show on the wire.
+    // Allow only one cipher suite, so that the packets do not depend on the hardware.
     provider.cipher_suites.retain(|suite| suite.suite() == CipherSuite::TLS13_AES_128_GCM_SHA256);
     let provider = CryptoProvider {
         secure_random: Box::leak(Box::new(SeededRandom(Mutex::new(StdRng::from_rng(&mut rng))))),
@@ -54,7 +58,7 @@ impl SecureRandom for SeededRandom {
     }
 }
 
-/// X25519 (RFC 7748) with key pairs drawn from a seed.
+/// X25519 (RFC 7748) with key pairs generated from a seed.
 #[derive(Debug)]
 struct SeededX25519(Mutex<StdRng>);
 

@@ -1,4 +1,4 @@
-//! What a client asks of a linearizable register, and is told. Types only.
+//! The message types for operations on linearizable registers.
 
 use bytes::Bytes;
 pub use chinwag_consensus::register::{
@@ -9,26 +9,28 @@ use serde::{Deserialize, Serialize};
 
 use crate::session::WireSessionToken;
 
-/// One attempt at an operation. If it is refused as `Unavailable`, this attempt has applied nothing; an earlier one may have.
+/// One attempt at a register operation. If it fails with `Unavailable`, this attempt applied nothing, but an
+/// earlier attempt may have.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct RegisterRequest {
-    /// The register's bucket; `None` for `default`.
+    /// The register's bucket. `None` means `default`.
     pub bucket: Option<String>,
-    /// Its key, 1 byte to 4 KiB.
+    /// The register's key, 1 byte to 4 KiB.
     pub key: Bytes,
-    /// Anything but a sweep. The member fills in a change's dependencies.
+    /// The operation, which must not be garbage collection. The coordinator fills in the dependencies of a
+    /// change.
     pub operation: RegisterOperation,
-    /// Milliseconds the member may take.
+    /// How long the coordinator may take, in milliseconds.
     pub timeout_ms: u32,
-    /// The session that it is part of.
+    /// The session token, if the request belongs to a session.
     pub session: Option<WireSessionToken>,
 }
 
-/// What a majority of the register's owners holds to have happened.
+/// The response to a register operation: an outcome that a majority of the replicas has accepted.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct RegisterResponse {
-    /// Of the operation.
+    /// The outcome of the operation.
     pub outcome: RegisterOutcome,
-    /// What the session's next request is to carry; empty outside of one.
+    /// The sealed session state for the session's next request. It is empty outside a session.
     pub session: Bytes,
 }

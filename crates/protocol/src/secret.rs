@@ -1,4 +1,5 @@
-//! The cluster secret: the one thing an operator hands to every member. Owns its text form and what is derived from it.
+//! The cluster secret, which an operator gives to every node: its text format, its rotation, and the keys
+//! derived from it.
 
 use std::fmt;
 use std::str::FromStr;
@@ -7,58 +8,59 @@ use base64::Engine as _;
 use base64::engine::general_purpose::URL_SAFE_NO_PAD;
 use ring::hkdf;
 
-/// What every secret file begins with, so that a wrong file is recognised as such.
+/// The prefix of every encoded secret, by which a wrong file is detected.
 const PREFIX: &str = "chinwag-secret-1:";
 
-/// 256 bits of randomness that make a cluster: whoever holds them can mint members and clients.
+/// The 256-bit random secret of a cluster. Its holder can issue node and client certificates.
 ///
-/// Keys for single purposes are derived with HKDF-SHA256 (RFC 5869) and never written down.
+/// Keys for specific purposes are derived with HKDF-SHA256 (RFC 5869), and are never stored.
 ///
-/// It can be [changed](Self::rotated) while the cluster runs. Its text then has further lines, each with a word and a secret.
+/// The secret can be [rotated](Self::rotated) while the cluster runs. Its text format then has several lines,
+/// each with a keyword and a secret.
 #[derive(Clone, PartialEq, Eq)]
 pub struct ClusterSecret {
-    /// What its holder shows.
+    /// The secret under which the holder issues its own certificates.
     current: Key,
-    /// What it takes from others besides, during a change.
+    /// The additional secret that is accepted from peers during a rotation.
     other: Option<(RotationPhase, Key)>,
-    /// The cluster's first secret. Once it was replaced it lets nobody in.
+    /// The cluster's first secret. It grants no access once it has been replaced.
     origin: Key,
 }
 
 type Key = [u8; ClusterSecret::BYTES];
 
-/// How far a change of the secret has come.
+/// The phase of a secret rotation.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum RotationPhase {
-    /// The old secret is shown, and the new one is taken too.
+    /// The old secret is presented, and the new one is also accepted.
     Announced,
-    /// The new secret is shown, and the old one is still taken.
+    /// The new secret is presented, and the old one is still accepted.
     Switched,
 }
 
-/// The text is not a cluster secret. Nothing was changed; give the file that `chinwag secret new` wrote.
+/// The text is not a valid cluster secret. `chinwag secret new` writes a valid one.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 pub enum SecretError {
-    /// It is something else.
+    /// The text does not look like a cluster secret at all.
     #[error(
         "this is not a cluster secret: expected one line that begins with `{PREFIX}`; make one with `chinwag secret new`"
     )]
     NotASecret,
-    /// It was one: some of it is missing, was altered, or is followed by something.
+    /// The text starts like a cluster secret, but is truncated, altered or followed by other text.
     #[error("this cluster secret is not whole: copy the cluster's own again, all lines of it")]
     Malformed,
 }
 
 impl ClusterSecret {
-    /// Length of a secret in bytes.
+    /// The length of a secret in bytes.
     pub const BYTES: usize = 32;
 
-    /// A secret from bytes that the caller drew from the operating system (or from a seed, in simulation).
+    /// Creates a secret from random bytes. They must come from the operating system, except in simulations.
     pub fn from_bytes(bytes: [u8; Self::BYTES]) -> Self {
         Self { current: bytes, other: None, origin: bytes }
     }
 
-    /// A 256-bit key for one purpose, named by `label`; different labels give independent keys.
+    /// Derives a 256-bit key for the purpose named by `label`. Different labels give independent keys.
     pub fn derive(&self, label: &str) -> [u8; 32] {
         let secret = hkdf::Salt::new(hkdf::HKDF_SHA256, b"chinwag").extract(&self.current);
         let mut key = [0; 32];
@@ -69,22 +71,25 @@ impl ClusterSecret {
         key
     }
 
-    /// The secrets whose holders are let in, the current one first.
+    /// Returns the secrets whose certificates are accepted, starting with the current one.
     pub fn accepted(&self) -> impl Iterator<Item = Self> {
         [self.current].into_iter().chain(self.other.map(|(_, key)| key)).map(Self::from_bytes)
     }
 
-    /// The cluster's first secret, for keys that grant no access and must never change: of contexts, sessions and hash trees.
+    /// Returns the cluster's first secret. It is used for keys that grant no access and must never change:
+    /// those of causal contexts, session tokens and Merkle trees.
     pub fn origin(&self) -> Self {
         Self::from_bytes(self.origin)
     }
 
-    /// How far its change has come, if one is under way.
+    /// Returns the phase of the rotation in progress, if any.
     pub fn rotation(&self) -> Option<RotationPhase> {
         self.other.map(|(rotation, _)| rotation)
     }
 
-    /// The next of three steps to a new secret, which the first makes of `fresh`. Holders of one step and of the next let each other in.
+    /// Returns the secret after the next of the three rotation steps: announce, switch, and retire the old
+    /// secret. Only the first step uses `fresh`, as the new secret. Nodes that are one step apart accept each
+    /// other.
     #[must_use]
     pub fn rotated(&self, fresh: [u8; Self::BYTES]) -> Self {
         match self.other {
@@ -96,13 +101,13 @@ impl ClusterSecret {
         }
     }
 
-    /// The text form, as it stands in a secret file. Anyone who reads it can join the cluster.
+    /// Returns the text format, as stored in a secret file. Anyone who reads it can join the cluster.
     pub fn expose(&self) -> String {
         let other = self.other.map(|(phase, key)| {
             (if phase == RotationPhase::Announced { "\nnext " } else { "\nprevious " }, key)
         });
         let origin = (self.origin != self.current).then_some(("origin ", self.origin));
-        // The origin comes first, so that a text which has lost its end does not pass for that of another cluster.
+        // The origin comes first, so that a truncated text is not mistaken for the secret of another cluster.
         let current = (if origin.is_some() { "\ncurrent " } else { "" }, self.current);
         let lines = origin.into_iter().chain([current]).chain(other);
         lines.map(|(word, key)| format!("{word}{PREFIX}{}", URL_SAFE_NO_PAD.encode(key))).collect()

@@ -1,4 +1,7 @@
-//! What a session asks for, and the token that carries it from one request to the next. Only members can read what is sealed in it.
+//! Session guarantees, and the token that carries a session from one request to the next. Only nodes can read
+//! the token's sealed state.
+//!
+//! See Terry et al., "Session Guarantees for Weakly Consistent Replicated Data", 1994.
 
 use std::fmt;
 use std::ops::BitOr;
@@ -7,26 +10,30 @@ use std::str::FromStr;
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
-/// The most that is sealed in a token, in bytes. A request that would make it more is refused.
+/// The maximum size of a token's sealed state, in bytes. A request that would exceed it is rejected.
 pub const TOKEN_BYTES_MAX: usize = 16 << 10;
 
-/// What a session is promised: any of the four guarantees of Terry et al. (1994), joined with `|`, or causal consistency.
+/// A set of session guarantees: any of the four of Terry et al. (1994), combined with `|`, or causal
+/// consistency.
 ///
-/// As text they are names with commas between them, such as `read-your-writes,monotonic-reads`.
+/// The text format is a comma-separated list of names, such as `read-your-writes,monotonic-reads`.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 #[serde(try_from = "u8", into = "u8")]
 pub struct Guarantees(u8);
 
 impl Guarantees {
-    /// A read returns the session's acknowledged writes, or what replaced them.
+    /// A read returns the session's acknowledged writes, or versions that supersede them.
     pub const READ_YOUR_WRITES: Self = Self(1);
-    /// A read returns what the session has read before, or what replaced it.
+    /// A read returns the versions that the session has read before, or versions that supersede them.
     pub const MONOTONIC_READS: Self = Self(2);
-    /// Who reads one of the session's writes also sees its earlier ones. Writer and reader must both ask for it.
+    /// A reader that sees one of the session's writes also sees the session's earlier writes. Both writer and
+    /// reader must request this guarantee.
     pub const MONOTONIC_WRITES: Self = Self(4);
-    /// Who reads one of the session's writes also sees what it had read before. Writer and reader must both ask for it.
+    /// A reader that sees one of the session's writes also sees the versions that the session had read
+    /// before. Both writer and reader must request this guarantee.
     pub const WRITES_FOLLOW_READS: Self = Self(8);
-    /// All four, and the session's writes also depend on whatever the versions it read depended on.
+    /// All four guarantees, with transitive dependencies: the session's writes also depend on the
+    /// dependencies of the versions that it has read.
     pub const CAUSAL: Self = Self(31);
 
     const NAMED: [(Self, &str); 5] = [
@@ -37,12 +44,12 @@ impl Guarantees {
         (Self::CAUSAL, "causal"),
     ];
 
-    /// Whether all of `other` is promised.
+    /// Returns true if this set includes all guarantees of `other`.
     pub const fn contains(self, other: Self) -> bool {
         self.0 & other.0 == other.0
     }
 
-    /// The names of all that is promised.
+    /// Returns the names of all guarantees in this set.
     pub fn names(self) -> impl Iterator<Item = &'static str> {
         Self::NAMED.into_iter().filter(move |(guarantee, _)| self.contains(*guarantee)).map(|(_, name)| name)
     }
@@ -71,7 +78,7 @@ impl fmt::Debug for Guarantees {
     }
 }
 
-/// Not a guarantee. Nothing was sent.
+/// The input is not a valid session guarantee.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[error("`{0}` is no guarantee: choose from {names}, with commas between several", names = Guarantees::NAMED.map(|it| it.1).join(", "))]
 pub struct GuaranteesError(String);
@@ -104,12 +111,12 @@ impl TryFrom<u8> for Guarantees {
     }
 }
 
-/// A session, as a request carries it.
+/// A session token, as sent with a request.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct WireSessionToken {
-    /// What it is promised.
+    /// The guarantees that the session requests.
     pub guarantees: Guarantees,
-    /// What its last answer had; empty at first.
+    /// The sealed session state from the previous response. It is empty for the first request.
     pub sealed: Bytes,
 }
 

@@ -1,4 +1,4 @@
-//! UDP sockets with room for whole bursts, as QUIC sends them. Refuses to know what travels over them.
+//! UDP sockets for QUIC: large buffers that absorb bursts, and support for jumbo datagrams.
 
 use std::io::{self, IoSliceMut};
 use std::net::{IpAddr, SocketAddr, UdpSocket};
@@ -10,15 +10,18 @@ use quinn::udp::{RecvMeta, Transmit};
 use quinn::{AsyncUdpSocket, UdpPoller};
 use socket2::{Domain, Socket, Type};
 
-/// What a socket asks for to hold datagrams that nobody has taken yet, either way: a few large values. The system gives what
-/// it allows (on Linux `net.core.rmem_max` and `net.core.wmem_max`), and drops what comes when that is full.
+/// The requested size of a socket's send and receive buffers, enough for a few large values. The operating
+/// system may grant less (on Linux, `net.core.rmem_max` and `net.core.wmem_max`), and drops datagrams that
+/// arrive when the buffer is full.
 const BUFFER_BYTES: usize = 8 << 20;
 
-/// The largest datagram that is tried where a path carries more than Ethernet's 1,500 bytes, as those within a machine and many within a
-/// data centre do: a batch of requests is then one packet. QUIC hands the system ten at once, which must be less than 64 KiB.
+/// The largest datagram to try on paths whose MTU exceeds Ethernet's 1,500 bytes, such as loopback and many
+/// data center networks. A batch of requests then fits in one packet. QUIC passes ten datagrams to the kernel
+/// at once, which must total less than 64 KiB.
 pub(crate) const JUMBO_BYTES: u16 = 6500;
 
-/// Has an endpoint take jumbo datagrams from a socket. It is to be given the socket that is returned.
+/// Configures `endpoint` to receive jumbo datagrams. The endpoint must use the returned socket, which wraps
+/// `socket`.
 pub fn accept_jumbo_datagrams(
     endpoint: &mut quinn::EndpointConfig,
     socket: Arc<dyn AsyncUdpSocket>,
@@ -27,8 +30,8 @@ pub fn accept_jumbo_datagrams(
     Arc::new(JumboSocket(socket))
 }
 
-/// The system hands over 64 KiB at once at most, however many datagrams that is. Told nothing else, QUIC would keep room for 64 jumbos each
-/// time, which makes 13 MB.
+/// Limits the number of segments per receive call. The kernel returns at most 64 KiB at once, but by default
+/// quinn would allocate space for 64 jumbo datagrams per buffer, or 13 MB in total.
 #[derive(Debug)]
 struct JumboSocket(Arc<dyn AsyncUdpSocket>);
 
@@ -67,17 +70,18 @@ impl AsyncUdpSocket for JumboSocket {
     }
 }
 
-/// Has connections find out whether their path carries jumbo datagrams, and send them then.
+/// Enables path MTU discovery up to the jumbo size, so that connections send jumbo datagrams where the path
+/// supports them.
 pub fn enable_jumbo_discovery(transport: &mut quinn::TransportConfig) {
     let mut discovery = quinn::MtuDiscoveryConfig::default();
     discovery.upper_bound(JUMBO_BYTES);
     transport.mtu_discovery_config(Some(discovery));
 }
 
-/// A socket at `address`, with buffers as large as the system allows. One of IPv6 reaches both families.
+/// Binds a UDP socket to `address`, and requests large buffers for it. An IPv6 socket is dual-stack.
 ///
 /// # Errors
-/// If the address cannot be used.
+/// Returns an error if the socket cannot be created or bound.
 pub fn bind(address: SocketAddr) -> io::Result<UdpSocket> {
     let socket = Socket::new(Domain::for_address(address), Type::DGRAM, None)?;
     if address.is_ipv6() {
@@ -92,7 +96,8 @@ pub fn bind(address: SocketAddr) -> io::Result<UdpSocket> {
     Ok(socket.into())
 }
 
-/// How many datagrams the system has dropped for the socket at `address`, as its buffer was full; `None` unless it is Linux.
+/// Returns the number of datagrams that the kernel has dropped because the receive buffer of the socket at
+/// `address` was full. Returns `None` if the count is unavailable, as on systems other than Linux.
 pub fn dropped_datagrams(address: SocketAddr) -> Option<u64> {
     let (table, octets) = match address.ip() {
         IpAddr::V4(ip) => ("/proc/net/udp", ip.octets().to_vec()),
@@ -128,7 +133,8 @@ mod tests {
     fn receive_buffer_overflows_are_counted() {
         let socket = bind(([127, 0, 0, 1], 0).into()).unwrap();
         let address = socket.local_addr().unwrap();
-        // The table is read in pieces, and may skip a row when other sockets close meanwhile.
+        // The kernel's table is read in chunks, and a row may be skipped if other sockets close in the
+        // meantime.
         let dropped = || (0..10).find_map(|_| dropped_datagrams(address));
         assert_eq!(dropped(), Some(0));
         for _ in 0..4 * BUFFER_BYTES / 60_000 {

@@ -1,27 +1,29 @@
-//! What a coordinator learns of a get from the replies that come after its answer. Types only; `docs/live-staleness.md` has the
-//! definitions.
+//! The types for measuring stale reads. A coordinator compares its response to a get with the replica
+//! responses that arrive later. `docs/live-staleness.md` has the definitions.
 
 use std::fmt;
 
 use serde::{Deserialize, Serialize};
 
-/// The verdict on one answer.
+/// Whether the response to one get was stale.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Staleness {
-    /// All owners replied, and none held a version that the answer lacked.
+    /// All replicas responded, and none had a version that the response lacked.
     Fresh,
-    /// A later reply held versions that the answer lacked.
+    /// A later replica response had versions that the response lacked.
     Stale {
-        /// How many.
+        /// The number of missed versions.
         versions: u64,
-        /// How long before the get began the oldest of them was written; 0 if it was written meanwhile.
+        /// The age of the oldest missed version when the get began, in milliseconds. It is 0 if the version
+        /// was written during the get.
         age_ms: u64,
     },
-    /// No reply held more, but not all owners replied.
+    /// No replica response had a missed version, but some replicas did not respond.
     Unverified,
 }
 
-/// An item of a structured header (RFC 9651): `fresh`, `stale;versions=1;age-ms=12` or `unverified`.
+/// Formats the value as a structured header item (RFC 9651): `fresh`, `stale;versions=1;age-ms=12` or
+/// `unverified`.
 impl fmt::Display for Staleness {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
@@ -32,22 +34,22 @@ impl fmt::Display for Staleness {
     }
 }
 
-/// How many answers had each verdict.
+/// The numbers of reads that were fresh, stale or unverified.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
 pub struct FreshnessCounts {
-    /// All owners replied, and none held more.
+    /// Reads for which all replicas responded, and none had a version that the read missed.
     pub fresh: u64,
-    /// A later reply held more.
+    /// Reads for which a later replica response had a version that the read missed.
     pub stale: u64,
-    /// No reply held more, but not all owners replied.
+    /// Reads for which no missed version was seen, but some replicas did not respond.
     pub unverified: u64,
-    /// The greatest age of a version that was missed, in milliseconds.
+    /// The greatest age of a missed version, in milliseconds.
     pub oldest_ms: u64,
 }
 
 impl FreshnessCounts {
-    /// All answers.
+    /// Returns the total number of reads.
     pub const fn reads(&self) -> u64 {
         self.fresh.saturating_add(self.stale).saturating_add(self.unverified)
     }
@@ -73,14 +75,14 @@ impl fmt::Display for FreshnessCounts {
     }
 }
 
-/// The verdicts on the gets of one bucket at one level.
+/// Staleness statistics for the reads of one bucket at one consistency level.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
 pub struct StaleReads {
-    /// Its name.
+    /// The bucket's name.
     pub bucket: String,
-    /// `one`, `quorum`, `all`, or a number.
+    /// The consistency level: `one`, `quorum`, `all`, or a number of replicas.
     pub level: String,
-    /// How they came out.
+    /// The numbers of fresh, stale and unverified reads.
     pub verdicts: FreshnessCounts,
 }

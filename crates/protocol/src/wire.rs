@@ -1,4 +1,5 @@
-//! The client protocol: what a client may ask of a coordinator, and what comes back. Types only; see [`crate::codec`].
+//! The client protocol: the requests that a client sends to a coordinator, and the responses.
+//! [`crate::codec`] encodes them.
 
 use std::fmt;
 use std::net::SocketAddr;
@@ -18,22 +19,25 @@ use crate::register::{OperationId, RegisterRequest, RegisterResponse};
 use crate::session::WireSessionToken;
 use crate::staleness::Staleness;
 
-/// How many replicas must answer before a request is answered: R of a get, W of a put.
+/// A consistency level: the number of replicas that must respond before a request completes. It is R for a
+/// get and W for a put (DeCandia et al., "Dynamo: Amazon's Highly Available Key-value Store", 2007). The
+/// default is `Quorum`.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, PartialOrd, Ord, Serialize, Deserialize, Default)]
 pub enum Consistency {
-    /// The first replica to answer decides.
+    /// One replica. The first response decides.
     One,
-    /// More than half of the N replicas: reads and writes at `Quorum` overlap in at least one replica.
+    /// A majority of the N replicas. Reads and writes at this level overlap in at least one replica.
     #[default]
     Quorum,
     /// All N replicas.
     All,
-    /// Exactly this many; more than N is refused.
+    /// Exactly this many replicas. A request with a count above N is rejected.
     Count(NonZeroU8),
 }
 
 impl Consistency {
-    /// The number of answers needed of `n` replicas; `None` if there are not that many.
+    /// Returns the number of responses that this level requires of `n` replicas, or `None` if that exceeds
+    /// `n`.
     pub fn needed(self, n: u8) -> Option<u8> {
         match self {
             Self::One => Some(1),
@@ -55,7 +59,7 @@ impl fmt::Display for Consistency {
     }
 }
 
-/// Not a consistency level. Nothing was sent.
+/// The string is not a consistency level.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[error("`{0}` is not a consistency level: give one, quorum, all or a number of replicas from 1 to 7")]
 pub struct ConsistencyError(String);
@@ -76,255 +80,264 @@ impl FromStr for Consistency {
     }
 }
 
-/// Options every read and write carries.
+/// The options of a get or put.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub struct RequestOptions {
-    /// How many replicas must answer.
+    /// The number of replicas that must respond.
     pub consistency: Consistency,
-    /// Count primaries only (strict); otherwise a fallback may stand in for an unreachable primary (sloppy).
+    /// If true, only primaries count (strict quorum). Otherwise a fallback may replace an unreachable primary
+    /// (sloppy quorum).
     pub primaries: bool,
-    /// Milliseconds the coordinator may take before it answers "unknown".
+    /// How long the coordinator may take before it responds with [`ErrorCode::Unknown`], in milliseconds.
     pub timeout_ms: u32,
-    /// An instrument's number for this request: members that were handed a witness tell it when the request's messages came
-    /// and went. Nothing else comes of it.
+    /// A trace id. Nodes that have a request tracer report when this request's messages are sent and
+    /// received. It has no other effect.
     pub trace: Option<u64>,
-    /// Of a get: hold the answer back, unchanged, until the other owners have replied, and say whether it is stale.
+    /// For a get: delays the response, without changing it, until the remaining replicas have responded, and
+    /// reports whether it is stale.
     pub staleness: bool,
 }
 
-/// A member that is asked without a connection, by a client in its own process.
+/// A node that serves clients in the same process directly, without a connection.
 pub trait RequestHandler: fmt::Debug + Send + Sync {
-    /// Takes a request in hand. If the member stops first, no answer comes.
+    /// Starts processing `request`. If the node stops first, the returned channel closes without a response.
     fn handle_request(self: Arc<Self>, request: Request) -> oneshot::Receiver<Response>;
 }
 
-/// What a client asks.
+/// A request from a client.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Request {
-    /// Read a key.
+    /// Reads a key.
     Get {
-        /// The key's bucket; `None` for `default`.
+        /// The key's bucket. `None` means `default`.
         bucket: Option<String>,
         /// The key, 1 byte to 4 KiB.
         key: Bytes,
-        /// Level, strictness, timeout.
+        /// The consistency level, timeout and other options.
         options: RequestOptions,
-        /// What this one member itself holds, asking nobody else and repairing nothing.
+        /// Reads only this node's own copy, without contacting peers and without read repair.
         local: bool,
-        /// Return [`CausalMetadata`] too: for instruments that measure the cluster.
+        /// Also returns the [`CausalMetadata`], for tools that measure the cluster.
         include_metadata: bool,
-        /// The session that it is part of.
+        /// The session token, if the request belongs to a session.
         session: Option<WireSessionToken>,
-        /// If the session depends on writes that are lost for good, give them up for all sessions and answer.
+        /// If the session depends on permanently lost writes, abandons those writes for all sessions and
+        /// serves the read.
         accept_loss: bool,
     },
-    /// Write a value, or a tombstone where `value` is `None`.
+    /// Writes a value, or a tombstone if `value` is `None`.
     Put {
-        /// The key's bucket; `None` for `default`.
+        /// The key's bucket. `None` means `default`.
         bucket: Option<String>,
         /// The key, 1 byte to 4 KiB.
         key: Bytes,
-        /// The value; `None` deletes.
+        /// The value. `None` deletes the key.
         value: Option<Bytes>,
-        /// The sealed context of what the client has seen of the key. In a bucket of siblings a delete needs one; where the
-        /// last writer wins none is taken.
+        /// The sealed causal context of the versions that the client has seen. In a bucket with siblings, a
+        /// delete requires a context. An LWW bucket does not accept one.
         context: Option<Bytes>,
-        /// Level, strictness, timeout.
+        /// The consistency level, timeout and other options.
         options: RequestOptions,
-        /// The session that it is part of.
+        /// The session token, if the request belongs to a session.
         session: Option<WireSessionToken>,
     },
-    /// The members this member knows.
+    /// Returns this node's member list.
     Members,
-    /// Who owns which partition.
+    /// Returns the replicas of each partition.
     Ring {
-        /// For the keys of which bucket; `None` for `default`.
+        /// The bucket whose placement is returned. `None` means `default`.
         bucket: Option<String>,
     },
-    /// Where one key lives.
+    /// Returns the position, partition and preference list of a key.
     Locate {
-        /// The key's bucket; `None` for `default`.
+        /// The key's bucket. `None` means `default`.
         bucket: Option<String>,
         /// The key.
         key: Bytes,
     },
-    /// One page of all that this one member itself holds.
+    /// Returns one page of the records that this node stores.
     Dump {
         /// The previous page's `next`, or `None` for the first page.
         after: Option<Bytes>,
     },
-    /// Run one round of anti-entropy with every member that may hold what this one lacks, or with some.
+    /// Runs one round of anti-entropy with the peers and partitions in the scope.
     Repair(RepairScope),
-    /// When this member's trees were last equal to those of others.
+    /// Returns when this node's Merkle trees were last compared with, and equal to, those of its peers.
     AntiEntropy {
-        /// Of this partition; of all if `None`.
+        /// The partition to report. `None` means all partitions.
         partition: Option<u16>,
     },
-    /// What this member counts and measures.
+    /// Returns this node's metrics.
     Metrics,
-    /// What became of the members since the last answer: waits until something did.
+    /// A long poll for membership changes since the previous response.
     Watch {
-        /// The last answer's `cursor`, or `None` for a first answer, which comes at once.
+        /// The `cursor` of the previous response. With `None`, the node responds immediately with its member
+        /// list.
         after: Option<WatchCursor>,
-        /// Milliseconds after which it is answered even if nothing has happened.
+        /// The maximum time to wait for a change, in milliseconds.
         wait_ms: u32,
     },
-    /// One page of all that this one member has stored, as it is stored.
+    /// Returns one page of this node's data in its storage format.
     Backup {
         /// The previous page's `next`, or `None` for the first page.
         after: Option<Bytes>,
     },
-    /// How the cluster stands.
+    /// Returns the status of the cluster.
     Status,
-    /// Decide who comes and goes. Answered once that is decided; partitions move afterwards.
+    /// Adds, decommissions or removes nodes. The response is sent once the new configuration is decided;
+    /// partitions move afterwards.
     ChangeRing(RingChange),
-    /// Make this member the only voter, because a majority is lost for good.
+    /// Makes this node the only voter, to recover from the permanent loss of a majority of the voters.
     Recover {
-        /// Say whether it would be done, and do nothing.
+        /// Only checks whether the recovery would proceed.
         dry_run: bool,
     },
-    /// Which buckets there are.
+    /// Returns the settings of all buckets.
     Buckets,
-    /// Make a bucket, unless it is there just so.
+    /// Creates a bucket, unless it already exists with the same settings.
     CreateBucket(BucketSettings),
-    /// Change the limits of a bucket.
+    /// Changes the limits of a bucket.
     SetBucket(BucketSettings),
-    /// Is this member admitted, and sure of the ring? Refused if not.
+    /// A readiness check. It fails unless this node has joined the ring and confirmed its configuration.
     Ready,
-    /// Read or change a register.
+    /// Reads or changes a register.
     Register(RegisterRequest),
-    /// An id for a change of a register that nobody else has, from which a client counts on.
+    /// Returns a unique operation id, from which a client derives the ids of its register changes.
     FirstId,
-    /// Have the registers that have lost too many copies go on from what is left.
+    /// Resumes the registers that have lost too many replicas, from the copies that remain.
     Salvage {
-        /// Say which these are, and do nothing.
+        /// Only reports the affected partitions.
         dry_run: bool,
     },
-    /// A page of keys.
+    /// Returns one page of keys.
     List(ListRequest),
-    /// Which keys have changed.
+    /// A long poll for changed keys.
     Changes(ChangesRequest),
 }
 
-/// What a coordinator answers.
+/// A coordinator's response.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Response {
-    /// To `Get`.
+    /// The response to a get.
     Get(GetResponse),
-    /// To `Put`.
+    /// The response to a put or delete.
     Put(PutResponse),
-    /// To `Members`, in name order.
+    /// The response to `Members`, sorted by name.
     Members(Vec<MemberInfo>),
-    /// To `Ring`.
+    /// The response to `Ring`.
     Ring(RingInfo),
-    /// To `Locate`.
+    /// The response to `Locate`.
     Locate(LocateResponse),
-    /// To `Dump`.
+    /// The response to `Dump`.
     Dump(DumpPage),
-    /// To `Repair`.
+    /// The response to `Repair`.
     Repair(RepairReport),
-    /// To `AntiEntropy`: a line for each tree and member that owns it too, or was compared over it since the start.
+    /// The response to `AntiEntropy`. It has one entry for each replica group and each peer that also
+    /// replicates the group, or was compared for it since this node started.
     AntiEntropy(Vec<AntiEntropyStatus>),
-    /// To `Backup`: a page that the member's own storage knows to read.
+    /// The response to `Backup`.
     Backup {
-        /// The page.
+        /// One page of data, in a format that the node's storage layer can read.
         page: Bytes,
-        /// Give this as `after` for the next page; `None` at the end.
+        /// The `after` for the next page, or `None` on the last page.
         next: Option<Bytes>,
     },
-    /// To anything: it was not (fully) done.
+    /// The request failed, entirely or in part. Any request can get this response.
     Error(ErrorResponse),
-    /// To `Metrics`.
+    /// The response to `Metrics`.
     Metrics(Vec<Metric>),
-    /// To `Watch`.
+    /// The response to `Watch`.
     Watch(WatchResponse),
-    /// To `Status` and `Recover`.
+    /// The response to `Status` and `Recover`.
     Status(Box<ClusterStatus>),
-    /// To `ChangeRing`.
+    /// The response to `ChangeRing`.
     Plan(RebalancePlan),
-    /// To what is about buckets: all of them, in name order.
+    /// The response to all bucket requests: the settings of every bucket, sorted by name.
     Buckets(Vec<BucketSettings>),
-    /// To `Ready`.
+    /// The response to `Ready`.
     Ready,
-    /// To `Register`.
+    /// The response to `Register`.
     Register(RegisterResponse),
-    /// To `FirstId`.
+    /// The response to `FirstId`.
     FirstId(OperationId),
-    /// To `Salvage`: their partitions.
+    /// The response to `Salvage`: the affected partitions.
     Salvage(Vec<u16>),
-    /// To `List`.
+    /// The response to `List`.
     List(ListResponse),
-    /// To `Changes`.
+    /// The response to `Changes`.
     Changes(ChangesResponse),
 }
 
-/// A version's identity: the replica that coordinated it and its number there.
+/// A dot, which identifies a version: the actor id of the replica that coordinated the write, and that
+/// actor's counter.
 pub type WireDot = (u64, u64);
 
-/// The answer to a get.
+/// The response to a get.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct GetResponse {
-    /// The concurrent values, in a stable order; none if the key is absent, deleted or expired.
+    /// The concurrent values, in a stable order. It is empty if the key is missing, deleted or expired.
     pub siblings: Vec<WireSibling>,
-    /// The sealed context of what was returned; empty where the last writer wins.
+    /// The sealed causal context of the returned versions. It is empty in an LWW bucket.
     pub context: Bytes,
-    /// What instruments asked for.
+    /// The causal metadata, if the request asked for it.
     pub metadata: Option<CausalMetadata>,
-    /// What the session's next request is to carry; empty outside of one.
+    /// The sealed session state for the session's next request. It is empty outside a session.
     pub session: Bytes,
-    /// How long it waited for what its session depends on, after enough replicas had answered; `None` if it did not.
+    /// How long the get waited for the session's dependencies after enough replicas had responded. `None` if
+    /// it did not wait.
     pub waited: Option<Duration>,
-    /// If that was asked for.
+    /// Whether the response is stale, if the request asked for that.
     pub staleness: Option<Staleness>,
 }
 
-/// One concurrent value.
+/// One of a key's concurrent values.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct WireSibling {
-    /// The version's identity.
+    /// The dot that identifies the version.
     pub dot: WireDot,
     /// The value.
     pub value: Bytes,
 }
 
-/// The causal facts behind an answer, in the clear.
+/// The causal metadata of a get's response, in unsealed form.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct CausalMetadata {
-    /// Per actor, the number up to which all of its dots are covered.
+    /// The version vector: for each actor, the counter up to which all of its dots are covered.
     pub vv: Vec<WireDot>,
-    /// Single dots covered beyond `vv`.
+    /// The individual dots that are covered beyond `vv`.
     pub dots: Vec<WireDot>,
-    /// Dots of tombstones and of expired values among the versions returned.
+    /// The dots of the tombstones and expired values among the versions that were read.
     pub tombstones: Vec<WireDot>,
-    /// Names of the replicas whose answers were merged.
+    /// The names of the replicas whose responses were merged.
     pub replicas: Vec<String>,
 }
 
-/// The answer to a put or delete.
+/// The response to a put or delete.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct PutResponse {
-    /// The context supplied plus the new version, sealed; empty where the last writer wins.
+    /// The sealed causal context: the one that the client supplied, plus the new version. It is empty in an
+    /// LWW bucket.
     pub context: Bytes,
-    /// The new version's identity.
+    /// The dot that identifies the new version.
     pub dot: WireDot,
-    /// Names of the replicas that had it when the answer was given, fallbacks included.
+    /// The names of the replicas, including fallbacks, that had stored the write when the response was sent.
     pub replicas: Vec<String>,
-    /// What the session's next request is to carry; empty outside of one.
+    /// The sealed session state for the session's next request. It is empty outside a session.
     pub session: Bytes,
 }
 
-/// What a member is believed to be.
+/// A member's liveness, as seen by the responding node.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
 #[serde(rename_all = "kebab-case")]
 pub enum MemberState {
-    /// Answers probes.
+    /// The member responds to probes.
     Alive,
-    /// Did not answer a probe and has not refuted yet.
+    /// The member missed a probe and has not refuted the suspicion yet.
     Suspect,
-    /// Did not answer for long; still owns its partitions.
+    /// The member did not refute a suspicion in time. It still owns its partitions.
     Down,
-    /// Said goodbye; still owns its partitions.
+    /// The member shut down gracefully. It still owns its partitions.
     Left,
 }
 
@@ -339,93 +352,95 @@ impl fmt::Display for MemberState {
     }
 }
 
-/// One line of the view.
+/// One entry of a node's member list.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
 pub struct MemberInfo {
     /// The member's name.
     pub name: String,
-    /// Where it takes clients and members.
+    /// The address at which the member serves clients and peers.
     pub address: SocketAddr,
-    /// What the answering member believes of it.
+    /// The member's liveness, as seen by the responding node.
     pub state: MemberState,
-    /// Raised by the member itself to refute a suspicion.
+    /// A counter that the member raises to refute a suspicion.
     pub incarnation: u64,
-    /// Raised at each of its starts.
+    /// A counter that increases with each start of the member.
     pub generation: u64,
-    /// Why it takes no writes, as far as the answering member knows: its disk is full. Reads go on.
+    /// The reason why the member rejects writes, such as a full disk, if the responding node knows of one.
+    /// The member still serves reads.
     pub refuses_writes: Option<String>,
 }
 
-/// How far a watcher has read one member's changes. It means nothing to another member, nor to the same one after a
-/// restart: they begin anew.
+/// A watcher's position in one node's sequence of membership changes. It is valid only for that node and
+/// until it restarts; otherwise the watch starts over.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub struct WatchCursor {
-    /// Which start of which member.
+    /// Identifies one run of one node.
     pub run: u64,
-    /// How many changes there were until then.
+    /// The number of changes up to this position.
     pub seen: u64,
 }
 
-/// The answer to a watcher.
+/// The response to a membership watch.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct WatchResponse {
-    /// Where to go on.
+    /// The cursor for the next request.
     pub cursor: WatchCursor,
-    /// What the watcher does not know yet.
+    /// The membership information that is new to the watcher.
     pub update: WatchUpdate,
 }
 
-/// What a watcher does not know yet.
+/// The membership information that is new to a watcher.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub enum WatchUpdate {
-    /// All members in name order: for a watcher that comes new, or has missed changes that are no longer kept.
+    /// The full member list, sorted by name. It is sent to a new watcher, or to one that has missed changes
+    /// that are no longer retained.
     Snapshot(Vec<MemberInfo>),
-    /// What happened since, in order; nothing if time was up.
+    /// The changes since the cursor, in order. It is empty if the wait timed out.
     Changes(Vec<MemberChange>),
 }
 
-/// Something that happened to a member, as one member learned it.
+/// A change in a member's state, as observed by one node.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct MemberChange {
-    /// When, in milliseconds since 1970 by the wall clock of the member that tells it.
+    /// The time of the change on the reporting node's wall clock, in milliseconds since the Unix epoch.
     pub at_ms: u64,
-    /// What.
+    /// The kind of change.
     pub kind: MemberChangeKind,
     /// The member's name.
     pub name: String,
-    /// Where it takes clients and members.
+    /// The address at which the member serves clients and peers.
     pub address: SocketAddr,
-    /// Its incarnation then.
+    /// The member's incarnation at that time.
     pub incarnation: u64,
-    /// Its generation then.
+    /// The member's generation at that time.
     pub generation: u64,
-    /// Whose finding it is, where that is known: the accuser of a suspect; the teller itself for a member that it gave
-    /// up after a suspicion ran out, rather than hearing of it.
+    /// The node that detected the change, if known. For a suspicion, this is the accuser. For a down member,
+    /// it is the reporting node if its own suspicion timer expired.
     pub by: Option<String>,
 }
 
-/// What can happen to a member in another's view.
+/// The kind of a membership change.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub enum MemberChangeKind {
-    /// It is there: new, back, or restarted.
+    /// The member became live: it joined, recovered or restarted.
     Up,
-    /// A probe of it failed.
+    /// A probe of the member failed.
     Suspect,
-    /// It proved that it is alive.
+    /// The member refuted a suspicion.
     Refuted,
-    /// It did not refute in time.
+    /// The member did not refute a suspicion in time.
     Down,
-    /// It said goodbye.
+    /// The member shut down gracefully.
     Left,
-    /// Its record changed: its address, its tokens, its version.
+    /// The member's address, tokens or software version changed.
     MetaChanged,
-    /// The telling member itself was believed suspect or down, and refutes it.
+    /// The reporting node was itself considered suspect or down, and has refuted that.
     Accused,
 }
 
 impl MemberChangeKind {
-    /// All of them, in the order of their values.
+    /// All kinds, in declaration order.
     pub const ALL: [Self; 7] =
         [Self::Up, Self::Suspect, Self::Refuted, Self::Down, Self::Left, Self::MetaChanged, Self::Accused];
 }
@@ -444,180 +459,186 @@ impl fmt::Display for MemberChangeKind {
     }
 }
 
-/// Ownership as one member sees it.
+/// The placement of a bucket's partitions, as known to the responding node.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
 pub struct RingInfo {
-    /// `md5` or `byte-ordered`.
+    /// The partitioner: `md5` or `byte-ordered`.
     pub partitioner: String,
-    /// Replicas per key.
+    /// The replication factor.
     pub n: u8,
-    /// Keys are the integers 0 to 255 (preset `four-node`).
+    /// True if the keys are the integers 0 to 255, as in the preset `four-node`.
     pub integer_keys: bool,
-    /// Keys are registers, which are fastest if all clients ask the same owner.
+    /// True if the keys are registers. Register operations are fastest if all clients use the same replica as
+    /// coordinator.
     pub has_registers: bool,
-    /// Names that `owners` point to.
+    /// The member names to which the indices in the preference lists refer.
     pub members: Vec<String>,
-    /// For each partition in ring order its preference list, as indices into `members`.
+    /// The preference list of each partition, in ring order. Each entry is an index into the list of member
+    /// names.
     pub owners: Vec<Vec<u16>>,
 }
 
-/// Where one key lives.
+/// The location of a key.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct LocateResponse {
-    /// Its place on the ring.
+    /// The key's position on the ring.
     pub position: u128,
-    /// Its partition.
+    /// The key's partition.
     pub partition: u16,
-    /// Its preference list.
+    /// The names of the key's primaries, in preference order.
     pub owners: Vec<String>,
-    /// Who stands in, in order.
+    /// The names of the key's fallbacks, in preference order.
     pub fallbacks: Vec<String>,
 }
 
-/// One page of a member's own records.
+/// One page of the records that a node stores.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct DumpPage {
-    /// In ring order, hints last.
+    /// The records in ring order, followed by the hints.
     pub entries: Vec<DumpEntry>,
-    /// Give this as `after` for the next page; `None` at the end.
+    /// The `after` for the next page, or `None` on the last page.
     pub next: Option<Bytes>,
 }
 
-/// One key a member holds.
+/// One key that a node stores.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct DumpEntry {
-    /// The name of its bucket.
+    /// The name of the key's bucket.
     pub bucket: String,
-    /// The key as clients write it.
+    /// The key, in the form that clients use.
     pub key: Bytes,
-    /// Its partition.
+    /// The key's partition.
     pub partition: u16,
-    /// For whom it is parked, if it is a hint.
+    /// The name of the node for which the record is stored, if it is a hint.
     pub hint_for: Option<String>,
-    /// Its versions; `None` is a tombstone, or a value that has expired.
+    /// The key's versions. A value of `None` is a tombstone or an expired value.
     pub versions: Vec<(WireDot, Option<Bytes>)>,
 }
 
-/// What a repair is to be about.
+/// The peers and partitions that a repair covers.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct RepairScope {
-    /// The name of the one member to compare with; all if `None`.
+    /// The name of the only peer to compare with. `None` means all peers.
     pub with: Option<String>,
-    /// The first and the last partition to compare; all if `None`.
+    /// The first and the last partition to compare. `None` means all partitions.
     pub partitions: Option<(u16, u16)>,
 }
 
-/// What a member knows of one of its trees beside another member's, since it was started.
+/// A node's anti-entropy statistics for one replica group and one peer, since the node started.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct AntiEntropyStatus {
-    /// The tree's partition.
+    /// The replica group's partition.
     pub partition: u16,
-    /// How many replicas its keys have.
+    /// The replica group's replication factor.
     pub n: u8,
-    /// The other member.
+    /// The peer's name.
     pub member: String,
-    /// Milliseconds since they were compared.
+    /// The time since the two Merkle trees were last compared, in milliseconds, if they ever were.
     pub compared_ago_ms: Option<u64>,
-    /// Milliseconds since they were equal.
+    /// The time since the two Merkle trees were last found equal, in milliseconds, if they ever were.
     pub clean_ago_ms: Option<u64>,
-    /// Exchanges this member opened over it.
+    /// The number of exchanges that this node started for the replica group.
     pub exchanges: u64,
-    /// Bytes these took, in both directions.
+    /// The bytes that those exchanges transferred, in both directions.
     pub bytes: u64,
-    /// Round trips these took.
+    /// The number of round trips of those exchanges.
     pub round_trips: u64,
-    /// Key states sent in them.
+    /// The number of key states sent in those exchanges.
     pub keys_sent: u64,
-    /// Key states received in them that changed something here.
+    /// The number of key states received in those exchanges that changed this node's data.
     pub keys_received: u64,
 }
 
-/// What a round of anti-entropy did.
+/// The result of a round of anti-entropy.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct RepairReport {
-    /// Exchanges with one other member over all common partitions.
+    /// The number of exchanges. Each covers all partitions shared with one peer.
     pub exchanges: u64,
-    /// Partitions found to differ.
+    /// The number of partitions that differed.
     pub partitions_differed: u64,
-    /// Key states sent to others.
+    /// The number of key states sent to peers.
     pub keys_sent: u64,
-    /// Key states received that changed something here.
+    /// The number of key states received that changed this node's data.
     pub keys_received: u64,
-    /// Members that were not compared with, or not to the end: what they alone hold is missing here.
+    /// The peers with which the comparison failed or did not finish. Data that only they have is still
+    /// missing on this node.
     pub failed: Vec<RepairFailure>,
 }
 
-/// A member that a repair was not finished with.
+/// A peer with which a repair did not finish.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct RepairFailure {
-    /// Its name.
+    /// The peer's name.
     pub member: String,
-    /// How many partitions were to be compared.
+    /// The number of partitions that should have been compared.
     pub partitions: u64,
-    /// For a person.
+    /// A human-readable description of the failure.
     pub reason: String,
 }
 
-/// Why a request was not answered with what was asked.
+/// The response to a request that failed.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ErrorResponse {
-    /// The class, which tells whether a retry is safe.
+    /// The class of the error, which tells whether a retry is safe.
     pub code: ErrorCode,
-    /// For a person.
+    /// A human-readable description of the error.
     pub message: String,
 }
 
 impl ErrorResponse {
-    /// A refusal of this class.
+    /// Creates an error with the given code and message.
     pub fn new(code: ErrorCode, message: impl Into<String>) -> Self {
         Self { code, message: message.into() }
     }
 
-    /// See [`ErrorCode::Invalid`].
+    /// Creates an error with the code [`ErrorCode::Invalid`].
     pub fn invalid(message: impl Into<String>) -> Self {
         Self::new(ErrorCode::Invalid, message)
     }
 
-    /// See [`ErrorCode::WrongKind`].
+    /// Creates an error with the code [`ErrorCode::WrongKind`].
     pub fn wrong_kind(message: impl Into<String>) -> Self {
         Self::new(ErrorCode::WrongKind, message)
     }
 
-    /// See [`ErrorCode::Unavailable`].
+    /// Creates an error with the code [`ErrorCode::Unavailable`].
     pub fn unavailable(message: impl Into<String>) -> Self {
         Self::new(ErrorCode::Unavailable, message)
     }
 
-    /// See [`ErrorCode::Unknown`].
+    /// Creates an error with the code [`ErrorCode::Unknown`].
     pub fn unknown(message: impl Into<String>) -> Self {
         Self::new(ErrorCode::Unknown, message)
     }
 
-    /// See [`ErrorCode::Internal`].
+    /// Creates an error with the code [`ErrorCode::Internal`].
     pub fn internal(message: impl Into<String>) -> Self {
         Self::new(ErrorCode::Internal, message)
     }
 }
 
-/// Classes of refusals.
+/// The class of an error.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub enum ErrorCode {
-    /// The request is wrong; nothing was changed; do not repeat it.
+    /// The request is invalid. Nothing was changed, and a retry would fail again.
     Invalid,
-    /// The key's bucket is of another kind than the request; nothing was changed; do not repeat it.
+    /// The request does not match the kind of the key's bucket. Nothing was changed, and a retry would fail
+    /// again.
     WrongKind,
-    /// Too few replicas can be reached; nothing was changed; safe to retry.
+    /// Too few replicas are reachable. Nothing was changed, and a retry is safe.
     Unavailable,
-    /// Too few replicas answered in time; a write may have been applied.
+    /// Too few replicas responded in time. A write may have been applied.
     Unknown,
-    /// The member cannot serve (its disk fails, it is stopping); a write may have been applied.
+    /// The node cannot serve the request, for example because its disk is failing or it is stopping. A write
+    /// may have been applied.
     Internal,
-    /// No owner that could be reached in time had what the session depends on; safe to retry.
+    /// No replica that responded in time had the session's dependencies. A retry is safe.
     DependencyNotMet,
-    /// No member has what the session depends on, and none will.
+    /// The session's dependencies are permanently lost: no node has them.
     DependencyLost,
-    /// The session's token would be too large; nothing was changed. It shrinks once all owners are up to date.
+    /// The session token would be too large. Nothing was changed. The token shrinks once all replicas are up
+    /// to date.
     TokenTooLarge,
 }
 

@@ -1,4 +1,5 @@
-//! What an acceptor of registers answers, and what it must store before. Storing it is the caller's.
+//! The CASPaxos acceptor for registers: handles requests, and tells the caller what to persist before it
+//! responds.
 
 use std::sync::Arc;
 
@@ -8,10 +9,11 @@ use super::{RegisterState, RegisterVersion, VersionedValue};
 use crate::rule::PaxosRule;
 use crate::{AcceptorReply, AcceptorState, Ballot};
 
-/// All that an acceptor keeps of one register.
+/// An acceptor's persistent state for one register.
 pub type RegisterRecord = AcceptorState<Arc<RegisterState>>;
 
-/// Stands in for all forgotten registers of a group, such as a partition: the highest of what each had.
+/// Summarizes all garbage-collected registers of a group, such as a partition: their highest promised ballot,
+/// version and operation timestamp.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct GcWatermark {
     pub(super) promised: Ballot,
@@ -20,12 +22,12 @@ pub struct GcWatermark {
 }
 
 impl GcWatermark {
-    /// A floor under which new registers start above `version`.
+    /// Returns a watermark that makes new registers start above `version`.
     pub fn of_version(version: RegisterVersion) -> Self {
         Self { version, ..Self::default() }
     }
 
-    /// Has it stand for what `other` does as well.
+    /// Raises each field to at least its value in `other`.
     pub fn raise(&mut self, other: Self) {
         self.promised = self.promised.max(other.promised);
         self.version = self.version.max(other.version);
@@ -33,41 +35,45 @@ impl GcWatermark {
     }
 }
 
-/// What a proposer asks about one register.
+/// A proposer's request about one register.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub enum AcceptorRequest {
-    /// Say what you have accepted, and promise nothing.
+    /// Return the accepted state, without promising anything.
     Read,
-    /// Promise or accept. Who accepts also promises the proposer's next round.
+    /// A prepare or accept request. Accepting a value also promises the proposer's next round.
     Paxos(crate::PaxosRequest<Arc<RegisterState>>),
-    /// All have accepted the register's absence under this ballot: drop the record if that is still so.
+    /// All acceptors have accepted the register's absence under this ballot. Delete the record, unless it has
+    /// accepted another ballot since.
     Purge(Ballot),
 }
 
-/// What an acceptor answers.
+/// An acceptor's response about one register.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub enum AcceptorResponse {
-    /// To `Read`.
+    /// The response to a read: the accepted ballot and state, if any.
     Read(Option<(Ballot, Arc<RegisterState>)>),
-    /// To `Paxos`; with the floor if it promises and has accepted nothing.
+    /// The response to a prepare or accept request. A promise by an acceptor that has accepted nothing
+    /// includes its GC watermark.
     Paxos(crate::PaxosResponse<Arc<RegisterState>>, Option<GcWatermark>),
-    /// To `Purge`.
+    /// The response to a purge request.
     Purged,
 }
 
-/// What is to be done with an answer.
+/// The result of handling a request: the response, and what the caller must persist first.
 #[derive(Debug, Clone, PartialEq, Eq)]
 #[must_use]
 pub struct AcceptorEffect {
-    /// What the proposer is told.
+    /// The response to send to the proposer.
     pub response: AcceptorResponse,
-    /// Whether the record is another now. If it is gone the floor is another too, and the two are stored together.
+    /// True if the record has changed. If it was deleted, the GC watermark has changed too, and both must be
+    /// stored atomically.
     pub is_changed: bool,
-    /// Whether the answer waits until all that was stored so far would survive a loss of power.
+    /// True if the response must wait until all writes so far are durable.
     pub awaits_sync: bool,
 }
 
-/// Answers a proposer from a register's record, if there is one, and the floor of its group.
+/// Handles a proposer's request, given the register's record, if any, and the GC watermark of its group. Both
+/// may be modified.
 pub fn handle_request(
     record: &mut Option<RegisterRecord>,
     watermark: &mut GcWatermark,
@@ -124,19 +130,20 @@ fn handle_paxos(
     AcceptorEffect { response, is_changed: true, awaits_sync: !rule.is_disabled() }
 }
 
-/// What an acceptor that has not voted in this epoch is to store in place of its `own` record, having seen another's; `None` if its own
-/// is as good.
+/// Merges a peer's record during state transfer, for an acceptor that has not voted in this epoch. Returns
+/// `other` if it has a higher accepted ballot than `own` and must replace it, and `None` otherwise.
 pub fn merge_transferred(own: Option<&RegisterRecord>, other: RegisterRecord) -> Option<RegisterRecord> {
     let accepted = |record: &RegisterRecord| record.accepted.as_ref().map(|(ballot, _)| *ballot);
     (accepted(&other) > own.and_then(accepted)).then_some(other)
 }
 
-/// The record with its version raised to `version`, for an acceptor that continues after votes were lost. Returns `None` if
-/// the version is already that high, or if the record was accepted in the current `epoch`, which is after the loss.
+/// Returns the record with its version raised to `version`, for an acceptor that continues after votes were
+/// lost. Returns `None` if the version is already that high, or if the record was accepted in the current
+/// `epoch`, which is after the loss.
 ///
-/// The caller must have merged the copies of all acceptors. The result has the next ballot, so that it prevails over a copy
-/// that was not raised. Acceptors may use different versions: a record of an earlier epoch is never read without a
-/// full round, which chooses one of them.
+/// The caller must have merged the copies of all acceptors. The result has the next ballot, so that it
+/// prevails over a copy that was not raised. Acceptors may use different versions: a record of an earlier
+/// epoch is never read without a full round, which chooses one of them.
 pub fn raise_version(
     record: &RegisterRecord,
     version: RegisterVersion,
@@ -147,12 +154,13 @@ pub fn raise_version(
     Some(AcceptorState { promised: record.promised.max(ballot.next()), accepted })
 }
 
-/// Whether a record holds no value, so that a [sweep](super::RegisterOperation::GarbageCollect) is due one day.
+/// Returns true if the record holds no value, so that it is a candidate for [garbage
+/// collection](super::RegisterOperation::GarbageCollect).
 pub fn is_absent(record: &RegisterRecord) -> bool {
     record.accepted().is_none_or(|it| it.is_absent())
 }
 
-/// The value that a record has accepted, which need not be chosen.
+/// Returns the value that the record has accepted. The value is not necessarily chosen.
 pub fn accepted_value(record: &RegisterRecord) -> Option<VersionedValue> {
     record.accepted()?.current()
 }

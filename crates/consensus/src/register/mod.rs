@@ -1,11 +1,15 @@
-//! Linearizable registers: one CASPaxos for each key, without a log or a leader.
+//! Linearizable registers: one instance of CASPaxos per key, without a log or a leader (Rystsov, "CASPaxos:
+//! Replicated State Machines without logs", 2018).
 //!
-//! A register's [`RegisterState`] is its value, its version, and what came of its latest operations, so that each is carried out once
-//! however often it is sent. A [`Proposer`] reads in one round where a majority agrees, and writes in one round as long as no other
-//! has touched the key. An acceptor [`handle_request`]s from its [`RegisterRecord`]; a [`GcWatermark`] stands in for those it has forgotten.
+//! A register's [`RegisterState`] holds its value, its version and the outcomes of its recent changes, so
+//! that a change is applied at most once however often it is retried. A [`Proposer`] reads in one round trip
+//! if a majority agrees, and writes in one round trip as long as no other proposer has touched the key. An
+//! acceptor handles requests with [`handle_request`], using its [`RegisterRecord`] of the register. A
+//! [`GcWatermark`] summarizes the records that it has garbage-collected.
 //!
-//! The caller says who the acceptors are. When they change it raises the epoch, has acceptors refuse all who go by another one,
-//! and has each new acceptor [`merge_transferred`] so many of the former ones that every majority of them is met.
+//! The caller defines the set of acceptors. When the set changes, the caller must raise the epoch and make
+//! acceptors reject requests from other epochs. Each new acceptor must also merge, with
+//! [`merge_transferred`], the records of enough old acceptors to intersect every old majority.
 
 mod acceptor;
 mod operation;

@@ -1,4 +1,4 @@
-//! What is asked of a register and what comes of it. Types, and the text of an operation's id.
+//! Register operations and their outcomes, and the text format of operation ids.
 
 use std::fmt;
 use std::str::FromStr;
@@ -6,90 +6,98 @@ use std::str::FromStr;
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
-/// Higher after each change of a register than ever before, also if it was deleted in between. From 1; numbers may be skipped.
+/// The version of a register. It starts at 1 and increases with every applied change, even across a delete.
+/// Numbers may be skipped.
 pub type RegisterVersion = u64;
 
-/// What a register holds.
+/// A register's value, with its version.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct VersionedValue {
     /// The bytes that were written.
     pub value: Bytes,
-    /// Of that write.
+    /// The version of the write that set the value.
     pub version: RegisterVersion,
 }
 
-/// What a register must hold for a change to be applied.
+/// The condition that a register must satisfy for a change to be applied.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Expectation {
-    /// Nothing: it was never written, or is deleted.
+    /// The register has no value: it was never written, or was deleted.
     Absent,
-    /// These bytes, whoever wrote them.
+    /// The register has exactly this value, at any version.
     Value(Bytes),
-    /// This very write.
+    /// The register has a value with exactly this version.
     Version(RegisterVersion),
 }
 
-/// What is asked of a register.
+/// An operation on a register.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub enum RegisterOperation {
-    /// What does it hold?
+    /// Reads the value.
     Read,
-    /// Write, compare-and-set, or delete.
+    /// Writes, compares and sets, or deletes the value.
     RegisterUpdate(RegisterUpdate),
-    /// Was this change applied? If not, it never will be.
+    /// Determines whether the change with this id was applied. If it was not, it is cancelled and never will
+    /// be.
     Resolve(OperationId),
-    /// If it holds nothing, have its acceptors forget it.
+    /// Garbage-collects the register's records on all acceptors, if the register has no value.
     GarbageCollect,
 }
 
 /// A write, compare-and-set or delete.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct RegisterUpdate {
-    /// The same each time it is sent.
+    /// The id of the change. It must be the same in every retry.
     pub id: OperationId,
-    /// Its client has the answers to all its changes that were born before this, and will not ask for them again.
-    /// [`RegisterUpdate::KEYED`] for a change with an idempotency key.
+    /// The client has received the outcomes of all its changes that were created before this time, in
+    /// microseconds, and will not retry them. [`RegisterUpdate::KEYED`] marks a change with an idempotency
+    /// key.
     pub acked_before_us: u64,
-    /// `None` if anything will do.
+    /// The condition for applying the change. `None` makes it unconditional.
     pub expect: Option<Expectation>,
-    /// `None` deletes.
+    /// The new value. `None` deletes the register's value.
     pub value: Option<Bytes>,
-    /// What the writer's session had seen. Kept with the value, and not looked into.
+    /// The dependencies of the writer's session. They are stored with the value, and are opaque to this
+    /// crate.
     pub dependencies: Bytes,
 }
 
 impl RegisterUpdate {
-    /// The value of [`acked_before_us`](Self::acked_before_us) that marks `id.client` as an idempotency key. All attempts with that key are
-    /// one change, whatever their `id.born`, for as long as the register remembers the first attempt.
+    /// The value of [`acked_before_us`](Self::acked_before_us) that marks `id.client` as an idempotency key.
+    /// All attempts with that key count as one change, regardless of their [`OperationId::created_at_us`],
+    /// for as long as the register remembers the first attempt.
     pub const KEYED: u64 = u64::MAX;
 }
 
-/// What came of an operation.
+/// The outcome of a register operation.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub enum RegisterOutcome {
-    /// What a read found.
+    /// The value that a read found, if any.
     Found(Option<VersionedValue>),
-    /// The change was applied, now or when it was sent before.
+    /// The change was applied with this version, by this attempt or an earlier one.
     Applied(RegisterVersion),
-    /// It was not applied and never will be; the register holds this, which it did not expect.
+    /// The condition did not hold, so the change was not applied and never will be. Holds the register's
+    /// current value.
     Mismatch(Option<VersionedValue>),
-    /// It was not applied and never will be: it was resolved, or met a mismatch when it was sent before.
+    /// The change was not applied and never will be: it was cancelled by a resolve operation, or its
+    /// condition failed in an earlier attempt.
     Cancelled,
-    /// It will not be applied from now on. Whether it was before is not remembered of changes born up to this time.
+    /// The change will not be applied from now on, but it may have been applied earlier. The register no
+    /// longer remembers the outcomes of changes created up to this time, in microseconds.
     Forgotten(u64),
 }
 
-/// Names one change, however often and wherever it is sent. Its text has check digits.
+/// Identifies one change across all its retries and coordinators. The text format includes check digits.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub struct OperationId {
-    /// Microseconds since 1970, roughly, and different for each change of one client. It decides what a register forgets
-    /// first; no guarantee rests on its being right.
+    /// The approximate creation time in microseconds since the Unix epoch, unique among one client's changes.
+    /// It determines which outcomes a register evicts first. No guarantee depends on its accuracy.
     pub created_at_us: u64,
-    /// Drawn at random.
+    /// A random number that identifies the client.
     pub client: u64,
 }
 
-/// The text is not an operation's id. Nothing was sent.
+/// The string is not a valid operation id.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 #[error("this is not an operation's id: give the one that was printed, whole")]
 pub struct OperationIdError;

@@ -1,4 +1,5 @@
-//! The ballots that a proposer was promised ahead, for the registers it wrote last. To lose one costs a round, and nothing else.
+//! A cache of the ballots that acceptors have promised in advance, for the registers that a proposer wrote
+//! most recently. Losing an entry only costs one round trip.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -6,17 +7,18 @@ use std::sync::Arc;
 use super::RegisterState;
 use crate::Ballot;
 
-/// What an entry takes besides its key and state, in bytes.
+/// The memory overhead of an entry besides its key and state, in bytes.
 const ENTRY_BYTES: usize = 160;
 
-/// A majority has accepted `state` and promised `ballot`. Using it spends it.
+/// A majority has accepted `state` and promised `ballot`. The ballot may be used only once.
 #[derive(Debug)]
 pub(super) struct PreparedBallot {
     pub(super) ballot: Ballot,
     pub(super) state: Arc<RegisterState>,
 }
 
-/// Two generations: when the young one has half of the memory, the old one goes.
+/// A two-generation cache. When the young generation exceeds half of the memory limit, it replaces the old
+/// one.
 #[derive(Debug)]
 pub(super) struct PreparedBallots<K> {
     young: BTreeMap<K, PreparedBallot>,
@@ -30,7 +32,7 @@ impl<K: Ord + AsRef<[u8]>> PreparedBallots<K> {
         Self { young: BTreeMap::new(), old: BTreeMap::new(), young_bytes: 0, bytes_max }
     }
 
-    /// Keeps a ballot for a key that has none.
+    /// Inserts a ballot. The cache must not already have one for `key`.
     pub(super) fn insert(&mut self, key: K, prepared: PreparedBallot) {
         self.young_bytes += entry_size(&key, &prepared);
         self.young.insert(key, prepared);

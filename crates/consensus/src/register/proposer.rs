@@ -1,4 +1,8 @@
-//! All operations that one member proposes. Each register has one round under way at most; what comes meanwhile shares the next.
+//! The CASPaxos proposer, which runs all register operations of one node (Rystsov, "CASPaxos: Replicated
+//! State Machines without logs", 2018).
+//!
+//! Each register has at most one round in flight. Operations that arrive in the meantime are batched into the
+//! next round.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -13,57 +17,63 @@ use super::{
 use crate::rule::PaxosRule;
 use crate::{Ballot, Proposal, ProposalEvent};
 
-/// The most operations that share a round.
+/// The maximum number of operations in one round.
 const BATCH_MAX: usize = 128;
-/// How long a round waits for silent acceptors.
+/// How long a round waits for acceptors that do not respond.
 const ROUND_TIMEOUT: Duration = Duration::from_secs(2);
-/// The longest pause after the first round that failed. It doubles with each further one, so many times.
+/// The base of the randomized backoff after a failed round. It doubles with each consecutive failure, at most
+/// `BACKOFF_DOUBLINGS_MAX` times.
 const BACKOFF_BASE: Duration = Duration::from_millis(2);
 const BACKOFF_DOUBLINGS_MAX: u32 = 7;
-/// By so many rounds a rival is outbid, which goes on by one with each write meanwhile.
+/// How many rounds to jump ahead of a competing proposer, whose round meanwhile increases by one with each
+/// write.
 const PREEMPTION_MARGIN: u64 = 16;
 
-/// Who votes on a register. They are numbered from 0, and are the same as long as the epoch is.
+/// The acceptors of a register. They are numbered from 0, and do not change within an epoch.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub struct AcceptorSet {
-    /// Higher after any change of them.
+    /// The epoch, which increases whenever the set changes.
     pub epoch: u64,
-    /// Up to 8.
+    /// The number of acceptors, at most 8.
     pub count: u8,
 }
 
-/// How an operation ended.
+/// The final result of an operation that was submitted to a proposer.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum ProposerResult {
-    /// A majority holds its outcome. With the dependencies of what the register held then.
+    /// A majority has accepted this outcome. Also holds the session dependencies of the register's value at
+    /// that point.
     Decided(RegisterOutcome, Bytes),
-    /// Its time ran out, and nothing that this proposer sent can apply it.
+    /// The operation timed out, and no message from this proposer can cause it to be applied.
     NotApplied,
-    /// It may have been applied, or may be yet.
+    /// The operation may have been applied, or may still be.
     Unknown,
 }
 
-/// What a proposer is told, and whom it tells what is to be done. `K` names a register, `A` who waits for an operation.
+/// The interface through which a proposer reads the time, sends requests and completes operations. `K` is a
+/// register's key, and `A` is the handle of a caller that waits for an operation.
 pub trait ProposerDriver<K, A> {
-    /// The time on a clock that never goes back.
+    /// Returns the time on a monotonic clock.
     fn now(&self) -> Duration;
-    /// A random time up to `max`.
+    /// Returns a random duration of at most `max`.
     fn jitter(&mut self, max: Duration) -> Duration;
-    /// Who votes on a register now.
+    /// Returns the current acceptors of a register.
     fn acceptors(&self, key: &K) -> AcceptorSet;
-    /// All of them are to be asked this. Their answers go to [`Proposer::handle_response`], with `call`.
+    /// Sends a request to all acceptors of a register. Their responses must be passed to
+    /// [`Proposer::handle_response`] with the same `call`.
     fn broadcast(&mut self, key: &K, call: u64, broadcast: AcceptorRequest);
-    /// An operation is over.
+    /// Completes an operation.
     fn complete(&mut self, responder: A, result: ProposerResult);
 }
 
-/// One start of one member as a proposer.
+/// The proposer for all registers, during one run of one node.
 #[derive(Debug)]
 pub struct Proposer<K, A> {
-    /// Its round is the highest that was used, promised ahead, or heard of.
+    /// This proposer's ballot, with the highest round that it has used, was promised in advance, or has seen
+    /// in a nack.
     last_ballot: Ballot,
     pub(super) prepared: PreparedBallots<K>,
-    /// The registers with something under way, by the number of their latest call, and the other way round.
+    /// The registers with operations in flight, by the id of their latest call. `calls` is the reverse index.
     pub(super) active: BTreeMap<u64, Box<ActiveRegister<K, A>>>,
     calls: BTreeMap<K, u64>,
     last_call: u64,
@@ -74,16 +84,16 @@ pub struct Proposer<K, A> {
 pub(super) struct ActiveRegister<K, A> {
     key: K,
     call: u64,
-    /// In the order in which they came.
+    /// The pending operations, in order of arrival.
     pub(super) waiting: Vec<PendingOperation<A>>,
     phase: RoundPhase,
     acceptors: AcceptorSet,
-    /// One bit for each acceptor that has answered the call, and for each that will not.
+    /// Bitmaps of the acceptors that have responded to the call, and of those that will not respond.
     responded: u8,
     failed: u8,
-    /// When the phase ends at the latest.
+    /// The deadline of the current phase.
     phase_deadline: Duration,
-    /// Rounds that have failed in a row.
+    /// The number of consecutive failed rounds.
     failures: u32,
 }
 
@@ -92,27 +102,31 @@ pub(super) struct PendingOperation<A> {
     pub(super) responder: A,
     operation: RegisterOperation,
     deadline: Duration,
-    /// The call that was under way when it came. Answers to that may be from before.
+    /// The call that was in flight when the operation arrived. Responses to that call may predate the
+    /// operation, so they cannot serve it.
     arrived_during: u64,
-    /// How it ends if the accept that is under way is chosen.
+    /// The operation's result if the accept request in flight is chosen.
     pub(super) proposed: Option<ProposerResult>,
     pub(super) may_be_applied: bool,
 }
 
 #[derive(Debug)]
 enum RoundPhase {
-    /// With the ballot that all answers so far have shown.
+    /// A one-round read. Holds the accepted ballot that all responses so far have reported.
     Reading(Option<Ballot>),
-    /// With the floors that promises have shown.
+    /// A Paxos round. Holds the maximum of the GC watermarks in the promises.
     Voting(Proposal<Arc<RegisterState>>, GcWatermark),
-    /// An absence is chosen under this ballot; it is forgotten once the rest has accepted it too.
+    /// The register's absence was chosen under this ballot. The records are purged once all remaining
+    /// acceptors have accepted it too.
     Collecting(Ballot),
     Backoff,
     Idle,
 }
 
 impl<K: Ord + Clone + AsRef<[u8]>, A> Proposer<K, A> {
-    /// No other proposer ever has the same `member` and `generation`. `cache_bytes` of memory go to writing in one round.
+    /// Creates a proposer. The pair of `member` and `generation` must never be used by another proposer.
+    /// `cache_bytes` limits the memory of the cache of prepared ballots, which enables writes in one round
+    /// trip.
     pub fn new(member: u64, generation: u64, cache_bytes: usize) -> Self {
         Self {
             last_ballot: Ballot { member, generation, ..Ballot::default() },
@@ -124,7 +138,7 @@ impl<K: Ord + Clone + AsRef<[u8]>, A> Proposer<K, A> {
         }
     }
 
-    /// Takes up an operation. It ends once, by `deadline` at the latest.
+    /// Submits an operation. It completes exactly once, by `deadline` at the latest.
     pub fn submit(
         &mut self,
         key: K,
@@ -147,7 +161,8 @@ impl<K: Ord + Clone + AsRef<[u8]>, A> Proposer<K, A> {
         self.advance(register, driver);
     }
 
-    /// Takes in an acceptor's answer, or with `None` that it gives none. Answers may come late, twice, or never.
+    /// Handles the response of acceptor `from`. `None` means that the acceptor will not respond. Responses
+    /// may be late, duplicated or lost.
     pub fn handle_response(
         &mut self,
         call: u64,
@@ -174,17 +189,18 @@ impl<K: Ord + Clone + AsRef<[u8]>, A> Proposer<K, A> {
         self.advance(register, driver);
     }
 
-    /// The register that a call is about, as long as answers to it are of use.
+    /// Returns the key of the register that `call` concerns, or `None` if responses to that call are no
+    /// longer needed.
     pub fn key_of(&self, call: u64) -> Option<&K> {
         self.active.get(&call).map(|it| &it.key)
     }
 
-    /// When to call [`expire`](Self::expire).
+    /// Returns the time at which to call [`expire`](Self::expire).
     pub const fn deadline(&self) -> Option<Duration> {
         self.deadline
     }
 
-    /// Ends the operations, pauses and rounds whose time is over.
+    /// Ends the operations, backoffs and rounds whose deadline has passed.
     pub fn expire(&mut self, driver: &mut impl ProposerDriver<K, A>) {
         let now = driver.now();
         let expired: Vec<_> = self.active.extract_if(.., |_, register| register.deadline() <= now).collect();
@@ -207,7 +223,7 @@ impl<K: Ord + Clone + AsRef<[u8]>, A> Proposer<K, A> {
         self.deadline = Some(self.deadline.map_or(time, |deadline| deadline.min(time)));
     }
 
-    /// Begins a round if one is due, and puts the row back unless it is done.
+    /// Starts a round if one is due, and reinserts the register into `active` unless it has no work left.
     fn advance(&mut self, mut register: Box<ActiveRegister<K, A>>, driver: &mut impl ProposerDriver<K, A>) {
         match (&register.phase, register.waiting.is_empty()) {
             (RoundPhase::Idle, true) => {
@@ -242,7 +258,7 @@ impl<K: Ord + Clone + AsRef<[u8]>, A> Proposer<K, A> {
         driver.broadcast(&register.key, register.call, request);
     }
 
-    /// Proposes at once under a ballot that was promised, or else asks for promises.
+    /// Sends an accept request directly if a prepared ballot is cached, and a prepare request otherwise.
     fn begin_ballot(&mut self, register: &mut ActiveRegister<K, A>, driver: &mut impl ProposerDriver<K, A>) {
         let AcceptorSet { epoch, count } = driver.acceptors(&register.key);
         let (acceptors, epoch) =
@@ -322,7 +338,8 @@ impl<K: Ord + Clone + AsRef<[u8]>, A> Proposer<K, A> {
                 ProposalEvent::Preempted(highest) => {
                     self.last_ballot.round =
                         self.last_ballot.round.max(highest.round.saturating_add(PREEMPTION_MARGIN));
-                    // Every second try follows at once: after a pause the rival's round is no longer known.
+                    // Every second retry is immediate, because after a backoff the competitor's round would
+                    // no longer be known.
                     if register.failures.is_multiple_of(2) {
                         (register.phase, register.failures) = (RoundPhase::Idle, register.failures + 1);
                     } else {
@@ -380,7 +397,8 @@ impl<K, A> ActiveRegister<K, A> {
         self.waiting.iter().map(|it| it.deadline).fold(self.phase_deadline, Duration::min)
     }
 
-    /// Carries out the first operations, among which are all that were proposed before.
+    /// Applies the first `BATCH_MAX` operations to `state`. They include all operations that were proposed
+    /// before.
     fn apply(&mut self, state: &mut RegisterState) {
         for waiting in self.waiting.iter_mut().take(BATCH_MAX) {
             let outcome = state.apply(&waiting.operation);

@@ -1,4 +1,5 @@
-//! What acceptors vote on, and what an operation makes of it. Carries no change out twice.
+//! The register state that acceptors agree on, and the effect of each operation on it. Changes are
+//! deduplicated, so that none is applied twice.
 
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
@@ -9,49 +10,53 @@ use super::{
 };
 use crate::rule::PaxosRule;
 
-/// So many changes are remembered whatever their age. Few in tests, so that short schedules forget.
+/// The number of change outcomes that are kept regardless of age. It is small in tests, so that short
+/// schedules cause evictions.
 const RECENT_CHANGES_MIN: usize = if cfg!(test) { 2 } else { 16 };
-/// And up to so many while they are young.
+/// The maximum number of change outcomes that are kept while they are younger than `RETENTION_US`.
 const RECENT_CHANGES_MAX: usize = 512;
-/// Twice a client's usual timeout, in microseconds.
+/// How long change outcomes are kept, in microseconds: twice a client's default timeout.
 const RETENTION_US: u64 = 10_000_000;
 
-/// One register.
+/// The replicated state of one register: its value, its version, and the outcomes of its recent changes.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct RegisterState {
     value: Option<Bytes>,
     version: RegisterVersion,
     dependencies: Bytes,
-    /// Changes that somebody may ask about again, oldest first.
+    /// The outcomes of changes that a client may still retry, oldest first.
     recent_changes: Vec<RecentChange>,
-    /// Changes born up to this time may have been pushed out of those.
+    /// Changes that were created up to this time, in microseconds, may have been evicted from
+    /// `recent_changes`.
     evicted_until_us: u64,
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 struct RecentChange {
     id: OperationId,
-    /// As [`RegisterUpdate::acked_before_us`]: this entry stands for those changes too.
+    /// See [`RegisterUpdate::acked_before_us`]. This entry also covers the client's changes from before this
+    /// time.
     acked_before_us: u64,
     applied: Option<RegisterVersion>,
 }
 
 impl RegisterState {
-    /// Of a register that a majority knows nothing of. It may be one that they have forgotten.
+    /// Returns the initial state of a register for which a majority has no record. The register may have been
+    /// garbage-collected, so the state starts from the GC watermark.
     pub(super) fn from_watermark(watermark: GcWatermark) -> Self {
         let watermark =
             if PaxosRule::StartAboveWatermark.is_disabled() { GcWatermark::default() } else { watermark };
         Self { version: watermark.version, evicted_until_us: watermark.created_at_us, ..Self::default() }
     }
 
-    /// What must outlast it.
+    /// Returns the GC watermark that must remain after this register is garbage-collected.
     pub(super) fn watermark(&self) -> GcWatermark {
         let created_at_us =
             self.recent_changes.last().map_or(0, |it| it.id.created_at_us).max(self.evicted_until_us);
         GcWatermark { version: self.version, created_at_us, ..GcWatermark::default() }
     }
 
-    /// This state with `version`, or `None` if its version is already that high.
+    /// Returns this state with `version`, or `None` if its version is already that high.
     pub(super) fn raised_to(&self, version: RegisterVersion) -> Option<Self> {
         (self.version < version).then(|| Self { version, ..self.clone() })
     }
@@ -68,13 +73,13 @@ impl RegisterState {
         self.dependencies.clone()
     }
 
-    /// About how much memory it takes, in bytes.
+    /// Returns the approximate memory use in bytes.
     pub(super) fn memory_size(&self) -> usize {
         let bytes = self.value.as_ref().map_or(0, Bytes::len) + self.dependencies.len();
         size_of::<Self>() + bytes + self.recent_changes.capacity() * size_of::<RecentChange>()
     }
 
-    /// Carries an operation out. The outcome holds once this state, or one made from it, is chosen.
+    /// Applies an operation. The outcome is valid only once this state, or one derived from it, is chosen.
     pub(super) fn apply(&mut self, operation: &RegisterOperation) -> RegisterOutcome {
         match operation {
             RegisterOperation::Read | RegisterOperation::GarbageCollect => {
@@ -122,7 +127,8 @@ impl RegisterState {
         applied.map_or_else(|| RegisterOutcome::Mismatch(self.current()), RegisterOutcome::Applied)
     }
 
-    /// What came of a change; `None` if it surely is new.
+    /// Returns the outcome of a change that is not new, or `None` if the change has certainly not been seen
+    /// before.
     fn previous_outcome(&self, id: OperationId, is_keyed: bool) -> Option<RegisterOutcome> {
         let is_same_change = |known: &&RecentChange| {
             let ignores_time = is_keyed || known.acked_before_us == RegisterUpdate::KEYED;

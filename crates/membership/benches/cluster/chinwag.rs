@@ -1,4 +1,4 @@
-//! chinwag's machine as a subject.
+//! The adapter that runs chinwag's SWIM implementation in the benchmark simulator.
 
 use std::collections::BTreeMap;
 use std::net::{Ipv4Addr, SocketAddr};
@@ -17,13 +17,13 @@ const FIRST_ADDRESS: u32 = 0x0a00_0000;
 pub(crate) struct ChinwagSetup {
     config: ValidatedConfig,
     parameters: ClusterParameters,
-    /// All members, as those that are settled know them.
+    /// The member list of a converged cluster.
     members: Vec<Member>,
 }
 
 pub(crate) struct Chinwag {
     membership: Membership,
-    /// Who opened the exchange that is being answered, and its number there.
+    /// The requester's host and exchange id for the request that is being handled.
     pending_requests: BTreeMap<ExchangeId, (Host, u64)>,
     requests: u64,
 }
@@ -139,7 +139,8 @@ impl Chinwag {
         self.drain(false, effects);
     }
 
-    /// Passes outputs on. A suspicion that begins at a deadline is this member's own; others are hearsay.
+    /// Converts outputs to effects. `from_timer` is true for timers: a suspicion that starts then comes from
+    /// this node's own probe, and not from gossip.
     fn drain(&mut self, from_timer: bool, effects: &mut Effects) {
         while let Some(output) = self.membership.poll() {
             match output {
@@ -175,8 +176,8 @@ fn report(event: &MembershipEvent, from_timer: bool) -> Option<ViewChange> {
     }
 }
 
-/// As a member's record is by default: it was started at a second of its own within the last day, and the system has
-/// chosen its gossip port and drawn its directory's number.
+/// Returns a realistic record: the generation is a start time within one day, the gossip port is ephemeral,
+/// and the directory id looks random.
 fn record(host: Host) -> MemberRecord {
     let scattered = u64::from(host + 1).wrapping_mul(0x9e37_79b9_7f4a_7c15);
     MemberRecord {

@@ -1,22 +1,22 @@
-//! Numbers with what is known of their precision: two standard errors, and how much they were measured on.
+//! Measured values with their uncertainty (two standard errors) and their sample size.
 
 use std::fmt;
 
-/// One measured number.
+/// One measured value.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Estimate {
     pub(crate) value: f64,
     /// Two standard errors.
     noise: f64,
-    /// Trials, or node-hours.
+    /// The sample size, in trials or node-hours.
     pub(crate) n: f64,
     unit: &'static str,
-    /// Whether it says how often something happened.
+    /// True if the value is an event rate.
     is_rate: bool,
 }
 
 impl Estimate {
-    /// The mean of trials.
+    /// Returns the mean of a sample, or `None` if the sample is empty.
     pub(crate) fn mean(sample: &[f64]) -> Option<Self> {
         let n = sample.len() as f64;
         let value = sample.iter().sum::<f64>() / n;
@@ -24,8 +24,8 @@ impl Estimate {
         (n > 0.0).then_some(Self { noise: 2.0 * (variance / n).sqrt(), ..Self::exact(value, n, "") })
     }
 
-    /// A percentile of trials, unless there are too few for one to be beyond it: then it would be their greatest. Its
-    /// noise reaches to the order statistic two standard errors of the rank below.
+    /// Returns a percentile of a sample, or `None` if the sample is so small that the percentile would be its
+    /// maximum. The noise is the distance to the order statistic whose rank is two standard errors lower.
     pub(crate) fn percentile(sample: &[f64], percent: usize) -> Option<Self> {
         let mut sorted = sample.to_vec();
         sorted.sort_by(f64::total_cmp);
@@ -40,19 +40,20 @@ impl Estimate {
         Some(Self { noise, ..Self::exact(value, n as f64, "") })
     }
 
-    /// How often something happened in so many trials or node-hours.
+    /// Returns the rate of `count` events in `n` trials or node-hours.
     pub(crate) fn rate(count: u64, n: f64, unit: &'static str) -> Self {
         let count = count as f64;
         Self { noise: 2.0 * count.sqrt() / n, is_rate: true, ..Self::exact(count / n, n, unit) }
     }
 
-    /// So much of something that sampling does not matter.
+    /// Returns a value whose sample is so large that its error is negligible.
     pub(crate) fn exact(value: f64, n: f64, unit: &'static str) -> Self {
         Self { value, noise: 0.0, n, unit, is_rate: false }
     }
 
-    /// Whether this may well be no more than a number that was measured in the same way on `n`: at most two standard
-    /// errors of the difference above it, if both were the same in truth.
+    /// Returns true if this value is not significantly greater than `other`, which was measured in the same
+    /// way with sample size `n`. The threshold is two standard errors of the difference, assuming equal true
+    /// values.
     pub(crate) fn is_within_noise_of(&self, other: f64, n: f64) -> bool {
         let noise = if self.is_rate {
             let pooled = (self.value * self.n + other * n) / (self.n + n);
@@ -77,7 +78,7 @@ impl fmt::Display for Estimate {
     }
 }
 
-/// Three digits or so.
+/// Formats a value with about three significant digits.
 pub(crate) fn number(value: f64) -> String {
     match value {
         0.0 => "0".to_owned(),

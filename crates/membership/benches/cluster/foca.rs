@@ -1,5 +1,5 @@
-//! foca 2.0 as a subject: `Config::new_lan`, a fixed-width codec, and an announcement that is repeated every second
-//! until somebody answers.
+//! The adapter that runs foca 2.0 in the benchmark simulator. It uses `Config::new_lan` and a fixed-width
+//! codec, and repeats its announcement every second until a peer responds.
 
 use std::collections::BTreeMap;
 use std::num::NonZeroU32;
@@ -14,7 +14,7 @@ use rand::{RngExt, SeedableRng};
 
 use crate::subject::{Effects, Host, Micros, Packet, SECOND, Subject, ViewChange};
 
-/// On the wire an address of 6 bytes and a generation of 8.
+/// A foca identity. It is encoded as a 6-byte address and an 8-byte generation.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 struct Id {
     host: Host,
@@ -52,7 +52,8 @@ enum TimerEvent {
     Announce(Host),
 }
 
-/// foca has timers by the dozen and never takes one back; they fire in order of time, then of setting.
+/// foca sets many timers and never cancels one. They fire in order of deadline, and then in the order in
+/// which they were set.
 #[derive(Default)]
 struct TimerQueue {
     due: BTreeMap<(Micros, u64), TimerEvent>,
@@ -66,11 +67,11 @@ impl TimerQueue {
     }
 }
 
-/// Passes foca's effects on.
+/// Passes foca's effects to the simulator.
 struct FocaDriver<'a> {
     now: Micros,
     timers: &'a mut TimerQueue,
-    /// The longest first pause is drawn from this, so that members that begin together do not go on together.
+    /// If set, randomly shortens each timer, so that nodes that start together do not stay in lockstep.
     phase: Option<&'a mut SmallRng>,
     effects: &'a mut Effects,
 }
@@ -152,7 +153,7 @@ impl Subject for Foca {
     fn handle_packet(&mut self, now: Micros, _from: Host, packet: Packet, effects: &mut Effects) {
         let Packet::Datagram(bytes) = packet else { unreachable!("foca sends datagrams only") };
         let driver = FocaDriver { now, timers: &mut self.timers, phase: None, effects };
-        // What it refuses is out of date, and lost.
+        // foca rejects only stale messages, which can be treated as lost.
         self.instance.handle_data(&bytes, driver).ok();
     }
 
@@ -177,7 +178,7 @@ impl Subject for Foca {
             }
             let driver = FocaDriver { now, timers: &mut self.timers, phase: None, effects };
             match due {
-                // Timers that are out of date are refused.
+                // foca rejects stale timers.
                 TimerEvent::Foca(timer) => self.instance.handle_timer(timer, driver).ok(),
                 TimerEvent::Announce(contact) => self.instance.announce(Id::first(contact), driver).ok(),
             };
@@ -185,7 +186,7 @@ impl Subject for Foca {
     }
 }
 
-/// Identity 14 bytes, member 17, header of a ping or ack 32.
+/// A fixed-width codec: an identity takes 14 bytes, a member 17, and the header of a ping or ack 32.
 struct FixedWidth;
 
 #[derive(Debug, thiserror::Error)]
@@ -220,7 +221,7 @@ impl Codec<Id> for FixedWidth {
     type Error = CodecError;
 
     fn encode_header(&mut self, header: &Header<Id>, mut buf: impl BufMut) -> Result<(), CodecError> {
-        // Two identities, incarnation and kind, and at most one more identity and a number.
+        // Two identities, the incarnation and the kind, plus at most one more identity and a probe number.
         if buf.remaining_mut() < 3 * ID_BYTES + 4 {
             return Err(CodecError);
         }

@@ -1,24 +1,25 @@
-//! What each row is to reach, and how many did.
+//! The goal for each metric, and the tally of goals met and missed.
 
 use crate::estimate::{Estimate, number};
 use crate::metrics::{Baseline, Metric};
 use crate::scenarios::{BenchmarkCase, Measurements};
 
-/// By how much more the load of a member may be in a cluster that nothing is recorded of than in the smallest.
+/// The allowed ratio of a node's load to that in the smallest cluster, for cluster sizes without a recorded
+/// baseline.
 const LOAD_GROWTH_MAX: f64 = 1.05;
 
 #[derive(Clone, Copy, Debug)]
 pub(crate) enum Goal {
-    /// No worse than what another was measured to do.
+    /// No worse than the measured result of another implementation.
     Baseline(Baseline),
-    /// A number that was set, whatever others do.
+    /// A fixed limit, independent of other implementations.
     Fixed(f64),
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Verdict {
     Met,
-    /// Worse than another by no more than the noise of both.
+    /// Worse than the baseline, but within the combined noise of both measurements.
     Even,
     Missed,
 }
@@ -29,7 +30,7 @@ pub(crate) struct Goals {
     met: usize,
     even: Vec<String>,
     missed: Vec<String>,
-    /// The load of a member at each loss, in the first cluster that was measured.
+    /// The load per node at each loss rate, in the first cluster that was measured.
     loads: Vec<(f64, Metric, f64)>,
 }
 
@@ -51,7 +52,7 @@ impl Goal {
 }
 
 impl Goals {
-    /// Remembers the loads of the smallest cluster, which others are held against.
+    /// Records the loads of the smallest cluster, against which larger clusters are compared.
     pub(crate) fn record_loads(&mut self, cell: BenchmarkCase, ours: &Measurements) {
         for row in [Metric::Messages, Metric::Bytes] {
             if let (None, Some(load)) = (self.load(cell.loss, row), ours.get(&row)) {
@@ -60,7 +61,8 @@ impl Goals {
         }
     }
 
-    /// What is to be reached, if anything: what was set, or the better of the others.
+    /// Returns the goal for a metric, if any: its fixed limit, or else the better baseline, or else the limit
+    /// on load growth.
     pub(crate) fn goal(
         &self,
         cell: BenchmarkCase,
@@ -95,7 +97,7 @@ impl Goals {
         self.missed.is_empty()
     }
 
-    /// How many were met, and each that was not.
+    /// Returns the counts of verdicts, followed by one line for each goal that was not met.
     pub(crate) fn summary(&self) -> String {
         let (met, even, missed) = (self.met, self.even.len(), self.missed.len());
         let mut lines = vec![format!("{met} goals met, {even} even, {missed} missed")];

@@ -1,5 +1,6 @@
-//! Detection, dissemination, joining, false alarms and load of simulated clusters, in virtual time: chinwag beside foca
-//! 2.0, which runs in the same simulation, and beside what was recorded of a model of SWIM with Lifeguard.
+//! Benchmarks failure detection, dissemination, joining, false positives and load in simulated clusters, in
+//! virtual time. It compares chinwag with foca 2.0, which runs in the same simulator, and with recorded
+//! results of a model of SWIM with Lifeguard.
 //!
 //! `cargo bench -p chinwag-membership --bench cluster [-- --nodes 100 --loss 0.05 --scenario crash,hold ...]`
 
@@ -25,7 +26,7 @@ use crate::plan::{BenchmarkPlan, Implementation, Scenario, USAGE};
 use crate::scenarios::{BenchmarkCase, Measurements};
 use crate::subject::Subject;
 
-/// Fails if a goal is missed.
+/// Exits with a failure status if a goal is missed.
 fn main() -> ExitCode {
     let result = match BenchmarkPlan::parse(std::env::args().skip(1)) {
         Ok(plan) => run(&plan),
@@ -84,7 +85,7 @@ fn measure<S: Subject>(
     results
 }
 
-/// Progress, beside the table.
+/// The progress of the benchmark, printed to standard error.
 struct Progress {
     done: usize,
     total: usize,
@@ -122,8 +123,8 @@ fn run_scenario<S: Subject>(
     }
 }
 
-/// To standard error, which is not captured with the tables.
+/// Prints a line to standard error, so that it is not captured with the tables.
 fn log(line: &str) {
-    // Nobody may be there to read it.
+    // Standard error may be closed.
     writeln!(io::stderr(), "{line}").ok();
 }

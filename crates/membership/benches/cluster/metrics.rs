@@ -1,10 +1,10 @@
-//! The rows of the table, and what was recorded of others for them.
+//! The metrics that the benchmark reports, and the recorded baselines of other implementations.
 
 use std::fmt;
 
 use crate::estimate::number;
 
-/// One thing that is measured.
+/// One measured quantity, shown as a row of the result table.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) enum Metric {
     FirstSuspicion,
@@ -12,7 +12,7 @@ pub(crate) enum Metric {
     AllViewsMedian,
     AllViewsTail,
     NotAll,
-    /// So many at once.
+    /// Holds the number of nodes that crash simultaneously.
     SeveralMedian(usize),
     SeveralTail(usize),
     JoinMedian,
@@ -63,7 +63,7 @@ impl Metric {
         label.to_owned()
     }
 
-    /// To how many digits after the point others' numbers were recorded.
+    /// Returns the number of decimal places to which the baselines were recorded.
     fn digits(self) -> i32 {
         match self {
             Self::Bytes => 0,
@@ -79,13 +79,13 @@ impl Metric {
         }
     }
 
-    /// The number as it would have been recorded.
+    /// Rounds `value` to the precision of the recorded baselines.
     pub(crate) fn rounded(self, value: f64) -> f64 {
         let scale = 10_f64.powi(self.digits());
         (value * scale).round() / scale
     }
 
-    /// A goal of its own, whatever others reach.
+    /// Returns the metric's fixed limit, if it has one that is independent of other implementations.
     pub(crate) fn goal(self, members: usize) -> Option<f64> {
         match self {
             Self::LongHoldDeaths => Some(0.4),
@@ -95,8 +95,8 @@ impl Metric {
         }
     }
 
-    /// The row that this one is held against in the same cluster, and how many times its number it may be: several crashes
-    /// are to be noticed nearly as soon as one.
+    /// Returns a factor and another metric of the same cluster, whose product is this metric's limit. Several
+    /// simultaneous crashes should be detected almost as fast as one.
     pub(crate) fn relative_goal(self) -> Option<(f64, Self)> {
         match self {
             Self::SeveralMedian(_) => Some((1.5, Self::AllViewsMedian)),
@@ -106,11 +106,11 @@ impl Metric {
     }
 }
 
-/// A number that was measured before.
+/// A previously measured result of another implementation.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Baseline {
     pub(crate) value: f64,
-    /// On how many trials or node-hours.
+    /// The number of trials or node-hours.
     pub(crate) sample_size: f64,
 }
 
@@ -120,19 +120,21 @@ impl fmt::Display for Baseline {
     }
 }
 
-/// Trials or node-hours, and what they gave; at losses of 0, 5 and 20 %. Not a number where nothing was recorded.
+/// A metric, its sample sizes and its values, at loss rates of 0, 5 and 20%. NaN means that nothing was
+/// recorded.
 type BaselineRow = (Metric, [f64; 3], [f64; 3]);
 
 const NONE: f64 = f64::NAN;
-/// Nothing within the five minutes that were simulated.
+/// The event did not happen within the five simulated minutes.
 const NEVER: f64 = f64::INFINITY;
 
 const CRASHES: [f64; 3] = [4_000.0; 3];
 const JOINS: [f64; 3] = [4_000.0; 3];
 const HOURS: [f64; 3] = [200.0; 3];
 
-/// SWIM with Lifeguard, modelled with memberlist's parameters for local networks and without the grace after a
-/// confirmation, in a simulator of the same rules. Its streams carry 22 bytes per member, of which no ring could be built.
+/// Results of a model of SWIM with Lifeguard, in a simulator with the same rules. The model uses memberlist's
+/// LAN parameters and has no grace period after a confirmation. Its streams carry 22 bytes per member, which
+/// would not suffice to build a ring.
 const LIFEGUARD_100: &[BaselineRow] = &[
     (Metric::FirstSuspicion, [20_000.0, 4_000.0, 4_000.0], [1.98, 1.91, 1.76]),
     (Metric::FirstDown, [20_000.0, 4_000.0, 4_000.0], [9.98, 9.91, 9.76]),
@@ -154,7 +156,7 @@ const LIFEGUARD_100: &[BaselineRow] = &[
     (Metric::HoldRemovals, [180.0; 3], [0.122, 0.25, 0.422]),
 ];
 
-/// As above.
+/// Results of the Lifeguard model for 1,000 members.
 const LIFEGUARD_1000: &[BaselineRow] = &[
     (Metric::FirstSuspicion, [200.0; 3], [1.85, 1.81, 1.70]),
     (Metric::FirstDown, [200.0; 3], [13.85, 13.81, 13.70]),
@@ -176,7 +178,8 @@ const LIFEGUARD_1000: &[BaselineRow] = &[
     (Metric::LongHoldRemovals, [250.0; 3], [NONE, 29.0, NONE]),
 ];
 
-/// foca 2.0 where it is too slow to be simulated beside chinwag each time, in the simulator of the model.
+/// Results of foca 2.0 for 1,000 members, where it is too slow to simulate on every run. They were recorded
+/// in the Lifeguard model's simulator.
 const FOCA_1000: &[BaselineRow] = &[
     (Metric::FirstDown, [30.0, 30.0, 3.0], [13.9, 13.9, 13.5]),
     (Metric::AllViewsMedian, [30.0, 30.0, 3.0], [14.6, 14.5, NEVER]),

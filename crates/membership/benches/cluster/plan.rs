@@ -1,4 +1,4 @@
-//! What is run: from the command line, and how often each thing is done unless the command line says.
+//! The benchmark plan: parses the command line, and holds the default number of trials for each scenario.
 
 use std::str::FromStr;
 
@@ -42,11 +42,11 @@ pub(crate) struct BenchmarkPlan {
     pub(crate) scenarios: Vec<Scenario>,
     pub(crate) subjects: Vec<Implementation>,
     pub(crate) seed: u64,
-    /// Trials, or node-hours, in place of the usual number.
+    /// Overrides the default number of trials or node-hours.
     pub(crate) amount: Option<u32>,
 }
 
-/// In clusters of fewer members any number of them crashes at once, and nobody counts the rounds of a goodbye.
+/// Clusters with fewer members than this run the `several` scenario, and skip the `goodbye` scenario.
 const SMALL_CLUSTER: usize = 10;
 
 pub(crate) const USAGE: &str = "\
@@ -64,7 +64,7 @@ impl BenchmarkPlan {
             seed: 1,
             amount: None,
         };
-        // Cargo itself says that this is a benchmark.
+        // Cargo passes `--bench` to every benchmark.
         let mut arguments = arguments.filter(|argument| argument != "--bench");
         while let Some(flag) = arguments.next() {
             let value = arguments.next().ok_or_else(|| format!("{flag} needs a value"))?;
@@ -81,7 +81,7 @@ impl BenchmarkPlan {
         Ok(plan)
     }
 
-    /// How many times [`BenchmarkPlan::amount`] asks for anything.
+    /// Returns the number of runs: the combinations for which [`BenchmarkPlan::amount`] returns a value.
     pub(crate) fn run_count(&self) -> usize {
         let runs = |implementation, members, loss| {
             let is_selected =
@@ -96,7 +96,8 @@ impl BenchmarkPlan {
             .sum()
     }
 
-    /// How many trials or node-hours of a scenario to run; none where it is not asked for or takes too long.
+    /// Returns the number of trials or node-hours to run, or `None` if the scenario was not selected or would
+    /// take too long.
     pub(crate) fn amount(
         &self,
         implementation: Implementation,
@@ -126,12 +127,13 @@ fn chinwag_hundred(scenario: Scenario) -> u32 {
         Scenario::Boot => 50,
         Scenario::Leave => 50,
         Scenario::Steady | Scenario::Slow | Scenario::Hold => 200,
-        // Recorded of a thousand only.
+        // The baseline was recorded only for 1,000 members.
         Scenario::LongHold => 0,
     }
 }
 
-/// Slow members keep a thousand others busy: 7,000 member-seconds of *hold* a second, and 3,000 of *slow*.
+/// Slow members make 1,000 nodes expensive to simulate: one real second covers 7,000 node-seconds of `hold`,
+/// or 3,000 of `slow`.
 fn chinwag_thousand(scenario: Scenario) -> u32 {
     match scenario {
         Scenario::Crash | Scenario::MultipleCrashes | Scenario::Join => 100,
@@ -143,7 +145,7 @@ fn chinwag_thousand(scenario: Scenario) -> u32 {
     }
 }
 
-/// Whether the load grows, and how far an event goes. All views of so many take 11 GB.
+/// Measures only load growth and dissemination time. The member lists of 10,000 nodes take 11 GB.
 fn chinwag_ten_thousand(scenario: Scenario, loss: f64) -> u32 {
     match scenario {
         Scenario::Leave if loss == 0.0 => 10,
@@ -152,7 +154,7 @@ fn chinwag_ten_thousand(scenario: Scenario, loss: f64) -> u32 {
     }
 }
 
-/// It simulates 300,000 member-seconds a second where nothing is lost, and 40,000 where a fifth is.
+/// One real second simulates 300,000 node-seconds of foca without loss, and 40,000 at 20% loss.
 fn foca_hundred(scenario: Scenario, loss: f64) -> u32 {
     let lossy = loss > 0.1;
     match scenario {
@@ -169,8 +171,8 @@ fn foca_hundred(scenario: Scenario, loss: f64) -> u32 {
     }
 }
 
-/// It simulates 110,000 member-seconds a second where nothing is lost, 13,000 at 5 % and 1,000 at 20 %: what takes longest
-/// is recorded.
+/// One real second simulates 110,000 node-seconds of foca without loss, 13,000 at 5% loss and 1,000 at 20%.
+/// The slowest cases use recorded results instead.
 fn foca_thousand(scenario: Scenario, loss: f64) -> u32 {
     match scenario {
         Scenario::Crash | Scenario::Leave if loss == 0.0 => 10,

@@ -1,4 +1,5 @@
-//! What is done to a cluster, and what is measured. Each trial has a cluster of its own.
+//! The benchmark scenarios: the faults that each injects, and the metrics that it measures. Each trial uses a
+//! new cluster.
 
 use std::collections::BTreeMap;
 
@@ -9,19 +10,20 @@ use crate::subject::{Host, Micros, SECOND, Subject};
 
 pub(crate) type Measurements = BTreeMap<Metric, Estimate>;
 
-/// The pause between two rounds of gossip, with both subjects' defaults.
+/// The interval between gossip rounds, with the default settings of both implementations.
 const GOSSIP_ROUND: Micros = SECOND / 5;
 
-/// The unit of what is counted per node-hour.
+/// The unit suffix for sample sizes in node-hours.
 const HOURS: &str = " h";
 
-/// How many seeds the node-hours with held messages are shared among, if that leaves each three cycles of bursts.
+/// The maximum number of seeds over which the `hold` scenario is split. Each seed must get at least three
+/// burst cycles.
 const HOLD_SEEDS_MAX: u32 = 3;
 
-/// How long a steady cluster runs before it counts.
+/// How long a cluster runs before steady-state measurements begin.
 const WARM_UP: Micros = 20 * SECOND;
 
-/// Where and how often.
+/// The parameters of one benchmark case: cluster size, loss rate and random seed.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct BenchmarkCase {
     pub(crate) members: usize,
@@ -49,7 +51,7 @@ impl BenchmarkCase {
     }
 }
 
-/// One settled member stops without a word.
+/// One node of a converged cluster crashes.
 pub(crate) fn crash<S: Subject>(setup: &S::Setup, case: BenchmarkCase, trials: u32) -> Measurements {
     let (mut suspected, mut first, mut last, mut not_all) = (vec![], vec![], vec![], 0);
     for trial in 0..trials {
@@ -76,7 +78,7 @@ pub(crate) fn crash<S: Subject>(setup: &S::Setup, case: BenchmarkCase, trials: u
     ])
 }
 
-/// Two or more settled members, up to all but one, stop at the same moment.
+/// Two or more nodes of a converged cluster, up to all but one, crash simultaneously.
 pub(crate) fn multiple_crashes<S: Subject>(
     setup: &S::Setup,
     case: BenchmarkCase,
@@ -104,7 +106,7 @@ pub(crate) fn multiple_crashes<S: Subject>(
     all
 }
 
-/// A newcomer joins a settled cluster through one random member.
+/// A new node joins a converged cluster through one random member.
 pub(crate) fn join<S: Subject>(setup: &S::Setup, case: BenchmarkCase, trials: u32) -> Measurements {
     let (mut known, mut knows) = (vec![], vec![]);
     let others = case.members - 1;
@@ -141,7 +143,7 @@ pub(crate) fn join<S: Subject>(setup: &S::Setup, case: BenchmarkCase, trials: u3
     ])
 }
 
-/// All members start empty within one second, and join through the first.
+/// All nodes start within one second with empty member lists, and join through the first.
 pub(crate) fn boot<S: Subject>(setup: &S::Setup, case: BenchmarkCase, trials: u32) -> Measurements {
     let mut durations = vec![];
     for trial in 0..trials {
@@ -149,7 +151,7 @@ pub(crate) fn boot<S: Subject>(setup: &S::Setup, case: BenchmarkCase, trials: u3
         let mut starts: Vec<(Micros, Host)> = (1..=case.last_host()).map(|host| (0, host)).collect();
         starts.iter_mut().for_each(|(at, _)| *at = cluster.random_below(SECOND));
         starts.sort_unstable();
-        // The first has somebody to ask as well.
+        // The first node also needs a seed.
         cluster.join(0, 1);
         for (at, host) in starts {
             cluster.run_until(at);
@@ -164,10 +166,11 @@ pub(crate) fn boot<S: Subject>(setup: &S::Setup, case: BenchmarkCase, trials: u3
     measurements([(Metric::Boot, Estimate::mean(&durations))])
 }
 
-/// One settled member says goodbye: a single event, from a single source.
+/// One node of a converged cluster leaves. This measures the dissemination of a single update from a single
+/// source.
 pub(crate) fn leave<S: Subject>(setup: &S::Setup, case: BenchmarkCase, trials: u32) -> Measurements {
     let mut rounds = vec![];
-    // Members leave one after another, as a settled cluster of thousands takes longer to make than to use.
+    // All trials share one cluster, because building a cluster of thousands takes longer than a trial.
     let mut cluster = case.cluster::<S>(setup, 0);
     cluster.start_converged(case.members);
     run_to_random_start(&mut cluster);
@@ -186,7 +189,7 @@ pub(crate) fn leave<S: Subject>(setup: &S::Setup, case: BenchmarkCase, trials: u
     measurements([(Metric::Rounds, Estimate::percentile(&rounds, 50))])
 }
 
-/// Nothing happens; all suspicions and deaths are false.
+/// No node fails, so every suspicion and every down declaration is a false positive.
 pub(crate) fn steady<S: Subject>(setup: &S::Setup, case: BenchmarkCase, node_hours: u32) -> Measurements {
     let mut cluster = case.cluster::<S>(setup, 0);
     let span = run_steadily(&mut cluster, case, node_hours);
@@ -200,7 +203,7 @@ pub(crate) fn steady<S: Subject>(setup: &S::Setup, case: BenchmarkCase, node_hou
     ])
 }
 
-/// A tenth of the members has bursts of 5 s in every 20 s in which each packet takes 1 to 3 s more.
+/// For 5 s in every 20 s, each packet of a tenth of the nodes is delayed by 1 to 3 s.
 pub(crate) fn slow<S: Subject>(setup: &S::Setup, case: BenchmarkCase, node_hours: u32) -> Measurements {
     let trouble = BurstFault::Delay(SECOND, 3 * SECOND);
     let bursts = Bursts { fault: trouble, length: 5 * SECOND, cycle: 20 * SECOND };
@@ -214,7 +217,8 @@ pub(crate) fn slow<S: Subject>(setup: &S::Setup, case: BenchmarkCase, node_hours
     ])
 }
 
-/// A tenth of the members has bursts in which nothing comes or goes while its timers run on.
+/// A tenth of the nodes have bursts during which all their packets are held back, while their timers keep
+/// running.
 pub(crate) fn hold<S: Subject>(
     setup: &S::Setup,
     case: BenchmarkCase,
@@ -240,7 +244,7 @@ pub(crate) fn hold<S: Subject>(
     ])
 }
 
-/// Runs for so many node-hours after a warm-up; returns how many seconds that were.
+/// Runs for `node_hours` after a warm-up, and returns the measured duration in seconds.
 fn run_steadily<S: Subject>(cluster: &mut Cluster<'_, S>, case: BenchmarkCase, node_hours: u32) -> f64 {
     let span = span(case, node_hours);
     cluster.start_converged(case.members);
@@ -250,12 +254,12 @@ fn run_steadily<S: Subject>(cluster: &mut Cluster<'_, S>, case: BenchmarkCase, n
     seconds(span)
 }
 
-/// How long all members run together for so many node-hours.
+/// Returns how long the cluster must run to accumulate `node_hours`.
 fn span(case: BenchmarkCase, node_hours: u32) -> Micros {
     Micros::from(node_hours) * 3_600 * SECOND / case.members as u64
 }
 
-/// Lets a settled cluster run until a random moment, and returns it.
+/// Runs a converged cluster until a random time, and returns that time.
 fn run_to_random_start<S: Subject>(cluster: &mut Cluster<'_, S>) -> Micros {
     let begin = 5 * SECOND + cluster.random_below(SECOND);
     cluster.run_until(begin);

@@ -1,4 +1,5 @@
-//! Virtual time, the network and everybody's view. Knows nothing of any particular protocol.
+//! The benchmark's simulator: virtual time, the network, and each node's view of the cluster. It is
+//! independent of the protocol.
 
 use std::cmp::Ordering;
 use std::collections::{BTreeSet, BinaryHeap};
@@ -8,27 +9,28 @@ use rand::{RngExt, SeedableRng};
 
 use crate::subject::{Effects, Host, MILLISECOND, Micros, Packet, SECOND, Subject, ViewChange};
 
-/// One way, uniform.
+/// The range of the one-way latency, which is uniformly distributed.
 const LATENCY: (Micros, Micros) = (MILLISECOND, 5 * MILLISECOND);
-/// Each settled member is asked something by a client this often.
+/// The interval between client requests to each node of a converged cluster.
 const CLIENT_INTERVAL: Micros = SECOND;
-/// What a round of lost packets costs on a stream.
+/// The delay that one round of retransmissions adds on a stream.
 const RETRANSMISSION: Micros = 50 * MILLISECOND;
-/// Payload of a packet on a stream; what is retransmitted counts as a full one.
+/// The payload size of a stream packet. A retransmitted packet counts as full.
 const STREAM_PACKET_BYTES: usize = 1_200;
-/// The longest datagram that any subject may send.
+/// The maximum size of a datagram for any implementation.
 const DATAGRAM_BYTES_MAX: usize = 1_400;
 
-/// What happens to the packets of slow members during their bursts.
+/// The fault that affects the packets of slow nodes during their bursts.
 #[derive(Clone, Copy, Debug)]
 pub(crate) enum BurstFault {
-    /// Each takes longer, by a uniform draw for each slow end.
+    /// Each packet is delayed by a uniformly random time in this range, once for each slow endpoint.
     Delay(Micros, Micros),
-    /// They wait until the burst ends, while timers go on: the anomaly that Lifeguard is about.
+    /// Packets are held until the burst ends, while timers keep running. This is the anomaly that Lifeguard
+    /// addresses.
     Hold,
 }
 
-/// A tenth of the members, at least one, is slow in bursts, each at its own phase.
+/// Periodic bursts of slowness. They affect a tenth of the nodes, at least one, each with its own phase.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Bursts {
     pub(crate) fault: BurstFault,
@@ -38,7 +40,7 @@ pub(crate) struct Bursts {
 
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Network {
-    /// The chance of each packet to be lost.
+    /// The probability that a packet is lost.
     pub(crate) loss: f64,
     pub(crate) bursts: Option<Bursts>,
 }
@@ -49,32 +51,32 @@ pub(crate) struct Traffic {
     pub(crate) bytes: u64,
 }
 
-/// What was wrongly believed of members that run, by whether they are slow.
+/// False positives about running nodes. Slow and healthy nodes are counted separately.
 #[derive(Debug, Default)]
 pub(crate) struct FalsePositives {
     pub(crate) suspicions: u64,
-    /// How often some observer gave somebody up.
+    /// The number of times that any observer declared a running node down.
     pub(crate) removals: u64,
-    /// Members and lives that were given up by anybody.
+    /// The distinct nodes and incarnations that any observer declared down.
     pub(crate) deaths: BTreeSet<(Host, u64)>,
 }
 
-/// Follows one member into or out of all views.
+/// Tracks when one node enters or leaves the views of its peers.
 #[derive(Debug)]
 pub(crate) struct TrackedNode {
     subject: Host,
-    /// Running observers that have it in view.
+    /// The number of running observers that consider the node live.
     pub(crate) observers: usize,
     pub(crate) first_suspected: Option<Micros>,
     pub(crate) first_gone: Option<Micros>,
     pub(crate) last_gone: Option<Micros>,
-    /// First addition per observer.
+    /// The time at which each observer first saw the node.
     pub(crate) up_at: Vec<Option<Micros>>,
 }
 
 enum SimEvent {
     Packet(Host, Packet),
-    /// A client sends its request, on the same network as everybody.
+    /// A client sends a request, with the same latency as other packets.
     ClientSends,
     ClientRequestArrives,
     Wake,
@@ -102,7 +104,7 @@ impl PartialOrd for Entry {
 }
 
 impl Ord for Entry {
-    /// The heap gives the greatest first: that is the earliest.
+    /// The order is reversed, so that the max-heap yields the earliest entry.
     fn cmp(&self, other: &Self) -> Ordering {
         (other.at, other.number).cmp(&(self.at, self.number))
     }
@@ -110,11 +112,11 @@ impl Ord for Entry {
 
 struct Node<S> {
     subject: Option<S>,
-    /// The wake-up that counts; entries of any other time are out of date.
+    /// The time of the current wake-up. Queue entries for any other time are stale.
     wake: Option<Micros>,
-    /// Where in its cycle of bursts a slow member begins.
+    /// The offset of a slow node in the burst cycle.
     phase: Option<Micros>,
-    /// A bit per member.
+    /// A bitmap of the peers that this node considers live.
     view: Vec<u64>,
     in_view: usize,
     traffic: Traffic,
@@ -125,7 +127,7 @@ pub(crate) struct Cluster<'a, S: Subject> {
     setup: &'a S::Setup,
     network: Network,
     rng: SmallRng,
-    /// Clients draw for themselves, so that they change nobody's fate.
+    /// Clients use a separate generator, so that they do not affect the random choices for the nodes.
     client_rng: SmallRng,
     entries: u64,
     queue: BinaryHeap<Entry>,
@@ -166,7 +168,7 @@ impl<'a, S: Subject> Cluster<'a, S> {
         }
     }
 
-    /// Starts `0..members`, who all know each other.
+    /// Starts the nodes `0..members` as a converged cluster.
     pub(crate) fn start_converged(&mut self, members: usize) {
         for host in (0..).take(members) {
             let seed = self.rng.random();
@@ -190,14 +192,14 @@ impl<'a, S: Subject> Cluster<'a, S> {
         self.apply_effects(host, effects);
     }
 
-    /// The member neither does nor hears anything any more.
+    /// Stops a node, so that it no longer sends or receives.
     pub(crate) fn crash(&mut self, host: Host) {
         let node = self.node(host);
         node.subject = None;
         node.wake = None;
     }
 
-    /// The member says goodbye and stops.
+    /// Makes a node leave gracefully and stop.
     pub(crate) fn leave(&mut self, host: Host) {
         self.with_node(host, |subject, now, effects| subject.leave(now, effects));
         self.crash(host);
@@ -222,7 +224,8 @@ impl<'a, S: Subject> Cluster<'a, S> {
         self.now = until;
     }
 
-    /// Runs until `done`, which is asked every `poll`, or until `deadline`. Returns whether it was done.
+    /// Runs until `done` returns true or `deadline` is reached, checking every `poll`. Returns true if `done`
+    /// did.
     pub(crate) fn run_until_done(
         &mut self,
         deadline: Micros,
@@ -240,7 +243,7 @@ impl<'a, S: Subject> Cluster<'a, S> {
         }
     }
 
-    /// Forgets what was counted so far.
+    /// Resets the false-positive and traffic counters.
     pub(crate) fn reset_counters(&mut self) {
         (self.healthy, self.slow) = (FalsePositives::default(), FalsePositives::default());
         for node in &mut self.nodes {
@@ -269,14 +272,14 @@ impl<'a, S: Subject> Cluster<'a, S> {
         &mut self.nodes[index(host)]
     }
 
-    /// Does the next thing that is due by `until`.
+    /// Processes the next event that is due by `until`. Returns false if there is none.
     fn step(&mut self, until: Micros) -> bool {
         let Some(entry) = self.queue.peek_mut().filter(|entry| entry.at <= until) else { return false };
         let Entry { at, host, event, .. } = std::collections::binary_heap::PeekMut::pop(entry);
         self.now = at;
         match event {
             SimEvent::Packet(from, packet) => match self.held_until(host) {
-                // Those that waited arrive in the order they came.
+                // Held packets are delivered in their original order.
                 Some(end) => self.schedule(end, host, SimEvent::Packet(from, packet)),
                 None => self.with_node(host, |subject, now, effects| {
                     subject.handle_packet(now, from, packet, effects)
@@ -368,7 +371,7 @@ impl<'a, S: Subject> Cluster<'a, S> {
         self.schedule(self.now + delay, to, SimEvent::Packet(from, packet));
     }
 
-    /// What a burst of the member adds to a client's packet.
+    /// Returns the extra delay of a client's packet to a node that is in a burst.
     fn client_delay(&mut self, host: Host) -> Micros {
         match self.network.bursts.map(|bursts| bursts.fault) {
             Some(BurstFault::Delay(min, max)) if self.burst_end(host).is_some() => {
@@ -385,7 +388,7 @@ impl<'a, S: Subject> Cluster<'a, S> {
         }
     }
 
-    /// When the burst ends that the member is in, if it is in one.
+    /// Returns the end of the node's current burst, if it is in one.
     fn burst_end(&self, host: Host) -> Option<Micros> {
         let bursts = self.network.bursts?;
         let into = (self.now + self.nodes[index(host)].phase?) % bursts.cycle;

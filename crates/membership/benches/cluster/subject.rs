@@ -1,7 +1,7 @@
-//! The seam between the simulation and a membership protocol. A subject is sans-IO: it is told the time and who
-//! sent it what, and answers with packets and reports.
+//! The interface between the simulator and a membership protocol. An implementation is sans-IO: it receives
+//! the time and incoming packets, and returns outgoing packets and view changes.
 
-/// Which simulated member.
+/// The index of a simulated node.
 pub(crate) type Host = u32;
 /// Virtual time since the start of the run, in microseconds.
 pub(crate) type Micros = u64;
@@ -9,29 +9,30 @@ pub(crate) type Micros = u64;
 pub(crate) const MILLISECOND: Micros = 1_000;
 pub(crate) const SECOND: Micros = 1_000_000;
 
-/// What travels between members.
+/// A message between nodes.
 #[derive(Debug)]
 pub(crate) enum Packet {
-    /// May be lost.
+    /// An unreliable datagram.
     Datagram(Vec<u8>),
-    /// Opens an exchange over a reliable stream, on which every lost packet costs a retransmission.
+    /// The request of an exchange over a reliable stream, on which every lost packet causes a retransmission.
     Request(u64, Vec<u8>),
-    /// Answers the exchange of that number.
+    /// The response to the exchange with this id.
     Response(u64, Vec<u8>),
 }
 
-/// What a subject says of its own view.
+/// A change in a node's view of the cluster.
 #[derive(Debug)]
 pub(crate) enum ViewChange {
-    /// The member is in the view and counts as there.
+    /// The member is now considered live.
     Up(Host),
-    /// The member counts as there no longer. One life that several observers give up is one death.
+    /// The member is no longer considered live. Reports by several observers about the same `incarnation`
+    /// count as one death.
     Gone { subject: Host, incarnation: u64 },
-    /// A probe round of this observer's own failed, and a suspicion began here.
+    /// The observer's own probe failed, and started a suspicion.
     Suspected(Host),
 }
 
-/// What one input led to.
+/// The outputs that one input caused.
 #[derive(Debug, Default)]
 pub(crate) struct Effects {
     pub(crate) packets: Vec<(Host, Packet)>,
@@ -39,15 +40,15 @@ pub(crate) struct Effects {
 }
 
 pub(crate) trait Subject: Sized {
-    /// What all members of a simulated cluster have in common.
+    /// The data that all nodes of a simulated cluster share.
     type Setup;
 
     const NAME: &'static str;
 
     fn setup(members: usize) -> Self::Setup;
-    /// A member that has long known all of `0..members`, at a random phase of whatever it does periodically.
+    /// Creates a node that already knows all of `0..members`, with its periodic timers at a random phase.
     fn converged(setup: &Self::Setup, host: Host, members: usize, seed: u64, effects: &mut Effects) -> Self;
-    /// A newcomer that knows one other.
+    /// Creates a node that joins through `contact`.
     fn joining(
         setup: &Self::Setup,
         host: Host,
@@ -57,11 +58,11 @@ pub(crate) trait Subject: Sized {
         effects: &mut Effects,
     ) -> Self;
     fn handle_packet(&mut self, now: Micros, from: Host, packet: Packet, effects: &mut Effects);
-    /// A client's request arrives, which is of no interest to most.
+    /// Handles the arrival of a client request. The default implementation ignores it.
     fn handle_client_request(&mut self, _now: Micros, _effects: &mut Effects) {}
-    /// Says goodbye.
+    /// Leaves the cluster gracefully.
     fn leave(&mut self, now: Micros, effects: &mut Effects);
-    /// When `wake` is to be called.
+    /// Returns the time at which to call `wake`.
     fn deadline(&self) -> Option<Micros>;
     fn wake(&mut self, now: Micros, effects: &mut Effects);
 }

@@ -1,4 +1,4 @@
-//! The rows of one cell side by side.
+//! Prints the result table of one benchmark case, with the implementations side by side.
 
 use std::collections::BTreeSet;
 use std::io::{self, Write};
@@ -8,7 +8,7 @@ use crate::goals::{Goal, Goals, Verdict};
 use crate::metrics::{self, Baseline, Metric};
 use crate::scenarios::{BenchmarkCase, Measurements};
 
-/// What is printed before all tables.
+/// The legend that is printed before the tables.
 pub(crate) const LEGEND: &str = "\
 One-way latency 1 to 5 ms, independent loss, a probe a second; virtual time. ± two standard errors (trials or node-hours).
 What has a * was recorded in a simulation of the same rules, see benches/cluster/rows.rs.

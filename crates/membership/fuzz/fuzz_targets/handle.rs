@@ -1,8 +1,8 @@
-//! Feeds a member of a small cluster whatever the fuzzer makes up, as datagrams, requests and responses, with and without
-//! a genuine head, and lets time pass. Nothing may panic, and no datagram that is sent may be too long.
+//! A fuzz target that feeds arbitrary datagrams, requests and responses, with and without a valid header, to
+//! one node of a small cluster, and advances time. The node must not panic or send an oversized datagram.
 //!
-//! `RUSTC_BOOTSTRAP=1 cargo fuzz run handle` in `crates/membership`; `cargo check` in `crates/membership/fuzz` tells
-//! whether it still builds.
+//! Run `RUSTC_BOOTSTRAP=1 cargo fuzz run handle` in `crates/membership`. To check that the target still
+//! builds, run `cargo check` in `crates/membership/fuzz`.
 
 #![no_main]
 
@@ -15,9 +15,9 @@ use chinwag_membership::{
 };
 use libfuzzer_sys::fuzz_target;
 
-/// How many members the one that is fuzzed knows, itself included.
+/// The number of members that the fuzzed node knows, including itself.
 const MEMBERS: u16 = 4;
-/// Version and founding of a datagram; version of an exchange.
+/// The header sizes of a datagram (version and parameters digest) and of an exchange (version).
 const HEAD_BYTES: [usize; 2] = [5, 1];
 
 fuzz_target!(|data: &[u8]| {
@@ -38,7 +38,7 @@ fuzz_target!(|data: &[u8]| {
             2 => SwimInput::Response { exchange, bytes },
             _ => SwimInput::Failed { exchange },
         };
-        // Refusing it is as good as taking it in.
+        // The input may be accepted or rejected.
         machine.handle(now, input).ok();
         drain(&mut machine);
         now = now + Duration::from_millis(10) * u32::from(pause);
@@ -57,7 +57,7 @@ fn drain(machine: &mut Membership) {
     }
 }
 
-/// What a member sends once it probes.
+/// Returns the first datagram that a node sends, which is a probe.
 fn first_datagram(mut machine: Membership) -> Vec<u8> {
     while let Some(due) = machine.deadline() {
         machine.handle_deadline(due);

@@ -1,4 +1,4 @@
-//! What counts as a key, and how keys are read from and shown to people.
+//! Key spaces: which keys are valid, and how keys are parsed and displayed.
 
 use std::borrow::Cow;
 use std::fmt;
@@ -7,21 +7,21 @@ use std::str::FromStr;
 use serde::{Deserialize, Serialize};
 use thiserror::Error;
 
-/// Longest key, in bytes.
+/// The maximum length of a key, in bytes.
 pub const KEY_BYTES_MAX: usize = 4_096;
 
-/// What keys are. Fixed when a cluster is founded.
+/// The set of valid keys. It is fixed when the cluster is bootstrapped.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
 pub enum KeySpace {
     /// Any 1 to [`KEY_BYTES_MAX`] bytes.
     #[default]
     Bytes,
-    /// The integers 0 to 255, written in decimal and kept as one byte.
+    /// The integers 0 to 255, written in decimal and stored as one byte.
     Integers,
 }
 
-/// Why a text is not a key. Nothing was sent; correct the key.
+/// The reason why a key is invalid.
 #[derive(Debug, Clone, PartialEq, Eq, Error)]
 pub enum KeyError {
     /// The key is empty.
@@ -30,23 +30,24 @@ pub enum KeyError {
     /// The key is longer than [`KEY_BYTES_MAX`].
     #[error("the key has {0} bytes; at most {KEY_BYTES_MAX} are allowed")]
     TooLong(usize),
-    /// The cluster's keys are integers and this is none.
+    /// The cluster's keys are integers, and this key is not an integer.
     #[error("the key {0:?} is not an integer; this cluster's keys are the integers 0 to 255")]
     NotAnInteger(String),
-    /// The cluster's keys are integers and this one is out of range.
+    /// The cluster's keys are integers, and this key is outside 0 to 255.
     #[error("the key {0} is out of range; this cluster's keys are the integers 0 to 255")]
     OutOfRange(String),
-    /// One integer has one spelling, or two clients could think of one key as two.
+    /// The integer has a sign or leading zeros. Only the canonical form is accepted, so that clients cannot
+    /// mistake one key for two.
     #[error("write the key {0:?} as {1}, without sign or leading zeros")]
     NotCanonical(String, u8),
 }
 
 impl KeySpace {
-    /// Reads a key as a person or a client wrote it.
+    /// Parses a key as given by a user or a client, and returns its stored form.
     ///
     /// # Errors
     ///
-    /// If the text is not a key of this key space; the message says what to do.
+    /// Returns a [`KeyError`] if `text` is not a key of this key space.
     pub fn parse(self, text: &[u8]) -> Result<Cow<'_, [u8]>, KeyError> {
         if text.is_empty() {
             return Err(KeyError::Empty);
@@ -60,7 +61,7 @@ impl KeySpace {
         }
     }
 
-    /// Shows a key to a person. Bytes that are not printable text are escaped.
+    /// Formats a stored key for display. Bytes that are not printable text are escaped.
     #[must_use]
     pub fn display(self, key: &[u8]) -> String {
         match (self, key) {
@@ -81,7 +82,7 @@ fn parse_integer(text: &str) -> Result<u8, KeyError> {
     match text.parse::<u8>() {
         Ok(key) if key.to_string() == text => Ok(key),
         Ok(key) => Err(KeyError::NotCanonical(text.to_owned(), key)),
-        // All digits, so the only fault left is that the number does not fit.
+        // The text consists of digits, so the only possible error is that the number is out of range.
         Err(_) => Err(KeyError::OutOfRange(text.to_owned())),
     }
 }
@@ -95,7 +96,7 @@ impl fmt::Display for KeySpace {
     }
 }
 
-/// The text names no key space.
+/// The string is not the name of a key space.
 #[derive(Debug, Clone, PartialEq, Eq, Error)]
 #[error("there is no key space {0:?}; use bytes or integers")]
 pub struct KeySpaceError(String);

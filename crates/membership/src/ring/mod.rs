@@ -1,4 +1,8 @@
-//! Ownership: from a key to its position, its partition, and the members that own it. Knows nothing of liveness.
+//! The consistent-hashing ring: maps a key to its position, its partition and its preference list. The ring
+//! does not depend on liveness.
+//!
+//! The ring is divided into equal partitions that are placed by tokens, as in DeCandia et al., "Dynamo:
+//! Amazon's Highly Available Key-value Store", 2007, section 6.2.
 
 mod key_space;
 mod partition;

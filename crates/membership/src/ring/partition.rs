@@ -1,4 +1,4 @@
-//! The equal slices of the ring: how many there are, and which one a position falls into.
+//! Partitions: the equal slices of the ring, and the mapping from a position to its partition.
 
 use std::fmt;
 use std::str::FromStr;
@@ -8,13 +8,13 @@ use thiserror::Error;
 
 use super::position::Position;
 
-/// Most partitions a cluster may be founded with.
+/// The maximum number of partitions of a cluster.
 pub const PARTITIONS_MAX: u32 = 65_536;
 
-/// Partitions per member below which ownership gets uneven.
+/// With fewer partitions per member than this, ownership becomes uneven.
 const PARTITIONS_PER_MEMBER: usize = 10;
 
-/// One of the cluster's partitions: its number, counted clockwise from position 0.
+/// A partition's number, counted clockwise from position 0.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 pub struct PartitionId(pub u16);
 
@@ -24,27 +24,28 @@ impl fmt::Display for PartitionId {
     }
 }
 
-/// How many partitions the ring is cut into: a power of two from 1 to [`PARTITIONS_MAX`], by default 256.
+/// The number of partitions of the ring: a power of two from 1 to [`PARTITIONS_MAX`]. The default is 256.
 ///
-/// Fixed when a cluster is founded: the partition is what is stored, hashed, repaired and handed over.
+/// The number is fixed when the cluster is bootstrapped, because the partition is the unit of storage,
+/// hashing, repair and handoff.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 #[serde(try_from = "u32", into = "u32")]
 pub struct Partitions {
-    /// The number of partitions is 2 to this power, 0 to 16.
+    /// The base-2 logarithm of the number of partitions, 0 to 16.
     bits: u32,
 }
 
-/// The number is not one a ring can be cut into. Choose a power of two in range.
+/// The number of partitions is not a power of two from 1 to [`PARTITIONS_MAX`].
 #[derive(Debug, Clone, PartialEq, Eq, Error)]
 #[error("the number of partitions is a power of two from 1 to {PARTITIONS_MAX}, not {0}")]
 pub struct PartitionsError(String);
 
 impl Partitions {
-    /// Cuts the ring into `count` partitions.
+    /// Divides the ring into `count` partitions.
     ///
     /// # Errors
     ///
-    /// If `count` is not a power of two from 1 to [`PARTITIONS_MAX`].
+    /// Returns an error if `count` is not a power of two from 1 to [`PARTITIONS_MAX`].
     pub fn new(count: u32) -> Result<Self, PartitionsError> {
         if count.is_power_of_two() && count <= PARTITIONS_MAX {
             Ok(Self { bits: count.trailing_zeros() })
@@ -53,7 +54,8 @@ impl Partitions {
         }
     }
 
-    /// The number to found a cluster of `members` with: the least that gives each member about ten partitions.
+    /// Returns the recommended number for a cluster of `members` nodes: the smallest that gives each member
+    /// at least ten partitions, but no less than the default and no more than [`PARTITIONS_MAX`].
     #[must_use]
     pub fn recommended(members: usize) -> Self {
         let wanted = members.saturating_mul(PARTITIONS_PER_MEMBER).max(Self::default().count_usize());
@@ -62,45 +64,46 @@ impl Partitions {
             .expect("a power of two cut off at the greatest one is in range")
     }
 
-    /// Whether ownership stays even among this many members. If not, warn and name [`Partitions::recommended`].
+    /// Returns true if there are enough partitions for even ownership among `members` nodes. If not, the
+    /// caller should warn and suggest [`Partitions::recommended`].
     #[must_use]
     pub fn is_enough_for(self, members: usize) -> bool {
         members.saturating_mul(PARTITIONS_PER_MEMBER) <= self.count_usize()
     }
 
-    /// How many partitions there are.
+    /// Returns the number of partitions.
     #[must_use]
     pub fn count(self) -> u32 {
         1 << self.bits
     }
 
-    /// The partition that `position` falls into.
+    /// Returns the partition that contains `position`.
     #[must_use]
     pub fn of(self, position: Position) -> PartitionId {
-        // A shift by all 128 bits is out of range for the operator; the one partition is number 0.
+        // With a single partition the shift is by 128 bits, which overflows. That partition has number 0.
         let number = position.0.checked_shr(128 - self.bits).unwrap_or(0);
         PartitionId(u16::try_from(number).expect("at most 16 bits are left after the shift"))
     }
 
-    /// The lowest position of `partition`.
+    /// Returns the lowest position of `partition`.
     #[must_use]
     pub fn first(self, partition: PartitionId) -> Position {
         Position(u128::from(partition.0).checked_shl(128 - self.bits).unwrap_or(0))
     }
 
-    /// The highest position of `partition`.
+    /// Returns the highest position of `partition`.
     #[must_use]
     pub fn last(self, partition: PartitionId) -> Position {
         Position(self.first(partition).0 | u128::MAX.checked_shr(self.bits).unwrap_or(0))
     }
 
-    /// Whether a partition of that number exists.
+    /// Returns true if `partition` exists.
     #[must_use]
     pub fn contains(self, partition: PartitionId) -> bool {
         u32::from(partition.0) < self.count()
     }
 
-    /// All partitions, clockwise.
+    /// Returns all partitions in clockwise order.
     pub fn iter(self) -> impl DoubleEndedIterator<Item = PartitionId> + Clone {
         let last = u16::try_from(self.count() - 1).expect("the greatest number of a partition fits 16 bits");
         (0..=last).map(PartitionId)

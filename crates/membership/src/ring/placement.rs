@@ -1,4 +1,5 @@
-//! The ring: which members own each partition, and who stands in for them. A pure function of tokens.
+//! The ring: the preference list of each partition, as a pure function of the members' tokens (DeCandia et
+//! al., "Dynamo: Amazon's Highly Available Key-value Store", 2007).
 
 use std::fmt;
 use std::num::NonZeroU8;
@@ -11,28 +12,29 @@ use super::partition::{PartitionId, Partitions};
 use super::position::Position;
 use crate::identity::NodeId;
 
-/// Most copies a partition may have.
+/// The maximum replication factor.
 pub const N_MAX: u8 = 7;
 
-/// Most fallbacks the ring names per partition: enough for every owner to be down twice over.
+/// The number of fallbacks that the ring keeps per partition beyond [`N_MAX`] primaries. It is enough to
+/// replace every primary twice.
 pub const FALLBACKS_MAX: usize = 16;
 
-/// N: how many members own each partition, 1 to [`N_MAX`], by default 3.
+/// The replication factor N: the number of replicas of each partition, 1 to [`N_MAX`]. The default is 3.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 #[serde(try_from = "u8", into = "u8")]
 pub struct ReplicationFactor(NonZeroU8);
 
-/// The number of copies is out of range.
+/// The replication factor is not a number from 1 to [`N_MAX`].
 #[derive(Debug, Clone, PartialEq, Eq, Error)]
 #[error("n, the number of copies, is 1 to {N_MAX}, not {0}")]
 pub struct ReplicationFactorError(String);
 
 impl ReplicationFactor {
-    /// Checks `n`.
+    /// Validates `n` and returns it as a replication factor.
     ///
     /// # Errors
     ///
-    /// If `n` is 0 or above [`N_MAX`].
+    /// Returns an error if `n` is 0 or greater than [`N_MAX`].
     pub fn new(n: u8) -> Result<Self, ReplicationFactorError> {
         match NonZeroU8::new(n) {
             Some(n) if n.get() <= N_MAX => Ok(Self(n)),
@@ -40,7 +42,7 @@ impl ReplicationFactor {
         }
     }
 
-    /// The number.
+    /// Returns the replication factor as an integer.
     #[must_use]
     pub fn get(self) -> u8 {
         self.0.get()
@@ -84,26 +86,28 @@ impl From<ReplicationFactor> for u8 {
     }
 }
 
-/// Who would own what if tokens alone decided: what a [configuration](crate::topology::ClusterConfiguration) starts from.
+/// The placement of partitions by tokens alone. A [configuration](crate::topology::ClusterConfiguration)
+/// starts from this placement and rebalances it.
 ///
-/// A partition belongs to the first N distinct members met clockwise from its last position, that one included;
-/// the next distinct members are its fallbacks, in order. Liveness has no say.
+/// The primaries of a partition are the first N distinct members clockwise from its last position, inclusive.
+/// The following distinct members are its fallbacks, in order. Liveness is not considered.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Ring {
     partitions: Partitions,
     n: ReplicationFactor,
 
-    /// All members that have a token, in order of their handles.
+    /// All members that have a token, sorted by id.
     members: Vec<NodeId>,
-    /// For each partition in turn, `stride` distinct members clockwise from its last position.
+    /// The concatenated preference lists: for each partition, `stride` distinct members clockwise from its
+    /// last position.
     preference_lists: Vec<NodeId>,
     stride: usize,
 }
 
 impl Ring {
-    /// Places the members. The order in which they are given makes no difference.
+    /// Builds the ring from the members' token positions. The order of `members` does not matter.
     ///
-    /// Where two members have the same token, the one with the lower handle comes first.
+    /// If two members have the same token, the member with the lower id comes first.
     pub fn build(
         partitions: Partitions,
         n: ReplicationFactor,
@@ -125,57 +129,60 @@ impl Ring {
         Self { partitions, n, members, preference_lists, stride }
     }
 
-    /// The preference list: the members that own `partition`, the primary of all first. N of them, or all members
-    /// if there are fewer. Empty for a partition that does not exist.
+    /// Returns the primaries of `partition` in preference order: N members, or all members if there are
+    /// fewer. The slice is empty if the partition does not exist.
     #[must_use]
     pub fn owners(&self, partition: PartitionId) -> &[NodeId] {
         let order = self.preference_list(partition);
         &order[..order.len().min(usize::from(self.n.get()))]
     }
 
-    /// The members that stand in for owners of `partition`, in order; at least [`FALLBACKS_MAX`] if there are as many.
+    /// Returns the fallbacks of `partition` in preference order: at least [`FALLBACKS_MAX`], if the ring has
+    /// enough members.
     #[must_use]
     pub fn fallbacks(&self, partition: PartitionId) -> &[NodeId] {
         &self.preference_list(partition)[self.owners(partition).len()..]
     }
 
-    /// Owners and then fallbacks of `partition`, whatever N is: its first N members are the owners.
+    /// Returns the preference list of `partition`: the primaries, followed by the fallbacks. The list does
+    /// not depend on N.
     #[must_use]
     pub fn preference_list(&self, partition: PartitionId) -> &[NodeId] {
         let start = usize::from(partition.0) * self.stride;
         self.preference_lists.get(start..start + self.stride).unwrap_or(&[])
     }
 
-    /// Whether `member` owns `partition`.
+    /// Returns true if `member` is a primary of `partition`.
     #[must_use]
     pub fn is_owner(&self, partition: PartitionId, member: NodeId) -> bool {
         self.owners(partition).contains(&member)
     }
 
-    /// The partitions the ring is cut into.
+    /// Returns the number of partitions.
     #[must_use]
     pub fn partitions(&self) -> Partitions {
         self.partitions
     }
 
-    /// How many members own each partition, if there are as many.
+    /// Returns the replication factor.
     #[must_use]
     pub fn n(&self) -> ReplicationFactor {
         self.n
     }
 
-    /// All members on the ring, in order of their handles.
+    /// Returns all members on the ring, sorted by id.
     #[must_use]
     pub fn members(&self) -> &[NodeId] {
         &self.members
     }
 }
 
-/// For each partition the first `stride` distinct members clockwise from its last position.
+/// Returns, for each partition, the first `stride` distinct members clockwise from its last position.
 ///
-/// One walk against the clock with a list of the members in which whoever's token is passed moves to the front: the
-/// list is always in the order in which the members are met clockwise from here. Its cost does not depend on how
-/// unevenly the tokens lie, as that of a walk from each partition to its last fallback would.
+/// The function walks the ring once counterclockwise with a move-to-front list of the members: passing a
+/// token moves its member to the front. The list is thus always in clockwise order from the current position.
+/// Unlike a separate walk from each partition, the cost does not depend on how unevenly the tokens are
+/// distributed.
 fn preference_lists(
     partitions: Partitions,
     tokens: &[(Position, NodeId)],
@@ -187,7 +194,7 @@ fn preference_lists(
         let index = order.iter().position(|&other| other == member);
         order[..=index.expect("every token's member is listed")].rotate_right(1);
     };
-    // A lap ahead, for what lies beyond position 0 as seen from the last partition.
+    // A first lap accounts for the tokens that the last partition reaches by wrapping around position 0.
     tokens.iter().rev().for_each(|&(_, member)| move_to_front(&mut order, member));
 
     let mut tokens = tokens.iter().rev().peekable();

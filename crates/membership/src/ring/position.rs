@@ -1,4 +1,4 @@
-//! A place on the ring, and the two ways from a key to its place.
+//! Ring positions, and the two partitioners that map a key to its position.
 
 use std::fmt;
 use std::str::FromStr;
@@ -8,7 +8,7 @@ use thiserror::Error;
 
 use crate::identity::md5_u128;
 
-/// A place on the ring of 2^128 places. Clockwise is upwards, and the last place is followed by the first.
+/// One of the 2^128 positions on the ring. Positions increase clockwise and wrap around.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct Position(pub u128);
 
@@ -24,7 +24,7 @@ impl fmt::Debug for Position {
     }
 }
 
-// Positions are spread evenly over the 128 bits, so a variable-length number would cost more than 16 bytes.
+// Positions are uniformly distributed over 128 bits, so a varint would usually take more than 16 bytes.
 impl Serialize for Position {
     fn serialize<S: serde::Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
         self.0.to_be_bytes().serialize(serializer)
@@ -37,19 +37,20 @@ impl<'de> Deserialize<'de> for Position {
     }
 }
 
-/// How a key gets its position. Fixed when a cluster is founded.
+/// The function that maps a key to its position. It is fixed when the cluster is bootstrapped.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
 pub enum Partitioner {
-    /// The MD5 of the key: spreads any keys evenly.
+    /// The MD5 hash of the key. It distributes any set of keys evenly.
     #[default]
     Md5,
-    /// The key's first 16 bytes, left aligned: keys keep their order on the ring, and their imbalance.
+    /// The key's first 16 bytes, left-aligned. It preserves the order of keys, and also any skew in their
+    /// distribution.
     ByteOrdered,
 }
 
 impl Partitioner {
-    /// The place of `key` on the ring.
+    /// Returns the position of `key` on the ring.
     #[must_use]
     pub fn position(self, key: &[u8]) -> Position {
         match self {
@@ -74,7 +75,7 @@ impl fmt::Display for Partitioner {
     }
 }
 
-/// The text names no partitioner.
+/// The string is not the name of a partitioner.
 #[derive(Debug, Clone, PartialEq, Eq, Error)]
 #[error("there is no partitioner {0:?}; use md5 or byte-ordered")]
 pub struct PartitionerError(String);

@@ -1,4 +1,4 @@
-//! Named settings under which an experiment is known: everything that must be shared, and the members' tokens.
+//! Presets: named sets of cluster parameters and member tokens for experiments.
 
 use std::fmt;
 use std::str::FromStr;
@@ -14,25 +14,25 @@ use super::replicas::ReplicaEntry;
 use super::tokens::Tokens;
 use crate::identity::Name;
 
-/// A set of settings that is chosen by one name.
+/// A named set of cluster parameters and members.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
 pub enum Preset {
-    /// Four members `replica0` to `replica3`, each the first owner of a quarter of the keys 0 to 255.
+    /// Four members, `replica0` to `replica3`. Each is the first primary for a quarter of the keys 0 to 255.
     FourNode,
 }
 
 impl Preset {
-    /// Into how many partitions the ring is cut.
+    /// Returns the number of partitions.
     #[must_use]
     pub fn partitions(self) -> Partitions {
         match self {
-            // One per key.
+            // One partition per key.
             Self::FourNode => Partitions::default(),
         }
     }
 
-    /// How keys get their positions.
+    /// Returns the partitioner.
     #[must_use]
     pub fn partitioner(self) -> Partitioner {
         match self {
@@ -40,7 +40,7 @@ impl Preset {
         }
     }
 
-    /// What keys are.
+    /// Returns the key space.
     #[must_use]
     pub fn key_space(self) -> KeySpace {
         match self {
@@ -48,7 +48,7 @@ impl Preset {
         }
     }
 
-    /// How many members own each key.
+    /// Returns the replication factor.
     #[must_use]
     pub fn n(self) -> ReplicationFactor {
         match self {
@@ -56,7 +56,7 @@ impl Preset {
         }
     }
 
-    /// The members and their tokens, in the order of the preset's table.
+    /// Returns the members and their tokens, in the order in which the preset defines them.
     #[must_use]
     pub fn members(self) -> Vec<(Name, Tokens)> {
         match self {
@@ -72,11 +72,12 @@ impl Preset {
         }
     }
 
-    /// Whether a file lists the preset's members, in any order.
+    /// Checks that `replicas` lists exactly the preset's members, in any order.
     ///
     /// # Errors
     ///
-    /// If a name is missing or belongs to nobody; the message has the names to write.
+    /// Returns [`PresetError::MemberMismatch`] if a name is missing or unknown. The message lists the
+    /// expected names.
     pub fn check(self, replicas: &[ReplicaEntry]) -> Result<(), PresetError> {
         let mut found: Vec<&Name> = replicas.iter().map(|it| &it.name).collect();
         found.sort_unstable();
@@ -88,17 +89,18 @@ impl Preset {
         Err(PresetError::MemberMismatch { preset: self, members: self.names(), listed })
     }
 
-    /// Its members in words.
+    /// Returns the members' names, separated by commas.
     fn names(self) -> String {
         let names = self.members().into_iter().map(|(name, _)| name.to_string());
         names.collect::<Vec<_>>().join(", ")
     }
 
-    /// The tokens of the member called `name`.
+    /// Returns the tokens of the member called `name`.
     ///
     /// # Errors
     ///
-    /// If the preset has no such member; the message names those it has.
+    /// Returns [`PresetError::UnknownMember`] if the preset has no such member. The message lists the
+    /// preset's members.
     pub fn tokens(self, name: &Name) -> Result<Tokens, PresetError> {
         let members = self.members();
         match members.iter().find(|(member, _)| member == name) {
@@ -110,30 +112,30 @@ impl Preset {
     }
 }
 
-/// The preset, or the member of it, does not exist. Nothing was changed; choose one that does.
+/// An unknown preset, or a member name that does not match the preset.
 #[derive(Debug, Clone, PartialEq, Eq, Error)]
 pub enum PresetError {
-    /// The text names no preset.
+    /// The string is not the name of a preset.
     #[error("there is no preset {0:?}; use four-node")]
     Unknown(String),
-    /// The preset has other members.
+    /// The preset has no member of this name.
     #[error("the preset {preset} has no member {name}; its members are {members}")]
     UnknownMember {
         /// The preset that was chosen.
         preset: Preset,
-        /// The name that it lacks.
+        /// The unknown name.
         name: Name,
-        /// The names it has, separated by commas.
+        /// The preset's member names, separated by commas.
         members: String,
     },
-    /// A file lists others than the preset's members.
+    /// The replicas file does not list exactly the preset's members.
     #[error("the preset {preset} needs one line for each of {members}, and the file has {listed}")]
     MemberMismatch {
         /// The preset that was chosen.
         preset: Preset,
-        /// The names it has, separated by commas.
+        /// The preset's member names, separated by commas.
         members: String,
-        /// Those in the file.
+        /// The names in the file, separated by commas.
         listed: String,
     },
 }

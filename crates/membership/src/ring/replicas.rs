@@ -1,4 +1,5 @@
-//! The file that lists a preset's members: `replicas.txt`, one `name ip port` a line. Parses text, opens nothing.
+//! The parser for `replicas.txt`, which lists a preset's members as one `name ip port` per line. The caller
+//! reads the file.
 
 use std::collections::BTreeMap;
 use std::net::{IpAddr, SocketAddr};
@@ -7,56 +8,56 @@ use thiserror::Error;
 
 use crate::identity::{Name, NameError};
 
-/// One line of the file.
+/// One line of the replicas file.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct ReplicaEntry {
     /// The member's name.
     pub name: Name,
-    /// Where its data and clients' endpoint listens.
+    /// The address of the node's endpoint for replication and client traffic.
     pub address: SocketAddr,
 }
 
-/// What is wrong with the file, and in which line, counted from 1. Nothing was read; correct the line.
+/// An error in the replicas file. Line numbers start at 1.
 #[derive(Debug, Clone, PartialEq, Eq, Error)]
 pub enum ReplicasError {
-    /// The line has not exactly three words.
+    /// The line does not have exactly three words.
     #[error("line {line}: expected `name ip port`, found {found:?}")]
     Syntax {
-        /// The number of the line.
+        /// The line number.
         line: usize,
-        /// What it says.
+        /// The content of the line.
         found: String,
     },
-    /// The first word is not a name.
+    /// The first word is not a valid name.
     #[error("line {line}: {reason}")]
     Name {
-        /// The number of the line.
+        /// The line number.
         line: usize,
-        /// What is wrong with the name.
+        /// The reason why the name is invalid.
         reason: NameError,
     },
-    /// The second word is not an address.
+    /// The second word is not an IP address.
     #[error("line {line}: {found:?} is not an IPv4 or IPv6 address")]
     Ip {
-        /// The number of the line.
+        /// The line number.
         line: usize,
-        /// What it says.
+        /// The invalid word.
         found: String,
     },
-    /// The second word is where a member may listen, and nowhere that others could reach.
+    /// The second word is a wildcard address, which a node can listen on but peers cannot connect to.
     #[error("line {line}: nobody can reach a member at {ip}: write the address that the others use")]
     Unspecified {
-        /// The number of the line.
+        /// The line number.
         line: usize,
         /// The address.
         ip: IpAddr,
     },
-    /// The third word is not a port.
+    /// The third word is not a port from 1 to 65535.
     #[error("line {line}: {found:?} is not a port from 1 to 65535")]
     Port {
-        /// The number of the line.
+        /// The line number.
         line: usize,
-        /// What it says.
+        /// The invalid word.
         found: String,
     },
     /// Two lines have the same name or the same address.
@@ -64,18 +65,19 @@ pub enum ReplicasError {
     Duplicate {
         /// The number of the second line.
         line: usize,
-        /// What they share.
+        /// A description of the duplicate name or address.
         what: String,
         /// The number of the first line.
         first: usize,
     },
 }
 
-/// Reads the members from the text of a file, in its order. `#` begins a comment; blank lines are skipped.
+/// Parses the contents of a replicas file, and returns the entries in order. `#` starts a comment, and blank
+/// lines are skipped.
 ///
 /// # Errors
 ///
-/// If a line is not `name ip port`, or repeats a name or an address; the message names the line.
+/// Returns a [`ReplicasError`] if a line is not `name ip port`, or repeats a name or an address.
 pub fn parse_replicas(text: &str) -> Result<Vec<ReplicaEntry>, ReplicasError> {
     let mut replicas = Vec::new();
     let mut first_seen_at = BTreeMap::new();

@@ -1,4 +1,4 @@
-//! A member's places on the ring: derived from its name, or listed by an operator.
+//! Tokens: a member's positions on the ring, either derived from its name or listed by an operator.
 
 use serde::{Deserialize, Serialize};
 use thiserror::Error;
@@ -6,23 +6,24 @@ use thiserror::Error;
 use super::position::Position;
 use crate::identity::{Name, md5_u128};
 
-/// Most tokens one member may have. They travel with its record, and every ring is sorted over all of them.
+/// The maximum number of tokens per member. Tokens are sent with the member's record, and building a ring
+/// sorts all of them.
 pub const TOKENS_MAX: usize = 1_024;
 
-/// Where a member stands on the ring.
+/// A member's positions on the ring. The default is 64 derived tokens.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
 pub enum Tokens {
-    /// Token `i` is `MD5("<name>#<i>")`, for `i` below `count`. More tokens, more even ownership.
+    /// Token `i` is `MD5("<name>#<i>")`, for each `i` below `count`. More tokens make ownership more even.
     Derived {
-        /// How many tokens, 1 to [`TOKENS_MAX`].
+        /// The number of tokens, 1 to [`TOKENS_MAX`].
         count: u16,
     },
-    /// Exactly these.
+    /// An explicit list of positions.
     Explicit(Vec<Position>),
 }
 
-/// The tokens cannot be used. Nothing was changed; give 1 to [`TOKENS_MAX`].
+/// The number of tokens is not within 1 to [`TOKENS_MAX`].
 #[derive(Debug, Clone, PartialEq, Eq, Error)]
 #[error("a member has 1 to {TOKENS_MAX} tokens, not {0}")]
 pub struct TokensError(usize);
@@ -32,7 +33,7 @@ impl Tokens {
     ///
     /// # Errors
     ///
-    /// If there are none or more than [`TOKENS_MAX`].
+    /// Returns an error if there are no tokens, or more than [`TOKENS_MAX`].
     pub fn validate(&self) -> Result<(), TokensError> {
         let count = match self {
             Self::Derived { count } => usize::from(*count),
@@ -41,7 +42,7 @@ impl Tokens {
         if (1..=TOKENS_MAX).contains(&count) { Ok(()) } else { Err(TokensError(count)) }
     }
 
-    /// The positions of the member called `name`.
+    /// Returns the token positions for the member called `name`.
     #[must_use]
     pub fn positions(&self, name: &Name) -> Vec<Position> {
         match self {

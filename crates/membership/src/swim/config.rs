@@ -1,4 +1,4 @@
-//! The machine's settings. Everything here may differ between members; what may not is the founding.
+//! The settings of the SWIM protocol. They may differ between nodes, unlike the cluster parameters.
 
 use std::ops::Deref;
 use std::time::Duration;
@@ -6,56 +6,66 @@ use std::time::Duration;
 use serde::{Deserialize, Serialize};
 use thiserror::Error;
 
-/// Longest interval or timeout that is accepted.
+/// The maximum value of any interval or timeout.
 pub const INTERVAL_MAX: Duration = Duration::from_secs(3_600);
 
-/// Timing and fan-out. The defaults are those measured for local networks of up to a thousand members.
+/// The timing and fan-out of the SWIM protocol. The defaults were tuned by measurement for local networks of
+/// up to 1,000 nodes.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields, default)]
 pub struct Config {
-    /// One member is probed per interval. Detection takes about two intervals and a suspicion.
+    /// The protocol period: one peer is probed per interval. Detecting a failure takes about two intervals
+    /// plus the suspicion timeout. The default is 1 s.
     #[serde(with = "humantime_serde")]
     pub probe_interval: Duration,
-    /// How long a probed member has to answer before others are asked to probe it. Longer than a slow round trip,
-    /// shorter than the interval.
+    /// How long to wait for an ack before starting indirect probes. It should exceed a slow round trip, and
+    /// must be less than `probe_interval`. The default is 500 ms.
     #[serde(with = "humantime_serde")]
     pub probe_timeout: Duration,
-    /// How many members are asked to probe one that did not answer.
+    /// The number of peers asked to probe a member that did not respond, 1 to 16. The default is 3.
     pub indirect_probes: u8,
-    /// A suspicion lasts at least this many probe intervals, times max(1, log10 of the members). Below 4, slow
-    /// members are taken for down ones.
+    /// The minimum suspicion timeout in probe intervals, before it is scaled by max(1, log10(members)). The
+    /// range is 1 to 100, and the default is 4. With less than 4, slow nodes are wrongly declared down.
     pub suspicion_multiplier: u32,
-    /// A suspicion that nobody confirms lasts this many times the least.
+    /// The timeout of an unconfirmed suspicion, as a multiple of the minimum timeout. The range is 1 to 100,
+    /// and the default is 6.
     pub suspicion_stretch: u32,
-    /// Accusers beyond the first that bring a suspicion to its least duration. Fewer will do where fewer are left who are
-    /// not suspects themselves.
+    /// The number of independent confirmations that reduce a suspicion's timeout to the minimum. Fewer
+    /// suffice when too few unsuspected members remain. The range is 1 to 16, and the default is 2.
     pub confirmations: u32,
-    /// How long a suspect has left at least after a confirmation, about one probe interval.
+    /// The minimum time that a suspect has left to refute after a confirmation. It should be about one probe
+    /// interval. The default is 1 s.
     #[serde(with = "humantime_serde")]
     pub confirmation_grace: Duration,
-    /// The worst local health. A member that misses answers it should get waits up to this many more intervals
-    /// before it suspects anybody.
+    /// The maximum local health score (Lifeguard). A node that misses expected responses waits up to this
+    /// many extra probe intervals before it suspects a peer. The range is 1 to 100, and the default is 7.
     pub health_max: u8,
-    /// How often queued updates are sent.
+    /// The interval at which queued updates are gossiped. The default is 200 ms.
     #[serde(with = "humantime_serde")]
     pub gossip_interval: Duration,
-    /// To how many members queued updates are sent each time.
+    /// The number of peers that receive queued updates in each gossip round, 1 to 16. The default is 3.
     pub gossip_members: u8,
-    /// An update is sent this many times ceil(log10 of the members + 1).
+    /// Each update is transmitted this many times ceil(log10(members + 1)). The range is 1 to 100, and the
+    /// default is 4.
     pub retransmit_multiplier: u32,
-    /// How long a down member is still sent gossip, so that it hears of it and refutes.
+    /// How long a down member still receives gossip, so that it can learn of its state and refute it. The
+    /// default is 30 s.
     #[serde(with = "humantime_serde")]
     pub gossip_to_down: Duration,
-    /// How often views are compared with another member; rarer above 32 members.
+    /// The interval between push/pull synchronizations with a random peer. It is scaled up above 32 members.
+    /// The default is 30 s.
     #[serde(with = "humantime_serde")]
     pub sync_interval: Duration,
-    /// How long the answer to an exchange is waited for.
+    /// How long to wait for the response to an exchange. The default is 5 s.
     #[serde(with = "humantime_serde")]
     pub exchange_timeout: Duration,
-    /// The first pause between two attempts to reach a seed or a down member. Doubles, with jitter.
+    /// The initial backoff between attempts to reach a seed or a down member. It doubles with each attempt,
+    /// and is jittered. The default is 500 ms.
     #[serde(with = "humantime_serde")]
     pub contact_backoff_min: Duration,
-    /// The longest such pause. In clusters of more than eight live members, who share the work, both are longer.
+    /// The maximum backoff between attempts to reach a seed or a down member. The default is 4 s. Both
+    /// backoffs are multiplied by live members / 8, rounded down and at least 1, because all live nodes make
+    /// attempts.
     #[serde(with = "humantime_serde")]
     pub contact_backoff_max: Duration,
 }
@@ -83,43 +93,43 @@ impl Default for Config {
     }
 }
 
-/// A setting is out of range. Nothing was started; correct it.
+/// A setting is out of range.
 #[derive(Debug, Clone, PartialEq, Eq, Error)]
 pub enum SwimConfigError {
     /// A duration is zero or longer than [`INTERVAL_MAX`].
     #[error("{field} is {value:?}; it must be more than 0 s and at most {INTERVAL_MAX:?}")]
     Duration {
-        /// The setting.
+        /// The name of the setting.
         field: &'static str,
-        /// Its value.
+        /// The invalid value.
         value: Duration,
     },
     /// A number is zero or too large.
     #[error("{field} is {value}; it must be from 1 to {max}")]
     Number {
-        /// The setting.
+        /// The name of the setting.
         field: &'static str,
-        /// Its value.
+        /// The invalid value.
         value: u32,
-        /// The greatest value.
+        /// The maximum allowed value.
         max: u32,
     },
-    /// One setting must be below another.
+    /// One setting is too large in relation to another.
     #[error("{lower} must be less than {higher}")]
     Order {
         /// The setting that is too large.
         lower: &'static str,
-        /// The setting it must stay below.
+        /// The setting that is its upper bound.
         higher: &'static str,
     },
 }
 
 impl Config {
-    /// Checks the settings and their relations.
+    /// Checks the range of each setting and the relations between settings.
     ///
     /// # Errors
     ///
-    /// If a setting is out of range; the first that is.
+    /// Returns a [`SwimConfigError`] for the first invalid setting.
     pub fn validate(self) -> Result<ValidatedConfig, SwimConfigError> {
         let durations = [
             ("probe_interval", self.probe_interval),
@@ -164,47 +174,50 @@ impl Config {
     }
 }
 
-/// Settings that have been found to be in range.
+/// Settings that have passed [`Config::validate`].
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct ValidatedConfig(Config);
 
 impl ValidatedConfig {
-    /// The least and the greatest duration of a suspicion among `members`.
+    /// Returns the minimum and maximum suspicion timeout in a cluster of `members`.
     pub(super) fn suspicion_timeouts(&self, members: usize) -> (Duration, Duration) {
         let scale = decimal_log(members).max(1.0);
         let min = (self.probe_interval * self.suspicion_multiplier).mul_f64(scale);
         (min, min * self.suspicion_stretch)
     }
 
-    /// How often an update is sent among `members`.
+    /// Returns how many times an update is transmitted in a cluster of `members`.
     pub(super) fn retransmit_limit(&self, members: usize) -> u32 {
         let mut digits = 1;
         while 10_usize.saturating_pow(digits) < members.saturating_add(1) {
             digits += 1;
         }
-        // Where all are told each time, everybody is told twice, whoever of them is gone.
+        // In a small cluster each round goes to all members. Allow two full rounds, whichever members have
+        // failed.
         let two_rounds = u32::try_from(2 * self.gossip_fanout(members)).unwrap_or(u32::MAX);
         (self.retransmit_multiplier * digits).max(two_rounds)
     }
 
-    /// How many members are told each time that there is news: all of a few, as several of them may be gone.
+    /// Returns the number of peers per gossip round. A small cluster gossips to all members, because several
+    /// may have failed.
     pub(super) fn gossip_fanout(&self, members: usize) -> usize {
         if self.is_small_cluster(members) { members } else { self.gossip_members.into() }
     }
 
-    /// Whether the others are so few that several gone at once are most of them.
+    /// Returns true if the cluster is so small that a few simultaneous failures can affect most of it.
     pub(super) fn is_small_cluster(&self, members: usize) -> bool {
         members <= 2 * usize::from(self.gossip_members)
     }
 
-    /// The pause between two push/pull exchanges: stretched by ceil(log2(members / 32)) above 32 members.
+    /// Returns the interval between push/pull exchanges: `sync_interval`, times 1 + ceil(log2(members / 32))
+    /// above 32 members.
     pub(super) fn push_pull_interval(&self, members: usize) -> Duration {
         let doublings = members.div_ceil(32).max(1).next_power_of_two().ilog2();
         self.sync_interval * (doublings + 1)
     }
 
-    /// The pause after the given attempt to reach a seed or a down member, before jitter. Each of `live` members
-    /// tries, so that each may try more rarely.
+    /// Returns the backoff, before jitter, after `attempts` attempts to reach a seed or a down member. All
+    /// `live` nodes make attempts, so the backoff grows with their number.
     pub(super) fn contact_backoff(&self, attempts: u32, live: usize) -> Duration {
         let scale = u32::try_from(live / 8).unwrap_or(u32::MAX).max(1);
         let backoff = self.contact_backoff_min.saturating_mul(1 << attempts.min(16));
@@ -220,7 +233,7 @@ impl Deref for ValidatedConfig {
     }
 }
 
-/// The logarithm to base 10; members are counted in thousands, so that the number is exact.
+/// Returns log10(`members`). Member counts are in the thousands at most, so the conversion to `f64` is exact.
 fn decimal_log(members: usize) -> f64 {
     f64::from(u32::try_from(members).unwrap_or(u32::MAX)).log10()
 }

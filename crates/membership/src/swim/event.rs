@@ -1,4 +1,4 @@
-//! The faces of the machine: what goes in, what comes out, and what it counted.
+//! The interface of the SWIM state machine: its inputs, outputs, events and counters.
 
 use std::net::SocketAddr;
 use std::sync::Arc;
@@ -11,143 +11,155 @@ use super::record::{Incarnation, MemberRecord};
 use super::time::MonotonicTime;
 use crate::identity::{Name, NodeId};
 
-/// Tells exchanges apart: a request over a reliable stream and its one answer.
+/// Identifies an exchange: one request over a reliable stream, and its response.
 ///
-/// The machine numbers those it opens, the shell those that others open to it; the two never meet.
+/// The state machine numbers outgoing exchanges, and the driver numbers incoming ones. The two sets of ids
+/// are independent.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct ExchangeId(pub u64);
 
-/// Everything that can happen to the machine, apart from time.
+/// An input to the state machine. Timers are handled separately.
 #[derive(Clone, Debug)]
 pub enum SwimInput<'a> {
     /// A datagram arrived.
     Datagram {
         /// The sender's gossip address.
         from: SocketAddr,
-        /// What it said.
+        /// The datagram's payload.
         bytes: &'a [u8],
     },
-    /// Somebody opened an exchange to this member. At most one [`SwimOutput::Reply`] answers it, at once.
+    /// A peer opened an exchange to this node. The state machine immediately emits at most one
+    /// [`SwimOutput::Reply`].
     Request {
-        /// The shell's number for it.
+        /// The id that the driver assigned to the exchange.
         exchange: ExchangeId,
-        /// What was asked.
+        /// The encoded request.
         bytes: &'a [u8],
     },
-    /// An exchange that this member opened was answered.
+    /// The response to an outgoing exchange arrived.
     Response {
-        /// The number from [`SwimOutput::Open`].
+        /// The id from [`SwimOutput::Open`].
         exchange: ExchangeId,
-        /// The answer.
+        /// The encoded response.
         bytes: &'a [u8],
     },
-    /// An exchange that this member opened came to nothing.
+    /// An outgoing exchange failed.
     Failed {
-        /// The number from [`SwimOutput::Open`].
+        /// The id from [`SwimOutput::Open`].
         exchange: ExchangeId,
     },
-    /// Join the cluster of these members: the addresses of their data and clients' endpoints. They are tried for
-    /// ever, and again when nobody there is alive. May be given again; this member's own address is passed over.
+    /// Joins the cluster through these seeds. A seed is retried indefinitely, and again whenever no live
+    /// member is known at its address. This input may be repeated. The node's own address is ignored.
     Join {
-        /// Where to ask. At most [`SEEDS_MAX`](super::SEEDS_MAX) are kept.
+        /// The addresses of the seeds' data endpoints. At most [`SEEDS_MAX`](super::SEEDS_MAX) are kept.
         seeds: Vec<SocketAddr>,
     },
-    /// A client's request reached this member, at that time. It need not be told of each, once per probe interval will do: it
-    /// is how the last of several members knows that the others are gone, and not itself cut off.
+    /// A client request reached this node. Reporting one request per probe interval is enough. The last
+    /// survivor of a small cluster uses this input to conclude that its peers have failed, and that it is not
+    /// isolated itself.
     ClientActivity {
-        /// When it came, which may be a while ago.
+        /// The time at which the request arrived, which may be in the past.
         at: MonotonicTime,
     },
-    /// This member is no longer part of the cluster. If it is down it counts as having left: nobody looks for it any more.
+    /// The given member is no longer part of the cluster. If it is down, it is marked as left, so that no
+    /// node tries to reconnect to it.
     MemberRemoved(NodeId),
-    /// Say goodbye. The outputs that follow are the last ones; the machine hears nothing any more.
+    /// Leaves the cluster gracefully. The outputs that follow are the last ones, and further inputs are
+    /// ignored.
     Leave,
-    /// Say that this member cannot go on: the others take it for down at once. Otherwise as [`SwimInput::Leave`].
+    /// Announces that this node has failed, so that peers mark it as down immediately. As after
+    /// [`SwimInput::Leave`], further inputs are ignored.
     Fail,
 }
 
-/// What the shell has to do.
+/// An action that the driver must perform.
 #[derive(Clone, Debug)]
 pub enum SwimOutput {
-    /// Send a datagram, at most [`DATAGRAM_BYTES_MAX`](super::DATAGRAM_BYTES_MAX) long. It may be lost.
+    /// Send a datagram of at most [`DATAGRAM_BYTES_MAX`](super::DATAGRAM_BYTES_MAX) bytes. Delivery may be
+    /// unreliable.
     Datagram {
-        /// A gossip address.
+        /// The recipient's gossip address.
         to: SocketAddr,
-        /// What to send.
+        /// The datagram's payload.
         bytes: Vec<u8>,
     },
-    /// Open an exchange, and answer with [`SwimInput::Response`] or [`SwimInput::Failed`]. An answer that takes longer than
-    /// [`Config::exchange_timeout`](super::Config::exchange_timeout) is not waited for.
+    /// Open an exchange, and report its outcome with [`SwimInput::Response`] or [`SwimInput::Failed`]. The
+    /// state machine stops waiting after [`Config::exchange_timeout`](super::Config::exchange_timeout) at the
+    /// latest.
     Open {
-        /// The machine's number for it.
+        /// The id that the state machine assigned to the exchange.
         exchange: ExchangeId,
-        /// The address of a data and clients' endpoint.
+        /// The address of the peer's data endpoint.
         to: SocketAddr,
-        /// What to ask.
+        /// The encoded request.
         bytes: Vec<u8>,
     },
-    /// Answer an exchange that somebody opened to this member.
+    /// Send the response to an incoming exchange.
     Reply {
-        /// The number from [`SwimInput::Request`].
+        /// The id from [`SwimInput::Request`].
         exchange: ExchangeId,
-        /// The answer.
+        /// The encoded response.
         bytes: Vec<u8>,
     },
-    /// Something happened that others may want to know.
+    /// Notify the rest of the node of a membership event.
     Event(MembershipEvent),
 }
 
-/// What happened to the view. The view itself is in [`Membership::members`](super::Membership::members).
+/// A change in the membership. [`Membership::members`](super::Membership::members) returns the current member
+/// list.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum MembershipEvent {
-    /// A member is alive that was not known, was down or had left, or has been restarted (a higher generation, also
-    /// if nobody noticed that it was gone).
+    /// A member became live: it was unknown, was down or had left, or it restarted with a higher generation.
+    /// A restart is reported even if no node noticed the outage.
     Up {
-        /// What it says of itself.
+        /// The member's record.
         record: Arc<MemberRecord>,
-        /// Its incarnation.
+        /// The member's incarnation.
         incarnation: Incarnation,
     },
-    /// A probe of the member failed, here or elsewhere.
+    /// A member is suspected, because a probe by this node or a peer failed.
     Suspect(MemberIncarnation),
-    /// A suspect has proved that it is alive.
+    /// A suspected member has refuted the suspicion.
     Refuted(MemberIncarnation),
-    /// A member is down; or one came to be known of which that is all that is known.
+    /// A member was declared down, or a previously unknown member was learned of as down.
     Down(MemberIncarnation),
-    /// A member said goodbye.
+    /// A member left the cluster.
     Left(MemberIncarnation),
-    /// A known member's record differs in more than the generation. [`MembershipEvent::Up`] follows if it is alive.
+    /// A known member's record changed in more than its generation and revision. [`MembershipEvent::Up`]
+    /// follows if the member also became live.
     MetadataChanged {
-        /// What it says of itself now.
+        /// The member's new record.
         record: Arc<MemberRecord>,
     },
-    /// Others believed this member to be suspect, down or gone. It has raised its incarnation or its generation.
+    /// Peers had an outdated or negative state for this node, which has refuted it by raising its incarnation
+    /// or generation.
     SelfAccused {
-        /// What they believed.
+        /// The state that the peers had for this node.
         accused_state: LivenessState,
-        /// What this member is now.
+        /// This node's new generation and incarnation.
         incarnation: MemberIncarnation,
     },
-    /// This member cannot be part of the cluster. The shell says why and stops.
+    /// This node cannot be part of the cluster. The driver should report the reason and stop.
     Rejected(JoinRejection),
-    /// A seed was not reached. It will be tried again.
+    /// An attempt to reach a seed failed. The seed will be retried.
     SeedUnreachable {
-        /// The seed.
+        /// The seed's address.
         address: SocketAddr,
-        /// How often it was tried since it was last reached.
+        /// The number of attempts since the seed was last reached.
         attempts: u32,
     },
 }
 
-/// Why this member cannot be part of the cluster. It holds nobody's place; correct the cause and start it again.
+/// The reason why the cluster rejected this node. The node has not displaced any member; correct the cause
+/// and restart it.
 #[derive(Clone, Debug, PartialEq, Eq, Error)]
 pub enum JoinRejection {
-    /// It was started with other settings than the cluster was founded with.
+    /// The node's cluster parameters differ from those of the cluster.
     #[error("the cluster at {by} refuses this member: {mismatch}")]
     ParameterMismatch {
-        /// Who refused.
+        /// The address of the peer that rejected this node.
         by: SocketAddr,
-        /// What differs.
+        /// The parameter that differs.
         mismatch: ParameterMismatch,
     },
     /// Another live member has the same name.
@@ -156,30 +168,32 @@ pub enum JoinRejection {
          start this one with another --name, or stop the other one first"
     )]
     NameInUse {
-        /// The name.
+        /// The duplicate name.
         name: Name,
-        /// Where the other member is.
+        /// The address of the other member.
         address: SocketAddr,
     },
 }
 
-/// What the machine has refused, counted since it was made.
+/// Counts of the inputs that the state machine has rejected or ignored since it was created.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct SwimCounters {
-    /// Datagrams and messages that could not be read.
+    /// Datagrams and stream messages that could not be decoded.
     pub malformed: u64,
-    /// Those that were longer than any.
+    /// Datagrams and stream messages that exceeded the size limit.
     pub oversized: u64,
-    /// Those with values that no member could have, such as an incarnation beyond reach or a name of a megabyte.
+    /// Messages with values that no correct node can produce, such as an incarnation above the maximum or a
+    /// name of a megabyte.
     pub out_of_range: u64,
-    /// Datagrams and requests of members with another founding.
+    /// Datagrams and requests from nodes with other cluster parameters.
     pub foreign: u64,
-    /// Probes that were meant for another member.
+    /// Pings that were addressed to another member.
     pub misdirected: u64,
-    /// Responses and answers to probes that were not, or no longer, waited for: late, made up, or replayed.
+    /// Responses and acks that match no pending request, because they were late, forged or replayed.
     pub unexpected: u64,
-    /// News of a member that was older than what was known: late, or replayed.
+    /// Updates that were older than the known state, because they were late or replayed.
     pub stale: u64,
-    /// Members that did not fit any more, records that broke a rule, and names that another member holds.
+    /// Members that were rejected because the member list was full, their record was invalid, or their name
+    /// was in use.
     pub rejected: u64,
 }

@@ -1,4 +1,4 @@
-//! What is believed of one member, and the view: what is believed of all others.
+//! The member list: this node's view of the state of each peer.
 
 use std::collections::BTreeMap;
 use std::fmt;
@@ -13,17 +13,18 @@ use super::time::MonotonicTime;
 use super::update::{ClaimedState, Update};
 use crate::identity::{Name, NodeId};
 
-/// Whether a member is believed to be there.
+/// A member's liveness, as seen by the local node.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
 pub enum LivenessState {
-    /// It answers.
+    /// The member responds to probes.
     Alive,
-    /// Somebody's probe failed; it has a while to refute. It still counts as there.
+    /// A probe of the member failed, and the member has limited time to refute. It still counts as live.
     Suspect,
-    /// It did not refute in time, or is only remembered from the last run. It keeps what it owns.
+    /// The member did not refute in time, or is known only from this node's previous run. It keeps its
+    /// partitions.
     Down,
-    /// It said goodbye. It keeps what it owns, and nobody waits for it.
+    /// The member left gracefully. It keeps its partitions, and no node waits for it.
     Left,
 }
 
@@ -38,25 +39,25 @@ impl fmt::Display for LivenessState {
     }
 }
 
-/// A member as this one believes it to be.
+/// An entry of the member list: a member's record and state, as known to the local node.
 #[derive(Clone, Debug)]
 pub struct Member {
     pub(super) record: Arc<MemberRecord>,
     pub(super) update: Update,
-    /// Apart, as few members are suspects at a time.
+    /// Boxed, because few members are suspected at any time.
     pub(super) suspicion: Option<Box<Suspicion>>,
-    /// When the state was last changed.
+    /// The time of the last state change.
     pub(super) changed_at: MonotonicTime,
 }
 
-/// One incarnation of a member: what a log line or a metric about it needs.
+/// Identifies one incarnation of a member, for use in logs and metrics.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct MemberIncarnation {
     /// The member's name.
     pub name: Name,
-    /// Which of its starts.
+    /// The member's generation, which increases with each start.
     pub generation: Generation,
-    /// How often it has refuted since then.
+    /// The member's incarnation number within that generation.
     pub incarnation: Incarnation,
 }
 
@@ -67,25 +68,25 @@ impl Member {
         Self { record, update, suspicion: None, changed_at: now }
     }
 
-    /// The member's handle.
+    /// Returns the member's id.
     #[must_use]
     pub fn id(&self) -> NodeId {
         self.update.subject
     }
 
-    /// What the member says of itself.
+    /// Returns the record that the member published about itself.
     #[must_use]
     pub fn record(&self) -> &Arc<MemberRecord> {
         &self.record
     }
 
-    /// The member's name.
+    /// Returns the member's name.
     #[must_use]
     pub fn name(&self) -> &Name {
         &self.record.name
     }
 
-    /// Whether it is believed to be there.
+    /// Returns the member's state.
     #[must_use]
     pub fn state(&self) -> LivenessState {
         match self.update.claim {
@@ -96,25 +97,26 @@ impl Member {
         }
     }
 
-    /// Whether nothing was heard of it since this member started: it was there when that last ran.
+    /// Returns true if the member is known only from a persisted member list, and has not been heard from
+    /// since this node started.
     #[must_use]
     pub fn is_restored(&self) -> bool {
         self.update.claim == ClaimedState::Restored
     }
 
-    /// How often the member has refuted since its start.
+    /// Returns the member's incarnation number, which increases with each refutation.
     #[must_use]
     pub fn incarnation(&self) -> Incarnation {
         self.update.incarnation
     }
 
-    /// Whether requests may be sent to it: it is alive, or suspect and may still refute.
+    /// Returns true if the member is alive or suspect, so that requests may be sent to it.
     #[must_use]
     pub fn is_live(&self) -> bool {
         matches!(self.state(), LivenessState::Alive | LivenessState::Suspect)
     }
 
-    /// Whose probe failed, of a suspect.
+    /// Returns the node whose probe failed, if the member is suspected.
     #[must_use]
     pub fn accuser(&self) -> Option<NodeId> {
         match self.update.claim {
@@ -123,13 +125,13 @@ impl Member {
         }
     }
 
-    /// What to keep of it for the next run.
+    /// Returns the entry to persist for this node's next start.
     #[must_use]
     pub fn to_persisted(&self) -> PersistedMember {
         PersistedMember { record: Arc::clone(&self.record), left: self.state() == LivenessState::Left }
     }
 
-    /// Whether gossip is worth sending to it: it is live, or has not been down for longer than `horizon`.
+    /// Returns true if the member is live, or has been down for less than `horizon`.
     pub(super) fn is_gossip_target(&self, now: MonotonicTime, horizon: Duration) -> bool {
         match self.update.claim {
             ClaimedState::Alive | ClaimedState::Suspect { .. } => true,
@@ -151,7 +153,7 @@ impl Member {
     }
 }
 
-/// All members but this one.
+/// All known members except the local node.
 #[derive(Debug, Default)]
 pub(super) struct MemberList {
     members: BTreeMap<NodeId, Member>,
@@ -170,7 +172,7 @@ impl FromIterator<Member> for MemberList {
 }
 
 impl MemberList {
-    /// Puts `member` in the place of what was believed of it, which is returned.
+    /// Inserts `member`, and returns the entry that it replaces.
     pub(super) fn insert(&mut self, member: Member) -> Option<Member> {
         let is_suspect = |member: &Member| member.state() == LivenessState::Suspect;
         self.live += usize::from(member.is_live());
@@ -185,12 +187,12 @@ impl MemberList {
         self.members.get(&id)
     }
 
-    /// The suspicion of a member, to be confirmed or put off.
+    /// Returns the suspicion of a member, if it is suspected.
     pub(super) fn suspicion_mut(&mut self, id: NodeId) -> Option<&mut Suspicion> {
         self.members.get_mut(&id)?.suspicion.as_deref_mut()
     }
 
-    /// All suspicions, with whom they are about.
+    /// Returns all suspicions, each with the id of the suspect.
     pub(super) fn suspicions_mut(&mut self) -> impl Iterator<Item = (NodeId, &mut Suspicion)> {
         self.members.iter_mut().filter_map(|(id, member)| Some((*id, member.suspicion.as_deref_mut()?)))
     }
@@ -203,12 +205,12 @@ impl MemberList {
         self.members.len()
     }
 
-    /// How many others are alive or suspect.
+    /// Returns the number of peers that are alive or suspect.
     pub(super) fn live_count(&self) -> usize {
         self.live
     }
 
-    /// How many others are alive and no suspects.
+    /// Returns the number of peers that are alive and not suspected.
     pub(super) fn unsuspected_count(&self) -> usize {
         self.live - self.suspects
     }

@@ -1,4 +1,9 @@
-//! The machine: what goes in, what comes out, and the state between. The protocol's parts are in the files below.
+//! The SWIM state machine: its state, and the dispatch of inputs and timers to the submodules that implement
+//! the protocol.
+//!
+//! See Das, Gupta and Motivala, "SWIM: Scalable Weakly-consistent Infection-style Process Group Membership
+//! Protocol", 2002, and Dadgar, Phillips and Currey, "Lifeguard: Local Health Awareness for More Accurate
+//! Failure Detection", 2018.
 
 mod dissemination;
 mod fetching;
@@ -38,13 +43,13 @@ use crate::identity::NodeId;
 
 pub use self::reconnect::SEEDS_MAX;
 
-/// One member's view of the cluster, and its part in keeping everybody's view right.
+/// One node's instance of the SWIM protocol, as a sans-IO state machine. It maintains the node's member list.
 ///
-/// After each call that takes a `now`, take all outputs with [`Membership::poll`]; then sleep until
-/// [`Membership::deadline`] or the next input. Time must not run backwards.
+/// After each call that takes `now`, drain the outputs with [`Membership::poll`]. Then wait until
+/// [`Membership::deadline`] or the next input. The values of `now` must never decrease.
 ///
-/// Datagrams go to a member's `gossip` address, exchanges to its `address`. Neither a lost datagram nor a failed
-/// exchange needs any care by the shell.
+/// Datagrams go to a member's `gossip` address, and exchanges go to its `address`. The driver need not retry
+/// lost datagrams or failed exchanges.
 #[derive(Debug)]
 pub struct Membership {
     config: ValidatedConfig,
@@ -55,11 +60,11 @@ pub struct Membership {
     probe_order: ProbeOrder,
     queue: GossipQueue,
     probing: ProbeState,
-    /// How many members can be expected to confirm a suspicion.
+    /// The number of peers that can be expected to confirm a suspicion.
     confirmations: u32,
     exchanges: PendingExchanges,
     pending_fetches: PendingFetches,
-    /// How often views were compared since this member was last alone.
+    /// The number of push/pull rounds since this node last had no live peers.
     push_pull_rounds: u32,
     contacts: Contacts,
     name_checks: NameChecks,
@@ -70,12 +75,15 @@ pub struct Membership {
 }
 
 impl Membership {
-    /// A member that knows nobody but those in `known`, which it tries to contact at once. They count as down (or
-    /// left) until they answer; records among them that break a rule are passed over and counted.
+    /// Creates the state machine for the node described by `me`. `seed` seeds its random number generator.
+    ///
+    /// `known` is the member list persisted by the previous run. These members count as down, or left, until
+    /// they respond, and the node immediately tries to contact those that had not left. Invalid records in
+    /// `known` are skipped and counted.
     ///
     /// # Errors
     ///
-    /// If `me` breaks a rule of records. Nothing was started.
+    /// Returns a [`MemberRecordError`] if `me` is invalid.
     pub fn new(
         config: ValidatedConfig,
         me: MemberRecord,
@@ -109,19 +117,19 @@ impl Membership {
         for persisted in known {
             membership.restore_member(now, &persisted);
         }
-        // Members that start together must not probe in step.
+        // Nodes that start together must not probe in lockstep.
         let first_probe = membership.random_delay(membership.config.probe_interval);
         membership.timers.set(Timer::Probe, now + first_probe);
         Ok(membership)
     }
 
-    /// A member in the midst of a cluster in which everybody has long known everybody: all `others` are believed as
-    /// they are given, and none of it is news. Simulations begin like this where booting a cluster is not what they
-    /// are about.
+    /// Creates the state machine for a node of a cluster that has already converged. `others` becomes the
+    /// member list as given, and no updates are queued for gossip. Simulations use this constructor to skip
+    /// the cluster's startup.
     ///
     /// # Errors
     ///
-    /// If `me` breaks a rule of records. Nothing was started.
+    /// Returns a [`MemberRecordError`] if `me` is invalid.
     pub fn converged(
         config: ValidatedConfig,
         me: MemberRecord,
@@ -142,12 +150,13 @@ impl Membership {
         Ok(membership)
     }
 
-    /// Takes in what happened.
+    /// Processes one input.
     ///
     /// # Errors
     ///
-    /// If bytes were not those of a member of this cluster; [`WireError`] says what to do with the connection. They
-    /// changed nothing but the counters, and a request among them gets no reply.
+    /// Returns an error if the bytes are not a valid message from a node of this cluster. [`WireError`] says
+    /// what to do with the connection. The bytes affect only the counters, and an invalid request gets no
+    /// reply.
     pub fn handle(&mut self, now: MonotonicTime, input: SwimInput<'_>) -> Result<(), WireError> {
         if self.is_stopped() {
             return Ok(());
@@ -201,12 +210,12 @@ impl Membership {
         result
     }
 
-    /// Changes what this member tells of itself while it runs. The others hear of it by gossip and fetch the record;
-    /// they report [`MembershipEvent::MetadataChanged`] and nothing else.
+    /// Changes this node's metadata at run time. Peers learn of the change by gossip and fetch the new
+    /// record. They emit only [`MembershipEvent::MetadataChanged`].
     ///
     /// # Errors
     ///
-    /// If `metadata` breaks a rule of records. Nothing was changed.
+    /// Returns a [`MemberRecordError`] if `metadata` is invalid. Nothing is changed in that case.
     pub fn set_metadata(
         &mut self,
         now: MonotonicTime,
@@ -222,7 +231,7 @@ impl Membership {
         Ok(())
     }
 
-    /// Does what is due. Nothing happens before the deadline.
+    /// Fires all timers that are due at `now`. Does nothing before the deadline.
     pub fn handle_deadline(&mut self, now: MonotonicTime) {
         while let Some((due, timer)) = self.timers.pop_due(now) {
             match timer {
@@ -240,57 +249,60 @@ impl Membership {
         }
     }
 
-    /// Takes the next thing to do. Until there is none, or the queue of outputs grows without bound.
+    /// Returns the next output, if any. The caller must poll until it gets `None`, or the output queue grows
+    /// without bound.
     pub fn poll(&mut self) -> Option<SwimOutput> {
         self.outputs.pop_front()
     }
 
-    /// When [`Membership::handle_deadline`] is to be called next; never again after leaving.
+    /// Returns the time at which to call [`Membership::handle_deadline`] next, or `None` after the node has
+    /// left.
     #[must_use]
     pub fn deadline(&self) -> Option<MonotonicTime> {
         self.timers.next()
     }
 
-    /// This member's handle.
+    /// Returns this node's id.
     #[must_use]
     pub fn id(&self) -> NodeId {
         self.me.id()
     }
 
-    /// This member as it presents itself. Its generation may be higher than the one it was started with, if the
-    /// cluster remembered a higher one.
+    /// Returns this node's own entry. Its generation may be higher than at startup, if the cluster knew a
+    /// higher one.
     #[must_use]
     pub fn me(&self) -> &Member {
         &self.me
     }
 
-    /// All known members in order of their names, this one included.
+    /// Returns all known members, including this node, sorted by name.
     pub fn members(&self) -> impl Iterator<Item = &Member> {
         let mut members: Vec<&Member> = iter::once(&self.me).chain(self.peers.iter()).collect();
         members.sort_unstable_by(|one, other| one.name().cmp(other.name()));
         members.into_iter()
     }
 
-    /// What is known of one member, this one included.
+    /// Returns the entry of a member, which may be this node.
     #[must_use]
     pub fn member(&self, id: NodeId) -> Option<&Member> {
         if id == self.me.id() { Some(&self.me) } else { self.peers.member(id) }
     }
 
-    /// What all members must share.
+    /// Returns the cluster parameters.
     #[must_use]
     pub fn parameters(&self) -> &ClusterParameters {
         &self.parameters
     }
 
-    /// Local health: 0 is well, [`Config::health_max`](super::Config::health_max) is worst. A member that misses
-    /// answers doubts itself before it doubts others (Lifeguard §4.1).
+    /// Returns the local health score, from 0 (healthy) to [`Config::health_max`](super::Config::health_max).
+    /// A node that misses responses raises its score, and is then slower to suspect its peers (Lifeguard
+    /// §4.1).
     #[must_use]
     pub fn health(&self) -> u8 {
         self.probing.health()
     }
 
-    /// What was refused so far.
+    /// Returns the counts of rejected and ignored inputs.
     #[must_use]
     pub fn counters(&self) -> SwimCounters {
         self.counters
@@ -325,13 +337,13 @@ impl Membership {
         }
     }
 
-    /// Says its last word of itself to a few members, who spread it, and falls silent.
+    /// Gossips this node's final state to a few peers, which disseminate it further, and stops the protocol.
     fn announce_and_stop(&mut self, claim: ClaimedState) {
         debug!(name = %self.me.name(), ?claim, "falling silent");
         self.me.update.claim = claim;
         let fanout = 2 * usize::from(self.config.gossip_members);
         for id in self.probe_order.pick(&mut self.rng, fanout, |id| self.peers.is_live(id)) {
-            // It goes with each of these messages, however often news is usually sent.
+            // Requeue the update for each message, so that the retransmit limit does not apply.
             self.queue.push(self.me.update);
             self.send_to(id, Message::Gossip);
         }
@@ -351,17 +363,17 @@ impl Membership {
         self.outputs.push_back(SwimOutput::Reply { exchange, bytes: response.encode() });
     }
 
-    /// A random part of `span`, more than nothing.
+    /// Returns a random duration that is greater than zero and at most `span`.
     fn random_delay(&mut self, span: Duration) -> Duration {
         span.mul_f64(1.0 - self.rng.random::<f64>())
     }
 
-    /// Between a half and the whole of `delay`.
+    /// Returns a random duration between half of `delay` and all of it.
     fn jitter(&mut self, delay: Duration) -> Duration {
         delay / 2 + self.random_delay(delay / 2)
     }
 
-    /// How many members are there, this one included.
+    /// Returns the number of live members, including this node.
     fn live_count(&self) -> usize {
         self.peers.live_count() + 1
     }

@@ -1,5 +1,9 @@
-//! The view: who is alive. SWIM (Das, Gupta, Motivala 2002) with Lifeguard (Dadgar, Phillips, Currey 2018), as a
-//! machine without sockets, clock or tasks. Knows nothing of who owns what.
+//! Membership and failure detection, as a sans-IO state machine. The module does not deal with data
+//! ownership.
+//!
+//! It implements SWIM (Das, Gupta and Motivala, "SWIM: Scalable Weakly-consistent Infection-style Process
+//! Group Membership Protocol", 2002) with the Lifeguard extensions (Dadgar, Phillips and Currey, "Lifeguard:
+//! Local Health Awareness for More Accurate Failure Detection", 2018).
 
 mod config;
 mod event;

@@ -1,4 +1,4 @@
-//! What all members of a cluster must share, and the comparison that says which field differs.
+//! The cluster parameters, which all nodes must share, and their comparison.
 
 use serde::{Deserialize, Serialize};
 use thiserror::Error;
@@ -6,43 +6,44 @@ use thiserror::Error;
 use crate::identity::md5_prefix;
 use crate::ring::{KeySpace, Partitioner, Partitions, ReplicationFactor};
 
-/// What was fixed when the cluster was founded. A member with anything else is refused.
+/// The parameters that are fixed when a cluster is bootstrapped. A node with different parameters is
+/// rejected.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ClusterParameters {
-    /// Into how many partitions the ring is cut.
+    /// The number of partitions of the ring.
     pub partitions: Partitions,
-    /// How keys get their positions.
+    /// The function that maps keys to ring positions.
     pub partitioner: Partitioner,
-    /// What keys are.
+    /// The set of valid keys.
     pub key_space: KeySpace,
-    /// How many members own each partition by default.
+    /// The default replication factor.
     pub n: ReplicationFactor,
 }
 
-/// A member was started with another setting than the cluster was founded with. It stays out; start it as the
-/// message says.
+/// A node's parameter differs from the cluster's. The node cannot join until it is restarted as `remedy`
+/// says.
 #[derive(Debug, Clone, PartialEq, Eq, Error)]
 #[error("this member has {field} = {ours}, the cluster has {theirs}; {remedy}")]
 pub struct ParameterMismatch {
-    /// The setting that differs.
+    /// The name of the parameter that differs.
     pub field: &'static str,
-    /// This member's value.
+    /// This node's value.
     pub ours: String,
     /// The cluster's value.
     pub theirs: String,
-    /// What to do about it.
+    /// Instructions for the operator.
     pub remedy: String,
 }
 
-/// What a data directory holds was written with its settings.
+/// Appended to each remedy, because the stored data depends on the parameters that it was written with.
 const ON_NEW_DIRECTORY: &str = ", on a new data directory if this one holds keys";
 
 impl ClusterParameters {
-    /// Compares this member's settings with those of a cluster.
+    /// Compares this node's parameters with those of `cluster`.
     ///
     /// # Errors
     ///
-    /// If a setting differs: the first one that does, with both values.
+    /// Returns the first parameter that differs, with both values.
     pub fn compare(&self, cluster: &Self) -> Result<(), ParameterMismatch> {
         if self.key_space != cluster.key_space {
             let remedy = match cluster.key_space {
@@ -71,7 +72,8 @@ impl ClusterParameters {
         Ok(())
     }
 
-    /// A hash that datagrams carry, so that those of another cluster are dropped.
+    /// Returns a hash of the parameters. Datagrams carry it, so that those from a cluster with other
+    /// parameters are dropped.
     pub(super) fn digest(&self) -> u64 {
         md5_prefix(
             &postcard::to_stdvec(self).expect("a founding is made of plain values, which always encode"),

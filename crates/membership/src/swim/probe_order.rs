@@ -1,4 +1,5 @@
-//! Whom to probe next and whom to gossip to. SWIM §4.3: round-robin in random order bounds the time to detection.
+//! The selection of probe and gossip targets. Probing round-robin in random order bounds the detection time
+//! (SWIM §4.3; Das, Gupta and Motivala, 2002).
 
 use rand::RngExt;
 use rand::rngs::StdRng;
@@ -6,7 +7,7 @@ use rand::seq::SliceRandom;
 
 use crate::identity::NodeId;
 
-/// Draws per wanted member before a random choice gives up finding a suitable one.
+/// The number of random draws per requested member before `pick` gives up.
 const DRAWS_MAX: usize = 8;
 
 #[derive(Debug, Default)]
@@ -16,14 +17,14 @@ pub(super) struct ProbeOrder {
 }
 
 impl ProbeOrder {
-    /// These members, in random order.
+    /// Returns a probe order with the given members, shuffled.
     pub(super) fn new(rng: &mut StdRng, mut order: Vec<NodeId>) -> Self {
         order.shuffle(rng);
         Self { order, cursor: 0 }
     }
 
-    /// Adds a member at a random place, so that newcomers are not probed in the order they came. Looks through all of
-    /// them: for members that come to be live, not for those that are.
+    /// Adds a member at a random position, so that new members are not probed in order of arrival. This takes
+    /// linear time, so call it only when a member becomes live.
     pub(super) fn insert(&mut self, rng: &mut StdRng, id: NodeId) {
         if !self.order.contains(&id) {
             self.order.push(id);
@@ -32,14 +33,15 @@ impl ProbeOrder {
         }
     }
 
-    /// The next member that is `is_eligible`. After each turn those not `should_keep` are forgotten, and the rest is shuffled.
+    /// Returns the next member that satisfies `is_eligible`. After each full pass, members that do not
+    /// satisfy `should_keep` are dropped and the rest are shuffled.
     pub(super) fn next(
         &mut self,
         rng: &mut StdRng,
         is_eligible: impl Fn(NodeId) -> bool,
         should_keep: impl Fn(NodeId) -> bool,
     ) -> Option<NodeId> {
-        // Once through what is left of this turn and once through the next is enough to meet everybody.
+        // The rest of this pass and one more pass cover every member.
         for _ in 0..2 {
             while let Some(&id) = self.order.get(self.cursor) {
                 self.cursor += 1;
@@ -54,7 +56,7 @@ impl ProbeOrder {
         None
     }
 
-    /// Up to `count` different members that are `is_eligible`, at random.
+    /// Returns up to `count` distinct random members that satisfy `is_eligible`.
     pub(super) fn pick(
         &self,
         rng: &mut StdRng,

@@ -1,4 +1,4 @@
-//! Updates waiting to be gossiped: one per subject, the least sent first.
+//! The gossip queue: at most one pending update per member, ordered by fewest transmissions.
 
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
@@ -6,11 +6,12 @@ use std::collections::{BTreeMap, BTreeSet};
 use super::update::Update;
 use crate::identity::NodeId;
 
-/// Bounded by the number of members: what is said of a subject replaces what was said of it before.
+/// The queue is bounded by the number of members, because a new update replaces the previous one for the same
+/// member.
 #[derive(Debug, Default)]
 pub(super) struct GossipQueue {
     entries: BTreeMap<NodeId, Entry>,
-    /// Fewest sends first, the newest first among equals.
+    /// Ordered by fewest transmissions, and then by newest.
     order: BTreeSet<(u32, Reverse<u64>, NodeId)>,
     pushed: u64,
 }
@@ -38,7 +39,8 @@ impl GossipQueue {
         }
     }
 
-    /// Offers updates until one is not taken. What was taken `retransmit_limit` times is forgotten; without that it counts for nothing.
+    /// Offers updates to `try_add` until it returns false. An update is dropped after `retransmit_limit`
+    /// transmissions. If `retransmit_limit` is `None`, these transmissions are not counted.
     pub(super) fn offer(&mut self, retransmit_limit: Option<u32>, mut try_add: impl FnMut(&Update) -> bool) {
         let mut added = Vec::new();
         for &(_, _, subject) in &self.order {
@@ -77,7 +79,7 @@ mod tests {
         Update { subject: NodeId(subject), record_version, incarnation: Incarnation::default(), claim }
     }
 
-    /// Takes up to `capacity` updates and returns their subjects.
+    /// Transmits up to `capacity` updates and returns their subjects.
     fn transmit(queue: &mut GossipQueue, capacity: usize) -> Vec<u64> {
         let mut taken = Vec::new();
         queue.offer(Some(3), |update| {

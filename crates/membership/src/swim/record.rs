@@ -1,4 +1,4 @@
-//! What a member says of itself: its record, and the counters that order one life of it after another.
+//! Member records, and the generation and incarnation counters that order a member's states.
 
 use std::fmt;
 use std::net::SocketAddr;
@@ -11,21 +11,22 @@ use super::wire::ProcessId;
 use crate::identity::{Name, NodeId, md5_prefix};
 use crate::ring::{Position, Tokens, TokensError};
 
-/// Longest version text of a record, in bytes.
+/// The maximum length of a record's software version, in bytes.
 pub const VERSION_BYTES_MAX: usize = 64;
 
-/// Counts the starts of a member. It grows at every start, also when the data directory was wiped: the shell sees
-/// to that. The higher generation of a name is the member; anything said of a lower one is history.
+/// A counter that increases with every start of a node. The driver must ensure that it increases even if the
+/// data directory was wiped. For one name, a higher generation supersedes all updates about lower ones.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 #[serde(try_from = "u64", into = "u64")]
 pub struct Generation(u64);
 
-/// Counts a member's refutations within one generation. Only the member itself raises it.
+/// SWIM's incarnation number: counts a member's refutations within one generation. Only the member itself
+/// raises it.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 #[serde(try_from = "u64", into = "u64")]
 pub struct Incarnation(u64);
 
-/// A counter is beyond what a member could have reached. Nothing was changed; the sender is broken.
+/// A generation or incarnation exceeds its maximum, which no correct node can reach.
 #[derive(Debug, Clone, PartialEq, Eq, Error)]
 #[error("the {counter} {value} is above {max}")]
 pub struct CounterError {
@@ -35,14 +36,14 @@ pub struct CounterError {
 }
 
 impl Generation {
-    /// The highest generation: room for nanoseconds since 1970, and absurd values beyond it are refused.
+    /// The maximum generation. It is large enough for a timestamp in nanoseconds since 1970.
     pub const MAX: Self = Self(1 << 62);
 
-    /// Checks a generation.
+    /// Validates `value` and returns it as a generation.
     ///
     /// # Errors
     ///
-    /// If it is above [`Generation::MAX`].
+    /// Returns an error if `value` exceeds [`Generation::MAX`].
     pub fn new(value: u64) -> Result<Self, CounterError> {
         if value <= Self::MAX.0 {
             Ok(Self(value))
@@ -51,28 +52,28 @@ impl Generation {
         }
     }
 
-    /// The number.
+    /// Returns the generation as an integer.
     #[must_use]
     pub fn get(self) -> u64 {
         self.0
     }
 
-    /// The generation after this one; the highest has none and stays.
+    /// Returns the next generation, saturating at the maximum.
     pub(super) fn next(self) -> Self {
         Self(self.0 + 1).min(Self::MAX)
     }
 }
 
 impl Incarnation {
-    /// The highest incarnation: a member accused once a second takes a century to reach it.
-    /// A member that gets there, because somebody made it up, goes on with a higher generation.
+    /// The maximum incarnation. A member that refutes once per second needs a century to reach it. A member
+    /// that reaches it because of a forged update continues with a higher generation.
     pub const MAX: Self = Self(1 << 32);
 
-    /// Checks an incarnation.
+    /// Validates `value` and returns it as an incarnation.
     ///
     /// # Errors
     ///
-    /// If it is above [`Incarnation::MAX`].
+    /// Returns an error if `value` exceeds [`Incarnation::MAX`].
     pub fn new(value: u64) -> Result<Self, CounterError> {
         if value <= Self::MAX.0 {
             Ok(Self(value))
@@ -81,13 +82,13 @@ impl Incarnation {
         }
     }
 
-    /// The number.
+    /// Returns the incarnation as an integer.
     #[must_use]
     pub fn get(self) -> u64 {
         self.0
     }
 
-    /// The incarnation after this one, if there is one.
+    /// Returns the next incarnation, or `None` at the maximum.
     pub(super) fn next(self) -> Option<Self> {
         Self::new(self.0 + 1).ok()
     }
@@ -133,28 +134,33 @@ impl fmt::Display for Incarnation {
     }
 }
 
-/// What a member tells the others about itself. What of it may change within one generation is its [`MemberMetadata`].
+/// The information that a node publishes about itself. Only the fields of [`MemberMetadata`], and the
+/// revision, change within one generation.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct MemberRecord {
-    /// The member's name, its identity.
+    /// The member's name, which is its permanent identity.
     pub name: Name,
-    /// A random number drawn when the data directory was created: tells a restarted member from an impostor.
+    /// A random number chosen when the data directory was created. It distinguishes a restarted node from
+    /// another node with the same name.
     pub directory_id: u64,
-    /// Which start of the member this is.
+    /// Identifies this start of the node.
     pub generation: Generation,
-    /// How often the rest has changed since that start. Zero to begin with; the machine counts.
+    /// The number of metadata changes in this generation. It starts at 0, and the state machine increments
+    /// it.
     pub revision: u32,
-    /// Where data and clients are served, and exchanges are opened to: the stable address, which seeds name.
+    /// The stable address of the data endpoint, which serves replication, clients and exchanges. Seeds refer
+    /// to this address.
     pub address: SocketAddr,
-    /// Where datagrams are sent to. May change at every start.
+    /// The address for gossip datagrams. It may change with every start.
     pub gossip: SocketAddr,
-    /// The member's places on the ring.
+    /// The member's positions on the ring.
     pub tokens: Tokens,
-    /// The software's version, for people. At most [`VERSION_BYTES_MAX`] bytes.
+    /// The software version, for display only. At most [`VERSION_BYTES_MAX`] bytes.
     pub version: String,
 }
 
-/// What of a member's record may change while it runs: see [`Membership::set_metadata`](super::Membership::set_metadata).
+/// The fields of a member's record that may change at run time. See
+/// [`Membership::set_metadata`](super::Membership::set_metadata).
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct MemberMetadata {
     /// See [`MemberRecord::address`].
@@ -167,26 +173,27 @@ pub struct MemberMetadata {
     pub version: String,
 }
 
-/// Why a record cannot be used. Nothing was changed; correct the field.
+/// The reason why a member record is invalid.
 #[derive(Debug, Clone, PartialEq, Eq, Error)]
 pub enum MemberRecordError {
-    /// An address has no port or names no host, so nobody could reach the member there.
+    /// An address has port 0 or a wildcard IP address, so peers cannot reach it.
     #[error("{0} is no address that others can reach; give an IP address of this host and a port")]
     Address(SocketAddr),
     /// There are no tokens, or too many.
     #[error(transparent)]
     Tokens(#[from] TokensError),
-    /// The version text is longer than [`VERSION_BYTES_MAX`].
+    /// The software version is longer than [`VERSION_BYTES_MAX`].
     #[error("a version has at most {VERSION_BYTES_MAX} bytes, this one has {0}")]
     Version(usize),
 }
 
 impl MemberRecord {
-    /// Checks what the types of the fields do not.
+    /// Checks the constraints that the field types do not enforce.
     ///
     /// # Errors
     ///
-    /// If an address cannot be reached, or the tokens or the version are out of bounds.
+    /// Returns a [`MemberRecordError`] if an address is unreachable, or the tokens or the version exceed
+    /// their limits.
     pub fn validate(&self) -> Result<(), MemberRecordError> {
         for address in [self.address, self.gossip] {
             if address.port() == 0 || address.ip().is_unspecified() {
@@ -200,40 +207,41 @@ impl MemberRecord {
         Ok(())
     }
 
-    /// The handle of the member.
+    /// Returns the member's id.
     #[must_use]
     pub fn id(&self) -> NodeId {
         self.name.id()
     }
 
-    /// The member's places on the ring.
+    /// Returns the member's positions on the ring.
     #[must_use]
     pub fn positions(&self) -> Vec<Position> {
         self.tokens.positions(&self.name)
     }
 
-    /// How the process with this record identifies itself.
+    /// Returns the id of the process that published this record.
     pub(super) fn process_id(&self) -> ProcessId {
         ProcessId { id: self.id(), directory_id: self.directory_id, generation: self.generation }
     }
 
-    /// The edition this record is.
+    /// Returns the version of this record.
     pub(super) fn record_version(&self) -> RecordVersion {
         let bytes = postcard::to_stdvec(self).expect("a record is made of plain values, which always encode");
         RecordVersion { generation: self.generation, revision: self.revision, digest: md5_prefix(&bytes) }
     }
 
-    /// Whether the records differ in nothing but their counters.
+    /// Returns true if the records are equal apart from generation and revision.
     pub(super) fn has_same_content(&self, other: &Self) -> bool {
         *self == Self { generation: self.generation, revision: self.revision, ..other.clone() }
     }
 
-    /// Whether one process could have both records, one after the other.
+    /// Returns true if both records can come from the same run of a node.
     pub(super) fn is_same_process(&self, other: &Self) -> bool {
         (self.generation, self.directory_id) == (other.generation, other.directory_id)
     }
 
-    /// The same member with another meta: the next revision, or the next generation if there is none.
+    /// Returns this record with new metadata and the next revision. If the revision would overflow, the
+    /// generation is raised instead.
     pub(super) fn with_metadata(&self, metadata: MemberMetadata) -> Self {
         let MemberMetadata { address, gossip, tokens, version } = metadata;
         let (generation, revision) = match self.revision.checked_add(1) {
@@ -245,10 +253,10 @@ impl MemberRecord {
     }
 }
 
-/// Names one record of a member without carrying it: gossip speaks of editions, records are fetched.
+/// Identifies one record of a member. Gossip carries only versions; the records themselves are fetched.
 ///
-/// The higher edition is the member. The digest decides between two records of one revision, which only a copied
-/// or hand-made directory can produce: any rule does, as long as all follow the same.
+/// The higher version wins. The digest breaks ties between two records of the same revision, which only a
+/// copied or hand-edited data directory can produce. The order is arbitrary, but the same on all nodes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub(super) struct RecordVersion {
     pub(super) generation: Generation,
@@ -257,12 +265,11 @@ pub(super) struct RecordVersion {
     pub(super) digest: u64,
 }
 
-/// A member remembered from the last run: what the shell keeps on disk, so that a restarted member finds the others
-/// without seeds.
+/// A member list entry that the driver persists, so that a restarted node can find its peers without seeds.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct PersistedMember {
     /// The last known record.
     pub record: Arc<MemberRecord>,
-    /// Whether the member had left, so that nobody waits for it.
+    /// True if the member had left, in which case no node waits for it.
     pub left: bool,
 }

@@ -1,17 +1,20 @@
-//! The clock of one suspicion: how long the suspect has to refute. Lifeguard §4.2 (dynamic suspicion timeout).
+//! The dynamic suspicion timeout: how long a suspect has to refute (Dadgar, Phillips and Currey, "Lifeguard:
+//! Local Health Awareness for More Accurate Failure Detection", 2018, §4.2).
 
 use std::time::Duration;
 
 use super::time::MonotonicTime;
 use crate::identity::NodeId;
 
-/// Begins at the greatest timeout and shrinks to the least with each independent accuser.
+/// The timer of one suspicion. The timeout starts at `max` and shrinks towards `min` with each independent
+/// accuser.
 #[derive(Clone, Debug)]
 pub(super) struct Suspicion {
     started: MonotonicTime,
     min: Duration,
     max: Duration,
-    /// Accusers beyond the first that bring the timeout to its least: no more than there are members who could accuse.
+    /// The number of confirmations that reduce the timeout to `min`. It is limited to the number of peers
+    /// that could confirm.
     confirmations: u32,
     grace: Duration,
     accusers: Vec<NodeId>,
@@ -42,12 +45,13 @@ impl Suspicion {
         suspicion
     }
 
-    /// When the suspect counts as down, unless it refutes.
+    /// Returns the time at which the suspect is declared down, unless it refutes.
     pub(super) fn deadline(&self) -> MonotonicTime {
         self.deadline
     }
 
-    /// Counts an independent accuser. Returns whether it was news: then the deadline has moved.
+    /// Counts an independent accuser. Returns true if the accuser was counted, in which case the deadline is
+    /// recomputed.
     pub(super) fn confirm(&mut self, now: MonotonicTime, accuser: NodeId) -> bool {
         let is_new = self.confirmation_count() < self.confirmations && !self.accusers.contains(&accuser);
         if is_new {
@@ -57,7 +61,8 @@ impl Suspicion {
         is_new
     }
 
-    /// Adapts to how many can confirm it now: who is silent as well cannot. The deadline may have moved.
+    /// Sets the number of expected confirmations, which falls when other peers are suspected too. This may
+    /// move the deadline.
     pub(super) fn set_expected_confirmations(&mut self, now: MonotonicTime, confirmations: u32) {
         if self.confirmations != confirmations {
             self.confirmations = confirmations;
@@ -65,7 +70,8 @@ impl Suspicion {
         }
     }
 
-    /// Moves the deadline by the grace, once: for a member that was itself held up past the deadline.
+    /// Sets the deadline to one grace period from `now`, for a node that was itself stalled past the
+    /// deadline. Returns false, and does nothing, if the deadline was postponed before.
     pub(super) fn postpone(&mut self, now: MonotonicTime) -> bool {
         let first = !self.was_postponed;
         if first {
@@ -75,8 +81,8 @@ impl Suspicion {
         first
     }
 
-    /// However early the timeout now ends, the suspect keeps a grace: in a backlog, the accusation that shortens the timeout
-    /// is often followed by the refutation.
+    /// Recomputes the deadline, but leaves the suspect at least the grace period. In a backlog of messages,
+    /// the accusation that shortens the timeout is often followed by the refutation.
     fn update_deadline(&mut self, now: MonotonicTime) {
         self.deadline = (self.started + self.timeout()).max(now + self.grace);
     }
@@ -89,7 +95,7 @@ impl Suspicion {
         self.max.saturating_sub(self.max.saturating_sub(self.min).mul_f64(share))
     }
 
-    /// How many have confirmed what the first accuser said.
+    /// Returns the number of accusers after the first.
     fn confirmation_count(&self) -> u32 {
         u32::try_from(self.accusers.len() - 1).unwrap_or(u32::MAX)
     }

@@ -1,10 +1,10 @@
-//! The machine's time: what the shell says it is. Reads no clock.
+//! The state machine's monotonic time. The driver supplies it; the state machine reads no clock.
 
 use std::fmt;
 use std::ops::Add;
 use std::time::Duration;
 
-/// A moment, in nanoseconds since an origin that the shell chooses once per run.
+/// A point in time, in nanoseconds since an origin that the driver chooses once per run.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct MonotonicTime(u64);
 
@@ -12,19 +12,19 @@ impl MonotonicTime {
     /// The origin.
     pub const ORIGIN: Self = Self(0);
 
-    /// The moment that lies `elapsed` after the origin. Ends after 584 years.
+    /// Returns the time that is `elapsed` after the origin. It saturates after 584 years.
     #[must_use]
     pub fn after_origin(elapsed: Duration) -> Self {
         Self(u64::try_from(elapsed.as_nanos()).unwrap_or(u64::MAX))
     }
 
-    /// How long after the origin this moment is.
+    /// Returns the duration since the origin.
     #[must_use]
     pub fn elapsed(self) -> Duration {
         Duration::from_nanos(self.0)
     }
 
-    /// How long after `earlier` this moment is; nothing if it is before.
+    /// Returns the duration since `earlier`, or zero if `earlier` is later.
     #[must_use]
     pub fn since(self, earlier: Self) -> Duration {
         Duration::from_nanos(self.0.saturating_sub(earlier.0))

@@ -1,4 +1,4 @@
-//! The machine's timers: at most one deadline each, fired in order of time.
+//! The state machine's timers. Each timer has at most one deadline, and timers fire in order of deadline.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -7,28 +7,28 @@ use super::time::MonotonicTime;
 use super::wire::ProbeNumber;
 use crate::identity::NodeId;
 
-/// What waits for its time. Timers due at the same moment fire in the order of this list.
+/// Identifies a timer. Timers with the same deadline fire in the order of the variants.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) enum Timer {
-    /// When an exchange that was opened counts as failed.
+    /// An outgoing exchange times out.
     Exchange(ExchangeId),
-    /// When the requester of an indirect probe is told that the target did not answer.
+    /// A relayed probe times out, and a nack is sent to the requester.
     Relay(ProbeNumber),
-    /// When the probed member should have answered directly.
+    /// The direct ping times out, and indirect probes start.
     ProbeTimeout,
-    /// When helpers should have found the probed member.
+    /// The wait for indirect probes ends, and the target is pinged over a stream.
     StreamPing,
-    /// When the next probe round may begin.
+    /// The next probe round may start.
     Probe,
-    /// When a suspect counts as down.
+    /// A suspicion expires, and the suspect is declared down.
     Suspicion(NodeId),
-    /// When queued updates are sent out.
+    /// The next gossip round is due.
     Gossip,
-    /// When the next push/pull exchange is due.
+    /// The next push/pull round is due.
     PushPull,
-    /// When a down member or a seed is to be tried again.
+    /// The next attempt to reach a seed or a down member is due.
     Contact,
-    /// When missing records are asked for.
+    /// The next request for missing records is due.
     Fetch,
 }
 
@@ -39,14 +39,14 @@ pub(super) struct Timers {
 }
 
 impl Timers {
-    /// Sets the timer, instead of what it was set to.
+    /// Sets the timer, replacing any previous deadline.
     pub(super) fn set(&mut self, timer: Timer, at: MonotonicTime) {
         self.clear(timer);
         self.deadlines.insert(timer, at);
         self.queue.insert((at, timer));
     }
 
-    /// Sets the timer unless it is set to an earlier time.
+    /// Sets the timer, unless it already has an earlier deadline.
     pub(super) fn set_no_later_than(&mut self, timer: Timer, at: MonotonicTime) {
         if self.deadlines.get(&timer).is_none_or(|set| at < *set) {
             self.set(timer, at);
@@ -68,7 +68,7 @@ impl Timers {
         self.queue.first().map(|(at, _)| *at)
     }
 
-    /// Takes the first timer that is due, with the time it was set to.
+    /// Removes the earliest timer that is due, and returns it with its deadline.
     pub(super) fn pop_due(&mut self, now: MonotonicTime) -> Option<(MonotonicTime, Timer)> {
         let &(at, timer) = self.queue.first().filter(|(at, _)| *at <= now)?;
         self.clear(timer);

@@ -1,11 +1,11 @@
-//! One thing said of one member, and the order that decides which of two things said is the later.
+//! Membership updates, and the precedence order that decides which of two updates wins.
 
 use serde::{Deserialize, Serialize};
 
 use super::record::{Incarnation, RecordVersion};
 use crate::identity::NodeId;
 
-/// What travels in gossip and in exchanges.
+/// A statement about one member's state, as carried by gossip and push/pull.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(super) struct Update {
     pub(super) subject: NodeId,
@@ -14,26 +14,27 @@ pub(super) struct Update {
     pub(super) claim: ClaimedState,
 }
 
-/// What is said of the subject.
+/// The state that an update claims for its subject.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(super) enum ClaimedState {
-    /// It was a member when the teller last ran. Says nothing of now.
+    /// The subject is known only from a persisted member list. Its current state is unknown.
     Restored,
     Alive,
     Suspect {
-        /// Whose probe failed. Independent accusers shorten the suspicion.
+        /// The node whose probe failed. Independent accusers shorten the suspicion timeout.
         by: NodeId,
     },
     Down,
-    /// It said goodbye.
+    /// The subject left gracefully.
     Left,
 }
 
 impl Update {
-    /// Orders what is said of one subject; the greater is believed.
+    /// Returns the key that orders updates about one subject. The greater key wins.
     ///
-    /// SWIM §4.2: within an incarnation suspect overrides alive and down overrides suspect; a higher incarnation
-    /// overrides all three. Beyond SWIM: a newer edition overrides everything, and leaving ends an edition.
+    /// As in SWIM §4.2, suspect overrides alive within an incarnation, and down overrides suspect. A higher
+    /// incarnation overrides all three. In addition, a newer record version overrides everything, and left is
+    /// final for a record version.
     fn precedence(&self) -> (RecordVersion, u8, Incarnation, u8) {
         let (stage, severity) = match self.claim {
             ClaimedState::Restored => (0, 0),
@@ -46,8 +47,8 @@ impl Update {
         (self.record_version, stage, incarnation, severity)
     }
 
-    /// The subject and all that the order looks at, as bytes: equal for two things said of which neither is news to
-    /// somebody who knows the other.
+    /// Returns the subject and the precedence as bytes. Two updates about one subject give equal bytes if
+    /// neither overrides the other.
     pub(super) fn canonical_bytes(&self) -> impl Iterator<Item = u8> + use<> {
         let (record_version, stage, incarnation, severity) = self.precedence();
         let RecordVersion { generation, revision, digest } = record_version;
@@ -55,7 +56,7 @@ impl Update {
         numbers.into_iter().flat_map(u64::to_be_bytes).chain([stage, severity])
     }
 
-    /// Whether this update is news to somebody who knows `known`.
+    /// Returns true if this update takes precedence over `known`.
     pub(super) fn overrides(&self, known: &Self) -> bool {
         self.precedence() > known.precedence()
     }

@@ -1,13 +1,17 @@
-//! Bytes between members: datagrams and exchanges. Everything read here is bounded; nothing read here can panic.
+//! The wire format of SWIM datagrams and exchanges. Decoding is bounded in size and never panics.
+//!
+//! The layout, with sizes in bytes:
 //!
 //! ```text
-//! datagram   version (1) | founding (4, big endian) | header | update | update | ...
-//! header     sender (8) | message: kind (1), of a probe number (2, little endian), of a ping target (4, little endian)
-//! update     subject (8) | generation (1-9) | revision (1-5) | record digest (8) | incarnation (1-5) | claim (1, a suspect's 9)
-//! exchange   version (1) | request or response (postcard) | after knowledge: a roll of members with their records
+//! datagram  version (1) | parameters digest (4, big-endian) | header | update | update | ...
+//! header    sender (8) | message kind (1) | probe number (2, little-endian, not in gossip)
+//!           | target (4, little-endian, in a ping; 8 in an indirect ping)
+//! update    subject (8) | generation (1-9) | revision (1-5) | record digest (8) | incarnation (1-5)
+//!           | claim (1, or 9 for a suspicion)
+//! exchange  version (1) | request or response (postcard) | record list (only after a member list delta)
 //! ```
 //!
-//! Updates fill what room a datagram has, least sent first; a record never travels in one.
+//! Updates fill the free space of a datagram, least transmitted first. Datagrams never carry member records.
 
 #![deny(clippy::indexing_slicing)]
 
@@ -26,44 +30,46 @@ use crate::identity::{NameError, NodeId};
 
 pub(super) use self::record_list::FullUpdate;
 
-/// The layout described above.
+/// The version of the wire format.
 const WIRE_VERSION: u8 = 4;
 
-/// Longest datagram that is sent or read: fits QUIC's before it has found out the path's MTU.
+/// The maximum size of a datagram, in bytes. It fits in a QUIC datagram even before path MTU discovery.
 pub const DATAGRAM_BYTES_MAX: usize = 1_100;
 
-/// Longest request or response that is sent or read.
+/// The maximum size of an exchange's request or response, in bytes.
 pub const EXCHANGE_BYTES_MAX: usize = 2 << 20;
 
-/// Most members of a cluster, this one included.
+/// The maximum number of members of a cluster, including the local node.
 pub const MEMBERS_MAX: usize = 16_384;
 
-/// Nobody is introduced beyond this many bytes of an exchange; the other side fetches those records later.
+/// The maximum size of a response's record list. The requester fetches the remaining records later.
 const RECORD_LIST_BYTES_MAX: usize = EXCHANGE_BYTES_MAX / 2;
 
-/// Longest encoding of an update: see the drawing above.
+/// The maximum size of an encoded update, according to the layout in the module documentation.
 const UPDATE_BYTES_MAX: usize = 45;
 
-// A whole view must fit an exchange beside the roll.
+// The updates for a full member list must fit in an exchange together with the record list.
 const _: () = assert!(MEMBERS_MAX * UPDATE_BYTES_MAX + RECORD_LIST_BYTES_MAX < EXCHANGE_BYTES_MAX);
 
-/// Why bytes were not taken in. Nothing was changed, but for the counters.
+/// The reason why a message was rejected. A rejected message changes only the counters.
 #[derive(Debug, Clone, PartialEq, Eq, Error)]
 pub enum WireError {
-    /// Longer than any message. Close the connection.
+    /// The message exceeds the size limit. The driver should close the connection.
     #[error("a message of {0} bytes is longer than any")]
     TooLong(usize),
-    /// Of a version this member does not speak. Keep the connection: the other side may be newer.
+    /// The message has an unsupported wire version. The driver should keep the connection, because the peer
+    /// may be newer.
     #[error("the message has version {0}, this member speaks version {WIRE_VERSION}")]
     Version(u8),
-    /// Cut off, or not made of what messages are made of. Close the connection.
+    /// The message is truncated or cannot be decoded. The driver should close the connection.
     #[error("the message cannot be read: {0}")]
     Malformed(String),
-    /// Well made, of values that no member could have: a counter beyond reach, a name or a list that is too long. Close
-    /// the connection.
+    /// The message is well-formed, but contains a value that no correct node produces, such as a counter
+    /// above its maximum or an overlong name or list. The driver should close the connection.
     #[error("the message is absurd: {0}")]
     OutOfRange(String),
-    /// From a member with another founding. Keep the connection: an exchange tells that member why it is refused.
+    /// The sender has other cluster parameters. The driver should keep the connection, so that an exchange
+    /// can tell the sender why it is rejected.
     #[error("the message is of a cluster with another founding")]
     ParameterMismatch,
 }
@@ -71,7 +77,7 @@ pub enum WireError {
 impl From<postcard::Error> for WireError {
     fn from(error: postcard::Error) -> Self {
         match error {
-            // The checks that types make as they are read.
+            // A type's own validation failed during deserialization.
             postcard::Error::SerdeDeCustom => Self::OutOfRange("a value is out of bounds".to_owned()),
             error => Self::Malformed(error.to_string()),
         }
@@ -96,11 +102,12 @@ impl From<MemberRecordError> for WireError {
     }
 }
 
-/// The number of a probe. Those of one member are used again after a day; a round lasts seconds.
+/// The sequence number of a probe. A node's numbers wrap around after about a day, whereas a round lasts
+/// seconds.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub(super) struct ProbeNumber(#[serde(with = "postcard::fixint::le")] pub(super) u16);
 
-/// The low half of a member's handle: enough to notice that another member lives at an address.
+/// The low 32 bits of a node id. They suffice to detect that another member now uses an address.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(super) struct ShortId(#[serde(with = "postcard::fixint::le")] u32);
 
@@ -111,18 +118,18 @@ impl From<NodeId> for ShortId {
     }
 }
 
-/// What a datagram is about, beside the updates it carries.
+/// The message of a datagram, apart from the piggybacked updates.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(super) enum Message {
-    /// Are you there? The target is named, since another member may live at its address by now.
+    /// A direct probe. It names the target, because another member may now use the target's address.
     Ping { seq: ProbeNumber, target: ShortId },
-    /// I am, or: the one you asked me to probe is.
+    /// The response to a ping, or a helper's report that the target of an indirect probe responded.
     Ack { seq: ProbeNumber },
-    /// The one you asked me to probe has not answered, but I have.
+    /// A helper's report that the target of an indirect probe did not respond.
     Nack { seq: ProbeNumber },
-    /// Probe the target for me.
+    /// A request to probe `target` on the sender's behalf (SWIM's ping-req).
     IndirectPing { seq: ProbeNumber, target: NodeId },
-    /// Nothing but updates.
+    /// A datagram that carries only updates.
     Gossip,
 }
 
@@ -159,7 +166,7 @@ impl Datagram {
     }
 }
 
-/// A datagram in the making.
+/// Builds a datagram.
 #[derive(Debug)]
 pub(super) struct DatagramWriter {
     bytes: Vec<u8>,
@@ -173,7 +180,7 @@ impl DatagramWriter {
         Self { bytes }
     }
 
-    /// Adds an update if there is room for it.
+    /// Appends an update if it fits. Returns true if it was appended.
     pub(super) fn push(&mut self, update: &Update) -> bool {
         let update = encode(update);
         let fits = self.bytes.len() + update.len() <= DATAGRAM_BYTES_MAX;
@@ -188,28 +195,28 @@ impl DatagramWriter {
     }
 }
 
-/// What one member asks another over an exchange.
+/// The request of an exchange.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(super) enum StreamRequest {
-    /// Here is who I am and all I know; tell me what I do not.
+    /// Push/pull: sends the sender's record and member list, and requests the entries that the sender lacks.
     Sync(SyncRequest),
-    /// All I know amounts to this; do you know anything else?
+    /// Sends a digest of the sender's member list, and asks whether the receiver's list is equal.
     Compare { parameters_digest: u64, digest: u64 },
-    /// Give me the records of these members.
+    /// Requests the records of these members.
     Fetch { parameters_digest: u64, members: Vec<NodeId> },
-    /// Are you there? For when datagrams are not answered.
+    /// A probe over a reliable stream, for a member that does not respond to datagrams.
     Ping { parameters_digest: u64, target: NodeId },
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(super) struct SyncRequest {
     pub(super) parameters: ClusterParameters,
-    /// How many members, itself included, the sender knows or remembers.
+    /// The number of members that the sender knows, in any state and including itself.
     pub(super) cluster_size: u32,
-    /// Whether the sender has met any live member since its start.
+    /// True if the sender has at least one live peer.
     pub(super) joined: bool,
     pub(super) record: MemberRecord,
-    /// All it knows of anybody, itself included.
+    /// The state of every member that the sender knows, including itself.
     pub(super) updates: Vec<Update>,
 }
 
@@ -218,13 +225,13 @@ pub(super) enum StreamResponse {
     Delta(MemberListDelta),
     Pong(ProcessId),
     Rejected(SyncRejection),
-    /// Whether what I know is the same as what you know.
+    /// States whether the two member lists are equal.
     Compared {
         same: bool,
     },
 }
 
-/// Which process it is that answers: no two that run at a time have all of this in common.
+/// Identifies a running process. No two processes that run at the same time have the same id.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub(super) struct ProcessId {
     pub(super) id: NodeId,
@@ -232,24 +239,25 @@ pub(super) struct ProcessId {
     pub(super) generation: Generation,
 }
 
-/// What the answering member knows and the asking one does not.
+/// The part of the responder's member list that the requester lacks.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(super) struct MemberListDelta {
     pub(super) from: NodeId,
-    /// What is said of members without their records.
+    /// The updates that are sent without a record.
     pub(super) updates: Vec<Update>,
     #[serde(skip)]
     pub(super) full_updates: Vec<FullUpdate>,
 }
 
 impl MemberListDelta {
-    /// Introduces the members that are `unknown` to the asking one as far as there is room, and speaks of all others.
+    /// Builds a delta with full updates for as many `unknown` members as fit, and plain updates for the
+    /// remaining and the `known` members.
     pub(super) fn new<'a>(
         from: NodeId,
         known: impl Iterator<Item = &'a Member>,
         mut unknown: Vec<&'a Member>,
     ) -> Self {
-        // Names that are alike stand together: a roll tells what differs.
+        // Sort by name, because the record list encodes each entry relative to the previous one.
         unknown.sort_unstable_by_key(|member| member.name());
         let mut full_updates: Vec<FullUpdate> =
             unknown.iter().map(|member| FullUpdate::from_member(member)).collect();
@@ -262,13 +270,14 @@ impl MemberListDelta {
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(super) enum SyncRejection {
-    /// We were founded otherwise, and are this many.
+    /// The responder has other cluster parameters, and knows this many members.
     ParameterMismatch { parameters: ClusterParameters, cluster_size: u32 },
-    /// Another member that has your name answers.
+    /// A live member at `address` has the requester's name.
     NameInUse { address: SocketAddr },
-    /// Somebody seems to have your name; ask again while I find out whether it answers.
+    /// Another member may have the requester's name. The requester should retry after the responder has
+    /// checked.
     NameCheckPending,
-    /// You are talking to yourself.
+    /// The requester has contacted itself.
     SelfConnection,
 }
 
@@ -314,7 +323,8 @@ impl StreamResponse {
     }
 }
 
-/// The half of a founding's digest that datagrams carry: it guards against mistakes, not against members.
+/// Returns the half of the parameters digest that datagrams carry. It detects misconfiguration, and is not a
+/// security measure.
 fn short_digest(digest: u64) -> [u8; 4] {
     let [a, b, c, d, ..] = digest.to_be_bytes();
     [a, b, c, d]
@@ -338,7 +348,7 @@ fn encode_with_version(message: &impl Serialize) -> Vec<u8> {
     bytes
 }
 
-/// Checks length and version and returns what follows.
+/// Checks the length and the wire version, and returns the bytes after the version.
 fn strip_version(bytes: &[u8], bytes_max: usize) -> Result<&[u8], WireError> {
     if bytes.len() > bytes_max {
         return Err(WireError::TooLong(bytes.len()));

@@ -1,8 +1,10 @@
-//! Who may vote on the registers of a slot, and whom it must copy before.
+//! Acceptor reconfiguration for registers: which nodes may vote in a replica group, and from which nodes a
+//! new acceptor must transfer state first.
 //!
-//! The acceptors of a slot are its [readers](Placement::read_replicas), under the epoch that last [changed](Placement::epoch) it. So they
-//! change when reads turn. From then on no former acceptor votes that has heard of it, and no new one before it has copied
-//! such former ones: two majorities never vote side by side.
+//! The acceptors of a replica group are its [read replicas](Placement::read_replicas), under the
+//! [epoch](Placement::epoch) of its placement. They therefore change when reads switch. An old acceptor stops
+//! voting when it learns of the switch, and a new acceptor votes only after it has copied the state of old
+//! acceptors that have stopped. So two majorities never vote at the same time.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -14,35 +16,38 @@ use super::{
 };
 use crate::NodeId;
 
-/// What one data directory is to the registers of each slot. Durable before it votes or reports by it.
+/// The acceptor status of one data directory in each replica group. A node persists the statuses before it
+/// votes or reports based on them.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct AcceptorStatuses(BTreeMap<ReplicaGroup, StoredStatus>);
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 enum StoredStatus {
-    /// It was there before reads turned, so nobody has voted in its name among the new acceptors.
+    /// The node became a replica before reads switched, so no vote has been cast in its name among the new
+    /// acceptors.
     New,
-    /// It has all that was voted in its name. With the epoch that named the move, if it copied during one.
+    /// The acceptor's state is complete. Holds the move's epoch if the state was transferred during a move.
     Complete(Option<Epoch>),
 }
 
-/// What a member's copy of a slot's registers is good for.
+/// A member's status as an acceptor for the registers of one replica group.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub enum AcceptorStatus {
-    /// It is an acceptor.
+    /// The member is an acceptor.
     Voting,
-    /// It was one until reads turned.
+    /// The member was an acceptor until reads switched.
     Former,
-    /// It is to be one, and has not voted yet.
+    /// The member will be an acceptor and has not voted yet.
     New,
-    /// It has no part, or has lost votes that were given in its name.
+    /// The member has no acceptor state, or has lost votes that were cast in its name.
     NoState,
 }
 
-/// One member's copy of a range of a slot's registers.
+/// Describes one member's copy of a key range of a replica group's registers.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct RangeCopy {
-    /// The member's seat, or [`AcceptorStatus::NoState`] if corruption may have destroyed votes in the range.
+    /// The member's acceptor status, or [`AcceptorStatus::NoState`] if corruption may have destroyed votes in
+    /// the range.
     pub status: AcceptorStatus,
     /// True if the member's write-ahead log had an incomplete end, which may have held an acknowledged vote.
     pub is_uncertain: bool,
@@ -55,7 +60,8 @@ impl StoredStatus {
 }
 
 impl AcceptorStatuses {
-    /// The seats of a directory that went by `before` and goes by `current`.
+    /// Returns the statuses of node `me` after it moves from configuration `before` to configuration
+    /// `current`.
     #[must_use]
     pub fn after_reconfiguration(
         &self,
@@ -64,7 +70,7 @@ impl AcceptorStatuses {
         me: NodeId,
         storage_id: StorageId,
     ) -> Self {
-        // A member that was listed and never met has not voted.
+        // A member that was listed at bootstrap and has no storage id yet has never voted.
         if current.members.get(&me).is_none_or(|it| it.storage_id.is_some_and(|it| it != storage_id)) {
             return Self::default();
         }
@@ -79,7 +85,8 @@ impl AcceptorStatuses {
             } else if is_same_lineage && before.has_registers(group) {
                 previous
             } else {
-                // This directory was the member's before there were registers: it has missed no vote.
+                // This data directory was the member's before the group had registers, so it has missed no
+                // vote.
                 Some(if is_read_replica {
                     StoredStatus::voting(placement)
                 } else {
@@ -91,7 +98,8 @@ impl AcceptorStatuses {
         Self(current.register_placements().filter_map(next_status).collect())
     }
 
-    /// The seat of a slot, under the configuration that these follow.
+    /// Returns the status in a replica group. `configuration` must be the one for which these statuses were
+    /// computed.
     pub fn status(&self, configuration: &ClusterConfiguration, group: ReplicaGroup) -> AcceptorStatus {
         let placement = configuration.placement(group);
         match self.0.get(&group) {
@@ -111,19 +119,20 @@ impl AcceptorStatuses {
         }
     }
 
-    /// Takes a seat, having copied its [sources](ClusterConfiguration::transfer_sources).
+    /// Makes the node a voting acceptor of a replica group. The node must have copied the state of its
+    /// [sources](ClusterConfiguration::transfer_sources).
     pub fn promote(&mut self, configuration: &ClusterConfiguration, group: ReplicaGroup) {
         self.0.insert(group, StoredStatus::voting(configuration.placement(group)));
     }
 
-    /// Gives a seat up, having lost a vote.
+    /// Removes the node's acceptor status in a replica group, after it has lost a vote.
     pub fn demote(&mut self, group: ReplicaGroup) {
         self.0.remove(&group);
     }
 }
 
 impl ClusterConfiguration {
-    /// Whether a bucket of registers has the N of this slot.
+    /// Returns true if a register bucket has the replication factor of this replica group.
     pub fn has_registers(&self, group: ReplicaGroup) -> bool {
         self.buckets.iter().any(|bucket| {
             bucket.kind == ConflictPolicy::Register
@@ -131,12 +140,12 @@ impl ClusterConfiguration {
         })
     }
 
-    /// The slots that have registers.
+    /// Returns the placements of the replica groups that have registers.
     pub fn register_placements(&self) -> impl Iterator<Item = (ReplicaGroup, &Placement)> {
         self.placements().filter(|(group, _)| self.has_registers(*group))
     }
 
-    /// Whether this very directory is a member.
+    /// Returns true if `member` is a current member with this data directory.
     pub fn is_member_with_storage_id(&self, member: NodeId, storage_id: StorageId) -> bool {
         self.members
             .get(&member)
@@ -151,7 +160,8 @@ impl ClusterConfiguration {
             .map(|statuses| statuses.status(self, group))
     }
 
-    /// The acceptors of a slot that were not removed, and are not known to vote.
+    /// Returns the acceptors of a replica group that are current members and have not reported that they are
+    /// voting.
     pub fn catching_up(&self, group: ReplicaGroup, reports: &NodeReports) -> impl Iterator<Item = NodeId> {
         let is_voting = move |id| {
             reports.get(&id).and_then(|report| self.acceptor_status(group, report))
@@ -161,7 +171,8 @@ impl ClusterConfiguration {
         acceptors.filter(move |&id| self.has_registers(group) && self.is_current_member(id) && !is_voting(id))
     }
 
-    /// The others that an acceptor must copy before it votes on a slot; `None` if too few of them report.
+    /// Returns the peers whose state `member` must copy before it votes in a replica group, or `None` if too
+    /// few of them have reported.
     pub fn transfer_sources(
         &self,
         group: ReplicaGroup,
@@ -178,8 +189,9 @@ impl ClusterConfiguration {
         }
     }
 
-    /// A smallest set of members whose copies together have every value that was chosen, for `member`, whose own seat
-    /// is `own_status`. `status_of` gives the seat of each member whose copy is usable. `None` if there are too few.
+    /// Returns a smallest set of members whose copies together contain every chosen value, or `None` if there
+    /// are too few. `own_status` is the status of `member`, the node that copies. `status_of` returns the
+    /// status of each member whose copy is usable.
     fn transfer_quorum(
         &self,
         group: ReplicaGroup,
@@ -194,7 +206,7 @@ impl ClusterConfiguration {
             matching.sort_by_key(|&id| id != member);
             matching.get(..needed).map(<[NodeId]>::to_vec)
         };
-        // Half, rounded up, meets every majority.
+        // Half of the acceptors, rounded up, intersect every majority.
         let placement = self.placement(group);
         let (acceptors, old_acceptors) = (placement.read_replicas(), placement.old_replicas());
         match own_status {
@@ -208,12 +220,12 @@ impl ClusterConfiguration {
         }
     }
 
-    /// Decides whose copies of one key range `member` merges before it votes there again. `own_status` is the member's seat apart
-    /// from any disk damage, and `copies` describes the copies that it has, including its own. Returns `None` if those
-    /// copies may all lack a value that was chosen.
+    /// Returns the members whose copies of one key range `member` must merge before it votes in that range
+    /// again, or `None` if those copies may all lack a chosen value. `own_status` is the member's status,
+    /// ignoring any corruption. `copies` describes the available copies, including the member's own.
     ///
-    /// Intact copies are enough if they meet every majority. Uncertain copies count only when all owners have answered.
-    /// A chosen value is then missed only if every copy that acknowledged it is destroyed.
+    /// Intact copies suffice if they intersect every majority. Uncertain copies count only when all replicas
+    /// have responded. A chosen value is then missed only if every copy that acknowledged it is destroyed.
     pub fn copies_to_merge(
         &self,
         group: ReplicaGroup,
@@ -225,7 +237,8 @@ impl ClusterConfiguration {
             .placement(group)
             .write_replicas()
             .all(|id| copies.contains_key(&id) || !self.is_current_member(id));
-        // Once this member has voted, a former acceptor's copy may have registers that were deleted and forgotten since.
+        // Once this member has voted, a former acceptor's copy may contain registers that have since been
+        // deleted and garbage-collected.
         let is_current = |status| match status {
             AcceptorStatus::Voting => true,
             AcceptorStatus::Former => matches!(own_status, AcceptorStatus::New | AcceptorStatus::Former),
@@ -242,14 +255,16 @@ impl ClusterConfiguration {
         usable(false).or_else(|| usable(have_all_responded))
     }
 
-    /// Whether every owner of a slot that was not removed has reported its seat under this configuration.
+    /// Returns true if every replica of the group that is a current member has reported its acceptor status
+    /// under this configuration.
     pub fn have_all_replicas_reported(&self, group: ReplicaGroup, reports: &NodeReports) -> bool {
         let has_reported =
             |id| reports.get(&id).and_then(|report| self.acceptor_status(group, report)).is_some();
         self.placement(group).write_replicas().all(|id| !self.is_current_member(id) || has_reported(id))
     }
 
-    /// The slots whose owners all report and have too few whole copies to go on from: the latest writes may be lost.
+    /// Returns the replica groups in which all replicas have reported, but too few have complete state for a
+    /// state transfer. The latest writes to their registers may be lost.
     pub fn lost_registers(&self, reports: &NodeReports) -> Vec<ReplicaGroup> {
         let is_lost = |&(group, _): &(ReplicaGroup, &Placement)| {
             let mut catching_up = self.catching_up(group, reports).peekable();
@@ -282,7 +297,8 @@ mod tests {
         Name::new(name.to_string()).unwrap()
     }
 
-    /// A cluster of these nodes with a bucket of registers, and the report of each as a complete acceptor.
+    /// Returns a cluster of `nodes` with a register bucket, and reports in which each node is a voting
+    /// acceptor.
     fn cluster(nodes: &str) -> (ClusterConfiguration, NodeReports) {
         let bucket = Bucket { kind: ConflictPolicy::Register, ..Bucket::new("registers") };
         let members = nodes.chars().map(|node| (name(node), Tokens::default()));
@@ -314,7 +330,8 @@ mod tests {
         assert!(matches!(configuration.next(&removal, &reports), Err(ChangeError::DataLoss(_))));
     }
 
-    /// The copies that node a merges. Those of a, b and c are `i`ntact, `u`ncertain, `l`ost, or `-` for no answer.
+    /// Returns the nodes whose copies node a merges. `copies` has one character for each of a, b and c: `i`
+    /// (intact), `u` (uncertain), `l` (lost) or `-` (no response).
     fn merged(copies: &str) -> Option<String> {
         let copy = |(node, copy): (char, char)| {
             let status = if copy == 'l' { AcceptorStatus::NoState } else { AcceptorStatus::Voting };

@@ -1,9 +1,12 @@
-//! Who is to own each partition. In this order of importance: replicas are spread over zones, loads are in proportion to
-//! weights, little moves, and a partition is with those whose tokens follow it.
+//! Rebalancing: assigns the replicas of each partition to members.
 //!
-//! Owners stay where they may. A vacancy goes to the next member clockwise that has less than its share: consistent hashing
-//! with bounded loads (Mirrokni, Thorup, Zadimoghaddam, 2018). Then single replicas go from fuller members to emptier ones
-//! for as long as that lowers the sum of load² / weight, which is least where loads are in proportion.
+//! The goals, in order of priority: replicas are spread over zones, load is proportional to weight, little
+//! data moves, and a partition is placed on the members whose tokens follow it on the ring.
+//!
+//! Current replicas stay in place where the zones allow it. A vacancy goes to the next member clockwise that
+//! has less than its share (Mirrokni, Thorup and Zadimoghaddam, "Consistent Hashing with Bounded Loads",
+//! 2018). Then single replicas move from more loaded to less loaded members for as long as that lowers the
+//! sum of load² / weight, which is minimal when load is proportional to weight.
 
 use std::cmp::{Ordering, Reverse};
 use std::collections::{BTreeMap, BTreeSet};
@@ -11,7 +14,8 @@ use std::collections::{BTreeMap, BTreeSet};
 use super::ClusterConfiguration;
 use crate::{NodeId, PartitionId, Ring};
 
-/// The owners of each partition with `n` replicas, given those that hold it now.
+/// Returns the `n` target replicas of each partition. `current_replicas` lists the current replicas of each
+/// partition.
 pub(super) fn balance(
     configuration: &ClusterConfiguration,
     ring: &Ring,
@@ -38,7 +42,7 @@ pub(super) fn balance(
     (0..current_replicas.len()).map(|partition| balancer.preference_list(partition)).collect()
 }
 
-/// An active member. They are known by their places in a list.
+/// An active member. The balancer refers to members by their index in its list.
 struct MemberLoad {
     id: NodeId,
     zone: usize,
@@ -49,14 +53,14 @@ struct MemberLoad {
 struct Balancer<'a> {
     ring: &'a Ring,
     current_replicas: &'a [&'a [NodeId]],
-    /// In order of their ids.
+    /// Sorted by id.
     members: Vec<MemberLoad>,
     owners: Vec<Vec<usize>>,
-    /// Owners of each partition: N, or all members.
+    /// The number of replicas per partition: N, or the number of members if that is smaller.
     replica_count: usize,
-    /// Every zone has so many replicas of each partition, or all its members have one.
+    /// The number of replicas of each partition in every zone. A zone with fewer members has one on each.
     per_zone: usize,
-    /// So many zones have one more.
+    /// The number of zones that hold one replica more than `per_zone`.
     zones_with_extra: usize,
     total_weight: usize,
 }
@@ -108,11 +112,12 @@ impl<'a> Balancer<'a> {
         self.members[member].partitions.insert(partition);
     }
 
-    /// Whether zones allow `member` as one more owner, or as one in the place of another.
+    /// Returns true if the zone limits allow `member` as an additional replica, or as a replacement for
+    /// `in_place_of`.
     fn zones_allow(&self, partition: usize, in_place_of: Option<usize>, member: usize) -> bool {
         let staying = self.owners[partition].iter().copied().filter(|&owner| Some(owner) != in_place_of);
         let zones = staying.chain([member]).map(|it| self.members[it].zone);
-        // For each owner, how many before it are in its zone.
+        // For each replica, the number of earlier replicas in the same zone.
         let mut before = zones
             .clone()
             .enumerate()
@@ -126,7 +131,7 @@ impl<'a> Balancer<'a> {
         u16::try_from(partition).map_or(&[], |it| self.ring.preference_list(PartitionId(it)))
     }
 
-    /// How many members come before this one, clockwise from the partition.
+    /// Returns the number of members that precede `member`, clockwise from the partition.
     fn rank(&self, partition: usize, member: usize) -> usize {
         self.clockwise(partition).iter().take_while(|&&id| id != self.members[member].id).count()
     }
@@ -150,7 +155,8 @@ impl<'a> Balancer<'a> {
         near.clone().filter(is_under_share).find(fits).or_else(least_loaded)
     }
 
-    /// Compares what their last replica adds to load² / weight, for two members with so many more than they have.
+    /// Compares how much the last replica of two members adds to load² / weight. Each argument is a member
+    /// and a number of replicas to add to its current load.
     fn compare_marginal_cost(&self, a: (usize, usize), b: (usize, usize)) -> Ordering {
         let cost = |(member, more): (usize, usize), other: usize| {
             (2 * (self.members[member].partitions.len() + more)).saturating_sub(1)
@@ -159,7 +165,8 @@ impl<'a> Balancer<'a> {
         cost(a, b.0).cmp(&cost(b, a.0))
     }
 
-    /// Gives to the emptiest member from the fullest that can, again and again; whether anything moved.
+    /// Repeatedly moves a replica to the least loaded member from the most loaded member that can give one.
+    /// Returns true if any replica moved.
     fn equalize_loads(&mut self) -> bool {
         let mut offers: BTreeMap<(usize, usize), Vec<usize>> = BTreeMap::new();
         let mut receivers: BTreeSet<usize> = (0..self.members.len()).collect();
@@ -191,8 +198,8 @@ impl<'a> Balancer<'a> {
         has_moved
     }
 
-    /// The giver's partitions, the best to give last: what the taker holds already, what the giver does not hold yet, and
-    /// what tokens would give to the one rather than to the other.
+    /// Returns the partitions of `donor`, with the best one to move last. The criteria, in order: `receiver`
+    /// already stores the partition; `donor` does not store it yet; the tokens favor `receiver` over `donor`.
     fn transfer_candidates(&self, donor: usize, receiver: usize) -> Vec<usize> {
         let mut partitions: Vec<usize> = self.members[donor].partitions.iter().copied().collect();
         partitions.sort_by_cached_key(|&partition| {

@@ -1,4 +1,4 @@
-//! A bucket's settings, as a configuration holds them. What they mean for a key is the members' business.
+//! Bucket settings, as stored in a configuration. The `chinwag-node` crate applies them to requests.
 
 use std::fmt;
 use std::time::Duration;
@@ -7,16 +7,16 @@ use serde::{Deserialize, Serialize};
 
 use crate::ReplicationFactor;
 
-/// What becomes of concurrent writes. Fixed for a bucket for ever.
+/// How a bucket resolves concurrent writes. The kind of a bucket never changes.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
 pub enum ConflictPolicy {
-    /// They stay side by side until somebody who has seen them writes.
+    /// Concurrent writes are kept as siblings until a write whose causal context covers them replaces them.
     #[default]
     Siblings,
-    /// The last writer wins, by the members' clocks.
+    /// The last writer wins (LWW), by the timestamps that the nodes assign.
     Lww,
-    /// A majority of the owners puts them in one order: each key is a linearizable register.
+    /// Each key is a linearizable register: a majority of its replicas agrees on the order of writes.
     Register,
 }
 
@@ -30,25 +30,26 @@ impl fmt::Display for ConflictPolicy {
     }
 }
 
-/// One bucket.
+/// The settings of one bucket.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Bucket {
-    /// 1 to 64 letters, digits, `.`, `_` or `-`.
+    /// The bucket's name: 1 to 64 letters, digits, `.`, `_` or `-`.
     pub name: String,
-    /// What becomes of concurrent writes.
+    /// How concurrent writes are resolved.
     pub kind: ConflictPolicy,
-    /// How many members own each key; the cluster's N if `None`.
+    /// The replication factor. `None` means the cluster's default.
     pub n: Option<ReplicationFactor>,
-    /// How long a value lives; for ever if `None`.
+    /// The time to live of values. `None` means that values never expire.
     pub ttl: Option<Duration>,
-    /// Longest value in bytes; the member's own limit if `None`.
+    /// The maximum size of a value in bytes. `None` means the node's own limit.
     pub value_bytes_max: Option<usize>,
-    /// Most siblings a put may leave; 100 if `None`.
+    /// The maximum number of siblings that a put may leave. `None` means 100.
     pub siblings_max: Option<usize>,
 }
 
 impl Bucket {
-    /// A bucket of siblings with the cluster's N and no limits of its own.
+    /// Returns a bucket that keeps siblings, and uses the cluster's replication factor and the default
+    /// limits.
     pub fn new(name: impl Into<String>) -> Self {
         Self {
             name: name.into(),
@@ -60,12 +61,13 @@ impl Bucket {
         }
     }
 
-    /// How many members own each key, in a cluster with this N.
+    /// Returns the bucket's replication factor, given the cluster's default `n`.
     pub fn replication_factor(&self, n: ReplicationFactor) -> ReplicationFactor {
         self.n.unwrap_or(n)
     }
 
-    /// What is fixed once the bucket exists, as its records are made for it, in a cluster with this N.
+    /// Returns the settings that cannot change once the bucket exists, because its stored records depend on
+    /// them. `n` is the cluster's default replication factor.
     pub fn immutable_settings(&self, n: ReplicationFactor) -> (ConflictPolicy, ReplicationFactor) {
         (self.kind, self.replication_factor(n))
     }

@@ -1,4 +1,4 @@
-//! What may follow a configuration: what an operator asks for, and the steps that members' reports allow.
+//! Reconfiguration: computes the next configuration from an operator's request and the members' reports.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::num::NonZeroU16;
@@ -12,100 +12,106 @@ use super::{
 };
 use crate::{Name, NodeId, Tokens};
 
-/// What a member says of itself. All of it is durable before it is said.
+/// A node's report of its own state. A node persists all of this state before it reports it.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct NodeReport {
-    /// Of its data directory.
+    /// The id of the node's data directory.
     pub storage_id: StorageId,
-    /// The newest configuration it knows, which the rest goes by.
+    /// The id of the newest configuration that the node knows. The other fields refer to that configuration.
     pub configuration_id: ConfigurationId,
-    /// Whether it has accepted a next one, which may have been decided without anybody knowing.
+    /// True if the node has accepted a proposal for the next configuration. The proposal may have been chosen
+    /// without any node learning it.
     pub has_accepted: bool,
-    /// The zone it was started with; without one it keeps what it has.
+    /// The zone that the node was started with. `None` keeps the configured zone.
     pub zone: Option<Name>,
-    /// Its weight, likewise.
+    /// The weight that the node was started with. `None` keeps the configured weight.
     pub weight: Option<NonZeroU16>,
-    /// Whether it is to be admitted by an operator alone.
+    /// True if the node joins only at an operator's request.
     pub joins_manually: bool,
-    /// What it owns and has yet to compare with all other owners, each with whether its copy was complete before.
+    /// The replica groups that the node owns and has yet to synchronize with all other replicas. The value is
+    /// true if the node's copy was complete before.
     pub incoming: BTreeMap<ReplicaGroup, bool>,
-    /// Its part in registers; `None` while it is not sure that the directory is the one that the cluster knows.
+    /// The node's acceptor status in each replica group with registers. `None` until the node has confirmed
+    /// that its data directory is the one that the cluster knows.
     pub acceptor_statuses: Option<AcceptorStatuses>,
-    /// How many slots it holds and does not own.
+    /// The number of replica groups that the node still stores but no longer owns.
     pub outgoing: u64,
-    /// Keys it has a record of.
+    /// The number of keys for which the node stores a record.
     pub keys: u64,
-    /// Writes it keeps for others.
+    /// The number of hints that the node stores for other nodes.
     pub hints: u64,
     /// Problems that an operator should know of, such as a corrupt disk or a move that makes no progress.
     pub problem: Option<String>,
 }
 
-/// Of the members that answered.
+/// The reports of the nodes that responded.
 pub type NodeReports = BTreeMap<NodeId, NodeReport>;
 
-/// What is asked for. Whatever of it is so already is passed over, so that it can be asked again.
+/// A requested reconfiguration. Parts that are already in effect are skipped, so a request is safe to retry.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct ConfigurationChange {
-    /// To be admitted.
+    /// Nodes to add to the ring.
     pub join: Vec<(Name, Tokens)>,
-    /// To hand over what they have.
+    /// Members to decommission: they hand off their data and then leave.
     pub leave: Vec<Name>,
-    /// To be given up.
+    /// Dead members to remove without handoff.
     pub remove: Vec<Name>,
     /// Nodes that were never members and that hold an earlier cluster's data. They are recorded as removed.
     pub abandon: Vec<Name>,
-    /// Remove them even if acknowledged writes may go with them.
+    /// Removes the members in `remove` even if acknowledged writes may be lost with them.
     pub accept_data_loss: bool,
-    /// To be made, or to take the place of the one with its name.
+    /// A bucket to create, or new settings for the existing bucket of that name.
     pub bucket: Option<Bucket>,
-    /// Has lost votes on registers: what it owns gets a new epoch, in which it has promised nothing.
+    /// A member that has lost acceptor state of registers. Its replica groups get a new epoch, in which it
+    /// has made no promises.
     pub bump_epoch_for: Option<NodeId>,
 }
 
-/// Why a change cannot be. Nothing was changed.
+/// The reason why a change was rejected. The configuration is unchanged.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum ChangeError {
-    /// The name was never admitted.
+    /// No node of this name has ever joined.
     #[error("{0} is not a member: `chinwag status` lists them")]
     UnknownMember(Name),
-    /// One that is to join does not report.
+    /// A node that should join has not reported.
     #[error("{0} does not wait to join this cluster: start it with --seed and the address of a member")]
     NotWaiting(Name),
-    /// One that is to join was here before.
+    /// A node that should join has left or was removed, and either has the same data directory or is still in
+    /// a placement.
     #[error(
         "{0} has left or was removed: let it run until it has handed over its data and exits. After that it can join \
          again with a new data directory"
     )]
     Retired(Name),
-    /// One that is to leave does not report.
+    /// A member that should be decommissioned has not reported.
     #[error(
         "{0} does not answer, and so cannot hand over: start it, or `chinwag remove {0}` if it will not come back"
     )]
     Unreachable(Name),
-    /// One that is to be removed reports.
+    /// A member that should be removed is still reporting.
     #[error("{0} runs: `chinwag leave {0}` has it hand over what it holds")]
     StillRunning(Name),
-    /// How many members would be left, and the N they are too few for.
+    /// There would be too few members. Holds the number of members and the replication factor.
     #[error("keys with {1} replicas need as many members, and there would be {0}: add one first")]
     TooFewMembers(usize, u8),
-    /// See [`ClusterConfiguration::partitions_at_risk`].
+    /// The removal may lose acknowledged writes in these partitions. See
+    /// [`ClusterConfiguration::partitions_at_risk`].
     #[error(
         "writes that a quorum acknowledged may be on no other member, in {} partitions: bring a member back, or accept the loss \
          with --data-is-lost (with --dry-run it only names them)", .0.len()
     )]
     DataLoss(BTreeSet<u16>),
-    /// A bucket of that name has another kind or N.
+    /// A bucket of this name exists with another kind or replication factor.
     #[error("the bucket {0} exists with another kind or n, and these never change: choose another name")]
     ImmutableBucketSettings(String),
 }
 
 impl ClusterConfiguration {
-    /// The configuration after this one: with `change`, and with each step that is due by `reports`. `None` if there is nothing
-    /// to decide.
+    /// Returns the next configuration: applies `change`, and every step of a move that `reports` allow.
+    /// Returns `None` if there is nothing to decide.
     ///
     /// # Errors
-    /// [`ChangeError`] says what to do instead.
+    /// Returns a [`ChangeError`] if `change` is invalid or unsafe. The error's message names the remedy.
     pub fn next(
         &self,
         change: &ConfigurationChange,
@@ -136,7 +142,7 @@ impl ClusterConfiguration {
             next.bump_epochs_of(member);
         }
         let advances = self.phase() != MovePhase::Stable && self.blocking_members(&reports).is_empty();
-        // Reads do not turn to owners that are just being replaced.
+        // Do not switch reads to replicas that this very change replaces.
         if advances && (self.phase() == MovePhase::ReadsSwitched || next.members == self.members) {
             next.placements.values_mut().for_each(|placement| {
                 placement.advance(next.id.epoch(), |owner| self.is_current_member(owner))
@@ -154,13 +160,16 @@ impl ClusterConfiguration {
         if self.id.epoch() == 0 {
             next.id.begin_generation(digest(&next));
         }
-        // What a voter has accepted is either found and finished, or outbid.
+        // A proposal that a voter has accepted must be either completed or overridden by a higher ballot.
         let has_pending_proposal = reports.values().any(|it| it.has_accepted);
         Ok((has_pending_proposal || next != self.successor()).then_some(next))
     }
 
-    /// Whom the next step of the move waits for: new owners that are not filled, or former ones that have not heard that reads
-    /// have turned and new ones that have yet to copy the registers. `reports` go by this configuration.
+    /// Returns the members that block the next phase of the move. `reports` must refer to this configuration.
+    ///
+    /// During streaming, these are the new replicas that are not synchronized yet. After reads have switched,
+    /// they are the old replicas that do not know of the switch, and the new replicas that have yet to
+    /// transfer the register state.
     pub fn blocking_members(&self, reports: &NodeReports) -> BTreeSet<NodeId> {
         let mut blocking = BTreeSet::new();
         for (group, placement) in self.placements() {
@@ -184,8 +193,9 @@ impl ClusterConfiguration {
         blocking
     }
 
-    /// The partitions of which a quorum of copies is lost without the members in `remove`: with them, with those that were
-    /// removed before, and with disks that have not been filled again.
+    /// Returns the partitions that would lose a quorum of their copies if the members in `remove` were
+    /// removed. Copies on members that were removed earlier, and on replaced disks that are not synchronized
+    /// yet, also count as lost.
     pub fn partitions_at_risk(&self, remove: &[Name], reports: &NodeReports) -> BTreeSet<u16> {
         let removing: Vec<NodeId> =
             remove.iter().map(Name::id).filter(|&id| self.is_current_member(id)).collect();
@@ -201,14 +211,15 @@ impl ClusterConfiguration {
         self.placements().filter(is_at_risk).map(|(group, _)| group.partition).collect()
     }
 
-    /// Whether a reader of a slot that reports so has all of it.
+    /// Returns true if `report` shows that its sender, a read replica of the group, has all of the group's
+    /// data.
     pub fn is_complete(&self, group: ReplicaGroup, report: &NodeReport) -> bool {
         report.incoming.get(&group) != Some(&false)
             && (!self.has_registers(group)
                 || self.acceptor_status(group, report) == Some(AcceptorStatus::Voting))
     }
 
-    /// Whether one that reports so will become a member without anybody asking.
+    /// Returns true if the node that sent `report` will join without an operator's request.
     pub fn joins_automatically(&self, member: NodeId, report: &NodeReport) -> bool {
         !self.is_current_member(member)
             && !report.joins_manually
@@ -216,8 +227,8 @@ impl ClusterConfiguration {
             && !self.has_zone_mismatch(report)
     }
 
-    /// Whether a newcomer has no zone among members that have one, or the reverse. Nodes without a zone count as one zone, so
-    /// the newcomer may get a replica of every partition.
+    /// Returns true if a joining node has no zone while members have one, or the reverse. Nodes without a
+    /// zone count as one zone, so the joining node could get a replica of every partition.
     pub fn has_zone_mismatch(&self, report: &NodeReport) -> bool {
         let uses_zones = self.active_members().any(|(_, member)| member.zone.is_some());
         match report.zone {
@@ -228,7 +239,7 @@ impl ClusterConfiguration {
         }
     }
 
-    /// Whether one that is not a member could be made one.
+    /// Returns true if the node is not a current member and is allowed to join with this data directory.
     pub fn may_join(&self, member: NodeId, storage_id: StorageId) -> bool {
         let is_retired = self.is_retired(member, storage_id) && !TopologyRule::NoRejoin.is_disabled();
         !self.is_current_member(member) && !is_retired && !self.is_in_any_placement(member)
@@ -241,7 +252,7 @@ impl ClusterConfiguration {
     fn apply_joins(&mut self, join: &[(Name, Tokens)], reports: &NodeReports) -> Result<(), ChangeError> {
         for (name, tokens) in join {
             if let Some(member) = self.members.get_mut(&name.id()).filter(|it| !it.has_departed()) {
-                // One that is leaving stays after all.
+                // Joining cancels a decommission that is in progress.
                 member.status = RingStatus::Active;
                 continue;
             }
@@ -279,7 +290,8 @@ impl ClusterConfiguration {
         Ok(())
     }
 
-    /// Has those refused that ask about anything a member owns, and have not heard of this epoch.
+    /// Bumps the epoch of all replica groups of `member`, so that replicas reject requests sent under an
+    /// older epoch.
     fn bump_epochs_of(&mut self, member: NodeId) {
         self.placements
             .values_mut()
@@ -287,7 +299,8 @@ impl ClusterConfiguration {
             .for_each(|placement| placement.bump_epoch(self.id.epoch()));
     }
 
-    /// Lets nobody leave who is needed for N replicas. One that was leaving stays if its successor is removed.
+    /// Rejects a decommission that would leave fewer than N active members. If a removal causes the shortage,
+    /// leaving members become active again.
     fn ensure_enough_members(
         &mut self,
         before: &Self,
@@ -304,7 +317,8 @@ impl ClusterConfiguration {
         Ok(())
     }
 
-    /// Takes in what members say of themselves under `before`: a new directory, zone or weight; that all is handed over.
+    /// Applies the reports, which were made under `before`: records each member's storage id, zone and
+    /// weight, and marks a leaving member as left once it is no longer needed.
     fn apply_reports(&mut self, before: &Self, reports: &NodeReports) {
         for (&id, report) in reports {
             let Some(member) = self.members.get_mut(&id).filter(|it| !it.has_departed()) else { continue };
@@ -320,7 +334,7 @@ impl ClusterConfiguration {
         }
     }
 
-    /// Moves each partition towards those that should own it.
+    /// Computes a balanced assignment and starts moving each replica group towards it.
     fn rebalance(&mut self) {
         let ring = self.ring();
         for (n, mut placements) in std::mem::take(&mut self.placements.0) {
@@ -352,7 +366,7 @@ impl ClusterConfiguration {
         Ok(())
     }
 
-    /// Finds owners for each N that no bucket had before.
+    /// Creates the placements for each replication factor that no bucket has used before.
     pub(super) fn place_new_buckets(&mut self) {
         let replication_factors: Vec<_> =
             self.buckets.iter().filter_map(|it| it.n).chain([self.parameters.n]).collect();

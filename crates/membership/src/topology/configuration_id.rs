@@ -1,37 +1,39 @@
-//! A configuration's place in its chain, and which places come after which.
+//! Configuration ids and epoch tags, and the ancestry relation between configurations.
 
 use serde::{Deserialize, Serialize};
 
 use super::TopologyRule;
 
-/// Counts a cluster's decisions, from 1.
+/// The sequence number of a configuration. The first decided configuration has epoch 1.
 pub type Epoch = u64;
 
-/// Names one configuration among those of all clusters.
+/// Identifies one configuration among those of all clusters.
 #[derive(Debug, Clone, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub struct ConfigurationId {
-    /// The generations so far, each as its first epoch and its stamp: the list of founders, the first decision, and one for
-    /// each recovery.
+    /// The generations so far, each as its first epoch and a nonce. There is one for the initial member list,
+    /// one for the first decision, and one for each recovery.
     lineage: Vec<(Epoch, u64)>,
     epoch: Epoch,
 }
 
-/// An epoch and its generation in eight bytes. Fences are equal or not; none is later than another.
+/// An epoch and its generation, combined into eight bytes. Tags can be compared only for equality; they have
+/// no order.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct EpochTag(#[serde(with = "postcard::fixint::le")] u64);
 
 impl ConfigurationId {
-    /// 0 before the first decision.
+    /// Returns the epoch, which is 0 before the first decision.
     pub fn epoch(&self) -> Epoch {
         self.epoch
     }
 
-    /// The cluster's id, drawn with its first decision.
+    /// Returns the cluster's id, which is set by the first decision, or `None` before that decision.
     pub fn cluster_id(&self) -> Option<u64> {
         self.lineage.get(1).map(|(_, nonce)| *nonce)
     }
 
-    /// Whether this one was decided after `earlier`, and knowing it. A recovery does not follow what it had missed.
+    /// Returns true if this configuration descends from `earlier`. A recovery does not descend from the
+    /// configurations that it missed.
     pub fn descends_from(&self, earlier: &Self) -> bool {
         let fork = self.lineage.get(earlier.lineage.len()).filter(|_| !earlier.lineage.is_empty());
         self.epoch > earlier.epoch
@@ -40,7 +42,7 @@ impl ConfigurationId {
                 || TopologyRule::RejectStaleRecovery.is_disabled())
     }
 
-    /// What requests about the whole configuration carry.
+    /// Returns the tag for requests that concern the whole configuration.
     pub fn epoch_tag(&self) -> EpochTag {
         self.epoch_tag_at(self.epoch)
     }

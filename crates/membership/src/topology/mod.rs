@@ -1,11 +1,13 @@
-//! The chain of configurations: who is a member, who votes, which buckets there are, and who owns each partition.
+//! The cluster topology: the members, the voters, the buckets, and the replicas of each partition.
 //!
-//! The voters of one [`ClusterConfiguration`] decide the next. Here is what may follow what ([`ClusterConfiguration::next`]); deciding,
-//! storing and spreading it is the caller's. Nothing here knows who is alive: a member that does not [`NodeReport`] holds a change
-//! up, and never causes one.
+//! The topology is a sequence of configurations, numbered by epoch. The voters of one
+//! [`ClusterConfiguration`] decide the next. This module computes the valid successor
+//! ([`ClusterConfiguration::next`]); the caller runs consensus on it, persists it and disseminates it. The
+//! module does not use liveness: a member that sends no [`NodeReport`] delays a change, but never causes one.
 //!
-//! Reading order: this file, `placement` (one partition), `change`, `balance` (who gets what), `voters`, `configuration_id`,
-//! `acceptors` (who votes on registers).
+//! Suggested reading order: this module, `placement` (one replica group), `change` (reconfiguration),
+//! `balance` (rebalancing), `voters`, `configuration_id` (configuration ids), `acceptors` (the acceptors of
+//! registers).
 
 mod acceptors;
 mod balance;
@@ -38,60 +40,61 @@ use crate::identity::md5_prefix;
 use crate::{ClusterParameters, Name, NodeId, Ring, Tokens};
 use placement::Placements;
 
-/// Tells one data directory of a member from the next. Drawn at random: a member that lost its disk has forgotten its
-/// promises, and must not vote in the old one's name.
+/// Identifies one data directory of a member. The id is random, so that a node that lost its disk, and with
+/// it its Paxos promises, cannot vote in place of its old data directory.
 pub type StorageId = u64;
 
-/// One link of the chain.
+/// The cluster's members, voters, buckets and replica placement at one epoch.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ClusterConfiguration {
     id: ConfigurationId,
     parameters: ClusterParameters,
     members: BTreeMap<NodeId, ConfiguredMember>,
-    /// Without an identity before the first decision alone.
+    /// The storage id of a voter is `None` only before the first decision.
     voters: BTreeMap<NodeId, Option<StorageId>>,
     buckets: Vec<Bucket>,
     placements: Placements,
 }
 
-/// A member as the cluster has decided it.
+/// A member's entry in a configuration.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ConfiguredMember {
-    /// Its name.
+    /// The member's name.
     pub name: Name,
-    /// `None` for one that was listed at the founding and has not been met.
+    /// The id of the member's data directory. `None` if the member was listed at bootstrap and has not
+    /// reported yet.
     pub storage_id: Option<StorageId>,
-    /// Whether it is to own anything.
+    /// Whether the member should own partitions.
     pub status: RingStatus,
-    /// Its places on the ring, as of its admission.
+    /// The member's positions on the ring, fixed when it joined.
     pub tokens: Tokens,
-    /// What fails together with it. Members without one count as one zone.
+    /// The member's failure domain. All members without a zone count as one zone.
     pub zone: Option<Name>,
-    /// Its share of the partitions is in proportion to this.
+    /// The member's share of the partitions is proportional to this weight.
     pub weight: NonZeroU16,
 }
 
-/// Whether a member is to own anything.
+/// Whether a member should own partitions.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub enum RingStatus {
-    /// It has its share, or is being given it.
+    /// The member owns its share of the partitions, or is receiving it.
     Active,
-    /// It hands over what it has.
+    /// The member is being decommissioned and is handing off its partitions.
     Leaving,
-    /// It has handed over everything.
+    /// The member has handed off all its data.
     Left,
-    /// It was declared gone for good: nobody waits for it.
+    /// The member was declared permanently dead. No operation waits for it.
     Removed,
 }
 
-/// How far a move of partitions is. All that move do so together.
+/// The progress of a partition move. All moving partitions go through the phases together.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub enum MovePhase {
-    /// Nothing moves.
+    /// No partition is moving.
     Stable,
-    /// The new owners copy; reads ask the former ones, and writes go to both.
+    /// Data is streamed to the new replicas. Reads go to the old replicas, and writes go to both sets.
     Streaming,
-    /// Reads ask the new owners; writes go to both until all former owners know.
+    /// Reads go to the new replicas. Writes go to both sets until all old replicas know of the switch.
     ReadsSwitched,
 }
 
@@ -117,14 +120,14 @@ impl ConfiguredMember {
         }
     }
 
-    /// Whether it is no longer part of the cluster.
+    /// Returns true if the member has left or was removed.
     pub fn has_departed(&self) -> bool {
         matches!(self.status, RingStatus::Left | RingStatus::Removed)
     }
 }
 
 impl ClusterConfiguration {
-    /// What a member has that knows of no cluster: nobody owns anything.
+    /// Returns the configuration of a node that knows no cluster: it has no members and no placements.
     pub fn empty(parameters: ClusterParameters) -> Self {
         Self {
             id: ConfigurationId::default(),
@@ -136,7 +139,8 @@ impl ClusterConfiguration {
         }
     }
 
-    /// Epoch 0 of a cluster whose members are all given the same list: each makes it for itself, and all of them vote on epoch 1.
+    /// Returns epoch 0 of a cluster that is bootstrapped from a static member list. Every node computes the
+    /// same configuration locally, and all listed members vote on epoch 1.
     pub fn from_member_list(
         parameters: ClusterParameters,
         buckets: Vec<Bucket>,
@@ -152,7 +156,7 @@ impl ClusterConfiguration {
         configuration
     }
 
-    /// Epoch 1 of a cluster of one.
+    /// Returns epoch 1 of a new single-node cluster.
     pub fn bootstrap(
         parameters: ClusterParameters,
         buckets: Vec<Bucket>,
@@ -163,8 +167,9 @@ impl ClusterConfiguration {
         Self::from_member_list(parameters, buckets, [first_member]).recovered(id, storage_id, storage_id)
     }
 
-    /// The next configuration, in a generation of its own, with one voter and nothing else changed. `nonce` is drawn at random,
-    /// so that two recoveries are never taken for one.
+    /// Returns a forced successor for disaster recovery: it starts a new generation with `voter` as the only
+    /// voter, and keeps the placements. `nonce` must be random, so that two independent recoveries get
+    /// different ids.
     #[must_use]
     pub fn recovered(&self, voter: NodeId, storage_id: StorageId, nonce: u64) -> Self {
         let mut next = self.successor();
@@ -176,15 +181,16 @@ impl ClusterConfiguration {
         next
     }
 
-    /// The same under the next epoch.
+    /// Returns a copy of this configuration with the next epoch.
     fn successor(&self) -> Self {
         Self { id: self.id.next(), ..self.clone() }
     }
 
-    /// Whether `me`, which goes by `current`, is to go by this one instead.
+    /// Returns true if node `me`, whose current configuration is `current`, should adopt this one.
     ///
-    /// Another cluster's is taken only by who has no other member to keep faith with, such as a founder that lost its disk and
-    /// founded anew. Of two that are alone, one gives way.
+    /// A node adopts another cluster's configuration only if its own is at epoch 0, has one member, or does
+    /// not list it. An example is a bootstrap node that lost its disk and bootstrapped again. When two
+    /// single-node clusters meet, exactly one adopts the other's configuration.
     pub fn supersedes(&self, current: &Self, me: NodeId) -> bool {
         let rank = |configuration: &Self| {
             (
@@ -202,27 +208,28 @@ impl ClusterConfiguration {
                 || is_other_cluster && may_switch_cluster && rank(self) > rank(current))
     }
 
-    /// Its place in the chain.
+    /// Returns the id of this configuration, which includes its epoch.
     pub fn id(&self) -> &ConfigurationId {
         &self.id
     }
 
-    /// What was fixed at the founding.
+    /// Returns the parameters that were fixed when the cluster was bootstrapped.
     pub fn parameters(&self) -> &ClusterParameters {
         &self.parameters
     }
 
-    /// All that ever were members; none if no cluster is known.
+    /// Returns all members, including those that have left or were removed. The map is empty if no cluster is
+    /// known.
     pub fn members(&self) -> &BTreeMap<NodeId, ConfiguredMember> {
         &self.members
     }
 
-    /// Those that are not gone.
+    /// Returns the members that have neither left nor been removed.
     pub fn current_members(&self) -> impl Iterator<Item = NodeId> {
         self.members.iter().filter(|(_, member)| !member.has_departed()).map(|(id, _)| *id)
     }
 
-    /// Those that are to own something.
+    /// Returns the members that should own partitions.
     pub fn active_members(&self) -> impl Iterator<Item = (NodeId, &ConfiguredMember)> {
         self.members
             .iter()
@@ -230,61 +237,63 @@ impl ClusterConfiguration {
             .map(|(id, member)| (*id, member))
     }
 
-    /// `None` for one that was never admitted.
+    /// Returns the ring status of `member`, or `None` if it never joined.
     pub fn ring_status(&self, member: NodeId) -> Option<RingStatus> {
         self.members.get(&member).map(|it| it.status)
     }
 
-    /// Whether it was admitted and is not gone.
+    /// Returns true if `member` has joined, and has neither left nor been removed.
     pub fn is_current_member(&self, member: NodeId) -> bool {
         self.members.get(&member).is_some_and(|entry| !entry.has_departed())
     }
 
-    /// Whether this very directory has left or was removed. Its name may come back, with another.
+    /// Returns true if `member` left or was removed with this data directory. The name may join again with a
+    /// new data directory.
     pub fn is_retired(&self, member: NodeId, storage_id: StorageId) -> bool {
         self.members
             .get(&member)
             .is_some_and(|entry| entry.has_departed() && entry.storage_id == Some(storage_id))
     }
 
-    /// Whether `member` is present in this configuration with a data directory other than `storage_id`.
+    /// Returns true if `member` is a current member with a data directory other than `storage_id`.
     pub fn has_other_storage_id(&self, member: NodeId, storage_id: StorageId) -> bool {
         let known = self.members.get(&member).filter(|known| !known.has_departed());
         known.and_then(|known| known.storage_id).is_some_and(|known| known != storage_id)
     }
 
-    /// The buckets, in the order in which they were made.
+    /// Returns the buckets in order of creation.
     pub fn buckets(&self) -> &[Bucket] {
         &self.buckets
     }
 
-    /// Who owns a slot; nobody if there is no such slot.
+    /// Returns the placement of a replica group. The placement is empty if the group does not exist.
     pub fn placement(&self, group: ReplicaGroup) -> &Placement {
         self.placements.get(group)
     }
 
-    /// All slots, by N and then by partition.
+    /// Returns the placements of all replica groups, ordered by replication factor and then by partition.
     pub fn placements(&self) -> impl Iterator<Item = (ReplicaGroup, &Placement)> {
         self.placements.iter()
     }
 
-    /// What requests about a slot carry: members for which it is equal agree on who owns it.
+    /// Returns the tag that requests for a replica group carry. Nodes that compute the same tag agree on the
+    /// group's replicas.
     pub fn epoch_tag(&self, group: ReplicaGroup) -> EpochTag {
         self.id.epoch_tag_at(self.placement(group).epoch())
     }
 
-    /// How far the move is that is under way.
+    /// Returns the phase of the move in progress.
     pub fn phase(&self) -> MovePhase {
         self.placements().map(|(_, placement)| placement.phase()).max().unwrap_or(MovePhase::Stable)
     }
 
-    /// The former and the new owners of what moves, but for those that were removed.
+    /// Returns the old and new replicas of all moving replica groups, except removed members.
     pub fn moving_members(&self) -> BTreeSet<NodeId> {
         let moving = self.placements().filter(|(_, placement)| placement.phase() != MovePhase::Stable);
         moving.flat_map(|(_, it)| it.write_replicas()).filter(|&it| self.is_current_member(it)).collect()
     }
 
-    /// The members that are being filled, and that no read asks yet.
+    /// Returns the active members that are receiving partitions and do not serve any reads yet.
     pub fn joining_members(&self) -> BTreeSet<NodeId> {
         let mut joining = self.moving_members();
         for replica in self.placements().flat_map(|(_, placement)| placement.read_replicas().iter()) {
@@ -294,7 +303,7 @@ impl ClusterConfiguration {
         joining
     }
 
-    /// The active members by their tokens.
+    /// Builds the ring from the tokens of the active members.
     pub fn ring(&self) -> Ring {
         let tokens = self.active_members().map(|(id, member)| (id, member.tokens.positions(&member.name)));
         Ring::build(self.parameters.partitions, self.parameters.n, tokens)

@@ -1,4 +1,7 @@
-//! Who owns one partition, whom its reads and writes need, and the three steps of its move.
+//! The placement of one replica group: its replicas, its read and write quorums, and the three steps of a
+//! move.
+//!
+//! During a move, a write needs a joint quorum: W of the old replicas and W of the new ones.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, LazyLock};
@@ -8,69 +11,72 @@ use serde::{Deserialize, Serialize};
 use super::{Epoch, MovePhase, TopologyRule};
 use crate::{N_MAX, NodeId};
 
-/// The keys of one partition in all buckets with the same N: what has one set of owners.
+/// The keys of one partition in all buckets with the same replication factor. These keys share one set of
+/// replicas.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub struct ReplicaGroup {
     /// The partition's number.
     pub partition: u16,
-    /// How many owners it is to have.
+    /// The replication factor.
     pub n: u8,
 }
 
-/// The owners of a slot.
+/// The replicas of a replica group. `M` is the type that identifies a member.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Placement<M = NodeId> {
     replicas: Arc<[M]>,
-    /// The former owners, while it moves.
+    /// The old replicas, while a move is in progress.
     old_replicas: Option<Arc<[M]>>,
     reads_switched: bool,
     move_epoch: Epoch,
     epoch: Epoch,
 }
 
-/// So many of these owners must answer.
+/// A set of replicas, and the number of them that must respond.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct QuorumRequirement {
-    /// In preference order.
+    /// The replicas, in preference order.
     pub replicas: Arc<[NodeId]>,
-    /// May be more than there are: then the request cannot be served.
+    /// The number of responses required. If it exceeds the number of replicas, the request cannot succeed.
     pub needed: usize,
 }
 
 impl Placement {
-    /// The first owners of a slot that holds nothing yet.
+    /// Returns the placement of a new replica group, which has no data yet.
     pub(super) fn initial(replicas: Vec<NodeId>, epoch: Epoch) -> Self {
         Self { replicas: replicas.into(), old_replicas: None, reads_switched: false, move_epoch: 0, epoch }
     }
 
-    /// Who owns it once nothing moves, in preference order.
+    /// Returns the replicas in preference order. During a move, these are the new replicas.
     pub fn replicas(&self) -> &[NodeId] {
         &self.replicas
     }
 
-    /// Who owned it before the move that is under way; nobody at rest.
+    /// Returns the replicas from before the move in progress. The slice is empty if the group is not moving.
     pub fn old_replicas(&self) -> &[NodeId] {
         self.old_replicas.as_deref().unwrap_or_default()
     }
 
-    /// Whom reads ask: those that hold all of it.
+    /// Returns the replicas that serve reads: the old replicas until reads have switched, and otherwise the
+    /// new ones.
     pub fn read_replicas(&self) -> &Arc<[NodeId]> {
         self.old_replicas.as_ref().filter(|_| !self.reads_switched).unwrap_or(&self.replicas)
     }
 
-    /// Whom writes go to: former and new owners, each once, readers first.
+    /// Returns the replicas that receive writes: the old and the new replicas without duplicates, read
+    /// replicas first.
     pub fn write_replicas(&self) -> impl Iterator<Item = NodeId> {
         let read_replicas = self.read_replicas();
         let others = self.replicas.iter().chain(self.old_replicas()).filter(|id| !read_replicas.contains(id));
         read_replicas.iter().chain(others).copied()
     }
 
-    /// Whether it is a former or a new owner.
+    /// Returns true if `member` is an old or a new replica.
     pub fn contains(&self, member: NodeId) -> bool {
         self.replicas.contains(&member) || self.old_replicas().contains(&member)
     }
 
-    /// What a read of `r` replicas needs.
+    /// Returns the quorum for a read that needs `r` responses.
     pub fn read_quorum(&self, r: usize) -> QuorumRequirement {
         self.quorum(
             if TopologyRule::ReadOld.is_disabled() { &self.replicas } else { self.read_replicas() },
@@ -78,7 +84,8 @@ impl Placement {
         )
     }
 
-    /// What a write to `w` replicas needs: of the new owners, and of the former ones.
+    /// Returns the quorums for a write that needs `w` acknowledgements: that of the new replicas and, during
+    /// a move, that of the old replicas.
     pub fn write_quorums(&self, w: usize) -> [Option<QuorumRequirement>; 2] {
         let new = Some(&self.replicas)
             .filter(|_| self.old_replicas.is_none() || !TopologyRule::AckNew.is_disabled());
@@ -86,23 +93,25 @@ impl Placement {
         [new, old].map(|replicas| Some(self.quorum(replicas?, w)))
     }
 
-    /// While a cluster grows to N members, all former owners do for more of them than there are.
+    /// While a cluster grows to N members, the old replicas may be fewer than `level`. All of them together
+    /// then form a quorum.
     fn quorum(&self, replicas: &Arc<[NodeId]>, level: usize) -> QuorumRequirement {
         let needed = if level <= self.replicas.len() { level.min(replicas.len()) } else { level };
         QuorumRequirement { replicas: replicas.clone(), needed }
     }
 
-    /// The epoch that chose the replicas; 0 for the first ones, which had nothing to copy.
+    /// Returns the epoch in which the replicas were chosen. It is 0 for the initial replicas, which had no
+    /// data to stream.
     pub fn move_epoch(&self) -> Epoch {
         self.move_epoch
     }
 
-    /// The epoch that last changed anything of it.
+    /// Returns the epoch of the last change to this placement.
     pub fn epoch(&self) -> Epoch {
         self.epoch
     }
 
-    /// How far its move is.
+    /// Returns the phase of this replica group's move.
     pub fn phase(&self) -> MovePhase {
         match (&self.old_replicas, self.reads_switched) {
             (None, _) => MovePhase::Stable,
@@ -111,7 +120,8 @@ impl Placement {
         }
     }
 
-    /// Begins a move, gives one another goal, or calls it off.
+    /// Starts a move to `replicas`. A move in progress is redirected, or cancelled if `replicas` are the
+    /// current read replicas.
     pub(super) fn start_move(&mut self, replicas: Vec<NodeId>, epoch: Epoch) {
         let is_target = |owners: &[NodeId]| {
             owners.len() == replicas.len() && owners.iter().all(|id| replicas.contains(id))
@@ -127,8 +137,9 @@ impl Placement {
         *self = Self { replicas, old_replicas, reads_switched: false, move_epoch: epoch, epoch };
     }
 
-    /// Takes a move one step on: reads turn, or it ends. If all new owners are gone it ends where it began: registers are copied
-    /// after the turn, so the former owners may have the last copies.
+    /// Advances a move by one phase: switches reads, or ends the move. If all new replicas have departed, the
+    /// move reverts to the old replicas: register state is transferred after the switch, so the old replicas
+    /// may have the only copies.
     pub(super) fn advance(&mut self, epoch: Epoch, is_current_member: impl Fn(NodeId) -> bool) {
         match self.phase() {
             MovePhase::Stable => return,
@@ -145,14 +156,15 @@ impl Placement {
         self.bump_epoch(epoch);
     }
 
-    /// Has those refused that have not heard of this epoch.
+    /// Sets the epoch, so that replicas reject requests sent under an older one.
     pub(super) fn bump_epoch(&mut self, epoch: Epoch) {
         self.epoch = epoch;
     }
 }
 
 impl<M: Copy> Placement<M> {
-    /// The same with other handles for its members; `None` if one has none, or if a set of owners cannot be.
+    /// Converts the member ids with `convert`. Returns `None` if an id cannot be converted, or if a replica
+    /// set does not have 1 to `N_MAX` members.
     fn map_members<T>(&self, convert: impl Fn(M) -> Option<T>) -> Option<Placement<T>> {
         let convert_set = |owners: &Arc<[M]>| {
             let owners = Some(owners).filter(|it| (1..=usize::from(N_MAX)).contains(&it.len()))?;
@@ -173,7 +185,7 @@ impl<M: Copy> Placement<M> {
     }
 }
 
-/// For each N that a bucket has, the placement of each partition.
+/// The placement of each partition, for each replication factor in use.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(into = "Packed", try_from = "Packed")]
 pub(super) struct Placements(pub(super) BTreeMap<u8, Vec<Placement>>);
@@ -187,7 +199,8 @@ impl Placements {
             .unwrap_or_else(|| &EMPTY)
     }
 
-    /// Sets those of one N. Equal owners are kept once, so that a request finds them in the processor's cache.
+    /// Sets the placements for replication factor `n`. Equal replica sets share one allocation, which
+    /// improves CPU cache locality for requests.
     pub(super) fn set(&mut self, n: u8, mut placements: Vec<Placement>) {
         let mut interned = BTreeMap::new();
         for Placement { replicas, .. } in &mut placements {
@@ -207,7 +220,8 @@ impl Placements {
     }
 }
 
-/// On the wire an owner is its place in a list: a byte or two instead of eight.
+/// The encoded form of `Placements`. A replica is an index into `owners`, which takes one or two bytes
+/// instead of eight.
 #[derive(Serialize, Deserialize)]
 struct Packed {
     owners: Vec<NodeId>,

@@ -1,106 +1,109 @@
-//! The safety rules of deciding and moving, by name, so that tests can take one away and see what breaks. Outside tests all of
-//! them hold, and asking costs nothing.
+//! Named safety rules of reconfiguration and partition moves. A test can disable one rule to show that it is
+//! necessary. Outside tests every rule is enabled, and the check compiles to nothing.
 
-/// One rule. `docs/ring.md` and `docs/registers.md` have the shortest failure without each.
+/// A safety rule. `docs/ring.md` and `docs/registers.md` give the shortest failing schedule without each
+/// rule.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum TopologyRule {
-    /// A proposer that finds an accepted value proposes that one.
+    /// A proposer that finds an accepted value proposes that value.
     AdoptAcceptedValue,
-    /// Its own wish is worked out anew on the configuration that won.
+    /// A proposer that loses recomputes its change on top of the configuration that won.
     Reevaluate,
-    /// The voters of a configuration decide the next, whomever that names.
+    /// The voters of the current configuration decide the next one, whichever voters the next one names.
     OldVoters,
-    /// Learning a configuration empties the vote.
+    /// Learning a configuration resets the acceptor state.
     ResetAcceptorState,
-    /// A voter votes on what follows its newest configuration, and on nothing else.
+    /// A voter votes only on the successor of its newest configuration.
     VoteOnNextEpochOnly,
-    /// Only what was decided is gone by, and spread.
+    /// Only decided configurations are used and disseminated.
     DecidedOnly,
-    /// A voter that lost its disk is no voter.
+    /// A voter that lost its disk may no longer vote.
     CheckStorageId,
     /// A promise is durable before it is sent.
     SyncPromise,
-    /// So is an acceptance.
+    /// An acceptance is durable before it is sent.
     SyncAccept,
-    /// So is all that a member reports of itself, or lets another copy.
+    /// All state that a node reports, or lets a peer copy, is durable first.
     SyncReport,
-    /// Another cluster's configurations are not followed.
+    /// A node does not adopt the configurations of another cluster.
     IgnoreOtherClusters,
-    /// Generations are drawn, not counted.
+    /// A generation is identified by a random number, not by a counter.
     RandomGeneration,
-    /// Who knows more than a recovery did does not follow it.
+    /// A node does not adopt a recovery that started from an older epoch than the node's own.
     RejectStaleRecovery,
-    /// Only who follows this chain is admitted.
+    /// A node may join only if it reports the cluster's current configuration.
     JoinNeedsCurrentReport,
-    /// A directory that was dismissed is never admitted again.
+    /// A data directory that has left or was removed never joins again.
     NoRejoin,
-    /// That a voter has left is decided by its successors.
+    /// A voter is marked as left only by the voters that replace it.
     ReplaceVoterFirst,
-    /// Once reads have turned, owners do not change until the move has ended.
+    /// After reads have switched, the replicas do not change until the move has ended.
     FreezeAfterSwitch,
-    /// Reads turn once all new owners are filled.
+    /// Reads switch only when all new replicas are synchronized.
     SyncBeforeSwitch,
-    /// A replica serves only requests that go by the same owners as it does.
+    /// A replica serves only requests whose epoch tag equals its own.
     CheckEpochTag,
-    /// A member that starts asks the voters before it answers a strict read.
+    /// A starting node confirms its configuration with the voters before it serves a strict read.
     ConfirmOnStartup,
-    /// Reads ask the former owners until they turn.
+    /// Reads go to the old replicas until the switch.
     ReadOld,
-    /// A write needs W of the former owners.
+    /// During a move, a write needs W acknowledgements from the old replicas.
     AckOld,
-    /// And W of the new ones.
+    /// During a move, a write needs W acknowledgements from the new replicas.
     AckNew,
-    /// An owner's answer counts once it is filled.
+    /// A replica's response counts only after the replica is synchronized.
     CountSyncedOnly,
-    /// It is filled after a whole exchange with every other owner.
+    /// A replica is synchronized only after a complete exchange with every other replica.
     SyncWithAll,
-    /// Both knew the owners when that exchange began.
+    /// An exchange counts towards synchronization only if both nodes knew the new replicas when it began.
     SyncInSameEpoch,
-    /// That exchange had no cut.
+    /// An exchange counts towards synchronization only if it had no cutoff.
     SyncWithoutCutoff,
-    /// Owners that stay, or return, are filled anew.
+    /// Replicas that stay in the group, or return to it, synchronize again.
     ResyncRetained,
-    /// No owner is left out for being down.
+    /// Synchronization does not skip a replica that is down.
     WaitForDownReplicas,
-    /// A move ends once all former owners know that reads have turned.
+    /// A move ends only when all old replicas know that reads have switched.
     SwitchBeforeEnd,
-    /// A move that is changed keeps its former owners.
+    /// A move that is redirected keeps its old replicas.
     KeepOldReplicas,
-    /// A former owner keeps its copy until the move has ended.
+    /// An old replica keeps its copy until the move has ended.
     DropLate,
-    /// A former owner drops its copy after a whole exchange with the owners.
+    /// An old replica drops its copy only after a complete exchange with the new replicas.
     HandoffBeforeDrop,
-    /// With every one of them.
+    /// An old replica hands off to every new replica.
     HandoffToAll,
-    /// A tombstone stays until all former owners have seen it.
+    /// A tombstone is kept until all old replicas have seen it.
     PurgeOld,
-    /// And all new ones.
+    /// A tombstone is kept until all new replicas have seen it.
     PurgeNew,
-    /// A hint for a member that is no owner goes to those that are.
+    /// A hint for a member that is no longer a replica is delivered to the current replicas.
     RerouteHints,
-    /// An acceptor of registers answers only those that go by the same acceptors.
+    /// An acceptor of registers responds only to proposers that use the same set of acceptors.
     AcceptorChecksEpoch,
-    /// Registers are copied only from who goes by the new acceptors, and so votes with the former ones no more.
+    /// Register state is transferred only from nodes that know the new acceptors, and so no longer vote with
+    /// the old ones.
     TransferFromSealed,
-    /// From so many that every majority is met.
+    /// Register state is transferred from enough acceptors to intersect every majority.
     TransferFromQuorum,
-    /// A new acceptor copies before it votes.
+    /// A new acceptor completes state transfer before it votes.
     NewAcceptorTransfers,
-    /// So does one that stays.
+    /// An acceptor that stays in the group also completes state transfer before it votes again.
     RetainedAcceptorTransfers,
-    /// It first drops what it has from earlier times.
+    /// An acceptor discards its state from earlier epochs before a state transfer.
     DiscardStaleState,
-    /// A seat goes with the partition: who owns it again later has none.
+    /// A node that loses a partition loses its acceptor status, and does not regain it by owning the
+    /// partition again.
     StatusEndsWithOwnership,
-    /// A move ends once all new acceptors have copied.
+    /// A move ends only when all new acceptors have completed state transfer.
     TransferBeforeEnd,
-    /// A directory that is older than the others remember it does not vote.
+    /// A node does not vote if its data directory is older than its peers remember.
     DetectRollback,
 }
 
 #[cfg(not(any(test, feature = "switches")))]
 impl TopologyRule {
-    /// Whether a test has taken the rule away: never, in this build.
+    /// Returns true if a test has disabled the rule. Always false in this build.
     #[inline]
     pub const fn is_disabled(self) -> bool {
         false
@@ -112,12 +115,12 @@ thread_local!(static DISABLED: std::cell::Cell<Option<TopologyRule>> = const { s
 
 #[cfg(any(test, feature = "switches"))]
 impl TopologyRule {
-    /// Whether a test has taken the rule away.
+    /// Returns true if a test has disabled the rule on this thread.
     pub fn is_disabled(self) -> bool {
         DISABLED.get() == Some(self)
     }
 
-    /// Runs `test` without the rule, on this thread.
+    /// Runs `test` with the rule disabled on this thread.
     pub fn with_disabled<T>(self, test: impl FnOnce() -> T) -> T {
         DISABLED.set(Some(self));
         let outcome = test();

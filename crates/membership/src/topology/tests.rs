@@ -1,4 +1,4 @@
-//! Configurations one after the other, with members that report at once.
+//! Tests of reconfiguration, with simulated members that report immediately.
 
 use proptest::prelude::*;
 
@@ -14,7 +14,7 @@ fn parameters(partitions: u32, n: u8) -> ClusterParameters {
     ClusterParameters { partitions, partitioner: Partitioner::Md5, key_space: KeySpace::Bytes, n }
 }
 
-/// A cluster, and what each running member was started with.
+/// The current configuration, and the reports of the running nodes.
 #[derive(Clone)]
 struct TestCluster {
     configuration: ClusterConfiguration,
@@ -22,7 +22,7 @@ struct TestCluster {
 }
 
 impl TestCluster {
-    /// Of members with these zones and weights.
+    /// Returns a stable cluster whose members have the given zones and weights.
     fn new(partitions: u32, n: u8, members: &[(usize, u16)]) -> Self {
         let configuration = ClusterConfiguration::bootstrap(
             parameters(partitions, n),
@@ -45,7 +45,7 @@ impl TestCluster {
         Self::new(256, 3, &vec![(0, 1); members])
     }
 
-    /// Starts a member; returns the change that admits it.
+    /// Starts a node, and returns the change that adds it to the ring.
     fn start(&mut self, number: usize, (zone, weight): (usize, u16)) -> ConfigurationChange {
         let (zone, weight) = (Some(name(zone)), NonZeroU16::new(weight));
         self.running.insert(
@@ -58,7 +58,7 @@ impl TestCluster {
         }
     }
 
-    /// Stops members; returns the change that removes them.
+    /// Stops nodes, and returns the change that removes them.
     fn stop(&mut self, numbers: &[usize]) -> ConfigurationChange {
         self.running.retain(|id, _| !numbers.iter().any(|&number| name(number).id() == *id));
         ConfigurationChange {
@@ -84,7 +84,7 @@ impl TestCluster {
         self.configuration.placements().filter(|(_, placement)| placement.replicas().contains(&id)).count()
     }
 
-    /// Replicas that are being copied.
+    /// Returns the number of replicas that are being streamed.
     fn moving(&self) -> usize {
         self.configuration
             .placements()
@@ -227,7 +227,7 @@ fn single_node_cluster_yields_to_larger_cluster_and_ties_are_broken() {
     assert!(three.supersedes(&a, name(0).id()) && !a.supersedes(&three, name(1).id()));
 }
 
-/// `is_violated` does without the rule, and not with it.
+/// Asserts that `is_violated` returns false with `rule` enabled and true with it disabled.
 fn assert_rule_is_needed(rule: TopologyRule, is_violated: impl Fn() -> bool) {
     assert!(!is_violated(), "with {rule:?}");
     assert!(rule.with_disabled(is_violated), "without {rule:?}");
@@ -275,7 +275,8 @@ fn node_with_other_configuration_or_retired_storage_cannot_join() {
     });
 }
 
-/// If they ended at once, the one that stays might never hear of it, and could decide nothing without them.
+/// If the leaving voters stopped immediately, the remaining voter might never learn the decision, and would
+/// have no majority without them.
 #[test]
 fn voters_leave_only_after_being_replaced() {
     assert_rule_is_needed(TopologyRule::ReplaceVoterFirst, || {
@@ -287,7 +288,8 @@ fn voters_leave_only_after_being_replaced() {
     });
 }
 
-/// A former owner that has not heard of the turn answers whoever has not either, so writes must go on reaching it.
+/// An old replica that does not know of the switch still serves reads for coordinators that do not know of it
+/// either, so it must keep receiving writes.
 #[test]
 fn old_replica_receives_writes_until_it_learns_of_read_switch() {
     let misses_writes = |replaced_again: bool| {

@@ -1,4 +1,5 @@
-//! Who decides the next configuration: 1, 3, 5 or 7 members, spread over zones. A voter is not replaced for being down.
+//! Voter selection: the 1, 3, 5 or 7 members, spread over zones, that decide the next configuration. A voter
+//! is not replaced because it is down.
 
 use std::collections::BTreeMap;
 
@@ -6,30 +7,30 @@ use super::{ClusterConfiguration, ConfiguredMember, NodeReports, StorageId, Topo
 use crate::NodeId;
 
 impl ClusterConfiguration {
-    /// The members that decide the next configuration.
+    /// Returns the members that decide the next configuration.
     pub fn voters(&self) -> impl Iterator<Item = NodeId> {
         self.voters.keys().copied()
     }
 
-    /// Whether this directory of a member has a vote.
+    /// Returns true if `member` is a voter with this data directory.
     pub fn is_voter(&self, member: NodeId, storage_id: StorageId) -> bool {
         self.voters.get(&member).is_some_and(|it| {
             it.is_none_or(|it| it == storage_id) || TopologyRule::CheckStorageId.is_disabled()
         })
     }
 
-    /// Whether a majority of the voters is among those that report.
+    /// Returns true if a majority of the voters has reported.
     pub fn has_majority(&self, reports: &NodeReports) -> bool {
         reports.iter().filter(|(id, report)| self.is_voter(**id, report.storage_id)).count()
             > self.voters.len() / 2
     }
 
-    /// Whether there would be better voters if all members reported.
+    /// Returns true if the voters would change if all members reported.
     pub fn needs_voter_change(&self) -> bool {
         self.id.epoch() == 0 || self.best_voters(|_| true) != self.voters
     }
 
-    /// Takes better voters, if enough of them report.
+    /// Switches to a better set of voters, if enough of them have reported.
     pub(super) fn update_voters(&mut self, reports: &NodeReports) {
         if !self.needs_voter_change() {
             return;
@@ -42,7 +43,7 @@ impl ClusterConfiguration {
         }
     }
 
-    /// Never two: the loss of either would stop all decisions.
+    /// Never returns two, because the loss of either voter would then block all decisions.
     fn target_voter_count(&self) -> usize {
         match self.active_members().count() {
             0..3 => 1,
@@ -52,8 +53,9 @@ impl ClusterConfiguration {
         }
     }
 
-    /// Of the voters and those that report: one by one from the zone that has fewest, voters first. Nothing counts on a
-    /// newcomer before it is filled.
+    /// Chooses voters among the current voters and the members that have reported. Each pick comes from the
+    /// zone with the fewest picks so far, and prefers current voters. A joining member is not eligible until
+    /// streaming has finished.
     fn best_voters(&self, has_reported: impl Fn(NodeId) -> bool) -> BTreeMap<NodeId, Option<StorageId>> {
         let is_voter = |id: NodeId, member: &ConfiguredMember| {
             member.storage_id.is_some() && self.voters.get(&id) == Some(&member.storage_id)

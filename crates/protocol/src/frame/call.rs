@@ -1,5 +1,5 @@
-//! The caller's half of a stream: any number of calls at once, and who is told their answers. Gives a connection up on which
-//! nothing comes any more.
+//! The calling side of a stream: multiplexes concurrent calls, dispatches their responses, and closes a
+//! connection that has gone silent.
 
 use std::collections::BTreeMap;
 use std::fmt;
@@ -16,34 +16,36 @@ use tokio::time::{Instant, sleep_until};
 use super::{EnqueueError, Frame, FrameReader, FrameSender, GOODBYE, KEEPALIVE, SenderHandle, frame_writer};
 use crate::codec::MESSAGE_BYTES_MAX;
 
-/// With so many bytes waiting, whoever cannot wait is refused.
+/// If more bytes than this are queued, calls that cannot wait are rejected.
 const QUEUED_BYTES_MAX: usize = 32 << 20;
-/// How often a connection with calls under way is listened to, beyond four round trips: one on which nothing came while
-/// a call waited is nudged, and given up if nothing comes for as long again. QUIC itself would wait for its backed-off
-/// probe timer, which after a partition is as long as the partition was.
+/// The interval between liveness checks of a connection with calls in flight, in addition to four round-trip
+/// times. If nothing arrives for one interval while a call waits, a keepalive is sent. If nothing arrives for
+/// another, the connection is closed. QUIC alone would wait for its backed-off probe timer, which after a
+/// network partition is as long as the outage was.
 const LIVENESS_CHECK_INTERVAL: Duration = Duration::from_millis(200);
-/// How often nothing may have come before a connection is given up, and how often while it takes no more of what is to be
-/// sent: then the nudge waits, too, and the other end may be busy with what it has.
+/// The number of silent checks after which a connection is closed. The second limit applies while writes are
+/// blocked: the keepalive is then queued too, and the peer may be busy with the data that it already has.
 const SILENT_CHECKS_MAX: u32 = 2;
 const SILENT_CHECKS_MAX_BLOCKED: u32 = 8;
-/// Who looks so much later than planned has not listened all the time: the machine is busy, or stood still.
+/// A check that runs this much too late does not count, because the local machine was busy or suspended.
 const CHECK_DELAY_MAX: Duration = Duration::from_millis(10);
-/// No round trip is believed to be longer: a member that stood still for a while has measured its own absence.
+/// The cap on the measured round-trip time. A node that was suspended measures its own pause as a round trip.
 const ROUND_TRIP_MAX: Duration = Duration::from_secs(1);
 
-/// A call got no answer.
+/// The reason why a call got no response.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 pub enum CallError {
-    /// The stream was closed before the request was read: nothing happened, another connection may be tried.
+    /// The stream was closed before the request was read. The request had no effect, and may be retried on
+    /// another connection.
     #[error("the connection was closed before the request was sent")]
     NotSent,
-    /// Too much waits to be sent to the other end: nothing happened.
+    /// The send queue is full. The request was not sent.
     #[error("more waits to be sent to it than it takes")]
     Busy,
-    /// The stream broke after the request went out: it may have been carried out.
+    /// The stream failed after the request was sent. The request may have been executed.
     #[error("the connection was lost before the answer came")]
     Lost,
-    /// The request is longer than [`MESSAGE_BYTES_MAX`]: nothing was sent.
+    /// The request is longer than [`MESSAGE_BYTES_MAX`], and was not sent.
     #[error("the request is larger than {MESSAGE_BYTES_MAX} bytes")]
     TooLong,
 }
@@ -57,26 +59,27 @@ impl From<EnqueueError> for CallError {
     }
 }
 
-/// Is told the answers to calls that nobody waits for in a task of their own.
+/// Receives the responses to calls that no task awaits.
 pub trait ResponseListener: fmt::Debug + Send + Sync {
-    /// What came of the call with this tag.
+    /// Handles the result of the call with this tag.
     fn on_response(&self, tag: u64, response: Result<Bytes, CallError>);
 }
 
-/// The caller's half of a stream: any number of calls at once, answered in any order.
+/// The calling side of a stream. It supports any number of concurrent calls, whose responses may arrive in
+/// any order.
 #[derive(Debug, Clone)]
 pub struct Caller {
     frames: FrameSender,
     calls: Arc<CallState>,
 }
 
-/// The calls of one stream.
+/// The shared state of the calls on one stream.
 #[derive(Debug)]
 struct CallState {
     pending: Mutex<PendingCalls>,
-    /// The stream has ended. It is set under the lock of `pending`.
+    /// True if the stream has ended. It is set while `pending` is locked.
     is_closed: AtomicBool,
-    /// A call was made when there was none.
+    /// Notified when a call starts while no other is in flight.
     busy: Notify,
     listener: Option<Arc<dyn ResponseListener>>,
 }
@@ -87,11 +90,11 @@ struct PendingCalls {
     waiting: BTreeMap<u64, ResponseTarget>,
 }
 
-/// Who is told the answer of a call.
+/// The recipient of a call's response.
 #[derive(Debug)]
 enum ResponseTarget {
     Task(oneshot::Sender<Result<Bytes, CallError>>),
-    /// The listener, if the answer comes before it no longer listens.
+    /// The listener. The call may be dropped without a result after `deadline`.
     Listener {
         tag: u64,
         deadline: Instant,
@@ -99,12 +102,14 @@ enum ResponseTarget {
 }
 
 impl Caller {
-    /// A caller on a stream of `connection` just opened, and the future that moves its bytes. If nothing comes on the
-    /// connection for about half a second while a call waits, although it was nudged, the other end is gone or no packet
-    /// gets through: the connection is closed.
+    /// Creates a caller on a newly opened stream of `connection`. Returns the caller, and a future that
+    /// drives the stream.
     ///
-    /// The future must be polled (spawned) by the owner; it ends when the stream does or when every clone of the
-    /// caller is dropped.
+    /// The owner must poll or spawn the future. It ends when the stream ends or all clones of the caller are
+    /// dropped.
+    ///
+    /// If nothing arrives on the connection for about half a second while a call is in flight, despite a
+    /// keepalive, the peer is considered unreachable and the connection is closed.
     pub fn new(
         connection: quinn::Connection,
         send: quinn::SendStream,
@@ -118,11 +123,12 @@ impl Caller {
             busy: Notify::new(),
             listener,
         });
-        // Weak, as the writer ends when the last caller is dropped.
+        // A weak reference, so that the writer ends when the last caller is dropped.
         let keepalive_sender = Arc::downgrade(&frames.0);
         let driven = calls.clone();
         let driver = async move {
-            // The writer's end alone (all callers gone) also ends the reader: nobody is left to wait.
+            // The writer ends when all callers are dropped. That also ends the reader, because no call is
+            // left to wait.
             let error = tokio::select! {
                 biased;
                 () = writer => CallError::Lost,
@@ -137,18 +143,18 @@ impl Caller {
         (Self { frames, calls }, driver)
     }
 
-    /// Sends one request and waits for its answer. Dropping the future forgets the call.
+    /// Sends an encoded request and waits for its response. Dropping the future abandons the call.
     ///
     /// # Errors
-    /// [`CallError`] says whether the request may have been carried out.
+    /// Returns a [`CallError`], which tells whether the request may have been executed.
     pub async fn call(&self, body: &[u8]) -> Result<Bytes, CallError> {
         self.call_with(|call| self.frames.push_bytes(call, body)).await
     }
 
-    /// The same with a request that is not encoded yet.
+    /// Encodes and sends a request, and waits for its response. Dropping the future abandons the call.
     ///
     /// # Errors
-    /// Likewise.
+    /// Returns a [`CallError`], which tells whether the request may have been executed.
     pub async fn request<T: Serialize>(&self, request: &T) -> Result<Bytes, CallError> {
         self.call_with(|call| self.frames.push(call, request)).await
     }
@@ -163,16 +169,16 @@ impl Caller {
         let guard = CancelGuard { caller: self, call };
         push(call)?;
         let response = response.await;
-        // Whoever has answered has removed it.
+        // The entry was already removed when the result was delivered.
         std::mem::forget(guard);
         response.unwrap_or(Err(CallError::Lost))
     }
 
-    /// Sends one request at once; the listener is told what came of it, if that is known before `deadline`. If this fails it is
-    /// told nothing.
+    /// Sends an encoded request without waiting. The listener receives the result with `tag`, if it is known
+    /// before `deadline`.
     ///
     /// # Errors
-    /// [`CallError`]; nothing was sent.
+    /// Returns a [`CallError`] if the request was not sent. The listener is not called in that case.
     pub fn send_tagged(&self, tag: u64, deadline: Instant, body: &Bytes) -> Result<(), CallError> {
         if self.frames.0.0.bytes.load(Relaxed) > QUEUED_BYTES_MAX {
             return Err(CallError::Busy);
@@ -184,24 +190,24 @@ impl Caller {
         })
     }
 
-    /// How many requests wait to be written.
+    /// Returns the number of requests that wait to be written.
     pub fn queued(&self) -> usize {
         self.frames.queued()
     }
 
-    /// Whether both are clones of one caller.
+    /// Returns true if both are clones of the same caller.
     pub fn is_same(&self, other: &Self) -> bool {
         Arc::ptr_eq(&self.calls, &other.calls)
     }
 
-    /// Whether the stream has ended: calls will fail with [`CallError::NotSent`].
+    /// Returns true if the stream has ended, so that calls fail with [`CallError::NotSent`].
     pub fn is_closed(&self) -> bool {
         self.calls.is_closed.load(Relaxed)
     }
 }
 
 impl CallState {
-    /// A number for a call.
+    /// Registers a call and returns its id.
     fn register(&self, waiting: ResponseTarget) -> Result<u64, CallError> {
         let mut pending = self.pending.lock();
         if self.is_closed.load(Relaxed) {
@@ -216,7 +222,7 @@ impl CallState {
         Ok(call)
     }
 
-    /// Hands an answer to whoever waits for it. Nobody does for that of a call that timed out.
+    /// Delivers a response to its recipient. A response to a call that timed out is dropped.
     fn dispatch(&self, Frame { call, body }: Frame) {
         let waiting = self.pending.lock().waiting.remove(&call);
         if let Some(waiting) = waiting {
@@ -232,7 +238,7 @@ impl CallState {
         }
     }
 
-    /// Ends all calls.
+    /// Fails all calls in flight with `error`, and rejects new ones.
     fn close(&self, error: CallError) {
         let mut pending = self.pending.lock();
         self.is_closed.store(true, Relaxed);
@@ -244,7 +250,7 @@ impl CallState {
     }
 }
 
-/// Removes a call that nobody waits for any more.
+/// Unregisters a call when its future is dropped.
 struct CancelGuard<'a> {
     caller: &'a Caller,
     call: u64,
@@ -256,7 +262,7 @@ impl Drop for CancelGuard<'_> {
     }
 }
 
-/// Returns what has become of the calls that are left.
+/// Dispatches responses until the stream ends, and returns the error for the calls that are still in flight.
 async fn read_responses(stream: quinn::RecvStream, calls: &CallState) -> CallError {
     let mut reader = FrameReader::new(stream);
     loop {
@@ -272,7 +278,8 @@ async fn read_responses(stream: quinn::RecvStream, calls: &CallState) -> CallErr
     }
 }
 
-/// Returns once nothing has come on `connection` for a while, although a call waited all the time and it was nudged.
+/// Returns when nothing has arrived on `connection` for several checks, although a call was in flight and a
+/// keepalive was sent.
 async fn detect_silence(
     connection: &quinn::Connection,
     calls: &CallState,

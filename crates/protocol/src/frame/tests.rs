@@ -1,4 +1,4 @@
-//! Frames come out as they went in, however they are cut and queued.
+//! Tests that frames arrive intact and in order, however the stream is split and the frames are queued.
 
 use std::task::{Context, Poll, Waker};
 

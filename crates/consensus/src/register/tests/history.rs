@@ -1,4 +1,4 @@
-//! What the clients of one register saw, and whether one copy of it could have shown them that: all orders are tried.
+//! The client history of one register, and a linearizability checker that searches all orders.
 
 use std::collections::BTreeSet;
 
@@ -9,9 +9,9 @@ use crate::register::{
 #[derive(Debug, Default)]
 pub(super) struct History {
     pub(super) calls: Vec<Call>,
-    /// The last value that anybody was shown.
+    /// The last value that any client has seen.
     pub(super) seen: Option<VersionedValue>,
-    /// One bit for each call that has an outcome.
+    /// A bitmap of the calls that have an outcome.
     completed: u64,
 }
 
@@ -19,13 +19,14 @@ pub(super) struct History {
 pub(super) struct Call {
     pub(super) operation: RegisterOperation,
     pub(super) outcome: Option<RegisterOutcome>,
-    /// How often it was sent without its being said that nothing came of that.
+    /// The number of attempts that have not been reported as not applied.
     pub(super) in_doubt: usize,
-    /// The calls that had ended when it began.
+    /// A bitmap of the calls that had completed when this call began.
     after: u64,
 }
 
-/// The calls that are in order so far, the one whose value the register holds, and the highest version that is known.
+/// A linearized prefix: the bitmap of its calls, the call whose value the register holds, and the highest
+/// known version.
 type Prefix = (u64, Option<usize>, RegisterVersion);
 
 impl History {
@@ -51,7 +52,7 @@ impl History {
         self.completed |= u64::from(call.outcome.is_some()) << number;
     }
 
-    /// When the oldest change of a client was born that has no outcome.
+    /// Returns the creation time of a client's oldest change that has no outcome.
     pub(super) fn oldest_pending(&self, client: u64) -> Option<u64> {
         self.calls.iter().find_map(|call| match &call.operation {
             RegisterOperation::RegisterUpdate(change)
@@ -73,7 +74,8 @@ impl History {
                 |&number: &usize| done >> number & 1 == 0 && self.calls[number].after & !done == 0;
             let mut longer: Vec<_> =
                 (0..self.calls.len()).filter(may_be_next).filter_map(|it| self.append(prefix, it)).collect();
-            // What ended and changes nothing need not be tried anywhere else. What never ended is tried last.
+            // A completed call that leaves the state unchanged need not be tried in any other position. Calls
+            // that never completed are tried last.
             let has_completed = |next: &Prefix| (next.0 ^ done) & self.completed != 0;
             if let Some(&idle) =
                 longer.iter().find(|next| has_completed(next) && (next.1, next.2) == (prefix.1, prefix.2))
@@ -114,7 +116,7 @@ impl History {
         }
     }
 
-    /// What a call wrote, if anybody was told its version.
+    /// Returns the value that a call wrote, if any client has seen its version.
     fn written_by(&self, number: usize) -> Option<VersionedValue> {
         let Call { operation: RegisterOperation::RegisterUpdate(change), outcome, .. } = &self.calls[number]
         else {

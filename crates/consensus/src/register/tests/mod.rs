@@ -1,4 +1,5 @@
-//! Random schedules are linearizable; without any one rule, one of them or a directed one is not.
+//! Linearizability tests of the registers. Random schedules must be linearizable, and disabling any one
+//! safety rule must break a random or a directed schedule.
 
 mod history;
 mod simulation;
@@ -15,7 +16,8 @@ use simulation::{Fault, MEMBERS, Message, Simulation};
 
 const CALLS_MAX: usize = 24;
 
-/// Loss, repetition, delay, a member out of reach, crashes, changes of acceptors; how much of each is drawn too.
+/// Runs a random schedule with message loss, duplication and delay, an unreachable node, crashes and acceptor
+/// changes. The rate of each fault is random too.
 fn random_schedule(seed: u64, fault: Option<Fault>) -> Simulation {
     let (mut sim, rng) = (Simulation::new(fault), &mut StdRng::seed_from_u64(seed));
     let [loss, crashes, moves, deletes, delays] = [(); 5].map(|()| [0.0, 0.1, 0.5][rng.random_range(0..3)]);
@@ -81,9 +83,10 @@ fn is_accept(message: &Message) -> bool {
     matches!(message.request, AcceptorRequest::Paxos(crate::PaxosRequest::Accept(..)))
 }
 
-/// Steps of directed schedules.
+/// Building blocks for directed schedules.
 impl Simulation {
-    /// Lets a member go as far as it can with these acceptors. What it sends to others is lost.
+    /// Lets the proposer on `member` make all the progress it can with the acceptors in `reachable`. Its
+    /// messages to other acceptors are lost.
     fn advance(&mut self, member: usize, reachable: &[usize]) {
         for _ in 0..4 {
             self.deliver_all(|message| message.proposer == member && reachable.contains(&message.acceptor));
@@ -111,7 +114,7 @@ impl Simulation {
         self.run(member, reachable, self.change(member as u64, None, false))
     }
 
-    /// Begins a write and has it promised; its accept stays on its way.
+    /// Starts a write and completes its prepare phase. Its accept requests stay in flight.
     fn prepare(&mut self, member: usize, reachable: &[usize]) -> usize {
         let number = self.begin(member, self.change(member as u64, None, false));
         self.deliver_all(|message| {
@@ -121,7 +124,7 @@ impl Simulation {
         number
     }
 
-    /// A write that one acceptor gets, and that then runs out of time.
+    /// Runs a write that only one acceptor accepts, and that then times out.
     fn partial_write(&mut self, member: usize, promised: &[usize], accepted: usize) -> usize {
         let number = self.prepare(member, promised);
         self.advance(member, &[accepted]);
@@ -129,20 +132,21 @@ impl Simulation {
         number
     }
 
-    /// Acceptor 2 alone has a write under a high ballot; then 3 and 4, which know nothing of it, join it.
+    /// Leaves acceptor 2 alone with a write under a high ballot. Then reconfigures to acceptors 2, 3 and 4,
+    /// of which 3 and 4 do not know the write.
     fn reconfigure_after_partial_write(&mut self) {
         for _ in 0..8 {
             self.run(1, &[], RegisterOperation::GarbageCollect);
             self.time_out();
         }
         self.partial_write(1, &[1, 2], 2);
-        // Promises need not be copied: the epoch outbids them.
+        // Promises need not be transferred, because the new epoch supersedes them.
         self.members[1].written = self.members[0].written.clone();
         self.reconfigure(&[(2, vec![1, 2]), (3, vec![0, 1]), (4, vec![0, 1])]);
     }
 }
 
-/// A schedule is linearizable, and is not with the fault.
+/// Asserts that `schedule` is linearizable without `fault`, and is not with it.
 fn assert_fault_is_caught(fault: Fault, schedule: impl Fn(&mut Simulation)) {
     for fault in [None, Some(fault)] {
         let mut sim = Simulation::new(fault);
@@ -190,7 +194,7 @@ fn ballot_is_cached_only_after_majority_promised_it() {
     assert_fault_is_caught(Fault::PreparedByMinority, |sim| {
         sim.partial_write(3, &[0, 1], 0);
         sim.write(4, &[1, 2]);
-        // Two rounds that change nothing take its ballot past that of the write.
+        // Two no-op rounds raise node 3's ballot above that of the write.
         sim.run(3, &[0], RegisterOperation::GarbageCollect);
         sim.time_out();
         sim.run(3, &[0, 1], RegisterOperation::GarbageCollect);

@@ -1,5 +1,5 @@
-//! Five members around one register: real proposers and acceptors, a network that delivers what it is told to, and disks that lose
-//! what is not synced.
+//! A simulation of five nodes and one register. It has real proposers and acceptors, a network that delivers
+//! messages on command, and disks that lose unsynced writes in a crash.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -21,19 +21,20 @@ const KEY: Key = "key";
 const TIMEOUT: Duration = Duration::from_secs(3);
 type Key = &'static str;
 
-/// What is done wrong. Shortcuts that the proposer has no code for are taken here, behind its back.
+/// An injected bug. The simulation implements the unsafe shortcuts by manipulating the proposer's internal
+/// state.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Fault {
     Without(PaxosRule),
-    /// A ballot is still kept after a write that failed has used it.
+    /// A prepared ballot stays cached after a failed write has used it.
     BallotNotSpent,
-    /// The next ballot is kept although no majority has accepted.
+    /// The next ballot is cached although no majority has accepted.
     PreparedByMinority,
-    /// After a refusal the kept state is proposed under a higher ballot, unprepared.
+    /// After a nack, the cached state is proposed under a higher ballot without a prepare phase.
     BallotRaised,
-    /// A mismatch is answered before its round.
+    /// A mismatch is returned before its round has completed.
     EarlyMismatch,
-    /// A change whose accept was refused counts as not sent.
+    /// A change whose accept request was nacked counts as not sent.
     NackTrusted,
 }
 
@@ -45,7 +46,7 @@ pub(super) struct Message {
     epoch: usize,
     call: u64,
     pub(super) request: AcceptorRequest,
-    /// `None` on the way there.
+    /// `None` while the request is on its way to the acceptor.
     pub(super) response: Option<Option<AcceptorResponse>>,
 }
 
@@ -60,7 +61,7 @@ pub(super) struct SimNode {
     generation: u64,
     pub(super) written: Disk,
     synced: Disk,
-    /// Answers that wait for a sync.
+    /// The responses that wait for a sync.
     held: Vec<Message>,
 }
 
@@ -72,7 +73,7 @@ pub(super) struct Simulation {
     pub(super) network: Vec<Message>,
     pub(super) history: History,
     pub(super) rounds: usize,
-    /// What each member proposed last.
+    /// The last ballot and state that each node proposed.
     proposed: BTreeMap<usize, PreparedBallot>,
     now: Duration,
 }
@@ -108,7 +109,8 @@ impl ProposerDriver<Key, usize> for TestDriver {
 
 impl SimNode {
     fn start(member: usize, generation: u64, disk: Disk) -> Self {
-        // Either keeps a ballot from being used twice, so the two go together.
+        // The generation and the strict promise rule each prevent ballot reuse, so they are disabled
+        // together.
         let ballot_generation = if PaxosRule::PromiseOnce.is_disabled() { 0 } else { generation };
         let proposer = Proposer::new(member as u64, ballot_generation, 1 << 20);
         Self { proposer, generation, written: disk.clone(), synced: disk, held: Vec::new() }
@@ -116,7 +118,7 @@ impl SimNode {
 }
 
 impl Simulation {
-    /// Members 0, 1 and 2 are the acceptors.
+    /// Creates a simulation in which nodes 0, 1 and 2 are the acceptors.
     pub(super) fn new(fault: Option<Fault>) -> Self {
         DISABLED.set(if let Some(Fault::Without(rule)) = fault { Some(rule) } else { None });
         Self {
@@ -135,7 +137,8 @@ impl Simulation {
         self.epochs.last().unwrap()
     }
 
-    /// A change with a value of its own. They are born far apart, so that the register remembers few.
+    /// Returns a change with a unique value. Creation times are far apart, so that the register keeps few
+    /// outcomes.
     pub(super) fn change(
         &self,
         client: u64,
@@ -155,14 +158,14 @@ impl Simulation {
         })
     }
 
-    /// Returns its number.
+    /// Starts an operation on `member`, and returns its index in the history.
     pub(super) fn begin(&mut self, member: usize, operation: RegisterOperation) -> usize {
         let number = self.history.begin(operation.clone());
         self.send(member, number, operation);
         number
     }
 
-    /// Sends an operation once more, or has it resolved.
+    /// Retries an operation, or resolves it if `resolves` is true.
     pub(super) fn retry(&mut self, member: usize, number: usize, resolves: bool) {
         match self.history.calls[number].operation.clone() {
             RegisterOperation::RegisterUpdate(change) if resolves => {
@@ -295,12 +298,12 @@ impl Simulation {
         }
     }
 
-    /// Lets all that is under way run out of time.
+    /// Advances time until all operations in flight time out.
     pub(super) fn time_out(&mut self) {
         self.wait(TIMEOUT);
     }
 
-    /// Begins an epoch: each new acceptor, with the former ones that it copies.
+    /// Starts a new epoch. Each entry is a new acceptor and the old acceptors whose state it copies.
     pub(super) fn reconfigure(&mut self, acceptors: &[(usize, Vec<usize>)]) {
         let before: Vec<Disk> = self.members.iter().map(|it| it.written.clone()).collect();
         for (member, sources) in acceptors {
@@ -316,7 +319,8 @@ impl Simulation {
         self.epochs.push(acceptors.iter().map(|(it, _)| *it).collect());
     }
 
-    /// Delivers such messages, and such that follow from them, with disks that sync at once where an answer waits for it.
+    /// Delivers all messages that satisfy `filter`, including those sent as a result. Disks sync immediately
+    /// when a response waits for them.
     pub(super) fn deliver_all(&mut self, filter: impl Fn(&Message) -> bool) {
         while let Some(at) = self.network.iter().position(&filter) {
             let message = self.network.remove(at);

@@ -1,4 +1,4 @@
-//! The laws of placement, and the ring against a walk written the obvious way.
+//! Property tests of the ring, including a comparison with a naive reference implementation.
 
 use std::collections::BTreeMap;
 
@@ -12,7 +12,7 @@ use crate::ring::tokens::Tokens;
 
 type TokensByMember = BTreeMap<NodeId, Vec<Position>>;
 
-/// Positions that often coincide and often are the ends of partitions.
+/// Generates positions that often coincide and often lie on partition boundaries.
 fn position() -> impl Strategy<Value = Position> {
     prop_oneof![
         any::<u128>().prop_map(Position),
@@ -33,7 +33,7 @@ fn replication_factor() -> impl Strategy<Value = ReplicationFactor> {
     (1..=N_MAX).prop_map(|n| ReplicationFactor::new(n).unwrap())
 }
 
-/// Clockwise from the last position of the partition, as the rule reads.
+/// The reference implementation: returns the distinct members clockwise from `from`, inclusive.
 fn walk(members: &TokensByMember, from: Position) -> Vec<NodeId> {
     let mut tokens: Vec<_> =
         members.iter().flat_map(|(id, at)| at.iter().map(move |at| (*at, *id))).collect();

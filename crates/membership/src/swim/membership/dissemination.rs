@@ -1,4 +1,5 @@
-//! Gossip: what is news is sent to a few members at a time and rides on every probe. SWIM §4.1.
+//! Dissemination: updates are gossiped to a few peers per round and piggybacked on every probe message (SWIM
+//! §4.1; Das, Gupta and Motivala, 2002).
 
 use std::net::SocketAddr;
 use std::time::Duration;
@@ -14,8 +15,9 @@ use crate::swim::timers::Timer;
 use crate::swim::update::Update;
 use crate::swim::wire::{DatagramWriter, Message};
 
-/// The longest pause before news is sent on by somebody who had none: long enough for what comes in the same breath to
-/// travel along. The rounds that follow keep the interval, so that this costs no message.
+/// The maximum delay before the first gossip round after the queue was empty. It lets updates that arrive
+/// together share a datagram. Later rounds use the normal interval, so the early start costs no extra
+/// messages.
 const FIRST_GOSSIP_DELAY_MAX: Duration = Duration::from_millis(20);
 
 impl Membership {
@@ -27,7 +29,8 @@ impl Membership {
         self.queue.push(update);
     }
 
-    /// Sends queued updates to a few members. With nobody to hear them they wait for the first to come up.
+    /// Sends the queued updates to a few peers. If there are no peers, the updates stay queued until one
+    /// appears.
     pub(super) fn gossip(&mut self, now: MonotonicTime) {
         if self.queue.is_empty() {
             return;
@@ -52,11 +55,14 @@ impl Membership {
         }
     }
 
-    /// Sends a message with as many updates as it has room for.
+    /// Sends a message, and piggybacks as many queued updates as fit.
     ///
-    /// A suspect hears of its suspicion first, before any room runs out (Lifeguard §4.3, the buddy system). So does a member
-    /// in whose place another was accepted, which may otherwise not hear of it for a minute: all others have turned to that one.
-    /// And so does one that runs though it counts as left: nobody speaks to it but to answer.
+    /// In three cases the recipient's own entry goes first, so that it always fits:
+    ///
+    /// - The recipient is suspected (the buddy system of Lifeguard §4.3).
+    /// - Another node was accepted under the recipient's name. All peers now address that node, so the
+    ///   recipient might otherwise not find out for a minute.
+    /// - The recipient is running although it is marked as left. Peers send it nothing but responses.
     pub(super) fn send(&mut self, to: SocketAddr, id: NodeId, message: Message) {
         trace!(%to, %id, ?message, "sending");
         let mut writer = DatagramWriter::new(self.parameters_digest, self.me.id(), message);
@@ -67,7 +73,8 @@ impl Membership {
         {
             writer.push(&recipient.update);
         }
-        // What a suspect is told may reach nobody. Where several of a few members are gone, the others would not hear of it.
+        // A message to a suspect may never arrive, so it does not count towards the retransmit limit.
+        // Otherwise, with several failures in a small cluster, the survivors could miss the update.
         let retransmit_limit = (!is_suspect).then(|| self.config.retransmit_limit(self.live_count()));
         self.queue.offer(retransmit_limit, |update| writer.push(update));
         self.outputs.push_back(SwimOutput::Datagram { to, bytes: writer.finish() });

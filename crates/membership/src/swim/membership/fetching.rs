@@ -1,4 +1,5 @@
-//! Fetching records: gossip names editions only, and whoever spoke of one can be asked for its record.
+//! Fetching of member records. Gossip carries only record versions, so a node requests an unknown record from
+//! the peer that mentioned it.
 
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
@@ -14,20 +15,20 @@ use crate::swim::timers::Timer;
 use crate::swim::update::Update;
 use crate::swim::wire::{MEMBERS_MAX, StreamRequest};
 
-/// Most records asked for in one exchange.
+/// The maximum number of records requested in one exchange.
 const FETCH_MEMBERS_MAX: usize = 256;
 
-/// How often a record is asked for before it is left to the next comparison of views.
+/// The maximum number of attempts to fetch a record. After that, the next push/pull delivers it.
 const FETCH_ATTEMPTS_MAX: u8 = 5;
 
-/// The pause before a record is asked for again, from somebody else. Doubles with each attempt.
+/// The backoff before a record is requested again, from another peer. It doubles with each attempt.
 const FETCH_BACKOFF: Duration = Duration::from_millis(125);
 
-/// The longest pause before a record is asked for at all. Who hears of a newcomer hears it from somebody who tells several
-/// others in the same moment; and what is heard of within the pause is asked for together.
+/// The maximum delay before the first request for a record. The delay spreads out the requests of nodes that
+/// received the same gossip at the same time, and lets one request cover several records.
 const FETCH_JITTER: Duration = Duration::from_millis(10);
 
-/// Editions that were heard of and whose record is still missing. Bounded by [`MEMBERS_MAX`].
+/// The record versions that were gossiped but whose records are still missing. Bounded by [`MEMBERS_MAX`].
 #[derive(Debug, Default)]
 pub(super) struct PendingFetches(BTreeMap<NodeId, PendingFetch>);
 
@@ -36,17 +37,17 @@ struct PendingFetch {
     update: Update,
     fetch_from: Option<SocketAddr>,
     attempts: u8,
-    /// When it is to be asked for; nothing while somebody is being asked.
+    /// The time of the next request, or `None` while a request is in flight.
     due: Option<MonotonicTime>,
 }
 
 impl PendingFetches {
-    /// When the next record is to be asked for.
+    /// Returns the time at which the next request is due.
     fn next_due(&self) -> Option<MonotonicTime> {
         self.0.values().filter_map(|fetch| fetch.due).min()
     }
 
-    /// Counts a failed attempt. Returns when there will be another, if there will.
+    /// Records a failed attempt. Returns the time of the retry, or `None` if there will be none.
     fn record_failure(&mut self, now: MonotonicTime, id: NodeId) -> Option<MonotonicTime> {
         let fetch = self.0.get_mut(&id)?;
         let retry_at = now + FETCH_BACKOFF * (1 << fetch.attempts);
@@ -62,7 +63,8 @@ impl PendingFetches {
 }
 
 impl Membership {
-    /// Remembers the latest that was said of a member whose record is missing, and who said it.
+    /// Schedules a fetch of the record that `update` refers to. Keeps the newest update for the member, and
+    /// the address of a peer that sent one.
     pub(super) fn schedule_fetch(
         &mut self,
         now: MonotonicTime,
@@ -74,7 +76,7 @@ impl Membership {
             if update.overrides(&fetch.update) {
                 fetch.update = update;
             }
-            // Somebody who surely knows it need not be waited for.
+            // This peer certainly has the record, so skip the rest of the backoff.
             if fetch_from.is_some() && fetch.fetch_from.is_none() {
                 fetch.due = fetch.due.map(|due| due.min(soon));
             }
@@ -87,13 +89,13 @@ impl Membership {
         self.timers.set_no_later_than(Timer::Fetch, soon);
     }
 
-    /// Asks for the records that are due, or soon will be, each from the member that spoke of it, and otherwise from
-    /// anybody.
+    /// Requests the records that are due or almost due. Each request goes to the peer that mentioned the
+    /// record, or else to a random live peer.
     pub(super) fn fetch_due_records(&mut self, now: MonotonicTime) {
         let due = |fetch: &PendingFetch| fetch.due.is_some_and(|due| due <= now + FETCH_JITTER);
         let ready: Vec<NodeId> =
             self.pending_fetches.0.iter().filter(|(_, fetch)| due(fetch)).map(|(id, _)| *id).collect();
-        // Some have come in an exchange of views meanwhile.
+        // Some records may have arrived by push/pull in the meantime.
         let (arrived, missing): (Vec<NodeId>, Vec<NodeId>) =
             ready.into_iter().partition(|id| self.has_record(*id));
         self.on_fetch_completed(now, arrived);
@@ -127,14 +129,16 @@ impl Membership {
         }
     }
 
-    /// Believes what was said of members whose records have now come; asks somebody else for the others'.
+    /// Applies the pending updates of members whose records have arrived, and schedules retries for the
+    /// others.
     pub(super) fn on_fetch_completed(&mut self, now: MonotonicTime, members: Vec<NodeId>) {
         let mut missing = Vec::new();
         for id in members {
             let Some(fetch) = self.pending_fetches.0.get(&id) else { continue };
             let update = fetch.update;
             if id == self.me.id() {
-                // The record was for finding out who has this member's name, which is under way now.
+                // The record was needed only to identify the other node with this node's name, and that check
+                // has now started.
                 self.pending_fetches.0.remove(&id);
             } else if self.has_record(id) {
                 self.pending_fetches.0.remove(&id);
@@ -146,7 +150,7 @@ impl Membership {
         self.on_fetch_failed(now, missing);
     }
 
-    /// Whether the record that was wanted, or a later one, is known.
+    /// Returns true if the requested record, or a newer one, is known.
     fn has_record(&self, id: NodeId) -> bool {
         let wanted = self.pending_fetches.0.get(&id).map(|fetch| fetch.update.record_version);
         wanted <= self.peers.member(id).map(Member::record_version)

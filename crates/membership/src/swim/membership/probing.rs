@@ -1,5 +1,9 @@
-//! Failure detection: one probe round per interval, indirect probes, and the local health that stretches rounds.
-//! SWIM §3.1 and §4.3, Lifeguard §4.1 (local health, nacks).
+//! The failure detector: one probe round per interval, indirect probes, and the local health score that
+//! lengthens rounds.
+//!
+//! See Das, Gupta and Motivala, "SWIM: Scalable Weakly-consistent Infection-style Process Group Membership
+//! Protocol", 2002, §3.1 and §4.3. Local health and nacks are from Dadgar, Phillips and Currey, "Lifeguard:
+//! Local Health Awareness for More Accurate Failure Detection", 2018, §4.1.
 
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
@@ -16,28 +20,29 @@ use crate::swim::timers::Timer;
 use crate::swim::update::{ClaimedState, Update};
 use crate::swim::wire::{Message, ProbeNumber, ShortId, StreamRequest};
 
-/// Most probes run for others at a time. Further requests go unanswered, as if they had been lost.
+/// The maximum number of indirect probes in flight on behalf of peers. Further requests are dropped.
 const RELAYS_MAX: usize = 256;
 
-/// A helper says after this part of the probe timeout that the target has not answered: early enough for the
-/// requester, who counts missing nacks against itself when its round ends.
+/// The fraction of the probe timeout after which a helper sends a nack. The nack must reach the requester
+/// before its round ends, because missing nacks worsen the requester's local health.
 const NACK_TIMEOUT_FRACTION: f64 = 0.8;
 
-/// How long helpers are waited for, as a part of the probe timeout, before the reliable transport is tried as well. Short:
-/// a stream may need the rest of the round for its retransmissions. Yet most helpers answer first, and no stream is opened.
+/// The fraction of the probe timeout to wait for indirect probes before also pinging over a reliable stream.
+/// It is small, because the stream may need the rest of the round for retransmissions. Most helpers still
+/// respond sooner, so that no stream is opened.
 const STREAM_PING_DELAY_FRACTION: f64 = 0.1;
 
 #[derive(Debug)]
 pub(super) struct ProbeState {
     round: Option<ProbeRound>,
-    /// The number of the last probe sent, own or for others. Begins at random, so that an answer to a former life
-    /// is no answer to this one.
+    /// The sequence number of the last ping sent, direct or relayed. It starts at a random value, so that an
+    /// ack meant for a previous run does not match.
     seq: ProbeNumber,
     relays: BTreeMap<ProbeNumber, RelayedProbe>,
     health: u8,
-    /// When another member was last heard.
+    /// The time of the last message from any peer.
     last_peer_message: MonotonicTime,
-    /// When a client last reached this member, as far as the shell says.
+    /// The time of the last client request that the driver reported.
     last_client_request: MonotonicTime,
 }
 
@@ -45,10 +50,10 @@ pub(super) struct ProbeState {
 struct ProbeRound {
     seq: ProbeNumber,
     target: NodeId,
-    /// Probe intervals until the round has failed.
+    /// The number of probe intervals until the round fails.
     intervals_left: u32,
     helpers_asked: usize,
-    /// Helpers that have sent neither ack nor nack.
+    /// The helpers that have sent neither an ack nor a nack.
     helpers_silent: Vec<NodeId>,
 }
 
@@ -83,8 +88,8 @@ impl ProbeState {
 }
 
 impl Membership {
-    /// Ends the round that has run out of intervals, and begins the next. A round stretched by poor health makes
-    /// ticks pass unused: rounds never overlap.
+    /// Fails the current round if it has run out of intervals, and starts the next one. Rounds never overlap:
+    /// while poor local health lengthens a round, ticks start no new probe.
     pub(super) fn probe(&mut self, now: MonotonicTime) {
         self.timers.set(Timer::Probe, now + self.config.probe_interval);
         if let Some(round) = &mut self.probing.round {
@@ -112,7 +117,7 @@ impl Membership {
         self.send_to(target, Message::Ping { seq, target: target.into() });
     }
 
-    /// Asks others to find the target.
+    /// Starts indirect probes, because the direct ping timed out.
     pub(super) fn on_probe_timeout(&mut self, now: MonotonicTime) {
         let Some(&ProbeRound { seq, target, .. }) = self.probing.round.as_ref() else { return };
         let wanted = usize::from(self.config.indirect_probes);
@@ -130,7 +135,7 @@ impl Membership {
         }
     }
 
-    /// Tries to find the target over the reliable transport.
+    /// Pings the target over a reliable stream.
     pub(super) fn stream_ping(&mut self, now: MonotonicTime) {
         let Some(&ProbeRound { seq, target, .. }) = self.probing.round.as_ref() else { return };
         if let Some(address) = self.peers.member(target).map(|member| member.record.address) {
@@ -154,7 +159,7 @@ impl Membership {
         }
     }
 
-    /// Somebody is there: the target of this round, or one that was probed for another member.
+    /// Handles an ack, either for this node's probe round or for a probe relayed on behalf of a peer.
     pub(super) fn handle_ack(&mut self, now: MonotonicTime, seq: ProbeNumber) {
         if self.probing.round.take_if(|round| round.seq == seq).is_some() {
             self.timers.clear(Timer::ProbeTimeout);
@@ -175,7 +180,7 @@ impl Membership {
         }
     }
 
-    /// Probes `target` for somebody else.
+    /// Probes `target` on behalf of `sender`.
     pub(super) fn handle_indirect_ping(
         &mut self,
         now: MonotonicTime,
@@ -204,10 +209,10 @@ impl Membership {
         }
     }
 
-    /// Nobody refuted in time: the suspect is down.
+    /// Declares a suspect down, because it did not refute in time.
     pub(super) fn on_suspicion_timeout(&mut self, now: MonotonicTime, due: MonotonicTime, subject: NodeId) {
-        // A member that was itself held up, by a pause or a suspended machine, finds suspicions expired whose
-        // refutations still wait to be read.
+        // If this node was itself stalled, for example by a pause or a suspended machine, a refutation may
+        // still be waiting to be read.
         let was_stalled = now.since(due) > self.config.probe_interval;
         if was_stalled
             && let Some(suspicion) = self.peers.suspicion_mut(subject)
@@ -221,7 +226,7 @@ impl Membership {
         }
     }
 
-    /// Another member was heard, whatever it said.
+    /// Records that a message from any peer arrived.
     pub(super) fn record_peer_message(&mut self, now: MonotonicTime) {
         let was_sole_survivor = self.is_sole_survivor();
         self.probing.last_peer_message = now;
@@ -230,8 +235,8 @@ impl Membership {
         }
     }
 
-    /// A client got through to this member. If no other member does, they are gone: there is nothing left to doubt here, and
-    /// probing goes on at its usual pace.
+    /// Records that a client reached this node. If no peer does, the peers must have failed, so local health
+    /// is reset and probing returns to its normal rate.
     pub(super) fn record_client_request(&mut self, now: MonotonicTime, at: MonotonicTime) {
         self.probing.last_client_request = at;
         if self.is_sole_survivor() {
@@ -243,9 +248,11 @@ impl Membership {
         }
     }
 
-    /// Whether clients reach this member and none of a few others does. One that is cut off or cannot keep up hears neither,
-    /// and must not take its own silence for theirs. (Clients on its own machine it hears; then the others are out of reach
-    /// for all that it serves.)
+    /// Returns true if the cluster is small, and clients reach this node but no peer does.
+    ///
+    /// A node that is isolated or overloaded hears from neither, and must not conclude that its peers have
+    /// failed. An isolated node may still hear from clients on its own machine, but then the peers are
+    /// unreachable for all requests that it serves.
     pub(super) fn is_sole_survivor(&self) -> bool {
         self.config.is_small_cluster(self.live_count())
             && self.probing.last_client_request > self.probing.last_peer_message + self.config.probe_interval
@@ -257,8 +264,9 @@ impl Membership {
     }
 
     fn on_round_failed(&mut self, now: MonotonicTime, round: &ProbeRound) {
-        // Helpers that do not even nack cast doubt on this member rather than on the target. But of a few members several
-        // may be gone at once: there one that nacks tells that the others are silent for reasons of their own.
+        // Helpers that do not even send a nack indicate a problem with this node rather than with the target.
+        // In a small cluster, however, several peers may have failed at once, so a single nack shows that
+        // this node is healthy.
         let (asked, silent) = (round.helpers_asked, round.helpers_silent.len());
         let is_excused = silent < asked && self.config.is_small_cluster(self.live_count());
         self.degrade_health(if asked == 0 {
@@ -268,7 +276,7 @@ impl Membership {
         } else {
             silent
         });
-        // To one that is deserted all others are silent, and not the target alone.
+        // A sole survivor suspects all its peers, not only the target.
         let is_silent =
             |member: &&Member| member.is_live() && (member.id() == round.target || self.is_sole_survivor());
         let silent: Vec<Update> = self.peers.iter().filter(is_silent).map(|member| member.update).collect();

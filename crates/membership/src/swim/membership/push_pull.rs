@@ -1,4 +1,5 @@
-//! Exchanges over reliable streams: who waits for which answer, and the comparison of views.
+//! Exchanges over reliable streams: the tracking of requests in flight, and push/pull synchronization of
+//! member lists.
 
 use std::collections::BTreeMap;
 use std::iter;
@@ -20,31 +21,33 @@ use crate::swim::wire::{
     WireError,
 };
 
-/// Most exchanges that wait for an answer; further ones fail at once.
+/// The maximum number of exchanges in flight. Further exchanges fail immediately.
 const EXCHANGES_MAX: usize = 256;
 
-/// The pause after the first comparison of views; it doubles up to [`Config::sync_interval`](crate::swim::Config).
+/// The delay after the first push/pull round. It doubles up to
+/// [`Config::sync_interval`](crate::swim::Config).
 const INITIAL_SYNC_INTERVAL: Duration = Duration::from_millis(250);
 
-/// How many times a member that has just met others tells all it knows, without asking first whether that differs.
+/// The number of rounds after joining in which a node sends its full member list without comparing digests
+/// first.
 const INITIAL_FULL_SYNCS: u32 = 4;
 
-/// What an exchange was opened for.
+/// The reason why an exchange was opened.
 #[derive(Clone, Debug)]
 pub(super) enum ExchangePurpose {
-    /// To reach a seed or a down member at this address.
+    /// Reconnect to a seed or a down member at this address.
     Contact(SocketAddr),
-    /// To find out, as every so often, whether views differ.
+    /// Compare the digests of the member lists, as is done periodically.
     Compare,
-    /// To make views equal that do.
+    /// Synchronize the member lists by push/pull.
     Sync,
-    /// To find a member whose datagrams do not come.
+    /// Probe a member that does not respond to datagrams.
     Probe { seq: ProbeNumber, target: NodeId },
-    /// To get the records of these members.
+    /// Fetch the records of these members.
     Fetch(Vec<NodeId>),
-    /// To see whether the member whose name this process claims still answers.
+    /// Check whether the member whose name this process claims still responds.
     CheckNameHolder(ProcessId),
-    /// To see whether the one that has this member's own name answers, and which edition of it was heard of.
+    /// Check whether another node with this node's name responds. Holds the version of that node's record.
     CheckConflictingNode(RecordVersion),
 }
 
@@ -61,7 +64,7 @@ impl PendingExchanges {
 }
 
 impl Membership {
-    /// Opens an exchange; it comes to nothing at once if too many are open.
+    /// Opens an exchange. It fails immediately if too many are in flight.
     pub(super) fn open_exchange(
         &mut self,
         now: MonotonicTime,
@@ -80,7 +83,7 @@ impl Membership {
         self.outputs.push_back(SwimOutput::Open { exchange, to, bytes: request.encode() });
     }
 
-    /// Gives up an exchange that failed or took too long.
+    /// Abandons an exchange that failed or timed out.
     pub(super) fn fail_exchange(&mut self, now: MonotonicTime, exchange: ExchangeId) {
         self.timers.clear(Timer::Exchange(exchange));
         if let Some((purpose, _)) = self.exchanges.in_flight.remove(&exchange) {
@@ -172,15 +175,15 @@ impl Membership {
         Ok(())
     }
 
-    /// Compares views with a random member, so that what gossip missed is not missed for long. A digest tells whether
-    /// there is anything to compare: mostly there is not.
+    /// Starts a push/pull round with a random peer, to repair what gossip has missed. The nodes compare
+    /// digests first, because their member lists are usually equal.
     ///
-    /// Often at first: members that start together know little of each other when they ask, and gossip about a few
-    /// members is sent a few times only.
+    /// The first rounds follow each other quickly: nodes that start together know few members when they first
+    /// synchronize, and in a small cluster updates are retransmitted only a few times.
     pub(super) fn push_pull(&mut self, now: MonotonicTime) {
         let initial_interval = INITIAL_SYNC_INTERVAL.saturating_mul(1 << self.push_pull_rounds.min(16));
         let delay = initial_interval.min(self.config.push_pull_interval(self.live_count()));
-        // Members that began together must not go on together.
+        // Add jitter, so that nodes that started together do not stay in lockstep.
         let delay = delay / 2 + self.random_delay(delay);
         self.timers.set(Timer::PushPull, now + delay);
         self.push_pull_rounds = self.push_pull_rounds.saturating_add(1);
@@ -198,7 +201,7 @@ impl Membership {
         }
     }
 
-    /// Begins to compare views: this member is no longer alone.
+    /// Starts the push/pull rounds. Called when this node gets its first live peer.
     pub(super) fn start_push_pull(&mut self, now: MonotonicTime) {
         self.push_pull_rounds = 0;
         let delay = self.random_delay(INITIAL_SYNC_INTERVAL);
@@ -215,14 +218,15 @@ impl Membership {
         })
     }
 
-    /// A hash of what is believed of everybody: equal where an exchange of views would find no news.
+    /// Returns a hash of the member list. Two nodes have the same hash if a push/pull between them would
+    /// change nothing.
     fn member_list_digest(&self) -> u64 {
         let mut updates: Vec<&Update> = self.all_members().map(|member| &member.update).collect();
         updates.sort_unstable_by_key(|update| update.subject);
         md5_prefix(&updates.into_iter().flat_map(Update::canonical_bytes).collect::<Vec<u8>>())
     }
 
-    /// How many members, this one included, belong to the cluster as far as this one knows.
+    /// Returns the number of known members in any state, including this node.
     fn cluster_size(&self) -> u32 {
         u32::try_from(self.peers.len() + 1).unwrap_or(u32::MAX)
     }
@@ -231,7 +235,7 @@ impl Membership {
         iter::once(&self.me).chain(self.peers.iter())
     }
 
-    /// Whether a member with this founding and this name may be talked to.
+    /// Returns the reason to reject the sender, if its cluster parameters or its name are not acceptable.
     fn check_sync_request(&mut self, now: MonotonicTime, sync: &SyncRequest) -> Option<SyncRejection> {
         if self.parameters.compare(&sync.parameters).is_err() {
             self.counters.foreign += 1;
@@ -243,7 +247,7 @@ impl Membership {
         self.check_name(now, sync)
     }
 
-    /// Takes in the other side's view and returns what it lacks.
+    /// Merges the peer's member list, and returns the updates and records that the peer lacks.
     fn merge_and_diff(&mut self, now: MonotonicTime, sync: SyncRequest) -> MemberListDelta {
         let (sender, fetch_from, record_version) =
             (sync.record.id(), sync.record.address, sync.record.record_version());
@@ -266,7 +270,8 @@ impl Membership {
     }
 
     fn apply_delta(&mut self, now: MonotonicTime, fetch_from: SocketAddr, delta: MemberListDelta) {
-        // What the others tell a newcomer is news to it alone.
+        // A joining node need not gossip the member list that it receives, because the cluster already knows
+        // it.
         let rebroadcast = self.peers.live_count() > 0;
         let source = UpdateSource::Exchange { sender: delta.from, fetch_from, rebroadcast };
         for full_update in delta.full_updates {
@@ -289,7 +294,7 @@ impl Membership {
         }
     }
 
-    /// Somebody does not take this member in.
+    /// Handles a peer's rejection of this node.
     fn on_rejected(
         &mut self,
         now: MonotonicTime,
@@ -302,8 +307,8 @@ impl Membership {
                 .parameters
                 .compare(&parameters)
             {
-                // The smaller side gives in, and of two equal ones the one that asked: one newcomer with a wrong
-                // setting must not turn away a cluster that asks it.
+                // The smaller cluster yields, and in a tie the requester does. A single misconfigured node
+                // must not be able to shut down the nodes of a cluster that contact it.
                 Err(mismatch) if cluster_size >= self.cluster_size() => {
                     self.emit(MembershipEvent::Rejected(JoinRejection::ParameterMismatch { by, mismatch }));
                 }
@@ -317,7 +322,8 @@ impl Membership {
             SyncRejection::SelfConnection => self.contacts.forget(by),
         }
         match purpose {
-            // It was reached, after all; the next attempt may find it of another mind.
+            // The peer was reachable, so the attempt does not count as failed. The next attempt may be
+            // accepted.
             ExchangePurpose::Contact(address) => self.finish_contact(now, address),
             other => self.on_exchange_failed(now, other),
         }

@@ -1,5 +1,5 @@
-//! Seeds and down members: tried for ever, with jittered pauses, so that a healed partition merges and a restarted
-//! seed is found again.
+//! Reconnection: seeds and down members are retried indefinitely with jittered backoff, so that the cluster
+//! merges after a network partition heals and a restarted seed is found again.
 
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
@@ -12,37 +12,37 @@ use crate::swim::member::{LivenessState, Member};
 use crate::swim::time::MonotonicTime;
 use crate::swim::timers::Timer;
 
-/// Most seeds that are kept; further ones are passed over. A handful is enough to find a cluster of any size.
+/// The maximum number of seeds. Further seeds are ignored. A few seeds are enough for a cluster of any size.
 pub const SEEDS_MAX: usize = 128;
 
-/// Most attempts under way at a time. The others wait their turn.
+/// The maximum number of contact attempts in flight. Further attempts are delayed.
 const CONTACTS_IN_FLIGHT_MAX: usize = 16;
 
-/// Bounded by [`SEEDS_MAX`] and the number of members.
+/// The addresses to reconnect to. The size is bounded by [`SEEDS_MAX`] and the number of members.
 #[derive(Debug, Default)]
 pub(super) struct Contacts {
-    /// The seeds, and who was met there last.
+    /// The seeds, each with the member that last responded at its address.
     seeds: BTreeMap<SocketAddr, Option<NodeId>>,
-    /// The addresses where nobody alive is known to be.
+    /// The addresses to retry, at which no live member is known.
     pending: BTreeMap<SocketAddr, Contact>,
 }
 
 #[derive(Debug)]
 struct Contact {
-    /// Since it was last reached.
+    /// The number of attempts since the address was last reached.
     attempts: u32,
     due: MonotonicTime,
     in_flight: bool,
 }
 
 impl Contacts {
-    /// Stops trying an address, for good.
+    /// Stops trying `address` permanently.
     pub(super) fn forget(&mut self, address: SocketAddr) {
         self.seeds.remove(&address);
         self.pending.remove(&address);
     }
 
-    /// The seeds at which `member` would be met.
+    /// Returns the seeds that lead to `member`.
     fn seeds_of(&self, member: &Member) -> Vec<SocketAddr> {
         let met = |(address, met): (&SocketAddr, &Option<NodeId>)| {
             (*address == member.record.address || *met == Some(member.id())).then_some(*address)
@@ -54,7 +54,7 @@ impl Contacts {
         self.pending.values().filter(|contact| contact.in_flight).count()
     }
 
-    /// The address that has been due for longest, and since when; or that will be due first.
+    /// Returns the idle address with the earliest due time, and that time.
     fn next(&self) -> Option<(MonotonicTime, SocketAddr)> {
         let idle = self.pending.iter().filter(|(_, contact)| !contact.in_flight);
         idle.map(|(address, contact)| (contact.due, *address)).min()
@@ -71,7 +71,7 @@ impl Membership {
         }
     }
 
-    /// Begins to try an address, unless it is being tried.
+    /// Schedules attempts to reach `address`, unless they are already scheduled.
     pub(super) fn schedule_contact(&mut self, address: SocketAddr, due: MonotonicTime) {
         if address == self.me.record.address {
             return;
@@ -80,7 +80,7 @@ impl Membership {
         self.timers.set_no_later_than(Timer::Contact, due);
     }
 
-    /// Tries the addresses that are due.
+    /// Starts the attempts that are due.
     pub(super) fn contact_due_addresses(&mut self, now: MonotonicTime) {
         let mut in_flight = self.contacts.in_flight();
         while in_flight < CONTACTS_IN_FLIGHT_MAX
@@ -99,7 +99,7 @@ impl Membership {
         }
     }
 
-    /// Somebody answered at that address.
+    /// Records that member `by` responded at `address`.
     pub(super) fn on_contact_succeeded(&mut self, now: MonotonicTime, address: SocketAddr, by: NodeId) {
         if let Some(last_responder) = self.contacts.seeds.get_mut(&address) {
             *last_responder = Some(by);
@@ -120,7 +120,7 @@ impl Membership {
         }
     }
 
-    /// An attempt has ended, one way or another: another may begin.
+    /// Marks the attempt as finished, whatever its outcome, so that another can start.
     pub(super) fn finish_contact(&mut self, now: MonotonicTime, address: SocketAddr) {
         if let Some(contact) = self.contacts.pending.get_mut(&address) {
             contact.in_flight = false;
@@ -129,7 +129,7 @@ impl Membership {
         }
     }
 
-    /// Adapts to what became of a member: who is there need not be searched for.
+    /// Updates the addresses to retry after a member's entry has changed. Live members need no reconnection.
     pub(super) fn update_contacts(&mut self, now: MonotonicTime, member: &Member, previous: Option<&Member>) {
         if let Some(moved) = previous.filter(|previous| previous.record.address != member.record.address) {
             self.contacts.pending.remove(&moved.record.address);
@@ -167,14 +167,14 @@ impl Membership {
             contact.due = now + backoff;
             contact.in_flight = true;
         }
-        // The next attempt does not wait for this one: the first after a start often meets a member that is not
-        // listening yet.
+        // Time out before the next attempt is due, so that this one does not delay it: the first attempt
+        // after a start often reaches a node that is not listening yet.
         let timeout = backoff.min(self.config.exchange_timeout);
         let request = self.sync_request();
         self.open_exchange(now, address, ExchangePurpose::Contact(address), &request, timeout);
     }
 
-    /// Whether the address is a seed's or a down member's, and nobody alive is known to be there.
+    /// Returns true if `address` belongs to a seed or a down member, and no live member is known there.
     fn should_contact(&self, address: SocketAddr) -> bool {
         let seed = self.contacts.seeds.get(&address);
         let responder_is_live =

@@ -1,10 +1,11 @@
-//! Names: refuting what is said of this member, outliving its former lives, and telling a restarted member from
-//! an impostor.
+//! Refutation and name conflicts: refutes accusations against this node, supersedes its earlier generations,
+//! and distinguishes a restarted node from a second node with the same name.
 //!
-//! A name belongs to whoever answers under it. A newcomer at another address that claims the name of a live member is
-//! put off until that member has been asked. If it answers, the newcomer is refused. If it does not, a newcomer with
-//! the same data directory is its successor; one with another directory has to wait until the old one counts as down.
-//! Members that were accepted on two sides of a partition are told apart by their generation: the lower one gives way.
+//! A name belongs to the node that responds under it. If a joining node at another address claims the name of
+//! a live member, the decision is deferred until that member has been pinged. If the member responds, the
+//! joining node is rejected. If not, a joining node with the same data directory is accepted as the member's
+//! restart, and one with another data directory must wait until the member is declared down. If two nodes
+//! with one name were accepted on different sides of a network partition, the lower generation yields.
 
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
@@ -20,18 +21,19 @@ use crate::swim::time::MonotonicTime;
 use crate::swim::update::{ClaimedState, Update};
 use crate::swim::wire::{ProcessId, StreamRequest, SyncRejection, SyncRequest};
 
-/// How long it counts whether a member whose name was claimed answered. Longer than the pause before the claimant
-/// asks again.
+/// How long the result of pinging a name's holder stays valid. It is longer than the claimant's retry
+/// backoff.
 const NAME_CHECK_AGE_MAX: Duration = Duration::from_secs(10);
 
-/// The evidence that was gathered for each process that claimed a live member's name. Bounded by [`NAME_CHECK_AGE_MAX`].
+/// The result of the name check for each process that claimed a live member's name. Bounded by
+/// [`NAME_CHECK_AGE_MAX`].
 ///
-/// Evidence counts only for the claimant that caused it. The member may have stopped since, and a later claimant may be its
-/// own next start.
+/// A result applies only to the claimant that caused the check. The member may have stopped since, and a
+/// later claimant may be its own restart.
 #[derive(Debug, Default)]
 pub(super) struct NameChecks(BTreeMap<ProcessId, NameCheck>);
 
-/// Whether an edition of a member was there when it was asked.
+/// Records whether a member, at a given record version, responded to a ping.
 #[derive(Debug)]
 struct NameCheck {
     record_version: RecordVersion,
@@ -40,7 +42,7 @@ struct NameCheck {
 }
 
 impl Membership {
-    /// Whether the sender may have the name it has.
+    /// Returns the reason to reject the sender, if its name conflicts with that of a live member.
     pub(super) fn check_name(&mut self, now: MonotonicTime, sync: &SyncRequest) -> Option<SyncRejection> {
         let subject = sync.record.id();
         if subject == self.me.id() {
@@ -48,8 +50,9 @@ impl Membership {
         }
         let known = self.peers.member(subject)?;
         let (address, record_version) = (known.record.address, known.record_version());
-        // Two processes cannot listen on one address, so a claimant at the same address is the successor. Members
-        // that others have accepted are told apart by their generation, like everybody.
+        // Two processes cannot listen on one address, so a claimant at the same address is a restart. A
+        // claimant that other nodes have already accepted is ordered by its generation, like any other
+        // update.
         if !known.is_live() || address == sync.record.address || sync.joined {
             return None;
         }
@@ -77,7 +80,7 @@ impl Membership {
         }
     }
 
-    /// Somebody answers where the member whose name is claimed was last known to be.
+    /// Records the response from the last known address of the member whose name is claimed.
     pub(super) fn on_name_holder_responded(
         &mut self,
         now: MonotonicTime,
@@ -96,7 +99,7 @@ impl Membership {
         }
     }
 
-    /// Somebody speaks of this member, or of another with its name.
+    /// Handles an update about this node, or about another node with the same name.
     pub(super) fn handle_update_about_self(
         &mut self,
         now: MonotonicTime,
@@ -126,14 +129,15 @@ impl Membership {
             ClaimedState::Down if update.incarnation >= self.incarnation() => {
                 self.refute(now, update, LivenessState::Down)
             }
-            // Whoever says so has missed the refutation: it rides on what is sent next, the answer to a probe first of all.
+            // The sender has missed the refutation. Requeue it, so that it is piggybacked on the next
+            // messages, starting with the ack if this is a probe.
             ClaimedState::Suspect { .. } | ClaimedState::Down => self.enqueue(now, self.me.update),
-            // Only a new generation returns from that.
+            // Only a new generation overrides the left state.
             ClaimedState::Left => self.bump_generation(now, mine, LivenessState::Left),
         }
     }
 
-    /// Somebody answers where another member was said to have this one's name.
+    /// Handles the response from the address at which another node reportedly uses this node's name.
     pub(super) fn on_conflicting_node_responded(
         &mut self,
         now: MonotonicTime,
@@ -150,7 +154,8 @@ impl Membership {
         }
     }
 
-    /// Goes on with a generation above `record_version`, if that is not below the own one.
+    /// Continues with a generation above that of `record_version`, unless `record_version` is older than this
+    /// node's record.
     pub(super) fn bump_generation(
         &mut self,
         now: MonotonicTime,
@@ -172,14 +177,16 @@ impl Membership {
         if theirs.directory_id == mine.directory_id && theirs.address == mine.address {
             Some(SyncRejection::SelfConnection)
         } else if sync.joined && theirs.record_version() > self.me.record_version() {
-            // It was accepted in my place; what I hear of it next is for me to act on.
+            // The cluster accepted the sender in place of this node. This node resolves the conflict when it
+            // applies the sender's update.
             None
         } else {
             Some(SyncRejection::NameInUse { address: mine.address })
         }
     }
 
-    /// There is a later record with this member's name: a former life the cluster remembers, or another member.
+    /// Handles a newer record with this node's name. It comes either from an earlier run that the cluster
+    /// remembers, or from another node.
     fn handle_conflicting_record(&mut self, now: MonotonicTime, update: &Update, record: &MemberRecord) {
         let believed_live = matches!(update.claim, ClaimedState::Alive | ClaimedState::Suspect { .. });
         if record.address == self.me.record.address || !believed_live {
@@ -193,7 +200,8 @@ impl Membership {
         }
     }
 
-    /// Proves that this member is alive. SWIM §4.2; being accused is a sign of poor health (Lifeguard §4.1).
+    /// Refutes an accusation by raising the incarnation (SWIM §4.2). Being accused also worsens local health
+    /// (Lifeguard §4.1).
     fn refute(&mut self, now: MonotonicTime, accusation: Update, accused_state: LivenessState) {
         let Some(incarnation) = accusation.incarnation.next() else {
             return self.bump_generation(now, accusation.record_version, accused_state);

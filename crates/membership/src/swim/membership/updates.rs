@@ -1,4 +1,5 @@
-//! Taking in what is said of members: which news is believed, and what follows from it.
+//! Applying membership updates: which updates override the known state, and the timers, gossip and events
+//! that follow.
 
 use std::net::SocketAddr;
 use std::sync::Arc;
@@ -14,23 +15,23 @@ use crate::swim::timers::Timer;
 use crate::swim::update::{ClaimedState, Update};
 use crate::swim::wire::MEMBERS_MAX;
 
-/// Where an update comes from.
+/// The origin of an update.
 #[derive(Clone, Copy, Debug)]
 pub(super) enum UpdateSource {
-    /// This member's own probes and timers.
+    /// This node's own probes and timers.
     Local,
     /// A datagram.
     Gossip {
-        /// Where its sender can be asked for records, if the sender is known.
+        /// The address at which the sender serves records, if the sender is known.
         fetch_from: Option<SocketAddr>,
     },
-    /// An exchange of views.
+    /// The response or request of an exchange.
     Exchange {
-        /// The other side.
+        /// The peer at the other end of the exchange.
         sender: NodeId,
-        /// Where it can be asked for records.
+        /// The address at which that peer serves records.
         fetch_from: SocketAddr,
-        /// Whether it may be news to others as well.
+        /// True if the update should be gossiped, because other nodes may not know it.
         rebroadcast: bool,
     },
 }
@@ -50,8 +51,9 @@ impl UpdateSource {
 }
 
 impl Membership {
-    /// Believes the update if it is later than what is known. `record` is the one the update speaks of, if it came
-    /// along; without it, a member's new edition has to wait until the record is fetched.
+    /// Applies `update` if it overrides the known state. `record` is the record that the update refers to, if
+    /// it was included. Otherwise an update with a new record version waits until the record has been
+    /// fetched.
     pub(super) fn apply_update(
         &mut self,
         now: MonotonicTime,
@@ -83,14 +85,14 @@ impl Membership {
                 {
                     self.adopt(now, update, record, source.should_rebroadcast());
                 }
-                // There is no room, or two names have one handle.
+                // The member list is full, or two names hash to the same id.
                 Some(_) => self.counters.rejected += 1,
                 None => self.schedule_fetch(now, update, source.fetch_from()),
             },
         }
     }
 
-    /// Says goodbye for a member that is down. Should it run after all, it comes back with a new generation.
+    /// Marks a down member as left. If the member is running after all, it rejoins with a new generation.
     pub(super) fn mark_left(&mut self, now: MonotonicTime, member: NodeId) {
         if let Some(down) = self.peers.member(member).filter(|it| it.state() == LivenessState::Down) {
             self.apply_update(
@@ -102,8 +104,8 @@ impl Membership {
         }
     }
 
-    /// A suspicion that is known already, from another accuser. A view that was exchanged only repeats what its
-    /// owner heard; it is no independent accusation.
+    /// Counts another accuser of an existing suspicion. A suspicion received by push/pull does not count: it
+    /// only repeats what the peer has heard, and is not an independent confirmation.
     fn confirm_suspicion(&mut self, now: MonotonicTime, update: Update, source: UpdateSource) {
         if let (ClaimedState::Suspect { by }, UpdateSource::Local | UpdateSource::Gossip { .. }) =
             (update.claim, source)
@@ -144,8 +146,8 @@ impl Membership {
         Suspicion::new(now, accuser, min, max, self.confirmations, self.config.confirmation_grace)
     }
 
-    /// Adapts all suspicions to how many members can confirm one now. It changes where few are left who are not suspects
-    /// themselves, and when the silence around this member turns out to be the others'.
+    /// Adjusts all suspicions to the number of peers that can now confirm one. The number changes when few
+    /// unsuspected peers remain, and when this node concludes that it is the sole survivor.
     pub(super) fn adjust_suspicions(&mut self, now: MonotonicTime) {
         let confirmations = self.expected_confirmations();
         if std::mem::replace(&mut self.confirmations, confirmations) == confirmations {
@@ -157,18 +159,20 @@ impl Membership {
         }
     }
 
-    /// How many can be expected to confirm what one member suspects, up to as many as are wanted.
+    /// Returns the number of confirmations to expect for a suspicion, at most the configured number.
     fn expected_confirmations(&self) -> u32 {
-        // To the last but one nobody can ever confirm anything, and to a deserted one nobody will.
+        // With at most one live peer there is no third node to confirm, and a sole survivor gets no
+        // confirmations either.
         if self.peers.live_count() <= 1 || self.is_sole_survivor() {
             return 0;
         }
-        // A member that suspects all others is more likely to be cut off itself: it waits as if there were one more.
+        // A node that suspects all its peers is probably isolated itself, so it still waits for one
+        // confirmation.
         let unsuspected = u32::try_from(self.peers.unsuspected_count()).unwrap_or(u32::MAX);
         unsuspected.clamp(1, self.config.confirmations)
     }
 
-    /// Tells the shell what has changed.
+    /// Emits the events for a change of a member's entry.
     fn emit_change_events(&mut self, member: &Member, previous: Option<&Member>) {
         let incarnation = member.member_incarnation();
         if previous.is_some_and(|previous| !previous.record.has_same_content(&member.record)) {
@@ -198,10 +202,10 @@ impl Membership {
     }
 }
 
-/// What a view that was exchanged says of a member that counts as live here.
+/// Turns a push/pull update that declares a live member down into a suspicion.
 ///
-/// It may be old, so it must not kill: down becomes a suspicion, which the member itself can refute. This is also how
-/// the members of one side of a healed partition learn that the other side had given them up.
+/// The peer's member list may be stale, and a suspicion gives the member time to refute. After a network
+/// partition heals, this is also how the nodes on one side learn that the other side had declared them down.
 fn downgrade_to_suspicion(update: Update, known: &Member, source: UpdateSource) -> Update {
     match (update.claim, source) {
         (ClaimedState::Down, UpdateSource::Exchange { sender, .. }) if known.is_live() => {

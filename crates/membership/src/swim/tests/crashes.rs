@@ -1,4 +1,5 @@
-//! Members that stop, stall, and come back; and members that only seem to.
+//! Tests of failure detection with nodes that crash, stall and restart, and with faults that only look like
+//! crashes.
 
 use std::time::Duration;
 
@@ -34,7 +35,8 @@ fn crash_is_detected_in_two_node_cluster() {
     assert!(elapsed < SECOND * 8, "{elapsed:?}");
 }
 
-/// How long it takes until all that run know that the last `crashed` of the members do not, while clients ask those that do.
+/// Crashes the last `crashed` nodes, and returns the time until all survivors see them as down. Clients keep
+/// sending requests to the survivors.
 fn detection_time(members: usize, crashed: usize, seed: u64) -> Duration {
     let mut cluster = SimCluster::converged(members, 0.0, seed);
     let crashed_hosts = members - crashed..members;
@@ -74,7 +76,7 @@ fn isolated_node_in_small_cluster_causes_no_false_positives() {
         cluster.serve_clients();
         cluster.hold(1, SECOND * 12);
         cluster.run(SECOND * 12);
-        // What waited arrives in any order.
+        // The delayed messages arrive in any order.
         cluster.serve_clients();
         cluster.run(SECOND * 30);
         let is_false_positive = |event: &MembershipEvent| matches!(event, MembershipEvent::Down(member) if member.name.as_str() != "m1");
@@ -205,13 +207,13 @@ fn joining_node_learns_of_down_members() {
     let mut cluster = SimCluster::converged(4, 0.0, 2);
     cluster.crash(3);
     cluster.run(SECOND * 20);
-    // m2 forgets all, m1 and m0 remember.
+    // m2 loses its persisted member list; m0 and m1 keep theirs.
     cluster.crash(2);
     cluster.hosts[2].disk.clear();
     cluster.restart(2, &[0]);
     cluster.run(SECOND * 2);
     assert_eq!(cluster.state(2, 3), Some(LivenessState::Down));
-    // Also if nobody is left who saw it alive.
+    // The down member is also passed on when no running node has seen it alive.
     (0..3).for_each(|host| cluster.crash(host));
     cluster.hosts[1].disk.clear();
     cluster.hosts[2].disk.clear();
@@ -226,7 +228,7 @@ fn idle_cluster_sends_only_probes() {
     cluster.run(SECOND * 20);
     let before = cluster.datagrams;
     cluster.run(SECOND * 60);
-    // A ping and an ack per member and second.
+    // One ping and one ack per node and second.
     let rate = (cluster.datagrams - before) as f64 / (20.0 * 60.0);
     assert!((1.9..2.1).contains(&rate), "{rate} datagrams per member and second");
 }
@@ -238,7 +240,7 @@ fn equal_member_lists_are_compared_by_digest() {
     let before = (cluster.exchanges, cluster.exchange_bytes);
     cluster.run(SECOND * 120);
     let (exchanges, bytes) = (cluster.exchanges - before.0, cluster.exchange_bytes - before.1);
-    // Every 30 s or so; a whole view of 20 members has 600 bytes and more.
+    // Each node compares about every 30 s. A full list of 20 members would take at least 600 bytes.
     assert!((50..130).contains(&exchanges), "{exchanges}");
     assert!(bytes / exchanges < 30, "{bytes} bytes in {exchanges} exchanges");
 }
@@ -249,7 +251,7 @@ fn indirect_probes_avoid_most_stream_pings_under_loss() {
     cluster.run(SECOND * 60);
     let before = cluster.exchanges;
     cluster.run(SECOND * 120);
-    // A third of the 2,400 probes is not answered directly; three helpers reach four of five such members.
+    // A third of the 2,400 direct probes fail. Three helpers reach the target in four of five such cases.
     let opened = cluster.exchanges - before;
     assert!((120..400).contains(&opened), "{opened} exchanges");
 }

@@ -1,4 +1,5 @@
-//! Records that gossip speaks of: whom they are asked of, how often, and what is believed once they are there.
+//! Tests of record fetching: which peer is asked, how requests are retried, and which update applies once the
+//! record arrives.
 
 use std::collections::BTreeSet;
 use std::net::SocketAddr;
@@ -12,7 +13,7 @@ use crate::swim::update::{ClaimedState, Update};
 use crate::swim::wire::{Datagram, MemberListDelta, Message, StreamRequest, StreamResponse, SyncRejection};
 use crate::swim::{ExchangeId, LivenessState, MonotonicTime, SwimInput, SwimOutput};
 
-/// A fetch that was asked for.
+/// A fetch request that the node sent.
 #[derive(Debug)]
 struct SentFetch {
     at: MonotonicTime,
@@ -21,8 +22,8 @@ struct SentFetch {
     members: Vec<NodeId>,
 }
 
-/// Lets time pass. Whoever is probed answers, and no exchange but fetches comes to anything: those that begin are
-/// returned.
+/// Advances time, and returns the fetch requests that the node sent. All probes are acked, and all other
+/// exchanges fail.
 fn run(node: &mut SingleNode, span: Duration) -> Vec<SentFetch> {
     let mut sent = Vec::new();
     node.run(span, |node, output| match output {
@@ -43,7 +44,7 @@ fn run(node: &mut SingleNode, span: Duration) -> Vec<SentFetch> {
     sent
 }
 
-/// Answers with the records of these members.
+/// Responds to a fetch with the records of the given members.
 fn respond(node: &mut SingleNode, sent: &SentFetch, records: &[usize]) {
     let records = records.iter().map(|number| &node.members[*number]).collect();
     let delta = MemberListDelta::new(node.members[1].id(), std::iter::empty(), records);
@@ -70,7 +71,7 @@ fn record_is_fetched_from_sender_then_from_other_peers_with_backoff() {
         } else {
             others.insert(sent.peer);
         }
-        // Nobody else is asked while somebody is.
+        // No second request is sent while one is in flight.
         node.receive(4, Message::Gossip, &[unknown]);
         assert!(run(&mut node, SECOND).is_empty());
         node.fail(sent.exchange);
@@ -78,7 +79,7 @@ fn record_is_fetched_from_sender_then_from_other_peers_with_backoff() {
     }
     assert!(others.len() > 1, "{others:?}");
     assert!(run(&mut node, SECOND * 20).is_empty(), "five times is enough");
-    // Until it is heard of again.
+    // Fetching starts again when gossip mentions the member again.
     node.receive(5, Message::Gossip, &[unknown]);
     let sent = run(&mut node, SECOND).remove(0);
     assert_eq!(sent.peer, node.members[5].record().address);
@@ -143,7 +144,7 @@ fn newest_update_is_applied_when_record_arrives() {
         node.receive(2, Message::Gossip, &[later]);
         node.receive(3, Message::Gossip, &[unknown]);
         let sent = run(&mut node, MILLISECOND * 20);
-        // Who is asked has not heard of it.
+        // The responding peer does not know the newer update.
         respond(&mut node, &sent[0], &[4]);
         assert_eq!((sent.len(), node.state(4)), (1, Some(state)));
     }
@@ -154,12 +155,12 @@ fn record_received_by_push_pull_is_not_fetched() {
     let mut node = SingleNode::new(3, 5);
     let unknown = node.members[4].update;
     node.receive(1, Message::Gossip, &[Update { claim: ClaimedState::Down, ..unknown }]);
-    // It introduces itself before anybody was asked.
+    // The member sends its own push/pull request before the fetch starts.
     let bytes = join_request(4);
     node.membership.handle(node.now, SwimInput::Request { exchange: ExchangeId(1), bytes: &bytes }).unwrap();
     while node.membership.poll().is_some() {}
     assert_eq!(node.state(4), Some(LivenessState::Alive));
-    // What was heard of it counts all the same; it can refute it.
+    // The pending update still applies, and the member can refute it.
     assert!(run(&mut node, SECOND).is_empty());
     assert_eq!(node.state(4), Some(LivenessState::Down));
 }
@@ -181,7 +182,7 @@ fn large_fetch_is_split_into_several_exchanges() {
 #[test]
 fn fetches_beyond_exchange_limit_are_retried_later() {
     let mut node = SingleNode::new(400, 801);
-    // Each stranger is spoken of by another member, and nobody answers.
+    // Each unknown member is mentioned by a different peer, and no peer responds.
     for number in 1..=400 {
         let unknown = node.members[400 + number].update;
         node.receive(number, Message::Gossip, &[unknown]);

@@ -1,4 +1,4 @@
-//! Members that talk nonsense: it is refused or outlived, and harms nobody.
+//! Tests with malformed, forged and replayed messages, which must be rejected or refuted without harm.
 
 use std::net::SocketAddr;
 
@@ -34,7 +34,7 @@ fn forged_maximum_incarnation_is_overridden() {
         gossip(&mut cluster, 0, &[Update { incarnation: Incarnation::MAX, claim, ..victim }]).unwrap();
         cluster.run(SECOND * 20);
         assert!(cluster.has_converged(), "{claim:?}: {}", cluster.describe_views());
-        // It can still be found down.
+        // A real crash is still detected.
         cluster.crash(3);
         cluster.run_until(SECOND * 20, |cluster| cluster.all_see(3, LivenessState::Down));
     }
@@ -83,7 +83,7 @@ fn ack_carries_refutation_that_sender_missed() {
     let mut cluster = SimCluster::converged(4, 0.0, 1);
     let suspicion = Update { claim: ClaimedState::Suspect { by: NodeId(1) }, ..cluster.node(3).me().update };
     gossip(&mut cluster, 3, &[suspicion]).unwrap();
-    // All have heard the refutation, and nobody speaks of it any more.
+    // All nodes receive the refutation, and it leaves the gossip queues.
     cluster.run(SECOND * 30);
     let (parameters_digest, from) =
         (cluster.hosts[3].parameters.digest(), SocketAddr::from(([10, 9, 9, 9], 9)));
@@ -147,7 +147,7 @@ fn send_request(cluster: &mut SimCluster, to: usize, bytes: &[u8]) -> Result<(),
     })
 }
 
-/// The request with which `host` introduces itself.
+/// Returns the encoded push/pull request with which host `host` joins.
 pub(super) fn join_request(host: usize) -> Vec<u8> {
     let mut cluster = SimCluster::new(host + 1, 0.0, 1);
     cluster.start(host, &[]);
@@ -167,7 +167,7 @@ fn rejected_messages_are_counted_by_reason() {
         let mut writer = DatagramWriter::new(parameters_digest, NodeId(1), Message::Gossip);
         assert!(writer.push(&cluster.node(2).me().update));
         let mut bytes = writer.finish();
-        // The incarnation stands before the claim.
+        // The incarnation is encoded just before the claim.
         let at = bytes.len() - 2;
         bytes.splice(at..=at, [0xff; 9].into_iter().chain([0x01]));
         bytes
@@ -181,7 +181,7 @@ fn rejected_messages_are_counted_by_reason() {
     let huge_name = {
         let at = genuine.windows(2).position(|window| window == b"m3").unwrap();
         let mut bytes = genuine.clone();
-        // 2^20 as a length, then as many letters.
+        // A varint length of 2^20, followed by that many letters.
         bytes
             .splice(at - 1..at + 2, [0x80, 0x80, 0x40].into_iter().chain(std::iter::repeat_n(b'x', 1 << 20)));
         bytes
@@ -263,7 +263,7 @@ proptest! {
                     membership.handle(now, SwimInput::Datagram { from, bytes: &bytes }).ok();
                     membership.handle(now, SwimInput::Request { exchange, bytes: &bytes }).ok();
                     membership.handle(now, SwimInput::Response { exchange, bytes: &bytes }).ok();
-                    // Nobody waits for these answers.
+                    // Discard the replies, which no peer is waiting for.
                     while membership.poll().is_some() {}
                 });
             }

@@ -1,4 +1,4 @@
-//! Starting, joining, leaving, and clusters that are told apart.
+//! Tests of startup, joining, leaving, and the rejection of nodes with other cluster parameters.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -12,7 +12,7 @@ fn four_nodes_converge_within_two_seconds() {
     for loss in [0.0, 0.05, 0.2] {
         for seed in 0..20 {
             let mut cluster = SimCluster::new(4, loss, seed);
-            // In every order, the seed itself among the last.
+            // Rotate the start order, so that the seed also starts last in some runs.
             for step in 0..4 {
                 let host = (step + usize::try_from(seed).unwrap()) % 4;
                 cluster.start(host, &[0]);
@@ -38,7 +38,7 @@ fn sixty_nodes_with_long_token_lists_join_through_one_seed() {
         cluster.hosts[host].record.tokens = Tokens::Explicit(vec![Position(host as u128); TOKENS_MAX]);
         cluster.start(host, &[0]);
     }
-    // The simulation itself refuses datagrams that are too long.
+    // The simulator asserts that no datagram is too long.
     let elapsed = cluster.run_until(SECOND * 10, SimCluster::has_converged);
     assert!(elapsed < SECOND * 5, "{elapsed:?}");
 }
@@ -70,7 +70,7 @@ fn seed_restarted_with_empty_disk_is_found_again() {
         let mut cluster = SimCluster::converged(4, 0.05, seed);
         cluster.crash(0);
         cluster.run(SECOND * 20);
-        // Nothing is left of it: it knows nobody, and nobody told it whom to ask.
+        // The seed restarts with no persisted members and no seeds of its own.
         cluster.hosts[0].disk.clear();
         cluster.hosts[0].record.directory_id = 99;
         cluster.restart(0, &[]);
@@ -97,7 +97,7 @@ fn leaving_node_is_marked_left_not_down() {
         let mut cluster = SimCluster::converged(8, 0.2, seed);
         cluster.leave(3);
         let elapsed = cluster.run_until(SECOND * 10, |cluster| cluster.all_see(3, LivenessState::Left));
-        // In a run of sixty gossip misses somebody, who then learns from a comparison of views.
+        // In about one run of sixty, gossip misses a node, which then learns the update by push/pull.
         late += usize::from(elapsed > SECOND * 3);
         cluster.run(SECOND * 60);
         assert!(cluster.all_see(3, LivenessState::Left), "{}", cluster.describe_views());
@@ -142,7 +142,7 @@ fn updates_are_forwarded_without_waiting_for_gossip_interval() {
         cluster.leave(3);
         sum += cluster.run_until(SECOND * 5, |cluster| cluster.all_see(3, LivenessState::Left));
     }
-    // Rounds of gossip are 200 ms apart: waiting for the next one at each hop takes three of them.
+    // Gossip rounds are 200 ms apart. Waiting for the next round at each hop would take three rounds.
     assert!(sum / 10 < Duration::from_millis(350), "{:?}", sum / 10);
 }
 
@@ -193,7 +193,7 @@ fn misconfigured_seed_does_not_reject_larger_cluster() {
     cluster.start(0, &[]);
     cluster.run(SECOND * 30);
     assert_eq!(cluster.count_events(|event| matches!(event, MembershipEvent::Rejected(_))), 0);
-    // Until it asks itself.
+    // The misconfigured node is rejected when it tries to join the cluster itself.
     let seed = cluster.hosts[1].record.address;
     cluster.with_node(0, |membership, now| {
         membership.handle(now, crate::swim::SwimInput::Join { seeds: vec![seed] }).unwrap()
@@ -209,7 +209,7 @@ fn misconfigured_seed_does_not_reject_larger_cluster() {
 #[test]
 fn node_tolerates_its_own_alias_as_seed() {
     let mut cluster = SimCluster::new(2, 0.0, 1);
-    // The simulation delivers exchanges to the gossip address as well.
+    // The simulator also delivers exchanges to the gossip address.
     let alias = cluster.hosts[0].record.gossip;
     cluster.start(0, &[0]);
     cluster.with_node(0, |membership, now| {

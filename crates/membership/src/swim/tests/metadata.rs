@@ -1,4 +1,4 @@
-//! What members tell of themselves: it changes while they run, reaches everybody, and never swells gossip.
+//! Tests of metadata changes at run time: they reach all nodes and do not enlarge gossip datagrams.
 
 use std::collections::BTreeSet;
 use std::net::SocketAddr;
@@ -22,7 +22,7 @@ fn metadata(record: &MemberRecord) -> MemberMetadata {
     MemberMetadata { address, gossip, tokens, version }
 }
 
-/// Gives the member on `host` other tokens.
+/// Replaces the tokens of the node on `host`.
 fn set_token(cluster: &mut SimCluster, host: usize, token: u128) {
     let tokens = Tokens::Explicit(vec![Position(token)]);
     cluster.with_node(host, |membership, now| {
@@ -99,7 +99,7 @@ fn invalid_or_identical_metadata_leaves_record_unchanged() {
     });
 }
 
-/// One of a thousand settled members, each with 256 explicit tokens, and all the others.
+/// Returns one node of a converged cluster of 1,000, and its peers. Each member has 256 explicit tokens.
 fn node_in_large_cluster() -> (Membership, Vec<Member>) {
     let tokens = Tokens::Explicit((0..256).map(|token| Position(u128::MAX - token)).collect());
     let hosts = SimCluster::new(1_000, 0.0, 0).hosts;
@@ -123,7 +123,7 @@ fn long_token_lists_do_not_enlarge_datagrams() {
     let (mut membership, others) = node_in_large_cluster();
     let from = SocketAddr::from(([10, 9, 9, 9], 9));
     let parameters_digest = membership.parameters().digest();
-    // The longest news there can be of everybody, and all of it to be passed on.
+    // Queue the largest possible update for every member.
     for member in &others {
         let claim = ClaimedState::Suspect { by: NodeId(u64::MAX) };
         let update = Update { incarnation: Incarnation::MAX, claim, ..member.update };

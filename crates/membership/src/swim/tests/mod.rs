@@ -1,4 +1,4 @@
-//! Tests of the machine in a simulated cluster, a file for each kind of trouble.
+//! Tests of the SWIM state machine in a simulated cluster, with one module per topic.
 
 mod crashes;
 mod fetching;

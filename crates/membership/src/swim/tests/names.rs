@@ -1,10 +1,10 @@
-//! Who may have a name: restarted members, impostors, and members whose past is remembered better than they do.
+//! Tests of name conflicts: restarted nodes, duplicate names, and nodes whose generation went backwards.
 
 use crate::swim::tests::sim::{SECOND, SimCluster};
 use crate::swim::wire::{DatagramWriter, Message};
 use crate::swim::{Generation, JoinRejection, LivenessState, MembershipEvent, SwimInput};
 
-/// Makes the last host a claimant of the first one's name.
+/// Gives the last host the name of the first host, and returns the last host's index.
 fn claim_name(cluster: &mut SimCluster, generation: u64) -> usize {
     let claimant = cluster.hosts.len() - 1;
     cluster.hosts[claimant].record.name = cluster.hosts[0].record.name.clone();
@@ -62,7 +62,8 @@ fn name_of_down_member_can_be_taken_over() {
     cluster.crash(0);
     let claimant = claim_name(&mut cluster, 1);
     cluster.start(claimant, &[2]);
-    // Put off until the old one is down; that its generation was higher is no hindrance.
+    // The claimant waits until the old node is declared down. The old node's higher generation does not block
+    // it.
     let elapsed = cluster.run_until(SECOND * 30, SimCluster::has_converged);
     assert!(elapsed < SECOND * 16, "{elapsed:?}");
     assert_eq!(cluster.count_events(|event| matches!(event, MembershipEvent::Rejected(_))), 0);
@@ -180,7 +181,7 @@ fn unreachable_conflicting_node_is_not_checked_repeatedly() {
     cluster.run(SECOND * 2);
     cluster.heal();
     cluster.partition(&[0], &[claimant]);
-    // The owner hears of it from m2, gets the record, and tries in vain to find out whether anybody is there.
+    // The original node learns of the claimant from m2, fetches its record, and fails to ping it.
     let parameters_digest = cluster.hosts[0].parameters.digest();
     let mut writer = DatagramWriter::new(parameters_digest, cluster.hosts[2].record.id(), Message::Gossip);
     assert!(writer.push(&cluster.node(claimant).me().update));

@@ -1,4 +1,4 @@
-//! Clusters cut in two, and made whole again.
+//! Tests of network partitions and their healing.
 
 use crate::swim::tests::sim::{SECOND, SimCluster};
 use crate::swim::{LivenessState, MembershipEvent};
@@ -23,7 +23,8 @@ fn cluster_merges_within_seconds_after_network_partition_heals() {
             cluster.events.clear();
             let elapsed = cluster.run_until(SECOND * 30, SimCluster::has_converged);
             assert!(elapsed < SECOND * 6, "seed {seed}, {members} members: {elapsed:?}");
-            // It stays merged, and at no time did one side take the other's word that its own members are down.
+            // The cluster stays merged, and neither side accepted the other's claim that its own members are
+            // down.
             cluster.run(SECOND * 30);
             assert_eq!(
                 cluster.count_events(|event| matches!(event, MembershipEvent::Down(_))),
@@ -47,7 +48,7 @@ fn long_network_partition_heals_without_seeds() {
 #[test]
 fn node_wrongly_declared_down_rejoins() {
     let mut cluster = SimCluster::converged(5, 0.0, 4);
-    // Nobody hears it, while it hears everybody.
+    // The node receives all messages, but none of its own arrive.
     (0..4).for_each(|host| cluster.block(4, host));
     cluster.run_until(SECOND * 20, |cluster| cluster.all_see(4, LivenessState::Down));
     cluster.heal();

@@ -1,4 +1,4 @@
-//! Probe rounds as one member sees them: whom it asks for help, what it concludes, and how it doubts itself.
+//! Tests of one node's probe rounds: indirect probes, suspicion and local health.
 
 use std::time::Duration;
 
@@ -10,17 +10,17 @@ use crate::swim::update::{ClaimedState, Update};
 use crate::swim::wire::{Datagram, Message, ProbeNumber, ProcessId, StreamRequest, StreamResponse};
 use crate::swim::{ExchangeId, LivenessState, MembershipEvent, MonotonicTime, SwimInput, SwimOutput};
 
-/// Something the machine said that is about probes.
+/// An output of the node that concerns probing.
 #[derive(Debug, PartialEq)]
 enum ProbeOutput {
-    /// To whom, and what.
+    /// The recipient's index, and the message.
     Datagram(usize, Message),
     /// A ping over a stream.
     StreamPing(ExchangeId, NodeId),
     Suspects(String),
 }
 
-/// What of it is about probes.
+/// Converts an output, or returns `None` if it does not concern probing.
 fn probe_output(node: &SingleNode, output: SwimOutput) -> Option<ProbeOutput> {
     match output {
         SwimOutput::Datagram { to, bytes } => {
@@ -38,14 +38,14 @@ fn probe_output(node: &SingleNode, output: SwimOutput) -> Option<ProbeOutput> {
     }
 }
 
-/// Lets time pass without any answer.
+/// Advances time without responding, and returns the probe outputs.
 fn run(node: &mut SingleNode, span: Duration) -> Vec<(MonotonicTime, ProbeOutput)> {
     let mut all = Vec::new();
     node.run(span, |node, output| all.extend(probe_output(node, output).map(|probe| (node.now, probe))));
     all
 }
 
-/// Lets time pass until the next probe; returns when it was, its number and its target.
+/// Advances time until the next probe, and returns its time, sequence number and target.
 fn next_probe(node: &mut SingleNode) -> (MonotonicTime, ProbeNumber, usize) {
     for _ in 0..20_000 {
         for (at, output) in run(node, MILLISECOND) {
@@ -70,7 +70,7 @@ fn ack_ends_probe_round() {
 fn failed_probe_tries_indirect_probes_then_stream_ping_then_suspects() {
     let mut node = SingleNode::new(9, 10);
     let (begin, seq, target) = next_probe(&mut node);
-    // A suspect is of no help.
+    // A suspected member is not used as a helper.
     let suspect = target % 9 + 1;
     let claim = ClaimedState::Suspect { by: NodeId(1) };
     node.receive(target, Message::Gossip, &[Update { claim, ..node.members[suspect].update }]);
@@ -112,7 +112,7 @@ fn stream_ping_counts_only_response_from_target() {
 
 #[test]
 fn missing_nacks_degrade_local_health() {
-    // Of a few, a single nack excuses the others.
+    // In a small cluster, a single nack prevents any penalty.
     let few = [(0, 3), (1, 0), (3, 0)].map(|(nacks, health)| (5, nacks, health));
     let many = [(0, 3), (1, 2), (2, 1), (3, 0)].map(|(nacks, health)| (10, nacks, health));
     for (members, nacks, health) in few.into_iter().chain(many) {
@@ -143,7 +143,7 @@ fn poor_health_lengthens_rounds_until_acks_restore_it() {
         gaps.push(at.since(last));
         last = at;
     }
-    // Three silent helpers each time, and never worse than seven.
+    // Each round has three silent helpers, and the score is capped at 7.
     assert_eq!(gaps, [1, 4, 7, 8].map(|intervals| SECOND * intervals));
     assert_eq!(node.membership.health(), 7);
     for health in (0..7).rev() {
@@ -163,7 +163,8 @@ fn failed_round_without_helpers_degrades_health_by_one() {
 
 const PEER_SEQ: ProbeNumber = ProbeNumber(7);
 
-/// Asks the member to probe the second of the others for the first; returns the number of the probe it sends.
+/// Has peer 1 request an indirect probe of peer 2, and returns the sequence number of the ping that the node
+/// sends.
 fn relay(node: &mut SingleNode) -> ProbeNumber {
     node.receive(1, Message::IndirectPing { seq: PEER_SEQ, target: node.members[2].id() }, &[]);
     let outputs = run(node, Duration::ZERO);
@@ -173,7 +174,7 @@ fn relay(node: &mut SingleNode) -> ProbeNumber {
     seq
 }
 
-/// Found by seed 123 of the scenario `churn`.
+/// A regression test for seed 123 of the scenario `churn`.
 #[test]
 fn removed_node_that_still_probes_learns_it_has_left() {
     let mut node = SingleNode::new(5, 6);
@@ -181,7 +182,7 @@ fn removed_node_that_still_probes_learns_it_has_left() {
     node.receive(1, Message::Gossip, &[down]);
     node.membership.handle(node.now, SwimInput::MemberRemoved(down.subject)).unwrap();
 
-    // Also when it is news no more.
+    // The ack carries the update even after it has left the gossip queue.
     for _ in 0..100 {
         while node.membership.poll().is_some() {}
         node.receive(3, Message::Ping { seq: PEER_SEQ, target: node.membership.id().into() }, &[]);

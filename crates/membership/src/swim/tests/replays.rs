@@ -1,4 +1,4 @@
-//! Messages that were genuine once, said again later.
+//! Tests that replay valid messages at a later time.
 
 use std::time::Duration;
 
@@ -6,8 +6,8 @@ use crate::ring::{Position, Tokens};
 use crate::swim::tests::sim::{SECOND, SimCluster};
 use crate::swim::{LivenessState, MemberMetadata, MembershipEvent};
 
-/// A minute in which five members meet, one is suspected and refutes, one changes its tokens, one is killed and comes
-/// back, one leaves and comes back; all of it recorded.
+/// Runs a cluster for a minute and records all messages. Six nodes join; one is suspected and refutes, one
+/// changes its tokens, one crashes and restarts, and one leaves and restarts.
 fn recorded_cluster(seed: u64) -> SimCluster {
     let mut cluster = SimCluster::new(6, 0.05, seed);
     cluster.start_recording();

@@ -1,4 +1,5 @@
-//! A simulated cluster: virtual time, latency, loss, partitions, crashes and pauses, all from one seed.
+//! A deterministic cluster simulator with virtual time, latency, loss, network partitions, crashes and
+//! pauses.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::SocketAddr;
@@ -16,10 +17,10 @@ use crate::swim::{
 
 pub(super) const SECOND: Duration = Duration::from_secs(1);
 
-/// What a lost packet costs on a reliable stream.
+/// The delay that one lost packet adds on a reliable stream.
 const RETRANSMISSION: Duration = Duration::from_millis(50);
 
-/// When the shell gives up dialling somebody who does not answer.
+/// The time after which the driver gives up connecting to an unreachable peer.
 const DIAL_TIMEOUT: Duration = Duration::from_millis(500);
 
 pub(super) fn parameters() -> ClusterParameters {
@@ -31,15 +32,15 @@ pub(super) fn parameters() -> ClusterParameters {
     }
 }
 
-/// One place where a member can run, with its disk.
+/// A simulated machine that can run one node, with its disk.
 #[derive(Debug)]
 pub(super) struct Host {
     pub(super) record: MemberRecord,
     pub(super) parameters: ClusterParameters,
     pub(super) membership: Option<Membership>,
-    /// What the shell keeps across restarts.
+    /// The member list that the driver persists across restarts.
     pub(super) disk: Vec<PersistedMember>,
-    /// Counts starts, so that answers to a former process are not delivered to the next.
+    /// The number of starts, so that responses to a previous process are not delivered to the next.
     starts: u64,
     paused_until: MonotonicTime,
     held_until: MonotonicTime,
@@ -57,26 +58,27 @@ enum Delivery {
 pub(super) struct SimCluster {
     pub(super) now: MonotonicTime,
     pub(super) hosts: Vec<Host>,
-    /// Everything that any member reported, in order.
+    /// The events of all nodes in order, each with its time and host.
     pub(super) events: Vec<(MonotonicTime, usize, MembershipEvent)>,
     pub(super) datagrams: u64,
     pub(super) exchanges: u64,
-    /// What was asked in them, in bytes.
+    /// The total size of all exchange requests, in bytes.
     pub(super) exchange_bytes: u64,
     loss: f64,
-    /// Directed links that carry nothing.
+    /// The directed links that drop all traffic.
     blocked: BTreeSet<(usize, usize)>,
     in_flight: BTreeMap<(MonotonicTime, u64), Delivery>,
-    /// All messages so far, if they are recorded.
+    /// All messages so far, if recording is enabled.
     recorded: Option<Vec<Delivery>>,
-    /// Requests that were delivered and not answered yet: who asked.
+    /// The requests that were delivered but not answered yet, each with the requester's host, start count and
+    /// exchange id.
     pending_requests: BTreeMap<ExchangeId, (usize, u64, ExchangeId)>,
     last_id: u64,
     rng: StdRng,
 }
 
 impl SimCluster {
-    /// Hosts `m0`, `m1`, ... on which nothing runs yet.
+    /// Creates the hosts `m0`, `m1`, ..., with no nodes running.
     pub(super) fn new(hosts: usize, loss: f64, seed: u64) -> Self {
         Self {
             now: MonotonicTime::ORIGIN,
@@ -95,18 +97,18 @@ impl SimCluster {
         }
     }
 
-    /// Keeps what is said from now on, for [`SimCluster::replay`].
+    /// Starts recording messages for [`SimCluster::replay`].
     pub(super) fn start_recording(&mut self) {
         self.recorded = Some(Vec::new());
     }
 
-    /// Says all that was recorded once more, to those it was said to, in the order it was said but all within `span`.
-    /// Returns how many messages that were.
+    /// Delivers all recorded messages again, to their original recipients and in their original order, spread
+    /// over `span`. Returns the number of messages.
     pub(super) fn replay(&mut self, span: Duration) -> usize {
         let recorded = self.recorded.take().unwrap_or_default();
         let count = recorded.len();
         for (number, mut delivery) in (0..).zip(recorded) {
-            // Answers come to whoever runs there now.
+            // Responses go to the process that runs on the host now.
             match &mut delivery {
                 Delivery::Request { from: host, starts, .. }
                 | Delivery::Response { to: host, starts, .. }
@@ -119,7 +121,7 @@ impl SimCluster {
         count
     }
 
-    /// All hosts run and have joined through the first.
+    /// Returns a converged cluster in which all nodes have joined through the first.
     pub(super) fn converged(hosts: usize, loss: f64, seed: u64) -> Self {
         let mut cluster = Self::new(hosts, loss, seed);
         for host in 0..hosts {
@@ -150,14 +152,14 @@ impl SimCluster {
         self.drain(host);
     }
 
-    /// Stops without a word. The disk keeps what the view knew.
+    /// Stops a node without notifying its peers. Its member list is saved to the disk.
     pub(super) fn crash(&mut self, host: usize) {
         let membership = self.hosts[host].membership.take().expect("it runs");
         let others = membership.members().filter(|member| member.id() != membership.id());
         self.hosts[host].disk = others.map(crate::swim::Member::to_persisted).collect();
     }
 
-    /// Starts again with the disk, on another gossip port.
+    /// Restarts a node from its disk, with the next generation and another gossip port.
     pub(super) fn restart(&mut self, host: usize, seeds: &[usize]) {
         let record = &mut self.hosts[host].record;
         record.generation = Generation::new(record.generation.get() + 1).unwrap();
@@ -170,23 +172,23 @@ impl SimCluster {
         self.crash(host);
     }
 
-    /// Says that it cannot go on, and stops.
+    /// Makes a node announce its failure and stop.
     pub(super) fn fail(&mut self, host: usize) {
         self.with_node(host, |membership, now| membership.handle(now, SwimInput::Fail).unwrap());
         self.crash(host);
     }
 
-    /// The process stands still; what arrives waits.
+    /// Suspends a node's process. Incoming messages are delayed until it resumes.
     pub(super) fn pause(&mut self, host: usize, span: Duration) {
         self.hosts[host].paused_until = self.now + span;
     }
 
-    /// All messages to and from the host wait, while its timers run.
+    /// Delays all messages to and from the host, while its timers keep running.
     pub(super) fn hold(&mut self, host: usize, span: Duration) {
         self.hosts[host].held_until = self.now + span;
     }
 
-    /// Each member that runs is asked something by a client.
+    /// Reports a client request to each running node.
     pub(super) fn serve_clients(&mut self) {
         for host in self.running().collect::<Vec<_>>() {
             self.with_node(host, |membership, now| {
@@ -195,7 +197,7 @@ impl SimCluster {
         }
     }
 
-    /// Cuts all links between the two groups.
+    /// Blocks all links between the two groups.
     pub(super) fn partition(&mut self, one: &[usize], other: &[usize]) {
         for from in one {
             for to in other {
@@ -219,7 +221,7 @@ impl SimCluster {
         self.now = end;
     }
 
-    /// Runs until the condition holds and returns how long that took.
+    /// Runs until `condition` holds, and returns the elapsed time. Panics if that takes longer than `limit`.
     pub(super) fn run_until(&mut self, limit: Duration, condition: impl Fn(&Self) -> bool) -> Duration {
         let begin = self.now;
         while !condition(self) {
@@ -232,13 +234,13 @@ impl SimCluster {
         self.hosts[host].membership.as_ref().expect("it runs")
     }
 
-    /// What the member on `host` believes of the one on `other`.
+    /// Returns the state of the node on `other`, as seen by the node on `host`.
     pub(super) fn state(&self, host: usize, other: usize) -> Option<LivenessState> {
         let member = self.node(host).member(self.hosts[other].record.id())?;
         Some(member.state())
     }
 
-    /// Whether every running member believes every running member alive, under its present record.
+    /// Returns true if every running node sees every running node as alive, with its current record.
     pub(super) fn has_converged(&self) -> bool {
         self.running().all(|host| {
             self.running().all(|other| {
@@ -262,7 +264,7 @@ impl SimCluster {
         self.events.iter().filter(|(_, _, event)| condition(event)).count()
     }
 
-    /// Gives a running member something, and takes its outputs.
+    /// Calls `act` on a running node, and then processes the node's outputs.
     pub(super) fn with_node<T>(
         &mut self,
         host: usize,
@@ -288,7 +290,7 @@ impl SimCluster {
         views
     }
 
-    /// Does the next thing that is due by `end`.
+    /// Processes the next timer or delivery that is due by `end`. Returns false if there is none.
     fn step(&mut self, end: MonotonicTime) -> bool {
         let delivery = self.in_flight.first_key_value().map(|((at, _), _)| *at);
         let deadline = self
@@ -391,7 +393,7 @@ impl SimCluster {
         }
     }
 
-    /// When what the host sends now gets onto the wire.
+    /// Returns the time at which a message that the host sends now enters the network.
     fn departure_time(&self, host: usize) -> MonotonicTime {
         self.now.max(self.hosts[host].held_until)
     }

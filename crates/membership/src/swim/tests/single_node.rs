@@ -1,4 +1,4 @@
-//! One settled member without a cluster: what is around it is what a test says.
+//! A test fixture: one state machine with a converged member list, whose peers are scripted by the test.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -15,13 +15,13 @@ pub(super) const MILLISECOND: Duration = Duration::from_millis(1);
 
 pub(super) struct SingleNode {
     pub(super) membership: Membership,
-    /// Whoever there could be. The first is the machine itself.
+    /// All members that the test can refer to. The first is the node under test.
     pub(super) members: Vec<Member>,
     pub(super) now: MonotonicTime,
 }
 
 impl SingleNode {
-    /// A member that knows the first `known` others, of so many that there could be.
+    /// Creates `members` members, and a node that knows the first `known` of its peers.
     pub(super) fn new(known: usize, members: usize) -> Self {
         let hosts = SimCluster::new(members, 0.0, 0).hosts;
         let parameters = hosts[0].parameters.clone();
@@ -41,7 +41,7 @@ impl SingleNode {
         self.membership.parameters().digest()
     }
 
-    /// One of the others sends a datagram.
+    /// Delivers a datagram from peer `from`.
     pub(super) fn receive(&mut self, from: usize, message: Message, updates: &[Update]) {
         let mut writer = DatagramWriter::new(self.parameters_digest(), self.members[from].id(), message);
         assert!(updates.iter().all(|update| writer.push(update)));
@@ -49,7 +49,7 @@ impl SingleNode {
         self.membership.handle(self.now, SwimInput::Datagram { from, bytes: &writer.finish() }).unwrap();
     }
 
-    /// Somebody opens an exchange. What else the machine had to say before is forgotten.
+    /// Delivers a request and returns the response. Earlier outputs of the node are discarded.
     pub(super) fn request(&mut self, request: &StreamRequest) -> StreamResponse {
         let (exchange, bytes) = (ExchangeId(1), request.encode());
         self.membership.handle(self.now, SwimInput::Request { exchange, bytes: &bytes }).unwrap();
@@ -69,7 +69,7 @@ impl SingleNode {
         self.membership.handle(self.now, SwimInput::Failed { exchange }).unwrap();
     }
 
-    /// Lets time pass. `act` gets what the machine has to say and may answer.
+    /// Advances time, and passes each output to `act`, which may respond to it.
     pub(super) fn run(&mut self, span: Duration, mut act: impl FnMut(&mut Self, SwimOutput)) {
         let end = self.now + span;
         loop {
@@ -83,7 +83,7 @@ impl SingleNode {
         self.now = end;
     }
 
-    /// Whose gossip address that is.
+    /// Returns the index of the member with this gossip address.
     pub(super) fn index_of(&self, gossip: std::net::SocketAddr) -> usize {
         let found = self.members.iter().position(|member| member.record().gossip == gossip);
         found.expect("it is one of those there could be")

@@ -1,4 +1,4 @@
-//! Which news one member believes, which it passes on, and what it tells those that ask.
+//! Tests of which updates a node applies, which it gossips, and what it returns to a push/pull request.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -19,7 +19,7 @@ fn suspicion(node: &SingleNode, of: usize, by: usize) -> Update {
     Update { claim: ClaimedState::Suspect { by: node.members[by].id() }, ..node.members[of].update }
 }
 
-/// What one of the others would ask that has heard this.
+/// Returns the push/pull request that peer `from` would send if it knew the updates in `known_updates`.
 fn sync_request(node: &SingleNode, from: usize, known_updates: &[Update]) -> StreamRequest {
     let record = MemberRecord::clone(node.members[from].record());
     let mut updates = vec![node.members[from].update];
@@ -33,7 +33,7 @@ fn sync_request(node: &SingleNode, from: usize, known_updates: &[Update]) -> Str
     })
 }
 
-/// Lets time pass and every probe be answered; returns whatever was gossiped.
+/// Advances time while acking every probe, and returns the updates that the node gossiped.
 fn gossip(node: &mut SingleNode, span: Duration) -> Vec<Update> {
     let mut gossip = Vec::new();
     node.run(span, |node, output| match output {
@@ -51,7 +51,7 @@ fn gossip(node: &mut SingleNode, span: Duration) -> Vec<Update> {
     gossip
 }
 
-/// How long a suspect has until it counts as down.
+/// Returns the time until the suspect is declared down.
 fn time_left(node: &mut SingleNode, of: usize) -> Duration {
     let begin = node.now;
     while node.state(of) == Some(LivenessState::Suspect) {
@@ -141,7 +141,7 @@ fn joining_node_does_not_gossip_initial_member_list() {
     assert_eq!(node.membership.members().filter(|member| member.is_live()).count(), 21);
     assert_eq!(gossip(&mut node, SECOND * 5), []);
 
-    // What it is told later is news.
+    // Updates that arrive later are gossiped.
     let left = Update { claim: ClaimedState::Left, ..node.members[5].update };
     node.request(&sync_request(&node, 2, &[left]));
     assert!(gossip(&mut node, SECOND).contains(&left));
@@ -152,7 +152,8 @@ fn push_pull_response_contains_only_what_requester_lacks() {
     let mut node = SingleNode::new(6, 8);
     let known =
         |numbers: &[usize]| numbers.iter().map(|number| node.members[*number].update).collect::<Vec<_>>();
-    // It knows nothing of m3; m4 as another start of it; m5 as alive, which is a suspect; m6 as down.
+    // The requester does not know m3, has an older generation of m4, sees the suspect m5 as alive, and sees
+    // m6 as down.
     let mut known_updates = known(&[0, 2, 4, 5, 6]);
     known_updates[2].record_version.generation = crate::swim::Generation::new(0).unwrap();
     known_updates[4].claim = ClaimedState::Down;
@@ -161,7 +162,8 @@ fn push_pull_response_contains_only_what_requester_lacks() {
     let StreamResponse::Delta(delta) = node.request(&request) else { panic!("it is taken in") };
     let with_records: Vec<&str> = delta.full_updates.iter().map(|it| it.record.name.as_str()).collect();
     assert_eq!(with_records, ["m3", "m4"]);
-    // Of m6 there is nothing that would be news: it has been told so itself, and doubts it.
+    // The response has nothing newer for m6: the node has just turned the requester's update into a
+    // suspicion.
     let subjects: BTreeSet<NodeId> = delta.updates.iter().map(|update| update.subject).collect();
     assert_eq!(subjects, BTreeSet::from([node.members[5].id()]));
     assert_eq!(node.state(6), Some(LivenessState::Suspect));
@@ -209,7 +211,7 @@ fn down_member_receives_gossip_for_thirty_seconds() {
     assert!(gossip(&mut node, SECOND * 5).is_empty(), "it does not listen any more");
 }
 
-/// How often views are compared in this time.
+/// Returns the number of push/pull rounds that the node starts within `span`.
 fn count_push_pulls(node: &mut SingleNode, span: Duration) -> usize {
     let mut started = 0;
     node.run(span, |node, output| match output {

@@ -1,11 +1,16 @@
-//! Members with their records, in few bytes: a newcomer gets to know a hundred from two packets, and each packet less is
-//! one that cannot be lost. An entry says in what it differs from the one before it, the first from nobody in particular.
+//! The record list: a compact encoding of members with their records.
+//!
+//! A joining node receives 100 members in two packets, and fewer packets mean fewer chances of loss. Each
+//! entry is delta-encoded against the previous one, and the first entry against a fixed placeholder. A flag
+//! bit that is set means that the field is present. The layout, with sizes in bytes:
 //!
 //! ```text
-//! entry   given (1, a bit per field) | name: its last byte (1), or how much of it is as before (1) and the rest (2-65)
-//!         | directory (8, big endian) | host: its last byte (1), or the whole IP address (5 or 17)
-//!         | the other fields that are given, in the order of their bits: ports (2, big endian), generation (1-10, the
-//!         difference), the others as in records and updates (postcard)
+//! entry   flags (1, one bit per field)
+//!         | name: last byte (1), or length of the common prefix (1) and the suffix (2-65)
+//!         | directory id (8, big-endian)
+//!         | host: last byte (1), or the full IP address (5 or 17)
+//!         | the other fields that are present, in the order of their bits: ports (2, big-endian),
+//!           generation (1-10, as a difference), and the rest as in records and updates (postcard)
 //! ```
 
 use std::iter;
@@ -21,25 +26,25 @@ use crate::swim::member::Member;
 use crate::swim::record::{Generation, Incarnation, MemberRecord};
 use crate::swim::update::{ClaimedState, Update};
 
-/// Otherwise the name is as before but for its last byte.
+/// If clear, the name differs from the previous entry's only in its last byte.
 const NAME: u8 = 1;
-/// Otherwise the IP address is as before but for its last byte.
+/// If clear, the IP address differs from the previous entry's only in its last byte.
 const HOST: u8 = 1 << 1;
-/// Otherwise the port is as before.
+/// If clear, the port equals the previous entry's.
 const PORT: u8 = 1 << 2;
-/// Otherwise gossip goes to the same IP address as all else.
+/// If clear, the gossip address has the same IP address as the data endpoint.
 const GOSSIP_HOST: u8 = 1 << 3;
-/// Otherwise the gossip port is as before.
+/// If clear, the gossip port equals the previous entry's.
 const GOSSIP_PORT: u8 = 1 << 4;
-/// Otherwise the generation is as before.
+/// If clear, the generation equals the previous entry's.
 const GENERATION: u8 = 1 << 5;
-/// Otherwise the member is alive and has not refuted anything yet.
+/// If clear, the member is alive with incarnation 0.
 const CLAIM: u8 = 1 << 6;
-/// Otherwise revision, tokens and version are as before. A list of tokens is always given: if a bit could stand for a
-/// thousand tokens, a short message could fill the memory.
+/// If clear, the revision, tokens and version equal the previous entry's. An explicit token list is always
+/// present: if one bit could stand for a thousand tokens, a short message could exhaust memory.
 const REST: u8 = 1 << 7;
 
-/// What is said of a member, with its record.
+/// A member's state together with its record.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(in crate::swim) struct FullUpdate {
     pub(in crate::swim) record: Arc<MemberRecord>,
@@ -63,7 +68,7 @@ pub(super) fn write(list: &[FullUpdate]) -> Vec<u8> {
     entries(list).flatten().collect()
 }
 
-/// How many of them, from the first on, can be written in so many bytes.
+/// Returns the number of leading entries that can be encoded in `capacity` bytes.
 pub(super) fn count_fitting(list: &[FullUpdate], mut capacity: usize) -> usize {
     let fits = |entry: &Vec<u8>| match capacity.checked_sub(entry.len()) {
         Some(left) => {
@@ -252,7 +257,7 @@ fn with_last_byte(host: IpAddr, byte: u8) -> IpAddr {
     }
 }
 
-/// Who comes before the first.
+/// Returns the record against which the first entry is encoded.
 fn placeholder() -> MemberRecord {
     let unspecified = SocketAddr::from(([0, 0, 0, 0], 0));
     MemberRecord {

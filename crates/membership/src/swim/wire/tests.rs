@@ -1,4 +1,4 @@
-//! The layout, byte by byte; its bounds; and whatever else may arrive.
+//! Tests of the wire format: its exact layout, its limits, and the handling of arbitrary input.
 
 #![expect(clippy::indexing_slicing, reason = "bytes of known length are cut up, and a test may panic")]
 
@@ -85,11 +85,11 @@ fn datagram_layout_is_stable() {
     assert!(writer.push(&update(2, 200, ClaimedState::Suspect { by: NodeId(5) })));
     let expected = [
         &[WIRE_VERSION][..],                                     // version
-        &[1, 2, 3, 4],                                           // founding
+        &[1, 2, 3, 4],                                           // parameters digest
         &[0, 0, 0, 0, 0, 0, 0, 5],                               // sender
         &[0, 0x2c, 0x01, 2, 3, 4, 5],                            // ping, number 300, target
         &[0xa1, 0xa2, 0xa3, 0xa4, 0xa5, 0xa6, 0xa7, 0xa8],       // subject
-        &[2, 3, 0xd1, 0xd2, 0xd3, 0xd4, 0xd5, 0xd6, 0xd7, 0xd8], // edition
+        &[2, 3, 0xd1, 0xd2, 0xd3, 0xd4, 0xd5, 0xd6, 0xd7, 0xd8], // record version
         &[0xc8, 0x01],                                           // incarnation 200
         &[2, 0, 0, 0, 0, 0, 0, 0, 5],                            // suspect, by
     ];
@@ -115,7 +115,7 @@ fn out_of_range_counters_are_rejected() {
     assert!(writer.push(&update(1, 0, ClaimedState::Alive)));
     let bytes = writer.finish();
     assert!(Datagram::decode(&bytes, PARAMETERS_DIGEST).is_ok());
-    // The incarnation is the second byte from the end, the revision the eleventh, the generation the one before.
+    // Counting from the end, the incarnation is byte 2, the revision byte 11, and the generation byte 12.
     for counter in [2, 12] {
         let at = bytes.len() - counter;
         let forged = [&bytes[..at], &encode(&u64::MAX), &bytes[at + 1..]].concat();
@@ -168,7 +168,7 @@ fn out_of_range_requests_are_rejected() {
 
 #[test]
 fn forged_length_does_not_allocate() {
-    // A fetch that announces 2^60 members and carries none.
+    // A fetch request that declares 2^60 members and contains none.
     let mut bytes = vec![WIRE_VERSION, 2];
     bytes.extend_from_slice(&encode(&PARAMETERS_DIGEST));
     bytes.extend_from_slice(&encode(&(1_u64 << 60)));
@@ -202,7 +202,7 @@ proptest! {
         for _ in 0..2 {
             let results = (Datagram::decode(&bytes, PARAMETERS_DIGEST), StreamRequest::decode(&bytes), StreamResponse::decode(&bytes));
             drop(results);
-            // Once more, past the first checks.
+            // Repeat with a valid prefix, to get past the version and digest checks.
             bytes.splice(0..0, [WIRE_VERSION].into_iter().chain(short_digest(PARAMETERS_DIGEST)));
         }
         drop((StreamRequest::decode(&bytes[4..]), StreamResponse::decode(&bytes[4..])));

@@ -1,4 +1,4 @@
-//! The layout, what it saves, and what a roll must not be made of.
+//! Tests of the record list: its layout, its size, and the rejection of invalid lists.
 
 #![expect(clippy::indexing_slicing, reason = "bytes of known length are cut up, and a test may panic")]
 
@@ -44,16 +44,16 @@ fn record_list_layout_is_stable() {
     let other = FullUpdate { incarnation: Incarnation::new(2).unwrap(), claim, ..other };
     let directory_id = [0xd1, 0xd2, 0xd3, 0xd4, 0xd5, 0xd6, 0xd7, 0xd8];
     let expected = [
-        &[0b1011_0111][..],               // all but gossip host and claim
+        &[0b1011_0111][..],               // flags: all but gossip host and claim
         &[0, 4, b'd', b'b', b'-', b'1'],  // name
-        &directory_id,                    // directory
+        &directory_id,                    // directory id
         &[0, 10, 0, 0, 1, 0x1b, 0x59],    // host, port
         &[0x1b, 0xbd, 2],                 // gossip port, generation + 1
         &[0, 0, 64, 3, b'1', b'.', b'2'], // revision, tokens, version
-        &[0, b'2'],                       // nothing but a last byte
+        &[0, b'2'],                       // no flags; last byte of the name
         &directory_id,                    //
-        &[2],                             // and another
-        &[0xff, 3, 2, b'1', b'0'],        // all, and of the name "db-" is as before
+        &[2],                             // last byte of the host
+        &[0xff, 3, 2, b'1', b'0'],        // all flags; the name shares "db-"
         &directory_id,                    //
         &[0, 10, 0, 9, 3, 0x1b, 0x5a],    // host, port
         &[1, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 1, 0x1b, 0xbe], // gossip host, gossip port
@@ -76,7 +76,7 @@ fn hundred_members_fit_in_two_packets() {
             let entry = full_update(&format!("m{i}"), &format!("{host}:7000"), &gossip);
             changed(&entry, |record| {
                 record.directory_id = scattered(i.into());
-                // A second of the last day.
+                // A start time within one day, in seconds.
                 let started = 1_800_000_000 + scattered(u64::from(i) + 100) % 86_400;
                 record.generation = Generation::new(started).unwrap();
             })
@@ -95,7 +95,7 @@ fn explicit_tokens_are_never_elided() {
     let list = ["a", "b"].map(|name| changed(&full_update(name, "10.0.0.1:1", "10.0.0.1:2"), set_tokens));
     let mut bytes = write(&list);
     assert_eq!(read(&bytes).unwrap(), list);
-    // The second entry, without its list: given, name, directory, host.
+    // Truncate the second entry before its tokens, leaving flags, name, directory id and host.
     let at = bytes.len() / 2;
     let at = at + bytes[at..].iter().position(|byte| *byte == b'b').unwrap() - 1;
     assert_eq!(bytes[at], REST);
@@ -114,7 +114,7 @@ fn oversized_and_invalid_lists_are_rejected() {
     assert_eq!(read(&most).unwrap().len(), MEMBERS_MAX);
     let error = read(&[&most, second].concat()).unwrap_err();
     assert!(matches!(error, WireError::OutOfRange(_)), "{error}");
-    // A name that starts with nothing, a letter that is none, a port that is none.
+    // An empty name, invalid characters in a name, and port 0.
     for (at, byte) in [(2, 0), (3, b'/'), (bytes.len() - 10, 0xe4), (19, 0)] {
         let mut bytes = bytes.clone();
         bytes[at] = byte;
