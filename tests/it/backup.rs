@@ -1,4 +1,5 @@
-//! Backups of members that run and that are stopped, directories restored from them, and looks into stopped directories.
+//! Tests of backups of running and stopped nodes, of restores, and of the offline inspection of data
+//! directories.
 
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
@@ -27,7 +28,7 @@ async fn cluster_with_keys(flags: &[&str]) -> TestCluster {
     cluster
 }
 
-/// Runs a command about a member's directory, with the cluster's secret.
+/// Runs a command on a node's data directory, with the cluster secret.
 async fn run_with_secret(cluster: &TestCluster, arguments: &[&str]) -> CommandOutput {
     let mut command = chinwag();
     command.env("CHINWAG_SECRET", cluster.secret_path());
@@ -38,7 +39,7 @@ fn path_str(path: &Path) -> &str {
     path.to_str().unwrap()
 }
 
-/// Every file below a directory, with its contents and when it was changed last.
+/// Returns the contents and the modification time of every file below `path`.
 fn snapshot_files(path: &Path) -> BTreeMap<PathBuf, (Vec<u8>, std::time::SystemTime)> {
     let mut all = BTreeMap::new();
     for entry in std::fs::read_dir(path).unwrap() {
@@ -61,7 +62,7 @@ async fn offline_inspection_does_not_modify_the_data_directory() {
         let rejected = run_with_secret(&cluster, &["store", subcommand, "--data", path_str(&data)]).await;
         rejected.assert_failed(2, &["is in use", "stop the member first"]);
     }
-    // Killed, so that its log ends anywhere.
+    // Kill the node, so that its WAL ends at an arbitrary point.
     cluster.kill("c");
     cluster.wait_until_seen_as("c", "down").await;
     cluster.run("a", &["put", "hinted", "v"]).await.text();
@@ -113,7 +114,7 @@ async fn node_restored_from_online_backup_catches_up() {
         run_with_secret(&cluster, &["backup", "--data", path_str(&data), "--out", path_str(&file)]).await;
     again.assert_failed(2, &["exists already"]);
 
-    // What is acknowledged after the backup, the deletes among it, by all, the lost member included.
+    // After the backup, all nodes acknowledge more puts and deletes, including the node that will be lost.
     let client = cluster.client(&NAMES);
     let all = chinwag_client::Consistency::All;
     for index in 2..KEYS {
@@ -136,7 +137,8 @@ async fn node_restored_from_online_backup_catches_up() {
     cluster.wait_until_all_alive().await;
     assert!(generation_of(&cluster, "a").await > generation);
 
-    // It coordinates before it has been repaired: nothing of its own is confused with what it has forgotten.
+    // The restored node coordinates writes before it is repaired. Its new dots must not collide with those
+    // that it has forgotten.
     let restored = cluster.client(&["a"]);
     for index in 0..KEYS {
         restored.put(key(index), "restored").consistency(all).await.unwrap();
@@ -193,7 +195,7 @@ async fn wal_corruption_is_reported_and_lost_data_is_recovered_from_peers() {
     let mut cluster =
         cluster_with_keys(&["--anti-entropy", "off", "--hinted-handoff", "off", "--read-repair", "off"])
             .await;
-    // Deleted keys may go at any repair.
+    // Compare only live values, because any repair may purge tombstones.
     let values = async |cluster: &TestCluster, name: &str| {
         let entries = cluster.dump(name).await.into_iter();
         entries.filter(|entry| entry.versions.iter().any(|(_, value)| value.is_some())).collect::<Vec<_>>()

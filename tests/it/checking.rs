@@ -1,4 +1,5 @@
-//! `chinwag check`, `chinwag explain` and `chinwag predict` as people run them: exit codes, names, lines of mistakes.
+//! End-to-end tests of `chinwag check`, `chinwag explain` and `chinwag predict`: exit codes, anomaly names
+//! and the line numbers of errors.
 
 use std::path::PathBuf;
 
@@ -38,13 +39,13 @@ async fn a_clean_history_exits_with_0() {
         assert_eq!(output.code, Some(0), "{}", stdout_text(&output));
         assert!(stdout_text(&output).ends_with("\nno anomaly\n"), "{}", stdout_text(&output));
     }
-    // What is not asked for is not judged.
+    // Only the requested properties are checked.
     assert_eq!(run_check("stale.jsonl", &["--only", "causal"]).await.code, Some(0));
 }
 
 #[tokio::test]
 async fn undecided_verdict_exits_with_4_in_every_format() {
-    // The last read of a value that was written again later is possible for a search alone.
+    // The value 1 is written twice, so only a search can decide whether the final read is valid.
     let history = ["write 1", "write 2", "write 1", "read 1"].map(|operation| {
         let operation = operation.replace(' ', "\t");
         format!("0\t:invoke\t:{operation}\n0\t:ok\t:{operation}\n")

@@ -1,11 +1,11 @@
-//! What a command's exit code promises: never more than was done, whoever reads its output and however it is disturbed.
+//! Tests that exit codes and shutdown stay correct when a command's output pipe or terminal is closed.
 
 use std::process::{Command, Stdio};
 
 use crate::cluster::TestCluster;
 use crate::process::{Process, WAIT_TIMEOUT, chinwag};
 
-/// Runs a command whose output nobody reads; how it ended.
+/// Runs a command whose standard output is a closed pipe, and returns its exit code.
 async fn run_with_closed_stdout(command: &mut Command) -> Option<i32> {
     let (reader, writer) = std::io::pipe().unwrap();
     drop(reader);
@@ -38,7 +38,7 @@ async fn closed_stdout_does_not_change_the_exit_code() {
     assert_eq!(cluster.dump("a").await.len(), 2, "and the others were carried out");
 }
 
-/// As when it logs to a terminal that is closed, or to a program that has ended.
+/// This happens when a node logs to a closed terminal, or to a program that has exited.
 #[tokio::test]
 async fn node_keeps_running_when_its_log_pipe_is_closed() {
     let cluster = TestCluster::start(&["a"], &[]).await;
@@ -56,7 +56,7 @@ async fn node_shuts_down_gracefully_when_its_terminal_closes() {
         return;
     }
     let (cluster, mut terminal) = (TestCluster::start(&["a"], &[]).await, Command::new("script"));
-    // A member that is started with the signal ignored, as tests under nohup are, goes on.
+    // Reset SIGHUP to its default: a node keeps running if it starts with the signal ignored, as under nohup.
     let line = format!(
         "exec env --default-signal=HUP {:?} node --name b --listen 127.0.0.1:0 --seed {}",
         chinwag().get_program(),

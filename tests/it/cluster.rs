@@ -1,5 +1,6 @@
-//! A cluster of real processes in a temporary directory: starts, stops, kills and restarts its members, asks them
-//! through the command line or the client crate. Every process ends with the test; a test that fails prints the logs.
+//! The test harness for a cluster of real processes in a temporary directory. It starts, stops, kills and
+//! restarts nodes, and sends them requests through the command line or the client library. All processes end
+//! with the test, and a failed test prints their logs.
 
 use std::collections::BTreeMap;
 use std::fs::{File, OpenOptions};
@@ -16,29 +17,29 @@ use tokio::time::{Instant, sleep};
 
 use crate::process::{CommandOutput, Process, WAIT_TIMEOUT, chinwag, satisfied, wait_until};
 
-/// A member that is asked to stop is gone after this long: seconds, on a loaded machine too.
+/// How long a node may take to stop after a signal. It allows for a loaded machine.
 const STOP_TIMEOUT: Duration = Duration::from_secs(10);
-/// The system chooses the port.
+/// Lets the operating system choose the port.
 const ANY_PORT: SocketAddr = SocketAddr::new(IpAddr::V4(Ipv4Addr::LOCALHOST), 0);
-/// Time between two looks for the line that says that a member serves.
+/// The interval at which a starting node's output is checked for its startup line.
 const START_POLL_INTERVAL: Duration = Duration::from_millis(10);
-/// How much of each log a failed test prints.
+/// The number of lines of each log that a failed test prints.
 const LOG_LINES: usize = 200;
 
-/// Members that know each other, and the directory they live in.
+/// A cluster of node processes, and their temporary directory.
 #[derive(Debug)]
 pub(crate) struct TestCluster {
-    // Dropped in this order: no process outlives its directory.
+    // Fields are dropped in this order, so no process outlives its directory.
     nodes: BTreeMap<String, TestNode>,
     directory: TempDir,
 }
 
-/// One member, running or not.
+/// One node, running or stopped.
 #[derive(Debug)]
 struct TestNode {
-    /// The flags it was started with, besides name, secret, data directory and address.
+    /// The node's flags, other than its name, secret, data directory and address.
     flags: Vec<String>,
-    /// Where it listens: chosen by the system at its first start, the same ever after.
+    /// The listen address. It is fixed by the first start, and reused on restarts.
     address: SocketAddr,
     process: Option<Process>,
 }
@@ -50,7 +51,7 @@ impl TestNode {
 }
 
 impl TestCluster {
-    /// A secret, and nobody who holds it.
+    /// Creates a cluster with a secret and no nodes.
     pub(crate) async fn empty() -> Self {
         let directory = tempfile::tempdir().expect("a temporary directory can be made");
         let cluster = Self { nodes: BTreeMap::new(), directory };
@@ -61,8 +62,8 @@ impl TestCluster {
         cluster
     }
 
-    /// Members with `flags`; the first is the seed of the others, which all come at once. Returns when each knows all and
-    /// owns its share.
+    /// Starts nodes with `flags`. The first is the seed of the others, which start concurrently. Returns when
+    /// all nodes see each other as alive and rebalancing has finished.
     pub(crate) async fn start(names: &[&str], flags: &[&str]) -> Self {
         let mut cluster = Self::empty().await;
         let (first, others) = names.split_first().expect("a cluster has a first member");
@@ -76,23 +77,23 @@ impl TestCluster {
         cluster
     }
 
-    /// Starts a new member on a port that the system chooses.
+    /// Starts a new node on a port that the operating system chooses.
     pub(crate) async fn add(&mut self, name: &str, flags: &[&str]) {
         self.add_at(name, ANY_PORT, flags).await;
     }
 
-    /// Starts a new member on `address`.
+    /// Starts a new node on `address`.
     pub(crate) async fn add_at(&mut self, name: &str, address: SocketAddr, flags: &[&str]) {
         assert!(!self.nodes.contains_key(name), "{name} is new");
         self.launch(vec![(name.to_owned(), TestNode::new(address, flags))]).await;
     }
 
-    /// Replaces the flags with which a member is restarted.
+    /// Replaces the flags with which a node is restarted.
     pub(crate) fn set_flags(&mut self, name: &str, flags: &[&str]) {
         self.node_mut(name).flags = flags.iter().map(|&flag| flag.to_owned()).collect();
     }
 
-    /// Starts members again, all at once, each on its directory and its port and with the flags it had.
+    /// Restarts stopped nodes concurrently, each with its previous data directory, port and flags.
     pub(crate) async fn restart(&mut self, names: &[&str]) {
         let stopped = |&name: &&str| {
             let (name, node) = self.nodes.remove_entry(name).expect("the member was started before");
@@ -103,7 +104,7 @@ impl TestCluster {
         self.launch(nodes).await;
     }
 
-    /// Starts members, all at once, and waits until each serves.
+    /// Starts nodes concurrently, and waits until each is serving.
     async fn launch(&mut self, nodes: Vec<(String, TestNode)>) {
         let spawn = |(name, node): (String, TestNode)| {
             let process = self.spawn(&name, &node);
@@ -132,7 +133,7 @@ impl TestCluster {
         Process::spawn(&mut command)
     }
 
-    /// Waits until the member says that it serves, and where.
+    /// Waits until the node prints its startup line. Returns the process and its address.
     async fn wait_until_serving(
         &self,
         name: &str,
@@ -146,10 +147,10 @@ impl TestCluster {
             }
             if process.try_wait().is_some() {
                 let log = self.log(name);
-                // A hint may follow.
+                // The last line may be a hint that follows the error.
                 let port_is_taken = log.lines().rev().take(2).any(|it| it.contains("cannot listen on"));
                 assert!(port_is_taken, "{name} did not start:\n{log}");
-                // A port that is free between two starts is anybody's: another test may hold it for a while.
+                // Another test may briefly hold the port while it is free between two starts.
                 process = self.spawn(name, node);
             }
             assert!(started.elapsed() < WAIT_TIMEOUT, "{name} does not serve:\n{}", self.log(name));
@@ -157,25 +158,26 @@ impl TestCluster {
         }
     }
 
-    /// `chinwag node` with the name and the cluster's secret: the rest is the caller's.
+    /// Returns a `chinwag node` command with the name and the cluster secret. The caller adds the other
+    /// flags.
     pub(crate) fn node_command(&self, name: &str) -> Command {
         let mut command = chinwag();
         command.args(["node", "--name", name, "--secret"]).arg(self.secret_path());
         command
     }
 
-    /// `kill -9`.
+    /// Kills a node with SIGKILL.
     pub(crate) fn kill(&mut self, name: &str) {
         self.process(name).kill();
         self.node_mut(name).process = None;
     }
 
-    /// Ctrl-C; returns how the process ended.
+    /// Stops a node with SIGINT, and returns its exit status.
     pub(crate) async fn interrupt(&mut self, name: &str) -> ExitStatus {
         self.stop_with_signal(name, "INT").await
     }
 
-    /// A signal that ends a member in order; returns how the process ended.
+    /// Sends a signal that shuts a node down gracefully, and returns its exit status.
     pub(crate) async fn stop_with_signal(&mut self, name: &str, signal: &str) -> ExitStatus {
         self.signal(name, signal).await;
         let status = self.process(name).wait(STOP_TIMEOUT).await;
@@ -183,7 +185,7 @@ impl TestCluster {
         status
     }
 
-    /// The polite kill, for every member at the same time; all must end well.
+    /// Sends SIGTERM to all nodes at once, and asserts that each exits successfully.
     pub(crate) async fn terminate_all(&mut self) {
         for name in self.names() {
             self.signal(&name, "TERM").await;
@@ -201,19 +203,19 @@ impl TestCluster {
         assert_eq!(sent.code, Some(0), "{sent:?}");
     }
 
-    /// How a member that cannot go on ended, and what it said.
+    /// Waits for a node to exit by itself. Returns its exit status and its log.
     pub(crate) async fn wait_for_exit(&mut self, name: &str) -> (ExitStatus, String) {
         let status = self.process(name).wait(WAIT_TIMEOUT).await;
         self.node_mut(name).process = None;
         (status, self.log(name))
     }
 
-    /// Runs `chinwag` with `arguments` against one member, as its users do.
+    /// Runs the `chinwag` command line with `arguments`, connected to one node.
     pub(crate) async fn run(&self, node: &str, arguments: &[&str]) -> CommandOutput {
         self.run_with_input(node, arguments, b"").await
     }
 
-    /// The same with something on standard input.
+    /// Runs the `chinwag` command line with `arguments` and `input` on standard input, connected to one node.
     pub(crate) async fn run_with_input(&self, node: &str, arguments: &[&str], input: &[u8]) -> CommandOutput {
         let mut command = chinwag();
         command.env("CHINWAG_CONNECT", self.address(node).to_string());
@@ -221,13 +223,13 @@ impl TestCluster {
         CommandOutput::run(command.args(arguments), input).await
     }
 
-    /// A client of these members, in this process; each is tried in turn.
+    /// Returns a library client that tries these nodes in order.
     pub(crate) fn client(&self, nodes: &[&str]) -> Client {
         let addresses: Vec<_> = nodes.iter().map(|name| self.address(name).to_string()).collect();
         Client::connect(&addresses.join(","), self.secret_path()).unwrap()
     }
 
-    /// Everything one member itself holds: its records, and the hints it keeps.
+    /// Returns everything that one node stores locally: its records and its hints.
     pub(crate) async fn dump(&self, node: &str) -> Vec<DumpEntry> {
         let client = self.client(&[node]);
         let (mut entries, mut after) = (Vec::new(), None);
@@ -242,7 +244,7 @@ impl TestCluster {
         }
     }
 
-    /// The state of every member as `observer` sees it, by name.
+    /// Returns each member's state in the membership list of `observer`, by name.
     pub(crate) async fn member_states(&self, observer: &str) -> BTreeMap<String, String> {
         let output = self.run(observer, &["members", "--json"]).await;
         if output.code != Some(0) {
@@ -253,14 +255,14 @@ impl TestCluster {
         members.iter().map(|member| (text(&member["name"]), text(&member["state"]))).collect()
     }
 
-    /// Waits until every running member sees `name` in this state.
+    /// Waits until every other running node sees `name` in this state.
     pub(crate) async fn wait_until_seen_as(&self, name: &str, state: &str) {
         for observer in self.running().into_iter().filter(|it| it != name) {
             self.wait_until_seen_by(&observer, name, state).await;
         }
     }
 
-    /// Waits until one member sees another in this state.
+    /// Waits until `observer` sees `name` in this state.
     pub(crate) async fn wait_until_seen_by(&self, observer: &str, name: &str, state: &str) {
         wait_until(&format!("{observer} sees {name} as {state}"), async || {
             let seen = self.member_states(observer).await;
@@ -269,7 +271,7 @@ impl TestCluster {
         .await;
     }
 
-    /// Waits until every running member sees exactly these members, all alive.
+    /// Waits until every running node's membership list contains exactly this cluster's nodes, all alive.
     pub(crate) async fn wait_until_all_alive(&self) {
         let alive = |name: String| (name, "alive".to_owned());
         let wanted: BTreeMap<_, _> = self.names().into_iter().map(alive).collect();
@@ -282,7 +284,7 @@ impl TestCluster {
         }
     }
 
-    /// Waits until one member hears from all that run, and finds nothing under way.
+    /// Waits until all running nodes respond to a status request and no rebalancing is in progress.
     pub(crate) async fn wait_until_stable(&self) {
         let running = self.running();
         let client = self.client(&[&running[0]]);
@@ -295,7 +297,7 @@ impl TestCluster {
         client.close().await;
     }
 
-    /// The preference list of `key`.
+    /// Returns the preference list of `key`.
     pub(crate) async fn preference_list(&self, key: &str) -> Vec<String> {
         let node = self.running().first().expect("somebody runs").clone();
         let located = self.run(&node, &["ring", "--key", key, "--json"]).await.json();
@@ -303,7 +305,7 @@ impl TestCluster {
         owners.iter().map(|it| it.as_str().unwrap().to_owned()).collect()
     }
 
-    /// All members in name order, running or not.
+    /// Returns the sorted names of all nodes, running or stopped.
     pub(crate) fn names(&self) -> Vec<String> {
         self.nodes.keys().cloned().collect()
     }
@@ -313,7 +315,7 @@ impl TestCluster {
         running.map(|(name, _)| name.clone()).collect()
     }
 
-    /// The number of a running member's process.
+    /// Returns the process id of a running node.
     pub(crate) fn pid(&self, name: &str) -> u32 {
         self.nodes[name].process.as_ref().expect("the member runs").id()
     }
@@ -322,12 +324,12 @@ impl TestCluster {
         self.nodes[name].address
     }
 
-    /// Where a member that was started with `--http` serves it.
+    /// Returns the gateway URL of a node that was started with `--http`.
     pub(crate) fn url(&self, name: &str) -> String {
         self.announced_after(name, " serves ")
     }
 
-    /// The address that follows these words in the line with which a member began to serve.
+    /// Returns the address that follows `marker` in a node's startup line.
     pub(crate) fn announced_after(&self, name: &str, marker: &str) -> String {
         let stdout = read_lossy(&self.stdout_path(name));
         stdout.split_once(marker).expect("it says so").1.split([',', ')']).next().unwrap().to_owned()
@@ -341,27 +343,27 @@ impl TestCluster {
         self.node_mut(name).process.as_mut().expect("the member runs")
     }
 
-    /// A path in the cluster's directory.
+    /// Returns a path in the cluster's temporary directory.
     pub(crate) fn path(&self, name: &str) -> PathBuf {
         self.directory.path().join(name)
     }
 
-    /// The file with the cluster's secret.
+    /// Returns the path of the cluster secret.
     pub(crate) fn secret_path(&self) -> PathBuf {
         self.path("cluster.secret")
     }
 
-    /// The data directory of a member.
+    /// Returns a node's data directory.
     pub(crate) fn data_dir(&self, name: &str) -> PathBuf {
         self.path(&format!("{name}.data"))
     }
 
-    /// What a member has logged in all of its lives.
+    /// Returns a node's log, across all of its restarts.
     pub(crate) fn log(&self, name: &str) -> String {
         read_lossy(&self.log_path(name))
     }
 
-    /// Its standard output, since its last start.
+    /// Returns the path of the file that holds a node's standard output since its last start.
     fn stdout_path(&self, name: &str) -> PathBuf {
         self.path(&format!("{name}.out"))
     }
@@ -385,7 +387,7 @@ impl Drop for TestCluster {
     }
 }
 
-/// The address in the line with which a member says that it serves.
+/// Parses the listen address from a node's startup line.
 fn parse_listen_address(stdout: &str) -> Option<SocketAddr> {
     let (_, rest) = stdout.strip_suffix('\n')?.split_once(" listens on ")?;
     rest.split_once(' ')?.0.parse().ok()

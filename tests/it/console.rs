@@ -1,8 +1,8 @@
-//! The console, with its commands piped in.
+//! Tests of the console, with commands on standard input.
 
 use crate::cluster::TestCluster;
 
-/// A member whose quorum is itself.
+/// Starts a single node with a replication factor of 1.
 async fn single_node() -> TestCluster {
     TestCluster::start(&["a"], &["--n", "1"]).await
 }

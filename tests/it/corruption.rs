@@ -1,4 +1,4 @@
-//! Damaged files under real processes: the nodes recover by themselves, and say what happened.
+//! Tests with corrupt files and real processes: the nodes recover automatically, and report the corruption.
 
 use std::fs;
 use std::path::{Path, PathBuf};
@@ -14,7 +14,7 @@ async fn with_registers(names: &[&str], flags: &[&str]) -> TestCluster {
     cluster
 }
 
-/// Runs a command whose arguments have no spaces, in the bucket of registers.
+/// Runs a command in the register bucket. `line` is split into arguments at spaces.
 async fn run_in_register_bucket(cluster: &TestCluster, node: &str, line: &str) -> CommandOutput {
     cluster.run(node, &line.split(' ').chain(["--bucket", "config"]).collect::<Vec<_>>()).await
 }

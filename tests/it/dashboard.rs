@@ -1,4 +1,5 @@
-//! The dashboard in a headless Chromium that is 400 pixels wide, steered over WebDriver by keyboard alone.
+//! Tests the dashboard in a headless Chromium that is 400 pixels wide, driven over WebDriver with the
+//! keyboard only.
 
 use std::process::Command;
 
@@ -79,7 +80,7 @@ impl Browser {
 }
 
 impl Drop for Browser {
-    /// The browser would outlive its driver.
+    /// Ends the WebDriver session, because the browser would otherwise outlive its driver.
     fn drop(&mut self) {
         Command::new("curl")
             .args(["--noproxy", "*", "-m", "20", "-X", "DELETE", &self.session])
@@ -120,7 +121,7 @@ async fn dashboard_resolves_siblings_and_shows_killed_node_as_down() {
     let dark = json!({ "features": [{ "name": "prefers-color-scheme", "value": "dark" }] });
     browser.post("/goog/cdp/execute", json!({ "cmd": "Emulation.setEmulatedMedia", "params": dark })).await;
     assert_ne!(browser.evaluate("getComputedStyle(document.body).backgroundColor").await, light);
-    // What is asked of another address fails, and would be in the console.
+    // A request to any other host would fail, and would appear in the browser's console.
     assert_eq!(browser.post("/se/log", json!({ "type": "browser" })).await, json!([]));
 
     cluster.kill("c");

@@ -1,4 +1,4 @@
-//! The procedures of docs/disaster-recovery.md, on real processes.
+//! Tests the procedures of the disaster recovery guide on real processes.
 
 use crate::cluster::TestCluster;
 use crate::process::{satisfied, wait_until};
@@ -20,7 +20,7 @@ fn rename_directory(cluster: &TestCluster, node: &str, suffix: &str) {
     std::fs::rename(cluster.data_dir(node), cluster.path(&format!("{node}.{suffix}"))).unwrap();
 }
 
-/// Waits until `status` at `node` has warnings with all these texts.
+/// Waits until the status of `node` has warnings that contain all of `texts`.
 async fn wait_for_warnings(cluster: &TestCluster, node: &str, texts: &[&str]) {
     wait_until("status warns", async || {
         let status = cluster.client(&[node]).status().await.map_err(|error| error.to_string())?;

@@ -1,9 +1,10 @@
-//! Documents name files that exist, link to what is there, and show commands that chinwag takes.
+//! Checks that the documentation names files that exist, has no broken links, and shows commands that chinwag
+//! accepts.
 
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
-/// All files in a folder and below it, but what was built.
+/// Returns all files below `folder`, except build output and the Git directory.
 pub(crate) fn files(folder: &Path) -> Vec<PathBuf> {
     let entries = std::fs::read_dir(folder).unwrap().map(|entry| entry.unwrap().path());
     let is_source = |path: &PathBuf| ![".git", "target", "chinwag-out"].iter().any(|it| path.ends_with(it));
@@ -11,7 +12,7 @@ pub(crate) fn files(folder: &Path) -> Vec<PathBuf> {
     entries.filter(is_source).flat_map(below).collect()
 }
 
-/// Each document with its text.
+/// Returns each Markdown file with its text.
 fn documents(files: &[PathBuf]) -> impl Iterator<Item = (&Path, String)> {
     let documents = files.iter().filter(|path| path.extension().is_some_and(|it| it == "md"));
     documents.map(|path| (path.as_path(), std::fs::read_to_string(path).unwrap()))
@@ -29,7 +30,7 @@ fn documented_files_and_links_exist() {
                 wrong.push(format!("{} links to {link}", document.display()));
             }
         }
-        // Every other piece between backticks is code.
+        // After a split at backticks, every second piece is code.
         for code in text.split('`').skip(1).step_by(2).filter(|code| code.ends_with(".rs")) {
             let is_name = code.chars().all(|c| c.is_ascii_alphanumeric() || "_-/.".contains(c));
             if is_name && !files.iter().any(|path| path.ends_with(code)) {
@@ -40,7 +41,7 @@ fn documented_files_and_links_exist() {
     assert!(wrong.is_empty(), "{}", wrong.join("\n"));
 }
 
-/// What follows `chinwag` in the command lines of a document: those in blocks, and those between words.
+/// Returns the arguments of each `chinwag` command line in a document, from both code blocks and inline code.
 fn command_lines(text: &str) -> Vec<String> {
     let mut lines = Vec::new();
     for (index, piece) in text.split("```").enumerate() {
@@ -54,7 +55,7 @@ fn command_lines(text: &str) -> Vec<String> {
         let part = part.trim().trim_start_matches("$ ");
         let rest = ["chinwag ", "cargo run --release -- "].iter().find_map(|it| part.strip_prefix(it))?;
         let (line, _comment) = rest.split_once(" #").unwrap_or((rest, ""));
-        // A column of a table that is called so is none.
+        // A table column with the heading "chinwag" is not a command.
         (!rest.starts_with(' ')).then(|| line.trim_end().trim_end_matches('&').to_owned())
     };
     lines
@@ -71,7 +72,7 @@ fn documented_commands_parse() {
     for (document, text) in documents(&files(Path::new(env!("CARGO_MANIFEST_DIR")))) {
         let is_built_in = |line: &String| cfg!(feature = "parquet") || !line.starts_with("export");
         for line in command_lines(&text).into_iter().filter(is_built_in) {
-            // The flags before it are read first, and refused if there are none such.
+            // The flags before `--help` are parsed first, so an unknown flag is still rejected.
             let (own, _of_another_program) = line.split_once(" -- ").unwrap_or((&line, ""));
             let script = format!("exec \"$0\" {own} --help");
             let mut command = Command::new("sh");

@@ -1,5 +1,6 @@
-//! Simulated clusters of twenty: what members believe of each other when the network is cut or members restart. One seed
-//! each; `chinwag observe scenarios/halves.toml --members 20 --rate 20 --seeds 1..50` and its like try more.
+//! Tests of failure detection in simulated clusters of twenty nodes, under network partitions and restarts.
+//! Each test runs one seed. Commands such as `chinwag observe scenarios/halves.toml --members 20 --rate 20
+//! --seeds 1..50` run more.
 
 use std::path::Path;
 use std::time::Duration;
@@ -9,7 +10,7 @@ use chinwag_observer::history::{ConsistencyLevel, Operation, OperationKind, Oper
 use chinwag_observer::lab::{ClusterPlan, ClusterShape, Experiment, ExperimentResults};
 use chinwag_observer::workload::{Workload, WorkloadKeys};
 
-/// Plays a shipped scenario on twenty members under a light load.
+/// Runs a bundled scenario on twenty nodes under a light load.
 fn run_scenario(scenario: &str) -> ExperimentResults {
     let path = Path::new(env!("CARGO_MANIFEST_DIR")).join("scenarios").join(scenario);
     let keys: Vec<String> = (0..64).map(|key| format!("key{key}")).collect();
@@ -39,8 +40,8 @@ fn run_scenario(scenario: &str) -> ExperimentResults {
     experiment.simulate(&mut |_| {}).unwrap()
 }
 
-/// Nothing that must hold broke, no healthy member was given up by one that could reach it, and the end of the trouble
-/// was known everywhere in time.
+/// Asserts that no invariant was violated, that no healthy node was declared down by a peer that could reach
+/// it, and that all nodes agreed on the membership within 5 s after the last fault was healed.
 fn assert_membership_converges(results: &ExperimentResults) {
     assert_eq!(results.violations, []);
     assert_eq!(results.failure_detector.wrongly_down, []);
@@ -53,7 +54,8 @@ fn assert_membership_converges(results: &ExperimentResults) {
 fn both_sides_of_a_network_partition_serve_and_converge_within_five_seconds() {
     let results = run_scenario("halves.toml");
     assert_membership_converges(&results);
-    // From when each half has given the last of the other up: one suspicion after the other runs out.
+    // The window starts when each half has declared all nodes of the other half down. Their suspicions expire
+    // one after another.
     let window_ns = 20_000_000_000..35_000_000_000;
     let first_half = |operation: &Operation| {
         operation.node.strip_prefix("node").and_then(|it| it.parse::<u32>().ok()).is_some_and(|it| it < 10)
@@ -71,7 +73,7 @@ fn both_sides_of_a_network_partition_serve_and_converge_within_five_seconds() {
                 .filter(|op| matches!(op.outcome, OperationOutcome::Ok | OperationOutcome::NotFound))
                 .count();
             println!("{kind:?}: {served} of {} served at ONE by one half", requests.len());
-            // Either needs one owner of its key on its side, and one key in nine has none.
+            // A get or a put needs one primary of its key on its own side, and one key in nine has none.
             assert!(
                 requests.len() > 30 && served >= requests.len() * 3 / 4,
                 "{kind:?}: {served} of {}",

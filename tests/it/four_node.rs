@@ -1,4 +1,5 @@
-//! The preset of four nodes, started from a file of replicas: its table of keys, and the keys it refuses.
+//! Tests of the four-node preset, started from a replicas file: its key placement, and the keys that it
+//! rejects.
 
 use std::net::UdpSocket;
 
@@ -7,7 +8,7 @@ use crate::process::CommandOutput;
 
 const NAMES: [&str; 4] = ["replica0", "replica1", "replica2", "replica3"];
 
-/// Which keys have which owners in the four-node preset.
+/// The replicas of each key range in the four-node preset.
 const TABLE: &str = "\
 keys     first replica  second    third
 0-63     replica0       replica1  replica2
@@ -16,7 +17,7 @@ keys     first replica  second    third
 192-255  replica3       replica0  replica1
 ";
 
-/// Four members that know each other from a file of lines `name ip port` alone.
+/// Starts four nodes that know each other only from a file with lines of the form `name ip port`.
 async fn start(extra_flags: &[&str]) -> TestCluster {
     let mut cluster = TestCluster::empty().await;
     let sockets = NAMES.map(|_| UdpSocket::bind("127.0.0.1:0").unwrap());

@@ -1,7 +1,8 @@
-//! Valid messages with random changes, at every door of a running member: packets without a handshake, frames of clients and of
-//! members, gossip, and HTTP with its tokens, contexts and sessions. A client that means well asks in between.
+//! Fuzzes every listener of a running node with randomly mutated valid messages: packets without a handshake,
+//! client and peer frames, gossip, and HTTP with its tokens, contexts and sessions. A well-behaved client
+//! sends requests in between.
 //!
-//! `CHINWAG_FUZZ=1h cargo test --test caller fuzz -- --nocapture` goes on for an hour.
+//! `CHINWAG_FUZZ=1h cargo test --test caller fuzz -- --nocapture` runs for an hour.
 
 use std::net::{SocketAddr, UdpSocket};
 use std::sync::Arc;
@@ -29,14 +30,14 @@ use crate::cluster::TestCluster;
 use crate::http::single_node_with_http;
 use crate::process::resident_mib;
 
-/// Each sends one message to each door.
+/// The minimum number of rounds. Each round sends one message to each listener.
 const ROUNDS_MIN: u64 = 1000;
-/// A message that was cut short gets no answer. Nothing rests on how long that is waited for.
+/// A truncated message gets no response, so the wait is short. No assertion depends on its exact length.
 const RESPONSE_TIMEOUT: Duration = Duration::from_millis(20);
-/// The member's `--memory`: it may grow by no more.
+/// The node's `--memory` limit, which also bounds its allowed growth.
 const MEMORY_MIB: u64 = 64;
 
-/// A way in over QUIC, with a certificate of the cluster. It is opened again whenever the member has closed it.
+/// A QUIC connection with a valid cluster certificate. It reconnects whenever the node has closed it.
 struct FuzzConnection {
     endpoint: quinn::Endpoint,
     address: SocketAddr,
@@ -66,7 +67,8 @@ impl FuzzConnection {
         &self.open.as_ref().unwrap().1
     }
 
-    /// Sends a request in a sound frame, and now and then in one that is changed too or opens an exchange; whether it was answered.
+    /// Sends a request, usually in a valid frame. One in ten goes on a new stream instead, where its frame
+    /// header may be mutated too or may start an anti-entropy exchange. Returns true if the node responded.
     async fn send(&mut self, request: Vec<u8>, rng: &mut StdRng) -> bool {
         if rng.random_ratio(9, 10) {
             return matches!(timeout(RESPONSE_TIMEOUT, self.caller().await.call(&request)).await, Ok(Ok(_)));
@@ -163,7 +165,8 @@ async fn client_seeds(connection: &mut FuzzConnection) -> Vec<Bytes> {
     requests.iter().map(encode).collect()
 }
 
-/// Their type is private: each is written as the number of its variant and its fields.
+/// Returns seed messages for peer requests. Their type is private, so each is encoded as a variant index and
+/// its fields.
 async fn peer_seeds(connection: &mut FuzzConnection) -> Vec<Bytes> {
     let (caller, none) = (connection.caller().await, None::<u8>);
     let response = caller.call(&encode(&(7_u8, ConfigurationId::default(), none))).await.unwrap();
@@ -241,7 +244,8 @@ async fn http_seeds(cluster: &TestCluster) -> Vec<Bytes> {
     requests.map(|(line, headers, body)| format!("{line} HTTP/1.1\r\n{headers}\r\n\r\n{body}").into()).into()
 }
 
-/// A request of HTTP/1.1, however torn, as the beginning of a connection of HTTP/2 (RFC 9113) whose headers are literals (RFC 7541).
+/// Converts a possibly malformed HTTP/1.1 request into the start of an HTTP/2 connection (RFC 9113) with
+/// literal headers (RFC 7541).
 fn as_http2(request: &[u8]) -> Vec<u8> {
     let frame = |kind, flags, stream: u32, payload: &[u8]| {
         let length = u32::try_from(payload.len()).unwrap().to_be_bytes();
@@ -264,7 +268,7 @@ fn as_http2(request: &[u8]) -> Vec<u8> {
     [&b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n"[..], &settings, &head, &data].concat()
 }
 
-/// Which major version of HTTP has answered a request, once one has.
+/// Waits for a response, and returns its major HTTP version.
 async fn response_version(mut stream: TcpStream) -> std::io::Result<usize> {
     let mut head = [0; 9];
     loop {
@@ -279,7 +283,7 @@ async fn response_version(mut stream: TcpStream) -> std::io::Result<usize> {
     }
 }
 
-/// In MiB, and its open files; nothing where there is no `/proc`.
+/// Returns a process's resident memory in MiB and its number of open files, or `None` without `/proc`.
 fn resource_usage(pid: u32) -> Option<(u64, usize)> {
     Some((resident_mib(pid, "RssAnon:")?, std::fs::read_dir(format!("/proc/{pid}/fd")).ok()?.count()))
 }
@@ -309,7 +313,7 @@ async fn fuzzed_input_causes_no_panic_leak_or_failure_of_other_clients() {
         (&mut StdRng::seed_from_u64(1), [0; 4], gossiper.connect().await);
     for round in (1..).take_while(|&it| it <= ROUNDS_MIN || started_at.elapsed() < duration) {
         let [request, peer_request, http] = seeds.each_ref().map(|corpus| mutated(corpus, rng));
-        // An operator may do these, and then others do notice.
+        // Skip valid administrative changes, which legitimately affect other clients.
         if !matches!(
             codec::decode(&request),
             Ok(Request::ChangeRing(_) | Request::SetBucket(_) | Request::CreateBucket(_))

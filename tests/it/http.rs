@@ -1,4 +1,4 @@
-//! The gateway, as curl, Prometheus and schemathesis find it.
+//! Tests of the gateway with curl, Prometheus and schemathesis.
 
 use std::path::Path;
 use std::process::{Command, Stdio};
@@ -24,7 +24,7 @@ pub(crate) async fn single_node_with_http(flags: &[&str]) -> TestCluster {
     cluster
 }
 
-/// Writes a certificate that ends when this year begins, and its key; returns their paths.
+/// Writes a certificate that expires on 1 January of `year`, and its key. Returns their paths.
 pub(crate) fn write_certificate(cluster: &TestCluster, year: i32) -> [String; 2] {
     let (mut params, key) = (
         rcgen::CertificateParams::new(["127.0.0.1".to_owned()]).unwrap(),
@@ -39,7 +39,7 @@ pub(crate) fn write_certificate(cluster: &TestCluster, year: i32) -> [String; 2]
         })
 }
 
-/// `…` stands for anything.
+/// Returns true if `text` matches `pattern`, in which `…` matches any text.
 fn matches_pattern(text: &str, pattern: &str) -> bool {
     let Some((first, rest)) = pattern.split_once('…') else { return text == pattern };
     text.strip_prefix(first).is_some_and(|text| {

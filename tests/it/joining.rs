@@ -1,4 +1,4 @@
-//! Members that are told of one seed only, and what each then knows of the cluster.
+//! Tests of nodes that are given a single seed, and of their resulting view of the cluster.
 
 use std::collections::BTreeSet;
 
@@ -56,7 +56,7 @@ async fn assert_all_nodes_have_the_same_ring(cluster: &TestCluster) {
 #[tokio::test]
 async fn node_joins_through_a_seed_that_starts_later() {
     let mut cluster = TestCluster::empty().await;
-    // A port on which nobody answers, until somebody does.
+    // Reserve a port that does not respond until the seed starts on it.
     let socket = std::net::UdpSocket::bind("127.0.0.1:0").unwrap();
     let seed = socket.local_addr().unwrap();
     cluster.add("early", &["--seed", &seed.to_string()]).await;

@@ -1,5 +1,5 @@
-//! One of four members is killed under load: requests go on, none hangs, and the member, restarted, is brought up to
-//! date, by hints alone and by anti-entropy alone.
+//! Tests that kill one of four nodes under load. Requests continue to succeed and none hangs. After its
+//! restart, the node catches up through hinted handoff alone, or through anti-entropy alone.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -16,12 +16,13 @@ const NAMES: [&str; 4] = ["a", "b", "c", "d"];
 const SURVIVORS: [&str; 3] = ["a", "b", "c"];
 const VICTIM: &str = "d";
 
-/// Keys written before, while and after the member goes.
+/// The number of keys that are written in each phase: before, during and after the kill.
 const KEYS_PER_PHASE: usize = 100;
-/// A write whose outcome is unknown is repeated, with another value, at most this often.
+/// The maximum number of attempts at one key. Each retry writes a different value.
 const ATTEMPTS_MAX: usize = 20;
 
-/// Acknowledged versions, by key. A key has several if a write of unknown outcome was repeated.
+/// The dot of each key's acknowledged write. A key may have further versions, from attempts with an unknown
+/// outcome.
 type AcknowledgedWrites = BTreeMap<String, WireDot>;
 
 #[tokio::test]
@@ -51,8 +52,8 @@ async fn anti_entropy_alone_brings_a_killed_replica_up_to_date() {
     wait_until_victim_caught_up(&cluster, &acknowledged).await;
 }
 
-/// Writes at QUORUM through the survivors before, while and after the victim is killed; reads everything back at
-/// QUORUM while it is down.
+/// Writes at QUORUM through the survivors before, while and after the victim is killed. Reads everything back
+/// at QUORUM while the victim is down.
 async fn write_while_a_node_is_killed(cluster: &mut TestCluster) -> AcknowledgedWrites {
     let clients = SURVIVORS.map(|name| cluster.client(&[name]).with_timeout(Duration::from_secs(1)));
     let mut acknowledged = write_all(&clients, "before").collect().await;
@@ -63,7 +64,7 @@ async fn write_while_a_node_is_killed(cluster: &mut TestCluster) -> Acknowledged
     acknowledged.extend(writes.collect().await);
     cluster.wait_until_seen_as(VICTIM, "down").await;
 
-    // From here on nobody waits for it: each request succeeds at once.
+    // No coordinator waits for the victim any longer, so each request succeeds on its first attempt.
     let clients = SURVIVORS.map(|name| cluster.client(&[name]));
     for index in 0..KEYS_PER_PHASE {
         let (key, client) = (format!("after-{index}"), &clients[index % clients.len()]);
@@ -78,10 +79,10 @@ async fn write_while_a_node_is_killed(cluster: &mut TestCluster) -> Acknowledged
     acknowledged
 }
 
-/// Writes under way, and those acknowledged so far.
+/// A stream of the acknowledgements of writes in flight.
 struct WriteStream(mpsc::Receiver<(String, WireDot)>);
 
-/// Starts to write one phase's keys, some at a time through each client.
+/// Starts writing one phase's keys concurrently, spread over the clients.
 fn write_all(clients: &[Client; 3], phase: &'static str) -> WriteStream {
     const SESSIONS: usize = 8;
     let (sender, acknowledged) = mpsc::channel(1);
@@ -123,7 +124,7 @@ async fn put_until_acknowledged(client: &Client, key: &str) -> WireDot {
     panic!("{key} cannot be written at quorum: {errors:#?}");
 }
 
-/// How many hints the survivors keep.
+/// Returns the number of hints that the survivors store for the victim.
 async fn count_hints(cluster: &TestCluster) -> usize {
     let mut count = 0;
     for name in SURVIVORS {
@@ -133,7 +134,7 @@ async fn count_hints(cluster: &TestCluster) -> usize {
     count
 }
 
-/// Waits until the victim itself holds every acknowledged write of the keys it owns.
+/// Waits until the victim locally stores every acknowledged write of the keys that it replicates.
 async fn wait_until_victim_caught_up(cluster: &TestCluster, acknowledged: &AcknowledgedWrites) {
     cluster.wait_until_all_alive().await;
     let client = cluster.client(&["a"]);
@@ -184,7 +185,7 @@ async fn sloppy_quorum_uses_fallbacks_unless_primaries_are_required() {
     }
 }
 
-/// A key of which two owners are these.
+/// Returns a key whose preference list contains both nodes.
 async fn key_replicated_on(cluster: &TestCluster, nodes: [&str; 2]) -> String {
     let client = cluster.client(&["a"]);
     for key in (0..1_000).map(|index| format!("key-{index}")) {
@@ -199,13 +200,14 @@ async fn key_replicated_on(cluster: &TestCluster, nodes: [&str; 2]) -> String {
 #[tokio::test]
 async fn no_request_hangs_when_a_node_is_killed() {
     const REQUESTS: usize = 200;
-    /// What a request may take, and beyond it what the client adds for the way and for a machine under load.
+    /// The request timeout. `GRACE` adds an allowance for the network and for a loaded machine.
     const TIMEOUT: Duration = Duration::from_secs(2);
     const GRACE: Duration = Duration::from_secs(8);
     let mut cluster = TestCluster::start(&NAMES, &[]).await;
     let clients = NAMES.map(|name| cluster.client(&[name]).with_timeout(TIMEOUT));
     let (sender, mut outcomes) = mpsc::channel(REQUESTS);
-    // Twice: when the member is killed under them, and while the others do not know it yet.
+    // Two waves: one is in flight when the node is killed, and the other is sent before its peers have
+    // detected the failure.
     for wave in 0..2 {
         for index in 0..REQUESTS {
             let (client, sender) = (clients[index % clients.len()].clone(), sender.clone());

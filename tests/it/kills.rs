@@ -1,6 +1,6 @@
-//! Members killed at random moments under load and started again: every acknowledged write is still there, nothing else
-//! is, no version's name was given twice, and the store opens every time. A few kills here; `benches/kills.rs` runs as
-//! many as it is told.
+//! Crash tests: nodes are killed at random moments under load, and restarted. Every acknowledged write must
+//! survive, no value may appear that was not written, no dot may be issued twice, and the store must open
+//! every time. These tests run a few kills; the `kills` benchmark runs any number.
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex};
@@ -16,61 +16,61 @@ use tokio_util::sync::CancellationToken;
 
 use crate::cluster::TestCluster;
 
-/// Clients that write side by side, and keys of each.
+/// The number of concurrent writers, each with its own keys.
 const SESSIONS: usize = 16;
 const KEYS_PER_SESSION: usize = 8;
-/// Puts under way while the filler is written.
+/// The number of puts in flight while the filler keys are written.
 const FILL_CONCURRENCY: usize = 64;
-/// When a kill comes, from the first write after the last start.
+/// The range of the delay between the start of the load and the kill.
 const KILL_AFTER: std::ops::Range<Duration> = Duration::from_millis(5)..Duration::from_millis(500);
-/// How long members go on without the killed one, where there are others.
+/// How long the load continues after the kill, if there are other nodes.
 const DOWNTIME: Duration = Duration::from_millis(200);
-/// A client waits this long for an answer; a killed member gives none.
+/// The client timeout, which bounds the wait for a killed node.
 const TIMEOUT: Duration = Duration::from_secs(2);
 const NAMES: [&str; 3] = ["a", "b", "c"];
 
-/// What to run.
+/// The parameters of a crash test.
 #[derive(Debug, Clone)]
 pub(crate) struct CrashTestPlan {
     pub(crate) kills: usize,
-    /// As `chinwag node --durability` takes it.
+    /// The value of `chinwag node --durability`.
     pub(crate) durability: String,
-    /// One, which owns all keys alone, or three, which all own all.
+    /// The number of nodes: one or three. Every node replicates every key.
     pub(crate) nodes: usize,
-    /// Keys of 100 bytes that are there from the start, so that opening takes its time.
+    /// The number of 100-byte values that are written first, so that opening the store takes time.
     pub(crate) filler: usize,
     pub(crate) seed: u64,
 }
 
-/// What came of it; a run that breaks a promise panics instead.
+/// The statistics of a crash test. A run that violates an invariant panics instead.
 #[derive(Debug, Default)]
 pub(crate) struct CrashTestStats {
     pub(crate) acknowledged: u64,
-    /// Writes that a kill left without an answer.
+    /// The number of writes whose outcome was unknown because of a kill.
     pub(crate) unknown: u64,
-    /// Of those, how many turned out to have been applied.
+    /// The number of writes with an unknown outcome that turned out to have been applied.
     pub(crate) applied: u64,
-    /// From the start of the process until it serves, after each kill.
+    /// The time from process start until the node serves, for each restart.
     pub(crate) startup_times: Vec<Duration>,
 }
 
-/// What is known of one key: values are its numbers in the order they were written.
+/// The expected state of one key. Its values are numbered in the order in which they were written.
 #[derive(Debug, Default)]
 struct KeyModel {
     next: u64,
-    /// The last acknowledged write that each member said to have stored.
+    /// For each node, the last acknowledged write that the node reportedly stored.
     stored: BTreeMap<String, u64>,
     acknowledged: Option<u64>,
-    /// Writes without an answer since the key was last read.
+    /// The writes with an unknown outcome that may still appear in a read.
     unknown: Vec<u64>,
-    /// Covers all that the next write is to replace.
+    /// The causal context for the next write.
     context: Option<Context>,
     partition: u16,
 }
 
 type KeyModels = BTreeMap<String, KeyModel>;
 
-/// Every version's name ever seen, and the value it was given to.
+/// The value of every dot that was seen, by partition and dot.
 type IssuedDots = BTreeMap<(u16, WireDot), String>;
 
 #[derive(Debug, Default)]
@@ -95,13 +95,13 @@ fn key(session: usize, index: usize) -> String {
     format!("key-{session}-{index}")
 }
 
-/// The number in a value.
+/// Returns the sequence number at the end of a value.
 fn sequence_number(value: &[u8]) -> u64 {
     let text = std::str::from_utf8(value).expect("values are text");
     text.rsplit(' ').next().and_then(|it| it.parse().ok()).expect("a value ends in its number")
 }
 
-/// Starts members, kills one of them again and again under load, and checks what is left each time.
+/// Starts a cluster, repeatedly kills a random node under load, and checks the data after each restart.
 pub(crate) async fn run(plan: &CrashTestPlan) -> CrashTestStats {
     let names = &NAMES[..plan.nodes];
     let n = plan.nodes.to_string();
@@ -161,8 +161,8 @@ async fn fill(client: &Client, keys: usize) {
     writing.join_all().await;
 }
 
-/// One session: puts its keys in turn, each with the context of what it knows of the key, until it is told to stop or
-/// the member it talks to is gone.
+/// Runs one writer until `stop` is cancelled. It puts its keys in turn, each with the key's latest known
+/// context.
 async fn run_writer(
     client: Client,
     session: usize,
@@ -207,8 +207,8 @@ async fn run_writer(
     }
 }
 
-/// What one member itself holds has every write that it was said to have stored, or one that replaced it, and nothing
-/// that nobody wrote.
+/// Checks that a node locally stores every write that it reportedly stored, or one that supersedes it, and no
+/// value that was never written.
 async fn check_node(cluster: &TestCluster, name: &str, model: &mut ClusterModel) {
     let client = cluster.client(&[name]);
     for (session, index) in keys() {
@@ -217,7 +217,7 @@ async fn check_node(cluster: &TestCluster, name: &str, model: &mut ClusterModel)
         let values: Vec<u64> = local.siblings.iter().map(|sibling| sequence_number(&sibling.value)).collect();
         let record = &model.records[&key];
         let stored = record.stored.get(name).copied().unwrap_or_default();
-        // Every write replaces the last acknowledged one before it.
+        // Every write supersedes the last acknowledged write before it.
         let kept = stored == 0 || values.iter().any(|value| *value >= stored);
         assert!(kept, "{name} has lost number {stored} of {key}, it holds {values:?}: {record:?}");
         assert!(
@@ -233,12 +233,12 @@ async fn check_node(cluster: &TestCluster, name: &str, model: &mut ClusterModel)
     client.close().await;
 }
 
-/// Reads every key as clients do: the last acknowledged value is there or was replaced by one of unknown outcome. Takes
-/// the context over, so that the next write replaces all that is there.
+/// Reads every key at quorum, and checks that the last acknowledged value is present or was superseded by a
+/// write with an unknown outcome. Keeps the context, so that the next write replaces all siblings.
 async fn check_reads(client: &Client, model: &mut ClusterModel) {
     for (key, record) in &mut model.records {
         let read = loop {
-            // The first request after a kill may meet the connection that the kill has ended.
+            // The first request after a kill may fail on the dead connection.
             if let Ok(read) = client.get(key.clone()).await {
                 break read;
             }
@@ -252,7 +252,8 @@ async fn check_reads(client: &Client, model: &mut ClusterModel) {
             assert!(kept, "number {acknowledged} of {key} is lost, there is {values:?}: {record:?}");
         }
         model.stats.applied += record.unknown.iter().filter(|it| values.contains(it)).count() as u64;
-        // What was read is as good as acknowledged; what was not may still come from where it was sent to.
+        // A value that was read counts as acknowledged. A value that was not may still arrive from the node
+        // that received it.
         record.acknowledged = values.iter().copied().max().or(record.acknowledged);
         record.unknown.retain(|it| !values.contains(it));
         record.unknown.extend(values.iter().filter(|value| Some(**value) != record.acknowledged));

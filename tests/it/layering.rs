@@ -1,11 +1,12 @@
-//! Who may name whom: the manifests of the crates, and the folders of `node`, must say what ARCHITECTURE.md draws.
+//! Checks the dependencies between the crates, and between the modules of the node crate, against
+//! ARCHITECTURE.md.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::Path;
 
 use crate::documentation::files;
 
-/// The drawing, as (crate, crates it may name).
+/// The allowed dependencies, as (crate, crates that it may depend on).
 const CRATE_DEPENDENCIES: &[(&str, &[&str])] = &[
     ("chinwag", &["gateway", "observer", "node", "client", "protocol", "fuzz-net", "allocator"]),
     ("observer", &["history", "node", "client", "protocol", "fuzz-net"]),
@@ -22,10 +23,10 @@ const CRATE_DEPENDENCIES: &[(&str, &[&str])] = &[
     ("allocator", &[]),
 ];
 
-/// What tests may name beside: they ask a member as its clients do.
+/// The crate that every crate may use as a dev-dependency, so that its tests can act as clients.
 const ALLOWED_DEV_DEPENDENCY: &str = "client";
 
-/// The chinwag crates that a manifest depends on.
+/// Returns the chinwag crates that a manifest depends on.
 fn dependencies_of(manifest: &Path) -> BTreeSet<String> {
     let text = std::fs::read_to_string(manifest).expect("every crate has a manifest");
     let manifest: toml::Table = text.parse().expect("cargo has read this manifest before");
@@ -69,8 +70,9 @@ fn crate_dependencies_match_the_architecture() {
     }
 }
 
-/// The parts of `node`, as (folder, folders it may name). All may name the files beside them, and those name no folder; only
-/// `node.rs`, which puts a member together, and the front page name everything.
+/// The allowed dependencies within the node crate, as (folder, folders that it may use). Every folder may use
+/// the top-level files, which may not use any folder. Only the crate root and the module that assembles a
+/// node may use everything.
 const NODE_MODULE_DEPENDENCIES: &[(&str, &[&str])] = &[
     ("transport", &[]),
     ("replica", &[]),

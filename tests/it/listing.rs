@@ -1,4 +1,4 @@
-//! Listings, batches, watches and updates, while members come and go.
+//! Tests of listings, batches, watches and updates, while nodes stop and restart.
 
 use std::collections::BTreeMap;
 use std::process::Command;
@@ -13,7 +13,7 @@ use crate::cluster::TestCluster;
 use crate::http::single_node_with_http;
 use crate::process::{Process, WAIT_TIMEOUT, chinwag, satisfied, wait_until};
 
-/// What a watcher has been told.
+/// A local copy of the keys that a watch has reported.
 #[derive(Default)]
 pub(crate) struct WatchMirror {
     pub(crate) keys: BTreeMap<Bytes, Vec<Bytes>>,
@@ -79,7 +79,7 @@ async fn watch_resumes_on_another_node_after_crashes_and_resets_after_disk_loss(
         keys: first.entries.into_iter().map(|entry| (entry.key, entry.values)).collect(),
         resets: 0,
     };
-    // More than one excerpt, page or answer holds.
+    // More data than fits in one change log excerpt, one page or one batch.
     let expected = BTreeMap::from_iter(
         (0..1200).map(|index| (Bytes::from(format!("k/{index}")), vec![Bytes::from(vec![7; 2000])])),
     );

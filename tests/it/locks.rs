@@ -1,4 +1,4 @@
-//! A lock is never free while a process of its command runs.
+//! Tests that a lock is never released while a process of its command is running.
 
 use std::path::Path;
 use std::process::Command;
@@ -6,7 +6,8 @@ use std::process::Command;
 use crate::cluster::TestCluster;
 use crate::process::{CommandOutput, Process, WAIT_TIMEOUT, chinwag, satisfied, wait_until};
 
-/// Starts a process in a session of its own whose parent ends at once, and records its pid.
+/// A shell command that starts a daemon in its own session, whose parent exits at once, and records the
+/// daemon's pid.
 const DAEMON: &str = "(setsid sh -c 'echo $$ > daemon; exec tail -f /dev/null' &)";
 
 async fn single_node() -> TestCluster {
@@ -33,7 +34,7 @@ async fn kill(signal: &str, pids: &str) {
     CommandOutput::run(Command::new("sh").args(["-c", &format!("kill -{signal} {pids}")]), b"").await.text();
 }
 
-/// The state letter of a process; `None` if it has ended.
+/// Returns the state letter of a process, or `None` if it has exited.
 fn process_state(pid: &str) -> Option<char> {
     let stat = std::fs::read_to_string(Path::new("/proc").join(pid).join("stat")).ok()?;
     stat.rsplit_once(") ")?.1.chars().next().filter(|&state| state != 'Z')

@@ -1,6 +1,6 @@
-//! Integration tests: what holds across crates, and what real processes do when they are used as their users use them.
+//! Integration tests: properties that span crates, and end-to-end tests of real processes.
 
-// Helpers of tests are tests to the lints.
+// Makes the lints treat test helpers as test code.
 #![cfg(test)]
 
 mod backup;

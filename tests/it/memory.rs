@@ -1,4 +1,4 @@
-//! What a member's process takes.
+//! Tests of a node's memory use.
 
 use crate::cluster::TestCluster;
 use crate::process::{resident_mib, satisfied, wait_until};
@@ -8,7 +8,7 @@ async fn node_stays_within_its_memory_limit_with_more_data_than_memory() {
     let cluster = TestCluster::start(&["a"], &["--n", "1", "--memory", "192MiB"]).await;
     let (client, value) = (cluster.client(&["a"]), |key: u8| vec![key; 1 << 20]);
     for key in 0..250 {
-        // It refuses while its tables are behind.
+        // The node rejects writes while memtable flushes are behind, so retry.
         let put =
             async || client.put(key.to_string(), value(key)).await.map(drop).map_err(|it| it.to_string());
         wait_until("it takes a value", put).await;

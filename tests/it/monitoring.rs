@@ -1,4 +1,4 @@
-//! What operators watch: members as they come and go, what a member counts, and how much a cluster does.
+//! Tests of the monitoring commands: `members --watch`, `metrics` and `bench`.
 
 use std::fs::File;
 use std::process::{Command, Stdio};
@@ -8,7 +8,7 @@ use serde_json::Value;
 use crate::cluster::TestCluster;
 use crate::process::{CommandOutput, Process, WAIT_TIMEOUT, chinwag, satisfied, wait_until};
 
-/// A `chinwag members --watch` that runs, and where what it says goes.
+/// A running `chinwag members --watch`, and the files that receive its output.
 struct MembersWatch {
     process: Process,
     stdout_path: std::path::PathBuf,
@@ -33,7 +33,7 @@ impl MembersWatch {
         text.lines().map(|line| serde_json::from_str(line).unwrap()).collect()
     }
 
-    /// Waits until a line says this of a member; gives the line.
+    /// Waits for a line that reports `change` for the member `name`, and returns it.
     async fn wait_for_change(&self, name: &str, change: &str) -> Value {
         let is_match = |line: &Value| line["name"] == name && line["change"] == change;
         wait_until(&format!("it is told that {name} is {change}"), async || {
@@ -43,7 +43,7 @@ impl MembersWatch {
         self.lines().into_iter().find(is_match).unwrap()
     }
 
-    /// Waits until there are this many tables.
+    /// Waits until the full membership list was printed at least `count` times, and returns the lists.
     async fn wait_for_tables(&self, count: usize) -> Vec<Value> {
         let tables =
             || -> Vec<Value> { self.lines().into_iter().filter(|it| it["members"].is_array()).collect() };
@@ -75,7 +75,7 @@ async fn members_watch_reports_changes_survives_a_restart_and_exits_on_sigint() 
     let down = watch.wait_for_change("b", "down").await;
     assert!(suspect["time"].as_str().unwrap() < down["time"].as_str().unwrap());
     assert_eq!(down["by"], "a", "nobody else is left to find it out");
-    // The log has the same facts, in fields.
+    // The log has the same information, as structured fields.
     let log = cluster.log("a");
     let logged = log.lines().any(|line| line.contains(": down member=b address=") && line.ends_with(" by=a"));
     assert!(logged, "{log}");
@@ -145,9 +145,9 @@ async fn bench_measures_gets_and_puts_and_stops_on_time_or_on_sigint() {
     }
     let few = [&all[..], &["--rate", "20", "--reads", "100"]].concat();
     let report = cluster.run("b", &few).await.json();
-    // What was due in that time, however long it took.
+    // The count is the number of requests that were scheduled within the duration, however long they took.
     assert_eq!((&report["get"]["answered"], &report["put"]["answered"]), (&6.into(), &0.into()), "{report}");
-    // More puts at once than a key may have siblings, and no get that would reconcile them.
+    // More concurrent puts than a key may have siblings, and no get that would merge them.
     let crowded = "bench --json --records 1 --reads 0 --sessions 150 --rate 500000 --duration 1ms";
     let report = cluster.run("b", &Vec::from_iter(crowded.split(' '))).await.json();
     assert_eq!((&report["put"]["answered"], &report["put"]["failed"]), (&500.into(), &0.into()), "{report}");

@@ -1,4 +1,4 @@
-//! Child processes that end with the test that started them, and waiting for what they do. Knows nothing of clusters.
+//! Test helpers for child processes that end with the test, and for polling until a condition holds.
 
 use std::fs::File;
 use std::io::{Read, Seek, Write};
@@ -11,13 +11,13 @@ use tokio::time::{Instant, sleep};
 
 /// The binary under test.
 const CHINWAG: &str = env!("CARGO_BIN_EXE_chinwag");
-/// Whatever a test waits for, it fails after this long: far beyond what a loaded machine needs.
+/// The timeout of every wait in a test. It is far longer than even a loaded machine needs.
 pub(crate) const WAIT_TIMEOUT: Duration = Duration::from_secs(60);
-/// Time between two looks at a process, and between two at the state of a cluster.
+/// The polling interval for a process's exit.
 const PROCESS_POLL_INTERVAL: Duration = Duration::from_millis(5);
 const STATE_POLL_INTERVAL: Duration = Duration::from_millis(50);
 
-/// `chinwag` with its environment cleaned of what the developer's shell may have set.
+/// Returns a `chinwag` command without the `CHINWAG_*` variables that the developer's shell may have set.
 pub(crate) fn chinwag() -> Command {
     let mut command = Command::new(CHINWAG);
     for (variable, _) in
@@ -29,13 +29,13 @@ pub(crate) fn chinwag() -> Command {
     command
 }
 
-/// Says that a test shows nothing, as what it needs is not installed.
+/// Reports that a test was skipped because a tool is not installed.
 pub(crate) fn skipped(reason: &str) {
-    // Straight to standard error, which the test harness does not keep to itself.
+    // Write directly to standard error, which bypasses the test harness's output capture.
     writeln!(std::io::stderr(), "SKIPPED: {reason}").ok();
 }
 
-/// Whether the program is there; says so if it is not.
+/// Returns true if `program` is installed, and otherwise reports the test as skipped.
 pub(crate) fn is_installed(program: &str) -> bool {
     let found = Command::new(program).arg("--version").output().is_ok();
     if !found {
@@ -53,7 +53,8 @@ impl Process {
         Self(command.spawn().expect("the binary under test can be started"))
     }
 
-    /// Starts a server, and waits for a line with these words on its standard output; returns the rest of that line too.
+    /// Starts a server, and waits until it prints a line that contains `marker`. Also returns the rest of
+    /// that line.
     pub(crate) async fn spawn_until_output(command: &mut Command, marker: &str) -> (Self, String) {
         let stdout = tempfile::NamedTempFile::new().expect("a temporary file can be made");
         let (process, mut rest) = (Self::spawn(command.stdout(stdout.reopen().expect("it is there"))), None);
@@ -70,25 +71,25 @@ impl Process {
         self.0.id()
     }
 
-    /// How it ended, if it has.
+    /// Returns the exit status, if the process has exited.
     pub(crate) fn try_wait(&mut self) -> Option<ExitStatus> {
         self.0.try_wait().expect("a child process can be waited for")
     }
 
-    /// `kill -9`; returns when the process is gone, with its sockets and locks.
+    /// Sends SIGKILL, and waits until the process has exited and released its sockets and locks.
     pub(crate) fn kill(&mut self) {
-        // It may have ended by itself.
+        // The process may have exited already.
         self.0.kill().ok();
         self.0.wait().expect("a killed process ends");
     }
 
-    /// Closes its standard input, and waits for its end.
+    /// Closes the process's standard input, and waits for it to exit.
     pub(crate) fn close_input_and_wait(&mut self) {
         drop(self.0.stdin.take());
         self.0.wait().expect("a child process can be waited for");
     }
 
-    /// Waits for its end; panics if it takes longer than `timeout`.
+    /// Waits for the process to exit. Panics if that takes longer than `timeout`.
     pub(crate) async fn wait(&mut self, timeout: Duration) -> ExitStatus {
         let started = Instant::now();
         loop {
@@ -107,7 +108,7 @@ impl Drop for Process {
     }
 }
 
-/// What a command that ran to its end left behind.
+/// The exit code and output of a finished command.
 #[derive(Debug)]
 pub(crate) struct CommandOutput {
     pub(crate) code: Option<i32>,
@@ -116,9 +117,9 @@ pub(crate) struct CommandOutput {
 }
 
 impl CommandOutput {
-    /// Runs `command` to its end with `input` on its standard input.
+    /// Runs `command` to completion, with `input` on its standard input.
     pub(crate) async fn run(command: &mut Command, input: &[u8]) -> Self {
-        // Files take any amount without a reader on the other side, and end without a writer.
+        // Unlike pipes, files never block the writer, and reach their end without being closed.
         let file = || tempfile::tempfile().expect("a temporary file can be made");
         let duplicate = |file: &File| file.try_clone().expect("a file can be duplicated");
         let (mut stdin, mut stdout, mut stderr) = (file(), file(), file());
@@ -130,24 +131,24 @@ impl CommandOutput {
         Self { code: status.code(), stdout, stderr: String::from_utf8_lossy(&stderr).into_owned() }
     }
 
-    /// What it printed; panics unless it succeeded.
+    /// Returns the standard output. Panics unless the command succeeded.
     pub(crate) fn text(&self) -> &str {
         assert_eq!(self.code, Some(0), "{self:?}");
         std::str::from_utf8(&self.stdout).expect("what is printed here is text")
     }
 
-    /// The one JSON value it printed, whatever its exit code.
+    /// Parses the standard output as one JSON value, whatever the exit code.
     pub(crate) fn json(&self) -> Value {
         serde_json::from_slice(&self.stdout).unwrap_or_else(|error| panic!("no JSON ({error}): {self:?}"))
     }
 
-    /// The JSON values it printed, one per line; panics unless it succeeded.
+    /// Parses the standard output as one JSON value per line. Panics unless the command succeeded.
     pub(crate) fn json_lines(&self) -> Vec<Value> {
         let line = |line| serde_json::from_str(line).unwrap_or_else(|error| panic!("{error}: {line}"));
         self.text().lines().map(line).collect()
     }
 
-    /// Panics unless it ended with `code` and every one of `words` in what it said on standard error.
+    /// Asserts that the exit code is `code`, and that standard error contains each of `words`.
     #[track_caller]
     pub(crate) fn assert_failed(&self, code: i32, words: &[&str]) {
         assert_eq!(self.code, Some(code), "{self:?}");
@@ -164,8 +165,8 @@ fn contents(file: &mut File) -> Vec<u8> {
     bytes
 }
 
-/// Looks at a state until it is as wanted. A look that is not satisfied says what it saw; the last of them is told
-/// when the limit is over.
+/// Polls `check` until it returns `Ok`. After `WAIT_TIMEOUT`, panics with the last error, which describes the
+/// observed state.
 #[track_caller]
 pub(crate) fn wait_until(
     description: &str,
@@ -185,13 +186,13 @@ pub(crate) fn wait_until(
     }
 }
 
-/// One of the sizes in a process's `status` (proc(5)); nothing where there is no `/proc`.
+/// Returns one of the sizes in a process's `status` file (see proc(5)) in MiB, or `None` without `/proc`.
 pub(crate) fn resident_mib(pid: u32, field: &str) -> Option<u64> {
     let status = std::fs::read_to_string(format!("/proc/{pid}/status")).ok()?;
     Some(status.split_once(field)?.1.split_whitespace().next()?.parse::<u64>().ok()? >> 10)
 }
 
-/// For the end of a look: satisfied if `condition`, otherwise says what was `observed`.
+/// Builds the result of a `wait_until` check: `Ok` if `condition`, and otherwise a description of `observed`.
 pub(crate) fn satisfied(condition: bool, observed: impl std::fmt::Debug) -> Result<(), String> {
     if condition { Ok(()) } else { Err(format!("{observed:?}")) }
 }

@@ -1,4 +1,4 @@
-//! Members come and go, and buckets are made, as an operator does it.
+//! Tests of joins, decommissions, removals and bucket changes, through the operator's commands.
 
 use serde_json::Value;
 
@@ -6,7 +6,7 @@ use crate::cluster::TestCluster;
 use crate::process::CommandOutput;
 use crate::turnover::replace_all_nodes;
 
-/// One field of each member, in name order.
+/// Returns one field of each member's status, sorted by name.
 async fn status_column(cluster: &TestCluster, node: &str, field: &str) -> Vec<Value> {
     let status: Value =
         serde_json::from_slice(&cluster.run(node, &["status", "--json"]).await.stdout).unwrap();

@@ -1,4 +1,4 @@
-//! Registers and locks on the command line.
+//! Tests of registers and locks through the command line.
 
 use serde_json::json;
 
@@ -11,7 +11,7 @@ async fn three_nodes_with_register_bucket() -> TestCluster {
     cluster
 }
 
-/// A command whose words have no spaces, in the bucket of registers.
+/// Runs a command in the register bucket. `line` is split into arguments at spaces.
 async fn run_in_register_bucket(cluster: &TestCluster, node: &str, line: &str) -> CommandOutput {
     cluster.run(node, &line.split(' ').chain(["--bucket", "config"]).collect::<Vec<_>>()).await
 }

@@ -1,4 +1,4 @@
-//! Replicas whose disks differ, and the repairs that make them equal.
+//! Tests that repair makes divergent replicas converge.
 
 use std::time::Duration;
 
@@ -8,16 +8,16 @@ use chinwag_client::{Client, Consistency, RequestError};
 use crate::cluster::TestCluster;
 use crate::process::{satisfied, wait_until};
 
-/// Nothing but an explicit repair brings replicas together.
+/// Flags that turn off all automatic repair, so that replicas converge only through an explicit repair.
 const NO_REPAIR: [&str; 6] = ["--anti-entropy", "off", "--hinted-handoff", "off", "--read-repair", "off"];
 
-/// Keys and versions, in ring order.
+/// Returns each key with the dots of its versions, in ring order.
 fn versions(dump: &[DumpEntry]) -> Vec<(&[u8], Vec<WireDot>)> {
     let dots = |entry: &DumpEntry| entry.versions.iter().map(|(dot, _)| *dot).collect();
     dump.iter().map(|entry| (&entry.key[..], dots(entry))).collect()
 }
 
-/// Puts `keys` through `client`, many at a time.
+/// Puts `keys` through `client`, 100 at a time.
 async fn put_all(client: &Client, keys: impl Iterator<Item = String>, level: Consistency) {
     let keys: Vec<String> = keys.collect();
     for batch in keys.chunks(100) {
@@ -38,13 +38,14 @@ async fn put_all(client: &Client, keys: impl Iterator<Item = String>, level: Con
 async fn one_repair_round_syncs_two_replicas_in_both_directions() {
     const EACH: usize = 500;
     let mut cluster = TestCluster::start(&["a", "b"], &NO_REPAIR).await;
-    // Each takes writes that the other, being gone, cannot have.
+    // Each node accepts writes while the other is stopped.
     cluster.interrupt("b").await;
     put_all(&cluster.client(&["a"]), (0..EACH).map(|index| format!("a-{index}")), Consistency::One).await;
     cluster.interrupt("a").await;
     cluster.restart(&["b"]).await;
     let b = cluster.client(&["b"]);
-    // At first it asks whom it remembers, and what it sends there might arrive after all.
+    // Right after its start, b still sends to the peers that it remembers, and those writes might reach a
+    // after all.
     wait_until("b counts on itself alone", async || {
         let both = b.get("any").consistency(Consistency::Quorum).timeout(Duration::from_millis(200)).await;
         satisfied(matches!(both, Err(RequestError::Unavailable(_))), both)
@@ -98,8 +99,8 @@ async fn wiped_node_is_restreamed_with_anti_entropy_on() {
     assert_wiped_node_recovers(&flags).await;
 }
 
-/// Kills `d`, deletes its directory, starts it again under its name, lets it be refilled: it must end up with all it
-/// held before.
+/// Kills the node d, deletes its data directory, and restarts it under the same name. Asserts that streaming
+/// restores everything that the node stored before.
 async fn assert_wiped_node_recovers(flags: &[&str]) {
     let mut cluster = TestCluster::start(&["a", "b", "c", "d"], flags).await;
     let client = cluster.client(&["a", "b"]);
@@ -121,9 +122,10 @@ async fn assert_wiped_node_recovers(flags: &[&str]) {
     })
     .await;
 
-    // The new directory writes under a name of its own: no version of it can be taken for one that was lost.
+    // The new data directory issues dots under a new actor id, so no new version can be mistaken for a lost
+    // one.
     for lost in before.iter().take(10) {
-        // The first request of a client goes to the member that it was given.
+        // A client's first request goes to its contact node, so d coordinates this put.
         let client = cluster.client(&["d"]);
         let dot = client.put(lost.key.clone(), "new").consistency(Consistency::All).await.unwrap().dot;
         let earlier: Vec<_> = before.iter().filter(|entry| entry.partition == lost.partition).collect();

@@ -1,4 +1,4 @@
-//! The results of an experiment, as a browser and other programs take them.
+//! Tests that a browser and other programs can read the results of an experiment.
 
 use std::os::unix::fs::MetadataExt as _;
 use std::path::{Path, PathBuf};
@@ -8,10 +8,10 @@ use serde_json::Value;
 
 use crate::process::{CommandOutput, chinwag, is_installed, skipped};
 
-/// Under these names, on the path.
+/// The names under which Chromium is looked for on the `PATH`.
 const BROWSERS: [&str; 4] = ["chromium", "chromium-browser", "google-chrome", "google-chrome-stable"];
 
-/// A simulated run of ten seconds with a crash in it, and its results.
+/// Simulates ten seconds with one crash. Returns the command's output and the results directory.
 async fn run_experiment(directory: &Path, flags: &[&str]) -> (CommandOutput, PathBuf) {
     let scenario = directory.join("crash.toml");
     let text = "name = \"crash\"\nduration = \"10s\"\n\n[[step]]\nat = \"2s\"\nphase = \"down\"\ncrash = \"replica2\"\n\n\
@@ -31,7 +31,7 @@ fn find_browser() -> Option<PathBuf> {
     candidates.into_iter().find(|path| path.is_file())
 }
 
-/// What a page asks the network for while a browser shows it, and what the browser's console says.
+/// Loads a page in the browser. Returns the URLs that the page requested, and the console messages.
 fn load_page(browser: &Path, page: &Path, directory: &Path) -> (Vec<String>, Vec<String>) {
     let log = directory.join("network.json");
     let mut command = Command::new(browser);
@@ -41,11 +41,11 @@ fn load_page(browser: &Path, page: &Path, directory: &Path) -> (Vec<String>, Vec
         "--disable-component-update",
         "--enable-logging=stderr",
     ]);
-    // It looks for its makers' hosts whatever it is told.
+    // Chromium contacts Google's hosts regardless of its flags, so block name resolution.
     command.arg("--host-resolver-rules=MAP * ~NOTFOUND, EXCLUDE 127.0.0.1");
     command.arg(format!("--user-data-dir={}", directory.join("profile").display()));
     command.arg(format!("--log-net-log={}", log.display()));
-    // It refuses to start as root with its sandbox on.
+    // Chromium does not start as root with its sandbox enabled.
     if std::fs::metadata("/proc/self").is_ok_and(|process| process.uid() == 0) {
         command.arg("--no-sandbox");
     }
@@ -56,7 +56,7 @@ fn load_page(browser: &Path, page: &Path, directory: &Path) -> (Vec<String>, Vec
     let log = std::fs::read(log).unwrap_or_else(|error| panic!("no log of the network ({error}): {stderr}"));
     let log: Value = serde_json::from_slice(&log).expect("the log is JSON");
     let events = log["events"].as_array().expect("a log has events").iter().map(|event| &event["params"]);
-    // The browser's own requests come from no page.
+    // The browser's own requests have no initiating origin.
     let page_requests = events.filter(|it| it["initiator"].as_str().is_some_and(|it| it != "not an origin"));
     (page_requests.map(|it| it["url"].to_string()).collect(), console)
 }
@@ -80,7 +80,7 @@ async fn report_page_is_self_contained() {
     assert_eq!(found, (Vec::new(), Vec::new()));
 }
 
-/// The lines that docs/history.md gives for reading a history in Python, by package.
+/// Returns the documentation's Python snippets for reading a history, each with the package that it uses.
 fn python_snippets() -> impl Iterator<Item = (&'static str, &'static str)> {
     let blocks = include_str!("../../docs/history.md").split("```python\n").skip(1);
     let blocks = blocks.map(|block| block.split("```").next().expect("there is a first part"));
@@ -108,7 +108,7 @@ async fn documented_python_snippets_read_the_history() {
             skipped(&format!("python3 has no {package} to read history.jsonl"));
             continue;
         }
-        // Each package has lists of its own; all show their items.
+        // Each package has its own list type, but all of them print their items.
         let print_dots = "\ndots = ops['dot']\nprint(len(ops), [*getattr(dots, 'fetchall', lambda: dots)()])";
         let mut python = Command::new("python3");
         python.current_dir(&results).args(["-c", &format!("{block}{print_dots}")]);

@@ -1,4 +1,5 @@
-//! Single requests as scripts make them: bytes go in and out unchanged, and exit codes say what happened.
+//! Tests of single requests from the command line: bytes round-trip unchanged, and exit codes report the
+//! outcome.
 
 use crate::cluster::TestCluster;
 use crate::process::{CommandOutput, chinwag};
@@ -30,7 +31,8 @@ async fn forged_context_or_context_of_another_key_is_rejected() {
     let cluster = TestCluster::start(&["a"], &["--n", "1"]).await;
     let context = cluster.run("a", &["put", "k", "v", "--json"]).await.json()["context"].clone();
     let context = context.as_str().unwrap();
-    // Not the last character: it has spare bits, and base64 in which those are set is refused before any member sees it.
+    // Do not alter the last character. It has spare bits, and base64 with those bits set is rejected before
+    // it reaches a node.
     let (start, end) = context.split_at(context.len() - 2);
     let forged = format!("{start}{}{}", if end.starts_with('A') { 'B' } else { 'A' }, &end[1..]);
     for (key, context, expected_text) in [
@@ -48,7 +50,7 @@ async fn forged_context_or_context_of_another_key_is_rejected() {
 
 #[tokio::test]
 async fn unreachable_consistency_level_is_rejected_without_writing() {
-    // One member of a cluster whose keys have three replicas.
+    // A single node, with a replication factor of 3.
     let cluster = TestCluster::start(&["a"], &[]).await;
     for command in [&["put", "k", "v"][..], &["get", "k"]] {
         cluster
@@ -74,7 +76,7 @@ async fn nodes_are_tried_in_order_until_one_responds() {
         command.env("CHINWAG_SECRET", cluster.secret_path()).args(["put", "k", "v", "--connect", connect]);
         command
     };
-    // Side by side: the client gives a silent address some seconds.
+    // Run both concurrently, because the client waits several seconds for an unresponsive address.
     let (mut first_silent, mut all_silent) = (command(&both), command(&silent));
     let (put, unreachable) =
         tokio::join!(CommandOutput::run(&mut first_silent, b""), CommandOutput::run(&mut all_silent, b""));

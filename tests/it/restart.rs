@@ -1,4 +1,4 @@
-//! Members that stop, in every way, and come back on their directories.
+//! Tests of nodes that stop, gracefully or not, and restart on their data directories.
 
 use std::collections::BTreeMap;
 use std::fs::File;
@@ -37,7 +37,7 @@ async fn killed_cluster_restarts_with_all_data() {
     restart_and_compare(&mut cluster, &before).await;
 }
 
-/// Puts values, siblings and a tombstone, each acknowledged by all of its owners.
+/// Writes values, siblings and a tombstone, each acknowledged by all replicas.
 async fn fill(client: &Client) {
     let put = |key: String, value: &'static str| client.put(key, value).consistency(Consistency::All);
     for index in 0..KEYS {
@@ -48,7 +48,7 @@ async fn fill(client: &Client) {
     client.delete(key(1), context).consistency(Consistency::All).await.unwrap();
 }
 
-/// What a cluster holds and answers.
+/// The data that each node stores, and the results of reading every key.
 #[derive(Debug, PartialEq)]
 struct ClusterSnapshot {
     dumps: BTreeMap<&'static str, Vec<DumpEntry>>,
@@ -75,7 +75,7 @@ async fn restart_and_compare(cluster: &mut TestCluster, before: &ClusterSnapshot
     cluster.restart(&NAMES).await;
     cluster.wait_until_all_alive().await;
     assert_eq!(ClusterSnapshot::capture(cluster).await, *before);
-    // They are the same members in new lives, and take writes.
+    // The same members, in new generations, accept writes.
     cluster.run("d", &["put", "after", "v", "--consistency", "all"]).await.text();
 }
 
@@ -105,13 +105,13 @@ async fn requests_in_flight_do_not_block_shutdown() {
     let status = cluster.interrupt("b").await;
     assert_eq!(status.code(), Some(0), "{}", cluster.log("b"));
     for request in in_flight {
-        // Some were answered, some came too late: the point is that each has ended.
+        // Some requests succeed and some arrive too late. The test requires only that each completes.
         drop(request.await.unwrap());
     }
     cluster.wait_until_seen_as("b", "left").await;
 }
 
-/// Which of its lives `a` sees the member in.
+/// Returns the generation of the member `name`, as the node a sees it.
 async fn generation(cluster: &TestCluster, name: &str) -> u64 {
     let response = cluster.run("a", &["members", "--json"]).await.json();
     let has_name = |member: &&Json| member["name"] == name;

@@ -1,4 +1,4 @@
-//! Four members are restarted one after the other, while Rust and Python clients write and one watches.
+//! Tests a rolling restart of four nodes, while Rust and Python clients write and one client watches.
 
 use std::process::Command;
 
@@ -13,7 +13,8 @@ use crate::process::{CommandOutput, WAIT_TIMEOUT, satisfied, skipped, wait_until
 
 const NODES: [&str; 4] = ["a", "b", "c", "d"];
 
-/// Returns its name and how many rounds were acknowledged. `clients/python/tests/load.py` does the same.
+/// Writes in rounds until the key `stop` exists. Returns the writer's name and its number of acknowledged
+/// rounds. The Python client's load script does the same.
 async fn run_writer(client: Client, name: String) -> Vec<(String, usize)> {
     let (registers, mut rounds) = (client.bucket("register"), 0);
     while client.get("stop").await.unwrap().siblings.is_empty() {

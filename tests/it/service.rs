@@ -1,4 +1,5 @@
-//! A member as a service: variables, systemd, logs that are rotated, and certificates and secrets that change while it runs.
+//! Tests of a node as a system service: environment variables, systemd, log rotation, and certificates and
+//! secrets that change at run time.
 
 use std::fs;
 use std::process::Command;
@@ -84,7 +85,7 @@ async fn secret_rotates_while_nodes_and_clients_run() {
     fs::copy(cluster.secret_path(), &old).unwrap();
     for (step, accepts_old_token) in [(1, true), (2, true), (3, false)] {
         assert!(cluster.run("a", &["secret", "rotate"]).await.text().starts_with(&format!("step {step}")));
-        // b and the client shake hands anew with a, which is a step behind.
+        // Make b and the client repeat their handshakes with a, which is one rotation step behind.
         cluster.interrupt("b").await;
         cluster.restart(&["b"]).await;
         cluster.wait_until_all_alive().await;

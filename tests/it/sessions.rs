@@ -1,4 +1,4 @@
-//! A session that is kept in a file, between commands and members.
+//! Tests of sessions that are stored in a file and used across commands and nodes.
 
 use chinwag_client::{Consistency, Guarantees, RequestError};
 

@@ -1,4 +1,5 @@
-//! Concurrent writes become siblings, one context covers them, and each member shows what it holds itself.
+//! Tests that concurrent writes become siblings, that one context covers them all, and that local reads show
+//! each node's own data.
 
 use std::collections::BTreeSet;
 
@@ -10,12 +11,12 @@ use crate::cluster::TestCluster;
 const NAMES: [&str; 4] = ["a", "b", "c", "d"];
 const KEY: &str = "cart";
 
-/// The values of an answer to get.
+/// Returns the values in the JSON output of a get.
 fn values(got: &Value) -> BTreeSet<&str> {
     got["siblings"].as_array().unwrap().iter().map(|sibling| sibling["value"].as_str().unwrap()).collect()
 }
 
-/// What a member's dump says of the key: its values, `None` for a tombstone.
+/// Returns the key's values in a node's dump, with `None` for a tombstone.
 fn stored_values(dump: &[DumpEntry]) -> Vec<Option<&[u8]>> {
     let of_key = dump.iter().filter(|it| it.key == KEY);
     of_key.flat_map(|it| &it.versions).map(|(_, value)| value.as_deref()).collect()
@@ -24,7 +25,7 @@ fn stored_values(dump: &[DumpEntry]) -> Vec<Option<&[u8]>> {
 #[tokio::test]
 async fn two_blind_puts_are_siblings_until_a_context_covers_them() {
     let cluster = TestCluster::start(&NAMES, &[]).await;
-    // At ALL, so that what every member holds is settled once the command has ended.
+    // Write at ALL, so that every replica has the value when the command ends.
     cluster.run("a", &["put", KEY, "tea", "--consistency", "all"]).await.text();
     cluster.run("b", &["put", KEY, "milk", "--consistency", "all"]).await.text();
     let got = cluster.run("c", &["get", KEY, "--json"]).await.json();
@@ -43,7 +44,8 @@ async fn two_blind_puts_are_siblings_until_a_context_covers_them() {
     assert_delete_needs_a_context(&cluster).await;
 }
 
-/// `get --local` and the dump of owners have exactly `wanted`, those of others nothing.
+/// Asserts that `get --local` and the dump show exactly `wanted` on the key's replicas, and nothing on other
+/// nodes.
 async fn assert_local_values(cluster: &TestCluster, wanted: &[&str]) {
     let replicas = cluster.preference_list(KEY).await;
     assert_eq!(replicas.len(), 3);

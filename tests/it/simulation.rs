@@ -1,14 +1,15 @@
-//! Simulated clusters under hostile networks: nothing breaks that must hold, and every run can be had again.
+//! Simulations under hostile network conditions: no invariant is violated, and every run is reproducible.
 
 use crate::process::chinwag;
 
-/// Eight members, two virtual minutes, every kind of fault.
+/// A scenario with every kind of fault, for eight nodes and two minutes of virtual time.
 const NEMESIS: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/scenarios/nemesis.toml");
 
-/// More of it than a cluster should ever see, a third of the writes being deletes.
+/// A scenario with more faults than a real cluster should ever see. The tests make about a third of its
+/// writes deletes.
 const STORM: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/scenarios/storm.toml");
 
-/// Simulates the seeds and panics with what the command said if any of them broke an invariant.
+/// Simulates `seeds`, and panics with the command's output if any of them violates an invariant.
 fn search_nemesis(seeds: &str) {
     search_scenario(NEMESIS, seeds, &["--members", "8", "--rate", "10", "--sessions", "8"]);
 }
@@ -51,9 +52,12 @@ fn constant_ring_changes_violate_no_invariant() {
     search_scenario(churn, "5..6", &["--rate", "40", "--deletes", "0.2", "--sessions", "12"]);
 }
 
-/// Seeds that once broke something: a member stopped before its last task had ended; one that had just started gave stamps
-/// by its own clock, which was wrong, as the only other it had met did not know the time either; and two that had lost their
-/// disks did so as their seeds were cut off, though other members spoke to them.
+/// Regression seeds for three bugs:
+/// - A node stopped before its last task had ended.
+/// - A node that had just started issued HLC timestamps from its own, wrong, wall clock, because the only
+///   peer that it had met did not know the cluster time either.
+/// - Two nodes that had lost their disks made the same mistake because their seed nodes were unreachable,
+///   although other peers were in contact with them.
 #[test]
 fn lww_regression_seeds_survive_a_storm() {
     let flags = ["--members", "5", "--rate", "60", "--deletes", "0.3", "--kind", "lww", "--sessions", "12"];
@@ -72,7 +76,7 @@ fn multi_seed_results_are_reported_as_json() {
     assert!(report["stale"]["n"].as_u64() > Some(0), "{report}");
 }
 
-/// Nothing is lost and some packets are very late: what is merely under way is never repaired.
+/// No packet is lost, but some are very late. A write that is merely in flight must never be repaired.
 #[test]
 fn two_calm_minutes_leave_anti_entropy_nothing_to_repair() {
     let scenario =
@@ -91,7 +95,7 @@ fn two_calm_minutes_leave_anti_entropy_nothing_to_repair() {
     for mechanism in ["by_reads", "hints_delivered", "keys_by_anti_entropy"] {
         assert_eq!(repairs[mechanism], 0, "{mechanism}: {repairs}");
     }
-    // Four members, a round a second each.
+    // Four nodes each run one round per second.
     assert!(repairs["rounds"].as_u64() > Some(3 * 400), "{repairs}");
 }
 

@@ -1,4 +1,4 @@
-//! What goes wrong at a start: each a message that names the cause, and an exit code that is not zero.
+//! Tests of startup errors. Each must produce a message that names the cause, and a nonzero exit code.
 
 use std::fs::File;
 use std::net::UdpSocket;
@@ -59,7 +59,7 @@ async fn unresolvable_seed_does_not_prevent_startup() {
     assert!(log.contains("nobody.invalid:7001") && log.contains("seed has no address"), "{log}");
 }
 
-/// What a member says last must have all of these `words`.
+/// Asserts that the last line of `log` contains each of `words`.
 #[track_caller]
 fn assert_last_line(log: &str, words: &[&str]) {
     let last = log.lines().last().unwrap_or_default();
@@ -83,7 +83,8 @@ async fn node_with_different_cluster_parameters_is_rejected() {
         assert_last_line(&log, &["error: ", &flag[2..], value, theirs, &seed]);
         assert_eq!(cluster.member_states("a").await.into_keys().collect::<Vec<_>>(), ["a"]);
     }
-    // The refused start made the directory, and is not held against it.
+    // The rejected start created the data directory, which must not prevent a start with the right
+    // parameters.
     let mut command = cluster.node_command("b");
     command.args(["--listen", "127.0.0.1:0", "--seed", &seed, "--data"]).arg(cluster.data_dir("b"));
     let _running = Process::spawn(command.stdout(Stdio::null()).stderr(Stdio::null()));
@@ -103,7 +104,7 @@ async fn rejected_start_leaves_the_data_directory_usable() {
     let rejected = CommandOutput::run(&mut command, b"").await;
     rejected.assert_failed(2, &["this member is started with kind lww and n 2"]);
 
-    // Neither the directory nor a copy of it insists on the bucket.
+    // Neither the data directory nor a restored copy of it keeps the rejected bucket settings.
     let path = |name: &str| cluster.path(name).to_str().unwrap().to_owned();
     let (data, backup, copy) = (data.to_str().unwrap().to_owned(), path("b.backup"), path("copy"));
     cluster.run("a", &["backup", "--data", &data, "--out", &backup]).await.text();
@@ -181,7 +182,7 @@ async fn duplicate_name_data_directory_or_port_is_rejected() {
     same_port.assert_failed(2, &["cannot listen on", &address, "another process listens there"]);
     assert!(same_port.stdout.is_empty());
 
-    // None of this has disturbed who was there.
+    // The failed starts have not disturbed the running nodes.
     cluster.wait_until_all_alive().await;
     let status = cluster.interrupt("a").await;
     assert_eq!(status.code(), Some(0));
@@ -226,7 +227,7 @@ async fn invalid_settings_are_rejected_with_their_location() {
         (&["--preset", "four-node"], &["replica0"]),
         (&["--listen", "0.0.0.0:0"], &["0.0.0.0", "--advertise"]),
         (&["--listen", "here"], &["--listen", "here"]),
-        // Of a network that is kept for documents.
+        // An address from a range that is reserved for documentation (RFC 5737).
         (&["--listen", "192.0.2.1:0"], &["cannot listen on 192.0.2.1:0", "this machine has no such address"]),
         (&["--seed", "127.0.0.1:port"], &["`127.0.0.1:port` is not an address", "HOST:PORT"]),
     ] {
@@ -275,7 +276,7 @@ async fn config_file_supplies_settings_and_flags_override_it() {
     );
     std::fs::write(cluster.path("half.toml"), settings).unwrap();
     let file = cluster.path("half.toml");
-    // Name, secret, directory and address come from flags, the seed from the file.
+    // The name, secret, data directory and address come from flags. The seed comes from the file.
     cluster.add("b", &["--config", file.to_str().unwrap()]).await;
     cluster.wait_until_all_alive().await;
 

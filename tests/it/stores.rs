@@ -1,5 +1,5 @@
-//! The same load on other stores, which are started if they are installed: delays between members make reads at `one` stale,
-//! and nothing that was started outlives its experiment.
+//! Runs the same workload on other stores, if they are installed. Delays between nodes must make reads at
+//! `one` stale, and no process may outlive its experiment.
 
 use std::path::Path;
 use std::process::Command;
@@ -10,7 +10,8 @@ use tempfile::TempDir;
 use crate::cluster::TestCluster;
 use crate::process::{CommandOutput, Process, chinwag, is_installed, satisfied, wait_until};
 
-/// `chinwag observe` of a scenario with `links` on `store`, with all it leaves in `directory`.
+/// Returns a `chinwag observe` command for `store` and a scenario with `links`. All of its files go into
+/// `directory`.
 fn observe(directory: &Path, store: &str, links: &str, flags: &str) -> Command {
     let scenario = directory.join("scenario.toml");
     let text = format!("name = \"links\"\nduration = \"5s\"\n[links]\n{links}\n");
@@ -25,7 +26,7 @@ fn observe(directory: &Path, store: &str, links: &str, flags: &str) -> Command {
     command
 }
 
-/// The processes that work below `directory`.
+/// Returns the number of processes whose working directory is below `directory`.
 fn processes_in(directory: &Path) -> usize {
     let processes = std::fs::read_dir("/proc").unwrap().filter_map(Result::ok);
     let working_directories =
@@ -47,7 +48,7 @@ async fn delayed_etcd_members_serve_stale_reads() {
     }
 }
 
-/// Reads up to 50 ms after a write, while what members say takes 60 ms, and while it takes none.
+/// Reads up to 50 ms after each write, first with 60 ms of latency between the nodes and then with none.
 async fn assert_delays_make_reads_at_one_stale(store: &str) {
     let mut rates = Vec::new();
     for links in ["latency = \"60ms\"", ""] {
@@ -92,7 +93,7 @@ async fn measuring_a_running_cluster_leaves_its_keys_alone() {
     assert_eq!(summary["configuration"]["store"], store.as_str());
     let answered = |level: usize| summary["levels"][level]["stale"]["n"].as_u64().unwrap();
     assert!(answered(0) > 50 && answered(1) > 50, "{summary}");
-    // Of what was written only tombstones are left.
+    // Only tombstones remain of the experiment's writes.
     let stored = client.dump(None).await.unwrap().entries;
     let values = stored.iter().flat_map(|entry| entry.versions.iter().filter_map(|(_, value)| value.clone()));
     assert_eq!(values.collect::<Vec<_>>(), ["not the experiment's"]);

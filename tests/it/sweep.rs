@@ -1,4 +1,5 @@
-//! `chinwag sweep` and `chinwag advise` as people run them: results that are kept, files that changed, choices that will do.
+//! End-to-end tests of `chinwag sweep` and `chinwag advise`: resuming from stored results, changed sweep
+//! files, and recommendations.
 
 use std::path::Path;
 
@@ -23,7 +24,7 @@ async fn sweep_resumes_and_rejects_results_of_a_different_sweep() {
     assert!(first.stderr.contains("1 of 3 combinations are left out: n is above nodes"), "{}", first.stderr);
     assert!(first.text().contains("N=3 R=1 W=1"), "{}", first.text());
 
-    // Half a line is what a kill leaves of a result; the first one is whole.
+    // Simulate a kill: keep the first result, and only part of the second line.
     let results = directory.join("out/results.jsonl");
     let complete = std::fs::read_to_string(&results).unwrap();
     let end = complete.find('\n').unwrap() + 30;

@@ -1,5 +1,6 @@
-//! Every machine of a cluster is replaced under load, again and again: a member is added under a new name, and the oldest leaves, or
-//! is killed and removed, in turn. Shared with `benches/moves.rs`, which plays more rounds and looks at latencies.
+//! Replaces every node of a cluster under load. In each round a node joins under a new name, and the oldest
+//! node is either decommissioned or killed and removed, in alternation. The `moves` benchmark shares this
+//! code, runs more rounds and measures latencies.
 
 use std::cell::{Cell, RefCell};
 use std::ops::Range;
@@ -11,23 +12,24 @@ use tokio::time::{MissedTickBehavior, interval};
 use crate::cluster::TestCluster;
 
 pub(crate) const KEYS: usize = 200;
-/// Each of the two sessions gets and puts a key this often.
+/// The interval at which each of the two sessions gets and puts a key.
 const REQUEST_INTERVAL: Duration = Duration::from_millis(4);
 
-/// What the sessions saw.
+/// The observations of the sessions.
 #[derive(Debug, Default)]
 pub(crate) struct TurnoverResults {
-    /// Gets that found no value.
+    /// The number of gets that found no value.
     pub(crate) missing: u64,
-    /// Why requests were refused.
+    /// The errors of rejected requests.
     pub(crate) rejected: Vec<String>,
-    /// Requests that had no answer: they were with a member when it ended.
+    /// The number of requests with an unknown outcome, because they were in flight on a node when it stopped.
     pub(crate) unknown: u64,
-    /// When each request was sent, and how long it took.
+    /// The send time and the latency of each request.
     pub(crate) latencies: Vec<(SystemTime, Duration)>,
-    /// While a newcomer waited and nothing moved.
+    /// The periods in which a new node was waiting to join and no partition moved.
     pub(crate) quiet: Vec<Range<SystemTime>>,
-    /// From each decision to move partitions until it has ended and former owners have deleted their copies.
+    /// The periods from each decision to move partitions until the move had ended and the former owners had
+    /// deleted their copies.
     pub(crate) moving: Vec<Range<SystemTime>>,
 }
 
@@ -66,7 +68,7 @@ pub(crate) async fn replace_all_nodes(rounds: usize) -> TurnoverResults {
     results.into_inner()
 }
 
-/// The last move, by the members' logs.
+/// Returns the period of the last rebalance, according to the nodes' logs.
 fn last_move(cluster: &TestCluster, node: &str) -> Range<SystemTime> {
     let last = |node: &str, words: &[&str]| {
         let log = cluster.log(node);
@@ -80,7 +82,7 @@ fn last_move(cluster: &TestCluster, node: &str) -> Range<SystemTime> {
     last(node, &["new owners are being filled"]).unwrap()..ends.max().unwrap()
 }
 
-/// Goes through all keys again and again, and once more when it is over.
+/// Reads and writes all keys in a loop, with one last pass after `is_over` is set.
 async fn run_session(
     level: Consistency,
     client: &RefCell<Client>,

@@ -1,10 +1,11 @@
-//! An experiment that breaks an invariant says how to run it again, and what it says can be run as it stands.
+//! Tests that an experiment that violates an invariant prints a replay command, and that the command works
+//! unmodified.
 
 use std::path::Path;
 
 use crate::process::{CommandOutput, chinwag};
 
-/// A scenario that leaves a member down: the replicas cannot agree.
+/// A scenario that leaves a node down, so that the replicas cannot converge.
 const LEFT_DOWN: &str = r#"
 name = "left down"
 duration = "4s"
@@ -20,7 +21,7 @@ links = { drop = 0.05 }
 "#;
 const FLAGS: [&str; 6] = ["--members", "4", "--rate", "30", "--sessions", "2"];
 
-/// What a command that breaks an invariant prints, run where its results may go.
+/// Runs a command in `directory`, asserts that it reports an invariant violation, and returns its output.
 async fn run_expecting_violation(directory: &Path, arguments: &[&str]) -> String {
     let mut command = chinwag();
     command.current_dir(directory).args(arguments);
@@ -29,12 +30,13 @@ async fn run_expecting_violation(directory: &Path, arguments: &[&str]) -> String
     String::from_utf8(output.stdout).expect("what is printed here is text")
 }
 
-/// The lines that begin with `prefix`, without it.
+/// Returns the lines that begin with `prefix`, without that prefix.
 fn lines_with_prefix<'a>(text: &'a str, prefix: &str) -> Vec<&'a str> {
     text.lines().filter_map(|line| line.strip_prefix(prefix)).collect()
 }
 
-/// Runs every replay that `report` names and sees each break the same; returns how many there were.
+/// Runs every replay command in `report`, and asserts that each reports the same violation. Returns the
+/// number of commands.
 async fn replay_all(directory: &Path, report: &str, violation: &str) -> usize {
     let replays = lines_with_prefix(report, "  replay: chinwag ");
     for replay in &replays {

@@ -1,4 +1,4 @@
-//! Requests to a cluster, and what comes of them.
+//! The [`Client`]: its requests, their results and their errors.
 
 mod admin;
 mod multi_key;
@@ -37,44 +37,50 @@ pub use session::{Session, SessionToken, SessionTokenError};
 pub use update::{MergeError, UpdateError};
 pub use watch::{ChangeBatch, ChangeCursor, CursorError, Watch};
 
-/// How long a coordinator may take unless a request says otherwise.
+/// The default request timeout: 5 s. Override it with [`Client::with_timeout`], or for one request with
+/// [`Get::timeout`] or [`Put::timeout`].
 pub const TIMEOUT_DEFAULT: Duration = Duration::from_secs(5);
-/// What an answer may take beyond the coordinator's own timeout before the connection is given up.
+/// How long the client waits for a response after the coordinator's own timeout has expired.
 const RESPONSE_GRACE: Duration = Duration::from_millis(500);
-/// A repair may move a whole disk.
+/// Long, because a repair may transfer a node's entire data set.
 const REPAIR_TIMEOUT: Duration = Duration::from_secs(600);
 
-/// A client. Clones share their connections; requests on one run side by side.
+/// A client of a chinwag cluster. Clones share their connections, and requests on one connection run
+/// concurrently.
+///
+/// By default a client uses the bucket `default`, the consistency level [`Consistency::Quorum`], sloppy
+/// quorums and a timeout of 5 s. [`Client::bucket`], [`Client::consistency`], [`Client::primaries`] and
+/// [`Client::with_timeout`] change these defaults.
 #[derive(Debug, Clone)]
 pub struct Client {
     transport: Transport,
     id_generator: Arc<OperationIdGenerator>,
     timeout: Duration,
-    /// Whose keys its requests are about; `None` for `default`.
+    /// The bucket that requests address; `None` for `default`.
     bucket: Option<String>,
-    /// Whether its requests count primaries only, unless they are told otherwise.
+    /// Whether requests count only primaries toward their quorum, unless a request overrides it.
     primaries: bool,
-    /// Likewise how many replicas must answer.
+    /// The consistency level of requests that do not set their own.
     consistency: Consistency,
 }
 
-/// How a client reaches members.
+/// How a client reaches nodes.
 #[derive(Debug, Clone)]
 enum Transport {
     Quic(Arc<ConnectionManager>),
     InProcess(Arc<dyn RequestHandler>),
 }
 
-/// A client could not be set up. Nothing was sent.
+/// An error in creating a [`Client`]. Nothing was sent.
 #[derive(Debug, thiserror::Error)]
 pub enum SetupError {
-    /// No address of a member was given.
+    /// No node address was given.
     #[error("no member to connect to: give the address of at least one")]
     NoAddress,
-    /// None of the members' names has an address.
+    /// None of the given host names resolves to an address.
     #[error("cannot resolve `{0}`, which is to be HOST:PORT with commas between several: {1}")]
     Resolve(String, #[source] std::io::Error),
-    /// The file with the secret cannot be read, or holds none.
+    /// The secret file cannot be read, or does not contain a cluster secret.
     #[error("cannot read the cluster secret {}: {}", .0.display(), .1)]
     Secret(PathBuf, #[source] std::io::Error),
     /// The local UDP socket could not be opened.
@@ -85,51 +91,60 @@ pub enum SetupError {
     Credential(#[from] CredentialError),
 }
 
-/// A request was not answered with what it asked for.
+/// The error of a failed request.
+///
+/// Any request can fail with `Connect`, `Unavailable`, `Unknown`, `Internal` or `Protocol`.
+/// [`RequestError::nothing_changed`] tells whether a failed write is known to have had no effect, and
+/// [`RequestError::is_retryable`] whether a retry can succeed.
 #[derive(Debug, thiserror::Error)]
 pub enum RequestError {
-    /// No member could be reached: nothing was sent, safe to retry.
+    /// No node could be reached. Nothing was changed, so a retry is safe.
     #[error("cannot reach {address}: {reason}")]
     Connect {
         /// The last address tried.
         address: SocketAddr,
-        /// Why not: whether it is worth another try.
+        /// The cause, which also tells whether a retry can succeed.
         reason: DialError,
     },
-    /// The request is wrong; nothing was changed. Repeating it gives the same answer.
+    /// The request is invalid. Nothing was changed, and a retry fails in the same way.
     #[error("{0}")]
     Invalid(String),
-    /// The key's bucket is of another kind than the request: a get of a register or a read of anything else, a context where the
-    /// last writer wins, a delete without one among siblings. Nothing was changed; repeating it gives the same answer.
+    /// The request does not fit the bucket's kind: a get or put in a register bucket, a register operation in
+    /// another bucket, a causal context in a last-writer-wins bucket, or a delete without a context in a
+    /// siblings bucket. Nothing was changed, and a retry fails in the same way.
     #[error("{0}")]
     WrongKind(String),
-    /// Too few replicas can be reached; nothing was changed, safe to retry.
+    /// Too few replicas are reachable, or the node cannot serve requests now. Nothing was changed, so a retry
+    /// is safe.
     #[error("{0}")]
     Unavailable(String),
-    /// No answer in time: a write may have been applied. Read the key to find out.
+    /// The request timed out, or its connection was lost. A write may have been applied: read the key to find
+    /// out.
     #[error("outcome unknown: {0}")]
     Unknown(String),
-    /// The member failed while it worked on the request: a write may have been applied.
+    /// The node failed while it processed the request. A write may have been applied.
     #[error("the member failed: {0}")]
     Internal(String),
-    /// The answer is not of this protocol; the member is of another version.
+    /// The response cannot be decoded or does not match the request: the node runs an incompatible version. A
+    /// write may have been applied.
     #[error("the member answered with something else than was asked for: {0}")]
     Protocol(String),
-    /// No owner that could be reached in time had what the [`Session`] depends on; the text names the partition and the
-    /// versions. Safe to retry, here or at another member.
+    /// No replica that responded in time had the [`Session`]'s dependencies. The message names the partition
+    /// and the versions. A retry is safe, on any node.
     #[error("dependency not met: {0}")]
     DependencyNotMet(String),
-    /// The session depends on writes whose every copy is gone. Repeating it gives the same answer, until somebody
-    /// [accepts the loss](Get::accept_loss).
+    /// The session depends on writes that are lost on every replica. Retries fail in the same way until an
+    /// operator [accepts the loss](Get::accept_loss).
     #[error("dependency lost: {0}")]
     DependencyLost(String),
-    /// The session's token would pass 16 KiB; nothing was changed. It shrinks once all owners are up to date.
+    /// The session token would exceed 16 KiB. Nothing was changed. The token shrinks once all replicas are up
+    /// to date.
     #[error("{0}")]
     TokenTooLarge(String),
 }
 
 impl RequestError {
-    /// Whether a write that failed so is known to have changed nothing.
+    /// Returns true if a write that failed with this error is known to have had no effect.
     pub fn nothing_changed(&self) -> bool {
         match self {
             Self::Connect { .. }
@@ -143,7 +158,8 @@ impl RequestError {
         }
     }
 
-    /// Whether the same request may succeed a little later.
+    /// Returns true if the error is transient, so that the same request may succeed later. Before retrying a
+    /// write, also check [`nothing_changed`](Self::nothing_changed).
     pub fn is_retryable(&self) -> bool {
         matches!(
             self,
@@ -156,13 +172,34 @@ impl RequestError {
 }
 
 impl Client {
-    /// A client of the cluster that `nodes` belong to: `HOST:PORT`, with commas between several, which are tried in order.
+    /// Creates a client for the cluster that `nodes` belong to: a comma-separated list of `HOST:PORT`, tried
+    /// in order. `secret` is the path of the file that contains the cluster secret.
     ///
-    /// For each connection it draws a key and reads the file `secret` anew, and it looks the names up again when a member does not
-    /// answer: it outlasts its certificates, a change of the secret, and new addresses. Otherwise it is as one from [`Client::new`].
+    /// This call blocks while it resolves the names and reads the file. The first request opens the
+    /// connection. For each connection the client rereads `secret` and generates a new key and certificate,
+    /// and it resolves the names again when a node does not respond. It therefore survives certificate
+    /// expiry, secret rotation and address changes. It routes requests as described at [`Client::new`].
+    ///
+    /// The defaults are the bucket `default`, quorum consistency, sloppy quorums and a timeout of 5 s.
     ///
     /// # Errors
-    /// [`SetupError`] if no name has an address or the file holds no secret. Must be called within a tokio runtime.
+    /// - [`SetupError::Resolve`]: none of the names resolves.
+    /// - [`SetupError::Secret`]: the file cannot be read, or contains no secret.
+    /// - [`SetupError::Credential`]: no usable certificate can be created from the secret.
+    /// - [`SetupError::Socket`]: the UDP socket cannot be opened.
+    ///
+    /// # Panics
+    /// Panics if called outside a tokio runtime.
+    ///
+    /// # Examples
+    /// ```no_run
+    /// # use chinwag_client::Client;
+    /// # async fn example() -> Result<(), Box<dyn std::error::Error>> {
+    /// let client = Client::connect("db1:7001,db2:7001", "cluster.secret")?;
+    /// client.put("greeting", "hello").await?;
+    /// # Ok(())
+    /// # }
+    /// ```
     pub fn connect(nodes: &str, secret: impl Into<PathBuf>) -> Result<Self, SetupError> {
         let connect_config = ConnectConfig { nodes: nodes.to_owned(), secret: secret.into() };
         let mut connections =
@@ -171,22 +208,35 @@ impl Client {
         Ok(Self::with_transport(Transport::Quic(connections.into())))
     }
 
-    /// A client of the cluster that the members at `addresses` belong to, which are tried in order. It connects with the first
-    /// request, and learns from the cluster who owns which key: gets and puts then go to an owner of their key, the same one as
-    /// long as it can be reached. Everything else goes to the first address that answers: what is about one member (gets that
-    /// are local or ask for evidence, and all that is traced, among it), and what no owner can be reached for.
+    /// Creates a client for the cluster that the nodes at `addresses` belong to. The first request opens the
+    /// connection.
+    ///
+    /// The client learns the ring from the cluster. It then sends each get and put to a replica of the key,
+    /// preferring the first reachable one in the preference list. All other requests go to the *contact
+    /// node*, the first of `addresses` that responds. These include requests that concern one node (local
+    /// gets, gets with metadata, and traced requests) and requests for keys that have no reachable replica.
+    ///
+    /// The defaults are the bucket `default`, quorum consistency, sloppy quorums and a timeout of 5 s.
     ///
     /// # Errors
-    /// [`SetupError`] if there is no address, no socket or no usable credential. Must be called within a tokio runtime.
+    /// - [`SetupError::NoAddress`]: `addresses` is empty.
+    /// - [`SetupError::Socket`]: the UDP socket cannot be opened.
+    /// - [`SetupError::Credential`]: `credential` cannot be used.
+    ///
+    /// # Panics
+    /// Panics if called outside a tokio runtime.
     pub fn new(addresses: &[SocketAddr], credential: &Credential) -> Result<Self, SetupError> {
         Ok(Self::with_transport(Transport::Quic(bind_connections(addresses, credential)?.into())))
     }
 
-    /// A client that uses a given QUIC endpoint, with a configuration made by [`quic_config`]: many clients on one
-    /// socket, or a simulated one. It asks the members at `addresses` alone, the first one that answers, whoever owns a key.
+    /// Creates a client on an existing QUIC endpoint, for example to share one socket among many clients or
+    /// to use a simulated network. `config` comes from [`quic_config`].
+    ///
+    /// This client does not route by key: every request goes to the first of `addresses` that responds. Its
+    /// defaults are those of [`Client::new`].
     ///
     /// # Errors
-    /// As [`Client::new`].
+    /// [`SetupError::NoAddress`] if `addresses` is empty.
     pub fn with_quic(
         endpoint: quinn::Endpoint,
         config: quinn::ClientConfig,
@@ -197,7 +247,7 @@ impl Client {
         )))
     }
 
-    /// A client of a member that runs in this process.
+    /// Creates a client of a node that runs in this process. Its defaults are those of [`Client::new`].
     pub fn in_process(node: Arc<dyn RequestHandler>) -> Self {
         Self::with_transport(Transport::InProcess(node))
     }
@@ -225,15 +275,20 @@ impl Client {
         Ok(())
     }
 
-    /// The same client with another timeout for requests that set none of their own, [`Client::repair`] excepted.
+    /// Returns this client with `timeout` for requests that do not set their own. The default is 5 s. Repairs
+    /// and administrative changes have fixed, longer timeouts.
     #[must_use]
     pub fn with_timeout(self, timeout: Duration) -> Self {
         Self { timeout, ..self }
     }
 
-    /// The same client, on the same connections, for the keys of a bucket: a key names another thing in each. A client is
-    /// of the bucket `default` until told otherwise.
+    /// Returns a client for the bucket `name` that shares this client's connections. Each bucket is a
+    /// separate key namespace. The default bucket is `default`.
     ///
+    /// This call does not check that the bucket exists. If it does not, requests fail with
+    /// [`RequestError::Invalid`].
+    ///
+    /// # Examples
     /// ```no_run
     /// # async fn example(client: chinwag_client::Client) -> Result<(), chinwag_client::RequestError> {
     /// let carts = client.bucket("carts");
@@ -246,40 +301,119 @@ impl Client {
         Self { bucket: Some(name.into()), ..self.clone() }
     }
 
-    /// The same client, whose requests count primaries only unless they are told otherwise: no fallback may stand in for an
-    /// unreachable replica, so that reads and writes with R + W > N meet in a divided cluster too, or fail.
+    /// Returns a client whose requests, if `primaries` is true, count only primaries toward their quorum. No
+    /// fallback is then used in place of an unreachable primary, so reads and writes with R + W > N either
+    /// overlap or fail, even during a network partition.
+    ///
+    /// The default is false (sloppy quorum). Individual requests can override the setting.
     #[must_use]
     pub fn primaries(&self, primaries: bool) -> Self {
         Self { primaries, ..self.clone() }
     }
 
-    /// The same client, whose requests wait for so many replicas unless they are told otherwise: a quorum at first.
+    /// Returns a client whose requests use the given consistency level unless they set their own. The default
+    /// is [`Consistency::Quorum`].
     #[must_use]
     pub fn consistency(&self, consistency: Consistency) -> Self {
         Self { consistency, ..self.clone() }
     }
 
-    /// Reads `key`. Await the request, or set its options first.
+    /// Reads `key` (1 byte to 4 KiB) from this client's bucket.
+    ///
+    /// Returns a builder: set options, then `.await` it. The coordinator responds once R replicas have
+    /// responded. R and the timeout are the client's (by default a quorum and 5 s) unless
+    /// [`Get::consistency`] and [`Get::timeout`] set them.
+    ///
+    /// A missing, deleted or expired key yields no siblings. Concurrent writes yield several: merge them, and
+    /// pass the result's context to [`Put::context`].
+    ///
+    /// # Errors
+    /// - [`RequestError::Connect`]: no node can be reached.
+    /// - [`RequestError::Unavailable`]: fewer than R replicas are reachable. Retry, or lower the consistency
+    ///   level.
+    /// - [`RequestError::Unknown`]: fewer than R replicas responded in time. A read is always safe to retry.
+    /// - [`RequestError::Invalid`]: the bucket does not exist, the key is invalid, or R exceeds the
+    ///   replication factor.
+    /// - [`RequestError::WrongKind`]: the bucket holds registers; use [`Client::read`].
+    ///
+    /// # Examples
+    /// ```no_run
+    /// # use chinwag_client::{Client, Consistency, RequestError};
+    /// # async fn example(client: Client) -> Result<(), RequestError> {
+    /// let cart = client.get("cart").consistency(Consistency::One).await?;
+    /// for sibling in &cart.siblings {
+    ///     println!("{:?}", sibling.value);
+    /// }
+    /// # Ok(())
+    /// # }
+    /// ```
     pub fn get(&self, key: impl Into<Bytes>) -> Get<'_> {
         Get::new(self, key.into())
     }
 
-    /// Writes `value` to `key`. Without a context the value becomes a sibling of whatever is there; in a bucket in which the
-    /// last writer wins it takes its place.
+    /// Writes `value` to `key` (1 byte to 4 KiB) in this client's bucket.
+    ///
+    /// Returns a builder: set options, then `.await` it. The coordinator responds once W replicas have stored
+    /// the write. W and the timeout are the client's (by default a quorum and 5 s) unless
+    /// [`Put::consistency`] and [`Put::timeout`] set them.
+    ///
+    /// By default the write has no causal context, so the value becomes a sibling of any existing values.
+    /// [`Put::context`] makes it replace the values that were read. In a last-writer-wins bucket, the value
+    /// replaces the existing one without a context.
+    ///
+    /// # Errors
+    /// - [`RequestError::Connect`] or [`RequestError::Unavailable`]: no node, or fewer than W replicas, can
+    ///   be reached. Nothing was changed.
+    /// - [`RequestError::Invalid`]: the bucket does not exist, the key or the context is invalid, the value
+    ///   is too large (over 1 MiB by default), the key would have too many siblings (over 100 by default), or
+    ///   W exceeds the replication factor. Nothing was changed.
+    /// - [`RequestError::WrongKind`]: the bucket holds registers, or a context was given in a
+    ///   last-writer-wins bucket. Nothing was changed.
+    /// - [`RequestError::Unknown`] or [`RequestError::Internal`]: the request timed out or the node failed.
+    ///   The write may have been applied, and a retry may create a duplicate sibling.
+    ///
+    /// # Examples
+    /// ```no_run
+    /// # use chinwag_client::{Client, RequestError};
+    /// # async fn example(client: Client) -> Result<(), RequestError> {
+    /// let cart = client.get("cart").await?;
+    /// client.put("cart", "2 x tea").context(cart.context).await?;
+    /// # Ok(())
+    /// # }
+    /// ```
     pub fn put(&self, key: impl Into<Bytes>, value: impl Into<Bytes>) -> Put<'_> {
         Put::new(self, key.into(), Some(value.into()), None)
     }
 
-    /// Deletes what `context` has seen of `key`; a concurrent value survives. In a bucket in which the last writer wins give
-    /// `None`. For a register there is [`delete_register`](Self::delete_register).
+    /// Deletes the versions of `key` that `context` covers. A value that was written concurrently survives.
+    /// In a last-writer-wins bucket, pass `None`. For a register, use
+    /// [`delete_register`](Self::delete_register).
+    ///
+    /// Returns a builder with the options and defaults of [`Client::put`]: unless set otherwise, a quorum and
+    /// 5 s.
+    ///
+    /// # Errors
+    /// The errors of [`Client::put`], and [`RequestError::WrongKind`] if `context` is `None` in a siblings
+    /// bucket.
+    ///
+    /// # Examples
+    /// ```no_run
+    /// # use chinwag_client::{Client, RequestError};
+    /// # async fn example(client: Client) -> Result<(), RequestError> {
+    /// let cart = client.get("cart").await?;
+    /// client.delete("cart", cart.context).await?;
+    /// # Ok(())
+    /// # }
+    /// ```
     pub fn delete(&self, key: impl Into<Bytes>, context: impl Into<Option<Context>>) -> Put<'_> {
         Put::new(self, key.into(), None, context.into())
     }
 
-    /// The members the coordinator knows, in name order.
+    /// Returns the contact node's membership list, sorted by name.
     ///
     /// # Errors
-    /// [`RequestError`]; nothing was changed.
+    /// [`RequestError`] if no node responds within the client's timeout (5 s by default). Nothing was
+    /// changed.
     pub async fn members(&self) -> Result<Vec<MemberInfo>, RequestError> {
         match self.send(Request::Members, self.timeout).await? {
             Response::Members(members) => Ok(members),
@@ -287,10 +421,11 @@ impl Client {
         }
     }
 
-    /// Who owns which partition for the keys of this client's bucket, as the coordinator sees it.
+    /// Returns the contact node's view of the ring for this client's bucket: the owners of each partition.
     ///
     /// # Errors
-    /// [`RequestError`]; nothing was changed.
+    /// [`RequestError::Invalid`] if the bucket does not exist, or another [`RequestError`] if no node
+    /// responds within the client's timeout (5 s by default). Nothing was changed.
     pub async fn ring(&self) -> Result<RingInfo, RequestError> {
         match self.send(Request::Ring { bucket: self.bucket.clone() }, self.timeout).await? {
             Response::Ring(ring) => Ok(ring),
@@ -298,10 +433,12 @@ impl Client {
         }
     }
 
-    /// Where `key` lives.
+    /// Returns the partition and the replicas of `key` in this client's bucket.
     ///
     /// # Errors
-    /// [`RequestError`]; nothing was changed.
+    /// [`RequestError::Invalid`] if the bucket does not exist or the key is invalid, or another
+    /// [`RequestError`] if no node responds within the client's timeout (5 s by default). Nothing was
+    /// changed.
     pub async fn locate(&self, key: impl Into<Bytes>) -> Result<LocateResponse, RequestError> {
         let request = Request::Locate { bucket: self.bucket.clone(), key: key.into() };
         match self.send(request, self.timeout).await? {
@@ -310,10 +447,13 @@ impl Client {
         }
     }
 
-    /// One page of what the coordinator itself holds; give the page's `next` to go on.
+    /// Returns one page of the keys that the contact node stores locally. Pass `None` for the first page, and
+    /// then each page's `next`.
     ///
     /// # Errors
-    /// [`RequestError`]; nothing was changed.
+    /// [`RequestError::Invalid`] if `after` is not a page cursor, or another [`RequestError`] if the node
+    /// cannot read its store or does not respond within the client's timeout (5 s by default). Nothing was
+    /// changed.
     pub async fn dump(&self, after: Option<Bytes>) -> Result<DumpPage, RequestError> {
         match self.send(Request::Dump { after }, self.timeout).await? {
             Response::Dump(page) => Ok(page),
@@ -321,10 +461,13 @@ impl Client {
         }
     }
 
-    /// One page of all that the coordinator itself has stored, for a backup, and what to give for the next.
+    /// Returns one page of a backup of the contact node's store, and the cursor of the next page, if any.
+    /// Pass `None` for the first page.
     ///
     /// # Errors
-    /// [`RequestError`]; nothing was changed.
+    /// [`RequestError::Invalid`] if `after` is not a page cursor, or another [`RequestError`] if the node
+    /// cannot read its store or does not respond within the client's timeout (5 s by default). Nothing was
+    /// changed.
     pub async fn backup(&self, after: Option<Bytes>) -> Result<(Bytes, Option<Bytes>), RequestError> {
         match self.send(Request::Backup { after }, self.timeout).await? {
             Response::Backup { page, next } => Ok((page, next)),
@@ -332,18 +475,23 @@ impl Client {
         }
     }
 
-    /// Has the coordinator run one round of anti-entropy with each member it shares a partition with, and waits for it.
+    /// Makes the contact node run one round of anti-entropy with each peer that shares a partition with it,
+    /// and waits for the result. The timeout is 10 minutes, whatever the client's timeout is.
     ///
     /// # Errors
-    /// [`RequestError`]; a broken-off repair has changed nothing but what it repaired.
+    /// [`RequestError::Unavailable`] if the node has not joined the cluster, or another [`RequestError`] if
+    /// it fails or does not respond in time. An interrupted repair keeps the progress that it made, and is
+    /// safe to repeat.
     pub async fn repair(&self) -> Result<RepairReport, RequestError> {
         self.repair_within(RepairScope::default()).await
     }
 
-    /// The same with one member or for some partitions only.
+    /// Runs a [repair](Self::repair) that is limited to one peer or to a range of partitions. The default
+    /// scope covers all peers and partitions. The timeout is 10 minutes.
     ///
     /// # Errors
-    /// [`RequestError`]; a broken-off repair has changed nothing but what it repaired.
+    /// The errors of [`repair`](Self::repair), and [`RequestError::Invalid`] if `scope` names an unknown peer
+    /// or partition.
     pub async fn repair_within(&self, scope: RepairScope) -> Result<RepairReport, RequestError> {
         match self.send(Request::Repair(scope), REPAIR_TIMEOUT).await? {
             Response::Repair(report) => Ok(report),
@@ -351,10 +499,12 @@ impl Client {
         }
     }
 
-    /// When the coordinator's trees were last equal to those of others, of one partition or of all.
+    /// Returns when the contact node's Merkle trees last matched those of each peer, for one partition or,
+    /// given `None`, for all.
     ///
     /// # Errors
-    /// [`RequestError`]; nothing was changed.
+    /// [`RequestError`] if no node responds within the client's timeout (5 s by default). Nothing was
+    /// changed.
     pub async fn anti_entropy(&self, partition: Option<u16>) -> Result<Vec<AntiEntropyStatus>, RequestError> {
         match self.send(Request::AntiEntropy { partition }, self.timeout).await? {
             Response::AntiEntropy(pairs) => Ok(pairs),
@@ -362,10 +512,11 @@ impl Client {
         }
     }
 
-    /// What the coordinator counts and measures of itself, always in the same order.
+    /// Returns the contact node's metrics, always in the same order.
     ///
     /// # Errors
-    /// [`RequestError`]; nothing was changed.
+    /// [`RequestError`] if no node responds within the client's timeout (5 s by default). Nothing was
+    /// changed.
     pub async fn metrics(&self) -> Result<Vec<Metric>, RequestError> {
         match self.send(Request::Metrics, self.timeout).await? {
             Response::Metrics(metrics) => Ok(metrics),
@@ -373,13 +524,16 @@ impl Client {
         }
     }
 
-    /// Waits for what becomes of the members: answers with their table at first, then, given the cursor of the answer
-    /// before, with the changes since, as soon as there are any. With none after `timeout` (the member may have less:
-    /// half a minute) it answers with none.
+    /// Long-polls for membership changes.
+    ///
+    /// Without a cursor, returns the full membership list. Given the cursor of the previous response, returns
+    /// the changes since then as soon as there are any. Returns no changes if there are none within
+    /// `timeout`, which the node caps at 30 s.
     ///
     /// # Errors
-    /// [`RequestError`]; nothing was changed. Ask again with the same cursor: if changes were missed, the answer is the
-    /// whole table.
+    /// [`RequestError`] if no node responds within `timeout` plus the client's timeout (5 s by default).
+    /// Nothing was changed. Retry with the same cursor: if changes were missed, the response is the full
+    /// list.
     pub async fn watch_members(
         &self,
         after: Option<WatchCursor>,
@@ -392,7 +546,8 @@ impl Client {
         }
     }
 
-    /// Ends the connections; the members learn of it at once. Later requests open new ones.
+    /// Closes the connections of this client and its clones, and notifies the nodes at once. Later requests
+    /// open new connections.
     pub async fn close(&self) {
         if let Transport::Quic(connections) = &self.transport {
             connections.close().await;
@@ -409,13 +564,13 @@ impl Client {
         }
     }
 
-    /// Sends a request to the contact, and gives its answer.
+    /// Sends a request to the contact node and returns the response.
     async fn send(&self, request: Request, timeout: Duration) -> Result<Response, RequestError> {
         self.send_with_failover(Vec::new(), request, timeout).await
     }
 
-    /// Sends a request until one member has received it, and gives its answer: `replicas` first, as long as they do not serve, and
-    /// then the contact.
+    /// Sends a request to each of `replicas` in order and then to the contact node, until one of them serves
+    /// it. A put that may have reached a node is not sent again.
     async fn send_with_failover(
         &self,
         replicas: Vec<Arc<NodeConnection>>,
@@ -502,7 +657,8 @@ impl Client {
         }
     }
 
-    /// The owners of `key` that can be asked; none for a request that is traced, as it measures the contact.
+    /// Returns the connected replicas of `key`. Returns none for a traced request, which must measure the
+    /// contact node.
     fn replicas(&self, key: &[u8], options: &RequestOptions) -> Vec<Arc<NodeConnection>> {
         match &self.transport {
             Transport::Quic(connections) if options.trace.is_none() => {
@@ -513,12 +669,12 @@ impl Client {
     }
 }
 
-/// Connections from a socket of their own.
+/// Binds a new UDP socket and creates a connection manager on it.
 fn bind_connections(
     addresses: &[SocketAddr],
     credential: &Credential,
 ) -> Result<ConnectionManager, SetupError> {
-    // A socket of IPv6 reaches both families; a machine without IPv6 still reaches the addresses of IPv4.
+    // An IPv6 socket reaches both address families. A host without IPv6 can still reach the IPv4 addresses.
     let bind_dual_stack = || socket::bind((Ipv6Addr::UNSPECIFIED, 0).into());
     let bind_v4 = || socket::bind((Ipv4Addr::UNSPECIFIED, 0).into());
     let socket = if addresses.iter().any(SocketAddr::is_ipv6) {
@@ -534,7 +690,8 @@ fn bind_connections(
     ConnectionManager::new(endpoint, quic_config(credential)?, addresses, true)
 }
 
-/// The QUIC settings of a client that shows `credential`.
+/// Returns the QUIC configuration of a client that authenticates with `credential`. Connections send a
+/// keep-alive every 3 s, and time out after 10 s of silence.
 ///
 /// # Errors
 /// [`CredentialError`] if the credential cannot be used.
@@ -544,14 +701,16 @@ pub fn quic_config(credential: &Credential) -> Result<quinn::ClientConfig, Crede
     Ok(config)
 }
 
-/// What a client connection asks of QUIC: noticed within seconds when the member is gone, kept open when idle.
+/// Returns the QUIC transport settings, which keep an idle connection open and detect a dead node within
+/// seconds.
 fn transport_config() -> quinn::TransportConfig {
     let mut transport = quinn::TransportConfig::default();
-    // A batch is a few packets, which its answer acknowledges in passing. With more, a small congestion window would wait for a timer.
+    // A batch of requests is a few packets, and the response carries their ACK. With a higher threshold, a
+    // small congestion window would stall until the ACK timer fires.
     let mut ack = quinn::AckFrequencyConfig::default();
     ack.ack_eliciting_threshold(3_u8.into());
     transport.ack_frequency_config(Some(ack));
-    // Its requests are never larger than the other end takes.
+    // Jumbo datagrams never exceed the size that the node accepts.
     socket::enable_jumbo_discovery(&mut transport);
     transport.keep_alive_interval(Some(Duration::from_secs(3)));
     transport.max_idle_timeout(Some(quinn::IdleTimeout::from(quinn::VarInt::from_u32(10_000))));
@@ -573,13 +732,13 @@ impl From<ErrorResponse> for RequestError {
     }
 }
 
-/// The member keeps to the request's timeout itself.
+/// Sets no timer, because the node enforces the request's timeout.
 async fn send_in_process(node: &Arc<dyn RequestHandler>, request: Request) -> Result<Response, RequestError> {
     let response = node.clone().handle_request(request).await;
     into_result(response.map_err(|_dropped| RequestError::Unknown("the member has stopped".to_owned()))?)
 }
 
-/// Whether a member has reached too few owners for a listing or a watch: another may reach more.
+/// Returns true if the node reached too few replicas for a listing or a watch. Another node may reach more.
 fn lacks_coverage(request: &Request, response: &Result<Response, RequestError>) -> bool {
     match response {
         Ok(Response::List(listed)) => listed.incomplete.is_some(),
@@ -600,12 +759,12 @@ fn into_result(response: Response) -> Result<Response, RequestError> {
 }
 
 fn unexpected_response(response: Response) -> RequestError {
-    // The kind of answer alone: what is in it may be somebody's data.
+    // Report only the variant's name, because its contents may be user data.
     let kind: String = format!("{response:?}").chars().take_while(|it| it.is_alphanumeric()).collect();
     RequestError::Protocol(kind)
 }
 
-/// A timeout as it travels: from 1 ms to 49 days.
+/// Converts a timeout to its wire format, clamped to the range from 1 ms to about 49 days.
 fn to_timeout_ms(timeout: Duration) -> u32 {
     u32::try_from(timeout.as_millis()).unwrap_or(u32::MAX).max(1)
 }

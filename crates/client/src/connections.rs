@@ -1,5 +1,6 @@
-//! The connections of a client: to its contact, the first of the members it was given that answers, and to owners of keys, once
-//! `route` knows the way. Refuses to judge answers.
+//! A client's connections: one to its contact node, which is the first configured node that responds, and
+//! others to the replicas that the routing table selects. This module does not interpret the responses to
+//! user requests.
 
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
@@ -18,24 +19,25 @@ use crate::happy_eyeballs::first_success;
 use crate::route::RoutingTable;
 use crate::system::ConnectConfig;
 
-/// How long a member gets to complete a handshake. The next one is tried long before.
+/// The handshake timeout. The next address is tried in parallel long before it expires.
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(3);
-/// After no member could be reached, requests fail at once for this long instead of queueing behind new attempts.
+/// After all nodes were unreachable, requests fail immediately for this long instead of queueing behind new
+/// attempts.
 const RECONNECT_DELAY: Duration = Duration::from_millis(250);
 
-/// Where no member was reached last, and why.
+/// The last address that could not be reached, and the cause.
 type ConnectFailure = (SocketAddr, DialError);
 
 #[derive(Debug)]
 pub(crate) struct ConnectionManager {
     endpoint: quinn::Endpoint,
     config: parking_lot::Mutex<quinn::ClientConfig>,
-    /// Those that it was given, or has found behind their names: one at least.
+    /// The configured or resolved addresses of the possible contact nodes. Never empty.
     addresses: parking_lot::Mutex<Vec<SocketAddr>>,
-    /// Where both are had anew, if it was told.
+    /// The source of fresh addresses and credentials, if the client was created by `Client::connect`.
     pub(crate) connect_config: Option<ConnectConfig>,
     contact_state: Mutex<ContactState>,
-    /// `None` if all requests go to the contact.
+    /// `None` if all requests go to the contact node.
     replicas: Option<parking_lot::Mutex<ReplicaConnections>>,
 }
 
@@ -44,7 +46,7 @@ struct ContactState {
     /// Index of the address in use, or to be tried next.
     next: usize,
     open: Option<Arc<NodeConnection>>,
-    /// When and why no member could be reached.
+    /// The time and cause of the last failure to reach any node.
     last_failure: Option<(Instant, ConnectFailure)>,
 }
 
@@ -54,14 +56,14 @@ impl ContactState {
     }
 }
 
-/// The members that are asked for the keys they own.
+/// The routing table, and the connections to replicas that it asked for.
 #[derive(Debug, Default)]
 struct ReplicaConnections {
     routes: RoutingTable,
     connected: BTreeMap<SocketAddr, Arc<NodeConnection>>,
 }
 
-/// A member that is connected to.
+/// A connection to one node.
 #[derive(Debug)]
 pub(crate) struct NodeConnection {
     pub(crate) address: SocketAddr,
@@ -70,7 +72,7 @@ pub(crate) struct NodeConnection {
 }
 
 impl ConnectionManager {
-    /// None yet, to members at `addresses`.
+    /// Creates a manager for the nodes at `addresses`, without connecting.
     pub(crate) fn new(
         endpoint: quinn::Endpoint,
         config: quinn::ClientConfig,
@@ -91,12 +93,12 @@ impl ConnectionManager {
         })
     }
 
-    /// How many members could be its contact.
+    /// Returns the number of possible contact nodes.
     pub(crate) fn address_count(&self) -> usize {
         self.addresses.lock().len()
     }
 
-    /// Ends them; the members learn of it at once. Later requests open new ones.
+    /// Closes all connections and notifies the nodes at once. Later requests open new connections.
     pub(crate) async fn close(&self) {
         let replicas = self.replicas.as_ref().map(|replicas| std::mem::take(&mut *replicas.lock()));
         let replicas = replicas.into_iter().flat_map(|replicas| replicas.connected.into_values());
@@ -104,19 +106,19 @@ impl ConnectionManager {
         for node in contact.into_iter().chain(replicas) {
             node.connection.close(0u32.into(), b"done");
         }
-        // A goodbye is sent by the connection's own task: whoever ends the runtime next would silence it, and the member would
-        // hold the connection until it idles out.
+        // Let each connection's task send its close frame. If the caller shut down the runtime first, the
+        // node would keep the connection until its idle timeout.
         tokio::task::yield_now().await;
     }
 
-    /// The open connection to the contact, or a new one to the next address that takes it.
+    /// Returns the open connection to the contact node, or connects to the next address that accepts.
     pub(crate) async fn contact(
         self: &Arc<Self>,
         deadline: Instant,
     ) -> Result<Arc<NodeConnection>, ConnectFailure> {
         match self.contact_state.try_lock().ok().and_then(|it| it.open_connection()) {
             Some(contact) => Ok(contact),
-            // This future is large, and every request would carry it.
+            // Boxed because this future is large, and would otherwise be part of every request's future.
             None => Box::pin(self.connect_to_contact(deadline)).await,
         }
     }
@@ -125,7 +127,7 @@ impl ConnectionManager {
         self: &Arc<Self>,
         deadline: Instant,
     ) -> Result<Arc<NodeConnection>, ConnectFailure> {
-        // Whoever holds the lock is dialling.
+        // The lock is held while a task connects.
         let mut contact_state = match timeout_at(deadline, self.contact_state.lock()).await {
             Ok(contact_state) => contact_state,
             Err(_elapsed) => return Err((self.addresses.lock()[0], timeout_error())),
@@ -157,7 +159,7 @@ impl ConnectionManager {
         Err(contact_state.last_failure.clone().expect("a client tries at least one address").1)
     }
 
-    /// Looks the members' names up again, as one of them did not answer.
+    /// Resolves the host names again, after a node did not respond.
     async fn refresh_addresses(self: Arc<Self>) {
         if let Some(connect_config) = &self.connect_config
             && let found = connect_config.resolve().await
@@ -172,7 +174,8 @@ impl ConnectionManager {
         *self.config.lock() = config;
     }
 
-    /// With a new certificate if one can be minted, and else with the last: a pipe gives its secret once.
+    /// Returns the QUIC configuration, with a new certificate if one can be created and otherwise with the
+    /// previous one. Only a regular file is reread, because a pipe yields the secret only once.
     fn config(&self) -> quinn::ClientConfig {
         let mut config = self.config.lock();
         if let Some(new) = self
@@ -186,9 +189,10 @@ impl ConnectionManager {
         config.clone()
     }
 
-    /// Gives up the connection that `failed` is on, unless another request has replaced it already.
+    /// Drops the contact connection if `failed` belongs to it, so that the next address is tried. Does
+    /// nothing if another request has already replaced the connection.
     pub(crate) fn rotate_contact(&self, failed: &Caller) {
-        // Whoever holds the lock is replacing it.
+        // The task that holds the lock is already replacing the connection.
         let Ok(mut contact_state) = self.contact_state.try_lock() else { return };
         if contact_state.open.as_ref().is_some_and(|open| open.caller.is_same(failed)) {
             contact_state.open = None;
@@ -196,8 +200,9 @@ impl ConnectionManager {
         }
     }
 
-    /// The owners of `key` that are connected to, in the order in which they are to be asked. What is missing for the requests to
-    /// come is seen to meanwhile, with so much patience.
+    /// Returns the connected replicas of `key`, in the order in which to try them. Opens missing connections
+    /// and refreshes the ring in the background, for later requests. `ring_timeout` limits each request of
+    /// the refresh.
     pub(crate) fn replicas(
         self: &Arc<Self>,
         bucket: &Option<String>,
@@ -222,15 +227,15 @@ impl ConnectionManager {
         targets
     }
 
-    /// An owner did not serve: who owns what may have changed.
+    /// Marks the cached rings as possibly stale, after a replica failed to serve a request.
     pub(crate) fn mark_rings_stale(&self) {
         if let Some(replicas) = &self.replicas {
             replicas.lock().routes.mark_stale();
         }
     }
 
-    /// Learns who owns the keys of a bucket, from this owner or else the contact. It connects to nobody for it: the client may have
-    /// been closed.
+    /// Fetches a bucket's ring from `replica`, or else from the contact node. Opens no connection, because
+    /// the client may have been closed.
     async fn refresh_ring(
         self: Arc<Self>,
         bucket: Option<String>,
@@ -257,7 +262,7 @@ impl ConnectionManager {
         }
     }
 
-    /// Connects to an owner, unless it is the contact.
+    /// Connects to a replica. Reuses the contact connection if it has the same address.
     async fn connect_to_replica(self: Arc<Self>, address: SocketAddr) {
         let Some(replicas) = &self.replicas else { return };
         let contact = self.contact_state.lock().await.open_connection();
@@ -266,7 +271,8 @@ impl ConnectionManager {
             None => match self.clone().connect(address, Instant::now() + CONNECT_TIMEOUT).await {
                 Ok((replica, driver)) => {
                     tokio::spawn(driver);
-                    // A member learns of a stream with its first request, and only then says goodbye on it.
+                    // A node learns of a stream only with its first request, and cannot announce its shutdown
+                    // on the stream before then.
                     timeout(CONNECT_TIMEOUT, replica.caller.request(&Request::Ready)).await.ok();
                     replica
                 }
@@ -274,14 +280,16 @@ impl ConnectionManager {
             },
         };
         let ReplicaConnections { routes, connected } = &mut *replicas.lock();
-        // A client that was closed meanwhile has forgotten whom it tried.
+        // If the client was closed meanwhile, the attempt is no longer recorded and the connection is
+        // dropped.
         if routes.was_attempted(&address) {
             connected.retain(|_, node| !node.caller.is_closed());
             connected.insert(address, replica);
         }
     }
 
-    /// Shakes hands with the member at `address`, and opens the stream for requests, whose future is to be spawned.
+    /// Connects to the node at `address` and opens the request stream. The caller must spawn the returned
+    /// future, which drives the stream.
     async fn connect(
         self: Arc<Self>,
         address: SocketAddr,
@@ -304,7 +312,6 @@ impl ConnectionManager {
     }
 }
 
-/// Nobody said anything.
 fn timeout_error() -> DialError {
     DialError::Failed("no answer in time".to_owned())
 }

@@ -1,4 +1,5 @@
-//! The opaque causal context a client carries from a get to a put. Owns its text form; its meaning is the cluster's.
+//! The opaque causal context that a client passes from a get to a put. This module defines its text form;
+//! only the cluster interprets its contents.
 
 use std::fmt;
 use std::str::FromStr;
@@ -8,19 +9,22 @@ use base64::display::Base64Display;
 use base64::engine::general_purpose::URL_SAFE_NO_PAD;
 use bytes::Bytes;
 
-/// What a client has seen of one key. Give it back with the next put of that key, unchanged.
+/// A causal context: the versions of one key that a client has seen. Pass it unchanged to the next put of
+/// that key.
 ///
-/// It is sealed: only the cluster can read it, and it refuses one that was altered or belongs to another key.
+/// The context is sealed: only the cluster can read it, and the cluster rejects one that was altered or
+/// belongs to another key.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Context(Bytes);
 
-/// The text is not a context. Nothing was sent.
+/// The error of parsing text that is not a causal context.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 #[error("this is not a context: give the one that `get` or `put` printed, whole")]
 pub struct ContextError;
 
 impl Context {
-    /// Whether there is nothing to give back: no write is bound to what its writer has seen.
+    /// Returns true if the context is empty, as it is in a last-writer-wins bucket, where writes take no
+    /// context.
     #[must_use]
     pub fn is_empty(&self) -> bool {
         self.0.is_empty()

@@ -1,20 +1,22 @@
-//! Several addresses, one connection: each is given a head start over the next, and the first that answers is taken. A member
-//! that does not answer so costs a moment, not its timeout (RFC 8305, "Happy Eyeballs").
+//! Staggered connection attempts (RFC 8305, "Happy Eyeballs"). Each address gets a head start over the next,
+//! and the first to succeed is used. An unresponsive node therefore costs a short delay instead of a full
+//! timeout.
 
 use std::time::Duration;
 
 use tokio::task::JoinSet;
 use tokio::time::timeout;
 
-/// What a member has before the next is tried as well. Long enough for a handshake across a continent, so that the first one
-/// given is the one that is used where all are there.
+/// The delay before the next address is tried in parallel. It is long enough for a handshake across a
+/// continent, so the first address is used when all nodes are up.
 const HEAD_START: Duration = Duration::from_millis(250);
 
-/// Makes the attempts in order, each as soon as the one before has failed or used up its head start. Gives the first that
-/// succeeds, with its place; the others are dropped.
+/// Starts the attempts in order, each as soon as the previous one has failed or used up its head start.
+/// Returns the index and result of the first to succeed, and cancels the others.
 ///
 /// # Errors
-/// The failure of the last attempt in order, once all have failed. `None` if there was none.
+/// If all attempts fail, returns the error of the last one in order. Returns `None` if there were no
+/// attempts.
 pub(crate) async fn first_success<T, E, A>(
     attempts: impl IntoIterator<Item = A>,
 ) -> Result<(usize, T), Option<E>>
@@ -43,7 +45,7 @@ where
                     failed = Some((index, error));
                 }
             }
-            // The runtime ends.
+            // The runtime is shutting down.
             Some(Err(_cancelled)) => {}
             None => return Err(failed.map(|(_, error)| error)),
         }

@@ -1,4 +1,5 @@
-//! The ids of a client's changes of registers. A member gives the first, with its time and a random number; the client counts on.
+//! Operation ids for register changes. A node supplies the first id, which consists of its time and a random
+//! client number. The client derives all later ids from it.
 
 use std::collections::BTreeSet;
 
@@ -6,31 +7,31 @@ use chinwag_protocol::register::OperationId;
 use parking_lot::Mutex;
 use tokio::time::Instant;
 
-/// Shared by a client and its clones.
+/// Issues operation ids. Shared by a client and its clones.
 #[derive(Debug, Default)]
 pub(crate) struct OperationIdGenerator(Mutex<Option<GeneratorState>>);
 
 #[derive(Debug)]
 struct GeneratorState {
-    /// The last id that was given.
+    /// The last id that was issued.
     last: OperationId,
-    /// What time it was for the cluster at a moment.
+    /// A cluster time in microseconds, and the local instant that corresponds to it.
     clock: (u64, Instant),
-    /// When the changes were born that are under way.
+    /// The timestamps of the ids of all changes in flight.
     in_flight: BTreeSet<u64>,
 }
 
-/// The id of a change that is under way. Once this is dropped, registers may forget what came of the change.
+/// A guard for the id of a change in flight. Once it is dropped, registers may forget the change's outcome.
 #[derive(Debug)]
 pub(crate) struct IssuedId<'a> {
     generator: &'a OperationIdGenerator,
     pub(crate) id: OperationId,
-    /// No change of this client that was born before is under way.
+    /// No change of this client with an earlier timestamp is in flight.
     pub(crate) completed_before_us: u64,
 }
 
 impl OperationIdGenerator {
-    /// Counts on from `first`, unless it counts already.
+    /// Initializes the generator from `first`, unless it is already initialized.
     pub(crate) fn initialize(&self, first: OperationId) {
         self.0.lock().get_or_insert_with(|| GeneratorState {
             last: first,
@@ -39,7 +40,8 @@ impl OperationIdGenerator {
         });
     }
 
-    /// A new id that is born after `after_us`; `None` before [`initialize`](Self::initialize).
+    /// Returns a new id with a timestamp later than `after_us`, or `None` before
+    /// [`initialize`](Self::initialize) was called.
     pub(crate) fn issue(&self, after_us: u64) -> Option<IssuedId<'_>> {
         let mut state = self.0.lock();
         let GeneratorState { last, clock, in_flight } = state.as_mut()?;
@@ -54,7 +56,8 @@ impl OperationIdGenerator {
 }
 
 impl IssuedId<'_> {
-    /// Lets no later change say that this one is settled: the client goes on under another number.
+    /// Records that this change's outcome is unknown. The generator switches to another client number, so
+    /// that no later change declares this one complete.
     pub(crate) fn mark_unresolved(self) {
         if let Some(state) =
             self.generator.0.lock().as_mut().filter(|state| state.last.client == self.id.client)

@@ -1,7 +1,8 @@
-//! What an application links to talk to a chinwag cluster.
+//! The Rust client library for chinwag.
 //!
-//! A value that was written concurrently comes back as several siblings, with one opaque [`Context`] that covers them
-//! all. The application merges them and puts the result with that context, which replaces exactly what it saw:
+//! Concurrent writes to a key are returned as siblings, with one opaque causal [`Context`] that covers them
+//! all. The application merges the siblings and writes the result with that context, which replaces exactly
+//! the versions that it read:
 //!
 //! ```no_run
 //! use chinwag_client::Client;
@@ -19,14 +20,15 @@
 //! # }
 //! ```
 //!
-//! In a [`Session`] a client never sees less than it has seen or written, whichever member it asks. In a bucket of
-//! kind `register` each key is linearizable: see [`Client::cas`]. [`Client::list`] tells which keys there are, and a
-//! [`Watch`] what changes.
+//! A [`Session`] provides session guarantees, such as read-your-writes and monotonic reads, whichever node
+//! serves each request. In a bucket of kind `register`, each key is linearizable: see [`Client::cas`].
+//! [`Client::list`] lists keys, and a [`Watch`] follows their changes.
 //!
-//! A request that times out may have been applied: it fails with [`RequestError::Unknown`], never with "failed".
+//! A write that times out may still have been applied. It fails with [`RequestError::Unknown`], never with an
+//! error that claims that nothing was changed.
 //!
-//! Reading order: [`client`] (requests), [`context`], and of `chinwag-protocol` what their answers are made of: [`wire`]
-//! and [`metrics`].
+//! Start reading at [`client`] (requests) and [`context`]. The types in responses are in [`wire`] and
+//! [`metrics`], which are re-exported from `chinwag-protocol`.
 
 pub mod client;
 mod connections;

@@ -1,8 +1,8 @@
-//! Values whose siblings merge by themselves (state-based CRDTs): a set, a map and a counter. They are stored as JSON, and the Python
-//! client reads and writes the same.
+//! State-based CRDTs whose siblings merge automatically: a set, a map and a counter. They are stored as JSON,
+//! in the same format as the Python client uses.
 //!
-//! Each is a table in which the greater of two entries stays. No entry ever goes, not even that of an item which was removed: a value
-//! grows with all that it has held, until its key is deleted.
+//! Each type is a map that merges by keeping the greater of two entries. Entries are never dropped, even for
+//! removed items, so a value grows with everything it has ever contained until its key is deleted.
 
 use std::collections::BTreeMap;
 
@@ -15,15 +15,16 @@ use serde::{Deserialize, Serialize};
 use crate::MergeError;
 use crate::system::random;
 
-/// A value that can take in its siblings.
+/// A value that can be merged with its siblings.
 pub trait Merge: Default + Serialize + DeserializeOwned {
-    /// Takes in another. It must be commutative, associative and idempotent, and the default must change nothing.
+    /// Merges `other` into `self`. The operation must be commutative, associative and idempotent, with the
+    /// default value as its identity.
     fn merge(&mut self, other: Self);
 
-    /// The one value that these siblings make.
+    /// Decodes `siblings` from JSON and merges them. Returns the default value if there are none.
     ///
     /// # Errors
-    /// If one of them is not of this type.
+    /// [`MergeError`] if a sibling is not the JSON encoding of this type.
     fn of<V: AsRef<[u8]>>(siblings: &[V]) -> Result<Self, MergeError> {
         let mut merged = Self::default();
         for sibling in siblings {
@@ -33,7 +34,12 @@ pub trait Merge: Default + Serialize + DeserializeOwned {
     }
 }
 
-/// For [`Client::update`](crate::Client::update): merges the siblings, and applies `change` to the result.
+/// Returns a merge function for [`Client::update`](crate::Client::update) that merges the siblings and
+/// applies `change` to the result. An absent key starts as `T::default()`.
+///
+/// # Errors
+/// The returned function fails if a sibling is not the JSON encoding of `T`, or if the result cannot be
+/// encoded.
 pub fn with<T: Merge>(mut change: impl FnMut(&mut T)) -> impl FnMut(&[Bytes]) -> Result<Bytes, MergeError> {
     move |siblings| {
         let mut value = T::of(siblings)?;
@@ -42,84 +48,89 @@ pub fn with<T: Merge>(mut change: impl FnMut(&mut T)) -> impl FnMut(&[Bytes]) ->
     }
 }
 
-/// A set of texts: the causal-length set of Yu and Rostad (PaPoC 2020). Of concurrent changes to one item, that which has seen more
-/// changes to it wins.
+/// A set of strings: the causal-length set of Yu and Rostad (PaPoC 2020). Among concurrent changes to one
+/// item, the one that has seen the most changes to that item wins. The default is the empty set.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct Set {
-    /// How often each item has come or gone: it is there if that is odd.
+    /// The causal length of each item: how often it was added or removed. The item is present if the number
+    /// is odd.
     set: BTreeMap<String, u64>,
 }
 
 impl Set {
-    /// Adds an item, unless it is there.
+    /// Adds `item`, unless it is present.
     pub fn insert(&mut self, item: impl Into<String>) {
         *self.set.entry(item.into()).or_default() |= 1;
     }
 
-    /// Removes an item, if it is there.
+    /// Removes `item`, if it is present.
     pub fn remove(&mut self, item: &str) {
         if let Some(length) = self.set.get_mut(item) {
             *length = length.saturating_add(*length % 2);
         }
     }
 
-    /// Its items, in order.
+    /// Returns the items in sorted order.
     pub fn iter(&self) -> impl Iterator<Item = &str> {
         self.set.iter().filter(|(_, length)| *length % 2 == 1).map(|(item, _)| item.as_str())
     }
 }
 
-/// Texts by name. Changes to different names all stay. Of concurrent changes to one name, that which has seen more changes to it
-/// wins, and then the greater text; a removal is the least.
+/// A map from strings to strings. Concurrent changes to different names are all kept. Among concurrent
+/// changes to one name, the one that has seen the most changes to that name wins. Ties go to the greater
+/// string, and a removal loses every tie. The default is the empty map.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct Map {
-    /// How often each was changed, and to what.
+    /// The number of changes to each name, and its value (`None` if removed).
     map: BTreeMap<String, (u64, Option<String>)>,
 }
 
 impl Map {
-    /// Gives a name its text.
+    /// Sets the value of `name` to `text`.
     pub fn insert(&mut self, name: impl Into<String>, text: impl Into<String>) {
         let entry = self.map.entry(name.into()).or_default();
         *entry = (entry.0.saturating_add(1), Some(text.into()));
     }
 
-    /// Removes a name, if it is there.
+    /// Removes `name`, if it is present.
     pub fn remove(&mut self, name: &str) {
         if let Some(entry @ (_, Some(_))) = self.map.get_mut(name) {
             *entry = (entry.0.saturating_add(1), None);
         }
     }
 
-    /// A name's text.
+    /// Returns the value of `name`, if it is present.
     pub fn get(&self, name: &str) -> Option<&str> {
         self.map.get(name)?.1.as_deref()
     }
 
-    /// Its names and texts, in order.
+    /// Returns the names and their values, sorted by name.
     pub fn iter(&self) -> impl Iterator<Item = (&str, &str)> {
         self.map.iter().filter_map(|(name, (_, text))| Some((name.as_str(), text.as_deref()?)))
     }
 }
 
-/// A counter kept as the set of its increments, so that each counts once however often it arrives, and whatever its writer had read.
-/// Each takes 17 bytes or more: for more than some thousands, keep a number in a register.
+/// A counter that is stored as the set of its increments. Each increment counts exactly once, however often
+/// it is delivered and whatever its writer had read. The default is zero.
+///
+/// Each increment takes at least 17 bytes. For more than a few thousand increments, keep a number in a
+/// register instead.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct Counter {
-    /// By a random name.
+    /// The increments, by random id.
     counter: BTreeMap<String, i64>,
 }
 
 impl Counter {
-    /// Adds an amount, which may be negative.
+    /// Adds `amount`, which may be negative.
     pub fn add(&mut self, amount: i64) {
         self.counter.insert(URL_SAFE_NO_PAD.encode(random::<9>()), amount);
     }
 
-    /// The sum.
+    /// Returns the sum of all increments.
     pub fn value(&self) -> i128 {
         self.counter.values().map(|&amount| i128::from(amount)).sum()
     }
@@ -158,7 +169,8 @@ mod tests {
 
     use super::*;
 
-    /// At one of three replicas: take in another, then change a name with a text or without.
+    /// A step at one of three replicas: merge another replica, then insert a name (with a text) or remove it
+    /// (without).
     type MergeStep = (usize, usize, String, Option<String>);
 
     fn assert_semilattice_laws<T: Merge + Clone + PartialEq + std::fmt::Debug>(

@@ -1,5 +1,6 @@
-//! Whom to ask for a key: what a client has learned of who owns what, and where it has tried to connect. Refuses to connect or
-//! to ask: it is told what is open and what time it is, and says what is to be done.
+//! Token-aware routing: the rings that a client has cached, and the addresses that it has tried to connect
+//! to. The routing table does no I/O. The caller passes in the time and the open connections, and carries out
+//! the returned `Route`.
 
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
@@ -9,43 +10,46 @@ use chinwag_membership::{KeySpace, Partitioner, Partitions};
 use chinwag_protocol::wire::{MemberInfo, RingInfo};
 use tokio::time::Instant;
 
-/// The ring is learned anew once it is older than this, and an address is not tried again sooner.
+/// How long a cached ring is used before it is refreshed, and the minimum time between connection attempts to
+/// one address.
 const REFRESH_INTERVAL: Duration = Duration::from_secs(10);
-/// The same for the ring once an owner did not serve.
+/// The ring's refresh interval after a replica failed to serve a request.
 const STALE_REFRESH_INTERVAL: Duration = Duration::from_secs(1);
 
-/// What a client knows of the way to the owners of its keys.
+/// A client's routing table, which maps keys to the addresses of their replicas.
 #[derive(Debug, Default)]
 pub(crate) struct RoutingTable {
-    /// By bucket.
+    /// The cached ring of each bucket.
     rings: BTreeMap<Option<String>, CachedRing>,
-    /// When it was last tried to connect to an address.
+    /// The time of the last connection attempt to each address.
     connect_attempts: BTreeMap<SocketAddr, Instant>,
 }
 
-/// The ring of a bucket.
+/// The cached ring of one bucket.
 #[derive(Debug, Default)]
 struct CachedRing {
     ring: Option<RoutingRing>,
-    /// When the cluster was last asked for it.
+    /// When the ring was last requested from the cluster.
     requested_at: Option<Instant>,
-    /// An owner did not serve since.
+    /// Whether a replica has failed to serve a request since then.
     may_be_stale: bool,
 }
 
-/// What is to be done about a key.
+/// The routing decision for one request.
 #[derive(Debug, Default, PartialEq, Eq)]
 pub(crate) struct Route {
-    /// Owners to ask, the first one first. If there are none, or none serves, any member will do.
+    /// The connected replicas, in the order in which to try them. If none of them serves the request, any
+    /// node can.
     pub(crate) targets: Vec<SocketAddr>,
-    /// Owners to connect to, for the requests to come.
+    /// The replicas to connect to, for later requests.
     pub(crate) connect: Vec<SocketAddr>,
-    /// Whether the ring is to be learned.
+    /// Whether to refresh the ring.
     pub(crate) refresh_ring: bool,
 }
 
 impl RoutingTable {
-    /// The way to the owners of `key`. What it says is to be done counts as tried.
+    /// Routes a request for `key`. The connection attempts and the refresh that the result asks for are
+    /// recorded as started.
     pub(crate) fn route(
         &mut self,
         bucket: &Option<String>,
@@ -54,7 +58,7 @@ impl RoutingTable {
         now: Instant,
     ) -> Route {
         let Some(cached) = self.rings.get_mut(bucket) else {
-            // Who asks only once needs no ring.
+            // A client that sends only one request does not need the ring.
             self.rings.insert(bucket.clone(), CachedRing::default());
             return Route::default();
         };
@@ -64,7 +68,7 @@ impl RoutingTable {
             self.connect_attempts.retain(|_, attempted_at| is_recent(*attempted_at, now));
         }
         let replicas = cached.ring.as_ref().map(|ring| ring.replicas(key)).unwrap_or_default();
-        // A register's operation can be repeated at another owner, so all are kept at hand.
+        // A register operation can be retried on another replica, so stay connected to all of them.
         let wants_all = cached.ring.as_ref().is_some_and(|ring| ring.has_registers);
         let closed = replicas
             .iter()
@@ -78,21 +82,22 @@ impl RoutingTable {
         Route { targets: replicas.into_iter().filter(is_open).collect(), connect, refresh_ring }
     }
 
-    /// Takes in what the cluster says of a bucket.
+    /// Caches the ring that the cluster returned for a bucket.
     pub(crate) fn set_ring(&mut self, bucket: &Option<String>, ring: RingInfo, members: &[MemberInfo]) {
         if let Some(cached) = self.rings.get_mut(bucket) {
             cached.ring = RoutingRing::new(ring, members);
         }
     }
 
-    /// An owner did not serve: perhaps it is none any more, or is somewhere else.
+    /// Marks all rings as possibly stale. A replica that failed to serve a request may have lost the
+    /// partition or changed its address.
     pub(crate) fn mark_stale(&mut self) {
         for cached in self.rings.values_mut() {
             cached.may_be_stale = true;
         }
     }
 
-    /// Whether a connection to `address` was to be made lately.
+    /// Returns true if a recent route asked for a connection to `address`.
     pub(crate) fn was_attempted(&self, address: &SocketAddr) -> bool {
         self.connect_attempts.contains_key(address)
     }
@@ -109,21 +114,22 @@ fn is_recent(attempted_at: Instant, now: Instant) -> bool {
     now.duration_since(attempted_at) < REFRESH_INTERVAL
 }
 
-/// Who owns the keys of a bucket, and where they are.
+/// The preference lists of one bucket, and the addresses of the nodes in them.
 #[derive(Debug)]
 struct RoutingRing {
     key_space: KeySpace,
     partitioner: Partitioner,
     partitions: Partitions,
-    /// For each partition its preference list, as indices into `addresses`.
+    /// The preference list of each partition, as indices into `addresses`.
     preference_lists: Vec<Vec<u16>>,
     addresses: Vec<Option<SocketAddr>>,
     has_registers: bool,
 }
 
 impl RoutingRing {
-    /// `None` if it is none that this build knows to read, or leads to nobody better than the contact: where all members own
-    /// all keys, requests had better keep together. For registers those of all clients do, at the owners of one partition.
+    /// Returns `None` if this build cannot interpret the ring, or if routing has no benefit: when every node
+    /// replicates every key, requests are best batched on the contact connection. In a register bucket, all
+    /// clients then use the preference list of one partition, so that their requests meet on the same node.
     fn new(mut ring: RingInfo, members: &[MemberInfo]) -> Option<Self> {
         if ring.owners.iter().all(|owners| owners.len() == ring.members.len()) {
             if !ring.has_registers {
@@ -142,7 +148,7 @@ impl RoutingRing {
         })
     }
 
-    /// In preference order; none of a key that members will refuse.
+    /// Returns the replicas of `key` in preference order, or none if the key is invalid.
     fn replicas(&self, key: &[u8]) -> Vec<SocketAddr> {
         let Ok(key) = self.key_space.parse(key) else { return Vec::new() };
         let partition = self.partitions.of(self.partitioner.position(&key));
@@ -157,7 +163,6 @@ mod tests {
 
     use super::*;
 
-    /// Where the member of this number is.
     fn address_of(number: u16) -> SocketAddr {
         ([10, 0, 0, 1], number).into()
     }
@@ -174,7 +179,7 @@ mod tests {
         (0..count).map(member).collect()
     }
 
-    /// Four members with a quarter of the integers each, as in the preset of that name.
+    /// Returns a ring of four nodes that each own a quarter of the integer keys, as in the four-node preset.
     fn four_nodes(n: u16) -> RingInfo {
         RingInfo {
             has_registers: false,
@@ -186,7 +191,7 @@ mod tests {
         }
     }
 
-    /// What is learned of the bucket `default`, just now.
+    /// Returns a routing table that has just cached `ring` for the bucket `default`.
     fn table_with_ring(ring: RingInfo, now: Instant) -> RoutingTable {
         let mut routes = RoutingTable::default();
         assert_eq!(routes.route(&None, b"0", |_| true, now), Route::default(), "one request needs no ring");
@@ -220,7 +225,7 @@ mod tests {
         let now = Instant::now();
         let ring = RingInfo { partitioner: "md5".to_owned(), integer_keys: false, ..four_nodes(1) };
         let mut routes = table_with_ring(ring, now);
-        // Their digests begin with 0c, 4a, 92 and e1.
+        // The MD5 digests of these keys begin with 0c, 4a, 92 and e1.
         for (key, owner) in [("a", 0), ("c", 1), ("b", 2), ("e", 3)] {
             assert_eq!(routes.route(&None, key.as_bytes(), |_| true, now), route_to(&[owner]), "{key}");
         }

@@ -1,5 +1,5 @@
-//! All that a client takes from the machine it runs on: names, the file with the secret, the time and randomness. A simulated client
-//! is handed these, and never comes here.
+//! The client's use of the operating system: name resolution, the secret file, the wall clock and randomness.
+//! A simulated client is given these inputs, and never calls this module.
 
 use std::io;
 use std::net::{SocketAddr, ToSocketAddrs};
@@ -13,19 +13,20 @@ use tokio::time::timeout;
 
 use crate::SetupError;
 
-/// How long a name may take to be looked up again.
+/// The timeout for resolving a name again.
 const RESOLVE_TIMEOUT: Duration = Duration::from_secs(2);
 
-/// Where a client finds its cluster. Both may change while it runs.
+/// The host names and the secret file of a cluster. The addresses and the secret may change while the client
+/// runs.
 #[derive(Debug)]
 pub(crate) struct ConnectConfig {
-    /// `HOST:PORT`, with commas between several.
+    /// A comma-separated list of `HOST:PORT`.
     pub(crate) nodes: String,
     pub(crate) secret: PathBuf,
 }
 
 impl ConnectConfig {
-    /// A new key and its certificate, of the secret as it is now.
+    /// Reads the secret file, and creates a new key and certificate from it.
     #[expect(clippy::disallowed_methods, reason = "see the top of the file")]
     pub(crate) fn credential(&self) -> Result<Credential, SetupError> {
         let secret =
@@ -35,7 +36,7 @@ impl ConnectConfig {
         Ok(Credential::mint(&secret, Role::Client, random(), now)?)
     }
 
-    /// The addresses of those members that have any. Blocks.
+    /// Resolves the names, skipping those that fail unless all do. Blocks.
     pub(crate) fn resolve_blocking(&self) -> Result<Vec<SocketAddr>, SetupError> {
         let (found, failed): (Vec<_>, Vec<_>) =
             self.names().map(str::to_socket_addrs).partition(Result::is_ok);
@@ -45,7 +46,7 @@ impl ConnectConfig {
         }
     }
 
-    /// The same without blocking; none if no name has any.
+    /// Resolves the names without blocking. Returns no addresses if none of the names resolves.
     pub(crate) async fn resolve(&self) -> Vec<SocketAddr> {
         let found = join_all(self.names().map(|name| timeout(RESOLVE_TIMEOUT, lookup_host(name)))).await;
         found.into_iter().flatten().flatten().flatten().collect()

@@ -1,4 +1,5 @@
-//! One request as a handler sees it: who may make it, and its path, query, headers and body, each checked.
+//! An HTTP request as handlers see it: authorization, and validated access to its path, query, headers and
+//! body.
 
 use std::borrow::Cow;
 use std::fmt::Display;
@@ -24,21 +25,21 @@ use crate::problem::{Code, Problem};
 use crate::routes::{Access, ParameterLocation, Route};
 use crate::server::GatewayState;
 
-/// What a handler returns.
 pub(crate) type HandlerResult = Result<Response, Problem>;
 
-/// A request that was let in.
+/// An authorized request.
 #[derive(Debug)]
 pub(crate) struct ApiCall {
     pub(crate) gateway: Arc<GatewayState>,
     head: Parts,
-    /// Empty unless its route takes one.
+    /// Empty unless the route takes a body.
     pub(crate) body: Bytes,
     _memory: Option<QuotaPermit>,
 }
 
 impl ApiCall {
-    /// Lets a request in by its head. Only then is its body [read](Self::read_body).
+    /// Authorizes a request and validates its query, using only its head. The body is [read](Self::read_body)
+    /// afterwards.
     pub(crate) fn admit(gateway: Arc<GatewayState>, route: &Route, head: Parts) -> Result<Self, Problem> {
         let call = Self { gateway, head, body: Bytes::new(), _memory: None };
         if route.access != Access::Public {
@@ -100,7 +101,8 @@ impl ApiCall {
         Err(Problem::new(Code::Unauthorized, detail))
     }
 
-    /// A misspelt parameter would otherwise be a silent change of consistency.
+    /// Rejects unknown and duplicate query parameters. Otherwise a misspelt parameter could silently change
+    /// the consistency level.
     fn check_query(&self, route: &Route) -> Result<(), Problem> {
         let known = || {
             route
@@ -123,6 +125,7 @@ impl ApiCall {
         Ok(())
     }
 
+    /// Reads the body, within the limits on its size, its duration and the client's memory.
     pub(crate) async fn read_body(&mut self, client_ip: ClientIp, body: Body) -> Result<(), Problem> {
         let too_large = || Problem::new(Code::TooLarge, format!("a body has {BODY_BYTES_MAX} bytes at most"));
         let announced =
@@ -131,7 +134,8 @@ impl ApiCall {
         let memory = self.gateway.memory.try_acquire(client_ip, bytes);
         self._memory =
             Some(memory.ok_or_else(|| Problem::new(Code::TooMuch, "too many large bodies are under way"))?);
-        // Each chunk is copied as it comes: it would keep the connection's whole buffer alive.
+        // Copy each chunk as it arrives, because a reference to it would keep the connection's whole buffer
+        // alive.
         let reading = async {
             let (mut body, mut buffer) = (Limited::new(body, bytes), Vec::new());
             while let Some(frame) = body.frame().await {
@@ -153,12 +157,13 @@ impl ApiCall {
         Ok(())
     }
 
-    /// Of `/v1/buckets/BUCKET/…`.
+    /// Returns the bucket name in `/v1/buckets/BUCKET/…`.
     pub(crate) fn bucket(&self) -> Cow<'_, str> {
         percent_decode(self.segments().nth(3).unwrap_or_default()).decode_utf8_lossy()
     }
 
-    /// The key of `/v1/buckets/BUCKET/keys/KEY` or of `/v1/buckets/BUCKET/key?key=KEY`: any bytes.
+    /// Returns the key in `/v1/buckets/BUCKET/keys/KEY` or `/v1/buckets/BUCKET/key?key=KEY`. It may contain
+    /// any bytes.
     pub(crate) fn key(&self) -> Result<Bytes, Problem> {
         let in_path = self.segments().nth(5).map(|key| percent_decode(key).collect());
         let key = in_path.or_else(|| self.query_bytes("key"));
@@ -175,7 +180,7 @@ impl ApiCall {
         pairs.map(|pair| pair.split_once('=').map_or((pair, None), |(name, value)| (name, Some(value))))
     }
 
-    /// A parameter of the query. One without a value is `true`.
+    /// Parses a query parameter. A parameter without a value is read as `true`.
     pub(crate) fn query<T: FromStr<Err: Display>>(&self, name: &str) -> Result<Option<T>, Problem> {
         let value = self.query_pairs().find(|(candidate, _)| *candidate == name);
         value
@@ -183,13 +188,14 @@ impl ApiCall {
             .transpose()
     }
 
-    /// A parameter of any bytes. `+` is a space, as forms and most libraries write it.
+    /// Returns a query parameter as raw bytes. `+` decodes to a space, as in HTML forms and most libraries.
     pub(crate) fn query_bytes(&self, name: &str) -> Option<Bytes> {
         let (_, value) = self.query_pairs().find(|(candidate, _)| *candidate == name)?;
         Some(percent_decode_str(&value.unwrap_or_default().replace('+', " ")).collect())
     }
 
-    /// The body. Its type must be said: a page from elsewhere cannot have a browser post that one unasked.
+    /// Parses the body as JSON. The `Content-Type` is required, because a cross-origin page cannot make a
+    /// browser send that type without a CORS preflight.
     pub(crate) fn json<T: serde::de::DeserializeOwned>(&self) -> Result<T, Problem> {
         if !self.header::<String>(&CONTENT_TYPE)?.is_some_and(|content_type| {
             content_type
@@ -206,7 +212,7 @@ impl ApiCall {
         Ok(self.query(name)?.unwrap_or_default())
     }
 
-    /// A header that may be there once.
+    /// Parses a header that may occur at most once.
     pub(crate) fn header<T: FromStr<Err: Display>>(&self, name: &HeaderName) -> Result<Option<T>, Problem> {
         let mut values = self.head.headers.get_all(name).iter();
         match (values.next(), values.next()) {
@@ -217,7 +223,7 @@ impl ApiCall {
         }
     }
 
-    /// The items of a header that is a list.
+    /// Returns the items of a comma-separated header.
     pub(crate) fn header_items(&self, name: HeaderName) -> impl Iterator<Item = &str> {
         self.head
             .headers
@@ -237,7 +243,7 @@ fn is_loopback(authority: &Authority) -> bool {
     host.eq_ignore_ascii_case("localhost") || host.parse::<IpAddr>().is_ok_and(|it| it.is_loopback())
 }
 
-/// One line of JSON.
+/// Returns a response whose body is one line of JSON.
 pub(crate) fn json(body: &impl Serialize) -> Response {
     let mut text = serde_json::to_vec(body).expect("every map of an answer has string keys");
     text.push(b'\n');

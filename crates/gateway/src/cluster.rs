@@ -1,4 +1,4 @@
-//! What is about no key: how the cluster stands, for programs, Prometheus and browsers.
+//! Handlers that do not concern keys: cluster status, Prometheus metrics, health checks and the dashboard.
 
 use axum_core::response::{IntoResponse, Response};
 use chinwag_client::admin::{BucketKind, BucketSettings};
@@ -12,13 +12,13 @@ use serde::Serialize;
 use crate::call::{ApiCall, HandlerResult, json};
 use crate::problem::Problem;
 
-/// The members, in name order, as the one that was asked sees them.
+/// The membership list of the node that served the request, sorted by name.
 #[derive(Debug, Serialize, JsonSchema)]
 pub(crate) struct Members {
     members: Vec<MemberInfo>,
 }
 
-/// The buckets, in name order.
+/// The buckets, sorted by name.
 #[derive(Debug, Serialize, JsonSchema)]
 pub(crate) struct Buckets {
     buckets: Vec<Bucket>,
@@ -28,7 +28,7 @@ pub(crate) struct Buckets {
 struct Bucket {
     name: String,
     kind: BucketKind,
-    /// How many members own each key.
+    /// The replication factor.
     n: u8,
 }
 
@@ -67,7 +67,7 @@ pub(crate) async fn metrics(call: ApiCall) -> HandlerResult {
         .into_response())
 }
 
-/// Anybody may ask, so it does not say why not.
+/// This endpoint needs no token, so it does not reveal why the node is not ready.
 pub(crate) async fn ready(call: ApiCall) -> HandlerResult {
     Ok(match call.gateway.settings.client.ready().await {
         Ok(()) => "ready\n".into_response(),
@@ -75,7 +75,8 @@ pub(crate) async fn ready(call: ApiCall) -> HandlerResult {
     })
 }
 
-/// The files of the dashboard, by path. They hold nothing of the cluster: the page asks for a token where it needs one.
+/// The dashboard's files: path, media type and contents. They contain no cluster data; the page asks for a
+/// token if it needs one.
 pub(crate) const DASHBOARD: [(&str, &str, &str); 3] = [
     ("/", "text/html; charset=utf-8", include_str!("dashboard/index.html")),
     ("/dashboard.css", "text/css; charset=utf-8", include_str!("dashboard/dashboard.css")),

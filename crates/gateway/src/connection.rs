@@ -1,4 +1,5 @@
-//! One connection of HTTP/1.1 or HTTP/2: what it may have under way, and when it ends. Refuses to know what is asked.
+//! One HTTP/1.1 or HTTP/2 connection: its limits, its idle timeout and its shutdown. Requests are interpreted
+//! in `routes`.
 
 use std::convert::Infallible;
 use std::future::ready;
@@ -29,12 +30,12 @@ use crate::problem::{Code, Problem};
 use crate::routes::{self, HandlerFuture};
 use crate::server::GatewayState;
 
-/// With or without TLS.
+/// A byte stream, with or without TLS.
 pub(crate) trait ByteStream: AsyncRead + AsyncWrite + Send + Unpin {}
 
 impl<S: AsyncRead + AsyncWrite + Send + Unpin> ByteStream for S {}
 
-/// What the requests of a connection share.
+/// The state that the requests of one connection share.
 struct HttpConnection {
     gateway: Arc<GatewayState>,
     client_ip: ClientIp,
@@ -42,28 +43,30 @@ struct HttpConnection {
 }
 
 struct ConnectionActivity {
-    /// Answers that the client waits for.
+    /// The number of responses that the client is waiting for.
     in_flight: usize,
-    /// When the last one was ready.
+    /// When the last response was ready.
     last_response_at: Instant,
-    /// Answers that it has given up lately. The cluster works on them all the same, and they leave their streams to others.
+    /// The number of requests that the client has cancelled recently. They free their HTTP/2 streams for new
+    /// requests, but the cluster still works on them.
     cancelled: usize,
 }
 
-/// An answer that is being made.
+/// A guard that counts a response as in flight.
 struct PendingResponse {
     connection: Arc<HttpConnection>,
-    /// When it was ready.
+    /// When the response was ready; `None` until then.
     ready_at: Option<Instant>,
 }
 
-/// Bytes of an answer, which count as the client's until they are sent.
+/// Response bytes that count against the client's memory quota until they are sent.
 struct UnsentBytes {
     bytes: Bytes,
     _memory: QuotaPermit,
 }
 
-/// Answers requests until the connection ends. How it ends is not logged: its errors may quote what was sent.
+/// Serves requests until the connection ends. Connection errors are not logged, because they may quote
+/// request data.
 pub(crate) async fn serve(gateway: Arc<GatewayState>, client_ip: ClientIp, stream: Box<dyn ByteStream>) {
     let activity =
         Mutex::new(ConnectionActivity { in_flight: 0, last_response_at: Instant::now(), cancelled: 0 });
@@ -118,7 +121,7 @@ impl PendingResponse {
 }
 
 impl HttpConnection {
-    /// Does what all answers need.
+    /// Applies the handling that all responses share: `HEAD`, memory accounting and common headers.
     fn finish(self: &Arc<Self>, mut response: Response, version: Version, is_head: bool) -> Response {
         let (is_multiplexed, length) = (version == Version::HTTP_2, response.body().size_hint().exact());
         if is_head {
@@ -130,7 +133,8 @@ impl HttpConnection {
         } else if is_multiplexed && length > Some(UNCHARGED_RESPONSE_BYTES as u64) {
             response = self.charge_response(response).unwrap_or_else(Problem::into_response);
         }
-        // A cache would add staleness that nobody counts, and a value that a browser takes for a page could steal a token.
+        // A cache would add staleness that is not measured, and a value that a browser sniffs as HTML could
+        // steal a token.
         response.headers_mut().insert(CACHE_CONTROL, const { HeaderValue::from_static("no-store") });
         response.headers_mut().insert(X_CONTENT_TYPE_OPTIONS, const { HeaderValue::from_static("nosniff") });
         if !is_multiplexed && self.gateway.stop.is_cancelled() {
@@ -139,7 +143,8 @@ impl HttpConnection {
         response
     }
 
-    /// Has a large answer count as the client's memory: over HTTP/2 it could leave a hundred untaken.
+    /// Charges a large response to the client's memory quota. Over HTTP/2, a client could leave a hundred
+    /// responses unread.
     fn charge_response(&self, response: Response) -> Result<Response, Problem> {
         let (head, body) = response.into_parts();
         let bytes = body.collect().now_or_never().and_then(Result::ok).map(|it| it.to_bytes());
@@ -149,7 +154,8 @@ impl HttpConnection {
         Ok(Response::from_parts(head, bytes.into()))
     }
 
-    /// The same for each event of a stream, which ends if there is no room for one.
+    /// Charges each event of a stream to the client's memory quota. The stream ends if an event exceeds the
+    /// quota.
     fn charge_stream(self: Arc<Self>, events: Body) -> Body {
         Body::from_stream(stream::unfold((self, events.into_data_stream()), async |(this, mut events)| {
             let mut pending = this.begin_response();
@@ -169,7 +175,8 @@ impl HttpConnection {
         PendingResponse { connection: self.clone(), ready_at: None }
     }
 
-    /// Returns once the client has waited for nothing for too long: it asks no more, or does not take what it was answered.
+    /// Returns once no response has been in flight for `TRANSFER_TIMEOUT`: the client sends no more requests,
+    /// or does not read its responses.
     async fn idle_timeout(&self) {
         loop {
             let deadline = {

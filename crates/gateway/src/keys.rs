@@ -1,4 +1,4 @@
-//! `GET`, `PUT` and `DELETE` of a key, as the kind of its bucket has them.
+//! Handlers for `GET`, `PUT` and `DELETE` of one key, for each kind of bucket.
 
 use std::fmt::{self, Display};
 use std::io::Write as _;
@@ -31,31 +31,31 @@ const IDEMPOTENCY_KEY: HeaderName = HeaderName::from_static("idempotency-key");
 const RETRY_AGE: HeaderName = HeaderName::from_static("chinwag-retry-age");
 const STALENESS: HeaderName = HeaderName::from_static("chinwag-staleness");
 const DOT: HeaderName = HeaderName::from_static("chinwag-dot");
-/// A longer timeout is taken for this.
+/// Longer timeouts are clamped to this value.
 const TIMEOUT_MAX: Duration = Duration::from_secs(60);
 
 /// Values that were written concurrently. A put with the context replaces them all.
 #[derive(Debug, Serialize, JsonSchema)]
 pub(crate) struct Siblings {
     siblings: Vec<Sibling>,
-    /// As the header Chinwag-Context.
+    /// The causal context, as in the Chinwag-Context header.
     context: String,
 }
 
 /// One concurrent value.
 #[derive(Debug, Serialize, JsonSchema)]
 struct Sibling {
-    /// Its name on every replica: who gave it, and that one's count.
+    /// The dot that identifies this version on every replica: the id of its coordinator, and a counter.
     dot: String,
-    /// If it is UTF-8.
+    /// The value, if it is valid UTF-8.
     #[serde(skip_serializing_if = "Option::is_none")]
     value: Option<String>,
-    /// If it is not.
+    /// The value in base64, if it is not valid UTF-8.
     #[serde(skip_serializing_if = "Option::is_none")]
     value_base64: Option<String>,
 }
 
-/// How a request is to be made.
+/// The client and the optional session through which a request is sent.
 struct BucketClient {
     client: Client,
     session: Option<Box<Session>>,
@@ -75,7 +75,7 @@ impl FromStr for EntityTag {
     }
 }
 
-/// Whole seconds or milliseconds, as the OpenAPI document has it.
+/// A duration in whole seconds or milliseconds, in the format that the OpenAPI document specifies.
 pub(crate) struct DurationParameter(pub(crate) Duration);
 
 impl FromStr for DurationParameter {
@@ -90,7 +90,7 @@ impl FromStr for DurationParameter {
     }
 }
 
-/// A client of the request's bucket with the options of its query, and the kind of that bucket.
+/// Returns a client for the request's bucket, configured from the query, and the bucket's kind.
 pub(crate) async fn client_for(call: &ApiCall) -> Result<(Client, BucketKind), Problem> {
     let timeout = call.query("timeout")?.map_or(TIMEOUT_DEFAULT, |DurationParameter(duration)| duration);
     let consistency = call.query("consistency")?.unwrap_or_default();
@@ -175,7 +175,7 @@ async fn read_register(call: &ApiCall, mut bucket_client: BucketClient) -> Handl
     Ok(bucket_client.with_session(with_etag(response, Some(register.version))))
 }
 
-/// A put of the body, or a delete.
+/// Handles a put of the request's body, or a delete.
 pub(crate) async fn write(call: ApiCall, is_delete: bool) -> HandlerResult {
     let expect = match (opaque_header(&call, &IF_MATCH)?, call.header::<String>(&IF_NONE_MATCH)?.as_deref()) {
         (None, None) => None,
@@ -249,7 +249,7 @@ impl WriteRequest {
                 Problem::new(Code::Mismatch, error.to_string()).into_response(),
                 current.as_ref().map(|it| it.version),
             )),
-            // Its id is spent: it is no use to try again.
+            // The operation id can no longer be applied, so a retry is pointless.
             Err(RegisterError::NotApplied(error)) if matches!(self.retry, RetryIdentity::Operation(_)) => {
                 Err(Problem::new(Code::Refused, error.to_string()))
             }
@@ -294,7 +294,7 @@ impl WriteRequest {
     }
 }
 
-/// How a write identifies earlier attempts at itself. Only registers recognise them.
+/// How a write identifies its earlier attempts. Only registers recognise them.
 enum RetryIdentity {
     None,
     /// The `operation` of an earlier response.
@@ -319,7 +319,8 @@ impl RetryIdentity {
     }
 }
 
-/// A header that a member has made. Whether it is torn or was made for something else is all the same to its sender.
+/// Parses a header whose value came from an earlier response. A truncated value gets the same error as one
+/// that was issued for something else, because the remedy is the same.
 fn opaque_header<T: FromStr>(call: &ApiCall, name: &HeaderName) -> Result<Option<T>, Problem> {
     let parsed = call.header::<String>(name)?.map(|it| it.parse()).transpose();
     parsed.map_err(|_malformed| {
@@ -344,7 +345,7 @@ impl Siblings {
     }
 }
 
-/// Whether `Accept` names `multipart/mixed`, and gives JSON no greater weight.
+/// Returns true if `Accept` lists `multipart/mixed`, and does not give JSON a greater weight.
 fn prefers_multipart(call: &ApiCall) -> bool {
     let weight = |wanted: &str| {
         call.header_items(ACCEPT).find_map(|item| {
@@ -359,7 +360,8 @@ fn prefers_multipart(call: &ApiCall) -> bool {
         .is_some_and(|quality| quality > 0.0 && Some(quality) >= weight("application/json"))
 }
 
-/// The boundary is a hash of the values, so that none of them can hold it.
+/// Returns the siblings as a multipart response. The boundary is a hash of the values, so that none of them
+/// can contain it.
 fn multipart(result: &GetResult) -> Response {
     let (mut hash, mut body) = (digest::Context::new(&digest::SHA256), Vec::new());
     result.siblings.iter().for_each(|sibling| hash.update(&sibling.value));
@@ -375,7 +377,7 @@ fn multipart(result: &GetResult) -> Response {
     ([(CONTENT_TYPE, format!("multipart/mixed; boundary={boundary}"))], body).into_response()
 }
 
-/// One value, with room for the headers that are to come.
+/// Returns a response with one value, and with capacity for the headers that are added later.
 fn raw_response(value: Bytes) -> Response {
     let mut response = Response::new(value.into());
     *response.headers_mut() = HeaderMap::with_capacity(8);
@@ -401,7 +403,7 @@ fn set_header(response: &mut Response, name: HeaderName, value: impl Display) {
         Err(_longer) => value.to_string().try_into(),
     };
     let mut value = value.expect("base64, digits and plain words may be in a header");
-    // Few answers share it: HTTP/2 is not to keep it in its table.
+    // Few responses share this value, so keep it out of the HPACK table.
     value.set_sensitive(true);
     response.headers_mut().insert(name, value);
 }

@@ -1,9 +1,11 @@
-//! A chinwag cluster over HTTP. The gateway is a [`Client`](chinwag_client::Client) like any other, of the member in whose process it
-//! runs or of a cluster elsewhere, and keeps nothing of its own.
+//! The HTTP gateway of a chinwag cluster. The gateway is an ordinary [`Client`](chinwag_client::Client),
+//! either of the node in whose process it runs or of a remote cluster. It stores no data of its own.
 //!
-//! Reading order: `routes` is the one table of what can be asked, by whom, and what comes back; `openapi` is
-//! made of it. `call` is a request as handlers see it, `keys`, `multi_key` and `cluster` are the handlers, `problem` their errors. `server`
-//! listens, `connection` serves a client, `limits` has what each may take, `tls` the certificate, and `token` who may enter.
+//! Start reading at `routes`, the table of endpoints with their access rules and responses, from which
+//! `openapi` generates the API document. `call` validates a request for the handlers in `keys`, `multi_key`
+//! and `cluster`, and `problem` defines their errors. `server` accepts connections, `connection` serves one,
+//! and `limits` bounds each client's resources. `tls` loads the certificate, and `token` implements bearer
+//! tokens.
 
 mod call;
 mod cluster;

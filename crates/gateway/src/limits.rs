@@ -1,4 +1,4 @@
-//! How much a client may take, and for how long.
+//! Resource limits and timeouts for HTTP clients.
 
 use std::collections::BTreeMap;
 use std::net::{IpAddr, Ipv6Addr};
@@ -7,29 +7,31 @@ use std::time::Duration;
 
 use parking_lot::Mutex;
 
-/// Of a request's line and headers: room for the longest key and session.
+/// The maximum size of a request line and its headers. It fits the longest key and session token.
 pub(crate) const HEAD_BYTES_MAX: usize = 64 << 10;
-/// The longest value that any bucket takes.
+/// The largest value that any bucket accepts.
 pub(crate) const BODY_BYTES_MAX: usize = 2 << 20;
-/// Of all bodies that are under way.
+/// The memory limit for all request and response bodies in flight.
 pub(crate) const BODIES_BYTES_MAX: usize = 64 << 20;
-/// Half of the files that a process may usually have open: the store needs the rest.
+/// Half of the usual limit on open files. The store needs the rest.
 pub(crate) const CONNECTIONS_MAX: usize = 512;
-/// For a handshake, and for the headers of the next request.
+/// The timeout for a TLS handshake, and for the headers of the next request.
 pub(crate) const HEAD_TIMEOUT: Duration = Duration::from_secs(15);
-/// For sending a body, and for taking an answer and asking again.
+/// The timeout for sending a body, and for reading a response and sending the next request.
 pub(crate) const TRANSFER_TIMEOUT: Duration = Duration::from_secs(30);
-/// For so long after the stop a connection may bring one more request, and is told to close with the answer. Its client could not tell
-/// whether a request that crossed the closing was carried out.
+/// For this long after shutdown begins, a connection may send one more request, whose response tells the
+/// client to close. If the connection closed at once, the client could not tell whether a request that
+/// crossed the close was executed.
 pub(crate) const SHUTDOWN_GRACE: Duration = Duration::from_secs(1);
-/// Requests at once on one connection of HTTP/2.
+/// The maximum number of concurrent requests on one HTTP/2 connection.
 pub(crate) const STREAMS_MAX: u32 = 100;
-/// Requests that such a connection may give up within [`TRANSFER_TIMEOUT`].
+/// The maximum number of requests that a connection may cancel within [`TRANSFER_TIMEOUT`].
 pub(crate) const CANCELLED_MAX: usize = 1000;
-/// Answers up to this size do not count among the bodies under way.
+/// Responses up to this size are not charged to the memory quota.
 pub(crate) const UNCHARGED_RESPONSE_BYTES: usize = 4 << 10;
 
-/// One client, as far as can be told: an address, or a network of IPv6, where a host has many.
+/// Identifies a client for quotas: an IPv4 address, or an IPv6 /64 network, because an IPv6 host has many
+/// addresses.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) struct ClientIp(IpAddr);
 
@@ -42,15 +44,16 @@ impl From<IpAddr> for ClientIp {
     }
 }
 
-/// Something that clients share. None gets more once it holds as much as is left: half for the first, a quarter for the second.
+/// A resource that clients share. A client may hold no more than the amount that is still free, so the first
+/// client can get about half, the second a quarter, and so on.
 #[derive(Debug)]
 pub(crate) struct QuotaPool {
     capacity: usize,
-    /// In all, and by each.
+    /// The amount in use: in total, and by each client.
     usage: Mutex<(usize, BTreeMap<ClientIp, usize>)>,
 }
 
-/// A part of a pool, until it is dropped.
+/// An amount acquired from a pool, which is released on drop.
 #[derive(Debug)]
 pub(crate) struct QuotaPermit(Arc<QuotaPool>, ClientIp, usize);
 

@@ -1,4 +1,4 @@
-//! What a gateway counts and measures of itself.
+//! The gateway's metrics.
 
 use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
@@ -12,7 +12,7 @@ use crate::routes::ROUTES;
 
 #[derive(Debug)]
 pub(crate) struct GatewayMetrics {
-    /// In the order of the routes.
+    /// Request latencies, indexed like `ROUTES`.
     durations: Vec<Histogram>,
     statuses: Mutex<BTreeMap<StatusCode, u64>>,
     pub(crate) rejected_connections: AtomicU64,
@@ -27,7 +27,7 @@ impl GatewayMetrics {
         }
     }
 
-    /// Notes an answer, and how long it took if it is of the route with this number.
+    /// Counts a response, and records its latency if the request matched the route with index `route`.
     pub(crate) fn record_response(&self, route: Option<usize>, latency: Duration, status: StatusCode) {
         if let Some(route) = route {
             self.durations[route].observe(latency);

@@ -1,4 +1,4 @@
-//! What is about many keys: listings, batches and watches, all in JSON.
+//! Handlers for multi-key requests: listings, batches and watches, all in JSON.
 
 use std::convert::Infallible;
 use std::time::Duration;
@@ -24,14 +24,16 @@ pub(crate) const EVENT_STREAM: &str = "text/event-stream";
 const LAST_EVENT_ID: HeaderName = HeaderName::from_static("last-event-id");
 /// Tells nginx, and proxies that imitate it, to forward each event at once.
 const ACCEL_BUFFERING: HeaderName = HeaderName::from_static("x-accel-buffering");
-/// How long a watch waits before it says that nothing has changed: less than proxies usually wait.
+/// How long a watch waits by default before it reports that nothing has changed. It is shorter than the usual
+/// proxy timeouts.
 const WAIT_DEFAULT: Duration = Duration::from_secs(30);
 const BATCH_KEYS_MAX: usize = 1000;
-/// A batch of gets reads so many keys at once, and no more once their values have so many bytes.
+/// A batch get reads this many keys concurrently.
 const BATCH_GET_CONCURRENCY: usize = 16;
+/// A batch get reads no more keys once the values reach this size.
 const BATCH_GET_BYTES: usize = 4 << 20;
 
-/// Bytes: a string if they are UTF-8.
+/// Bytes: a string if they are valid UTF-8, and otherwise an object with their base64 encoding.
 #[derive(Debug, Serialize, Deserialize, JsonSchema)]
 #[serde(untagged, deny_unknown_fields, expecting = "bytes are a string, or an object with `base64`")]
 pub(crate) enum Data {
@@ -58,26 +60,26 @@ impl Data {
     }
 }
 
-/// Keys that have a value, in the order of their bytes.
+/// One page of a listing: keys that have a value, in byte order.
 #[derive(Debug, Serialize, JsonSchema)]
 pub(crate) struct Page {
     keys: Vec<Data>,
-    /// The next page's `after`; null at the end, and only then.
+    /// The `after` parameter for the next page. It is null on the last page, and only there.
     next: Option<Data>,
-    /// Whether enough owners of every partition answered.
+    /// Whether enough replicas of every partition responded.
     complete: bool,
-    /// Why not.
+    /// The reason why the page is incomplete.
     #[serde(skip_serializing_if = "Option::is_none")]
     detail: Option<String>,
 }
 
-/// A key, and what it holds.
+/// A key and its values.
 #[derive(Debug, Serialize, JsonSchema)]
 pub(crate) struct Entry {
     key: Data,
-    /// None if it is absent, several if it has siblings.
+    /// The values: none if the key is absent, several if it has siblings.
     values: Vec<Data>,
-    /// As Chinwag-Context.
+    /// The causal context, as in the Chinwag-Context header.
     #[serde(skip_serializing_if = "Option::is_none")]
     context: Option<String>,
     /// A register's ETag, without the quotes.
@@ -107,19 +109,19 @@ pub(crate) struct Batch<T>(#[schemars(length(max = BATCH_KEYS_MAX))] Vec<T>);
 pub(crate) struct Put {
     key: Data,
     value: Data,
-    /// As Chinwag-Context.
+    /// The causal context, as in the Chinwag-Context header.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     context: Option<String>,
 }
 
-/// What a put left behind.
+/// The result of a put.
 #[derive(Debug, Serialize, JsonSchema)]
 pub(crate) struct Written {
-    /// As Chinwag-Context; null where the last writer wins.
+    /// The causal context, as in the Chinwag-Context header; null in a last-writer-wins bucket.
     context: Option<String>,
 }
 
-/// What came of one request of a batch.
+/// The result of one request of a batch.
 #[derive(Debug, Serialize, JsonSchema)]
 #[serde(untagged)]
 #[schemars(rename = "{T}OrError")]
@@ -128,15 +130,15 @@ pub(crate) enum Item<T> {
     Failed { error: Problem },
 }
 
-/// What a watcher does not know yet.
+/// A batch of changes that a watch reports.
 #[derive(Debug, Serialize, JsonSchema)]
 pub(crate) struct Changes {
-    /// Forget all that was told before: every key that has a value is told anew.
+    /// If true, discard all earlier state: every key that has a value is reported again.
     reset: bool,
-    /// Whether more keys are to come of the last reset.
+    /// Whether the listing that follows the last reset has more keys to come.
     listing: bool,
     entries: Vec<Entry>,
-    /// Where to go on, at any member.
+    /// The position from which to resume, on any node.
     cursor: String,
 }
 
@@ -151,7 +153,8 @@ impl From<chinwag_client::ChangeBatch> for Changes {
     }
 }
 
-/// A client of the request's bucket, if there is such a bucket.
+/// Returns a client for the request's bucket. Fails if the bucket does not exist or the request has a
+/// session.
 async fn sessionless_client(call: &ApiCall) -> Result<Client, Problem> {
     if call.header::<String>(&SESSION)?.is_some() {
         return Err(Problem::new(Code::Refused, "a session asks for one key at a time"));
@@ -239,7 +242,8 @@ pub(crate) async fn watch(call: ApiCall) -> HandlerResult {
         (None, prefix) => KeySelector::Prefix(prefix.unwrap_or_default()),
         (Some(_), Some(_)) => return Err(Problem::new(Code::Refused, "give either key or prefix")),
     };
-    // A browser comes back to the address that it began with, and says in the header how far it has come since.
+    // A browser reconnects to its original URL and sends its current position in the header, so the header
+    // takes precedence.
     let cursors = [call.header::<String>(&LAST_EVENT_ID)?, call.query("cursor")?];
     let cursor = cursors.into_iter().flatten().next().map(|it| it.parse()).transpose();
     let cursor = cursor.map_err(|error: CursorError| Problem::new(Code::Refused, error.to_string()))?;
@@ -247,7 +251,7 @@ pub(crate) async fn watch(call: ApiCall) -> HandlerResult {
     if !call.header_items(ACCEPT).any(|it| it.starts_with(EVENT_STREAM)) {
         return Ok(json(&poll(&call, &mut watch, wait).await?));
     }
-    // A browser comes back after a stream that ended, and never after a status that is not 200.
+    // A browser reconnects after a stream ends, but never after a status other than 200.
     let first = match poll(&call, &mut watch, Duration::ZERO).await {
         Err(problem) if problem.code != Code::Unavailable => return Err(problem),
         first => first,
@@ -271,7 +275,7 @@ async fn poll(call: &ApiCall, watch: &mut Watch, wait: Duration) -> Result<Chang
         .map_err(Problem::from_read_error)
 }
 
-/// A server-sent event, as the HTML standard has it.
+/// Formats a server-sent event, as specified in the HTML standard.
 fn format_event(changes: &Result<Changes, Problem>) -> String {
     let (field, data) = match changes {
         Ok(changes) => (format!("id: {}", changes.cursor), serde_json::to_string(changes)),

@@ -1,4 +1,5 @@
-//! The OpenAPI 3.1 document: the table of routes, with the schemas of the types that are sent.
+//! The OpenAPI 3.1 document, generated from the route table and the schemas of the request and response
+//! types.
 
 use std::collections::BTreeMap;
 use std::sync::LazyLock;

@@ -1,4 +1,4 @@
-//! Errors as RFC 9457 has them: a code for programs, and for people what happened and what to do.
+//! Error responses as RFC 9457 problem details: a machine-readable code, a description and a hint.
 
 use axum_core::response::{IntoResponse, Response};
 use chinwag_client::{OperationId, RequestError};
@@ -9,7 +9,7 @@ use serde::Serialize;
 
 pub(crate) const MEDIA_TYPE: &str = "application/problem+json";
 
-/// What kind of problem it is.
+/// The kind of problem.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, JsonSchema)]
 #[serde(rename_all = "kebab-case")]
 pub(crate) enum Code {
@@ -34,7 +34,7 @@ pub(crate) enum Code {
 }
 
 impl Code {
-    /// Its status, and what to do about it.
+    /// Returns the HTTP status and the hint for this code.
     pub(crate) const fn status_and_hint(self) -> (StatusCode, &'static str) {
         match self {
             Self::Invalid => (StatusCode::BAD_REQUEST, "Mend the request; /v1/openapi.json describes it."),
@@ -85,19 +85,19 @@ impl Code {
     }
 }
 
-/// Why a request was not answered with what it asked for (RFC 9457).
+/// The description of a failed request (RFC 9457).
 #[derive(Debug, Serialize, JsonSchema)]
 pub(crate) struct Problem {
-    /// The status in words.
+    /// The reason phrase of the HTTP status.
     title: &'static str,
     status: u16,
     pub(crate) code: Code,
-    /// What happened.
+    /// A description of the error.
     pub(crate) detail: String,
-    /// What to do.
+    /// A suggested remedy.
     hint: &'static str,
     outcome: Outcome,
-    /// The id of a register's change whose outcome is unknown.
+    /// The operation id of a register change whose outcome is unknown.
     #[serde(skip_serializing_if = "Option::is_none")]
     operation: Option<String>,
 }
@@ -122,7 +122,8 @@ impl Problem {
         Self { operation: Some(id.to_string()), ..Self::new(Code::Unknown, reason) }
     }
 
-    /// Of a request that changes nothing, and so has no outcome that could be unknown.
+    /// Converts the error of a read. A read changes nothing, so an unknown outcome is reported as
+    /// "unavailable".
     pub(crate) fn from_read_error(error: RequestError) -> Self {
         match Self::from_write_error(error) {
             Self { code: Code::Unknown, detail, .. } => Self::new(Code::Unavailable, detail),

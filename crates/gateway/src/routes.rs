@@ -1,5 +1,5 @@
-//! All that can be asked: where, by whom, with what, and what comes back. Requests are routed by this table, and the OpenAPI
-//! document is made of it.
+//! The route table: each endpoint's method, path, access rule, parameters and responses. Both request routing
+//! and the OpenAPI document are derived from it.
 
 use std::future::ready;
 use std::pin::Pin;
@@ -29,7 +29,7 @@ pub(crate) struct Route {
     pub(crate) parameters: &'static [Parameter],
     pub(crate) body: Option<MediaType>,
     pub(crate) responses: &'static [ResponseSpec],
-    /// Besides those of being let in.
+    /// The route's error codes, other than those of authorization, validation and resource limits.
     pub(crate) problems: &'static [Code],
     handler: Handler,
 }
@@ -37,14 +37,14 @@ pub(crate) struct Route {
 type Handler = fn(ApiCall) -> HandlerFuture;
 pub(crate) type HandlerFuture = Pin<Box<dyn Future<Output = HandlerResult> + Send>>;
 
-/// Who may ask.
+/// The permission that a route requires.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Access {
     Public,
-    /// Who may read the bucket in the path.
+    /// Read access to the bucket in the path.
     Read,
     Write,
-    /// Who may read all buckets.
+    /// Read access to all buckets.
     Cluster,
 }
 
@@ -56,7 +56,7 @@ pub(crate) enum ParameterLocation {
     Header,
 }
 
-/// Of a request, or a header of an answer.
+/// A request parameter or a response header.
 #[derive(Clone, Copy)]
 pub(crate) struct Parameter {
     pub(crate) location: ParameterLocation,
@@ -70,7 +70,7 @@ pub(crate) struct Parameter {
 /// A media type, with its schema if it is JSON.
 pub(crate) struct MediaType(pub(crate) &'static str, pub(crate) Option<fn(&mut SchemaGenerator) -> Schema>);
 
-/// A status, its meaning, its bodies and its headers.
+/// A documented response: its status, description, bodies and headers.
 pub(crate) struct ResponseSpec(
     pub(crate) u16,
     pub(crate) &'static str,
@@ -406,7 +406,7 @@ const BATCH_PUT: Route = Route {
     ..BATCH_GET
 };
 
-/// A `GET` without parameters, which its first answer describes.
+/// Returns a `GET` route without parameters. Its summary is the description of its first response.
 const fn simple_get(
     id: &'static str,
     path: &'static str,
@@ -505,7 +505,8 @@ pub(crate) static ROUTES: &[Route] = &[
     ),
 ];
 
-/// Hands a request to its route, whose number is returned too. axum's router costs a get more than its handler does.
+/// Dispatches a request to its route, and also returns the route's index. axum's router is not used, because
+/// it costs more than the handler of a get.
 pub(crate) fn dispatch(
     gateway: &Arc<GatewayState>,
     client_ip: ClientIp,
@@ -530,7 +531,7 @@ pub(crate) fn dispatch(
     (Some(index), handler_future)
 }
 
-/// A file of the dashboard, or why there is no answer.
+/// Handles a request that matches no route: returns a dashboard file, or a 404 or 405 error.
 fn handle_unrouted(method: &str, path: &str) -> HandlerResult {
     let allowed: Vec<_> = match cluster::DASHBOARD.iter().find(|it| it.0 == path) {
         Some(&(_, media_type, text)) if method == "GET" => {
@@ -548,7 +549,8 @@ fn handle_unrouted(method: &str, path: &str) -> HandlerResult {
     Ok(([(ALLOW, allowed.join(",").replace("GET", "GET,HEAD"))], problem).into_response())
 }
 
-/// Whether a path is of this form, in which `{bucket}` stands for one segment and `{*key}` for all the rest. Neither may be empty.
+/// Returns true if `path` matches the template `template`, in which `{bucket}` matches one segment and
+/// `{*key}` the rest of the path. Neither may be empty.
 fn path_matches(template: &str, path: &str) -> bool {
     const BUCKETS: &str = "/v1/buckets/";
     let Some(template) = template.strip_prefix(BUCKETS).and_then(|it| it.strip_prefix("{bucket}/")) else {

@@ -1,4 +1,5 @@
-//! Listens, and serves connections until it is stopped. Refuses to speak without TLS and tokens anywhere but on loopback.
+//! The HTTP server: binds a port and accepts connections until it is stopped. TLS and tokens are required on
+//! every address except loopback.
 
 use std::collections::BTreeMap;
 use std::io;
@@ -25,15 +26,15 @@ use crate::problem::{Code, Problem};
 use crate::tls::Certificate;
 use crate::token::BearerTokenKey;
 
-/// Requests under way get this long for their answers.
+/// How long shutdown waits for requests in flight.
 const STOP_TIMEOUT: Duration = Duration::from_secs(3);
-/// After the system has refused a connection, as for want of files.
+/// The delay after `accept` fails, for example for lack of file descriptors.
 const ACCEPT_RETRY_DELAY: Duration = Duration::from_millis(100);
 
-/// What a gateway stands on.
+/// The configuration of a gateway.
 #[derive(Debug)]
 pub struct GatewaySettings {
-    /// Whom it asks.
+    /// The client through which the gateway reaches the cluster.
     pub client: Client,
     /// The client for register buckets. It should send each register's operations to the same replica as other clients do,
     /// because proposers on several nodes keep aborting each other's rounds.
@@ -41,15 +42,16 @@ pub struct GatewaySettings {
     /// Names in the `Host` header that are served without a token on a listener without TLS, besides loopback addresses and
     /// `localhost`. They are compared without regard to case or port.
     pub allowed_hosts: Vec<String>,
-    /// Whether `client` is one member alone, whose metrics it is to serve with its own.
+    /// Whether the gateway runs inside a node, to which `client` is connected. It then serves that node's
+    /// metrics with its own.
     pub is_embedded: bool,
-    /// Checks tokens, until [`Gateway::set_tokens`].
+    /// The key that verifies bearer tokens, until [`Gateway::set_tokens`] replaces it.
     pub tokens: BearerTokenKey,
-    /// The time since 1970, by which they expire.
+    /// Returns the wall-clock time since the Unix epoch, which is used to check token expiry.
     pub now: fn() -> Duration,
 }
 
-/// A port that is taken and not yet served.
+/// A bound port that is not yet being served.
 #[derive(Debug)]
 pub struct GatewayListener {
     socket: TcpListener,
@@ -57,30 +59,30 @@ pub struct GatewayListener {
     tls: Option<Certificate>,
 }
 
-/// A gateway cannot listen. Nothing was started.
+/// An error in binding the gateway's port or loading its certificate.
 #[derive(Debug, thiserror::Error)]
 pub enum BindError {
-    /// Anybody who reaches the address could read and write all keys.
+    /// The address is not loopback and TLS is off, so anyone who can reach it could read and write all keys.
     #[error(
         "other machines can reach {0}, so HTTP there needs TLS and tokens: give --http-cert and --http-key, or use 127.0.0.1"
     )]
     NeedsTls(SocketAddr),
-    /// A file holds no certificate, or no key.
+    /// A PEM file cannot be read, or contains no certificate or key.
     #[error("cannot read {} as PEM: {}", .0.display(), .1)]
     Pem(PathBuf, #[source] pem::Error),
-    /// The two do not belong together, or are of a kind that is not supported.
+    /// The certificate and the key do not match, or are of an unsupported type.
     #[error("the certificate and the key cannot be used: {0}")]
     Tls(#[from] rustls::Error),
-    /// The system does not give the address.
+    /// The operating system cannot bind the address.
     #[error("cannot listen on {0} for HTTP: {1}")]
     Socket(SocketAddr, #[source] io::Error),
 }
 
-/// A gateway that runs. Dropping it leaves it running.
+/// A handle to a running gateway. Dropping it does not stop the gateway.
 #[derive(Debug)]
 pub struct Gateway(Arc<GatewayState>);
 
-/// What all connections have in common.
+/// The state that all connections share.
 #[derive(Debug)]
 pub(crate) struct GatewayState {
     pub(crate) settings: GatewaySettings,
@@ -88,20 +90,24 @@ pub(crate) struct GatewayState {
     pub(crate) tokens: Mutex<BearerTokenKey>,
     pub(crate) certificate: Mutex<Option<Certificate>>,
     pub(crate) connections: Arc<QuotaPool>,
-    /// For bodies, in bytes.
+    /// The memory quota for bodies, in bytes.
     pub(crate) memory: Arc<QuotaPool>,
     pub(crate) metrics: GatewayMetrics,
-    /// No bucket goes, and none changes its kind.
+    /// A cache of bucket kinds. It is never invalidated, because buckets are never deleted and never change
+    /// their kind.
     kinds: Mutex<BTreeMap<String, BucketKind>>,
     pub(crate) stop: CancellationToken,
     tasks: TaskTracker,
 }
 
 impl GatewayListener {
-    /// Takes a port. `tls` names the PEM files of a certificate chain and its key; with them every request needs a token.
+    /// Binds `address`. `tls` gives the paths of the PEM files of a certificate chain and its key. With TLS,
+    /// requests need a bearer token.
     ///
     /// # Errors
-    /// See [`BindError`].
+    /// - [`BindError::NeedsTls`]: `tls` is `None` and `address` is not a loopback address.
+    /// - [`BindError::Pem`] or [`BindError::Tls`]: the certificate or the key cannot be loaded.
+    /// - [`BindError::Socket`]: the address cannot be bound.
     pub async fn bind(address: SocketAddr, tls: Option<(&Path, &Path)>) -> Result<Self, BindError> {
         if tls.is_none() && !address.ip().is_loopback() {
             return Err(BindError::NeedsTls(address));
@@ -111,12 +117,12 @@ impl GatewayListener {
         Ok(Self { address: socket.local_addr().unwrap_or(address), socket, tls })
     }
 
-    /// Where it is asked, with the port that the system chose.
+    /// Returns the gateway's base URL, with the port that was actually bound.
     pub fn url(&self) -> String {
         format!("{}://{}", if self.tls.is_some() { "https" } else { "http" }, self.address)
     }
 
-    /// Begins to serve, on the ambient tokio runtime.
+    /// Starts serving on the current tokio runtime.
     pub fn serve(mut self, settings: GatewaySettings) -> Gateway {
         let gateway = GatewayState::new(settings, self.tls.is_some());
         *gateway.certificate.lock() = self.tls.take();
@@ -158,20 +164,20 @@ impl GatewayListener {
 }
 
 impl Gateway {
-    /// Checks tokens with another key from now on.
+    /// Replaces the key that verifies bearer tokens.
     pub fn set_tokens(&self, tokens: BearerTokenKey) {
         *self.0.tokens.lock() = tokens;
     }
 
-    /// Shows new connections the certificate that its files hold now, if it has any.
+    /// Reloads the certificate and its key from their files, for new connections. Does nothing without TLS.
     ///
     /// # Errors
-    /// [`BindError`]; it goes on with the one it had.
+    /// [`BindError`] if the files cannot be loaded. The gateway then keeps its previous certificate.
     pub fn reload_certificate(&self) -> Result<(), BindError> {
         self.0.certificate.lock().as_mut().map_or(Ok(()), Certificate::reload)
     }
 
-    /// Takes no more connections, and waits a few seconds at most for the requests under way.
+    /// Stops accepting connections, and waits up to 3 s for the requests in flight.
     pub async fn stop(self) {
         self.0.stop.cancel();
         self.0.tasks.close();

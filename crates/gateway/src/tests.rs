@@ -1,4 +1,4 @@
-//! Who may ask what, and what a client may take: whole connections in memory, on a clock that is paused.
+//! Tests of authorization and resource limits, over in-memory connections and with a paused clock.
 
 use std::net::IpAddr;
 use std::sync::Arc;
@@ -24,8 +24,8 @@ use crate::routes::ROUTES;
 use crate::server::GatewayState;
 use crate::{BearerTokenKey, GatewaySettings, TokenGrant};
 
-/// A member with the buckets `b` and `r` whose replicas never answer in time, but for the key `large`. For `never` it does not
-/// answer itself.
+/// A fake node with the buckets `b` and `r`. Its requests time out, with three exceptions: a get of `large`
+/// succeeds, a get of `never` gets no response, and the register `down` is unavailable.
 #[derive(Debug)]
 struct FakeNode;
 
@@ -83,7 +83,7 @@ fn gateway(needs_token: bool) -> Arc<GatewayState> {
     )
 }
 
-/// A connection from a host over which `sent` has gone, and the task that serves it.
+/// Opens a connection from `host` and writes `sent`. Returns the client's stream and the task that serves it.
 async fn connect(gateway: &Arc<GatewayState>, host: u8, sent: &str) -> (DuplexStream, JoinHandle<()>) {
     let ((mut client_end, server_end), gateway) = (duplex(1024), gateway.clone());
     let server_task =
@@ -120,7 +120,8 @@ async fn every_route_enforces_its_access_rule() {
         };
         format!("Authorization: Bearer {}", token_key(secret).sign(&grant))
     };
-    // With TLS or not, the header; then reading a key, changing one, and asking about the cluster.
+    // Columns: whether TLS is on, the header, and the expected statuses of a read, a write and a cluster
+    // request.
     let table = [
         (true, "Host: localhost".to_owned(), [401, 401, 401]),
         (true, "Authorization: Bearer nonsense".to_owned(), [401, 401, 401]),
@@ -237,7 +238,7 @@ async fn one_client_gets_at_most_half_of_the_body_memory() {
     assert_eq!(gateway.memory.in_use(), 0);
 }
 
-/// A connection of HTTP/2 from a host, and the task that serves it.
+/// Opens an HTTP/2 connection from `host`. Returns its request sender and the task that serves it.
 async fn connect_http2(gateway: &Arc<GatewayState>, host: u8) -> (SendRequest<Bytes>, JoinHandle<()>) {
     let (stream, server_task) = connect(gateway, host, "").await;
     let (requests, driver) = h2::client::handshake(stream).await.unwrap();

@@ -1,4 +1,4 @@
-//! The certificate that a gateway shows, and the files that it is read from.
+//! The gateway's TLS certificate, and the files that it is loaded from.
 
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -15,12 +15,12 @@ use crate::BindError;
 pub(crate) struct Certificate {
     files: (PathBuf, PathBuf),
     pub(crate) config: Arc<ServerConfig>,
-    /// When it ends, in seconds since 1970.
+    /// The expiry time, in seconds since the Unix epoch.
     pub(crate) expires_secs: Option<u64>,
 }
 
 impl Certificate {
-    /// From the PEM files of a chain and its key.
+    /// Loads a certificate chain and its key from PEM files.
     pub(crate) fn load(chain: &Path, key: &Path) -> Result<Self, BindError> {
         let files = (chain.to_owned(), key.to_owned());
         let certificates = CertificateDer::pem_file_iter(chain).and_then(Iterator::collect);
@@ -34,14 +34,15 @@ impl Certificate {
         Ok(Self { files, expires_secs: expires, config: Arc::new(config) })
     }
 
-    /// Takes what the files hold now; stays as it is if that cannot be used.
+    /// Loads the files again. On failure, the current certificate is kept.
     pub(crate) fn reload(&mut self) -> Result<(), BindError> {
         *self = Self::load(&self.files.0, &self.files.1)?;
         Ok(())
     }
 }
 
-/// RFC 5280 section 4.1: of what is signed, the third sequence is the validity.
+/// Returns a certificate's expiry time. In RFC 5280, section 4.1, the validity is the third sequence of
+/// `tbsCertificate`.
 fn not_after(certificate: &[u8]) -> Option<u64> {
     let parts = |der: &[u8]| {
         yasna::parse_der(der, |reader| {

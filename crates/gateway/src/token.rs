@@ -1,5 +1,6 @@
-//! Bearer tokens: what the holder may do, signed with a key that is derived from the cluster's secret. Nothing is stored, so every
-//! gateway of the cluster takes a token, and none can take it back before it expires.
+//! Bearer tokens: a set of permissions, signed with a key that is derived from the cluster secret. Tokens are
+//! not stored, so every gateway of the cluster accepts them, and they cannot be revoked individually before
+//! they expire.
 
 use base64::Engine as _;
 use base64::engine::general_purpose::URL_SAFE_NO_PAD;
@@ -7,26 +8,28 @@ use chinwag_client::ClusterSecret;
 use ring::hmac;
 use serde::{Deserialize, Serialize};
 
-/// What every token begins with, so that scanners for leaked secrets can know one.
+/// The prefix of every token, by which secret scanners can recognise one.
 const PREFIX: &str = "chinwag-token-1.";
 
-/// What the holder of a token may do.
+/// The permissions that a bearer token grants.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct TokenGrant {
-    /// Until when, in seconds since 1970.
+    /// The expiry time, in seconds since the Unix epoch.
     pub expires_secs: u64,
-    /// Whether it may change nothing.
+    /// Whether the token forbids writes.
     pub is_read_only: bool,
-    /// The only buckets that it may use. If there are none it may use all, and see how the cluster stands.
+    /// The buckets that the token is restricted to. If empty, the token gives access to all buckets and to
+    /// the cluster's status.
     pub buckets: Vec<String>,
 }
 
-/// Makes and checks the tokens of one cluster, with HMAC-SHA256.
+/// Signs and verifies the bearer tokens of one cluster, with HMAC-SHA256.
 #[derive(Debug, Clone)]
 pub struct BearerTokenKey(Vec<hmac::Key>);
 
 impl BearerTokenKey {
-    /// Of the cluster with this secret. While that is changed, tokens of the old one and the new one are taken.
+    /// Derives the key from the cluster secret. During a secret rotation, tokens of both the old and the new
+    /// secret are accepted.
     pub fn new(secret: &ClusterSecret) -> Self {
         Self(
             secret
@@ -36,14 +39,16 @@ impl BearerTokenKey {
         )
     }
 
-    /// The token for a grant. Its holder can read what it grants, and learns nothing of the secret.
+    /// Returns a token for `grant`. The token's holder can read the grant, but learns nothing about the
+    /// secret.
     pub fn sign(&self, grant: &TokenGrant) -> String {
         let mut bytes = postcard::to_stdvec(grant).expect("plain values always serialize");
         bytes.extend_from_slice(hmac::sign(&self.0[0], &bytes).as_ref());
         format!("{PREFIX}{}", URL_SAFE_NO_PAD.encode(bytes))
     }
 
-    /// What a token grants, or has granted; `None` unless it was signed with this key. Compares in constant time.
+    /// Returns the token's grant if it was signed with this key, without checking its expiry. The comparison
+    /// takes constant time.
     pub(crate) fn verify(&self, token: &str) -> Option<TokenGrant> {
         let bytes = URL_SAFE_NO_PAD.decode(token.strip_prefix(PREFIX)?).ok()?;
         let (grant, tag) = bytes.split_last_chunk::<32>()?;

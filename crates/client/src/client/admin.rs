@@ -1,4 +1,4 @@
-//! An operator's requests. Each can be repeated after any error: what is so already is passed over.
+//! Administrative requests. All are idempotent, so they can be retried after any error.
 
 use std::time::Duration;
 
@@ -7,30 +7,37 @@ use chinwag_protocol::wire::{Request, Response};
 
 use super::{Client, RequestError, unexpected_response};
 
-/// Longer than a member tries to have something decided.
+/// Longer than the time that a node spends on trying to commit a reconfiguration.
 const RECONFIGURATION_TIMEOUT: Duration = Duration::from_secs(30);
 
 impl Client {
-    /// How the cluster stands: the coordinator asks all members.
+    /// Returns the cluster's status, which the contact node collects from all members.
     ///
     /// # Errors
-    /// [`RequestError`]; nothing was changed.
+    /// [`RequestError`] if no node responds within the client's timeout (5 s by default). Nothing was
+    /// changed.
     pub async fn status(&self) -> Result<ClusterStatus, RequestError> {
         self.request_status(Request::Status, self.timeout).await
     }
 
-    /// Whether the coordinator is admitted, and sure that it has the newest ring. It asks nobody for this.
+    /// Checks that the contact node has joined the cluster and has confirmed that its configuration is
+    /// current. The node does not contact its peers for this check.
     ///
     /// # Errors
-    /// [`RequestError`] says why not.
+    /// [`RequestError::Unavailable`] with the reason if the node is not ready, or another [`RequestError`] if
+    /// no node responds within the client's timeout (5 s by default).
     pub async fn ready(&self) -> Result<(), RequestError> {
         self.send(Request::Ready, self.timeout).await.map(drop)
     }
 
-    /// Has the cluster decide who comes and goes. Partitions move afterwards, as [`status`](Self::status) shows.
+    /// Joins, decommissions or removes members in one reconfiguration, and returns the rebalance plan. The
+    /// partitions move afterwards; [`status`](Self::status) shows the progress. The timeout is 30 s, whatever
+    /// the client's timeout is.
     ///
     /// # Errors
-    /// [`RequestError::Invalid`] says why it cannot be; `Unavailable`, that no majority of the voters answers.
+    /// - [`RequestError::Invalid`]: the change is not possible; the message gives the reason.
+    /// - [`RequestError::Unavailable`]: no majority of the voters is reachable.
+    /// - [`RequestError::Unknown`]: the voters did not decide in time, and may still do so. A retry is safe.
     pub async fn change_ring(&self, change: RingChange) -> Result<RebalancePlan, RequestError> {
         match self.send(Request::ChangeRing(change), RECONFIGURATION_TIMEOUT).await? {
             Response::Plan(plan) => Ok(plan),
@@ -38,20 +45,27 @@ impl Client {
         }
     }
 
-    /// Makes the coordinator the only voter, or with `dry_run` finds out whether it would. What only the lost voters knew to
-    /// be decided is forgotten.
+    /// Makes the contact node the only voter, to recover from the loss of a majority of the voters.
+    /// Reconfigurations that only the lost voters knew of are discarded. With `dry_run`, only checks that
+    /// recovery is possible. The timeout is 30 s, whatever the client's timeout is.
     ///
     /// # Errors
-    /// [`RequestError::Invalid`] while a majority of the voters answers, or if the coordinator is not a member.
+    /// [`RequestError::Invalid`] if a majority of the voters is reachable or the node is not a member, or
+    /// another [`RequestError`] if the node fails or does not respond in time.
     pub async fn recover(&self, dry_run: bool) -> Result<ClusterStatus, RequestError> {
         self.request_status(Request::Recover { dry_run }, RECONFIGURATION_TIMEOUT).await
     }
 
-    /// Lets the registers that have lost too many copies go on from the newest that is left, or with `dry_run` only finds them. Returns
-    /// their partitions. Acknowledged writes to these may be undone. Their versions are raised above all that were issued.
+    /// Recovers the registers that have lost too many replicas, from the newest surviving state, and returns
+    /// their partitions. With `dry_run`, only finds the partitions. The timeout is 30 s, whatever the
+    /// client's timeout is.
+    ///
+    /// Acknowledged writes to these registers may be rolled back. Their versions are raised above all
+    /// versions that were issued before.
     ///
     /// # Errors
-    /// [`RequestError`]; ask again.
+    /// [`RequestError::Unknown`] if a replica does not respond, or another [`RequestError`] if the contact
+    /// node does not. Some registers may have been recovered; a retry is safe.
     pub async fn salvage_registers(&self, dry_run: bool) -> Result<Vec<u16>, RequestError> {
         match self.send(Request::Salvage { dry_run }, RECONFIGURATION_TIMEOUT).await? {
             Response::Salvage(partitions) => Ok(partitions),
@@ -59,26 +73,32 @@ impl Client {
         }
     }
 
-    /// All buckets, in name order.
+    /// Returns the settings of all buckets, sorted by name.
     ///
     /// # Errors
-    /// [`RequestError`]; nothing was changed.
+    /// [`RequestError`] if no node serves the request within the client's timeout (5 s by default). Nothing
+    /// was changed.
     pub async fn buckets(&self) -> Result<Vec<BucketSettings>, RequestError> {
         self.request_buckets(Request::Buckets, self.timeout).await
     }
 
-    /// Makes a bucket; returns all of them.
+    /// Creates a bucket, and returns the settings of all buckets. Settings that are `None` get their
+    /// defaults. Succeeds if the bucket already exists with the same settings. The timeout is 30 s, whatever
+    /// the client's timeout is.
     ///
     /// # Errors
-    /// As [`change_ring`](Self::change_ring); `Invalid` too if it is there with other settings.
+    /// [`RequestError::Invalid`] if a setting is invalid or the bucket exists with other settings. The other
+    /// errors are those of [`change_ring`](Self::change_ring).
     pub async fn create_bucket(&self, bucket: BucketSettings) -> Result<Vec<BucketSettings>, RequestError> {
         self.request_buckets(Request::CreateBucket(bucket), RECONFIGURATION_TIMEOUT).await
     }
 
-    /// Changes the limits of a bucket; returns all of them.
+    /// Changes the limits of a bucket, and returns the settings of all buckets. Settings that are `None` stay
+    /// as they are. The timeout is 30 s, whatever the client's timeout is.
     ///
     /// # Errors
-    /// As [`change_ring`](Self::change_ring); `Invalid` too if there is no such bucket.
+    /// [`RequestError::Invalid`] if a setting is invalid or the bucket does not exist. The other errors are
+    /// those of [`change_ring`](Self::change_ring).
     pub async fn set_bucket(&self, bucket: BucketSettings) -> Result<Vec<BucketSettings>, RequestError> {
         self.request_buckets(Request::SetBucket(bucket), RECONFIGURATION_TIMEOUT).await
     }

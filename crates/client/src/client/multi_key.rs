@@ -1,4 +1,4 @@
-//! Many keys at once: batches, and pages of a listing. None of them is atomic.
+//! Multi-key requests: batches and paginated listings. None of them is atomic.
 
 use std::future::IntoFuture;
 
@@ -12,10 +12,10 @@ use super::request::ResponseFuture;
 use super::{Client, GetResult, PutResult, RequestError, to_timeout_ms, unexpected_response};
 use crate::Context;
 
-/// Most requests of a batch that are under way. Those for one member travel together.
+/// The maximum number of a batch's requests in flight. Requests to the same node share packets.
 const BATCH_CONCURRENCY: usize = 32;
 
-/// A listing in preparation; await it for one page.
+/// A builder for one page of a key listing, from [`Client::list`]. Await it to send the request.
 #[derive(Debug)]
 #[must_use = "a request is sent when it is awaited"]
 pub struct List<'a> {
@@ -23,32 +23,37 @@ pub struct List<'a> {
     request: ListRequest,
 }
 
-/// Keys that have a value, in the order of their bytes.
+/// One page of a listing: keys that have a value, in byte order.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct KeyPage {
-    /// Fewer than were asked for, or none, do not mean that the listing has ended.
+    /// The keys. A short or empty page does not mean that the listing has ended.
     pub keys: Vec<Bytes>,
-    /// What to give [`List::after`] for the next page; `None` at the end.
+    /// The key to pass to [`List::after`] for the next page; `None` on the last page.
     pub next: Option<Bytes>,
-    /// Why keys may be missing, or be there although they were deleted. `None` if enough owners of every partition answered.
+    /// The reason why the page may lack keys or include deleted ones. `None` if enough replicas of every
+    /// partition responded.
     pub incomplete: Option<String>,
 }
 
-/// A key of any kind of bucket, and what it holds.
+/// A key and its values, in a bucket of any kind.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct KeyEntry {
     /// The key.
     pub key: Bytes,
-    /// None if it is absent, several if it has siblings.
+    /// The values: none if the key is absent, several if it has siblings.
     pub values: Vec<Bytes>,
-    /// In a bucket of siblings: a put with it replaces the values.
+    /// The causal context, in a siblings bucket. A put with this context replaces the values.
     pub context: Option<Context>,
-    /// Of a register that has a value.
+    /// The version, if the key is a register that has a value.
     pub version: Option<RegisterVersion>,
 }
 
 impl Client {
-    /// Gets keys side by side. Each succeeds or fails for itself; the results are in the order of the keys.
+    /// Reads `keys` concurrently, up to 32 at a time, and returns the results in the order of the keys. Each
+    /// get uses the client's consistency level and timeout (by default a quorum and 5 s).
+    ///
+    /// # Errors
+    /// Each get succeeds or fails on its own, with the errors of [`Client::get`].
     pub async fn get_many<K: Into<Bytes>>(
         &self,
         keys: impl IntoIterator<Item = K>,
@@ -57,7 +62,12 @@ impl Client {
         stream::iter(gets).buffered(BATCH_CONCURRENCY).collect().await
     }
 
-    /// Puts values side by side, each given as key, value and what it replaces. Each succeeds or fails for itself.
+    /// Writes values concurrently, up to 32 at a time, and returns the results in the order of `puts`. Each
+    /// item is a key, a value and an optional causal context. Each put uses the client's consistency level
+    /// and timeout (by default a quorum and 5 s).
+    ///
+    /// # Errors
+    /// Each put succeeds or fails on its own, with the errors of [`Client::put`].
     pub async fn put_many<K: Into<Bytes>, V: Into<Bytes>>(
         &self,
         puts: impl IntoIterator<Item = (K, V, Option<Context>)>,
@@ -68,9 +78,21 @@ impl Client {
         stream::iter(Vec::from_iter(puts.into_iter().map(put))).buffered(BATCH_CONCURRENCY).collect().await
     }
 
-    /// The keys that begin with `prefix`. All owners are asked; the client's [consistency](Self::consistency) says how many of each
-    /// partition must answer for a page to be complete.
+    /// Lists one page of the keys that begin with `prefix`, in byte order.
     ///
+    /// Returns a builder: set options, then `.await` it. By default the page starts at the first key and has
+    /// up to 1,000 keys. The coordinator queries all replicas. The client's [consistency
+    /// level](Self::consistency) (by default a quorum) sets how many replicas of each partition must respond
+    /// within the client's timeout (by default 5 s). If fewer respond, the request still succeeds and the
+    /// page is marked as incomplete.
+    ///
+    /// # Errors
+    /// - [`RequestError::Invalid`]: the bucket does not exist, the limit is not from 1 to 1,000, the
+    ///   consistency level exceeds the replication factor, or a prefix was given in a cluster with integer
+    ///   keys.
+    /// - Another [`RequestError`]: no node served the request in time. A retry is safe.
+    ///
+    /// # Examples
     /// ```no_run
     /// # async fn example(client: chinwag_client::Client) -> Result<(), chinwag_client::RequestError> {
     /// let mut next = Some(Default::default());
@@ -103,7 +125,8 @@ impl Client {
         }
     }
 
-    /// Reads keys from their owners, a few ahead of whoever takes them. A fallback would say that a key is absent.
+    /// Reads `keys` in order, with read-ahead. Counts only primaries, because a fallback would report a key
+    /// as absent.
     pub(super) fn read_entries(
         &self,
         keys: Vec<Bytes>,
@@ -122,7 +145,7 @@ impl Client {
 }
 
 impl KeyEntry {
-    /// What a get of `key` has found.
+    /// Creates an entry from the result of a get of `key`.
     pub fn from_get(key: Bytes, GetResult { siblings, context, .. }: GetResult) -> Self {
         Self {
             key,
@@ -134,19 +157,19 @@ impl KeyEntry {
 }
 
 impl List<'_> {
-    /// Begins after this key, which need not be there.
+    /// Starts the page after `key`, which need not exist. By default the page starts at the first key.
     pub fn after(mut self, key: impl Into<Bytes>) -> Self {
         self.request.after = key.into();
         self
     }
 
-    /// Most keys of the page, from 1 to 1,000, which is the default.
+    /// Sets the maximum number of keys in the page, from 1 to 1,000. The default is 1,000.
     pub fn limit(mut self, limit: usize) -> Self {
         self.request.limit = limit;
         self
     }
 
-    /// The keys that any owner holds.
+    /// Returns the keys for which any replica has a value, including keys on which the replicas disagree.
     pub(super) async fn candidates(self) -> Result<ListResponse, RequestError> {
         match self.client.send(Request::List(self.request), self.client.timeout).await? {
             Response::List(listed) => Ok(listed),

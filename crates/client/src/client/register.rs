@@ -1,5 +1,5 @@
-//! Operations on linearizable registers. Each is sent to one member after the other, under one id, until a majority has decided
-//! it or its time is over.
+//! Operations on linearizable registers. The client sends an operation to one node after another, under the
+//! same id, until a majority of the replicas has decided it or the timeout expires.
 
 use std::future::IntoFuture;
 use std::pin::Pin;
@@ -23,40 +23,43 @@ use super::{
 use crate::connections::NodeConnection;
 use crate::ids::IssuedId;
 
-/// How long a member may try before another is asked; longer by half of the time that has passed.
+/// The timeout of one attempt if there is another node to try. Half of the operation's elapsed time is added
+/// to it.
 const ATTEMPT_TIMEOUT: Duration = Duration::from_millis(750);
-/// So many attempts follow each other at once; the rest after a pause.
+/// The number of attempts that are made without a delay between them.
 const IMMEDIATE_ATTEMPTS: usize = 3;
 const RETRY_DELAY: Duration = Duration::from_millis(50);
-/// How far the clocks of two nodes may differ. An earlier attempt is taken to be older by this much.
+/// The maximum clock skew between two nodes. It is added to the age of an earlier attempt.
 const CLOCK_SKEW_MAX: Duration = Duration::from_secs(1);
 const FORGOTTEN_MESSAGE: &str =
     "it will not be applied from now on, and the register no longer remembers whether it was";
 
-/// A change of a register is not known to be applied.
+/// The error of a register write, compare-and-set or delete.
 #[derive(Debug, thiserror::Error)]
 pub enum RegisterError {
-    /// The register held something else than was expected. Nothing was changed.
+    /// The register did not meet the expectation. Nothing was changed.
     #[error("the register holds something else than was expected")]
     Mismatch {
-        /// What it held.
+        /// The register's value and version; `None` if it had no value.
         current: Option<VersionedValue>,
     },
-    /// It was not applied and never will be. A new change is safe; the reason tells whether it is worth a try.
+    /// The change was not applied and never will be, so a new change is safe. The inner error tells whether
+    /// one can succeed.
     #[error("not applied: {0}")]
     NotApplied(RequestError),
-    /// It may have been applied, or may be yet: no majority could be asked in time. [Repeat](RegisterChange::repeating) it or
-    /// [resolve](Client::resolve) it.
+    /// The change may have been applied, or may still be: no majority responded in time.
+    /// [Repeat](RegisterChange::repeating) it or [resolve](Client::resolve) it.
     #[error("outcome unknown: {reason}")]
     Unknown {
-        /// Of the change.
+        /// The operation id of the change.
         id: OperationId,
-        /// For a person.
+        /// A human-readable cause.
         reason: String,
     },
 }
 
-/// A write, compare-and-set or delete in preparation; await it for the register's new version.
+/// A builder for a register write, compare-and-set or delete. Await it to send the change and get the
+/// register's new version.
 #[derive(Debug)]
 #[must_use = "a request is sent when it is awaited"]
 pub struct RegisterChange<'a> {
@@ -79,46 +82,76 @@ enum ChangeIdentity {
     Keyed { key: u64, age: Option<Duration> },
 }
 
-/// The attempts at one operation.
+/// The retry state of one register operation.
 struct RegisterAttempts<'a> {
     client: &'a Client,
     key: Bytes,
     session: Option<&'a mut WireSessionToken>,
     started_at: Instant,
-    /// Whether any that failed may have changed something.
+    /// Whether a failed attempt may have changed the register.
     may_be_applied: bool,
 }
 
 impl Client {
-    /// What a register holds: the latest write, whoever made it and whichever member is asked. `None` if it holds nothing.
+    /// Reads the register `key`, and returns its value and version, or `None` if it has no value.
+    ///
+    /// The read is linearizable: it returns the latest write, whichever node serves it. It always needs a
+    /// majority of the replicas, whatever the client's consistency level is. Transient failures are retried
+    /// until the client's timeout (5 s by default) expires.
     ///
     /// # Errors
-    /// [`RequestError::WrongKind`] unless the bucket is of kind `register`; `Unavailable` without a majority of the key's owners.
+    /// - [`RequestError::WrongKind`]: the bucket is not of kind `register`.
+    /// - [`RequestError::Invalid`]: the bucket does not exist, or the key is invalid.
+    /// - [`RequestError::Connect`], [`RequestError::Unavailable`] or [`RequestError::Unknown`]: no majority
+    ///   of the replicas responded before the timeout. A retry is safe.
     pub async fn read(&self, key: impl Into<Bytes>) -> Result<Option<VersionedValue>, RequestError> {
         self.read_in_session(key.into(), None).await
     }
 
-    /// Writes a register, whatever it holds.
+    /// Writes `value` to the register `key`, by default unconditionally.
+    ///
+    /// Returns a builder: `.await` it to get the new version. The write needs a majority of the replicas.
+    /// Transient failures are retried until the client's timeout (5 s by default) expires, and the write is
+    /// applied at most once.
+    ///
+    /// # Errors
+    /// - [`RegisterError::NotApplied`]: the write had no effect, for example because the bucket is not of
+    ///   kind `register`, the value is too large, or no majority is reachable.
+    /// - [`RegisterError::Unknown`]: the write may have been applied.
+    /// - [`RegisterError::Mismatch`]: the register does not meet a condition that
+    ///   [`RegisterChange::expecting`] set.
     pub fn write(&self, key: impl Into<Bytes>, value: impl Into<Bytes>) -> RegisterChange<'_> {
         RegisterChange { value: Some(value.into()), ..self.delete_register(key) }
     }
 
-    /// Compare-and-set: writes a register if it holds what is expected.
+    /// Compare-and-set: writes `value` to the register `key` if the register meets `expect`.
     ///
+    /// Returns a builder: `.await` it to get the new version. The change needs a majority of the replicas.
+    /// Transient failures are retried until the client's timeout (5 s by default) expires, and the change is
+    /// applied at most once.
+    ///
+    /// # Errors
+    /// - [`RegisterError::Mismatch`]: the register does not meet `expect`. Nothing was changed, and the error
+    ///   contains the current value.
+    /// - [`RegisterError::NotApplied`]: the change had no effect, for example because the bucket is not of
+    ///   kind `register`, the value is too large, or no majority is reachable.
+    /// - [`RegisterError::Unknown`]: the change may have been applied.
+    ///
+    /// # Examples
     /// ```no_run
     /// # use chinwag_client::{Client, Expect, RegisterError};
     /// # async fn example(client: Client) -> Result<(), Box<dyn std::error::Error>> {
     /// // A counter that loses no increment.
     /// let counters = client.bucket("counters");
-    /// let mut held = counters.read("visits").await?;
+    /// let mut latest = counters.read("visits").await?;
     /// loop {
-    ///     let (expect, count) = match &held {
-    ///         Some(it) => (Expectation::Version(it.version), str::from_utf8(&it.value)?.parse()?),
+    ///     let (expect, count) = match &latest {
+    ///         Some(counter) => (Expectation::Version(counter.version), str::from_utf8(&counter.value)?.parse()?),
     ///         None => (Expectation::Absent, 0_u64),
     ///     };
     ///     match counters.cas("visits", expect, (count + 1).to_string()).await {
     ///         Ok(_version) => return Ok(()),
-    ///         Err(RegisterError::Mismatch { current }) => held = current,
+    ///         Err(RegisterError::Mismatch { current }) => latest = current,
     ///         Err(error) => return Err(error.into()),
     ///     }
     /// }
@@ -133,7 +166,14 @@ impl Client {
         self.write(key, value).expecting(expect)
     }
 
-    /// Deletes a register. If it is written again, its versions go on above the earlier ones.
+    /// Deletes the register `key`, by default unconditionally. If the register is written again, its versions
+    /// continue above the earlier ones.
+    ///
+    /// Returns a builder: `.await` it to send the delete. Transient failures are retried until the client's
+    /// timeout (5 s by default) expires.
+    ///
+    /// # Errors
+    /// [`RegisterError`], in the same cases as [`Client::write`].
     pub fn delete_register(&self, key: impl Into<Bytes>) -> RegisterChange<'_> {
         RegisterChange {
             client: self,
@@ -145,11 +185,14 @@ impl Client {
         }
     }
 
-    /// Settles a change of `key` whose outcome was unknown: the version that it made, or `None` if it was not applied. Then it never
-    /// will be.
+    /// Determines the outcome of a change of `key` that failed with [`RegisterError::Unknown`].
+    ///
+    /// Returns the version that the change created, or `None` if the change was not applied. After `None`, it
+    /// never will be. Transient failures are retried until the client's timeout (5 s by default) expires.
     ///
     /// # Errors
-    /// As [`read`](Self::read); [`RequestError::Unknown`] if so much has happened to the register since that it does not remember.
+    /// The errors of [`read`](Self::read), and [`RequestError::Unknown`] if the register has changed so often
+    /// since then that it no longer remembers the outcome.
     pub async fn resolve(
         &self,
         key: impl Into<Bytes>,
@@ -176,20 +219,25 @@ impl Client {
 }
 
 impl<'a> RegisterChange<'a> {
-    /// Applies it only if the register holds this.
+    /// Applies the change only if the register meets `expect`. By default, writes and deletes are
+    /// unconditional.
     pub fn expecting(self, expect: Expectation) -> Self {
         Self { expect: Some(expect), ..self }
     }
 
-    /// Makes it the very change that ended as [`RegisterError::Unknown`] with this id: if that was applied its version is
-    /// returned, and otherwise it is carried out, once. Key, value and expectation must be the same.
+    /// Makes this change a retry of the one that failed with [`RegisterError::Unknown`] and this `id`. If
+    /// that change was applied, the result is its version; otherwise it is applied now, at most once. The
+    /// key, value and expectation must be the same as before.
+    ///
+    /// By default, a change gets a new id.
     pub fn repeating(self, id: OperationId) -> Self {
         Self { identity: ChangeIdentity::Repeated(id), ..self }
     }
 
-    /// Identifies the change by a key that the caller chose before its first attempt. Every attempt with that key, through any
-    /// client and node, gets the first attempt's result for as long as the register remembers it. The key must be random, or a
-    /// hash, and must never be used for another change of the register.
+    /// Identifies the change by a key that the caller chose before its first attempt. Every attempt with that
+    /// key, through any client and node, gets the first attempt's result for as long as the register
+    /// remembers it. The key must be random, or a hash, and must never be used for another change of the
+    /// register. By default, a change gets a new id instead.
     ///
     /// `age` is the time since the first attempt was sent, if the caller knows of one. With it, a change that the register may have
     /// forgotten ends as [`RegisterError::Unknown`]. Without it, such a change is carried out again, and
@@ -223,7 +271,7 @@ impl<'a> RegisterChange<'a> {
                     return Err(RegisterError::Mismatch { current });
                 }
                 (Err(error), false) => return Err(RegisterError::NotApplied(error)),
-                // This id is spent, and has changed nothing.
+                // This id can no longer be applied, and has had no effect.
                 (Ok(outcome @ RegisterOutcome::Cancelled), _)
                 | (Ok(outcome @ RegisterOutcome::Forgotten(_)), false) => {
                     if let RegisterOutcome::Forgotten(until_us) = outcome {
@@ -272,12 +320,13 @@ impl<'a> RegisterAttempts<'a> {
         self.client.timeout.saturating_sub(self.started_at.elapsed())
     }
 
-    /// Whether another attempt could do more than leave a doubt.
+    /// Returns true if enough time is left for another attempt to reach a definite outcome.
     fn has_time(&self) -> bool {
         self.time_left() > 2 * RETRY_DELAY
     }
 
-    /// Begins a series of attempts. Returns their id, their [`RegisterUpdate::acked_before_us`], and the client's claim on the id if it has one.
+    /// Starts a series of attempts. Returns their operation id, their [`RegisterUpdate::acked_before_us`],
+    /// and the id's guard if this client issued the id.
     async fn identify(
         &mut self,
         identity: ChangeIdentity,
@@ -339,7 +388,8 @@ impl<'a> RegisterAttempts<'a> {
         }
     }
 
-    /// Asks the key's owners and the contact in turn, for as long as there is hope. `request` is told the milliseconds that each has.
+    /// Tries the key's replicas and the contact node in turn, until one responds, an error is not retryable,
+    /// or the timeout expires. `request` builds the request from the attempt's timeout in milliseconds.
     async fn send_with_retries(
         &mut self,
         request: impl Fn(u32) -> Request,

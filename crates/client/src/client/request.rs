@@ -1,4 +1,4 @@
-//! Gets and puts: their options, and what they return.
+//! The builders of gets and puts, and their results.
 
 use std::future::IntoFuture;
 use std::pin::Pin;
@@ -16,7 +16,7 @@ use crate::context::Context;
 
 pub(super) type ResponseFuture<'a, T> = Pin<Box<dyn Future<Output = Result<T, RequestError>> + Send + 'a>>;
 
-/// A read in preparation; await it to send it.
+/// A builder for a read, from [`Client::get`]. Await it to send the request.
 #[derive(Debug)]
 #[must_use = "a request is sent when it is awaited"]
 pub struct Get<'a> {
@@ -29,7 +29,7 @@ pub struct Get<'a> {
     session: Option<&'a mut WireSessionToken>,
 }
 
-/// A write in preparation; await it to send it.
+/// A builder for a write, from [`Client::put`] or [`Client::delete`]. Await it to send the request.
 #[derive(Debug)]
 #[must_use = "a request is sent when it is awaited"]
 pub struct Put<'a> {
@@ -41,28 +41,29 @@ pub struct Put<'a> {
     session: Option<&'a mut WireSessionToken>,
 }
 
-/// What a get found.
+/// The result of a get.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct GetResult {
-    /// The concurrent values in a stable order; none if the key is absent, deleted or expired, more than one if it needs
-    /// reconciling.
+    /// The concurrent values, in a stable order. Empty if the key is absent, deleted or expired. If there are
+    /// several, the application should merge them.
     pub siblings: Vec<Sibling>,
-    /// Covers every sibling: a put with it replaces them all. Empty in a bucket in which the last writer wins.
+    /// The causal context, which covers every sibling: a put with it replaces them all. Empty in a
+    /// last-writer-wins bucket.
     pub context: Context,
-    /// The causal facts, if [`Get::include_metadata`] was asked for.
+    /// The causal metadata, if the request [asked for it](Get::include_metadata).
     pub metadata: Option<CausalMetadata>,
-    /// How long the coordinator waited for what the session depends on; `None` if it did not have to.
+    /// How long the coordinator waited for the session's dependencies; `None` if it did not wait.
     pub waited: Option<Duration>,
-    /// Whether other owners held more, if [`Get::staleness`] was asked for.
+    /// Whether other replicas had newer versions, if [`Get::staleness`] was set.
     pub staleness: Option<Staleness>,
 }
 
-/// One concurrent value.
+/// One of a key's concurrent values.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Sibling {
-    /// The version's identity, the same on every replica.
+    /// The dot that identifies this version on every replica.
     pub dot: WireDot,
-    /// The bytes that were put.
+    /// The value as it was written.
     pub value: Bytes,
 }
 
@@ -72,39 +73,47 @@ impl AsRef<[u8]> for Sibling {
     }
 }
 
-/// What a put left behind.
+/// The result of a put or a delete.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct PutResult {
-    /// The context supplied plus exactly this write. Empty in a bucket in which the last writer wins.
+    /// A causal context that covers the request's context and this write, and nothing else. Empty in a
+    /// last-writer-wins bucket.
     pub context: Context,
-    /// The new version's identity.
+    /// The dot of the new version.
     pub dot: WireDot,
-    /// Names of the replicas that had it when the answer was given, fallbacks included.
+    /// The names of the replicas, including fallbacks, that had stored the write when the coordinator
+    /// responded.
     pub replicas: Vec<String>,
 }
 
 macro_rules! request_options {
     ($request:ident) => {
         impl<'a> $request<'a> {
-            /// How many replicas must answer; as the [client](Client::consistency) has it unless said otherwise.
+            /// Sets how many replicas must respond. The default is the [client's level](Client::consistency),
+            /// initially a quorum.
             pub fn consistency(mut self, consistency: Consistency) -> Self {
                 self.options.consistency = consistency;
                 self
             }
 
-            /// Counts primaries only: no fallback may stand in for an unreachable replica.
+            /// If true, counts only primaries toward the quorum: no fallback is used in place of an
+            /// unreachable primary. The default is the [client's setting](Client::primaries), initially
+            /// false.
             pub fn primaries(mut self, primaries: bool) -> Self {
                 self.options.primaries = primaries;
                 self
             }
 
-            /// How long the coordinator may take, from 1 ms to 49 days; [`TIMEOUT_DEFAULT`](super::TIMEOUT_DEFAULT) unless said otherwise.
+            /// Sets how long the coordinator may take, clamped to the range from 1 ms to about 49 days. The
+            /// default is the [client's timeout](Client::with_timeout), initially 5 s.
             pub fn timeout(mut self, timeout: Duration) -> Self {
                 self.options.timeout_ms = to_timeout_ms(timeout);
                 self
             }
 
-            /// A number by which members that were handed a witness tell it of this request's messages, for measuring.
+            /// Sets a trace id. Nodes that have a request tracer report when this request's messages are
+            /// sent, served and answered. A traced request always goes to the contact node. By default,
+            /// requests are not traced.
             pub fn trace(mut self, number: u64) -> Self {
                 self.options.trace = Some(number);
                 self
@@ -136,26 +145,30 @@ impl<'a> Get<'a> {
         }
     }
 
-    /// In place of [`RequestError::DependencyLost`], has the cluster give up the lost writes and answer. From then on no
-    /// session waits for them, and none is told of them: this is an operator's decision.
+    /// If true, a read that would fail with [`RequestError::DependencyLost`] makes the cluster abandon the
+    /// lost writes and respond instead. From then on, no session waits for those writes or is told of their
+    /// loss, so this is an operator's decision. The default is false.
     pub fn accept_loss(mut self, accept_loss: bool) -> Self {
         self.accept_loss = accept_loss;
         self
     }
 
-    /// Asks the coordinator for what it holds itself, and nobody else.
+    /// If true, reads only the contact node's own store, without querying other replicas. The default is
+    /// false.
     pub fn local(mut self, local: bool) -> Self {
         self.local = local;
         self
     }
 
-    /// Asks whether the answer is stale. It is the same answer, and comes only once all owners have replied or the time is over.
+    /// If true, the result also reports whether it is stale. The values are the same, but the response is
+    /// delayed until all replicas have responded or the timeout expires. The default is false.
     pub fn staleness(mut self, staleness: bool) -> Self {
         self.options.staleness = staleness;
         self
     }
 
-    /// Asks for the causal facts behind the answer, for measuring.
+    /// If true, the result includes causal metadata, for measurements. Such a request always goes to the
+    /// contact node. The default is false.
     pub fn include_metadata(mut self, include_metadata: bool) -> Self {
         self.include_metadata = include_metadata;
         self
@@ -172,7 +185,8 @@ impl<'a> Put<'a> {
         Self { client, key, value, context, options: client.options(), session: None }
     }
 
-    /// What the writer has seen of the key: the siblings it covers are replaced.
+    /// Sets the causal context from an earlier get or put of this key. The write replaces the siblings that
+    /// the context covers. By default a put has no context, and replaces no sibling.
     pub fn context(mut self, context: Context) -> Self {
         self.context = Some(context);
         self
@@ -189,7 +203,8 @@ impl<'a> IntoFuture for Get<'a> {
             let needs_contact_node = self.local || self.include_metadata;
             let mut replicas =
                 if needs_contact_node { Vec::new() } else { self.client.replicas(&self.key, &self.options) };
-            // Any owner reads as well as the first, and requests that travel together cost less.
+            // Any replica can coordinate a read. Prefer one with queued requests, because batched requests
+            // cost less.
             if let Some(busy) = replicas.iter().position(|replica| replica.caller.queued() > 0) {
                 replicas[..=busy].rotate_right(1);
             }

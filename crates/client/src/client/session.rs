@@ -1,4 +1,5 @@
-//! Sessions: requests that follow one another, and the token that says so. Owns its text form; its meaning is the cluster's.
+//! Sessions and their tokens. This module defines a token's text form; only the cluster interprets its
+//! contents.
 
 use std::fmt;
 use std::str::FromStr;
@@ -12,13 +13,16 @@ use chinwag_protocol::session::{Guarantees, WireSessionToken};
 use super::{Client, Get, MergeError, Put, RegisterChange, RequestError, UpdateError};
 use crate::context::Context;
 
-/// Requests of which each knows of those before it, whichever members they go to.
+/// A sequence of requests with session guarantees (Terry et al., "Session Guarantees for Weakly Consistent
+/// Replicated Data", 1994), which hold whichever nodes serve the requests.
 ///
-/// A read meets the session's [`Guarantees`] or fails; it waits for what it depends on no longer than its timeout. Writes never
-/// wait. A request that fails leaves the session as it was, so a write of unknown outcome is no part of it.
+/// A read either meets the session's [`Guarantees`] or fails. It waits for its dependencies no longer than
+/// its timeout. Writes never wait for dependencies. A failed request leaves the session unchanged, so a write
+/// with an unknown outcome is not part of it.
 ///
-/// A session asks one thing at a time. Members keep nothing for it: open as many as you like.
+/// A session runs one request at a time. Nodes keep no state for a session, so any number can be open.
 ///
+/// # Examples
 /// ```no_run
 /// # use chinwag_client::{Client, Consistency, Guarantees};
 /// # async fn example(here: Client, there: Client) -> Result<(), Box<dyn std::error::Error>> {
@@ -38,50 +42,84 @@ pub struct Session {
     token: WireSessionToken,
 }
 
-/// All there is to a [`Session`]. Its text is safe in URLs, headers and files.
+/// The complete state of a [`Session`]. Its text form is safe in URLs, headers and files.
 ///
-/// It is sealed: the cluster refuses one that was altered or is another's. It grants no access, and holds no key or value.
+/// The token is sealed: the cluster rejects one that was altered or comes from another cluster. It grants no
+/// access, and contains no keys or values.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct SessionToken(WireSessionToken);
 
-/// The text is not a token. Nothing was sent.
+/// The error of parsing text that is not a session token.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 #[error("this is not a session's token")]
 pub struct SessionTokenError;
 
 impl Client {
-    /// A session that has seen nothing yet.
+    /// Starts a session that has no dependencies yet. Nothing is sent. The session uses this client's bucket,
+    /// consistency level and timeout.
+    ///
+    /// # Examples
+    /// ```no_run
+    /// # use chinwag_client::{Client, Consistency, Guarantees, RequestError};
+    /// # async fn example(client: Client) -> Result<(), RequestError> {
+    /// let mut session = client.consistency(Consistency::One).session(Guarantees::READ_YOUR_WRITES);
+    /// session.put("profile", "alice").await?;
+    /// assert!(!session.get("profile").await?.siblings.is_empty());
+    /// # Ok(())
+    /// # }
+    /// ```
     pub fn session(&self, guarantees: Guarantees) -> Session {
         self.resume(SessionToken(WireSessionToken { guarantees, sealed: Bytes::new() }))
     }
 
-    /// The session that `token` was taken from, as it was then. It may have been another process's, or about another
-    /// [bucket](Self::bucket): guarantees hold across them.
+    /// Resumes a session from `token`, with this client's bucket, consistency level and timeout. The token
+    /// may come from another process or another [bucket](Self::bucket): the guarantees hold across both.
+    /// Nothing is sent, so an invalid token is only rejected by the first request.
     pub fn resume(&self, SessionToken(token): SessionToken) -> Session {
         Session { client: self.clone(), token }
     }
 }
 
 impl Session {
-    /// As [`Client::get`]. Only owners count that have a complete copy.
+    /// Reads `key` in this session, with the options and defaults of [`Client::get`]. Only primaries that
+    /// have a complete copy of the partition count toward the quorum.
+    ///
+    /// # Errors
+    /// The errors of [`Client::get`], and:
+    /// - [`RequestError::DependencyNotMet`]: no replica had the session's dependencies in time. A retry is
+    ///   safe.
+    /// - [`RequestError::DependencyLost`]: the session depends on writes that are lost.
+    /// - [`RequestError::TokenTooLarge`]: the token would exceed 16 KiB.
+    /// - [`RequestError::Invalid`]: the cluster rejects the token.
     pub fn get(&mut self, key: impl Into<Bytes>) -> Get<'_> {
         self.client.get(key).in_session(Some(&mut self.token))
     }
 
-    /// As [`Client::put`]: what it replaces is still up to its context.
+    /// Writes `value` to `key` in this session, with the options and defaults of [`Client::put`]. The put's
+    /// causal context, not the session, determines which siblings it replaces.
+    ///
+    /// # Errors
+    /// The errors of [`Client::put`]; also [`RequestError::TokenTooLarge`] if the token would exceed 16 KiB,
+    /// and [`RequestError::Invalid`] if the cluster rejects the token.
     pub fn put(&mut self, key: impl Into<Bytes>, value: impl Into<Bytes>) -> Put<'_> {
         self.client.put(key, value).in_session(Some(&mut self.token))
     }
 
-    /// As [`Client::delete`].
+    /// Deletes `key` in this session, with the options and defaults of [`Client::delete`].
+    ///
+    /// # Errors
+    /// The errors of [`Client::delete`]; also [`RequestError::TokenTooLarge`] if the token would exceed 16
+    /// KiB, and [`RequestError::Invalid`] if the cluster rejects the token.
     pub fn delete(&mut self, key: impl Into<Bytes>, context: impl Into<Option<Context>>) -> Put<'_> {
         self.client.delete(key, context).in_session(Some(&mut self.token))
     }
 
-    /// As [`Client::update`].
+    /// Reads, merges and writes back `key` in this session, with the retries and defaults of
+    /// [`Client::update`].
     ///
     /// # Errors
-    /// As there.
+    /// The errors of [`Client::update`]. [`UpdateError::NotApplied`] may also contain the session errors of
+    /// [`Session::get`].
     pub async fn update(
         &mut self,
         key: impl Into<Bytes>,
@@ -90,20 +128,29 @@ impl Session {
         self.client.update_in_session(key.into(), &mut merge, Some(&mut self.token)).await
     }
 
-    /// As [`Client::read`]. The session inherits what the value's writer had seen.
+    /// Reads the register `key` in this session, with the defaults of [`Client::read`]. The session inherits
+    /// the dependencies of the value's writer.
     ///
     /// # Errors
-    /// As there.
+    /// The errors of [`Client::read`], and [`RequestError::Invalid`] if the cluster rejects the token.
     pub async fn read(&mut self, key: impl Into<Bytes>) -> Result<Option<VersionedValue>, RequestError> {
         self.client.read_in_session(key.into(), Some(&mut self.token)).await
     }
 
-    /// As [`Client::write`]. What the session has seen is stored with the value.
+    /// Writes the register `key` in this session, with the defaults of [`Client::write`]. The session's
+    /// dependencies are stored with the value.
+    ///
+    /// # Errors
+    /// The errors of [`Client::write`]. The write is not applied if the cluster rejects the token.
     pub fn write(&mut self, key: impl Into<Bytes>, value: impl Into<Bytes>) -> RegisterChange<'_> {
         self.client.write(key, value).in_session(Some(&mut self.token))
     }
 
-    /// As [`Client::cas`], and likewise.
+    /// Runs a compare-and-set in this session, with the defaults of [`Client::cas`]. The session's
+    /// dependencies are stored with the value.
+    ///
+    /// # Errors
+    /// The errors of [`Client::cas`]. The change is not applied if the cluster rejects the token.
     pub fn cas(
         &mut self,
         key: impl Into<Bytes>,
@@ -113,24 +160,28 @@ impl Session {
         self.write(key, value).expecting(expect)
     }
 
-    /// As [`Client::delete_register`]. What the session has seen is kept only until the register is forgotten.
+    /// Deletes the register `key` in this session, with the defaults of [`Client::delete_register`]. The
+    /// session's dependencies are stored only until the deleted register is garbage-collected.
+    ///
+    /// # Errors
+    /// The errors of [`Client::delete_register`]. The delete is not applied if the cluster rejects the token.
     pub fn delete_register(&mut self, key: impl Into<Bytes>) -> RegisterChange<'_> {
         self.client.delete_register(key).in_session(Some(&mut self.token))
     }
 
-    /// What it is promised.
+    /// Returns the session's guarantees.
     pub fn guarantees(&self) -> Guarantees {
         self.token.guarantees
     }
 
-    /// The session as it is now, for [`Client::resume`].
+    /// Returns the session's current state, for [`Client::resume`].
     pub fn token(&self) -> SessionToken {
         SessionToken(self.token.clone())
     }
 }
 
 impl SessionToken {
-    /// How many bytes are sealed in it, at most 16 KiB. Its text is a third longer.
+    /// Returns the size of the sealed state in bytes, at most 16 KiB. The text form is a third longer.
     pub fn size(&self) -> usize {
         self.0.sealed.len()
     }

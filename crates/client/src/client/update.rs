@@ -1,4 +1,5 @@
-//! Read, merge, write back. Refuses to ask for a new value while the last one may have been written.
+//! Read-modify-write with retries. The merge function is never called again while its previous result may
+//! have been written.
 
 use std::time::Duration;
 
@@ -9,31 +10,32 @@ use tokio::time::{Instant, sleep};
 
 use super::{Client, KeyEntry, RegisterError, RequestError};
 
-/// The first pause between two attempts, and the longest.
+/// The initial delay between attempts. It doubles with each retry, up to `BACKOFF_MAX`.
 const BACKOFF_INITIAL: Duration = Duration::from_millis(10);
 const BACKOFF_MAX: Duration = Duration::from_millis(320);
 
-/// Most puts of one value whose outcome is unknown: each may leave a sibling.
+/// The maximum number of puts of one value that may end with an unknown outcome. Each of them may leave a
+/// sibling.
 const UNKNOWN_OUTCOMES_MAX: u32 = 3;
 
-/// Why the application could not make a value of what it was shown.
+/// The error of an application's merge function.
 pub type MergeError = Box<dyn std::error::Error + Send + Sync>;
 
-/// An update is not known to be applied.
+/// The error of [`Client::update`].
 #[derive(Debug, thiserror::Error)]
 pub enum UpdateError {
-    /// Nothing was changed.
+    /// The merge function failed. Nothing was changed.
     #[error("the key's values cannot be merged: {0}")]
     Merge(#[source] MergeError),
-    /// Nothing was changed, and nothing will be.
+    /// A request failed. The update was not applied and never will be.
     #[error("not applied: {0}")]
     NotApplied(#[from] RequestError),
-    /// It may have been applied, once, or may be yet.
+    /// The update may have been applied, or may still be, but at most once.
     #[error("outcome unknown: {0}")]
     Unknown(String),
 }
 
-/// The pauses between attempts, until the client's timeout is over.
+/// Exponential backoff between attempts, until the client's timeout expires.
 pub(super) struct Backoff {
     deadline: Instant,
     delay: Duration,
@@ -44,7 +46,7 @@ impl Backoff {
         Self { deadline: Instant::now() + client.timeout, delay: BACKOFF_INITIAL }
     }
 
-    /// Waits until the next attempt is due; gives the error back if there is to be none.
+    /// Sleeps until the next attempt is due. Returns `error` if it is not retryable or no time is left.
     pub(super) async fn wait_after(&mut self, error: RequestError) -> Result<(), RequestError> {
         if !error.is_retryable() || Instant::now() + self.delay >= self.deadline {
             return Err(error);
@@ -56,15 +58,31 @@ impl Backoff {
 }
 
 impl Client {
-    /// Reads a key, has `merge` make one value of its siblings (none if it is absent), and puts that in their place. Returns the value.
-    /// [`merge::with`](crate::merge::with) makes such a function for sets, maps and counters.
+    /// Reads `key`, passes its siblings (none if the key is absent) to `merge`, and writes the result in
+    /// their place. Returns the value that was written. [`merge::with`](crate::merge::with) builds such a
+    /// function for sets, maps and counters.
     ///
-    /// No concurrent update is lost: it stays as a sibling, for the next to merge. What fails is tried again until the client's timeout.
-    /// `merge` may be called again, but only one of its values is ever written; that one may be there as a few equal siblings. A
-    /// register is updated by compare-and-set.
+    /// No concurrent update is lost: it remains as a sibling, which the next update merges. A register is
+    /// updated by compare-and-set instead. Requests use the client's consistency level (by default a quorum),
+    /// and transient failures are retried until the client's timeout (by default 5 s) expires. `merge` may be
+    /// called more than once, but only one of its results is ever written. Retries may store that result as a
+    /// few equal siblings.
     ///
     /// # Errors
-    /// [`UpdateError`]. A bucket in which the last writer wins is refused, as it would lose updates.
+    /// - [`UpdateError::Merge`]: `merge` failed. Nothing was changed.
+    /// - [`UpdateError::NotApplied`]: a request failed, and nothing was changed. In a last-writer-wins
+    ///   bucket, which would lose updates, the inner error is [`RequestError::WrongKind`].
+    /// - [`UpdateError::Unknown`]: the update may have been applied.
+    ///
+    /// # Examples
+    /// ```no_run
+    /// # use chinwag_client::merge::{self, Counter};
+    /// # use chinwag_client::{Client, UpdateError};
+    /// # async fn example(client: Client) -> Result<(), UpdateError> {
+    /// client.update("likes", merge::with(|likes: &mut Counter| likes.add(1))).await?;
+    /// # Ok(())
+    /// # }
+    /// ```
     pub async fn update(
         &self,
         key: impl Into<Bytes>,
@@ -93,7 +111,8 @@ impl Client {
                     }
                 };
             let context = context.ok_or_else(|| RequestError::WrongKind("where the last writer wins, updates would be lost: use a bucket of siblings or registers".to_owned()))?;
-            // A put is refused if it would leave too many siblings. That passes, unless the key is as it was.
+            // A put is rejected if it would leave too many siblings. A retry can succeed only if the key has
+            // changed since.
             if let Some((previous_values, error)) = rejected.take()
                 && (previous_values == values || Instant::now() >= backoff.deadline)
             {

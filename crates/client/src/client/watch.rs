@@ -1,5 +1,6 @@
-//! Follows keys: lists them once, and then reads those that the owners' journals name. The offsets are taken before the listing, and
-//! move past an entry only once its key was read, so that nothing falls in between.
+//! Watches. A watch lists its keys once, and then reads the keys that appear in the replicas' change logs.
+//! The log offsets are taken before the listing, and advance past an entry only after its key was read, so no
+//! change is missed.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
@@ -20,7 +21,7 @@ use tokio::time::Instant;
 use super::update::Backoff;
 use super::{Client, KeyEntry, RequestError, to_timeout_ms, unexpected_response};
 
-/// No more keys are read for one answer once their values have so many bytes.
+/// A batch of changes takes no more keys once its keys and values reach this size.
 const BATCH_BYTES: usize = 1 << 20;
 /// The longest wait that one request asks for. A node that accepts the request and never responds is noticed after this
 /// time plus the client's timeout.
@@ -28,21 +29,26 @@ const REQUEST_WAIT_MAX: Duration = Duration::from_secs(10);
 /// The first byte of a cursor.
 const CURSOR_VERSION: u8 = 1;
 
-/// Tells what some keys hold, and then whenever that changes.
+/// A watch of a key or a prefix, from [`Client::watch`]. It reports the current values, and then every
+/// change.
 ///
-/// Whoever applies all [`ChangeBatch`] in order ends up with what the keys hold, whichever members restart or are asked meanwhile. A key
-/// may be told twice, and of several writes in quick succession only the last.
+/// A consumer that applies all [`ChangeBatch`] in order converges on the keys' current values, even if nodes
+/// restart or the client switches nodes. A key may be reported twice. Of several writes in quick succession,
+/// only the last may be reported.
 ///
+/// # Examples
 /// ```no_run
+/// # use std::collections::BTreeMap;
 /// # use chinwag_client::{Client, Keys, RequestError};
 /// # async fn example(client: Client) -> Result<(), RequestError> {
-/// let (mut watch, mut mirror) = (client.watch(KeySelector::Prefix("flags/".into())), std::collections::BTreeMap::new());
+/// let mut watch = client.watch(KeySelector::Prefix("flags/".into()));
+/// let mut mirror = BTreeMap::new();
 /// loop {
 ///     let changes = watch.next().await?;
 ///     if changes.is_reset {
 ///         mirror.clear();
 ///     }
-///     mirror.extend(changes.entries.into_iter().map(|it| (it.key, it.values)));
+///     mirror.extend(changes.entries.into_iter().map(|entry| (entry.key, entry.values)));
 /// }
 /// # }
 /// ```
@@ -53,57 +59,80 @@ pub struct Watch {
     cursor: ChangeCursor,
 }
 
-/// How far a [`Watch`] has come. Any member takes it, for the same bucket and keys. Its text is safe in URLs, headers and files.
+/// The position of a [`Watch`]. It is valid on any node, for the same bucket and keys. Its text form is safe
+/// in URLs, headers and files.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ChangeCursor {
     offsets: BTreeMap<u64, WireChangeLogOffset>,
-    /// After which key the listing goes on, until it has ended.
+    /// The key after which the listing continues; `None` once the listing has ended.
     listing: Option<Bytes>,
 }
 
-/// The text is not a cursor. Nothing was sent.
+/// The error of parsing text that is not a watch cursor.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 #[error("this is not the cursor of a watch: give all of one, or none to begin anew")]
 pub struct CursorError;
 
-/// What a watcher does not know yet.
+/// A batch of changes that a [`Watch`] reports.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct ChangeBatch {
-    /// Forget all that was told before: every key that has a value is told anew. So it is at first, and when some owner's journal
-    /// is gone or does not reach back to the cursor.
+    /// If true, discard all earlier state: every key that has a value is reported again. This happens at the
+    /// start of a watch, and when a replica's change log is gone or no longer reaches back to the cursor.
     pub is_reset: bool,
-    /// Keys, and what they hold now.
+    /// The keys and their current values.
     pub entries: Vec<KeyEntry>,
-    /// Where to go on once these are applied.
+    /// The position from which to resume once these changes are applied.
     pub cursor: ChangeCursor,
 }
 
 impl Client {
-    /// A watch of one key or of a prefix, at the client's [consistency](Self::consistency). Nothing is sent yet.
+    /// Creates a watch of one key or of a prefix. Nothing is sent until [`Watch::next`] or [`Watch::poll`] is
+    /// called; these report any errors.
+    ///
+    /// The watch uses the client's [consistency level](Self::consistency) and timeout (by default a quorum
+    /// and 5 s). Unless [`Watch::after`] sets a cursor, it first reports all existing keys.
+    ///
+    /// # Examples
+    /// ```no_run
+    /// # use chinwag_client::{Client, Keys, RequestError};
+    /// # async fn example(client: Client) -> Result<(), RequestError> {
+    /// let mut watch = client.watch(KeySelector::One("config".into()));
+    /// loop {
+    ///     for entry in watch.next().await?.entries {
+    ///         println!("{:?}", entry.values);
+    ///     }
+    /// }
+    /// # }
+    /// ```
     pub fn watch(&self, keys: KeySelector) -> Watch {
         Watch { client: self.clone(), keys, cursor: ChangeCursor::default() }
     }
 }
 
 impl Watch {
-    /// Goes on where an earlier watch of the same keys was.
+    /// Resumes from the cursor of an earlier watch of the same keys. By default, a watch starts by reporting
+    /// all existing keys.
     #[must_use]
     pub fn after(self, cursor: ChangeCursor) -> Self {
         Self { cursor, ..self }
     }
 
-    /// Waits for news. Cancel-safe.
+    /// Waits for the next batch of changes, without a time limit. This method is cancel-safe.
     ///
     /// # Errors
-    /// [`RequestError`], if too few owners have answered for as long as the client's timeout. Nothing is lost: call it again.
+    /// - [`RequestError::Invalid`]: the bucket does not exist, the key or prefix is invalid, or the
+    ///   consistency level exceeds the replication factor.
+    /// - Another [`RequestError`]: too few replicas responded for the duration of the client's timeout (5 s
+    ///   by default). No change is lost: call this method again.
     pub async fn next(&mut self) -> Result<ChangeBatch, RequestError> {
         self.poll(Duration::MAX).await
     }
 
-    /// The same, but answers with none once `timeout` is over. The cursor may have moved all the same.
+    /// Waits for the next batch of changes, and returns an empty batch if there is none within `timeout`. The
+    /// cursor may have advanced even then. This method is cancel-safe.
     ///
     /// # Errors
-    /// As [`next`](Self::next).
+    /// The errors of [`next`](Self::next).
     pub async fn poll(&mut self, timeout: Duration) -> Result<ChangeBatch, RequestError> {
         let (started_at, mut backoff) = (Instant::now(), None);
         loop {
@@ -125,7 +154,8 @@ impl Watch {
 
     async fn fetch_changes(&self, timeout: Duration) -> Result<ChangeBatch, RequestError> {
         let Self { client, keys, cursor } = self;
-        // The journals are followed during a listing too: a long one would leave them too far ahead.
+        // The change logs are followed during a listing too. Otherwise a long listing would leave the cursor
+        // too far behind.
         let wait_ms = if cursor.is_listing() { 0 } else { to_timeout_ms(timeout.min(REQUEST_WAIT_MAX)) };
         let request = ChangesRequest {
             coverage: client.coverage(),
@@ -157,7 +187,8 @@ impl Watch {
         Ok(ChangeBatch { is_reset, entries, cursor: ChangeCursor { offsets, listing } })
     }
 
-    /// Adds the next keys that have a value to `reported`; returns after which to go on.
+    /// Appends the next page of keys that have a value to `reported`. Returns the key after which the listing
+    /// continues.
     async fn list_page(
         &self,
         prefix: &Bytes,
@@ -180,7 +211,7 @@ impl Watch {
         Ok(listing)
     }
 
-    /// As many of the first keys as fit an answer, one at least.
+    /// Reads as many of the leading keys as fit in a batch, and at least one.
     async fn read_batch(&self, keys: Vec<Bytes>, are_registers: bool) -> Result<Vec<KeyEntry>, RequestError> {
         let (mut reads, mut entries, mut bytes) =
             (self.client.read_entries(keys, are_registers), Vec::new(), 0);
@@ -194,7 +225,8 @@ impl Watch {
     }
 }
 
-/// The keys in these journals, each once. Journals take turns, so that all move on if only some keys are read.
+/// Returns the distinct keys in the change logs. The logs are interleaved, so that all of them advance even
+/// if only the first keys are read.
 fn keys_oldest_first(change_logs: &BTreeMap<u64, Option<ChangeLogSegment>>) -> Vec<Bytes> {
     let ranked = change_logs
         .values()
@@ -209,12 +241,13 @@ fn keys_oldest_first(change_logs: &BTreeMap<u64, Option<ChangeLogSegment>>) -> V
 }
 
 impl ChangeCursor {
-    /// Whether more keys are to come of the last [reset](ChangeBatch::is_reset): until then, one that was not told may still be there.
+    /// Returns true while the listing that follows a [reset](ChangeBatch::is_reset) is incomplete. Until
+    /// then, a key that has not been reported may still exist.
     pub fn is_listing(&self) -> bool {
         self.listing.is_some()
     }
 
-    /// Its offsets, each moved up to the first entry whose key was not read.
+    /// Returns the offsets, each advanced up to the first log entry whose key was not read.
     fn advanced_offsets(
         &self,
         change_logs: &BTreeMap<u64, Option<ChangeLogSegment>>,
