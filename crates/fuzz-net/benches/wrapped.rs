@@ -1,8 +1,9 @@
-//! What a wrapped socket costs: bulk throughput of QUIC over loopback per second of CPU time, against a bare socket.
+//! Benchmark of the faulty socket's overhead: bulk QUIC throughput over loopback per second of CPU time,
+//! compared with a bare socket.
 //!
-//! `cargo bench -p chinwag-fuzz-net --bench wrapped [-- MIB]` moves 256 MiB per round, or as much as it is told. Both ends
-//! are in one thread, whose CPU time is read from Linux's `/proc`. The kinds of socket take turns, so that a machine that
-//! becomes slower does so for all of them.
+//! `cargo bench -p chinwag-fuzz-net --bench wrapped [-- MIB]` transfers `MIB` mebibytes per round (default
+//! 256). Both endpoints run on one thread, whose CPU time is read from Linux's `/proc`. The socket kinds are
+//! interleaved, so that a slowdown of the machine affects all of them.
 
 use chinwag_fuzz_net::{FaultTable, FaultySocket, LinkFaults, NodeSelector};
 use pinned::{SERVER_NAME, configs};
@@ -20,7 +21,7 @@ type Result<T> = std::result::Result<T, Box<dyn Error>>;
 
 const ROUNDS: usize = 9;
 const MIB: usize = 1 << 20;
-/// Of a stream and of what is sent and not yet acknowledged: loopback is never kept waiting.
+/// The stream receive window and the send window, large enough that flow control never stalls the transfer.
 const WINDOW: u32 = 8 << 20;
 
 #[derive(Clone, Copy, Debug, PartialEq)]
@@ -51,7 +52,7 @@ fn main() -> Result<()> {
             }
         }
     }
-    // Each round's ratio is of neighbours in time.
+    // Each ratio compares measurements from the same round.
     let bare = speeds[0].clone();
     for (&(_, label), speeds) in KINDS.iter().zip(&speeds) {
         let ratios = speeds.iter().zip(&bare).map(|(speed, bare)| speed / bare).collect();
@@ -60,7 +61,7 @@ fn main() -> Result<()> {
     Ok(writeln!(out, "\ngoal: no less than 0.98 of bare while no fault is active")?)
 }
 
-/// Megabytes per second of CPU time.
+/// Returns the throughput in megabytes per second of CPU time.
 async fn throughput(kind: SocketKind, mib: usize) -> Result<f64> {
     let table = FaultTable::new(1);
     if kind == SocketKind::Evaluated {
@@ -120,7 +121,7 @@ async fn receive(connection: &Connection, mib: usize) -> Result<()> {
     if received == mib * MIB { Ok(()) } else { Err("bytes are missing".into()) }
 }
 
-/// Of this thread so far; the first number is in nanoseconds.
+/// Returns this thread's CPU time in seconds. The first field of `schedstat` is in nanoseconds.
 fn cpu_seconds() -> Result<f64> {
     let schedstat = fs::read_to_string("/proc/thread-self/schedstat")?;
     let on_cpu = schedstat.split_whitespace().next().ok_or("the kernel counts no CPU time")?;

@@ -1,4 +1,5 @@
-//! Owns how far a node's wall clock is off. Refuses clocks: it is an amount, for a host to add.
+//! Clock skew: the offset of a node's wall clock from true time. The supervisor of the node applies the
+//! offset.
 
 use crate::duration::human;
 use humantime_serde::re::humantime::parse_duration;
@@ -8,27 +9,28 @@ use std::fmt;
 use std::ops::Add;
 use std::time::Duration;
 
-/// How far a wall clock is ahead of the true time, or behind it; 292 years at most. In TOML `"2s"` or `"-300ms"`.
+/// A wall clock's signed offset from true time, at most 292 years. Written in TOML as `"2s"` or `"-300ms"`.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
 pub struct ClockOffset(i64);
 
 impl ClockOffset {
-    /// A clock that is right.
+    /// The offset of an accurate clock.
     pub const NONE: Self = Self(0);
 
-    /// Ahead of the true time by so many nanoseconds; behind it if negative.
+    /// Creates an offset from nanoseconds: positive is ahead of true time, negative is behind.
     #[must_use]
     pub const fn from_nanos(nanos: i64) -> Self {
         Self(nanos)
     }
 
-    /// How many nanoseconds it is ahead of the true time; negative if behind.
+    /// Returns the offset in nanoseconds: positive is ahead of true time, negative is behind.
     #[must_use]
     pub const fn as_nanos(self) -> i64 {
         self.0
     }
 
-    /// What such a clock shows at a true time, both since 1970; never less than zero.
+    /// Returns the reading of a clock with this offset at `true_time`, saturating at zero. Both times are
+    /// measured from the Unix epoch.
     #[must_use]
     pub fn applied_to(self, true_time: Duration) -> Duration {
         let amount = Duration::from_nanos(self.0.unsigned_abs());
@@ -36,7 +38,7 @@ impl ClockOffset {
     }
 }
 
-/// Together, up to the most an offset can be.
+/// Saturating addition.
 impl Add for ClockOffset {
     type Output = Self;
 

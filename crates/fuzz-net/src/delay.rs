@@ -1,7 +1,8 @@
-//! Owns the thread that holds parcels until they are due. Refuses to know what a parcel is: it hands each back to itself.
+//! The delay line: a queue of delayed items, and a thread that releases each item when it is due.
 //!
-//! One thread for a whole process: measured at 100,000 packets a second, it costs less per packet than a task on a timer
-//! wheel and is late by tens of microseconds, where a task under QUIC's load is late by one to two milliseconds.
+//! One thread serves the whole process. Measured at 100,000 packets per second, the thread costs less per
+//! packet than a task on a timer wheel. It is late by tens of microseconds, whereas a task under QUIC load is
+//! late by one to two milliseconds.
 
 use parking_lot::{Condvar, Mutex, MutexGuard};
 use std::collections::BTreeMap;
@@ -10,25 +11,26 @@ use std::sync::{Arc, Weak};
 use std::thread::{self, JoinHandle};
 use tokio::time::Instant;
 
-/// Bytes that may be under way at once in a process; beyond, parcels are refused. 256 MiB is two seconds of a gigabit.
+/// The maximum number of queued bytes in a process; further items are rejected. 256 MiB is two seconds at 1
+/// Gbit/s.
 const BYTES_MAX: usize = 256 << 20;
 
-/// Parcels released at one go, before the queue is looked at again.
+/// The maximum number of items released before the queue is checked again.
 const BATCH_MAX: usize = 256;
 
-/// What can be held until it is due.
+/// An item that a delay line holds until it is due.
 pub(crate) trait DelayedItem: Send + 'static {
-    /// Memory it takes, near enough.
+    /// Returns the item's approximate size in memory, in bytes.
     fn bytes(&self) -> usize;
-    /// Called when it is due, on the delay thread: must neither block nor panic.
+    /// Called on the delay thread when the item is due. Must not block or panic.
     fn release(self);
 }
 
-/// Gives all users of a process the same line, which lives as long as one of them holds it.
+/// Shares one delay line among all users in a process. The line lives as long as any user holds it.
 pub(crate) struct SharedDelayLine<T: DelayedItem>(Mutex<Weak<DelayLine<T>>>);
 
-/// A queue of parcels in the order they are due, and the thread that releases them. Dropping it stops the thread, and
-/// loses what is still under way.
+/// A queue of items ordered by due time, and the thread that releases them. Dropping the line stops the
+/// thread and discards the queued items.
 #[derive(Debug)]
 pub(crate) struct DelayLine<T: DelayedItem> {
     shared: Arc<DelayShared<T>>,
@@ -43,7 +45,7 @@ struct DelayShared<T> {
 
 #[derive(Debug)]
 struct DelayQueue<T> {
-    /// By due time, then by order of arrival.
+    /// Ordered by due time, then by insertion order.
     items: BTreeMap<(Instant, u64), T>,
     next_sequence: u64,
     bytes: usize,
@@ -55,7 +57,7 @@ impl<T: DelayedItem> SharedDelayLine<T> {
         Self(Mutex::new(Weak::new()))
     }
 
-    /// The line, started now if nobody holds it. Fails if the system refuses a thread.
+    /// Returns the delay line, starting it if no user holds it. Fails if the thread cannot be spawned.
     pub(crate) fn get_or_start(&self) -> io::Result<Arc<DelayLine<T>>> {
         let mut current = self.0.lock();
         if let Some(line) = current.upgrade() {
@@ -77,7 +79,7 @@ impl<T: DelayedItem> DelayLine<T> {
         Ok(Self { shared, thread: Some(thread) })
     }
 
-    /// Holds `item` until `due`, in real time. Gives it back if the queue is full.
+    /// Queues `item` until `due`, in real time. Returns the item as an error if the queue is full.
     pub(crate) fn push(&self, due: Instant, item: T) -> Result<(), T> {
         let mut queue = self.shared.queue.lock();
         let is_first = queue.first_due().is_none_or(|first| due < first);
@@ -103,7 +105,7 @@ impl<T: DelayedItem> Drop for DelayLine<T> {
 }
 
 impl<T: DelayedItem> DelayShared<T> {
-    /// The thread.
+    /// The main loop of the delay thread.
     fn run(&self) {
         let mut due = Vec::with_capacity(BATCH_MAX);
         let mut queue = self.queue.lock();
@@ -120,7 +122,7 @@ impl<T: DelayedItem> DelayShared<T> {
         }
     }
 
-    /// Until the first parcel is due or something changes.
+    /// Blocks until the first item is due, an earlier item is queued, or the line is closed.
     fn wait(&self, queue: &mut MutexGuard<'_, DelayQueue<T>>) {
         match queue.first_due() {
             Some(due) => {

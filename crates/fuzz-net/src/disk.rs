@@ -1,4 +1,5 @@
-//! Disk faults as a scenario describes them. The host applies them; this crate has no disk of its own.
+//! Disk faults as a scenario describes them. The supervisor of the nodes applies them; this crate does not
+//! simulate disks.
 
 use crate::duration::human;
 use serde::{Deserialize, Serialize};
@@ -26,28 +27,28 @@ impl Default for DiskSettings {
     }
 }
 
-/// When a simulated node acknowledges a write of a key. Votes on registers are always synced first.
+/// When a simulated node acknowledges a write of a key. Acceptor state of registers is always synced first.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum DiskDurability {
-    /// Once the operating system has the write. A power loss may destroy it.
+    /// After the write reaches the operating system. A power loss may destroy the write.
     Buffered,
-    /// Once the write is synced.
+    /// After the write is synced.
     Fsync,
 }
 
-/// One thing that happens to a node's disk.
+/// A fault that is injected into a node's disk.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum DiskFault {
     /// The crash that stopped the node was a power loss: a random subset of the unsynced pages is lost.
     PowerLoss,
-    /// A random file of a stopped node is damaged at a random place.
+    /// A random file of a stopped node is corrupted at a random offset.
     Damage {
-        /// The kind of damage that is done to the file.
+        /// The kind of corruption.
         damage: FileCorruption,
         /// The kind of file.
         file: DiskFile,
-        /// If true, the place holds no record that is damaged on another node.
+        /// If true, the corrupted range contains no record that is corrupted on another node.
         distinct: bool,
     },
     /// The data directory is copied, for a later [`Rollback`](Self::Rollback).
@@ -58,19 +59,19 @@ pub enum DiskFault {
     Io {
         /// How the disk misbehaves.
         problem: IoFaultKind,
-        /// For how long.
+        /// The duration of the fault.
         lasting: Duration,
     },
 }
 
-/// A way to damage a file.
+/// A way to corrupt a file.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum FileCorruption {
     /// One bit is inverted.
     FlipBit,
     /// One page of 4 KiB is overwritten with zeros.
     ZeroPage,
-    /// The file loses its end.
+    /// The file is truncated.
     Truncate,
     /// The file is removed.
     Delete,
@@ -124,7 +125,8 @@ pub(crate) enum DiskFaultName {
 }
 
 impl DiskFaultName {
-    /// The fault of this name. `file` and `distinct` apply to damage, and `lasting` to an [`IoFaultKind`].
+    /// Returns the fault with this name. `file` and `distinct` apply to corruption, and `lasting` to an
+    /// [`IoFaultKind`].
     pub(crate) const fn fault(self, file: DiskFile, distinct: bool, lasting: Duration) -> DiskFault {
         match self {
             Self::PowerLoss => DiskFault::PowerLoss,

@@ -1,4 +1,4 @@
-//! Owns how durations are written in TOML. For serde's `with`.
+//! The TOML format of durations, for use with `#[serde(with)]`.
 
 use humantime_serde::re::humantime::{format_duration, parse_duration};
 use serde::de::Visitor;
@@ -6,7 +6,7 @@ use serde::{Deserializer, Serializer};
 use std::fmt;
 use std::time::Duration;
 
-/// A duration as people write it, such as `1m 30s`.
+/// Formats a duration for people, such as `1m 30s`.
 pub(crate) fn human(duration: Duration) -> impl fmt::Display {
     format_duration(duration)
 }

@@ -1,5 +1,8 @@
-//! Owns the description of what one directed link does to packets, and its form in TOML.
-//! Refuses state: what happens to a particular packet is judged in `link`.
+//! The fault settings of one directed link, and their TOML format. The `link` module applies them to
+//! individual packets.
+//!
+//! Burst loss follows Gilbert, "Capacity of a Burst-Noise Channel" (1960), and Elliott, "Estimates of Error
+//! Rates for Codes on Burst-Noise Channels" (1963).
 
 mod latency;
 
@@ -13,12 +16,12 @@ use std::fmt;
 use std::num::NonZeroU64;
 use std::time::Duration;
 
-/// Every path of QUIC carries packets of this size, or none (RFC 9000, section 14).
+/// The datagram size, in bytes, that every QUIC path must support (RFC 9000, section 14).
 const QUIC_PACKET_MIN: usize = 1200;
 
-/// What one directed link does to the packets that cross it. The default does nothing.
+/// The faults that one directed link applies to its packets. The default has no faults.
 ///
-/// In TOML every field may be left out, and an unknown field is refused:
+/// In TOML every field is optional, and unknown fields are rejected:
 ///
 /// ```toml
 /// latency = { log_normal = { median = "3ms", sigma = 0.5, cap = "50ms" } }
@@ -27,47 +30,48 @@ const QUIC_PACKET_MIN: usize = 1200;
 /// bandwidth = { bytes_per_second = 1_000_000, queue_bytes = 64_000 }
 /// ```
 ///
-/// Built in code, a probability outside `0..=1` is read as the nearest one inside, NaN as 0.
+/// In values built in code, a probability outside `0..=1` is clamped to that range, and NaN counts as 0.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields, default)]
 pub struct LinkFaults {
-    /// How long a packet travels, on top of what the network itself takes.
+    /// The delay added to each packet, on top of the latency of the underlying network.
     pub latency: Latency,
-    /// Probability that a packet is lost, each on its own.
+    /// The probability that a packet is dropped, independently of other packets.
     #[serde(deserialize_with = "probability")]
     pub drop: f64,
-    /// Losses that come in bursts, beside `drop`. None by default.
+    /// Burst loss, in addition to `drop`. Default: none.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub burst_loss: Option<GilbertElliott>,
-    /// Probability that a second copy of a packet arrives, after a latency of its own.
+    /// The probability that a packet is duplicated. The duplicate's latency is sampled separately.
     #[serde(deserialize_with = "probability")]
     pub duplicate: f64,
-    /// Probability that one byte of a packet, and of its copy, is another on arrival. QUIC drops such a packet.
+    /// The probability that one byte of a packet, and of its duplicate, is corrupted. QUIC drops such a
+    /// packet.
     #[serde(deserialize_with = "probability")]
     pub corrupt: f64,
-    /// Probability that a packet is held back by `reorder_by`, and overtaken by those sent after it.
+    /// The probability that a packet is delayed by an extra `reorder_by`, so that later packets overtake it.
     #[serde(deserialize_with = "probability")]
     pub reorder: f64,
-    /// How much later a packet that is held back arrives; an hour at most. Default 5 ms.
+    /// The extra delay of a reordered packet, at most one hour. Default: 5 ms.
     #[serde(serialize_with = "duration::serialize", deserialize_with = "travel_time")]
     pub reorder_by: Duration,
-    /// What the link can carry. Without bound by default.
+    /// The bandwidth limit. Default: unlimited.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub bandwidth: Option<Bandwidth>,
-    /// The largest UDP payload that crosses, in bytes; what is larger vanishes and nobody is told. In TOML 1200 at least,
-    /// as QUIC cannot use less. Without bound by default.
+    /// The largest UDP payload that the link carries, in bytes. Larger packets are dropped silently. In TOML
+    /// the minimum is 1200, because QUIC cannot use less. Default: unlimited.
     #[serde(skip_serializing_if = "Option::is_none", deserialize_with = "mtu")]
     pub mtu: Option<usize>,
-    /// Whether packets keep their order, as on nearly every real path. Default `true`.
+    /// Whether packets are delivered in order, as on nearly every real path. Default: `true`.
     ///
-    /// A packet then waits for the slowest one sent before it, so that at high rates the latency seen lies above the
-    /// distribution asked for. Without it, every packet has its own latency, and QUIC takes the disorder for loss.
-    /// Second copies and packets held back are never kept in order.
+    /// If true, a packet waits for the slowest packet sent before it, so at high rates the observed latency
+    /// is above the configured distribution. If false, each packet has its own latency, and QUIC mistakes the
+    /// reordering for loss. Duplicates and packets chosen by `reorder` are never kept in order.
     pub fifo: bool,
 }
 
-/// Losses that come in bursts (Gilbert 1960, Elliott 1963): every packet may begin a burst or end it, and only those
-/// within one are lost.
+/// The Gilbert-Elliott model of burst loss (Gilbert, 1960; Elliott, 1963). Each packet may start or end a
+/// burst, and only packets within a burst are dropped.
 ///
 /// A burst lasts `1 / leave` packets on average, and `enter / (enter + leave)` of all packets fall into one.
 #[derive(Clone, Copy, Debug, PartialEq, Serialize, Deserialize)]
@@ -76,22 +80,23 @@ pub struct GilbertElliott {
     /// Probability that a packet begins a burst.
     #[serde(deserialize_with = "probability")]
     pub enter: f64,
-    /// Probability that a packet within a burst ends it; in TOML more than 0.
+    /// Probability that a packet within a burst ends the burst. In TOML it must be greater than 0.
     #[serde(deserialize_with = "leave")]
     pub leave: f64,
-    /// Probability that a packet within a burst is lost. In TOML 1 if left out.
+    /// Probability that a packet within a burst is dropped. Default in TOML: 1.
     #[serde(default = "always", deserialize_with = "probability")]
     pub drop: f64,
 }
 
-/// What a link can carry: packets follow each other at its speed, and wait in a queue that drops what finds it full.
+/// A bandwidth limit: packets are transmitted one after another at a fixed rate, from a tail-drop queue.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct Bandwidth {
     /// Bytes of UDP payload per second.
     #[serde(deserialize_with = "rate")]
     pub bytes_per_second: NonZeroU64,
-    /// Bytes that may wait, with the packet that is being sent; in TOML 1200 at least, or no packet of QUIC would pass.
+    /// The queue's capacity in bytes, including the packet being transmitted. In TOML the minimum is 1200, so
+    /// that a QUIC packet fits.
     #[serde(deserialize_with = "queue")]
     pub queue_bytes: u64,
 }
@@ -114,10 +119,10 @@ impl Default for LinkFaults {
 }
 
 impl LinkFaults {
-    /// Whether packets cross the link as if it were not there.
+    /// Returns true if the link has no faults, so that packets pass unchanged and undelayed.
     #[must_use]
     pub fn is_clean(&self) -> bool {
-        // Neither the order nor by how much packets are held back matters while nothing disturbs them.
+        // `reorder_by` and `fifo` have no effect without other faults.
         let Self { reorder_by, fifo, .. } = *self;
         *self == Self { reorder_by, fifo, ..Self::default() }
     }
@@ -149,7 +154,7 @@ impl fmt::Display for LinkFaults {
     }
 }
 
-/// Reads a number from 0 to 1.
+/// Deserializes a number from 0 to 1.
 pub(crate) fn probability<'de, D: Deserializer<'de>>(deserializer: D) -> Result<f64, D::Error> {
     let value = f64::deserialize(deserializer)?;
     if (0.0..=1.0).contains(&value) {
@@ -161,14 +166,14 @@ pub(crate) fn probability<'de, D: Deserializer<'de>>(deserializer: D) -> Result<
     }
 }
 
-/// Reads a time a packet may travel.
+/// Deserializes a packet delay of at most `LATENCY_MAX`.
 pub(crate) fn travel_time<'de, D: Deserializer<'de>>(deserializer: D) -> Result<Duration, D::Error> {
     let time = duration::deserialize(deserializer)?;
     latency::check_max_latency(time).map_err(D::Error::custom)?;
     Ok(time)
 }
 
-/// Reads the largest packet that crosses.
+/// Deserializes an MTU that is large enough for QUIC.
 pub(crate) fn mtu<'de, D: Deserializer<'de>>(deserializer: D) -> Result<Option<usize>, D::Error> {
     match usize::deserialize(deserializer)? {
         mtu if mtu >= QUIC_PACKET_MIN => Ok(Some(mtu)),

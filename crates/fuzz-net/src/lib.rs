@@ -1,20 +1,22 @@
-//! Faults below QUIC and TCP: what the network between nodes does to their packets, when, and what lets it happen.
-//! Refuses payloads: it sees addresses, lengths and times only.
+//! Network fault injection below QUIC and TCP, fault scenarios, and a deterministic network simulation.
 //!
-//! | module | owns |
+//! Fault decisions depend only on addresses, packet lengths and times, never on payloads.
+//!
+//! | module | contents |
 //! |---|---|
-//! | `faults` | [`LinkFaults`]: what one directed link does to packets |
-//! | `link` | [`Link`]: the verdict on one packet, from the link's own random stream |
-//! | `plan`, `table` | [`FaultTable`]: the faults in force between all nodes |
-//! | `packet_log` | [`LinkWindowStats`], [`LinkFaultCondition`]: what became of packets, and why |
-//! | `socket`, `delay` | [`FaultySocket`]: a real UDP socket under such a table |
-//! | `relay` | [`TcpRelay`]: a TCP connection under such a table, for processes that are not ours |
-//! | `sim` | [`SimNet`]: a simulated network under such a table; the same seed gives the same bytes |
+//! | `faults` | [`LinkFaults`]: the fault settings of one directed link |
+//! | `link` | [`Link`]: decides each packet's outcome, using the link's own random stream |
+//! | `plan`, `table` | [`FaultTable`]: the active faults between all nodes |
+//! | `packet_log` | [`LinkWindowStats`], [`LinkFaultCondition`]: recent packet outcomes and link conditions |
+//! | `socket`, `delay` | [`FaultySocket`]: a real UDP socket with a table's faults |
+//! | `relay` | [`TcpRelay`]: a TCP proxy with a table's faults, for external processes |
+//! | `sim` | [`SimNet`]: a simulated network with a table's faults; the same seed gives the same bytes |
 //! | `scenario` | [`Scenario`]: a schedule of faults, in TOML |
-//! | `nemesis` | [`Nemesis`]: random faults, drawn into a scenario's steps |
-//! | `play` | [`play`]: a scenario on a table, step by step |
+//! | `nemesis` | [`Nemesis`]: generates a scenario's steps at random |
+//! | `play` | [`play`]: runs a scenario's steps against a table |
 //!
-//! A network that loses a tenth of the packets from one node, until it is cut:
+//! This example drops 10% of the packets that one node sends, then isolates the node with a network
+//! partition:
 //!
 //! ```
 //! use chinwag_fuzz_net::{FaultTable, FaultySocket, LinkFaults, Selector, SimNet};
@@ -31,7 +33,7 @@
 //! table.set_links(&NodeSelector::nodes(["replica0"]), &NodeSelector::All, lossy);
 //! table.partition([vec!["replica0"], vec!["replica1", "replica2"]]);
 //!
-//! // The same without the machine's network, reproducible under tokio's paused clock:
+//! // An in-memory network with the same faults, reproducible under tokio's paused clock:
 //! let net = SimNet::new(table);
 //! let simulated = net.bind(([10, 0, 0, 1], 4433).into(), "replica0")?;
 //! # drop((socket, simulated));

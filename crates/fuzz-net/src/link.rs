@@ -1,5 +1,6 @@
-//! Owns one directed link: its faults, its random stream, and the verdict on each packet.
-//! Refuses clocks, sockets and payloads: a verdict depends on the link, the time handed in and the length alone.
+//! One directed link: its faults, its random stream, and the verdict for each packet.
+//!
+//! A verdict depends only on the link's state, the time that the caller passes in, and the packet's length.
 
 use crate::faults::{Bandwidth, GilbertElliott, LATENCY_MAX, LinkFaults};
 use crate::random::{RandomStream, below};
@@ -13,73 +14,76 @@ pub struct Link {
     faults: LinkFaults,
     blocked: bool,
     random: RandomStream,
-    /// When the latest first copy is due, in nanoseconds; what follows on a FIFO link is due no earlier.
+    /// The latest due time of any packet, ignoring duplicates and reordering. On a FIFO link no later packet
+    /// is due before it.
     last_due_ns: u64,
-    /// The last packet was within a burst of losses.
+    /// True if the last packet was within a loss burst.
     in_burst: bool,
-    /// When the link will have sent all that waits in its queue, in nanoseconds.
+    /// The time at which the bandwidth queue will be empty.
     busy_until_ns: u64,
     stats: LinkStats,
 }
 
-/// What becomes of one packet.
+/// A link's decision about one packet.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum PacketVerdict {
-    /// The link is cut.
+    /// Dropped because the link is blocked.
     Blocked,
-    /// Lost by chance.
+    /// Dropped by random loss or burst loss.
     Dropped,
-    /// Larger than what crosses.
+    /// Dropped because the packet exceeds the MTU.
     TooLarge,
-    /// Found the link's queue full.
+    /// Dropped because the link's bandwidth queue is full.
     Overflowed,
     /// Delivered.
     Deliver {
-        /// How long from now.
+        /// The delay from sending to delivery.
         after: Duration,
-        /// How long from now a second copy follows, if one does.
+        /// The delay from sending to the delivery of a duplicate, if there is one.
         again_after: Option<Duration>,
-        /// What has become of its bytes, and of its copy's, if they are not the same any more.
+        /// The corruption to apply to the packet and its duplicate, if any.
         corruption: Option<PacketCorruption>,
     },
 }
 
-/// One byte that arrives as another.
+/// The corruption of one byte of a packet.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct PacketCorruption {
-    /// Which byte, from 0; within the packet that was judged.
+    /// The zero-based offset of the byte within the packet.
     pub offset: usize,
-    /// The bits of it that flip.
+    /// The bits to flip.
     pub mask: NonZeroU8,
 }
 
-/// What a link has done so far. All counts are of packets (the segments of a burst, each for itself) but `bytes`.
+/// The counters of one link. All except `bytes` count packets; each segment of a burst is one packet.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize)]
 pub struct LinkStats {
-    /// Offered to the link, whatever became of them.
+    /// Packets offered to the link, whatever their outcome.
     pub sent: u64,
     /// Bytes of UDP payload offered to the link.
     pub bytes: u64,
-    /// Lost by chance.
+    /// Packets dropped by random loss or burst loss.
     pub dropped: u64,
-    /// Delivered later than at once.
+    /// Packets with a nonzero delay.
     pub delayed: u64,
-    /// Second copies made.
+    /// Duplicates created.
     pub duplicated: u64,
-    /// Lost because the link was cut or an end unplugged, when they were sent or while they were under way.
+    /// Packets dropped because the link was blocked or one end was unplugged, either when sent or while in
+    /// flight.
     pub blocked: u64,
-    /// Lost because a buffer was full: the link's own queue, that of packets under way, or the receiver's.
+    /// Packets dropped because a buffer was full: the bandwidth queue, the queue of packets in flight, or the
+    /// receiver's buffer.
     pub overflowed: u64,
-    /// Lost because they were larger than what crosses.
+    /// Packets dropped because they exceeded the MTU.
     pub too_large: u64,
-    /// Delivered with a byte that is another.
+    /// Packets in which one byte was corrupted.
     pub corrupted: u64,
-    /// Held back, so that later ones could overtake them.
+    /// Packets given an extra delay, so that later packets could overtake them.
     pub reordered: u64,
 }
 
 impl PacketVerdict {
-    /// The same, but nothing is delivered before `min_delay` from now.
+    /// Returns this verdict with each delivery delay raised to at least `min_delay`.
     pub(crate) fn with_min_delay(self, min_delay: Duration) -> Self {
         match self {
             Self::Deliver { after, again_after, corruption } => Self::Deliver {
@@ -93,14 +97,15 @@ impl PacketVerdict {
 }
 
 impl PacketCorruption {
-    /// Any byte of a packet of `len` bytes and any change of it, all equally likely.
+    /// Chooses a byte of a packet of `len` bytes and a nonzero mask, both uniformly. Returns `None` for an
+    /// empty packet.
     fn sample(len: usize, (u1, u2): (f64, f64)) -> Option<Self> {
         let offset = below(len as u64, u1);
         let mask = NonZeroU8::MIN.saturating_add(u8::try_from(below(255, u2)).unwrap_or(u8::MAX));
         (len > 0).then(|| Self { offset: usize::try_from(offset).unwrap_or(usize::MAX), mask })
     }
 
-    /// Does it to the bytes of the packet; to one too short for it, nothing.
+    /// Flips the bits in `packet`. Does nothing if `offset` is beyond the end of the packet.
     pub fn apply(self, packet: &mut [u8]) {
         if let Some(byte) = packet.get_mut(self.offset) {
             *byte ^= self.mask.get();
@@ -109,7 +114,8 @@ impl PacketCorruption {
 }
 
 impl Link {
-    /// A clean link from `from` to `to`. The names and `seed` alone determine its random stream.
+    /// Creates a link without faults from `from` to `to`. Its random stream depends only on the two names and
+    /// `seed`.
     #[must_use]
     pub fn new(seed: u64, from: &str, to: &str) -> Self {
         Self {
@@ -123,28 +129,29 @@ impl Link {
         }
     }
 
-    /// Replaces the faults. The random stream goes on where it is.
+    /// Replaces the faults. The random stream is not reset.
     pub fn set_faults(&mut self, faults: LinkFaults) {
         self.faults = faults;
     }
 
-    /// Cuts the link or mends it.
+    /// Blocks or unblocks the link.
     pub fn set_blocked(&mut self, blocked: bool) {
         self.blocked = blocked;
     }
 
-    /// Decides the fate of one packet of `len` bytes sent at `now_ns`.
+    /// Returns the verdict for one packet of `len` bytes sent at `now_ns`.
     ///
-    /// Every packet takes the same number of draws, even if it is blocked or dropped, so that a change of one parameter
-    /// leaves the fates of later packets as they were. `now_ns` is in nanoseconds since any fixed moment, and does not
-    /// go backwards.
+    /// Every packet consumes the same number of random values, even if it is blocked or dropped, so changing
+    /// one parameter does not shift the values of later packets. `now_ns` is in nanoseconds since any fixed
+    /// instant, and must not decrease.
     pub fn evaluate(&mut self, now_ns: u64, len: usize) -> PacketVerdict {
         self.evaluate_segment(now_ns, len, &mut None)
     }
 
-    /// Decides the fates of packets sent as one burst (generic segmentation offload), given their lengths.
+    /// Returns the verdicts for packets of the given lengths that are sent as one burst (generic segmentation
+    /// offload).
     ///
-    /// Loss and duplication strike each packet for itself; those that arrive do so together, after one latency.
+    /// Loss and duplication are decided per packet. The delivered packets share one latency sample.
     pub fn evaluate_burst(
         &mut self,
         now_ns: u64,
@@ -154,25 +161,26 @@ impl Link {
         lens.into_iter().map(|len| self.evaluate_segment(now_ns, len, &mut burst_latency)).collect()
     }
 
-    /// The faults now in force.
+    /// Returns the link's current faults.
     #[must_use]
     pub fn faults(&self) -> &LinkFaults {
         &self.faults
     }
 
-    /// Whether the link is cut.
+    /// Returns true if the link is blocked.
     #[must_use]
     pub fn is_blocked(&self) -> bool {
         self.blocked
     }
 
-    /// What the link has done so far.
+    /// Returns the link's counters.
     #[must_use]
     pub fn stats(&self) -> LinkStats {
         self.stats
     }
 
-    /// `burst_latency` is that of the burst's packets judged before, if one of them is to be delivered.
+    /// Evaluates one packet of a burst. The first delivered packet sets `burst_latency`, and later packets
+    /// reuse it.
     fn evaluate_segment(
         &mut self,
         now_ns: u64,
@@ -182,7 +190,7 @@ impl Link {
         let draws = PacketDraws::draw(&mut self.random);
         self.stats.sent += 1;
         self.stats.bytes += len as u64;
-        // Asked of every packet, as every packet moves the chain.
+        // Runs before the early returns, because every packet advances the Markov chain.
         let lost_in_burst = self.advance_burst_loss(&draws);
         if self.blocked {
             self.stats.blocked += 1;
@@ -219,10 +227,10 @@ impl Link {
         PacketVerdict::Deliver { after, again_after, corruption }
     }
 
-    /// Moves the chain of burst losses by one packet; whether that packet is lost.
+    /// Advances the Gilbert-Elliott Markov chain by one packet. Returns true if that packet is dropped.
     ///
-    /// Written so that a burst goes on for the same low draws that begin one: links that differ in their past but not in
-    /// their draws soon agree again.
+    /// The low random values that start a burst also continue one. Two links with different histories but the
+    /// same random values therefore soon reach the same state.
     fn advance_burst_loss(&mut self, draws: &PacketDraws) -> bool {
         let Some(GilbertElliott { enter, leave, drop }) = self.faults.burst_loss else {
             self.in_burst = false;
@@ -232,7 +240,8 @@ impl Link {
         self.in_burst && draws.burst_drop < drop
     }
 
-    /// How long a packet waits for those before it and for its own bytes to be sent; `None` if the queue has no room.
+    /// Adds a packet to the bandwidth queue. Returns its queueing plus transmission delay, or `None` if the
+    /// queue is full.
     fn enqueue(&mut self, now_ns: u64, len: usize) -> Option<Duration> {
         const NANOS: u128 = 1_000_000_000;
         let Some(Bandwidth { bytes_per_second, queue_bytes }) = self.faults.bandwidth else {
@@ -249,7 +258,8 @@ impl Link {
         Some(Duration::from_nanos(self.busy_until_ns - now_ns))
     }
 
-    /// When a packet that takes this long arrives, from now, given those sent before it.
+    /// Returns the effective delay of a packet: `delay`, or longer if a FIFO link must deliver earlier
+    /// packets first.
     fn schedule(&mut self, now_ns: u64, delay: Duration) -> Duration {
         let mut due_ns = now_ns.saturating_add(nanos(delay));
         if self.faults.fifo {
@@ -259,7 +269,7 @@ impl Link {
         Duration::from_nanos(due_ns - now_ns)
     }
 
-    /// When the link will have delivered all first copies but those held back.
+    /// Returns the time by which all packets are due, except duplicates and reordered packets.
     pub(crate) fn last_due_ns(&self) -> u64 {
         self.last_due_ns
     }
@@ -269,12 +279,12 @@ impl Link {
     }
 }
 
-/// A duration in whole nanoseconds, up to 584 years.
+/// Converts a duration to nanoseconds, saturating at about 584 years.
 pub(crate) fn nanos(duration: Duration) -> u64 {
     u64::try_from(duration.as_nanos()).unwrap_or(u64::MAX)
 }
 
-/// All the randomness one packet can need, drawn before anything is decided.
+/// All random values that one packet can need, drawn before any decision is made.
 struct PacketDraws {
     drop: f64,
     latency: (f64, f64),

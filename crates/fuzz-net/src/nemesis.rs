@@ -1,5 +1,5 @@
-//! Owns how often random faults strike a scenario and how long they last, and their form in TOML. Refuses chance: what
-//! strikes when is drawn in `draw`.
+//! The nemesis settings: how often each kind of random fault occurs and how long it lasts, and their TOML
+//! format. The `draw` module generates the faults.
 
 mod draw;
 mod link_faults;
@@ -12,14 +12,15 @@ use serde::de::Error as _;
 use serde::{Deserialize, Deserializer, Serialize};
 use std::time::Duration;
 
-/// Episodes of one kind in a minute, at most.
+/// The maximum rate of one kind of fault, in episodes per minute.
 const PER_MINUTE_MAX: f64 = 600.0;
 
-/// Random faults: how often each kind strikes and how long it lasts on average. A kind that is left out never does.
+/// Random faults, as in Jepsen: the rate and the mean duration of each kind. A kind that is omitted never
+/// occurs.
 ///
 /// ```toml
 /// [nemesis]
-/// quiet = "30s"                # the end of the scenario, when all is whole again; 10s if left out
+/// quiet = "30s"                # the fault-free period at the end of the scenario; default 10s
 /// links = { per_minute = 4, mean = "5s" }
 /// partition = { per_minute = 1, mean = "8s" }
 /// block = { per_minute = 1, mean = "5s" }
@@ -32,29 +33,32 @@ const PER_MINUTE_MAX: f64 = 600.0;
 /// outage = { mean = "2s", damage = true }
 /// ```
 ///
-/// Faults come at random, independently of each other (a Poisson process), and last as long as chance will have it
-/// (exponentially). One that comes while there may be no more of its kind does not happen.
+/// Each kind of fault arrives as a Poisson process, and durations are exponentially distributed. A fault is
+/// skipped if its kind is already at its limit.
 ///
-/// - `links`: some links, or all, become bad in one to three ways of [`LinkFaults`](crate::LinkFaults); one episode at a
-///   time.
-/// - `partition` and `block` cut; one of both at a time.
-/// - `crash`: at most `at_once` nodes (1 if left out) are down at any time; of the crashes a share of `lose_disk` (none if
-///   left out) takes the disk, until `disks_lost_max` (1 if left out) have been lost. A share of `power_loss`
-///   (none if left out) drops unsynced pages.
-/// - `disk`: any [`DiskFault`](crate::DiskFault), one at a time, always on the same `nodes` nodes (1 if left out). Only
-///   those nodes are removed by `ring`, and no other fault happens around a rollback.
-/// - `outage`: all nodes lose power at the same moment, once. With `damage`, a file of each is damaged, in different
-///   records. No node is removed by `ring`.
-/// - `pause`: a node that is not down.
-/// - `clock_skew`, `clock_jump`: by `max` at most, either way; what a jump leaves is set right when the quiet begins.
-/// - `ring`: a node leaves, is removed while it is down, joins again, or takes the place of another; three always stay.
-///   With `keep_majority`, a node is not removed in a run in which another node loses its disk.
+/// - `links`: some or all links get one to three of the faults in [`LinkFaults`](crate::LinkFaults), one
+///   episode at a time.
+/// - `partition` and `block`: a network partition, or a one-way block. Only one episode of either kind is
+///   active at a time.
+/// - `crash`: at most `at_once` nodes (default 1) are down at a time. A fraction `lose_disk` of the crashes
+///   (default 0) wipes the disk, until `disks_lost_max` disks (default 1) have been lost. A fraction
+///   `power_loss` (default 0) drops unsynced pages.
+/// - `disk`: any [`DiskFault`](crate::DiskFault), one at a time, always on the same `nodes` nodes (default
+///   1). Only those nodes are removed by `ring`, and no other fault happens around a rollback.
+/// - `outage`: all nodes lose power at the same moment, once. With `damage`, one file of each node is
+///   corrupted, in different records. No node is removed by `ring`.
+/// - `pause`: pauses a node that is not down.
+/// - `clock_skew`, `clock_jump`: moves a wall clock by at most `max` in either direction. The offset left by
+///   a jump is reset when the quiet period begins.
+/// - `ring`: a node is decommissioned, is removed while down, rejoins, or replaces another node. At least
+///   three nodes always stay in the ring. With `keep_majority`, a node is not removed in a run in which
+///   another node loses its disk.
 ///
-/// [`Scenario::with_nemesis`](crate::Scenario::with_nemesis) draws it.
+/// [`Scenario::with_nemesis`](crate::Scenario::with_nemesis) turns these settings into steps.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct Nemesis {
-    /// Where the scenario says so, for errors found later. Counted from 1.
+    /// The 1-based line of the nemesis in the scenario file, for error messages.
     #[serde(skip)]
     pub(crate) line: usize,
     #[serde(default = "quiet", with = "duration")]
@@ -175,21 +179,21 @@ impl ClockSkewSettings {
 }
 
 impl ClockJumpSettings {
-    /// A jump takes no time.
+    /// A clock jump is instantaneous, so the mean duration is zero.
     fn rate(&self) -> EpisodeRate {
         EpisodeRate { per_minute: self.per_minute, mean: Duration::ZERO }
     }
 }
 
 impl RingChangeSettings {
-    /// Asking takes no time.
+    /// Requesting a ring change is instantaneous, so the mean duration is zero.
     fn rate(self) -> EpisodeRate {
         EpisodeRate { per_minute: self.per_minute, mean: Duration::ZERO }
     }
 }
 
 impl Nemesis {
-    /// One that does nothing but crash nodes, to the very end.
+    /// Returns a nemesis that only crashes nodes, and has no quiet period.
     pub(crate) fn crashes_only(per_minute: f64, mean: Duration) -> Self {
         let crash = CrashSettings {
             per_minute,
@@ -215,7 +219,7 @@ impl Nemesis {
         }
     }
 
-    /// Whether nothing can ever strike.
+    /// Returns true if the nemesis can never generate a fault.
     pub(crate) fn is_idle(&self) -> bool {
         let Self {
             line: _,
@@ -247,7 +251,7 @@ impl Nemesis {
         outage.is_none() && all.flatten().all(|rate| rate.per_minute == 0.0)
     }
 
-    /// Whether it may draw a disk fault.
+    /// Returns true if the nemesis may generate a disk fault.
     pub(crate) fn has_disk_faults(&self) -> bool {
         self.disk.is_some() || self.outage.is_some() || self.crash.is_some_and(|crash| crash.power_loss > 0.0)
     }
@@ -264,6 +268,7 @@ fn per_minute<'de, D: Deserializer<'de>>(deserializer: D) -> Result<f64, D::Erro
     }
 }
 
+/// Deserializes a duration from 1 ms to one day.
 fn some_time<'de, D: Deserializer<'de>>(deserializer: D) -> Result<Duration, D::Error> {
     let time = duration::deserialize(deserializer)?;
     let allowed = Duration::from_millis(1)..=Duration::from_secs(24 * 3600);

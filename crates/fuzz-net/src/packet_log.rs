@@ -1,5 +1,5 @@
-//! Owns what became of packets lately, and what was in force on their links, for whoever asks why a message was late.
-//! Refuses to judge, and to remember packets for long.
+//! The packet log: recent packet outcomes and link conditions, used to explain why a message was late or
+//! lost.
 
 use crate::faults::LinkFaults;
 use crate::link::{PacketVerdict, nanos};
@@ -9,61 +9,61 @@ use std::ops::Range;
 use std::time::Duration;
 use tokio::time::Instant;
 
-/// Packets are remembered for so long, in nanoseconds.
+/// How long packet outcomes are retained, in nanoseconds.
 const RETENTION_NS: u64 = 15_000_000_000;
 
-/// Of one link at most so many packets are remembered, which takes 384 KiB.
+/// The maximum number of outcomes retained per link, which takes 384 KiB.
 const PACKETS_MAX: usize = 1 << 14;
 
-/// So many changes of links wait to be fetched; what comes then is forgotten.
+/// The maximum number of unfetched link changes. Further changes are discarded.
 const CHANGES_MAX: usize = 1 << 16;
 
-/// What became of the packets of one link in some stretch of time.
+/// The packet loss and delay on one link within a time window.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct LinkWindowStats {
-    /// Lost by chance, to a full buffer, or because they were too large.
+    /// The number of packets dropped by random loss, by a full buffer, or because they exceeded the MTU.
     pub lost: u32,
-    /// Lost because the link was cut or one of its ends unplugged.
+    /// The number of packets dropped because the link was blocked or one end was unplugged.
     pub blocked: u32,
-    /// How long the slowest one was under way, of those that were sent and arrived in that time.
+    /// The longest delay of any packet that was both sent and delivered within the window.
     pub max_delay: Duration,
 }
 
-/// What is in force on a link.
+/// The condition of a link: open with some faults, or blocked.
 #[derive(Clone, Debug, PartialEq)]
 pub enum LinkFaultCondition {
-    /// It carries packets, with these faults.
+    /// The link carries packets, with these faults.
     Open(LinkFaults),
-    /// It carries nothing.
+    /// The link is blocked.
     Blocked,
-    /// It carries nothing, as this end of it is unplugged.
+    /// The link is blocked because the named node, one of its ends, is unplugged.
     Unplugged(String),
 }
 
-/// Something came into force on a link.
+/// A change of a link's condition.
 #[derive(Clone, Debug, PartialEq)]
 pub struct LinkFaultChange {
-    /// When.
+    /// The time of the change.
     pub at: Instant,
-    /// The node that sends.
+    /// The sending node.
     pub from: String,
-    /// The node it sends to.
+    /// The receiving node.
     pub to: String,
-    /// What.
+    /// The new condition.
     pub condition: LinkFaultCondition,
 }
 
-/// What befell one packet.
+/// The outcome of a packet that was dropped or delayed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum PacketOutcome {
     Lost,
     Blocked,
-    /// Delivered so many nanoseconds after it was sent.
+    /// Delivered after this many nanoseconds.
     Delayed(u64),
 }
 
 impl PacketOutcome {
-    /// `None` if nothing did.
+    /// Returns `None` for a packet that is delivered without delay.
     pub(crate) fn from_verdict(verdict: &PacketVerdict) -> Option<Self> {
         match verdict {
             PacketVerdict::Blocked => Some(Self::Blocked),
@@ -75,7 +75,7 @@ impl PacketOutcome {
 
 type LinkKey = (NodeIndex, NodeIndex);
 
-/// What is remembered of a table's links.
+/// The recent packet outcomes and the conditions of a table's links.
 #[derive(Debug, Default)]
 pub(crate) struct PacketLog {
     packets: BTreeMap<LinkKey, RecentOutcomes>,
@@ -83,11 +83,11 @@ pub(crate) struct PacketLog {
     changes: Vec<(u64, LinkKey, LinkFaultCondition)>,
 }
 
-/// The packets of one link, by when something befell them.
+/// The recent packet outcomes of one link, ordered by the time at which they were recorded.
 #[derive(Debug, Default)]
 struct RecentOutcomes {
     outcomes: VecDeque<(u64, PacketOutcome)>,
-    /// Up to here something may be forgotten.
+    /// The time of the newest evicted entry. The log may be incomplete up to this time.
     evicted_ns: Option<u64>,
 }
 
@@ -109,7 +109,7 @@ impl PacketLog {
         }
     }
 
-    /// Notes what is in force, if that is new. Links begin without faults.
+    /// Records the link's condition if it has changed. Links start without faults.
     pub(crate) fn record_condition(&mut self, ends: LinkKey, now_ns: u64, condition: LinkFaultCondition) {
         let known = self.conditions.get(&ends);
         let is_known = known.map_or_else(
@@ -129,7 +129,8 @@ impl PacketLog {
         std::mem::take(&mut self.changes)
     }
 
-    /// What befell the packets of a link from one time to another, both included; `None` if some of it is forgotten.
+    /// Summarizes a link's packets within `during_ns`, including both bounds. Returns `None` if entries in
+    /// that window may have been evicted.
     pub(crate) fn window_stats(&self, ends: LinkKey, during_ns: Range<u64>) -> Option<LinkWindowStats> {
         let mut stats = LinkWindowStats::default();
         let Some(RecentOutcomes { outcomes, evicted_ns }) = self.packets.get(&ends) else {

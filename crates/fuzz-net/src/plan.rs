@@ -1,12 +1,12 @@
-//! Owns what has been asked of the network, by the names of nodes. Refuses packets, links and threads: it only answers
-//! what is in force between two nodes.
+//! The fault plan: the requested network faults, by node name. It answers which faults apply between two
+//! nodes, and holds no per-packet state.
 
 use std::collections::{BTreeMap, BTreeSet};
 
 use crate::faults::LinkFaults;
 use crate::selector::NodeSelector;
 
-/// The faults in force. Nodes need not exist yet: whoever joins is treated as its name asks.
+/// The active faults. The plan may name nodes that do not exist yet; their faults apply when they register.
 #[derive(Debug, Default)]
 pub(crate) struct FaultPlan {
     /// The last rule that matches a link wins.
@@ -14,7 +14,7 @@ pub(crate) struct FaultPlan {
     partition: Vec<BTreeSet<String>>,
     blocks: Vec<(NodeSelector, NodeSelector)>,
     unplugged: BTreeSet<String>,
-    /// Until when each node is held, in nanoseconds; past times too.
+    /// The end of each node's pause, in nanoseconds. Entries remain after the pause has ended.
     paused_until_ns: BTreeMap<String, u64>,
 }
 
@@ -52,7 +52,7 @@ impl FaultPlan {
         self.blocks.clear();
     }
 
-    /// Ends a pause, too.
+    /// Disconnects the node from the network, and ends its pause.
     pub(crate) fn unplug(&mut self, node: &str) {
         self.unplugged.insert(node.to_owned());
         self.paused_until_ns.remove(node);
@@ -83,12 +83,12 @@ impl FaultPlan {
         self.unplugged.contains(node)
     }
 
-    /// 0 for a node that was never paused.
+    /// Returns the end of the node's pause, or 0 if no pause is recorded.
     pub(crate) fn paused_until_ns(&self, node: &str) -> u64 {
         self.paused_until_ns.get(node).copied().unwrap_or_default()
     }
 
-    /// Nodes are apart if both are in some group and no group has both.
+    /// Returns true if each node is in some group and no group contains both.
     fn partition_separates(&self, a: &str, b: &str) -> bool {
         let grouped = |node| self.partition.iter().any(|group| group.contains(node));
         let together = self.partition.iter().any(|group| group.contains(a) && group.contains(b));

@@ -1,5 +1,5 @@
-//! Owns playing a scenario: each step at its time. Refuses to know what a node is: its life, its disk and its clock are
-//! its host's.
+//! The scenario player: executes each step at its time. Network faults go to the fault table; process, disk
+//! and clock faults go to a [`NodeSupervisor`].
 
 use crate::clock::ClockOffset;
 use crate::disk::DiskFault;
@@ -11,47 +11,54 @@ use std::time::Duration;
 use thiserror::Error;
 use tokio::time::{Instant, sleep_until};
 
-/// Who runs the nodes of an experiment.
+/// Runs the nodes of an experiment, and applies process, disk and clock faults to them.
 pub trait NodeSupervisor {
-    /// Why something could not be done to a node.
+    /// The error returned when an operation on a node fails.
     type Error: std::error::Error + 'static;
 
-    /// Stops a node as `kill -9` would: no goodbye, nothing flushed. Returns when its sockets are gone.
+    /// Stops a node as `kill -9` would, without closing connections or flushing. Returns once the node's
+    /// sockets are closed.
     ///
-    /// The node is unplugged already: what it still sends is lost.
+    /// The node is already unplugged, so any packets that it still sends are dropped.
     fn crash(&mut self, node: &str) -> impl Future<Output = Result<(), Self::Error>> + Send;
 
-    /// Empties the disk of a node that has crashed: when it starts again it remembers nothing it had stored.
+    /// Wipes the disk of a crashed node, so that the node restarts with no stored data.
     fn lose_disk(&mut self, node: &str) -> impl Future<Output = Result<(), Self::Error>> + Send;
 
-    /// Makes the node's wall clock show the true time plus `offset` from now on, whatever offset it had. The offset is
-    /// the machine's: it outlives crashes and restarts, and a node that is down has it when it starts. Timers and
-    /// timeouts do not follow the wall clock, and are not to change.
+    /// Sets the node's wall clock to true time plus `offset`, replacing any previous offset. The offset
+    /// survives crashes and restarts, and a node that is down gets it when it starts. Timers and timeouts do
+    /// not follow the wall clock, and must not be affected.
     fn set_clock(
         &mut self,
         node: &str,
         offset: ClockOffset,
     ) -> impl Future<Output = Result<(), Self::Error>> + Send;
 
-    /// Stops the node's own work for this long from now, timers included, as while its machine collects garbage; what it
-    /// is owed then happens at once. Of several pauses the one that ends last counts, and a crash ends them. The table
-    /// holds its packets already; a host that cannot stop more leaves it at that.
+    /// Suspends the node's tasks and timers for `lasting`, like a stop-the-world garbage collection pause.
+    /// Overdue work runs as soon as the pause ends. Overlapping pauses last until the latest end, and a crash
+    /// ends them.
+    ///
+    /// The fault table already delays the node's packets, so a supervisor that cannot suspend the node may do
+    /// nothing.
     fn pause(&mut self, node: &str, lasting: Duration);
 
-    /// Starts a crashed node again, on what its crash left. It is plugged in already.
+    /// Restarts a crashed node with the data that survived the crash. The node is already plugged in.
     fn restart(&mut self, node: &str) -> impl Future<Output = Result<(), Self::Error>> + Send;
 
-    /// Asks the cluster for a change of its ring, without waiting for it. A host whose nodes have no ring does nothing.
+    /// Requests a ring change, without waiting for it to complete. The default does nothing, which suits
+    /// nodes that have no ring.
     fn change_ring(&mut self, _change: &RingAction) -> impl Future<Output = Result<(), Self::Error>> + Send {
         async { Ok(()) }
     }
 
-    /// Applies `fault` to a node's disk. Returns false, as by default, if the host cannot inject disk faults.
+    /// Applies `fault` to a node's disk. Returns false, as the default does, if the supervisor cannot inject
+    /// disk faults.
     fn disk_fault(&mut self, _node: &str, _fault: DiskFault) -> Result<bool, Self::Error> {
         Ok(false)
     }
 
-    /// Waits until `deadline`, the time of the next step. A host may restart nodes that exit in the meantime.
+    /// Waits until `deadline`, the time of the next step. A supervisor may restart nodes that exit in the
+    /// meantime.
     fn wait_until(&mut self, deadline: Instant) -> impl Future<Output = Result<(), Self::Error>> + Send {
         async move {
             sleep_until(deadline).await;
@@ -60,87 +67,90 @@ pub trait NodeSupervisor {
     }
 }
 
-/// Why a scenario stopped before its end. The table and the nodes stay as the steps so far left them.
+/// The reason why a scenario stopped early. The effects of earlier steps on the table and the nodes are not
+/// undone.
 #[derive(Debug, Error)]
 pub enum PlayError<E: std::error::Error + 'static> {
-    /// The scenario's faults are yet to be drawn; nothing was done. Play what
+    /// The nemesis has not been expanded into steps; nothing was done. Play the scenario that
     /// [`with_nemesis`](Scenario::with_nemesis) returns.
     #[error("the nemesis of this scenario has not been drawn")]
     NotDrawn,
-    /// The host could not stop a node.
+    /// The supervisor could not stop a node.
     #[error("cannot crash {node:?} at {at:?}")]
     Crash {
         /// The node.
         node: String,
         /// The time of the step.
         at: Duration,
-        /// The error that the host returned.
+        /// The supervisor's error.
         source: E,
     },
-    /// The host could not empty a crashed node's disk.
+    /// The supervisor could not wipe a crashed node's disk.
     #[error("cannot empty the disk of {node:?} at {at:?}")]
     LoseDisk {
         /// The node.
         node: String,
         /// The time of the step.
         at: Duration,
-        /// The error that the host returned.
+        /// The supervisor's error.
         source: E,
     },
-    /// The scenario has a disk fault, and the host cannot inject any.
+    /// The scenario has a disk fault, and the supervisor cannot inject disk faults.
     #[error("disk faults can only be injected in a simulation")]
     NoDiskFaults,
-    /// The host could not apply a disk fault.
+    /// The supervisor could not apply a disk fault.
     #[error("cannot inject a fault into the disk of {node:?} at {at:?}")]
     Disk {
         /// The node.
         node: String,
         /// The time of the step.
         at: Duration,
-        /// The error that the host returned.
+        /// The supervisor's error.
         source: E,
     },
-    /// The host failed between two steps.
+    /// The supervisor failed while waiting between two steps.
     #[error("cannot supervise the nodes")]
     Supervise(#[source] E),
-    /// The host could not set a node's clock.
+    /// The supervisor could not set a node's clock.
     #[error("cannot set the clock of {node:?} at {at:?}")]
     SetClock {
         /// The node.
         node: String,
         /// The time of the step.
         at: Duration,
-        /// The error that the host returned.
+        /// The supervisor's error.
         source: E,
     },
-    /// The host could not start a node that is to join.
+    /// The supervisor could not start a joining node.
     #[error("cannot change the ring at {at:?}")]
     Ring {
         /// The time of the step.
         at: Duration,
-        /// The error that the host returned.
+        /// The supervisor's error.
         source: E,
     },
-    /// The host could not start a node; it stays down.
+    /// The supervisor could not restart a node; the node stays down.
     #[error("cannot restart {node:?} at {at:?}")]
     Restart {
         /// The node.
         node: String,
         /// The time of the step.
         at: Duration,
-        /// The error that the host returned.
+        /// The supervisor's error.
         source: E,
     },
 }
 
-/// Plays `scenario` from now to its end on tokio's clock: sets the links it starts with, then takes each step at its
-/// time, calling `on_step` just before. A host that is slow delays the steps it overruns, and none after them.
+/// Plays `scenario` from now until its end, on tokio's clock. Sets the initial link faults, then executes
+/// each step at its time, calling `on_step` just before. A slow supervisor delays only the steps whose times
+/// it overruns.
 ///
-/// Faults that stand at the end stay in force.
+/// Faults that are active at the end stay active.
 ///
 /// # Errors
 ///
-/// If the host fails, and the remaining steps are not taken; or if the scenario has a nemesis that is not drawn.
+/// Returns [`PlayError::NotDrawn`] if the scenario still has a nemesis. If the supervisor fails, returns its
+/// error and skips the remaining steps.
 pub async fn play<H: NodeSupervisor>(
     scenario: &Scenario,
     table: &FaultTable,
@@ -162,7 +172,7 @@ pub async fn play<H: NodeSupervisor>(
     supervisor.wait_until(start + scenario.duration()).await.map_err(PlayError::Supervise)
 }
 
-/// `clock_offsets` is how far those of the nodes are off.
+/// Executes one step. `clock_offsets` holds the current clock offset of each node.
 async fn execute_step<H: NodeSupervisor>(
     step: &ScenarioStep,
     table: &FaultTable,

@@ -1,5 +1,7 @@
-//! Owns the random stream of one link: a generator whose values never change with an upgrade of a dependency.
-//! Refuses ambient randomness: a stream is a function of its seed and its labels.
+//! Seeded random streams. A stream is a function of its seed and labels, and the generator is implemented
+//! here so that no dependency upgrade can change its values.
+//!
+//! The generator is xoshiro256++ (Blackman and Vigna, "Scrambled Linear Pseudorandom Number Generators").
 
 use std::f64::consts::TAU;
 
@@ -8,7 +10,7 @@ use std::f64::consts::TAU;
 pub(crate) struct RandomStream([u64; 4]);
 
 impl RandomStream {
-    /// The stream that belongs to `labels` under `seed`. Streams with different labels are independent.
+    /// Creates the stream for `seed` and `labels`. Streams with different labels are independent.
     pub(crate) fn new(seed: u64, labels: &[&str]) -> Self {
         let mut state = splitmix(seed);
         for label in labels {
@@ -20,7 +22,7 @@ impl RandomStream {
         }))
     }
 
-    /// A value in `[0, 1)`.
+    /// Returns a uniform value in `[0, 1)`.
     pub(crate) fn unit(&mut self) -> f64 {
         const STEPS: f64 = (1u64 << 53) as f64;
         (self.next() >> 11) as f64 / STEPS
@@ -40,7 +42,7 @@ impl RandomStream {
     }
 }
 
-/// The whole number below `n` that belongs to a uniform value in `[0, 1)`; 0 for an `n` of 0.
+/// Maps a uniform value in `[0, 1)` to an integer below `n`. Returns 0 if `n` is 0.
 #[expect(
     clippy::cast_possible_truncation,
     clippy::cast_sign_loss,
@@ -51,9 +53,10 @@ pub(crate) fn below(n: u64, unit: f64) -> u64 {
     ((n as f64 * unit) as u64).min(n.saturating_sub(1))
 }
 
-/// A standard normal value from two uniform ones (Box and Muller).
+/// Maps two uniform values to a standard normal value (the Box-Muller transform).
 ///
-/// `libm` gives the same bits on every platform; `f64::ln` and `f64::cos` call whatever the platform has.
+/// `libm` gives the same bits on every platform, whereas `f64::ln` and `f64::cos` use the platform's math
+/// library.
 pub(crate) fn standard_normal(u1: f64, u2: f64) -> f64 {
     libm::sqrt(-2.0 * libm::log(1.0 - u1)) * libm::cos(TAU * u2)
 }
@@ -82,7 +85,7 @@ mod tests {
 
     #[test]
     fn the_generator_is_xoshiro256_plus_plus() {
-        // The authors' C code, started from the state 1, 2, 3, 4.
+        // The expected values come from the authors' C implementation, started from the state 1, 2, 3, 4.
         let mut stream = RandomStream([1, 2, 3, 4]);
         let drawn: [u64; 4] = std::array::from_fn(|_| stream.next());
         assert_eq!(drawn, [41_943_041, 58_720_359, 3_588_806_011_781_223, 3_591_011_842_654_386]);

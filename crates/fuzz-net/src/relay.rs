@@ -1,5 +1,5 @@
-//! Owns TCP connections between two nodes that pass through this process and suffer what the link between them does to
-//! packets. Refuses to decide: every fate comes from the table.
+//! The TCP relay: proxies connections between two nodes through this process, and applies the faults of the
+//! link between them. All verdicts come from the fault table.
 
 use crate::link::PacketVerdict;
 use crate::table::{FaultTable, LinkEnds, NodeIndex};
@@ -16,28 +16,31 @@ use tokio::time::{Instant, sleep, sleep_until};
 
 mod socks;
 
-/// Bytes of one segment: such a packet crosses every link, whatever its MTU.
+/// The maximum segment size in bytes. A packet of this size fits every link's MTU.
 const SEGMENT_BYTES: usize = 1200;
-/// Segments under way in one direction of one connection; then the sender waits, as for a full window.
+/// The maximum number of segments in flight in one direction of a connection. The sender then waits, as with
+/// a full window.
 const IN_FLIGHT_MAX: usize = 4096;
-/// A segment lost by chance is sent again after two round trips (RFC 8985, section 7.2), but not sooner than this.
+/// The lower bound of the probe timeout. A randomly dropped segment is retransmitted after two round trips
+/// (RFC 8985, section 7.2).
 const PROBE_TIMEOUT_MIN: Duration = Duration::from_millis(10);
-/// The least and the greatest retransmission timeout of Linux. It doubles each time that nothing was heard.
+/// Linux's minimum and maximum retransmission timeouts. The timeout doubles after each unacknowledged
+/// attempt.
 const RETRANSMISSION_TIMEOUT: (Duration, Duration) = (Duration::from_millis(200), Duration::from_secs(120));
-/// The first one of a connection that opens (RFC 6298, section 2).
+/// The initial retransmission timeout during the handshake (RFC 6298, section 2).
 const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(1);
 
-/// An address that stands for one node's as another node sees it: what it is sent passes through this process, under the
-/// faults of a [`FaultTable`]. For processes that are not ours, on this machine.
+/// A local TCP proxy that applies the faults of a [`FaultTable`] to connections from one node to its peers.
+/// It is meant for external processes on this machine.
 ///
-/// TCP hides most faults behind time, and so does this. A segment that the link loses (by chance, in a queue that is full,
-/// or because a byte of it is another on arrival) is sent again, and all behind it wait. A cut holds what is sent, the end
-/// of a connection too, and for longer than it lasts: it is tried again 0.2 s after the cut met it, then after twice as
-/// long each time, and arrives with the first try after the heal. Connections open in the same way, beginning with 1 s.
-/// Copies have no effect.
+/// Like TCP, the relay turns most faults into delay. A segment that is dropped, overflows a queue or is
+/// corrupted is retransmitted, and later segments wait behind it. A blocked link delays both data and the
+/// connection's close, and for longer than the block lasts: the first retransmission comes after 0.2 s, the
+/// timeout then doubles each time, and the segment arrives with the first attempt after the heal. The
+/// handshake is retried in the same way, starting at 1 s. Duplicates have no effect.
 ///
-/// What stops a node is its host's affair: what a paused process is sent waits for it in its buffers. Dropped, the relay
-/// closes all its connections.
+/// The relay does not pause nodes; their supervisor does, and data sent to a paused process waits in its
+/// socket buffers. Dropping the relay closes all its connections.
 #[derive(Debug)]
 pub struct TcpRelay {
     address: SocketAddr,
@@ -45,23 +48,26 @@ pub struct TcpRelay {
 }
 
 impl TcpRelay {
-    /// Relays connections that `from` makes to a port of 127.0.0.1, which the system chooses, to `target` of the node `to`.
+    /// Listens on an ephemeral port of 127.0.0.1, and relays connections from the node `from` to the address
+    /// `target` of the node `to`.
     ///
     /// # Errors
     ///
-    /// If there is no port to be had.
+    /// Fails if no port can be bound.
     pub async fn start(table: &FaultTable, from: &str, to: &str, target: SocketAddr) -> io::Result<Self> {
         let routing = RelayRouting::Fixed(RelayTarget { node: table.attach(to).0, target });
         Self::listen(table, from, routing).await
     }
 
-    /// Relays connections that `from` makes through it as through a SOCKS5 proxy, for a node that can be given one and not an
-    /// address for each other. `nodes` are the others: the name, the address that `from` knows each by, which need not exist,
-    /// and its true one.
+    /// Starts a SOCKS5 proxy for the connections of `from`, for a node that accepts a proxy setting but not a
+    /// separate address per peer.
+    ///
+    /// Each entry of `nodes` holds a peer's name, the address by which `from` knows the peer (which need not
+    /// exist), and the peer's real address.
     ///
     /// # Errors
     ///
-    /// If there is no port to be had.
+    /// Fails if no port can be bound.
     pub async fn proxy(
         table: &FaultTable,
         from: &str,
@@ -88,7 +94,7 @@ impl TcpRelay {
         Ok(Self { address, accept_task: accept_task.abort_handle() })
     }
 
-    /// Where it listens.
+    /// Returns the address on which the relay listens.
     #[must_use]
     pub fn address(&self) -> SocketAddr {
         self.address
@@ -101,22 +107,23 @@ impl Drop for TcpRelay {
     }
 }
 
-/// Where connections go.
+/// How the relay chooses a connection's destination.
 #[derive(Debug)]
 enum RelayRouting {
     Fixed(RelayTarget),
-    /// Where their first bytes say, by the addresses that can stand there.
+    /// The SOCKS5 handshake names the destination. The map's keys are the addresses that a client may
+    /// request.
     Socks(BTreeMap<SocketAddr, RelayTarget>),
 }
 
-/// The other end.
+/// The destination node of a relayed connection, and its real address.
 #[derive(Debug, Clone, Copy)]
 struct RelayTarget {
     node: NodeIndex,
     target: SocketAddr,
 }
 
-/// Carries both directions of one connection until both have ended or one has failed.
+/// Relays both directions of one connection until both are closed or one fails.
 async fn relay(mut downstream: TcpStream, routing: Arc<RelayRouting>, table: FaultTable, from: NodeIndex) {
     let relaying = async {
         let RelayTarget { node, target } = match &*routing {
@@ -155,27 +162,28 @@ async fn relay(mut downstream: TcpStream, routing: Arc<RelayRouting>, table: Fau
     }
 }
 
-/// Tries to send over links that may be cut until none is, the first time now and again after `timeout`.
+/// Retries with exponential backoff until none of `links` is blocked. The first attempt is immediate, and the
+/// second follows after `timeout`.
 async fn retry_until_unblocked(table: &FaultTable, links: &[LinkEnds], mut timeout: Duration) {
     while !links.iter().all(|&ends| table.check_delivery(ends, 1)) {
         back_off(&mut timeout).await;
     }
 }
 
-/// Waits until a segment is sent again, and doubles the wait before the next time.
+/// Sleeps for `timeout`, then doubles it within the bounds of the retransmission timeout.
 async fn back_off(timeout: &mut Duration) {
     sleep(*timeout).await;
     *timeout = (2 * *timeout).clamp(RETRANSMISSION_TIMEOUT.0, RETRANSMISSION_TIMEOUT.1);
 }
 
-/// Returns if `stream` ends before anything was sent on it.
+/// Completes if `stream` is closed before any data arrives on it, and otherwise never.
 async fn closed_without_data(stream: &TcpStream) {
     if let Ok(1..) = stream.peek(&mut [0]).await {
         std::future::pending::<()>().await;
     }
 }
 
-/// Carries one direction to its end.
+/// Forwards one direction of a connection until the source closes it.
 async fn forward(
     table: &FaultTable,
     ends: LinkEnds,
@@ -187,7 +195,7 @@ async fn forward(
     Ok(())
 }
 
-/// A segment and when it is due. The last one is empty: the end.
+/// A segment's due time and its bytes. An empty segment marks the end of the stream.
 type DelayedSegment = (Instant, Vec<u8>);
 
 async fn send(
@@ -204,7 +212,7 @@ async fn send(
         one_way = loop {
             let initial_timeout = match table.evaluate_segment(ends, len) {
                 PacketVerdict::Deliver { after, corruption: None, .. } => break after,
-                // What arrives after it tells that it is missing.
+                // Later segments arrive and reveal the loss, so the retransmission comes early.
                 PacketVerdict::Deliver { .. }
                 | PacketVerdict::Dropped
                 | PacketVerdict::Overflowed
@@ -227,11 +235,11 @@ async fn deliver(
     mut sink: impl AsyncWrite + Unpin,
 ) -> io::Result<()> {
     while let Some((due, segment)) = in_flight.recv().await {
-        // A timer would go off at the next tick, which is later than now.
+        // Skip the timer if the segment is already due, because a timer would not fire until the next tick.
         if due > Instant::now() {
             sleep_until(due).await;
         }
-        // A cut strikes what is under way, too.
+        // A block also affects segments that are already in flight.
         retry_until_unblocked(table, &[ends], RETRANSMISSION_TIMEOUT.0).await;
         if segment.is_empty() {
             return sink.shutdown().await;
@@ -248,10 +256,10 @@ mod tests {
     use crate::selector::NodeSelector;
     use tokio::time::timeout;
 
-    /// Longer than anything here takes.
+    /// A timeout that no test should reach.
     const TEST_TIMEOUT: Duration = Duration::from_secs(30);
 
-    /// A connection from `a` to `b`, by its two ends.
+    /// Opens a relayed connection from `a` to `b`. Returns the relay and both ends.
     async fn connect(table: &FaultTable) -> (TcpRelay, TcpStream, TcpStream) {
         let listener = TcpListener::bind((Ipv4Addr::LOCALHOST, 0)).await.unwrap();
         let relay = TcpRelay::start(table, "a", "b", listener.local_addr().unwrap()).await.unwrap();

@@ -1,5 +1,5 @@
-//! Owns the timed schedule of faults of an experiment, checked: what is in a [`Scenario`] can be played.
-//! Refuses to apply it (see `play`) and to read its TOML (see `wire`).
+//! Scenarios: the validated, timed schedule of faults of an experiment. The `wire` module parses the TOML,
+//! and the `play` module executes the steps.
 
 mod error;
 mod shrink;
@@ -24,12 +24,12 @@ use std::time::Duration;
 ///
 /// ```toml
 /// name = "one crash"
-/// seed = 7              # fates of packets; 0 if left out
-/// members = 3           # how many nodes it wants; any if left out
+/// seed = 7              # seeds the packet verdicts; default 0
+/// members = 3           # the number of nodes required; any number if omitted
 /// duration = "10s"
-/// phase = "healthy"     # what a progress bar shows until the first step; "start" if left out
+/// phase = "healthy"     # the progress bar's label until the first step; default "start"
 ///
-/// [links]               # faults of all links from the start; none if left out
+/// [links]               # the initial faults of all links; default none
 /// latency = "2ms"
 ///
 /// [[step]]
@@ -42,16 +42,17 @@ use std::time::Duration;
 /// restart = "replica2"
 /// ```
 ///
-/// Every step has exactly one action; [`ScenarioAction`] lists them with their TOML. In their place a [`Nemesis`] draws steps at
-/// random. Unknown fields are refused. It serializes to the same form.
+/// Every step has exactly one action; [`ScenarioAction`] lists the actions and their TOML. Instead of steps,
+/// a scenario may have a [`Nemesis`], which generates steps at random. Unknown fields are rejected. A
+/// scenario serializes to the same format.
 #[derive(Clone, Debug, PartialEq, Serialize)]
 pub struct Scenario {
     /// A short name, for reports.
     pub name: String,
-    /// What the experiment is about.
+    /// A description of the experiment.
     pub description: String,
-    /// The seed of the links' random streams, for [`FaultTable::new`](crate::FaultTable::new). TOML has no numbers above
-    /// 2^63: there they are negative.
+    /// The seed of the links' random streams, for [`FaultTable::new`](crate::FaultTable::new). TOML integers
+    /// are signed, so seeds of 2^63 and above are written as negative numbers.
     #[serde(serialize_with = "wire::signed")]
     pub seed: u64,
     #[serde(skip_serializing_if = "Option::is_none")]
@@ -59,7 +60,7 @@ pub struct Scenario {
     #[serde(with = "crate::duration")]
     duration: Duration,
     phase: String,
-    /// If true, a watch and listings of all keys run beside the load, and are checked at the end.
+    /// If true, a watch and listings of all keys run alongside the workload, and are checked at the end.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub watch: bool,
     links: LinkFaults,
@@ -71,82 +72,84 @@ pub struct Scenario {
     steps: Vec<ScenarioStep>,
 }
 
-/// The phase in which no fault is drawn.
+/// The label of the final phase, in which the nemesis generates no faults.
 const QUIET_PHASE: &str = "quiet";
 
-/// One action at one time.
+/// One action of a scenario, and its time.
 #[derive(Clone, Debug, PartialEq)]
 pub struct ScenarioStep {
     at: Duration,
     phase: Option<String>,
     action: ScenarioAction,
-    /// Where the scenario says so, for errors found later. Counted from 1.
+    /// The 1-based line of the step in the scenario file, for error messages.
     line: usize,
 }
 
-/// What a step does.
+/// The action of a scenario step.
 #[derive(Clone, Debug, PartialEq)]
 pub enum ScenarioAction {
-    /// `links = { from = "all", to = ["a", "b"], latency = "5ms", drop = 0.01 }`: replaces the faults of these links;
-    /// `from` and `to` are `"all"` if left out, and faults left out are off.
+    /// `links = { from = "all", to = ["a", "b"], latency = "5ms", drop = 0.01 }`: replaces the faults of
+    /// these links. `from` and `to` default to `"all"`, and omitted faults are disabled.
     Links {
-        /// The nodes that send.
+        /// The sending nodes.
         from: NodeSelector,
-        /// The nodes they send to.
+        /// The receiving nodes.
         to: NodeSelector,
-        /// The faults from now on.
+        /// The new faults.
         faults: LinkFaults,
     },
-    /// `clear_links = true`: removes the faults of all links, those of the start too.
+    /// `clear_links = true`: removes the faults of all links, including the initial ones.
     ClearLinks,
-    /// `partition = [["a", "b"], ["c"]]`: cuts all links between the groups, in place of an earlier partition. A node in
-    /// no group keeps all its links.
+    /// `partition = [["a", "b"], ["c"]]`: blocks all links between the groups, replacing any earlier network
+    /// partition. A node in no group keeps all its links.
     Partition(Vec<Vec<String>>),
-    /// `block = { from = "a", to = ["b", "c"] }`: cuts these links, this way only.
+    /// `block = { from = "a", to = ["b", "c"] }`: blocks these links, in this direction only.
     Block {
-        /// The nodes that send.
+        /// The sending nodes.
         from: NodeSelector,
-        /// The nodes that no longer hear them.
+        /// The nodes that no longer receive their packets.
         to: NodeSelector,
     },
-    /// `heal = true`: ends partition and blocks.
+    /// `heal = true`: ends the network partition and all blocks.
     Heal,
-    /// `crash = "a"`, or `crash = { node = "a", lose_disk = true }`: stops the node with no goodbye.
+    /// `crash = "a"`, or `crash = { node = "a", lose_disk = true }`: kills the node without a graceful
+    /// shutdown.
     Crash {
         /// The node.
         node: String,
-        /// Whether what it had stored is gone, too.
+        /// If true, the node's disk is also wiped.
         lose_disk: bool,
     },
-    /// `restart = "a"`: starts a crashed node again.
+    /// `restart = "a"`: restarts a crashed node.
     Restart(String),
-    /// `pause = { node = "a", for = "2s" }`: what the node sends and what arrives for it is held this long, and then goes
-    /// on its way, as when a machine stops to collect garbage.
+    /// `pause = { node = "a", for = "2s" }`: suspends the node, like a stop-the-world garbage collection
+    /// pause. Its outgoing and incoming packets are delayed until the pause ends.
     Pause {
         /// The node.
         node: String,
-        /// For how long.
+        /// The duration of the pause.
         lasting: Duration,
     },
-    /// `clock_skew = { node = "a", by = "-300ms" }`: the node's wall clock is off by this much from now on, whatever it
-    /// was off by before; `by = "0s"` sets it right.
+    /// `clock_skew = { node = "a", by = "-300ms" }`: sets the offset of the node's wall clock, replacing any
+    /// previous offset. `by = "0s"` resets the clock to true time.
     ClockSkew {
         /// The node.
         node: String,
-        /// How far it is ahead of the true time.
+        /// The new offset from true time; negative if the clock is behind.
         by: ClockOffset,
     },
-    /// `clock_jump = { node = "a", by = "5s" }`: the node's wall clock jumps by this much from where it is.
+    /// `clock_jump = { node = "a", by = "5s" }`: adds to the current offset of the node's wall clock.
     ClockJump {
         /// The node.
         node: String,
-        /// How far it jumps; backwards if negative.
+        /// The size of the jump; negative to jump backwards.
         by: ClockOffset,
     },
-    /// `ring = { join = ["a"], leave = ["b"], remove = ["c"] }`, any of the three: an operator asks for this.
+    /// `ring = { join = ["a"], leave = ["b"], remove = ["c"] }`, with any of the three fields: requests a
+    /// ring change, as an operator would.
     Ring(RingAction),
-    /// `disk = { node = "a", fault = "flip_bit", file = "wal" }` or `disk = { node = "a", fault = "stall", for = "2s" }`:
-    /// something happens to the node's simulated disk.
+    /// `disk = { node = "a", fault = "flip_bit", file = "wal" }` or `disk = { node = "a", fault = "stall",
+    /// for = "2s" }`: injects a fault into the node's simulated disk.
     Disk {
         /// The node.
         node: String,
@@ -155,34 +158,35 @@ pub enum ScenarioAction {
     },
 }
 
-/// Which nodes are to own keys from now on, and which no longer. The cluster may refuse, as it may an operator.
+/// The nodes to add to the ring or take out of it. The cluster may reject the change, as it may reject an
+/// operator's.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields, default)]
 pub struct RingAction {
-    /// They have left or were removed, and come back with an empty disk.
+    /// The nodes to join. They were decommissioned or removed earlier, and return with an empty disk.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub join: Vec<String>,
-    /// They hand over what they hold.
+    /// The nodes to decommission. They hand off their data first.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub leave: Vec<String>,
-    /// They do not answer, and are given up.
+    /// The unresponsive nodes to remove without handoff.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub remove: Vec<String>,
 }
 
-/// A span of an experiment with one label.
+/// A labeled time span of an experiment.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct ScenarioPhase<'a> {
-    /// When it begins, counted from the start of the experiment.
+    /// The start of the phase, measured from the start of the experiment.
     pub begins: Duration,
-    /// When the next begins, or the experiment ends.
+    /// The start of the next phase, or the end of the experiment.
     pub ends: Duration,
-    /// What a person reads.
+    /// The human-readable name of the phase.
     pub label: &'a str,
 }
 
 impl Scenario {
-    /// A scenario in which all links have the same faults from start to end.
+    /// Creates a scenario in which all links have the same faults from start to end.
     #[must_use]
     pub fn steady(name: &str, duration: Duration, links: LinkFaults) -> Self {
         let (name, phase) = (name.to_owned(), name.to_owned());
@@ -201,18 +205,19 @@ impl Scenario {
         }
     }
 
-    /// The same, in which nodes crash at random and come back: so many times a minute, any number of them at once, for so
-    /// long on average. The crashes are yet to be [drawn](Self::with_nemesis). Steps are left out.
+    /// Replaces the scenario's steps and nemesis with random crashes and restarts. Crashes occur `per_minute`
+    /// times a minute, any number of nodes may be down at once, and the mean downtime is `mean_downtime`.
+    /// [`with_nemesis`](Self::with_nemesis) generates the steps.
     #[must_use]
     pub fn with_crashes(self, per_minute: f64, mean_downtime: Duration) -> Self {
         Self { nemesis: Some(Nemesis::crashes_only(per_minute, mean_downtime)), steps: Vec::new(), ..self }
     }
 
-    /// Reads a scenario from its TOML.
+    /// Parses and validates a scenario in TOML.
     ///
     /// # Errors
     ///
-    /// Names the line that is wrong and says what to do about it.
+    /// Returns the number of the invalid line, the problem, and a remedy.
     pub fn parse(text: &str) -> Result<Self, ScenarioError> {
         let scenario = wire::parse(text)?;
         scenario.check_order()?;
@@ -223,7 +228,7 @@ impl Scenario {
     ///
     /// # Errors
     ///
-    /// If the file cannot be read, or as [`parse`](Self::parse).
+    /// Fails if the file cannot be read, or if [`parse`](Self::parse) rejects its contents.
     pub fn load(path: impl AsRef<Path>) -> Result<Self, ScenarioLoadError> {
         let path = path.as_ref();
         let text = fs::read_to_string(path)
@@ -231,13 +236,15 @@ impl Scenario {
         Self::parse(&text).map_err(|source| ScenarioLoadError::Invalid { path: path.to_owned(), source })
     }
 
-    /// The same scenario with its nemesis drawn into ordinary steps, for these nodes, and with this seed, which from now on
-    /// also decides the fates of packets: written down it is a scenario that replays the run.
+    /// Returns a copy of the scenario in which the nemesis is expanded into ordinary steps for `nodes`.
+    /// `seed` determines the steps and becomes the scenario's seed for packet verdicts, so the serialized
+    /// result replays the run.
     ///
-    /// When the quiet begins all that was drawn has ended: links are as at the start, nothing is cut, nobody is down or
-    /// paused, all clocks are right. Every fault is a step, and can be [taken out](Self::without_faults).
+    /// All generated faults end by the start of the quiet period: links have their initial faults, no link is
+    /// blocked, no node is down or paused, and all clocks are accurate. Every fault is a step, and can be
+    /// [removed](Self::without_faults).
     ///
-    /// A scenario without a nemesis only takes the seed.
+    /// For a scenario without a nemesis, only the seed changes.
     #[must_use]
     pub fn with_nemesis<S: Into<String>>(&self, seed: u64, nodes: impl IntoIterator<Item = S>) -> Self {
         let mut drawn = Self { seed, nemesis: None, disk: self.disk(), ..self.clone() };
@@ -252,21 +259,21 @@ impl Scenario {
         drawn.steps = nemesis.draw(&context).into_iter().map(step).collect();
         let phase = Some(QUIET_PHASE.to_owned());
         drawn.steps.push(ScenarioStep { at: quiet_begins, phase, action: ScenarioAction::Heal, line });
-        // A clock that has jumped twice is set right once.
+        // Drops redundant steps, such as the second reset of a clock that jumped twice.
         drawn.without_faults(&BTreeSet::new())
     }
 
-    /// The scenario in TOML, as [`parse`](Self::parse) reads it.
+    /// Serializes the scenario to TOML that [`parse`](Self::parse) accepts.
     #[must_use]
     pub fn to_toml(&self) -> String {
         toml::to_string(self).expect("every value of a scenario has a form in TOML")
     }
 
-    /// Checks every name the scenario mentions against the nodes there are.
+    /// Checks that every node name in the scenario's steps is in `known`.
     ///
     /// # Errors
     ///
-    /// Names the line, the unknown node and the known ones.
+    /// Returns the line, the unknown name and the known names.
     pub fn check_nodes<S: AsRef<str>>(
         &self,
         known: impl IntoIterator<Item = S>,
@@ -284,7 +291,7 @@ impl Scenario {
         Ok(())
     }
 
-    /// The random faults that are yet to be [drawn](Self::with_nemesis).
+    /// Returns the nemesis, unless there is none or it has been [expanded into steps](Self::with_nemesis).
     #[must_use]
     pub fn nemesis(&self) -> Option<&Nemesis> {
         self.nemesis.as_ref()
@@ -298,32 +305,32 @@ impl Scenario {
         self.disk.or_else(|| has_faults.then(DiskSettings::default))
     }
 
-    /// How many nodes it wants; none if any will do.
+    /// Returns the number of nodes that the scenario requires, or `None` if any number will do.
     #[must_use]
     pub fn members(&self) -> Option<u16> {
         self.members
     }
 
-    /// How long the experiment runs.
+    /// Returns the duration of the experiment.
     #[must_use]
     pub fn duration(&self) -> Duration {
         self.duration
     }
 
-    /// The faults of all links from the start.
+    /// Returns the initial faults of all links.
     #[must_use]
     pub fn links(&self) -> &LinkFaults {
         &self.links
     }
 
-    /// The steps in the order of their times, those of one time in the order of the file.
+    /// Returns the steps, ordered by time. Steps with equal times keep their order in the file.
     #[must_use]
     pub fn steps(&self) -> &[ScenarioStep] {
         &self.steps
     }
 
-    /// The phases in order, without gaps, from the start to the end. A step without a label belongs to the phase that
-    /// is on; of several labels at one time the last counts.
+    /// Returns the phases in order; they cover the experiment without gaps. A step without a label belongs to
+    /// the current phase. If several labels have the same time, the last one wins.
     #[must_use]
     pub fn phases(&self) -> Vec<ScenarioPhase<'_>> {
         let mut starts = BTreeMap::from([(Duration::ZERO, self.phase.as_str())]);
@@ -334,11 +341,11 @@ impl Scenario {
         phases.filter(|phase| phase.begins < phase.ends).collect()
     }
 
-    /// The time at which the last fault ends. From then until the end, no link is cut, no node is down or paused,
-    /// and no disk has a fault.
-    /// Convergence is measured from here.
+    /// Returns the time at which the last fault ends. From then on, no link is blocked, no node is down or
+    /// paused, and no disk has a fault. Convergence is measured from this time.
     ///
-    /// `None` if nothing ever was, or if something still is at the end. Loss, latency and wrong clocks do not count.
+    /// Returns `None` if there never was such a fault, or if one is still active at the end. Packet loss,
+    /// latency and clock skew do not count.
     #[must_use]
     pub fn last_heal(&self) -> Option<Duration> {
         let mut blocked = false;
@@ -372,14 +379,14 @@ impl Scenario {
         if blocked || !down.is_empty() { None } else { last_heal.max(paused_until) }
     }
 
-    /// Whether anything kept two nodes from each other at any moment of `when`: a cut in either direction, or a pause of
-    /// either. Loss, latency and crashes do not count.
+    /// Returns true if the two nodes were separated at any moment of `when`, by a blocked link in either
+    /// direction or by a pause of either node. Packet loss, latency and crashes do not count.
     #[must_use]
     pub fn were_separated(&self, one: &str, other: &str, when: RangeInclusive<Duration>) -> bool {
         let mut plan = FaultPlan::default();
         let is_blocked = |plan: &FaultPlan| plan.is_blocked(one, other) || plan.is_blocked(other, one);
         for step in self.steps.iter().take_while(|step| step.at <= *when.end()) {
-            // What was in force until this step.
+            // Check the state that applied until this step.
             if step.at >= *when.start() && is_blocked(&plan) {
                 return true;
             }
@@ -408,6 +415,8 @@ impl Scenario {
         is_blocked(&plan)
     }
 
+    /// Checks that each crash, restart, pause and disk fault is possible, given which nodes are down at its
+    /// time.
     fn check_order(&self) -> Result<(), ScenarioError> {
         let mut down = BTreeMap::new();
         for step in &self.steps {
@@ -441,19 +450,19 @@ impl Scenario {
 }
 
 impl ScenarioStep {
-    /// When it happens, counted from the start of the experiment.
+    /// Returns the step's time, measured from the start of the experiment.
     #[must_use]
     pub fn at(&self) -> Duration {
         self.at
     }
 
-    /// The label of the phase it begins, if it begins one.
+    /// Returns the label of the phase that this step begins, if any.
     #[must_use]
     pub fn phase(&self) -> Option<&str> {
         self.phase.as_deref()
     }
 
-    /// What it does.
+    /// Returns the step's action.
     #[must_use]
     pub fn action(&self) -> &ScenarioAction {
         &self.action
@@ -461,7 +470,7 @@ impl ScenarioStep {
 }
 
 impl ScenarioAction {
-    /// The nodes it names.
+    /// Returns the node names that the action mentions.
     fn nodes(&self) -> Vec<&str> {
         match self {
             Self::Links { from, to, .. } | Self::Block { from, to } => {

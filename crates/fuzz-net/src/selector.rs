@@ -1,29 +1,30 @@
-//! Owns the choice of nodes a fault applies to. Refuses to know which nodes exist.
+//! Node selectors: the set of nodes to which a fault applies. Names are not checked against existing nodes
+//! here.
 
 use serde::de::{Error as _, SeqAccess, Visitor};
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
 use std::collections::BTreeSet;
 use std::fmt;
 
-/// Which nodes a fault applies to. In TOML: `"all"`, one name, or a list of names.
+/// The nodes to which a fault applies. In TOML: `"all"`, one name, or a list of names.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum NodeSelector {
-    /// Every node, also those that join later.
+    /// Every node, including nodes that join later.
     All,
-    /// The nodes of these names; a name may belong to a node that does not exist yet.
+    /// The nodes with these names. A named node need not exist yet.
     Nodes(BTreeSet<String>),
 }
 
-/// What a selector calls every node; no node can have this name in a scenario.
+/// The keyword that selects every node. No node in a scenario may have this name.
 pub(crate) const ALL: &str = "all";
 
 impl NodeSelector {
-    /// The nodes of these names.
+    /// Selects the nodes with the given names.
     pub fn nodes<S: Into<String>>(names: impl IntoIterator<Item = S>) -> Self {
         Self::Nodes(names.into_iter().map(Into::into).collect())
     }
 
-    /// Whether the node of this name is chosen.
+    /// Returns true if `node` is selected.
     #[must_use]
     pub fn contains(&self, node: &str) -> bool {
         match self {
@@ -32,7 +33,7 @@ impl NodeSelector {
         }
     }
 
-    /// The names it gives: none if it chooses all.
+    /// Returns the explicitly listed names; none for `All`.
     pub(crate) fn names(&self) -> impl Iterator<Item = &str> {
         let names = match self {
             Self::All => None,

@@ -1,5 +1,5 @@
-//! Owns a network of simulated sockets on tokio's clock: what its table says of each packet, and nothing else, happens to
-//! it. Refuses real time, real sockets and randomness of its own.
+//! The deterministic network simulation: in-memory UDP sockets on tokio's clock. The fault table decides each
+//! packet's outcome; the simulation uses no real time, real sockets or randomness of its own.
 
 mod packet;
 mod ports;
@@ -29,48 +29,52 @@ use tokio::task::AbortHandle;
 use tokio::time::{Instant, sleep_until};
 use trace::TraceHasher;
 
-/// No packet travels faster, whoever sends it. A tick of tokio's timers, which is how exact arrivals are anyway; and
-/// without it a client that asks again as soon as it is answered would stop the clock.
+/// The minimum latency of every packet. It equals one tick of tokio's timers, which limits the precision of
+/// arrivals anyway. Without it, a client that sends a request as soon as it gets a response would keep the
+/// paused clock from advancing.
 const LATENCY_MIN: Duration = Duration::from_millis(1);
 
-/// A network in memory, under the same faults and the same judge as real sockets are. A handle: clones share one network.
+/// An in-memory network that applies a [`FaultTable`] in the same way as real sockets do. Clones share one
+/// network.
 ///
-/// On a paused clock (`tokio::runtime::Builder::start_paused`, `current_thread`) a run is a function of the table's seed
-/// and of what the sockets are asked to send. The clock must be paused from the start, or the fraction of a millisecond
-/// at which it stops shows in every time.
+/// On a paused clock (`tokio::runtime::Builder::start_paused`, `current_thread`), a run is a function of the
+/// table's seed and of the packets sent. The clock must be paused from the start; otherwise the fraction of a
+/// millisecond at which it stops affects every timestamp.
 ///
-/// - Sends never block. A burst is judged as one, as on a real socket.
-/// - Arrivals keep the order of their times, and at one time that of their sending. Times round up to milliseconds,
-///   tokio's own tick, and no packet arrives sooner than after one.
-/// - A receiver's buffer takes 1 MiB, and 256 MiB may be under way at once; what finds either full is lost, and counted.
-/// - Packets under way outlive the socket they are for: whoever binds its address next hears them, as on a real network.
+/// - Sends never block. A burst is evaluated as a unit, as on a real socket.
+/// - Packets arrive in order of due time, then in order of sending. Times are rounded up to tokio's tick of
+///   one millisecond, which is also the minimum latency.
+/// - Each receive buffer holds 1 MiB, and at most 256 MiB may be in flight. Packets beyond either limit are
+///   dropped and counted.
+/// - Packets in flight outlive their destination socket. The next socket bound to the address receives them,
+///   as on a real network.
 #[derive(Clone, Debug)]
 pub struct SimNet(Arc<NetShared>);
 
-/// What has crossed a simulated network so far. Counts are of packets (the segments of a burst, each for itself) unless
-/// they say otherwise; what each link did is in [`FaultTable::stats`].
+/// The counters of a simulated network. Each segment of a burst counts as one packet. [`FaultTable::stats`]
+/// has the counters of each link.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize)]
 pub struct SimStats {
-    /// Sent, whatever became of them.
+    /// Packets sent, whatever their outcome.
     pub sent: u64,
     /// Bytes sent.
     pub bytes: u64,
-    /// Put into a receiver's buffer, second copies too.
+    /// Packets placed in a receive buffer, including duplicates.
     pub delivered: u64,
-    /// Lost for want of a socket at their destination.
+    /// Packets dropped because no socket was bound to their destination.
     pub unreachable: u64,
-    /// Lost to a full buffer: the receiver's, or that of all packets under way.
+    /// Packets dropped because a receive buffer or the in-flight queue was full.
     pub overflowed: u64,
-    /// The most packets there ever were under way at once.
+    /// The peak number of packets in flight.
     pub under_way_max: usize,
-    /// The most bytes there ever were in one receiver's buffer.
+    /// The peak number of bytes in any one receive buffer.
     pub received_bytes_max: usize,
 }
 
 #[derive(Debug)]
 struct NetShared {
     table: FaultTable,
-    /// Locked before the table's own, never after.
+    /// Lock order: this mutex first, then the table's.
     state: Mutex<NetState>,
     dispatcher: OnceLock<AbortHandle>,
 }
@@ -81,11 +85,11 @@ struct NetState {
     in_flight: InFlightQueue,
     trace: TraceHasher,
     stats: SimStats,
-    /// Wakes the dispatcher, which sleeps until the first packet it knows of is due.
+    /// Wakes the dispatcher, which sleeps until the earliest packet that it knows of is due.
     dispatcher: Option<Waker>,
 }
 
-/// Who sends.
+/// The socket that sends a packet.
 #[derive(Clone, Copy, Debug)]
 struct PacketSource {
     address: SocketAddr,
@@ -95,11 +99,12 @@ struct PacketSource {
 }
 
 impl SimNet {
-    /// A network under the faults of `table`, whose clock it shares.
+    /// Creates a network that uses the faults and the clock of `table`. Spawns a task that delivers packets
+    /// until the last handle and socket are dropped.
     ///
     /// # Panics
     ///
-    /// Outside a tokio runtime: its packets are moved by a task, which ends with the last handle and socket.
+    /// Panics if called outside a tokio runtime.
     #[must_use]
     pub fn new(table: FaultTable) -> Self {
         let shared = Arc::new(NetShared { table, state: Mutex::default(), dispatcher: OnceLock::new() });
@@ -108,8 +113,8 @@ impl SimNet {
         Self(shared)
     }
 
-    /// A socket of `node` at `address`, which is registered with the table for as long as it exists. Port 0 gives the next
-    /// of the address's dynamic ports that is free, from 49152 on.
+    /// Binds a socket of `node` to `address`. The address is registered with the table for the lifetime of
+    /// the socket. Port 0 selects the next free dynamic port of the IP address, starting at 49152.
     ///
     /// # Errors
     ///
@@ -124,18 +129,18 @@ impl SimNet {
         Ok(socket)
     }
 
-    /// A socket that belongs to no node: a client's. Nothing happens to what it sends and receives, but by the nodes that
-    /// are unplugged or paused.
+    /// Binds a client socket, which belongs to no node. Link faults do not apply to its packets, but
+    /// unplugging or pausing the node at the other end does.
     ///
     /// # Errors
     ///
-    /// As [`bind`](Self::bind).
+    /// Fails in the same cases as [`bind`](Self::bind).
     pub fn bind_client(&self, address: SocketAddr) -> io::Result<Arc<SimSocket>> {
         SimSocket::bind(&self.0, address, None)
     }
 
-    /// Closes all sockets of `node` at once and for good, as its crash does, whoever still holds them: what they are asked
-    /// to send is swallowed, they receive nothing more, and their addresses are free.
+    /// Closes all sockets of `node` permanently, as a crash would, even if handles to them still exist. Their
+    /// sends are silently dropped, they receive nothing more, and their addresses become free.
     pub fn close_sockets(&self, node: &str) {
         let closed = self.0.state.lock().ports.close_all(node);
         for (address, owner) in closed {
@@ -143,14 +148,14 @@ impl SimNet {
         }
     }
 
-    /// What has crossed the network so far.
+    /// Returns the network's counters.
     #[must_use]
     pub fn stats(&self) -> SimStats {
         self.0.state.lock().stats
     }
 
-    /// A hash over every packet sent so far: its time, its ends, its length, its bytes and its fate. Two runs with the same
-    /// hash were the same to the last byte. 32 hexadecimal digits.
+    /// Returns a hash of every packet sent so far, as 32 hexadecimal digits. It covers each packet's time,
+    /// addresses, length, bytes and verdict, so two runs with equal hashes sent identical traffic.
     #[must_use]
     pub fn trace_hash(&self) -> String {
         self.0.state.lock().trace.hash()
@@ -158,7 +163,7 @@ impl SimNet {
 }
 
 impl NetShared {
-    /// Nothing, if the source has been closed.
+    /// Evaluates a burst and queues the packets to be delivered. Does nothing if the source socket is closed.
     fn send(&self, source: PacketSource, transmit: &Transmit<'_>) {
         let mut state = self.state.lock();
         if state.ports.get_if_open(source.address, source.port).is_none() {
@@ -190,7 +195,8 @@ impl NetShared {
         }
     }
 
-    /// The fates of a burst's packets, and since when; between whom, unless a client sends.
+    /// Evaluates a burst. Returns the link's ends (`None` if a client sends), the evaluation time in
+    /// nanoseconds, and each packet's verdict.
     fn evaluate(
         &self,
         source: PacketSource,
@@ -211,7 +217,8 @@ impl NetShared {
         (source.node.map(|node| (node, to)), self.table.nanos_at(at), verdicts)
     }
 
-    /// Moves what is due now to its receivers, and gives the time of what is due next. `receivers` are to be woken.
+    /// Delivers all due packets and returns the due time of the next one. Appends to `receivers` the wakers
+    /// that the caller must wake.
     fn deliver_due(&self, dispatcher: &Waker, receivers: &mut Vec<Waker>) -> Option<u64> {
         let (_, now_ns) = self.table.now();
         let mut state = self.state.lock();
@@ -232,7 +239,8 @@ impl Drop for NetShared {
 }
 
 impl NetState {
-    /// Puts a packet that is due where it belongs. Whom to wake, if its receiver waits for it.
+    /// Delivers a due packet, drops it, or requeues it if the receiver is paused. Returns the receiver's
+    /// waker if the receiver is waiting.
     fn deliver(
         &mut self,
         table: &FaultTable,
@@ -262,7 +270,7 @@ impl NetState {
     }
 }
 
-/// The one task that moves packets, in the order of their times.
+/// The dispatcher task, which delivers all packets in order of due time.
 async fn dispatch(shared: Weak<NetShared>) {
     let mut sleep = pin!(sleep_until(Instant::now()));
     let mut receivers = Vec::new();

@@ -1,5 +1,5 @@
-//! Owns a real UDP socket that misbehaves as its table says, below QUIC. Refuses to decide: every fate comes from the
-//! table.
+//! The faulty socket: wraps a real UDP socket, below QUIC, and applies the verdicts of a fault table to its
+//! packets.
 
 use crate::delay::{DelayLine, DelayedItem, SharedDelayLine};
 use crate::link::PacketVerdict;
@@ -16,18 +16,18 @@ use std::task::{Context, Poll, ready};
 use std::time::Duration;
 use tokio::time::{Instant, Sleep, sleep_until};
 
-/// A socket of one node, with the faults of a [`FaultTable`] on what it sends.
+/// A node's UDP socket that applies the faults of a [`FaultTable`] to outgoing packets.
 ///
-/// While no fault is active for the node, a packet costs one relaxed atomic load more. Latency is kept in real time by
-/// one thread for the whole process, which runs while a socket that has needed it exists.
+/// While the node has no active fault, the overhead is one relaxed atomic load per packet. Delays run in real
+/// time on one thread per process, which lives as long as any socket that has used it.
 ///
-/// - A burst (generic segmentation offload) stays a burst: its packets share one latency and are lost one by one. Only a
-///   bandwidth spreads them, and what is held back leaves alone.
-/// - For packets that a fault has touched, a full kernel buffer is one more lossy queue on the path.
-/// - While its node is paused, what arrives waits in the kernel's buffer.
-/// - An unplugged node's packets are swallowed in both directions; everything else is judged where it is sent, so that
-///   every node of an experiment needs its sockets wrapped.
-/// - Packets under way when their socket is dropped are lost with it: they do not keep its port.
+/// - A burst (generic segmentation offload) stays a burst: its packets share one latency, but are dropped
+///   individually. Only a bandwidth limit spreads them out, and reordered packets are sent separately.
+/// - A packet that a fault has affected is dropped if the kernel's send buffer is full.
+/// - While the node is paused, incoming packets wait in the kernel's buffer.
+/// - An unplugged node's packets are dropped in both directions. All other faults are applied by the sender,
+///   so every node of an experiment needs its sockets wrapped.
+/// - Dropping the socket discards its delayed packets, so they do not keep the port bound.
 #[derive(Debug)]
 pub struct FaultySocket {
     inner: Arc<dyn AsyncUdpSocket>,
@@ -35,25 +35,26 @@ pub struct FaultySocket {
     table: FaultTable,
     node: NodeIndex,
     flags: Arc<NodeFlags>,
-    /// Taken when the first packet must wait.
+    /// Acquired when the first packet is delayed.
     line: OnceLock<Arc<DelayLine<DelayedBurst>>>,
-    /// Wakes the receiver when a pause ends; set while it waits for that.
+    /// The timer that wakes the receiver when a pause ends. Set only while the receiver waits for it.
     resume_timer: Mutex<Option<Pin<Box<Sleep>>>>,
 }
 
 /// The delay line of the process.
 static DELAY_LINE: SharedDelayLine<DelayedBurst> = SharedDelayLine::new();
 
-/// Receptions an unplugged node swallows before it lets other tasks run.
+/// The maximum number of receive batches that an unplugged node discards before it yields to other tasks.
 const DISCARDED_BATCHES_MAX: usize = 32;
 
 impl FaultySocket {
-    /// Wraps a socket of `node`, and registers its local address for as long as it exists, unless that is a wildcard
-    /// such as `0.0.0.0`; further addresses it can be reached at are the caller's to [register](FaultTable::register).
+    /// Wraps a socket of `node`. Its local address is registered with the table for the lifetime of the
+    /// socket, unless it is a wildcard such as `0.0.0.0`. The caller must [register](FaultTable::register)
+    /// any other addresses of the socket.
     ///
     /// # Errors
     ///
-    /// If the inner socket does not know its address.
+    /// Fails if the inner socket's local address cannot be read.
     pub fn wrap(inner: Arc<dyn AsyncUdpSocket>, table: &FaultTable, node: &str) -> io::Result<Arc<Self>> {
         let address = inner.local_addr()?;
         if !address.ip().is_unspecified() {
@@ -127,7 +128,7 @@ impl FaultySocket {
         }
     }
 
-    /// Ready unless the node is paused.
+    /// Returns `Ready` unless the node is paused.
     fn poll_unpaused(&self, cx: &mut Context<'_>) -> Poll<()> {
         while let Some(pause_end) = self.table.pause_ends(&self.flags) {
             let mut resume = self.resume_timer.lock();
@@ -186,7 +187,8 @@ impl AsyncUdpSocket for FaultySocket {
         self.inner.max_transmit_segments()
     }
 
-    // Less than the inner socket's would break transfers: the kernel still coalesces, into buffers that are too small.
+    // A value below the inner socket's would break transfers: the kernel would still coalesce packets, into
+    // buffers that are too small.
     fn max_receive_segments(&self) -> usize {
         self.inner.max_receive_segments()
     }
@@ -202,10 +204,10 @@ impl Drop for FaultySocket {
     }
 }
 
-/// What waits on the delay line: one packet, or a burst of them.
+/// A packet, or a burst of packets, waiting on the delay line.
 #[derive(Debug)]
 struct DelayedBurst {
-    /// Weak, so that packets under way do not keep a closed socket's port.
+    /// Weak, so that delayed packets do not keep a closed socket's port bound.
     socket: Weak<dyn AsyncUdpSocket>,
     table: FaultTable,
     ends: LinkEnds,
@@ -246,14 +248,15 @@ impl DelayedItem for DelayedBurst {
     }
 }
 
-/// The packets of a transmit.
+/// Splits a transmit into its packets.
 pub(crate) fn segments<'a>(transmit: &Transmit<'a>) -> impl Iterator<Item = &'a [u8]> {
     let size = transmit.segment_size.unwrap_or(transmit.contents.len()).max(1);
     transmit.contents.chunks(size)
 }
 
-/// What is left of a burst, as it arrives: a burst again for every time at which some of its packets do, mostly one. Only
-/// the last packet of a burst may be short, and it can only be the last of those it arrives with.
+/// Groups the delivered packets of a burst by delay, and applies their corruption. Usually there is one
+/// group. Each group is a valid burst: only the last packet of the original may be short, and it is also last
+/// in its group.
 fn group_by_delay(transmit: &Transmit<'_>, verdicts: &[PacketVerdict]) -> BTreeMap<Duration, Vec<u8>> {
     let mut bursts = BTreeMap::<_, Vec<u8>>::new();
     for (segment, verdict) in segments(transmit).zip(verdicts) {

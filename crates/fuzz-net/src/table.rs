@@ -1,5 +1,5 @@
-//! Owns the faults in force between the nodes of one network, and every link's state: what both the wrapped socket and a
-//! simulated network ask about each packet. Refuses sockets and payloads.
+//! The fault table: the active faults between the nodes of one network, and the state of every link. Faulty
+//! sockets and the simulated network consult the table for each packet's verdict.
 
 use crate::faults::LinkFaults;
 use crate::link::{Link, LinkStats, PacketVerdict, nanos};
@@ -16,57 +16,59 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering::Relaxed};
 use std::time::Duration;
 use tokio::time::Instant;
 
-/// The faults of one network. A handle: clones share one table, from any thread.
+/// The faults of one network. Clones share one table, and may be used from any thread.
 ///
-/// Nodes are known by name, and have any number of addresses (gossip, data). A setter may name nodes that do not exist
-/// yet; it takes effect on them when they register. Traffic with unregistered addresses (clients) is left alone, and so
-/// is what a node sends to itself.
+/// Nodes are identified by name, and may have any number of addresses (gossip, data). A setter may name nodes
+/// that do not exist yet; it takes effect when they register. Link faults do not apply to traffic with
+/// unregistered addresses (clients), or to packets that a node sends to itself.
 ///
-/// A cut acts at once: packets on their way over a link that is blocked, or to or from a node that is unplugged, are
-/// lost if the cut still stands when they are due.
+/// Blocking takes effect immediately: a packet in flight is dropped if its link is blocked, or either node is
+/// unplugged, when the packet is due.
 #[derive(Clone, Debug)]
 pub struct FaultTable(Arc<TableShared>);
 
-/// What one directed link has done, as reported by [`FaultTable::stats`].
+/// The counters of one directed link, as returned by [`FaultTable::stats`].
 #[derive(Clone, Debug, PartialEq, Eq, Serialize)]
 pub struct LinkReport {
-    /// The node that sent.
+    /// The sending node.
     pub from: String,
-    /// The node it was sent to.
+    /// The receiving node.
     pub to: String,
-    /// The counts.
+    /// The link's counters.
     #[serde(flatten)]
     pub stats: LinkStats,
 }
 
-/// A node's place in its table.
+/// A node's index in its fault table.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) struct NodeIndex(usize);
 
-/// What a node's sockets must know of the table for every packet, at the price of one relaxed load.
+/// The per-node flags that sockets check for every packet, each with one relaxed load and without locking the
+/// table.
 #[derive(Debug, Default)]
 pub(crate) struct NodeFlags {
-    /// Something may happen to what the node sends.
+    /// True if a fault may affect the node's outgoing packets.
     faulty: AtomicBool,
-    /// Nothing reaches the node.
+    /// True if the node's incoming packets are dropped.
     unplugged: AtomicBool,
-    /// Until when what arrives for the node waits, in nanoseconds since the table was made.
+    /// The end of the node's pause, in nanoseconds since the table was created.
     paused_until_ns: AtomicU64,
 }
 
-/// What is to become of a burst.
+/// The table's decision about a burst.
 #[derive(Debug, PartialEq, Eq)]
 pub(crate) enum BurstDecision {
-    /// The network's own affair: the destination is no node, or the sender itself.
+    /// Send the burst unchanged: the destination is not a node, or is the sender itself.
     PassThrough,
-    /// As above, but the sender is unplugged.
+    /// Drop the burst: no link applies to the destination, and the sender is unplugged.
     Unplugged,
-    /// Each packet's fate, in order, from the time of judgement: a later reading of the clock would jumble packets that
-    /// are due at the same time. `to` is a node, or `None` if what goes elsewhere must wait.
+    /// Apply these verdicts, one per packet. Delays count from `at`, because a later clock reading could
+    /// reorder packets that are due at the same time. `to` is `None` if no link applies and the burst is
+    /// delayed only because the sender is paused.
     Evaluated { to: Option<NodeIndex>, at: Instant, verdicts: Vec<PacketVerdict> },
 }
 
-/// The sender and the receiver of packets under way, if the receiver is another node.
+/// The sender of packets in flight, and the receiver if that is another node.
 pub(crate) type LinkEnds = (NodeIndex, Option<NodeIndex>);
 
 #[derive(Debug)]
@@ -82,9 +84,9 @@ struct TableState {
     nodes: Vec<NodeEntry>,
     ids: BTreeMap<Arc<str>, NodeIndex>,
     addresses: BTreeMap<SocketAddr, NodeIndex>,
-    /// One for each ordered pair of different nodes.
+    /// One link for each ordered pair of distinct nodes.
     links: BTreeMap<(NodeIndex, NodeIndex), Link>,
-    /// Boxed, as hardly any table has one.
+    /// Boxed, because few tables enable the packet log.
     packet_log: Option<Box<PacketLog>>,
 }
 
@@ -92,15 +94,16 @@ struct TableState {
 struct NodeEntry {
     name: Arc<str>,
     flags: Arc<NodeFlags>,
-    /// Set when the plan asks nothing of the node's links any more. Until then the gate goes on saying that it does, or
-    /// what is sent next would overtake the packets under way.
+    /// The time at which to clear the `faulty` flag, set once the node's links have no faults. The flag stays
+    /// set until the packets in flight have arrived, or new packets would overtake them.
     fast_path_at_ns: Option<u64>,
 }
 
 impl FaultTable {
-    /// A network without faults. `seed` and the names of two nodes determine the fates of the packets between them.
+    /// Creates a table without faults. `seed` and the names of two nodes determine the random stream of each
+    /// link between them.
     ///
-    /// Time is tokio's: under a paused clock, create the table inside the runtime it serves.
+    /// The table uses tokio's clock. Under a paused clock, create the table inside the runtime that uses it.
     #[must_use]
     pub fn new(seed: u64) -> Self {
         let state = TableState {
@@ -115,8 +118,8 @@ impl FaultTable {
         Self(Arc::new(TableShared { start: Instant::now(), state: Mutex::new(state) }))
     }
 
-    /// Makes `address` one of `node`'s; packets sent to it are judged as sent to `node`. The last registration of an
-    /// address counts.
+    /// Registers `address` as an address of `node`, so that the faults of links to `node` apply to packets
+    /// sent there. The last registration of an address wins.
     pub fn register(&self, address: SocketAddr, node: &str) {
         self.change(|state| {
             let id = state.get_or_add_node(node);
@@ -124,18 +127,18 @@ impl FaultTable {
         });
     }
 
-    /// Replaces the faults of every link from a node of `from` to a node of `to`: what `faults` does not name is off.
+    /// Replaces all faults of every link from a node in `from` to a node in `to`.
     pub fn set_links(&self, from: &NodeSelector, to: &NodeSelector, faults: LinkFaults) {
         self.change(|state| state.plan.set_links(from, to, faults));
     }
 
-    /// Removes the faults of all links. Cuts stay.
+    /// Removes the faults of all links. The network partition and blocks remain.
     pub fn clear_links(&self) {
         self.change(|state| state.plan.clear_links());
     }
 
-    /// Cuts all links between nodes of different groups, both ways, in place of any earlier partition. A node in no
-    /// group keeps all its links, and so bridges the groups.
+    /// Creates a network partition, replacing any earlier one: blocks all links between nodes of different
+    /// groups, in both directions. A node in no group keeps all its links, and so bridges the groups.
     pub fn partition<G, S>(&self, groups: impl IntoIterator<Item = G>)
     where
         G: IntoIterator<Item = S>,
@@ -145,40 +148,43 @@ impl FaultTable {
         self.change(|state| state.plan.partition(groups));
     }
 
-    /// Cuts the links from nodes of `from` to nodes of `to`, that way only, beside all other cuts.
+    /// Blocks the links from nodes in `from` to nodes in `to`, in that direction only. Existing blocks
+    /// remain.
     pub fn block(&self, from: &NodeSelector, to: &NodeSelector) {
         self.change(|state| state.plan.block(from, to));
     }
 
-    /// Ends the partition and all blocks. The links' other faults stay, and unplugged nodes stay so.
+    /// Ends the network partition and all blocks. Other link faults remain, and unplugged nodes stay
+    /// unplugged.
     pub fn heal(&self) {
         self.change(|state| state.plan.heal());
     }
 
-    /// Pulls the node's cable: nothing leaves it and nothing reaches it, clients' packets included.
+    /// Disconnects the node: all its outgoing and incoming packets are dropped, including client traffic.
     pub fn unplug(&self, node: &str) {
         self.change(|state| state.plan.unplug(node));
     }
 
-    /// Puts the node's cable back.
+    /// Reconnects an unplugged node.
     pub fn plug(&self, node: &str) {
         self.change(|state| state.plan.plug(node));
     }
 
-    /// Holds all that the node sends and all that arrives for it, clients' packets included, for this long from now, as
-    /// while a machine stops to collect garbage; then it goes on its way, in order. Of several pauses the one that ends
-    /// last counts; unplugging the node ends them.
+    /// Delays all outgoing and incoming packets of the node, including client traffic, until `duration` has
+    /// passed, like a stop-the-world garbage collection pause. The packets are then delivered in order.
+    /// Overlapping pauses last until the latest end, and unplugging the node ends them.
     ///
-    /// What arrives meanwhile waits in the receiver's buffer, and is lost if that is full. The node's own timers and
-    /// tasks are not the table's: see [`SimRuntime::pause`](crate::SimRuntime::pause).
+    /// Incoming packets wait in the receiver's buffer, and are dropped if it is full. The table does not
+    /// suspend the node's timers and tasks; see [`SimRuntime::pause`](crate::SimRuntime::pause).
     pub fn pause(&self, node: &str, duration: Duration) {
         let (_, now_ns) = self.now();
         self.change(|state| state.plan.pause(node, now_ns.saturating_add(nanos(duration))));
     }
 
-    /// What the links have done so far, of those that judged a packet, ordered by the nodes' names.
+    /// Returns the counters of every link that has evaluated a packet, ordered by node names.
     ///
-    /// A wrapped socket does not ask the table while its node has no fault: what it sends then is not counted.
+    /// A [`FaultySocket`](crate::FaultySocket) bypasses the table while its node has no fault, so those
+    /// packets are not counted.
     #[must_use]
     pub fn stats(&self) -> Vec<LinkReport> {
         let state = self.0.state.lock();
@@ -193,17 +199,19 @@ impl FaultTable {
         reports
     }
 
-    /// From now on remembers what is in force on links, and for some seconds what becomes of packets.
+    /// Enables the packet log, which records changes of link conditions, and the outcomes of the last 15
+    /// seconds' packets.
     pub fn enable_packet_log(&self) {
         self.change(|state| {
             state.packet_log.get_or_insert_default();
         });
     }
 
-    /// What became of the packets from one node to another in a stretch of time; `None` if that is not remembered: the table
-    /// is not [watched](Self::packet_log), it is too long ago, or there were too many.
+    /// Returns the loss and delay of packets from one node to another within a time window. Returns `None` if
+    /// a node is unknown, the packet log is not [enabled](Self::packet_log), or entries in the window were
+    /// evicted because of their age or number.
     ///
-    /// While a wrapped socket's node has no fault nothing befalls its packets, and so none is remembered.
+    /// The log records only dropped and delayed packets, so it has no entries for a node without faults.
     #[must_use]
     pub fn window_stats(&self, from: &str, to: &str, during: Range<Instant>) -> Option<LinkWindowStats> {
         let state = self.0.state.lock();
@@ -211,8 +219,8 @@ impl FaultTable {
         state.packet_log.as_ref()?.window_stats(ends, self.nanos_at(during.start)..self.nanos_at(during.end))
     }
 
-    /// What has come into force on links since the last call, in time order; nothing unless the table is
-    /// [watched](Self::packet_log).
+    /// Returns the changes of link conditions since the last call, in time order. The result is empty unless
+    /// the packet log is [enabled](Self::packet_log).
     #[must_use]
     pub fn take_link_changes(&self) -> Vec<LinkFaultChange> {
         let mut state = self.0.state.lock();
@@ -228,7 +236,8 @@ impl FaultTable {
         changes.into_iter().map(change).collect()
     }
 
-    /// Ends a registration, if `address` is still `node`'s: the system may give the port to a client next.
+    /// Unregisters `address` if it still belongs to `node`. The operating system may give the port to a
+    /// client next.
     pub(crate) fn unregister(&self, address: SocketAddr, node: NodeIndex) {
         self.change(|state| {
             let address = canonical(address);
@@ -238,7 +247,7 @@ impl FaultTable {
         });
     }
 
-    /// The node of this name, known from now on, and its gate.
+    /// Returns the index and flags of the named node, adding the node if it is new.
     pub(crate) fn attach(&self, node: &str) -> (NodeIndex, Arc<NodeFlags>) {
         self.change(|state| {
             let id = state.get_or_add_node(node);
@@ -246,7 +255,7 @@ impl FaultTable {
         })
     }
 
-    /// Judges a burst of packets of these lengths, sent by `from` now.
+    /// Evaluates a burst of packets with the given lengths that `from` sends now.
     pub(crate) fn evaluate(
         &self,
         from: NodeIndex,
@@ -286,7 +295,7 @@ impl FaultTable {
         }
     }
 
-    /// Judges a segment of a stream, sent now. What holds a paused node's packets is not asked.
+    /// Evaluates one segment of a TCP stream, sent now. Pauses are ignored.
     pub(crate) fn evaluate_segment(&self, (from, to): LinkEnds, len: usize) -> PacketVerdict {
         let mut state = self.0.state.lock();
         let (_, now_ns) = self.now();
@@ -295,7 +304,8 @@ impl FaultTable {
         link.map_or(immediate, |link| link.evaluate(now_ns, len))
     }
 
-    /// Whether packets that were under way may arrive; counts those that may not.
+    /// Returns true if packets in flight may be delivered now. If their link is blocked, counts them as
+    /// blocked.
     pub(crate) fn check_delivery(&self, (from, to): LinkEnds, packets: u64) -> bool {
         let mut state = self.0.state.lock();
         let TableState { plan, nodes, links, packet_log, .. } = &mut *state;
@@ -311,7 +321,7 @@ impl FaultTable {
         !link.is_blocked()
     }
 
-    /// Counts packets that met a full buffer.
+    /// Counts packets that were dropped because a buffer was full.
     pub(crate) fn count_overflow(&self, ends: Option<LinkEnds>, packets: u64) {
         let mut state = self.0.state.lock();
         let TableState { links, packet_log, .. } = &mut *state;
@@ -325,7 +335,7 @@ impl FaultTable {
         }
     }
 
-    /// When what arrives for the gate's node may be heard, if that is later than now.
+    /// Returns the end of the node's pause, if the node is paused now.
     pub(crate) fn pause_ends(&self, flags: &NodeFlags) -> Option<Instant> {
         if flags.paused_until_ns.load(Relaxed) == 0 {
             return None;
@@ -333,23 +343,23 @@ impl FaultTable {
         flags.paused_until_ns(self.now().1).map(|until_ns| self.instant_at(until_ns))
     }
 
-    /// Now, also in nanoseconds since the table was made.
+    /// Returns the current time, both as an instant and in nanoseconds since the table was created.
     pub(crate) fn now(&self) -> (Instant, u64) {
         let now = Instant::now();
         (now, self.nanos_at(now))
     }
 
-    /// A moment in nanoseconds since the table was made.
+    /// Converts an instant to nanoseconds since the table was created.
     pub(crate) fn nanos_at(&self, moment: Instant) -> u64 {
         nanos(moment.saturating_duration_since(self.0.start))
     }
 
-    /// The moment so many nanoseconds after the table was made.
+    /// Converts nanoseconds since the table was created to an instant.
     pub(crate) fn instant_at(&self, nanos: u64) -> Instant {
         self.0.start + Duration::from_nanos(nanos)
     }
 
-    /// Changes the state and puts what follows from it into force.
+    /// Modifies the state, then applies the plan to all links and node flags.
     fn change<T>(&self, change: impl FnOnce(&mut TableState) -> T) -> T {
         let mut state = self.0.state.lock();
         let (_, now_ns) = self.now();
@@ -360,17 +370,17 @@ impl FaultTable {
 }
 
 impl NodeFlags {
-    /// Whether what the node sends must be judged.
+    /// Returns true if the table must evaluate the node's outgoing packets.
     pub(crate) fn is_faulty(&self) -> bool {
         self.faulty.load(Relaxed)
     }
 
-    /// Whether what arrives for the node is lost.
+    /// Returns true if the node's incoming packets are dropped.
     pub(crate) fn is_unplugged(&self) -> bool {
         self.unplugged.load(Relaxed)
     }
 
-    /// Until when what arrives for the node waits, if longer than now.
+    /// Returns the end of the node's pause, if the node is paused at `now_ns`.
     pub(crate) fn paused_until_ns(&self, now_ns: u64) -> Option<u64> {
         Some(self.paused_until_ns.load(Relaxed)).filter(|&until_ns| until_ns > now_ns)
     }
@@ -392,7 +402,7 @@ impl TableState {
         id
     }
 
-    /// Carries the plan over to every link and gate.
+    /// Applies the plan to every link and to every node's flags.
     fn apply_plan(&mut self, now_ns: u64) {
         let Self { plan, nodes, links, packet_log, .. } = self;
         for (&ends, link) in links.iter_mut() {
@@ -435,7 +445,7 @@ impl NodeEntry {
     }
 }
 
-/// An IPv4 address mapped into IPv6, as dual-stack sockets report it, is that IPv4 address.
+/// Converts an IPv4-mapped IPv6 address, as dual-stack sockets report it, to the IPv4 address.
 pub(crate) fn canonical(address: SocketAddr) -> SocketAddr {
     SocketAddr::new(address.ip().to_canonical(), address.port())
 }

@@ -1,40 +1,46 @@
-//! Owns the moment up to which two replicas are compared; refuses to read a clock.
+//! The cutoff: the point in time as of which two replicas are compared, so that writes in flight do not
+//! appear as differences.
 
 use serde::{Deserialize, Serialize};
 
-/// Milliseconds between one cut and the next: replicas that ask for a cut within them agree on it without a word.
+/// The time between consecutive cutoffs, in milliseconds. Replicas that compute a cutoff within the same
+/// period agree on it without coordination.
 pub const CUTOFF_PERIOD_MS: u64 = 5_000;
 
-/// The time of the last cut up to `timestamp_ms`, both in milliseconds since 1970. It counts at the same cuts as `timestamp_ms`.
+/// Rounds a time, in milliseconds since the Unix epoch, down to the start of its cutoff period. The same
+/// cutoffs include the result and the original time.
 #[must_use]
 pub const fn round_down_to_cutoff(timestamp_ms: u64) -> u64 {
     timestamp_ms - timestamp_ms % CUTOFF_PERIOD_MS
 }
 
-/// Versions written before this moment count in a comparison; later ones may still be on their way to one of the two.
+/// A point in time that limits a comparison. Earlier versions are included; later versions may still be in
+/// flight to one of the replicas.
 ///
-/// Cuts are whole numbers of [`CUTOFF_PERIOD_MS`] since 1970, by the coordinators' clocks.
+/// Cutoffs are multiples of [`CUTOFF_PERIOD_MS`] since the Unix epoch, by the coordinators' clocks.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug, Serialize, Deserialize)]
 pub struct Cutoff(u64);
 
 impl Cutoff {
-    /// Everything counts, however young.
+    /// The cutoff that includes every version, however recent.
     pub const NONE: Self = Self(u64::MAX);
 
-    /// The latest cut that leaves writes `grace_ms` milliseconds to arrive everywhere; `now_ms` is wall time in milliseconds
-    /// since 1970. Of two replicas' cuts the lower is used.
+    /// Returns the latest cutoff that leaves writes at least `grace_ms` milliseconds to reach all replicas.
+    /// `now_ms` is the wall time in milliseconds since the Unix epoch. Two replicas use the lower of their
+    /// cutoffs.
     #[must_use]
     pub const fn at(now_ms: u64, grace_ms: u64) -> Self {
         Self(now_ms.saturating_sub(grace_ms) / CUTOFF_PERIOD_MS)
     }
 
-    /// The cut before this one; of the first there is, itself.
+    /// Returns the previous cutoff, saturating at the Unix epoch.
     #[must_use]
     pub const fn previous(self) -> Self {
         Self(self.0.saturating_sub(1))
     }
 
-    /// Whether a version written at `timestamp_ms`, in milliseconds since 1970, counts.
+    /// Returns true if the cutoff includes a version written at `timestamp_ms`, in milliseconds since the
+    /// Unix epoch.
     #[must_use]
     pub const fn includes(self, timestamp_ms: u64) -> bool {
         self.0 == Self::NONE.0 || timestamp_ms / CUTOFF_PERIOD_MS < self.0

@@ -1,7 +1,9 @@
-//! Owns how a record becomes a number and how numbers become a sum; refuses to know where a record lives.
+//! Entry hashes and digests: the keyed hash of one record, and the order-independent hash of a set of
+//! records.
 //!
-//! Sums are additions of a keyed hash modulo 2^128, never XOR: hashes that a client may learn can be chosen so that
-//! their XOR cancels, and a record applied twice would vanish. With a secret key a false match is a matter of 2^-128.
+//! A digest adds keyed hashes modulo 2^128 instead of using XOR. A client that learns the hashes could choose
+//! records whose XOR cancels, and a record applied twice would vanish. With a secret key, the probability of
+//! a false match is 2^-128.
 
 use std::fmt;
 use std::hash::Hasher;
@@ -9,24 +11,24 @@ use std::ops::{AddAssign, SubAssign};
 
 use siphasher::{sip::SipHasher24, sip128, sip128::Hasher128};
 
-/// The way elements are hashed and summed: announced on the wire, and to be stored with saved sums. It changes whenever
-/// an [`EntryHash`] would.
+/// The version of the hashing scheme. It is sent on the wire, and must be stored with checkpointed digests.
+/// It changes whenever the computation of an [`EntryHash`] changes.
 pub const SCHEME: u8 = 3;
 
-/// The secret that keys every element of a cluster.
+/// The cluster's secret key for entry hashes.
 ///
-/// All replicas of a tree must hold the same one. Its bytes are never printed; [`TreeKey::id`] is what may be shown.
+/// All replicas of a tree must use the same key. Its bytes are never printed; show [`TreeKey::id`] instead.
 #[derive(Clone)]
 pub struct TreeKey([u8; 16]);
 
 impl TreeKey {
-    /// Takes 16 secret bytes, best derived from the cluster's secret.
+    /// Creates a key from 16 secret bytes, preferably derived from the cluster's secret.
     #[must_use]
     pub const fn new(secret: [u8; 16]) -> Self {
         Self(secret)
     }
 
-    /// The public name of this key: two replicas that announce different ones share no comparable tree.
+    /// Returns the key's public fingerprint. Replicas with different fingerprints cannot compare their trees.
     #[must_use]
     pub fn id(&self) -> TreeKeyId {
         let fingerprint = sip128::SipHasher24::new_with_key(&self.0).hash(b"chinwag tree key").as_u128();
@@ -40,7 +42,7 @@ impl fmt::Debug for TreeKey {
     }
 }
 
-/// The public name of a [`TreeKey`]: 32 bits that tell nothing of the key.
+/// The public fingerprint of a [`TreeKey`]: 32 bits that do not reveal the key.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug, serde::Serialize, serde::Deserialize)]
 pub struct TreeKeyId(#[serde(with = "postcard::fixint::le")] u32);
 
@@ -50,22 +52,27 @@ impl fmt::Display for TreeKeyId {
     }
 }
 
-/// The keyed 128-bit hash of one key together with everything its replica holds for it.
+/// The keyed 128-bit hash of one key and the whole record that a replica stores for it.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug, serde::Serialize, serde::Deserialize)]
-// Aligned as its number is, one that may be missing would take 32 bytes and not 20. A busy replica remembers millions.
+// With the alignment of a `u128`, an `Option` of this type would take 32 bytes instead of 20. A busy replica
+// holds millions.
 #[repr(Rust, packed(4))]
 pub struct EntryHash(#[serde(with = "postcard::fixint::le")] pub u128);
 
-/// Hashes a key and its canonically encoded record with SipHash-1-3-128, which takes little more than half the time of 2-4.
+/// Hashes a key and its canonically encoded record with SipHash-1-3-128, which takes little more than half
+/// the time of SipHash-2-4.
 ///
-/// The rounds that are left out guard against who chooses messages, sees their hashes, and works on the key. A client
-/// chooses keys and values and never sees an element, nor a sum, nor a bit of either: members tell each other salted
-/// hashes of sums, over connections that clients cannot read. And no shortcut is known to one who does see hashes.
+/// The omitted rounds guard against an attacker who chooses messages and sees their hashes in order to
+/// recover the key. A client chooses keys and values, but never sees any bit of an entry hash or a digest:
+/// nodes exchange only salted hashes of digests, over connections that clients cannot read. No shortcut is
+/// known even for an attacker who does see hashes.
 ///
-/// The whole key is hashed, because positions can be collided at will, and the whole record, so that any
-/// difference between two replicas' states of the key shows, bit rot included. One key has one element.
+/// The whole key is hashed, because clients can make positions collide. The whole record is hashed, so that
+/// any difference between two replicas' states of the key is detected, including corruption. Each key has one
+/// entry hash.
 ///
-/// What is hashed is the key, the record, and the key's length in 32 bits; SipHash itself tells lengths apart.
+/// The input is the key, the record, and the key's length as 32 bits. SipHash itself distinguishes total
+/// lengths.
 #[must_use]
 pub fn entry_hash(tree_key: &TreeKey, record_key: &[u8], record: &[u8]) -> EntryHash {
     let mut hasher = sip128::SipHasher13::new_with_key(&tree_key.0);
@@ -75,35 +82,35 @@ pub fn entry_hash(tree_key: &TreeKey, record_key: &[u8], record: &[u8]) -> Entry
     EntryHash(hasher.finish128().as_u128())
 }
 
-/// How many elements a set has, and their sum modulo 2^128.
+/// The digest of a set of entries: their count, and the sum of their hashes modulo 2^128.
 ///
-/// A sum depends on the set alone and not on the order in which it came to be. The count wraps like the sum, so that
-/// removing what was never added is undone exactly by adding it.
+/// A digest depends only on the set, not on the order of updates. The count wraps like the sum, so removing
+/// an entry that was never added is exactly undone by adding it.
 #[derive(Clone, Copy, PartialEq, Eq, Default, Debug)]
 pub struct Digest {
-    /// Elements in the set.
+    /// The number of entries in the set.
     pub count: u64,
-    /// The elements added up modulo 2^128.
+    /// The sum of the entry hashes modulo 2^128.
     pub sum: u128,
 }
 
 impl Digest {
-    /// The sum of the empty set.
+    /// The digest of the empty set.
     pub const EMPTY: Self = Self { count: 0, sum: 0 };
 
-    /// Adds one element.
+    /// Adds one entry.
     pub const fn add(&mut self, entry_hash: EntryHash) {
         self.count = self.count.wrapping_add(1);
         self.sum = self.sum.wrapping_add(entry_hash.0);
     }
 
-    /// Takes one element away.
+    /// Removes one entry.
     pub const fn remove(&mut self, entry_hash: EntryHash) {
         self.count = self.count.wrapping_sub(1);
         self.sum = self.sum.wrapping_sub(entry_hash.0);
     }
 
-    /// Whether the set is empty.
+    /// Returns true if the count is zero.
     #[must_use]
     pub const fn is_empty(&self) -> bool {
         self.count == 0
@@ -140,9 +147,10 @@ impl std::iter::Sum for Digest {
     }
 }
 
-/// A sum hashed under an exchange's salt: what of a sum is shown to another replica.
+/// Hashes a digest with an exchange's salt. Peers see only these hashes, never the digests.
 ///
-/// Shortened hashes collide now and then and hide a difference; the next salt gives other hashes and finds it.
+/// Truncated hashes occasionally collide and hide a difference. The next salt gives different hashes, and
+/// finds it.
 #[must_use]
 pub fn salted_hash(digest: &Digest, salt: u64) -> u64 {
     let mut bytes = [0; 24];

@@ -1,55 +1,55 @@
-//! Owns what a host's scan yields, and the canonical cut of it into leaves; refuses entries out of order or out of
-//! place.
+//! Scanned entries: their validation, and their canonical division into leaves.
 
 use std::collections::VecDeque;
 
 use crate::digest::{Digest, EntryHash};
 use crate::interval::PrefixInterval;
 
-/// A leaf over this many keys is cut in two.
+/// The maximum number of keys in a leaf. A larger leaf is split in half.
 pub const LEAF_KEYS_MAX: u64 = 64;
 
-/// One key of the store, as a tree sees it. Several keys may share a position.
+/// One key of the store, reduced to its position and hash. Several keys may share a position.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
 pub struct TreeEntry {
-    /// The key's place in the position space.
+    /// The key's position on the ring.
     pub position: u128,
     /// The hash of the key and its record.
     pub entry_hash: EntryHash,
 }
 
-/// A canonical interval of at most [`LEAF_KEYS_MAX`] keys, and their sum. The keys stay in the store.
+/// A leaf of a Merkle tree: an interval with at most [`LEAF_KEYS_MAX`] keys, and their digest. The keys stay
+/// in the store.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct MerkleLeaf {
     /// The positions the leaf covers.
     pub interval: PrefixInterval,
-    /// The sum of every key in them.
+    /// The digest of all keys in the interval.
     pub digest: Digest,
 }
 
-/// A scan cannot be right. Nothing was changed; the host scans again, and if that fails too, its order of keys is not
-/// the order of their positions.
+/// An invalid scan. Nothing was changed. The driver should scan again; if that also fails, its store is not
+/// ordered by position.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, thiserror::Error)]
 pub enum InvalidScanError {
     /// An entry came after one with a higher position.
     #[error("position {position:#034x} came after {previous:#034x}")]
     Unordered {
-        /// The position out of order.
+        /// The out-of-order position.
         position: u128,
-        /// The higher one before it.
+        /// The higher position that preceded it.
         previous: u128,
     },
     /// An entry lies outside the interval that was to be scanned.
     #[error("position {position:#034x} is not in {interval:?}")]
     Outside {
-        /// The position out of place.
+        /// The position outside the interval.
         position: u128,
-        /// What was to be scanned.
+        /// The interval that was to be scanned.
         interval: PrefixInterval,
     },
 }
 
-/// Checks that entries ascend and stay within their interval.
+/// An iterator adapter that checks that entries are in position order and within an interval.
 pub(crate) struct ValidatedEntries<I> {
     entries: I,
     interval: PrefixInterval,
@@ -79,9 +79,9 @@ impl<I: Iterator<Item = TreeEntry>> Iterator for ValidatedEntries<I> {
     }
 }
 
-/// Cuts an interval into leaves, halving wherever there are over [`LEAF_KEYS_MAX`] keys.
+/// Divides an interval into leaves, halving every subinterval that has more than [`LEAF_KEYS_MAX`] keys.
 ///
-/// It reads the entries once and holds no more of them than one leaf and one entry.
+/// Reads the entries once, and buffers at most one leaf plus one entry.
 pub(crate) fn build_leaves(
     interval: PrefixInterval,
     entries: impl Iterator<Item = TreeEntry>,
@@ -97,7 +97,7 @@ pub(crate) fn build_leaves(
 
 struct LeafBuilder<I> {
     entries: ValidatedEntries<I>,
-    /// The entries read and not yet in a leaf: enough of them to tell whether the next leaf would be over.
+    /// Entries read but not yet assigned to a leaf: enough to tell whether the next leaf would be overfull.
     lookahead: VecDeque<TreeEntry>,
     leaves: Vec<MerkleLeaf>,
 }

@@ -1,21 +1,25 @@
-//! Owns one exchange: two replicas of a tree find out which positions differ; refuses sockets, stores and clocks: it
-//! asks its host to send, to scan, and to repair what it found.
+//! The Merkle exchange: a sans-IO state machine with which two replicas of a tree find the positions that
+//! differ. The driver sends its messages, runs its scans, and repairs the differences.
 //!
-//! The sides take turns, each message answering the one before it:
+//! The exchange follows the anti-entropy protocol in section 4.7 of DeCandia et al., "Dynamo: Amazon's Highly
+//! Available Key-value Store" (2007).
+//!
+//! The sides take turns, and each message responds to the previous one:
 //!
 //! ```text
 //! initiator                                      responder
 //!   open: salted root                        ─►    equal, or about 512 cells with short salted hashes
-//!   cells that differ, cut into leaves       ◄─►   ... cut further, listed where small
-//!   lists of entry hashes                    ◄─►   which of them are not held alike
+//!   differing cells, split into leaves       ◄─►   ... split further, or listed if small
+//!   lists of entry hashes                    ◄─►   the listed entries that are missing or differ
 //! ```
 //!
-//! In the end each side knows which of its own positions the other does not hold alike, and no position was spelled
-//! out: what is sent there next has its own.
+//! At the end, each side knows which of its own positions are missing or different on the peer. The positions
+//! of keys are never sent, because the records sent for repair carry their own.
 //!
-//! Cells are intervals of the position space, so the two directories may be cut differently. Hashes on the wire are
-//! short and salted anew for every exchange: a difference is missed about once in 20,000 times, and found by the next.
-//! Who cannot wait for the next asks for an [exact](MerkleExchange::exact) one.
+//! A cell is an interval of positions, so the two leaf indexes may have different leaf boundaries. Hashes on
+//! the wire are short and are salted afresh for each exchange. A difference is missed about once in 20,000
+//! times, and the next exchange finds it. A caller that cannot wait for the next exchange can request an
+//! [exact](MerkleExchange::exact) one.
 
 mod actions;
 mod bits;
@@ -48,19 +52,22 @@ pub use error::ExchangeError;
 pub use message::MerkleMessage;
 pub use offers::DIFFERENCES_MAX;
 
-/// Scans asked for and not yet answered, at most.
+/// The maximum number of outstanding scans in one exchange.
 pub const SCANS_AHEAD_MAX: usize = 64;
-/// A tree of fewer keys is never worth a bulk transfer: its lists fit a few messages.
+/// The minimum number of keys for which a bulk transfer is suggested. The hash lists of a smaller tree fit in
+/// a few messages.
 const BULK_KEYS_MIN: u64 = 1_024;
-/// An exchange that takes more messages than this is going nowhere: each makes cells 64 times smaller.
+/// The maximum number of messages in an exchange. Each message makes cells 64 times smaller, so a longer
+/// exchange is not converging.
 const TURNS_MAX: u8 = 32;
 
-/// One side of an exchange over one tree.
+/// One side of a Merkle exchange over one tree.
 ///
-/// The host carries out every [`MerkleAction`] and feeds what comes of it to [`handle_event`](Self::handle_event), until [`MerkleAction::Done`] or an
-/// error. It works on a snapshot; scans read the store as it is, and the host makes of them what they would have been at
-/// the snapshot's cut ([`MerkleTree::entries_at`](crate::MerkleTree::entries_at)). Without a cut a write that lands meanwhile may
-/// show as a difference, or may settle one.
+/// The driver executes every [`MerkleAction`] and passes the resulting events to
+/// [`handle_event`](Self::handle_event), until [`MerkleAction::Done`] or an error. The exchange works on a
+/// snapshot, but scans read the current store, so the driver rewinds each scan to the snapshot's cutoff with
+/// [`MerkleTree::entries_at`](crate::MerkleTree::entries_at). Without a cutoff, a concurrent write may appear
+/// as a difference, or may resolve one.
 pub struct MerkleExchange {
     tree: TreeId,
     cutoff: Cutoff,
@@ -71,19 +78,19 @@ pub struct MerkleExchange {
     state: ExchangeState,
     /// Messages sent and received so far.
     turn: u8,
-    /// What the last message sent offers.
+    /// The offers in the last message sent.
     offers: Vec<SentOffer>,
-    /// Positions this side holds that the other does not hold alike.
+    /// The local positions that are missing or different on the peer.
     differing: BTreeSet<u128>,
-    /// From this position on, a side has not looked.
+    /// The position from which one of the sides stopped comparing, because it reached a limit.
     end: Option<u128>,
 }
 
 #[derive(Debug)]
 enum ExchangeState {
-    /// The other side's turn.
+    /// Waiting for the peer's message.
     AwaitingPeer,
-    /// This side's turn; scans may be awaited.
+    /// Building the response to the peer's offers, possibly waiting for scans.
     Responding(Vec<PeerOffer>),
     /// Done or failed.
     Finished,
@@ -96,10 +103,11 @@ enum ExchangeRole {
 }
 
 impl MerkleExchange {
-    /// Begins an exchange over `tree`.
+    /// Starts an exchange over `tree`. Returns the initiator's state machine and its first actions.
     ///
-    /// `salt` is random and new for every exchange. `start` is the cursor a former exchange ended with
-    /// ([`MerkleDiffResult::resume`]): differences below it are not reported; a cursor outside the tree means from its beginning.
+    /// `salt` must be random and new for every exchange. `start` is the cursor from an earlier exchange
+    /// ([`MerkleDiffResult::resume`]); differences below it are not reported. A cursor outside the tree is
+    /// ignored.
     #[must_use]
     pub fn initiate(
         tree: TreeId,
@@ -132,25 +140,25 @@ impl MerkleExchange {
         (exchange, vec![send])
     }
 
-    /// Waits for another replica to begin an exchange over `tree`. The snapshot has to be of the cut that its first
-    /// message names ([`Message::cutoff`]).
+    /// Creates the responder's side of an exchange over `tree`. The snapshot must be taken at the cutoff in
+    /// the initiator's first message ([`Message::cutoff`]).
     #[must_use]
     pub fn respond(tree: TreeId, snapshot: TreeSnapshot, key_id: TreeKeyId) -> Self {
         Self::new(ExchangeRole::Responder, tree, snapshot, key_id)
     }
 
-    /// Has it use hashes of 60 bits, which miss no difference in practice, at about four times the bytes. Both sides must say
-    /// so, before they take any input.
+    /// Selects 60-bit hashes, which miss no difference in practice and cost about four times the bytes. Both
+    /// sides must choose the same setting before they handle any event.
     #[must_use]
     pub const fn exact(mut self, is_exact: bool) -> Self {
         self.params.is_exact = is_exact;
         self
     }
 
-    /// Takes what happened, and says what to do next. It may be nothing, while scans are awaited.
+    /// Handles an event and returns the actions to execute. There may be none while scans are outstanding.
     ///
     /// # Errors
-    /// Whatever arrives that should not ends the exchange with an error, never with a false result.
+    /// Any invalid or unexpected event ends the exchange with an error, never with a false result.
     pub fn handle_event(&mut self, event: MerkleEvent) -> Result<Vec<MerkleAction>, ExchangeError> {
         let result = match event {
             MerkleEvent::Message(message) => self.handle_message(message),
@@ -261,7 +269,7 @@ impl MerkleExchange {
         let Ok(DecodedTurn { peer_offers, differing, end }) = decoded else {
             return Err(ExchangeError::Malformed(turn));
         };
-        // An end at or below the start would begin the same exchange again, for ever.
+        // An end at or below the start would make the same exchange repeat forever.
         if end.is_some_and(|end| end <= self.params.start) {
             return Err(ExchangeError::Malformed(turn));
         }
@@ -278,7 +286,8 @@ impl MerkleExchange {
         Ok(actions)
     }
 
-    /// Says so if most of what one side holds is missing on the other. An exchange that goes on from a cursor has heard.
+    /// Suggests a bulk transfer if one side has more than twice as many keys as the other. A resumed exchange
+    /// does not repeat the suggestion.
     fn suggest_bulk(&self) -> Vec<MerkleAction> {
         let leaf_index = self.scan_cache.leaf_index();
         let (local_count, peer_count) = (leaf_index.total().count, self.params.peer_count);
@@ -308,7 +317,7 @@ impl MerkleExchange {
         }
     }
 
-    /// Answers, or asks for the scans it takes to answer.
+    /// Sends the response if possible, and otherwise requests the scans that it needs.
     fn advance(&mut self) -> Vec<MerkleAction> {
         if !self.scan_cache.is_waiting()
             && let ExchangeState::Responding(peer_offers) = &self.state
@@ -333,15 +342,15 @@ impl MerkleExchange {
         actions
     }
 
-    /// Ends an exchange in which all was said.
+    /// Ends an exchange in which no offers remain, and reports the differences.
     fn finish(&mut self) -> Vec<MerkleAction> {
         let found = self.differences();
         let differ = (!found.is_empty()).then_some(MerkleAction::Differences(found));
         differ.into_iter().chain([self.done(false)]).collect()
     }
 
-    /// What was found from the start up to the end. If that is too much for the initiator the end moves down; the
-    /// responder has no say in it any more.
+    /// Returns the differing positions between the start and the end. If the initiator has too many, it
+    /// lowers the end. The responder returns no cursor.
     fn differences(&mut self) -> Vec<u128> {
         let wanted =
             |position: &u128| *position >= self.params.start && self.end.is_none_or(|end| *position < end);

@@ -1,14 +1,14 @@
-//! Owns the canonical slices of the position space: every bit prefix names one; refuses any other range.
+//! Prefix intervals: the ranges of ring positions that share a bit prefix.
 
 use std::fmt;
 
-/// Bits in a position.
+/// The number of bits in a position.
 pub(crate) const POSITION_BITS: u8 = 128;
 
 /// All positions that share their first `depth` bits with `first`.
 ///
-/// Intervals are absolute: a partition, its leaves and the cells of an exchange are all cut along the same lines, so
-/// any two of them either nest or do not touch.
+/// Intervals are aligned to the whole position space. Partitions, leaves and the cells of an exchange are all
+/// such intervals, so any two of them either nest or are disjoint.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub struct PrefixInterval {
     first: u128,
@@ -19,8 +19,8 @@ impl PrefixInterval {
     /// The whole position space.
     pub const WHOLE: Self = Self { first: 0, depth: 0 };
 
-    /// The interval of `2^(128 - depth)` positions that begins at `first`; `None` if no interval of that depth
-    /// begins there, or if `depth` is over 128.
+    /// Returns the interval of `2^(128 - depth)` positions that begins at `first`. Returns `None` if `first`
+    /// is not aligned to that size, or if `depth` exceeds 128.
     #[must_use]
     pub const fn new(first: u128, depth: u8) -> Option<Self> {
         if depth <= POSITION_BITS && first & low_mask(depth) == 0 {
@@ -30,7 +30,7 @@ impl PrefixInterval {
         }
     }
 
-    /// The fewest intervals that tile all positions from `from` up to `to`, in order; none if `to` lies below.
+    /// Returns the fewest intervals that tile `from..=to`, in order. Returns none if `to` is below `from`.
     pub(crate) fn tile(from: u128, to: u128) -> impl Iterator<Item = Self> {
         let mut next = (from <= to).then_some(from);
         std::iter::from_fn(move || {
@@ -40,37 +40,37 @@ impl PrefixInterval {
         })
     }
 
-    /// The lowest position.
+    /// Returns the lowest position.
     #[must_use]
     pub const fn first(&self) -> u128 {
         self.first
     }
 
-    /// The highest position.
+    /// Returns the highest position.
     #[must_use]
     pub const fn last(&self) -> u128 {
         self.first | low_mask(self.depth)
     }
 
-    /// How many leading bits all positions share, 0 to 128.
+    /// Returns the prefix length in bits, from 0 to 128.
     #[must_use]
     pub const fn depth(&self) -> u8 {
         self.depth
     }
 
-    /// Whether `position` lies within.
+    /// Returns true if `position` is in the interval.
     #[must_use]
     pub const fn contains(&self, position: u128) -> bool {
         self.first <= position && position <= self.last()
     }
 
-    /// Whether all of `other` lies within.
+    /// Returns true if `other` lies entirely within this interval.
     #[must_use]
     pub const fn covers(&self, other: &Self) -> bool {
         self.depth <= other.depth && self.contains(other.first)
     }
 
-    /// Whether this is a single position, which cannot be cut.
+    /// Returns true if the interval is a single position, which cannot be split.
     #[must_use]
     pub const fn is_point(&self) -> bool {
         self.depth == POSITION_BITS
@@ -86,7 +86,7 @@ impl PrefixInterval {
         Some((Self { first: self.first, depth }, Self { first: upper, depth }))
     }
 
-    /// The interval this one is a half of; `None` for the whole space.
+    /// Returns the enclosing interval of twice the size, or `None` for the whole space.
     pub(crate) const fn parent(&self) -> Option<Self> {
         if self.depth == 0 {
             return None;

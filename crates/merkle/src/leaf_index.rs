@@ -1,5 +1,5 @@
-//! Owns one adaptive directory of leaf sums over a slice of the position space; refuses to hold keys or to read a
-//! store: where it needs keys it asks its host for a scan.
+//! The leaf index: the adaptive set of Merkle leaves, and their digests, over one interval of positions. It
+//! stores no keys, and asks the driver for a scan when it needs them.
 
 mod chunk;
 mod leaf;
@@ -20,55 +20,56 @@ use search::{halves, interpolation_search};
 pub(crate) use leaf::LeafFlags;
 pub use split::LeafIndexJoinError;
 
-/// Two halves are joined again once they hold no more than this together. Half of what cuts them, so that a leaf on
-/// the border is not cut and joined in turns.
+/// Two sibling leaves are joined once they hold at most this many keys together. The value is half the split
+/// threshold, so that a leaf near the threshold is not split and joined repeatedly.
 const JOINED_KEYS_MAX: u64 = LEAF_KEYS_MAX / 2;
 
-/// The sums of every key a replica holds in one slice of the position space, in leaves of at most
+/// The digests of all keys that a replica holds in one interval of positions, in leaves of at most
 /// [`LEAF_KEYS_MAX`] keys.
 ///
-/// Sums depend on the set of keys alone; the shape also on the order in which they came, so two replicas with equal
-/// sums may be cut differently. Leaves lie in chunks shared between clones: cloning copies one pointer per chunk, and
-/// a clone is a snapshot that later writes do not change.
+/// Digests depend only on the set of keys. Leaf boundaries also depend on the order of writes, so two
+/// replicas with equal digests may have different leaves. Leaves are stored in copy-on-write chunks: cloning
+/// copies one pointer per chunk, and a clone is a snapshot that later writes do not change.
 #[derive(Clone, Debug)]
 pub struct LeafIndex {
     interval: PrefixInterval,
     /// Never empty, ordered by position; together they tile `interval`.
     chunks: Vec<LeafChunk>,
-    /// The lowest position of each chunk: what is searched first lies together.
+    /// The lowest position of each chunk, stored contiguously to make the search cache-friendly.
     firsts: Vec<u128>,
-    /// The sum of each chunk.
+    /// The digest of each chunk.
     totals: Vec<Digest>,
     total: Digest,
-    /// Where the position flagged last is: most likely that is the one written next.
+    /// The most recently flagged position and the location of its leaf, cached because that position is
+    /// usually written next.
     last_flagged: Option<(u128, LeafLocation)>,
 }
 
-/// What a scan said about a leaf's sum.
+/// The result of comparing a leaf's digest with a scan of the store.
 #[must_use = "a drifted leaf is worth counting"]
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum RefineOutcome {
-    /// The scan added up to the sum the leaf had.
+    /// The scan matched the leaf's digest.
     Exact,
-    /// It did not: the store and the directory had drifted apart. The directory now says what the scan said.
+    /// The digest had drifted from the store. The leaf index now matches the scan.
     Drifted,
-    /// The sum was from before a crash and not relied upon. The directory now says what the scan said.
+    /// The leaf was dirty after a crash, so its digest was not trusted. The leaf index now matches the scan.
     Restored,
 }
 
-/// A leaf could not be refined. The directory is as it was.
+/// An error from refining a leaf. The leaf index is unchanged.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, thiserror::Error)]
 pub enum RefineError {
-    /// The interval is not a leaf: it was cut or joined since. Nothing is owed; if a leaf is still over its limit,
-    /// the next write to it asks again.
+    /// The interval is not a leaf, because it has since been split or joined. No action is needed: if a leaf
+    /// is still overfull, the next write to it requests another scan.
     #[error("{0:?} is no longer a leaf")]
     NotALeaf(PrefixInterval),
-    /// The scan was wrong in itself; scan again.
+    /// The scan was invalid; scan again.
     #[error(transparent)]
     Entries(#[from] InvalidScanError),
 }
 
-/// Where a leaf is.
+/// The location of a leaf: the index of its chunk, and its index within the chunk.
 #[derive(Clone, Copy, PartialEq, Eq, Default, Debug)]
 struct LeafLocation {
     chunk: usize,
@@ -76,7 +77,7 @@ struct LeafLocation {
 }
 
 impl LeafIndex {
-    /// The directory of a replica that holds nothing in `interval`.
+    /// Creates the leaf index of a replica that has no keys in `interval`.
     #[must_use]
     pub fn new(interval: PrefixInterval) -> Self {
         Self::from_leaves(
@@ -85,10 +86,10 @@ impl LeafIndex {
         )
     }
 
-    /// Builds the directory of everything a replica holds in `interval`, from one pass in the order of positions.
+    /// Builds the leaf index from all entries of a replica in `interval`, in one pass in position order.
     ///
     /// # Errors
-    /// If entries are out of order or outside the interval.
+    /// Fails if the entries are out of order or outside the interval.
     pub fn from_entries(
         interval: PrefixInterval,
         entries: impl IntoIterator<Item = TreeEntry>,
@@ -99,7 +100,8 @@ impl LeafIndex {
         Ok(Self::from_leaves(interval, &leaves))
     }
 
-    /// Puts saved leaves together again, which tile `interval` in order, each with its flags.
+    /// Rebuilds a leaf index from checkpointed leaves and their flags. The leaves must tile `interval` in
+    /// order.
     pub(crate) fn from_checkpoint(
         interval: PrefixInterval,
         leaves: impl Iterator<Item = (MerkleLeaf, LeafFlags)>,
@@ -108,15 +110,17 @@ impl LeafIndex {
         Self::from_leaves(interval, &leaves)
     }
 
-    /// Accounts for one written key: `old` is the element it had, `new` the one it has now, `None` where there is
-    /// no record.
+    /// Updates the digests for one written key. `old` and `new` are its entry hashes before and after the
+    /// write, or `None` if there is no record.
     ///
-    /// Called after the write is committed, by one writer at a time. If the leaf is over its limit its interval is
-    /// returned: the host scans it before the next write and calls [`refine`](Self::refine). A host that does not
-    /// is asked again by every write to that leaf; sums stay right, exchanges read more.
+    /// Call this after the write is committed, from one writer at a time. Returns the leaf's interval if the
+    /// leaf is overfull; the driver should then scan it and call [`refine`](Self::refine) before the next
+    /// write. Otherwise every write to that leaf returns the interval again. The digests stay correct, but
+    /// exchanges read more keys.
     ///
     /// # Panics
-    /// If `position` is outside the directory's interval, which is the caller's bug and would spoil the sums.
+    /// Panics if `position` is outside the interval, because this bug in the caller would corrupt the
+    /// digests.
     #[must_use = "a leaf over its limit is to be scanned and refined"]
     pub fn apply(
         &mut self,
@@ -127,8 +131,8 @@ impl LeafIndex {
         self.write(position, old, new, &mut Vec::new())
     }
 
-    /// See [`apply`](Self::apply). Adds to `removed` the first positions of saved leaves that are no more: they were joined
-    /// to their lower halves.
+    /// Like [`apply`](Self::apply), but also appends to `removed` the first positions of checkpointed leaves
+    /// that were joined into their lower siblings.
     pub(crate) fn write(
         &mut self,
         position: u128,
@@ -154,11 +158,11 @@ impl LeafIndex {
         overfull
     }
 
-    /// Replaces a leaf by the canonical cut of everything the store holds in it, `entries` being all of it in the
-    /// order of positions. The scan is believed over the sum.
+    /// Replaces a leaf with the canonical leaves for `entries`, which must be all of the store's entries in
+    /// `interval`, in position order. The scan overrides the leaf's digest.
     ///
     /// # Errors
-    /// If `interval` is not a leaf (any more) or the entries cannot be a scan of it.
+    /// Fails if `interval` is not currently a leaf, or if the entries are out of order or outside it.
     pub fn refine(
         &mut self,
         interval: PrefixInterval,
@@ -183,7 +187,7 @@ impl LeafIndex {
         };
         self.total += delta;
         let flags = leaf.flags.without(LeafFlags::DIRTY).with(LeafFlags::CHANGED);
-        // What was saved at the first of them is now about that one.
+        // Only the first new leaf starts at the position under which the old leaf was checkpointed.
         let flags = |index| if index == 0 { flags } else { flags.without(LeafFlags::CHECKPOINTED) };
         let leaves = leaves.into_iter().enumerate().map(|(index, leaf)| PackedLeaf::new(leaf, flags(index)));
         self.chunks[location.chunk].replace(location.leaf, &leaves.collect::<Vec<_>>());
@@ -191,10 +195,11 @@ impl LeafIndex {
         Ok(outcome)
     }
 
-    /// Flags the leaf around a position; the leaf, if it had not all of the flags.
+    /// Sets flags on the leaf that contains `position`. Returns the leaf's interval unless all the flags were
+    /// already set.
     ///
     /// # Panics
-    /// If `position` is outside the directory's interval.
+    /// Panics if `position` is outside the interval.
     pub(crate) fn flag(&mut self, position: u128, flags: LeafFlags) -> Option<PrefixInterval> {
         assert!(self.interval.contains(position), "{position:#034x} is not in {:?}", self.interval);
         let location = self.locate(position);
@@ -208,7 +213,8 @@ impl LeafIndex {
         Some(interval)
     }
 
-    /// Takes the leaves that have changed since it was asked last, to be saved. No leaf is changed or marked after that.
+    /// Returns the leaves that changed since the last call, for a checkpoint. Clears the `CHANGED` and
+    /// `MARKED` flags of all leaves.
     pub(crate) fn take_changed(&mut self) -> Vec<MerkleLeaf> {
         let mut changed = Vec::new();
         let both = LeafFlags::CHANGED.with(LeafFlags::MARKED);
@@ -226,27 +232,27 @@ impl LeafIndex {
         changed
     }
 
-    /// The first leaf, at or after a position, that has these flags.
+    /// Returns the first leaf at or after `position` that has all of `flags`.
     pub(crate) fn next_flagged(&self, position: u128, flags: LeafFlags) -> Option<PrefixInterval> {
         let from = self.interval.contains(position).then(|| self.locate(position))?;
         let mut leaves = self.packed_leaves_from(from);
         leaves.find(|leaf| leaf.flags.has(flags)).map(PackedLeaf::interval)
     }
 
-    /// The slice of the position space this directory is about.
+    /// Returns the interval of positions that this leaf index covers.
     #[must_use]
     pub const fn interval(&self) -> PrefixInterval {
         self.interval
     }
 
-    /// The sum of everything in the directory: what two replicas compare first.
+    /// Returns the root digest, which covers all keys. Two replicas compare it first.
     #[must_use]
     pub const fn total(&self) -> Digest {
         self.total
     }
 
-    /// The sum of an interval made of whole leaves; `None` if it lies strictly inside a leaf, where only a scan can
-    /// tell, or outside the directory.
+    /// Returns the digest of an interval that consists of complete leaves. Returns `None` if the interval is
+    /// outside the index, or strictly inside a leaf, in which case a scan is needed.
     #[must_use]
     pub fn digest_of(&self, interval: PrefixInterval) -> Option<Digest> {
         if !self.interval.covers(&interval) {
@@ -268,18 +274,19 @@ impl LeafIndex {
         Some(digest)
     }
 
-    /// The leaf that covers `position`; `None` if it is outside the directory.
+    /// Returns the leaf that contains `position`, or `None` if the position is outside the index.
     #[must_use]
     pub fn leaf_at(&self, position: u128) -> Option<MerkleLeaf> {
         self.interval.contains(position).then(|| self.packed_leaf(self.locate(position)).leaf())
     }
 
-    /// All leaves in the order of positions.
+    /// Returns all leaves in position order.
     pub fn leaves(&self) -> impl Iterator<Item = MerkleLeaf> + '_ {
         self.packed_leaves_from(LeafLocation::default()).map(PackedLeaf::leaf)
     }
 
-    /// Bytes of memory that this directory alone would take: clones share most of them. The allocator's own aside.
+    /// Returns the memory use in bytes, excluding allocator overhead. Chunks shared with clones are counted
+    /// in full.
     #[must_use]
     pub fn bytes(&self) -> usize {
         let chunks: usize = self.chunks.iter().map(LeafChunk::bytes).sum();
@@ -288,7 +295,8 @@ impl LeafIndex {
         size_of::<Self>() + chunks + pointers + firsts + self.totals.capacity() * size_of::<Digest>()
     }
 
-    /// The leaves that overlap `interval`, in the order of positions; none if it is outside the directory.
+    /// Returns the leaves that overlap `interval`, in position order. Returns none unless the index covers
+    /// `interval`.
     pub(crate) fn leaves_overlapping(
         &self,
         interval: PrefixInterval,
@@ -301,7 +309,7 @@ impl LeafIndex {
             .map(PackedLeaf::leaf)
     }
 
-    /// A directory of leaves that tile `interval` in order.
+    /// Builds a leaf index from leaves that tile `interval` in order.
     fn from_leaves(interval: PrefixInterval, leaves: &[PackedLeaf]) -> Self {
         let chunks: Vec<_> = LeafChunk::pack(leaves).collect();
         let firsts = chunks.iter().map(LeafChunk::first).collect();
@@ -325,7 +333,8 @@ impl LeafIndex {
         LeafLocation { chunk, leaf: self.chunks[chunk].index_of(position) }
     }
 
-    /// Joins the leaf at `position` with its other half for as long as both are small. Needs no scan: sums add.
+    /// Repeatedly joins the leaf at `position` with its sibling while both are small. No scan is needed,
+    /// because digests add.
     fn join_small(&mut self, position: u128, removed: &mut Vec<u128>) {
         while let Some((lower, upper, joined)) = self.joinable(position) {
             let moved = self.packed_leaf(upper);
@@ -336,8 +345,8 @@ impl LeafIndex {
         }
     }
 
-    /// The leaf at `position` and its other half, in order, and what they would be as one leaf, if they are both leaves
-    /// and small.
+    /// If the leaf at `position` and its sibling are both leaves and are small enough, returns their
+    /// locations in order and the joined leaf.
     fn joinable(&self, position: u128) -> Option<(LeafLocation, LeafLocation, PackedLeaf)> {
         let interval = self.packed_leaf(self.locate(position)).interval().parent()?;
         if !self.interval.covers(&interval) {
@@ -350,8 +359,8 @@ impl LeafIndex {
         (are_siblings && joined.digest().count <= JOINED_KEYS_MAX).then_some((lower, upper, joined))
     }
 
-    /// Follows chunks whose leaves were replaced, and brings them back to a good size: cuts those that are too long, and
-    /// joins one that became short to its neighbour.
+    /// Updates the per-chunk data after leaves were replaced. Splits chunks that are too long, and joins a
+    /// short chunk with a neighbour.
     fn repack(&mut self, changed: RangeInclusive<usize>) {
         self.last_flagged = None;
         let (mut from, mut to) = changed.into_inner();

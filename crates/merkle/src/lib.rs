@@ -1,10 +1,14 @@
-//! Owns adaptive hash trees, one for each set of keys that members replicate together, and the exchange by which two
-//! replicas find what differs; refuses sockets, storage and clocks: the host sends, scans, saves and repairs.
+//! Merkle anti-entropy: one adaptive Merkle tree per replica group, and the exchange in which two replicas
+//! find the keys that differ. See Merkle, "A Digital Signature Based on a Conventional Encryption Function"
+//! (1987), and section 4.7 of DeCandia et al., "Dynamo: Amazon's Highly Available Key-value Store" (2007).
 //!
-//! A replica keeps a [`MerkleTree`] beside its store. Its [`LeafIndex`] cuts the positions of the tree into slices with at
-//! most [`LEAF_KEYS_MAX`] keys each, of which it knows the number and the sum of their [`EntryHash`]s, and no key. Two
-//! members compare the roots of all their common trees in one message ([`RootHashes`]); where roots differ, an [`MerkleExchange`]
-//! finds the positions:
+//! The crate does no I/O and reads no clocks. Its driver sends messages, scans the store, saves checkpoints
+//! and repairs keys.
+//!
+//! A replica keeps a [`MerkleTree`] alongside its store. The tree's [`LeafIndex`] divides its range of ring
+//! positions into leaves of at most [`LEAF_KEYS_MAX`] keys. A leaf holds no keys, only their count and the
+//! sum of their [`EntryHash`]s. Two nodes compare the roots of all their shared trees in one message
+//! ([`RootHashes`]). Where the roots differ, an [`MerkleExchange`] finds the differing positions:
 //!
 //! ```
 //! use std::collections::{BTreeMap, VecDeque};
@@ -12,7 +16,7 @@
 //!     MerkleAction, Cutoff, EntryHash, TreeEntry, MerkleExchange, MerkleEvent, PrefixInterval, MerkleTree, TreeId, TreeKey, element,
 //! };
 //!
-//! /// A replica: a store ordered by position, and the tree beside it.
+//! /// A replica: a store ordered by position, and its Merkle tree.
 //! struct CrashingReplica {
 //!     store: BTreeMap<u128, EntryHash>,
 //!     tree: MerkleTree,
@@ -32,7 +36,7 @@
 //!     }
 //! }
 //!
-//! // Writes of a past minute, of which one replica missed one, and of this second, of which it will get some yet.
+//! // One replica missed one of last minute's writes. Some of this second's writes are still in flight.
 //! let tree_key = TreeKey::new(*b"cluster's secret");
 //! let record = |key: u128| element(&tree_key, &key.to_be_bytes(), b"a record");
 //! let (minute, now) = (1_800_000_000_000, 1_800_000_060_000);
@@ -66,44 +70,52 @@
 //!     };
 //!     due.extend(exchanges[to].handle_event(input)?.into_iter().map(|action| (to, action)));
 //! }
-//! // Each side knows what it has to send; what is underway is no difference.
+//! // Each side knows which keys to send. Writes in flight are not reported as differences.
 //! assert_eq!(found, [vec![7 << 100], vec![]]);
 //! # Ok::<(), chinwag_merkle::ExchangeError>(())
 //! ```
 //!
-//! # Why it is as it is
+//! # Design
 //!
-//! **Sums.** An element is a keyed hash of a key and its whole record; a leaf is the sum of its elements modulo 2^128.
-//! So a write costs two additions, whatever the tree's size; equal sets have equal sums, however they came to be and
-//! however they are cut; and clients, who may choose keys but do not know the cluster's key, cannot make sums agree.
+//! **Digests.** An entry hash is a keyed hash of a key and its whole record, and a leaf's digest is the sum
+//! of its entry hashes modulo 2^128. A write therefore costs two additions, whatever the size of the tree.
+//! Equal sets have equal digests, regardless of write order and leaf boundaries. Clients can choose keys, but
+//! do not know the cluster's tree key, so they cannot make digests collide.
 //!
-//! **Slices.** Leaves are bit prefixes of the whole position space and adapt to where keys lie: a crowded one asks to be
-//! scanned and is cut ([`MerkleTree::refine`]), two small ones join by themselves. Any two directories can be compared, since
-//! their slices nest or do not touch, and a directory can be [cut](LeafIndex::split_off) and
-//! [joined](LeafIndex::join) at any position. A clone shares its leaves until they change: a snapshot costs next to
-//! nothing.
+//! **Leaves.** Leaves are bit prefixes of the position space, and adapt to the distribution of keys. An
+//! overfull leaf requests a scan and is split ([`MerkleTree::refine`]); two small sibling leaves are joined
+//! automatically. Any two leaf indexes can be compared, because their intervals either nest or are disjoint.
+//! A leaf index can be [split](LeafIndex::split_off) and [joined](LeafIndex::join) at any position. Clones
+//! share leaves copy-on-write, so snapshots are cheap.
 //!
-//! **Exchanges.** Most of what an exchange could say has been said by the first few hundred hashes. They are short, 15
-//! bits mostly, and salted anew each time: a difference is missed about once in 20,000 times, the roots, of 64 bits,
-//! still differ, and the next exchange finds it. Where many cells differ they are cut finer before they are listed, key
-//! by key. Each side ends up knowing which of its own positions the other does not hold alike, and no position
-//! travels. No leaf is read twice.
+//! **Exchanges.** The first few hundred hashes do most of the work of locating differences. Hashes on the
+//! wire are short, mostly 15 bits, and are salted afresh for each exchange. A difference is missed about once
+//! in 20,000 times; the 64-bit roots then still differ, and the next exchange finds it. If many cells
+//! (subranges of the tree) differ, they are subdivided before their keys are listed. Each side learns which
+//! of its own positions are missing or different on the peer, without sending any key's position. No leaf is
+//! scanned twice.
 //!
-//! **Writes on their way.** Comparing what is there now would show every write that one of the two has yet to get. So
-//! both look back to a [`Cutoff`], some seconds ago, of which each tree remembers what its keys held: also the versions
-//! that arrived after the ones that replace them ([`MerkleTree::record_superseded`]).
+//! **Writes in flight.** Comparing the current state would report every write that has not yet reached one of
+//! the replicas. Both sides therefore compare their state as of a [`Cutoff`] some seconds in the past. Each
+//! tree retains the recent versions of its keys for this purpose, including versions that were already
+//! superseded on arrival ([`MerkleTree::record_superseded`]).
 //!
-//! **Crashes.** Sums live in memory. A [`TreeCheckpoint`] saves those that changed, now and then; meanwhile the first write
-//! to a leaf carries a [mark](MerkleTree::mark) in its batch. After a crash only marked leaves are
-//! [in doubt](MerkleTree::next_dirty_leaf) and scanned. What drifts from the store all the same any scan sets right ([`MerkleTree::refine`]).
+//! **Crashes.** Digests are kept in memory, and a periodic [`TreeCheckpoint`] saves those that changed.
+//! Between checkpoints, the first write to a leaf carries a [dirty mark](MerkleTree::mark) in its batch.
+//! After a crash, only marked leaves are [dirty](MerkleTree::next_dirty_leaf) and must be scanned. If a
+//! digest drifts from the store anyway, a scan of the leaf corrects it ([`MerkleTree::refine`]).
 //!
-//! # What holds
+//! # Guarantees
 //!
-//! - Only equal roots prove replicas equal ([`MerkleDiffResult::roots_equal`]); an exchange that finds nothing may have missed something.
-//! - What an exchange reports was found to differ, but for a key in some ten thousand that shares its short hash with one
-//!   that does. Repairing it costs a read, since records that are alike merge to what they are.
-//! - Nothing that arrives panics, and nothing lost, repeated or garbled makes an exchange report a result.
-//! - What hostile messages can make a side read, hold and send is bounded; so is what keys with colliding positions can.
+//! - Only equal roots prove that replicas are equal ([`MerkleDiffResult::roots_equal`]). An exchange that
+//!   finds no differences may have missed some.
+//! - Reported positions really differ, except for about one key in ten thousand that shares its short hash
+//!   with a differing key. Such a false positive costs only a read, because merging equal records changes
+//!   nothing.
+//! - No incoming message causes a panic, and a lost, duplicated or malformed message never makes an exchange
+//!   report a result.
+//! - The reads, memory and traffic that hostile messages or keys with colliding positions can cause are
+//!   bounded.
 
 mod cutoff;
 mod digest;

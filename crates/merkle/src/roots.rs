@@ -1,4 +1,4 @@
-//! Owns the comparison of many trees at once, by one salted root each; refuses to say what differs within a tree.
+//! Root hashes: compares many Merkle trees in one message, with one salted root hash per tree.
 
 use serde::{Deserialize, Serialize};
 
@@ -6,19 +6,21 @@ use crate::cutoff::Cutoff;
 use crate::digest::{Digest, SCHEME, TreeKeyId, salted_hash};
 use crate::wire::{MerkleDecodeError, VERSION, decode, encode};
 
-/// Most trees compared by one message.
+/// The maximum number of trees in one message.
 pub const ROOTS_MAX: usize = 16_384;
 
-/// Names a tree. Replica sets differ by partition and by how many replicas a bucket wants, so each pair has a tree.
+/// Identifies the Merkle tree of one replica group. A key's replicas depend on its partition and its bucket's
+/// replication factor, so each such pair has its own tree.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug, Serialize, Deserialize)]
 pub struct TreeId {
     /// The partition of the ring.
     pub partition: u16,
-    /// How many replicas the keys in this tree have: N.
+    /// The replication factor (N) of the keys in this tree.
     pub n: u8,
 }
 
-/// The salted roots of the trees two members have in common. The receiver answers which of them differ.
+/// The salted root hashes of the trees that two nodes share. The receiver responds with the trees that
+/// differ.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub struct RootHashes {
     version: u8,
@@ -37,29 +39,30 @@ struct RootHash {
     salted: u64,
 }
 
-/// Two members' roots cannot be compared. Repairing would copy everything, so nothing may be repaired.
+/// The reason why two nodes' trees cannot be compared. No repair may run, because it would copy every key.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, thiserror::Error)]
 pub enum TreeMismatchError {
-    /// The other member runs a release with another layout of messages.
+    /// The peer runs a release with a different message format.
     #[error("message of version {0}, this member speaks {VERSION}")]
     Version(u8),
-    /// The other member runs a release that hashes records in another way.
+    /// The peer runs a release with a different hashing scheme.
     #[error("the other member hashes by scheme {0}, this one by {SCHEME}")]
     Scheme(u8),
-    /// The members have different cluster secrets.
+    /// The nodes have different cluster secrets.
     #[error("the other member's tree key is {other}, this one's is {own}")]
     Key {
-        /// The key of this member.
+        /// The local key's fingerprint.
         own: TreeKeyId,
-        /// The key the other announced.
+        /// The fingerprint that the peer announced.
         other: TreeKeyId,
     },
 }
 
 impl RootHashes {
-    /// Salts the roots of up to [`ROOTS_MAX`] trees at one cut; those beyond are left out, for another message.
+    /// Hashes the root digests of up to [`ROOTS_MAX`] trees at one cutoff. Further trees are ignored, and
+    /// need another message.
     ///
-    /// `salt` is random and new for every message, so that roots which collide once do not collide twice.
+    /// `salt` must be random and new for every message, so that a hash collision does not repeat.
     #[must_use]
     pub fn new(
         key_id: TreeKeyId,
@@ -72,18 +75,19 @@ impl RootHashes {
         Self { version: VERSION, scheme: SCHEME, key_id, cutoff, salt, entries }
     }
 
-    /// The cut that the sender compares at: what the totals it is compared with are to be of. A receiver whose own cut is
-    /// lower answers with that instead, and the sender compares again.
+    /// Returns the sender's cutoff, at which the receiver must compute its root digests. A receiver with a
+    /// lower cutoff responds with that cutoff instead, and the sender retries.
     #[must_use]
     pub const fn cutoff(&self) -> Cutoff {
         self.cutoff
     }
 
-    /// The trees whose roots differ from those of this member, in the order of the message. A tree for which `total`,
-    /// its sum at the message's cut, has nothing is none of this member's and is left out.
+    /// Returns the trees whose roots differ from the local ones, in message order. `total` gives a tree's
+    /// local root digest at the message's cutoff, or `None` for a tree that this node does not have; such
+    /// trees are skipped.
     ///
     /// # Errors
-    /// If the sender's sums mean something else than this member's.
+    /// Fails if the sender uses a different protocol version, hashing scheme or tree key.
     pub fn differing(
         &self,
         key_id: TreeKeyId,
@@ -99,23 +103,23 @@ impl RootHashes {
         Ok(self.entries.iter().filter(|root| differs(root)).map(|root| root.tree).collect())
     }
 
-    /// The bytes of the message: about 11 per tree.
+    /// Encodes the message, in about 11 bytes per tree.
     #[must_use]
     pub fn encode(&self) -> Vec<u8> {
         encode(self)
     }
 
-    /// Reads back what [`encode`](Self::encode) wrote.
+    /// Decodes a message produced by [`encode`](Self::encode).
     ///
     /// # Errors
-    /// If the bytes are anything else.
+    /// Fails if the bytes are too long, hold too many trees, have another protocol version, or are malformed.
     pub fn decode(bytes: &[u8]) -> Result<Self, MerkleDecodeError> {
         let roots: Self = decode(bytes)?;
         if roots.entries.len() > ROOTS_MAX { Err(MerkleDecodeError::TooLong(bytes.len())) } else { Ok(roots) }
     }
 }
 
-/// Whether another member's sums can be compared with this one's at all.
+/// Checks that the peer uses the same hashing scheme and tree key, so that its digests are comparable.
 pub(crate) fn check_hashing(scheme: u8, other: TreeKeyId, own: TreeKeyId) -> Result<(), TreeMismatchError> {
     if scheme != SCHEME {
         return Err(TreeMismatchError::Scheme(scheme));

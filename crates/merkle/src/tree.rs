@@ -1,5 +1,6 @@
-//! Owns a tree as a replica keeps it: the directory of what it holds now, what became of keys lately, and what is to be
-//! saved of it; refuses to do the saving, the scanning or the reading of clocks.
+//! A replica's Merkle tree (Merkle, "A Digital Signature Based on a Conventional Encryption Function", 1987):
+//! the current leaf index, the recent versions of keys, and the checkpoint state. The driver writes
+//! checkpoints, scans the store and supplies the time.
 
 mod checkpoint;
 mod recent;
@@ -17,34 +18,34 @@ use recent::RecentVersions;
 
 pub use checkpoint::TreeCheckpoint;
 
-/// A replica's tree, kept beside its store by one writer.
+/// A replica's Merkle tree, which a single writer keeps in sync with the store.
 ///
-/// For each write, in this order: [`mark`](Self::mark) while its batch is made, the batch is handed to the store,
-/// [`apply`](Self::apply). For persistence the batches of a tree must become durable in the order in which they were
-/// handed over, a [`checkpoint`](Self::checkpoint)'s among them.
+/// For each write, call [`mark`](Self::mark) while building the batch, submit the batch to the store, and
+/// then call [`apply`](Self::apply). For crash recovery, a tree's batches must become durable in the order of
+/// submission, including the batch of a [`checkpoint`](Self::checkpoint).
 #[derive(Debug)]
 pub struct MerkleTree {
     leaf_index: LeafIndex,
     recent: RecentVersions,
-    /// Marks given out since the last checkpoint, and those found at the start.
+    /// The dirty marks issued since the last checkpoint, and those found at startup.
     marks: BTreeSet<PrefixInterval>,
-    /// First positions under which a leaf is saved that was joined to another since.
+    /// The first positions of checkpointed leaves that have since been joined into another leaf.
     removed: BTreeSet<u128>,
-    /// No leaf that ends below is doubted; `None` if none is at all.
+    /// The first position of the first dirty leaf, or `None` if no leaf is dirty.
     first_dirty: Option<u128>,
 }
 
-/// What a replica held at a cut: what an exchange is about.
+/// A replica's Merkle tree as of a cutoff. An exchange compares two snapshots.
 #[derive(Clone, Debug)]
 pub struct TreeSnapshot {
-    /// The sums as of the cut.
+    /// The leaves and their digests as of the cutoff.
     pub leaf_index: LeafIndex,
-    /// The cut.
+    /// The snapshot's cutoff.
     pub cutoff: Cutoff,
 }
 
 impl TreeSnapshot {
-    /// Everything a replica holds now, however young.
+    /// Creates a snapshot that includes every version, however recent.
     #[must_use]
     pub const fn without_cutoff(leaf_index: LeafIndex) -> Self {
         Self { leaf_index, cutoff: Cutoff::NONE }
@@ -52,17 +53,17 @@ impl TreeSnapshot {
 }
 
 impl MerkleTree {
-    /// The tree of a replica that holds nothing in `interval`.
+    /// Creates the tree of a replica that has no keys in `interval`.
     #[must_use]
     pub fn new(interval: PrefixInterval) -> Self {
         Self::from_leaf_index(LeafIndex::new(interval))
     }
 
-    /// Builds the tree of everything a replica holds in `interval`, from one pass in the order of positions. Nothing of
-    /// it is saved yet: what may be from former times is to be deleted.
+    /// Builds the tree from all entries of a replica in `interval`, in one pass in position order. The new
+    /// tree has no checkpoint, so the caller must delete any older one.
     ///
     /// # Errors
-    /// If entries are out of order or outside the interval.
+    /// Fails if the entries are out of order or outside the interval.
     pub fn from_entries(
         interval: PrefixInterval,
         entries: impl IntoIterator<Item = TreeEntry>,
@@ -70,12 +71,12 @@ impl MerkleTree {
         LeafIndex::from_entries(interval, entries).map(Self::from_leaf_index)
     }
 
-    /// Puts a tree together from what [`checkpoint`](Self::checkpoint) had the host save: the leaves, in the order of
-    /// positions, and all marks that are left. Leaves hashed under another [`SCHEME`](crate::SCHEME) or
-    /// [`TreeKeyId`](crate::TreeKeyId) must not be given; any that are missing are scanned.
+    /// Restores a tree from the leaves that [`checkpoint`](Self::checkpoint) returned, in position order, and
+    /// all remaining dirty marks. Do not pass leaves hashed with another [`SCHEME`](crate::SCHEME) or
+    /// [`TreeKeyId`](crate::TreeKeyId). Ranges without a leaf become dirty, and must be scanned.
     ///
-    /// Until [`first_dirty`](Self::first_dirty) has nothing more the tree's sums are not to be compared with anyone's. Writes
-    /// may come at once.
+    /// Do not compare the tree with a peer's until [`first_dirty`](Self::first_dirty) returns `None`. Writes
+    /// may be applied immediately.
     #[must_use]
     pub fn restore(
         interval: PrefixInterval,
@@ -90,11 +91,12 @@ impl MerkleTree {
         tree
     }
 
-    /// Says that a key at `position` is about to be written. If a mark is returned it goes into the same batch: until the
-    /// next checkpoint it says that the sums saved of that interval may be wrong. A host that saves nothing need not ask.
+    /// Announces a write to a key at `position`. Returns a dirty mark if one must be stored in the write's
+    /// batch. Until the next checkpoint, the mark records that the checkpointed digests of its interval may
+    /// be stale. A driver that writes no checkpoints need not call this.
     ///
     /// # Panics
-    /// If `position` is outside the tree's interval.
+    /// Panics if `position` is outside the tree's interval.
     #[must_use = "a mark that is not in the write's batch leaves a wrong sum after a crash"]
     pub fn mark(&mut self, position: u128) -> Option<PrefixInterval> {
         let mark = self.leaf_index.flag(position, LeafFlags::MARKED)?;
@@ -102,15 +104,18 @@ impl MerkleTree {
         Some(mark)
     }
 
-    /// Accounts for a key whose record was written or removed, once its batch was handed to the store. `old` is the
-    /// element it had, `new` the one it has now, `None` where there is no record. `timestamp_ms` is when the newest version in
-    /// the record was written, in milliseconds since 1970 by its coordinator's clock; 0 if it counts at once.
+    /// Updates the tree for a written or removed record, after its batch was submitted to the store. `old`
+    /// and `new` are the key's entry hashes before and after the write, or `None` if there is no record.
+    /// `timestamp_ms` is the write time of the record's newest version, in milliseconds since the Unix epoch
+    /// by its coordinator's clock. Pass 0 to include the write at every cutoff.
     ///
-    /// A leaf that is returned is over its limit: the host scans it before the next write and calls
-    /// [`refine`](Self::refine). One that does not is asked again by every write to the leaf.
+    /// Returns the leaf's interval if the leaf is overfull. The driver should then scan it and call
+    /// [`refine`](Self::refine) before the next write. Otherwise every write to that leaf returns the
+    /// interval again.
     ///
     /// # Panics
-    /// If `position` is outside the tree's interval, which is the caller's bug and would spoil the sums.
+    /// Panics if `position` is outside the tree's interval, because this bug in the caller would corrupt the
+    /// digests.
     #[must_use = "a leaf over its limit is to be scanned and refined"]
     pub fn apply(
         &mut self,
@@ -126,11 +131,12 @@ impl MerkleTree {
         overfull
     }
 
-    /// Accounts for a version that arrived late: the key's record, `current`, has a younger one beside it or in its place.
-    /// `arrived` is the element that what arrived would have alone. Other replicas had it for a while; without it a
-    /// comparison at a cut between the two versions would show a difference.
+    /// Records a version that arrived late, when the key's record already had a newer version as a sibling or
+    /// a successor. `current` is the record's current entry hash, and `arrived` is the hash that the late
+    /// version would have alone. Other replicas stored that version for a while, so without this call a
+    /// cutoff between the two versions would show a false difference.
     ///
-    /// To be called after [`apply`](Self::apply), if what arrived changed the record.
+    /// If the late version changed the record, call [`apply`](Self::apply) first.
     pub fn record_superseded(
         &mut self,
         position: u128,
@@ -141,10 +147,11 @@ impl MerkleTree {
         self.recent.record_superseded(position, current, arrived, timestamp_ms);
     }
 
-    /// Makes a leaf say what the store says, `entries` being all that it holds there, in the order of positions.
+    /// Rebuilds a leaf from `entries`, which must be all of the store's entries in `interval`, in position
+    /// order.
     ///
     /// # Errors
-    /// If `interval` is not a leaf (any more), or the entries cannot be a scan of it.
+    /// Fails if `interval` is not currently a leaf, or if the entries are out of order or outside it.
     pub fn refine(
         &mut self,
         interval: PrefixInterval,
@@ -155,8 +162,9 @@ impl MerkleTree {
         Ok(outcome)
     }
 
-    /// What to save of the tree now. Its batch must come after those of all writes applied so far and before those of
-    /// all later ones. Empty while leaves are doubted.
+    /// Returns the changes to persist since the last checkpoint. Their batch must follow those of all writes
+    /// applied so far, and precede those of all later writes. The checkpoint is empty while any leaf is
+    /// dirty.
     pub fn checkpoint(&mut self) -> TreeCheckpoint {
         if self.first_dirty.is_some() {
             return TreeCheckpoint::default();
@@ -172,32 +180,34 @@ impl MerkleTree {
         }
     }
 
-    /// Forgets what only comparisons at cuts below `horizon` would ask for. Young versions are remembered from the first
-    /// call on, so it is to be called at the start, and whenever time brings another cut. The floor may sink, as the clock of a
-    /// replica may have been wrong: then what it has forgotten counts at the cuts in between, too.
+    /// Sets the horizon, the oldest cutoff at which the tree can be compared, and discards versions that only
+    /// older cutoffs need. Recent versions are retained only after the first call, so call this at startup
+    /// and once per cutoff period. The horizon may move backwards, because the replica's clock may have been
+    /// wrong. Writes whose history was already discarded are then also included at the earlier cutoffs.
     pub fn set_horizon(&mut self, horizon: Cutoff) {
         self.recent.set_horizon(horizon);
     }
 
-    /// Forgets what keys were before their young versions: at every cut the tree shows what is held now. For a replica that has
-    /// lost or dropped records, and must not seem to hold what they replaced.
+    /// Discards all version history, so that every cutoff shows the current state. Use this when a replica
+    /// has lost or dropped records, and must not appear to have the versions that they replaced.
     pub fn clear_history(&mut self) {
         self.recent.clear();
     }
 
-    /// A leaf whose sum is from before a crash and may be wrong: to be scanned and [refined](Self::refine).
+    /// Returns the first leaf whose digest may be stale after a crash. The driver must scan and
+    /// [refine](Self::refine) it.
     #[must_use]
     pub fn next_dirty_leaf(&self) -> Option<PrefixInterval> {
         self.leaf_index.next_flagged(self.first_dirty?, LeafFlags::DIRTY)
     }
 
-    /// The sums of all that the replica holds now.
+    /// Returns the leaf index of the replica's current state.
     #[must_use]
     pub const fn leaf_index(&self) -> &LeafIndex {
         &self.leaf_index
     }
 
-    /// The sum of all that the replica held at a cut; `None` if the cut is below the floor.
+    /// Returns the root digest as of a cutoff, or `None` if the cutoff is below the horizon.
     #[must_use]
     pub fn total_at(&self, cutoff: Cutoff) -> Option<Digest> {
         let mut total = self.recent.can_rewind_to(cutoff).then(|| self.leaf_index.total())?;
@@ -208,19 +218,19 @@ impl MerkleTree {
         Some(total)
     }
 
-    /// What the replica held at a cut; `None` if the cut is below the floor.
+    /// Returns a snapshot as of a cutoff, or `None` if the cutoff is below the horizon.
     #[must_use]
     pub fn snapshot_at(&self, cutoff: Cutoff) -> Option<TreeSnapshot> {
         let mut leaf_index = self.recent.can_rewind_to(cutoff).then(|| self.leaf_index.clone())?;
         self.recent.for_each_change(cutoff, leaf_index.interval(), |position, current, at_cutoff| {
-            // A leaf that is over its limit is so in the snapshot alone.
+            // A leaf that becomes overfull here is overfull only in the snapshot, so it needs no split.
             let _overfull = leaf_index.apply(position, current, at_cutoff);
         });
         Some(TreeSnapshot { leaf_index, cutoff })
     }
 
-    /// What a scan of `interval` would have found at a cut, from what it finds now: for an exchange over a snapshot.
-    /// `entries` is all that the store holds there, scanned since the last [`apply`](Self::apply).
+    /// Rewinds a scan of `interval` to a cutoff, for an exchange over a snapshot. `entries` must be all of
+    /// the store's entries in the interval, scanned since the last [`apply`](Self::apply).
     #[must_use]
     pub fn entries_at(
         &self,
@@ -248,21 +258,23 @@ impl MerkleTree {
         entries
     }
 
-    /// From when on comparisons count what the key at `position` holds, in milliseconds since 1970 and rounded down to a
-    /// cut; 0 if all do. That is later than it was written if it took the place of what a clock ahead of its own had stamped.
+    /// Returns the time after which cutoffs include the current record of the key at `position`, whose entry
+    /// hash is `current`. The time is in milliseconds since the Unix epoch, rounded down to a cutoff period,
+    /// or 0 if every cutoff includes the record. It is later than the record's write time if the record
+    /// replaced a version with a timestamp from a faster clock.
     #[must_use]
     pub fn included_after_ms(&self, position: u128, current: Option<EntryHash>) -> u64 {
         self.recent.included_after_ms(position, current)
     }
 
-    /// Whether a key at `position` was written since a cut. A difference there may be no more than a write under way:
-    /// it is not repaired now.
+    /// Returns true if a key at `position` was written at or after the cutoff. A difference there may be just
+    /// a write in flight, and is not repaired yet.
     #[must_use]
     pub fn is_recent(&self, position: u128, cutoff: Cutoff) -> bool {
         self.recent.is_recent(position, cutoff)
     }
 
-    /// Keys whose young versions are remembered.
+    /// Returns the number of keys whose recent versions are retained.
     #[must_use]
     pub fn recent_keys(&self) -> usize {
         self.recent.len()

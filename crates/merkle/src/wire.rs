@@ -1,23 +1,24 @@
-//! Owns the outer form of everything that travels: a version byte, postcard, a bound; refuses to know what it says.
+//! The encoding of all Merkle messages: postcard, with a leading version byte and a size limit.
 
 use serde::{Deserialize, Serialize};
 
-/// No message is longer than this, encoded.
+/// The maximum size of an encoded message, in bytes.
 pub const MESSAGE_BYTES_MAX: usize = 1 << 20;
 
-/// The layout of all messages, their first byte. It changes whenever a byte of one would mean something else.
+/// The version of the message format, which is every message's first byte. It changes whenever the meaning of
+/// any byte changes.
 pub(crate) const VERSION: u8 = 2;
 
-/// Bytes that are no message. Who sends them does not speak this protocol; nothing has changed here.
+/// An error from decoding a message: the sender does not speak this protocol. No local state has changed.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, thiserror::Error)]
 pub enum MerkleDecodeError {
     /// Longer than [`MESSAGE_BYTES_MAX`].
     #[error("{0} bytes are longer than any message")]
     TooLong(usize),
-    /// Another version of the layout: the members run different releases.
+    /// The message has a different format version, so the nodes run different releases.
     #[error("message of version {0}, this member speaks {VERSION}")]
     Version(u8),
-    /// Not a message, or more than one.
+    /// The bytes are not a valid message, or have trailing data.
     #[error("not a message")]
     Malformed,
 }

@@ -1,4 +1,5 @@
-//! The queue alone on made-up times; the thread only for what does not depend on how fast it runs.
+//! Tests of the delay line. The queue is tested with synthetic times; tests of the thread do not depend on
+//! its speed.
 
 use super::*;
 use std::sync::mpsc::{Sender, channel};
@@ -6,7 +7,7 @@ use std::time::Duration;
 
 const DAY: Duration = Duration::from_secs(86_400);
 
-/// Reports its number, and when it was released.
+/// An item that reports its number and its release time.
 #[derive(Debug)]
 struct NumberedItem {
     number: usize,

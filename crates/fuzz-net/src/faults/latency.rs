@@ -1,5 +1,5 @@
-//! Owns how long a packet travels: the distributions, and their form in TOML. Refuses to draw: a sample belongs to the
-//! uniform values it is handed.
+//! Latency distributions and their TOML format. Sampling is a pure function of uniform values that the caller
+//! supplies.
 
 use crate::duration::{self, human};
 use crate::random::standard_normal;
@@ -8,10 +8,10 @@ use serde::{Deserialize, Deserializer, Serialize, Serializer};
 use std::fmt;
 use std::time::Duration;
 
-/// No packet travels longer.
+/// The upper bound of every latency sample.
 pub(crate) const LATENCY_MAX: Duration = Duration::from_secs(3600);
 
-/// The distribution of the time a packet travels. The default is no time at all; an hour is the most.
+/// The distribution of a packet's latency. The default is zero; the maximum is one hour.
 ///
 /// In TOML: `"2ms"`, `{ fixed = "2ms" }`, `{ uniform = { min = "1ms", max = "3ms" } }`,
 /// `{ log_normal = { median = "3ms", sigma = 0.5, cap = "50ms" } }` or `{ exponential = { mean = "5ms", cap = "100ms" } }`.
@@ -19,37 +19,39 @@ pub(crate) const LATENCY_MAX: Duration = Duration::from_secs(3600);
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 #[serde(remote = "Self", rename_all = "snake_case", deny_unknown_fields)]
 pub enum Latency {
-    /// The same for every packet.
+    /// A constant latency.
     Fixed(#[serde(with = "crate::duration")] Duration),
-    /// Any value between two, all equally likely.
+    /// A uniform distribution between two bounds.
     Uniform {
-        /// The shortest.
+        /// The lower bound.
         #[serde(with = "crate::duration")]
         min: Duration,
-        /// The longest; at least `min`.
+        /// The upper bound; at least `min`.
         #[serde(with = "crate::duration")]
         max: Duration,
     },
-    /// Mostly near the median with a long tail, as measured on real networks.
+    /// A log-normal distribution: mostly near the median, with a long tail, as measured on real networks.
     LogNormal {
-        /// Half of the packets are faster.
+        /// The median latency.
         #[serde(with = "crate::duration")]
         median: Duration,
-        /// Standard deviation of the logarithm, 0 or more: at 0.5 one packet in twenty takes 2.3 medians or longer.
+        /// The standard deviation of the logarithm, 0 or more. At 0.5, one packet in twenty takes at least
+        /// 2.3 times the median.
         sigma: f64,
-        /// Nothing takes longer; at least `median`.
+        /// The maximum latency; at least `median`.
         #[serde(with = "crate::duration")]
         cap: Duration,
     },
-    /// Mostly below the mean, with a tail that forgets how long it has been: the delays models are computed with.
+    /// A shifted exponential distribution. It is memoryless, and is the distribution that analytical delay
+    /// models use.
     Exponential {
-        /// No packet is faster: what is drawn comes on top.
+        /// The minimum latency, to which the exponential sample is added. Default in TOML: zero.
         #[serde(default, with = "crate::duration", skip_serializing_if = "Duration::is_zero")]
         min: Duration,
-        /// The mean of what is drawn, before the cap.
+        /// The mean of the exponential sample, before the cap is applied.
         #[serde(with = "crate::duration")]
         mean: Duration,
-        /// Nothing takes longer; at least `min` and `mean` together.
+        /// The maximum latency; at least `min` plus `mean`.
         #[serde(with = "crate::duration")]
         cap: Duration,
     },
@@ -62,7 +64,8 @@ impl Default for Latency {
 }
 
 impl Latency {
-    /// The latency that belongs to two uniform draws in `[0, 1)`; every distribution takes two.
+    /// Maps two uniform values in `[0, 1)` to a latency. Every distribution takes two values, even if it uses
+    /// fewer.
     pub(crate) fn sample(&self, u1: f64, u2: f64) -> Duration {
         let sample = match *self {
             Self::Fixed(latency) => latency,

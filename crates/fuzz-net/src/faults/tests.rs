@@ -1,4 +1,4 @@
-//! The form in TOML, and the distributions within wide bounds.
+//! Tests of the TOML format of link faults, and of the latency distributions within wide tolerances.
 
 use super::*;
 use crate::random::RandomStream;
@@ -182,7 +182,7 @@ fn log_normal_latencies_have_their_median_tail_and_cap() {
     let samples = samples(&Latency::LogNormal { median: MS(10), sigma: 0.5, cap: MS(40) });
     let quantile = |permille: usize| samples[samples.len() * permille / 1000].as_secs_f64() * 1000.0;
     assert!((quantile(500) - 10.0).abs() < 0.3, "{}", quantile(500));
-    // exp(1.645 * 0.5) medians
+    // The 95th percentile is exp(1.645 * 0.5) times the median.
     assert!((quantile(950) - 22.8).abs() < 1.0, "{}", quantile(950));
     assert_eq!(samples[samples.len() - 1], MS(40));
 }
@@ -200,7 +200,7 @@ fn exponential_latencies_have_their_mean_tail_and_cap() {
     let milliseconds = |latency: &Duration| latency.as_secs_f64() * 1000.0;
     let mean = samples.iter().map(milliseconds).sum::<f64>() / samples.len() as f64;
     assert!((mean - 10.0).abs() < 0.3, "{mean}");
-    // ln 10 means above the least
+    // The 90th percentile is ln(10) times the mean above the minimum.
     let p90 = milliseconds(&samples[samples.len() * 9 / 10]);
     assert!((p90 - 20.4).abs() < 0.8, "{p90}");
     assert!(samples[0] >= MS(2) && samples[0] < MS(2) + MS(1) / 10, "{:?}", samples[0]);

@@ -1,4 +1,4 @@
-//! Determinism, and the independence of links and packets.
+//! Tests of packet verdicts: determinism, the independence of links and packets, and each kind of fault.
 
 use super::*;
 use crate::faults::Latency;
@@ -23,7 +23,7 @@ fn noisy() -> LinkFaults {
     }
 }
 
-/// All that a link remembers from one packet to the next.
+/// Enables every fault that carries state from one packet to the next.
 fn stateful_faults() -> LinkFaults {
     LinkFaults {
         burst_loss: Some(GilbertElliott { enter: 0.05, leave: 0.2, drop: 0.8 }),
@@ -130,7 +130,7 @@ fn a_burst_shares_one_latency_and_loses_packets_singly() {
 
 #[test]
 fn the_latencies_of_bursts_follow_the_distribution() {
-    // Not the slowest of each burst's 64 draws.
+    // A burst's latency must be one sample, not the maximum of its 64 samples.
     let mut link = link(LinkFaults { fifo: true, drop: 0.0, ..noisy() });
     let mut delays: Vec<_> =
         (0..1000u64).filter_map(|i| delay(link.evaluate_burst(nanos(MS(100 * i)), [100; 64])[63])).collect();
@@ -266,7 +266,7 @@ fn extreme_times_do_not_panic() {
 }
 
 proptest! {
-    /// Whatever is changed for a while, and whatever other links do, later fates are as if nothing had been.
+    /// Neither a temporary change of faults nor traffic on other links affects later verdicts.
     #[test]
     fn temporary_faults_do_not_shift_the_random_stream(from in 0..100u64, len in 0..100u64, drop in 0.0..=1.0, blocked: bool) {
         let mut plain = link(noisy());
@@ -288,7 +288,7 @@ proptest! {
         }
     }
 
-    /// A burst takes as many draws as its packets would one by one.
+    /// A burst consumes as many random values as its packets would if sent one by one.
     #[test]
     fn bursts_and_single_packets_consume_the_same_draws(lens in prop::collection::vec(1..1500usize, 1..64)) {
         let (mut burst, mut single) = (link(noisy()), link(noisy()));

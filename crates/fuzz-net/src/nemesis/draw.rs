@@ -1,6 +1,7 @@
-//! Owns the drawing of a nemesis: its rates and a seed in, ordinary actions at their times out. Refuses all other
-//! randomness: each kind of fault has a stream of its own, and each episode one of its own within it, so that neither a
-//! changed rate of another kind nor an episode that cannot happen shifts what else is drawn.
+//! Generates a nemesis's faults: turns its rates and a seed into timed scenario actions.
+//!
+//! Each kind of fault has its own random stream, and so does each episode. Changing the rate of one kind, or
+//! skipping an episode, therefore does not shift the random values of any other.
 
 mod disks;
 
@@ -16,24 +17,24 @@ use crate::selector::NodeSelector;
 use std::ops::Range;
 use std::time::Duration;
 
-/// What a nemesis is drawn for.
+/// The inputs from which faults are generated.
 #[derive(Clone, Copy)]
 pub(crate) struct DrawContext<'a> {
     pub(crate) seed: u64,
-    /// In order, each once.
+    /// The node names, sorted and without duplicates.
     pub(crate) nodes: &'a [String],
-    /// The faults of the links while no nemesis is at them.
+    /// The baseline link faults, which apply outside of episodes.
     pub(crate) links: &'a LinkFaults,
-    /// When the quiet begins.
+    /// The start of the quiet period.
     pub(crate) end: Duration,
-    /// The times that no episode may overlap.
+    /// The time ranges that no episode may overlap.
     pub(crate) exclusions: &'a [Range<Duration>],
 }
 
-/// When something happens, and what.
+/// An action and its time from the start of the scenario.
 pub(crate) type TimedAction = (Duration, ScenarioAction);
 
-/// One fault: from when until when, and the stream that decides what it is.
+/// One occurrence of a fault: its time span, and the random stream that decides its details.
 #[derive(Clone)]
 struct Episode {
     kind: &'static str,
@@ -42,17 +43,18 @@ struct Episode {
     random: RandomStream,
 }
 
-/// The episodes that happen, with the node each strikes.
+/// The start, end and target node of each scheduled episode.
 #[derive(Default)]
 struct AffectedNodes<'a>(Vec<(Duration, Duration, &'a str)>);
 
-/// Of the nodes that a partition's two groups can do without, the share that is in neither and bridges them.
+/// The probability that a node is in neither group of a network partition, and so bridges the groups. It does
+/// not apply to the first node chosen for each group.
 const BRIDGE_PROBABILITY: f64 = 0.1;
-/// So many nodes are always left in the ring.
+/// The minimum number of nodes that stay in the ring.
 const RING_NODES_MIN: usize = 3;
 
 impl Nemesis {
-    /// The faults and what ends them, in the order of their times.
+    /// Returns the actions that start and end faults, sorted by time.
     pub(crate) fn draw(&self, context: &DrawContext<'_>) -> Vec<TimedAction> {
         let mut down = AffectedNodes::default();
         let disks = context.draw_disk_faults(self, &mut down);
@@ -94,7 +96,7 @@ impl<'a> DrawContext<'a> {
         actions
     }
 
-    /// Partitions and blocks are healed together, and so they share their time.
+    /// Generates network partitions and blocks. One heal ends both kinds, so their episodes must not overlap.
     fn draw_partitions_and_blocks(&self, nemesis: &Nemesis) -> Vec<TimedAction> {
         let mut episodes = self.episodes("partition", nemesis.partition);
         episodes.extend(self.episodes("block", nemesis.block));
@@ -115,7 +117,7 @@ impl<'a> DrawContext<'a> {
         actions
     }
 
-    /// Leaves in `down` who is, and when.
+    /// Generates crashes and restarts, and records in `down` when each node is down.
     fn draw_crashes(&self, nemesis: &Nemesis, down: &mut AffectedNodes<'a>) -> Vec<TimedAction> {
         let Some(crashes) = nemesis.crash else { return Vec::new() };
         let mut disks_lost = 0;
@@ -149,7 +151,8 @@ impl<'a> DrawContext<'a> {
         actions
     }
 
-    /// A skew has an end; what a jump leaves is set right when the quiet begins.
+    /// Generates clock faults. A skew is reset when its episode ends, and a jump when the quiet period
+    /// begins.
     fn draw_clock_faults(&self, nemesis: &Nemesis) -> Vec<TimedAction> {
         let reset_clock =
             |node: &str| ScenarioAction::ClockSkew { node: node.to_owned(), by: ClockOffset::NONE };
@@ -175,8 +178,11 @@ impl<'a> DrawContext<'a> {
         actions
     }
 
-    /// Drawn as if the cluster did all it is asked. Who has been out longest comes back first. With `removable`, no
-    /// other node is removed: its copies and a faulty disk's would be a majority.
+    /// Generates ring changes, assuming that the cluster accepts every request. The node that left first
+    /// rejoins first.
+    ///
+    /// If `removable` is given, no other node is removed, because its replicas and those on a faulty disk
+    /// would together form a majority.
     fn draw_ring_changes(
         &self,
         nemesis: &Nemesis,
@@ -212,8 +218,8 @@ impl<'a> DrawContext<'a> {
         actions
     }
 
-    /// Episodes of one kind in the order of their starts, which are a Poisson process; their lengths are exponential, but
-    /// none outlasts the end.
+    /// Returns the episodes of one kind, ordered by start time. Starts form a Poisson process. Durations are
+    /// exponentially distributed, and truncated at the start of the quiet period.
     fn episodes(&self, kind: &'static str, rate: Option<EpisodeRate>) -> Vec<Episode> {
         let Some(EpisodeRate { per_minute, mean }) = rate.filter(|rate| rate.per_minute > 0.0) else {
             return Vec::new();
@@ -238,14 +244,14 @@ impl<'a> DrawContext<'a> {
         episodes
     }
 
-    /// A node that none of these has while the episode lasts.
+    /// Picks a random node that no entry of `others` affects during the episode.
     fn pick_node(&self, episode: &mut Episode, others: &[&AffectedNodes<'_>]) -> Option<&'a str> {
         let is_free = |node: &&String| !others.iter().any(|affected| affected.affects(node, episode));
         let free: Vec<_> = self.nodes.iter().filter(is_free).collect();
         free.get(random_index(free.len(), &mut episode.random)).map(|node| node.as_str())
     }
 
-    /// Links: all, all of one node one way, or one.
+    /// Picks random links: all links, all links from one node, all links to one node, or a single link.
     fn pick_links(&self, random: &mut RandomStream) -> (NodeSelector, NodeSelector) {
         let (shape, first, second) = (random_index(4, random), random.unit(), random.unit());
         let count = self.nodes.len();
@@ -263,7 +269,8 @@ impl<'a> DrawContext<'a> {
         }
     }
 
-    /// Two groups with one node at least, if there are as many.
+    /// Picks the two non-empty groups of a network partition. Returns `None` if there are fewer than two
+    /// nodes.
     fn pick_groups(&self, random: &mut RandomStream) -> Option<Vec<Vec<String>>> {
         let mut groups = vec![Vec::new(), Vec::new()];
         let (first, second) = (random.unit(), random.unit());
@@ -292,7 +299,7 @@ impl<'a> AffectedNodes<'a> {
         self.0.push((episode.starts, episode.ends, node));
     }
 
-    /// How many nodes are struck at `time`.
+    /// Returns the number of nodes affected at `time`.
     fn count_at(&self, time: Duration) -> usize {
         self.0.iter().filter(|&&(starts, ends, _)| starts <= time && time < ends).count()
     }
@@ -304,7 +311,7 @@ impl<'a> AffectedNodes<'a> {
     }
 }
 
-/// Without those that start before an earlier one has ended.
+/// Skips each episode that starts before the previous kept episode has ended.
 fn one_at_a_time(episodes: Vec<Episode>) -> impl Iterator<Item = Episode> {
     let mut free_from = Duration::ZERO;
     episodes.into_iter().filter(move |episode| {
@@ -316,14 +323,15 @@ fn one_at_a_time(episodes: Vec<Episode>) -> impl Iterator<Item = Episode> {
     })
 }
 
-/// Whole milliseconds, one at least, as people read them in a printed scenario.
+/// Samples an exponential duration. The result is whole milliseconds, at least one, to keep printed scenarios
+/// readable.
 fn exponential(mean: Duration, random: &mut RandomStream) -> Duration {
     let seconds = mean.as_secs_f64() * -libm::log(1.0 - random.unit());
     let time = Duration::try_from_secs_f64(seconds).unwrap_or(Duration::MAX);
     Duration::from_millis(nanos(time) / 1_000_000).max(Duration::from_millis(1))
 }
 
-/// Up to `max` either way, in whole milliseconds, one at least.
+/// Samples a clock offset of up to `max` in either direction, in whole milliseconds, at least one.
 fn random_offset(max: Duration, random: &mut RandomStream) -> ClockOffset {
     const MILLI: u64 = 1_000_000;
     let nanos = MILLI * (1 + below(nanos(max) / MILLI, random.unit()));

@@ -1,14 +1,15 @@
-//! Owns how bad bad links are: the ranges from which their faults are drawn. Refuses to know which links, or when.
+//! Random link faults: the ranges from which the nemesis samples their severity.
 
 use crate::faults::{Bandwidth, GilbertElliott, Latency, LinkFaults};
 use crate::random::{RandomStream, below};
 use std::num::NonZeroU64;
 use std::time::Duration;
 
-/// In so many ways at once, at most.
+/// The maximum number of faults added in one episode.
 const FAULTS_MAX: u64 = 3;
 
-/// These faults, and one to three more. Bad, but not so bad that QUIC gives up.
+/// Returns `faults` with one to three random faults added. The faults are mild enough that QUIC keeps its
+/// connections.
 pub(super) fn add_random_faults(mut faults: LinkFaults, random: &mut RandomStream) -> LinkFaults {
     for _ in 0..=below(FAULTS_MAX, random.unit()) {
         let (kind, severity, detail) = (below(8, random.unit()), random.unit(), random.unit());
@@ -40,7 +41,7 @@ pub(super) fn add_random_faults(mut faults: LinkFaults, random: &mut RandomStrea
     faults
 }
 
-/// A whole number from `min` to `max`, its magnitudes equally likely.
+/// Maps a uniform value to a log-uniformly distributed integer from `min` to `max`.
 #[expect(
     clippy::cast_possible_truncation,
     clippy::cast_sign_loss,
@@ -51,7 +52,7 @@ fn log_uniform(min: f64, max: f64, unit: f64) -> u64 {
     value.round() as u64
 }
 
-/// A probability from `min` to `max` thousandths.
+/// Maps a uniform value to a log-uniformly distributed probability from `min` to `max` thousandths.
 fn permille(min: f64, max: f64, unit: f64) -> f64 {
     log_uniform(min, max, unit) as f64 / 1000.0
 }

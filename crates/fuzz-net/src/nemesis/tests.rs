@@ -1,4 +1,5 @@
-//! What is drawn: as often as asked, valid however it falls, and over in the end.
+//! Tests of generated faults: they occur at the configured rates, form a valid scenario for any seed, and end
+//! before the quiet period.
 
 use crate::clock::ClockOffset;
 use crate::disk::DiskFault;
@@ -34,7 +35,7 @@ fn drawn(seed: u64, nodes: usize) -> Scenario {
     Scenario::parse(EVERYTHING).unwrap().with_nemesis(seed, names(nodes))
 }
 
-/// Times and actions; where a step stands in a file does not matter.
+/// Returns the time and action of each step, without line numbers.
 fn actions(scenario: &Scenario) -> Vec<(Duration, ScenarioAction)> {
     scenario.steps().iter().map(|step| (step.at(), step.action().clone())).collect()
 }
@@ -85,7 +86,7 @@ fn every_fault_kind_occurs_at_about_its_rate() {
             *counts.entry(kind(&scenario.steps()[index])).or_default() += 1;
         }
     }
-    // 450 minutes in all; those that must wait for each other happen less often than they would.
+    // The runs total 450 minutes. Kinds whose episodes may not overlap occur less often than their rate.
     for (kind, expected) in [
         ("links", 1200..1600),
         ("partition", 700..1000),
@@ -141,7 +142,7 @@ fn nemesis_settings_round_trip_through_toml() {
     assert!(scenario.nemesis().is_some() && scenario.with_nemesis(3, names(4)).nemesis().is_none());
 }
 
-/// How many are down at once at most, and how many disks are lost.
+/// Returns the maximum number of nodes that are down at once, and the number of disks lost.
 fn max_down_and_disks_lost(scenario: &Scenario) -> (usize, usize) {
     let (mut down, mut downs, mut disks) = (0, 0, 0);
     for step in scenario.steps() {
@@ -158,7 +159,8 @@ fn max_down_and_disks_lost(scenario: &Scenario) -> (usize, usize) {
     (downs, disks)
 }
 
-/// The links and clocks that are not as they were at the start, and whether anything is cut, down or paused.
+/// Returns the numbers of link rules and clocks that end in a faulty state, and whether all blocks, crashes
+/// and pauses end by the quiet period.
 fn remaining_faults(scenario: &Scenario) -> (usize, usize, bool) {
     let (mut links, mut clocks) = (BTreeMap::new(), BTreeMap::new());
     for step in scenario.steps() {
@@ -187,7 +189,8 @@ fn remaining_faults(scenario: &Scenario) -> (usize, usize, bool) {
 proptest! {
     #![proptest_config(ProptestConfig::with_cases(64))]
 
-    /// However it falls: it can be written, read and played, keeps its limits, and is over when the quiet begins.
+    /// For any seed, the scenario round-trips through TOML, is valid, respects its limits, and is healed when
+    /// the quiet period begins.
     #[test]
     fn generated_scenario_is_valid_and_ends_healed(seed: u64, nodes in 1..9_usize) {
         let scenario = drawn(seed, nodes);
@@ -202,7 +205,7 @@ proptest! {
         prop_assert_eq!(remaining_faults(&scenario), (0, 0, true));
     }
 
-    /// Whatever is taken out, what is left is a scenario that ends whole.
+    /// Removing any subset of the faults leaves a valid scenario that ends healed.
     #[test]
     fn any_subset_of_faults_can_be_removed(seed: u64, keep in prop::collection::vec(any::<bool>(), 1..20)) {
         let scenario = drawn(seed, 5);
@@ -225,7 +228,8 @@ fn removing_all_faults_removes_their_recovery_steps() {
     assert_eq!(actions(&scenario.without_faults(&BTreeSet::new())), actions(&scenario));
 }
 
-/// The disk faults that a shipped scenario draws for `seed`, by node, and the nodes that it removes.
+/// Returns the disk faults other than power loss that a scenario generates for `seed`, by node, and the nodes
+/// that it removes.
 fn disk_faults(scenario: &str, seed: u64) -> (BTreeMap<String, Vec<DiskFault>>, Vec<String>) {
     let drawn = Scenario::parse(scenario).unwrap().with_nemesis(seed, ["a", "b", "c", "d", "e"]);
     Scenario::parse(&drawn.to_toml()).expect("the steps are in an order that can be played");

@@ -1,4 +1,4 @@
-//! A scenario under tokio's paused clock, with a host that remembers what it was asked.
+//! Tests of the scenario player under tokio's paused clock, with a supervisor that records its calls.
 
 use super::*;
 use std::convert::Infallible;
@@ -30,7 +30,7 @@ const SCENARIO: &str = "
     block = { from = 'a', to = 'b' }
 ";
 
-/// Writes down when it was called, and takes one second each time.
+/// Records each call and its time. Each async call takes one second.
 struct RecordingSupervisor(Instant, Vec<(u64, String)>);
 
 impl RecordingSupervisor {
@@ -65,7 +65,7 @@ impl NodeSupervisor for RecordingSupervisor {
     }
 }
 
-/// A table of a and b, and what becomes of a packet from a to b.
+/// Returns a table with nodes a and b, and a function that reports the outcome of a packet from a to b.
 fn table() -> (FaultTable, impl Fn() -> &'static str) {
     let table = FaultTable::new(1);
     let b = SocketAddr::from(([127, 0, 0, 1], 2));
@@ -102,7 +102,8 @@ async fn steps_execute_at_their_times() {
         steps.push((start.elapsed().as_millis(), probe()));
     });
     played.await.unwrap();
-    // Each step sees what those before it did. The slow crash overruns the partition, which catches up at once.
+    // Each step sees the effects of earlier steps. The slow crash overruns the network partition's time, so
+    // that step runs right after it.
     assert_eq!(
         steps,
         [

@@ -1,15 +1,15 @@
-//! The beginning of a connection through a SOCKS5 proxy (RFC 1928): where it is to go. It refuses everything but plain
-//! connections to IPv4 addresses.
+//! The server side of the SOCKS5 handshake (RFC 1928). Only the CONNECT command with an IPv4 address is
+//! supported.
 
 use std::io;
 use std::net::SocketAddr;
 use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt};
 
 const VERSION: u8 = 5;
-/// To connect to an IPv4 address: command, a reserved byte, kind of address.
+/// The request bytes for connecting to an IPv4 address: the command, a reserved byte and the address type.
 const CONNECT_IPV4: [u8; 3] = [1, 0, 1];
 
-/// Hears where a connection is to go.
+/// Negotiates the authentication method and reads the requested destination.
 pub(super) async fn read_destination(
     stream: &mut (impl AsyncRead + AsyncWrite + Unpin),
 ) -> io::Result<SocketAddr> {
@@ -19,7 +19,7 @@ pub(super) async fn read_destination(
         return Err(unsupported("no SOCKS5"));
     }
     stream.read_exact(&mut vec![0; usize::from(methods)]).await?;
-    // No credentials are needed.
+    // Select the method "no authentication required".
     stream.write_all(&[VERSION, 0]).await?;
     let [_version, request @ ..]: [u8; 4] = read(stream).await?;
     if request != CONNECT_IPV4 {
@@ -30,9 +30,9 @@ pub(super) async fn read_destination(
     Ok(SocketAddr::from((ip, port)))
 }
 
-/// Says that the connection is there.
+/// Sends the reply that reports a successful connection.
 pub(super) async fn reply_connected(stream: &mut (impl AsyncWrite + Unpin)) -> io::Result<()> {
-    // The address of this end is of no use to anybody.
+    // The bound address is left as zeros, because no client needs it.
     stream.write_all(&[VERSION, 0, 0, 1, 0, 0, 0, 0, 0, 0]).await
 }
 

@@ -1,4 +1,4 @@
-//! Owns what can be wrong with a scenario, in words a person can act on.
+//! Errors from loading and validating a scenario.
 
 use crate::duration::human;
 use std::io;
@@ -6,87 +6,87 @@ use std::path::PathBuf;
 use std::time::Duration;
 use thiserror::Error;
 
-/// Why a scenario file could not be used. Nothing was changed; correct the file or its path.
+/// An error from loading a scenario file. Nothing was changed; correct the file or its path.
 #[derive(Debug, Error)]
 pub enum ScenarioLoadError {
     /// The file could not be read.
     #[error("cannot read the scenario {}", path.display())]
     Read {
-        /// Where it was looked for.
+        /// The file's path.
         path: PathBuf,
-        /// What the system said.
+        /// The I/O error.
         source: io::Error,
     },
-    /// The file is no valid scenario.
+    /// The file is not a valid scenario.
     #[error("the scenario {} is not valid", path.display())]
     Invalid {
-        /// The file.
+        /// The file's path.
         path: PathBuf,
-        /// The line, and what is wrong there.
+        /// The validation error and its line.
         source: ScenarioError,
     },
 }
 
-/// Why a scenario was refused.
+/// A validation error in a scenario, and its line.
 #[derive(Clone, Debug, PartialEq, Eq, Error)]
 #[error("line {line}: {problem}")]
 pub struct ScenarioError {
-    /// The line, counted from 1.
+    /// The 1-based line number.
     pub line: usize,
-    /// What is wrong there.
+    /// The problem on that line.
     pub problem: ScenarioProblem,
 }
 
-/// What is wrong in one place of a scenario, and what to do about it.
+/// The kinds of scenario validation error. Most messages include a remedy.
 #[derive(Clone, Debug, PartialEq, Eq, Error)]
 pub enum ScenarioProblem {
-    /// Not TOML, an unknown or missing field, or a value out of its range; in the words of the TOML reader.
+    /// Invalid TOML, an unknown or missing field, or a value out of range. Holds the TOML parser's message.
     #[error("{0}")]
     Malformed(String),
-    /// The experiment would be over at once.
+    /// The scenario's duration is zero.
     #[error("the duration must be longer than 0s")]
     NoDuration,
-    /// The step would never be taken.
+    /// A step's time is after the end of the scenario.
     #[error(
         "the step at {} comes after the end: move it, or make the duration ({}) longer",
         human(*at),
         human(*duration)
     )]
     AfterEnd {
-        /// When the step is.
+        /// The step's time.
         at: Duration,
-        /// When the experiment ends.
+        /// The scenario's duration.
         duration: Duration,
     },
-    /// The node would still be paused when the experiment is over.
+    /// A pause would outlast the scenario.
     #[error("the pause ends at {}, after the end ({}): make it shorter, or the duration longer", human(*ends), human(*duration))]
     PauseAfterEnd {
-        /// When the pause would end.
+        /// The time at which the pause would end.
         ends: Duration,
-        /// When the experiment ends.
+        /// The scenario's duration.
         duration: Duration,
     },
-    /// A nemesis that would have no time to strike.
+    /// The nemesis's quiet period leaves no time for faults.
     #[error(
         "the quiet at the end ({}) leaves no time for faults: make it shorter, or the duration ({}) longer",
         human(*quiet),
         human(*duration)
     )]
     QuietTooLong {
-        /// How long the end is.
+        /// The length of the quiet period.
         quiet: Duration,
-        /// How long the experiment is.
+        /// The scenario's duration.
         duration: Duration,
     },
-    /// A nemesis that never strikes.
+    /// The nemesis can never generate a fault.
     #[error(
         "the nemesis does nothing: give it a rate of links, partition, block, crash, pause, ring, disk, clock_skew or clock_jump"
     )]
     IdleNemesis,
-    /// Steps beside a nemesis, which might contradict each other.
+    /// The scenario has both steps and a nemesis, which could conflict.
     #[error("the nemesis on line {nemesis_line} draws all steps: remove it, or the steps")]
     NemesisAndSteps {
-        /// Where the nemesis is.
+        /// The line of the nemesis.
         nemesis_line: usize,
     },
     /// The step has no action.
@@ -98,7 +98,7 @@ pub enum ScenarioProblem {
     /// The step has more than one action.
     #[error("the step does several things ({}): split it into steps at the same time", actions.join(", "))]
     SeveralActions {
-        /// What it does.
+        /// The TOML names of the step's actions.
         actions: Vec<&'static str>,
     },
     /// `heal = false` or `clear_links = false`.
@@ -107,28 +107,28 @@ pub enum ScenarioProblem {
         /// The field.
         action: &'static str,
     },
-    /// A partition into fewer than two groups.
+    /// A network partition has fewer than two groups.
     #[error("a partition needs at least two groups, such as [[\"a\", \"b\"], [\"c\"]]")]
     TooFewGroups,
-    /// A disk fault whose fields do not fit it.
+    /// A disk fault lacks a required field, or has a field that does not apply to it.
     #[error("{0}")]
     DiskFields(&'static str),
     /// A disk fault that would outlast the experiment.
     #[error("the disk fault ends after the end ({}): make it shorter, or the duration longer", human(*duration))]
     DiskFaultAfterEnd {
-        /// How long the experiment runs.
+        /// The scenario's duration.
         duration: Duration,
     },
-    /// A disk fault that needs a stopped node, on a running one.
+    /// A disk fault that needs a stopped node targets a running node.
     #[error("this disk fault needs {node:?} to be down: add a step `crash = {node:?}` before it")]
     DiskInUse {
         /// The node.
         node: String,
     },
-    /// A partition with an empty group.
+    /// A network partition has an empty group.
     #[error("a group of the partition is empty: name its nodes, or remove it")]
     EmptyGroup,
-    /// A partition that names a node twice.
+    /// A network partition names a node twice.
     #[error(
         "{node:?} is named twice in the partition: name it once, or leave it out so that it talks to every group"
     )]
@@ -136,7 +136,7 @@ pub enum ScenarioProblem {
         /// The node.
         node: String,
     },
-    /// A node with a name no node can have.
+    /// A node name is empty or is the reserved word `all`.
     #[error("{name:?} cannot be the name of a node (only `from` and `to` take \"all\", by itself)")]
     InvalidNodeName {
         /// The name.
@@ -164,12 +164,12 @@ pub enum ScenarioProblem {
         /// The node.
         node: String,
     },
-    /// A name none of the nodes has.
+    /// A step names a node that does not exist.
     #[error("there is no node {node:?}: the nodes are {}", known.join(", "))]
     UnknownNode {
         /// The name.
         node: String,
-        /// The names there are.
+        /// The names of the existing nodes.
         known: Vec<String>,
     },
 }

@@ -1,5 +1,5 @@
-//! Owns taking faults and time out of a scenario, so that what is left is a scenario again. Refuses to choose which: whoever
-//! looks for the smallest one that still fails does.
+//! Scenario shrinking: removes faults and time from a scenario while keeping it valid. The caller, which
+//! searches for the smallest failing scenario, chooses the faults to remove.
 
 use super::{Scenario, ScenarioAction, ScenarioStep};
 use crate::clock::ClockOffset;
@@ -8,10 +8,10 @@ use crate::faults::LinkFaults;
 use std::collections::BTreeSet;
 use std::time::Duration;
 
-/// What is left of a scenario after its last step is never shorter.
+/// The minimum time that shrinking leaves after the last step.
 const TAIL_MIN: Duration = Duration::from_secs(1);
 
-/// What the steps so far have done and none has ended.
+/// The faults that earlier steps started and no step has ended yet.
 #[derive(Default)]
 struct ActiveFaults<'a> {
     faulty_links: bool,
@@ -21,15 +21,17 @@ struct ActiveFaults<'a> {
 }
 
 impl Scenario {
-    /// The places in [`steps`](Self::steps) of those that make things worse. The others end what these began.
+    /// Returns the indices in [`steps`](Self::steps) of the steps that inject a fault. The other steps end
+    /// faults.
     #[must_use]
     pub fn fault_steps(&self) -> Vec<usize> {
         let is_fault = |&(_, step): &(usize, &ScenarioStep)| self.is_fault(&step.action);
         self.steps.iter().enumerate().filter(is_fault).map(|(index, _)| index).collect()
     }
 
-    /// The same scenario without the steps at these places, and without those that then have nothing to do: restarts of
-    /// nodes that run, crashes and pauses of nodes that are down, heals where nothing is cut, and the like.
+    /// Returns a copy of the scenario without the steps at the given indices. Steps that then have no effect
+    /// are also removed, such as restarts of running nodes, crashes and pauses of nodes that are down, and
+    /// heals when no link is blocked.
     #[must_use]
     pub fn without_faults(&self, indices: &BTreeSet<usize>) -> Self {
         let mut active = ActiveFaults::default();
@@ -41,8 +43,8 @@ impl Scenario {
         Self { steps: kept.map(|(_, step)| step.clone()).collect(), disk: self.disk(), ..self.clone() }
     }
 
-    /// The same scenario with half as long to go on after its last step, or pause, is over; `None` if that is a second or
-    /// less already.
+    /// Returns a copy of the scenario in which the time after the last step, pause or disk fault is halved,
+    /// to no less than one second. Returns `None` if that time is already one second or less.
     #[must_use]
     pub fn with_shorter_tail(&self) -> Option<Self> {
         let ends = |step: &ScenarioStep| match &step.action {
@@ -72,7 +74,7 @@ impl Scenario {
 }
 
 impl<'a> ActiveFaults<'a> {
-    /// Whether the action has anything to do; takes it if so.
+    /// Applies `action` to the active faults. Returns false if the action has no effect.
     fn apply(&mut self, action: &'a ScenarioAction, is_fault: bool, links: &LinkFaults) -> bool {
         match action {
             ScenarioAction::Links { .. } => {

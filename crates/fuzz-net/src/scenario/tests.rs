@@ -1,4 +1,4 @@
-//! Every form a scenario may take, and every mistake, with the line it is found on.
+//! Tests of scenario parsing: every valid form, and every error with its line number.
 
 use super::*;
 use crate::faults::Latency;
@@ -17,7 +17,7 @@ fn names(names: &[&str]) -> Vec<String> {
     names.iter().map(ToString::to_string).collect()
 }
 
-/// One `[[step]]` per line.
+/// Parses a scenario with one `[[step]]` per entry.
 fn steps(steps: &[&str]) -> Scenario {
     let text: String = steps.iter().map(|step| format!("[[step]]\n{step}\n")).collect();
     parse(&text).unwrap()
@@ -233,7 +233,7 @@ fn node_fault_errors_report_their_line() {
     ]);
 }
 
-/// A text, the line an error is on, and words of it.
+/// Checks each case: a scenario text, the line of its error, and a substring of the error message.
 fn assert_errors(cases: &[(&str, usize, &str)]) {
     for &(text, line, expected) in cases {
         let error = parse(text).unwrap_err();

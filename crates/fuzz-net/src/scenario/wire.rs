@@ -1,5 +1,5 @@
-//! Owns the TOML of a scenario: its fields, and the line each value stands on. Refuses what one step alone shows to be
-//! wrong; what needs the order of steps is `scenario`'s.
+//! The TOML format of a scenario, with line numbers for errors. This module validates each step in isolation;
+//! the `scenario` module runs the checks that depend on the order of steps.
 
 use super::{RingAction, Scenario, ScenarioAction, ScenarioError, ScenarioProblem, ScenarioStep};
 use crate::clock::ClockOffset;
@@ -16,7 +16,7 @@ use std::num::NonZeroU16;
 use std::time::Duration;
 use toml::Spanned;
 
-/// Reads and checks all but the order of crashes and restarts.
+/// Parses a scenario and validates everything except the order of crashes and restarts.
 pub(super) fn parse(text: &str) -> Result<Scenario, ScenarioError> {
     let lines = LineIndex(text);
     let wire: ScenarioWire = toml::from_str(text).map_err(|error| {
@@ -50,7 +50,7 @@ pub(super) fn parse(text: &str) -> Result<Scenario, ScenarioError> {
     })
 }
 
-/// A seed as TOML can hold it.
+/// Serializes a seed as an `i64`, because TOML integers are signed.
 pub(super) fn signed<S: Serializer>(seed: &u64, serializer: S) -> Result<S::Ok, S::Error> {
     serializer.serialize_i64(seed.cast_signed())
 }
@@ -114,8 +114,8 @@ struct StepWire {
     disk: Option<Spanned<DiskWire>>,
 }
 
-/// The fields of [`LinkFaults`] beside the links they are for: serde can either flatten or refuse unknown fields on the
-/// line they stand on.
+/// The fields of [`LinkFaults`] plus the link selectors. The fields are repeated because serde cannot both
+/// flatten a struct and reject unknown fields with their line numbers.
 #[derive(Deserialize)]
 #[serde(deny_unknown_fields)]
 struct LinksWire {
@@ -145,7 +145,7 @@ struct LinksWire {
     fifo: bool,
 }
 
-/// As [`LinksWire`] reads it.
+/// The serialized form of a `links` step, which [`LinksWire`] parses.
 #[derive(Serialize)]
 struct LinksWireRef<'a> {
     from: &'a NodeSelector,
@@ -161,7 +161,7 @@ struct BlockWire {
     to: NodeSelector,
 }
 
-/// `"a"`, or a table.
+/// A `crash` step: either a node name such as `"a"`, or a table.
 #[derive(Serialize, Deserialize)]
 #[serde(remote = "Self", deny_unknown_fields)]
 struct CrashWire {
@@ -235,7 +235,7 @@ impl DiskWire {
 #[serde(transparent)]
 struct HumanDuration(#[serde(with = "crate::duration")] Duration);
 
-/// One action a step asks for, and where.
+/// One action of a step, with its TOML field name and byte offset.
 struct ParsedAction {
     field: &'static str,
     offset: usize,
@@ -439,7 +439,7 @@ impl Serialize for ScenarioStep {
     }
 }
 
-/// Finds the line of a byte offset.
+/// Maps byte offsets in the scenario text to line numbers.
 struct LineIndex<'a>(&'a str);
 
 impl LineIndex<'_> {

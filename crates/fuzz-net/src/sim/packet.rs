@@ -1,4 +1,4 @@
-//! Owns packets under way, in the order in which they arrive. Refuses to know where they go.
+//! The queue of packets in flight in a simulated network, ordered by arrival.
 
 use crate::link::PacketVerdict;
 use crate::socket::segments;
@@ -9,24 +9,24 @@ use std::collections::BTreeMap;
 use std::net::SocketAddr;
 use std::time::Duration;
 
-/// Bytes that may be under way at once, with what it takes to keep them; beyond, packets are refused.
+/// The maximum number of bytes in flight, including per-packet overhead. Further packets are rejected.
 const BYTES_MAX: usize = 256 << 20;
 
-/// One packet on its way.
+/// A packet in flight.
 #[derive(Debug)]
 pub(super) struct SimPacket {
     pub(super) from: SocketAddr,
     pub(super) to: SocketAddr,
-    /// `None` if a client sent it.
+    /// `None` if a client sent the packet.
     pub(super) ends: Option<LinkEnds>,
     pub(super) ecn: Option<EcnCodepoint>,
     pub(super) contents: Bytes,
 }
 
-/// When a packet is due, in nanoseconds since the table was made; then its place among all packets sent.
+/// A packet's due time in nanoseconds since the table was created, and its sequence number as a tiebreaker.
 pub(super) type DeliveryKey = (u64, u64);
 
-/// The packets under way.
+/// The packets in flight, ordered by due time.
 #[derive(Debug, Default)]
 pub(super) struct InFlightQueue {
     packets: BTreeMap<DeliveryKey, SimPacket>,
@@ -35,7 +35,7 @@ pub(super) struct InFlightQueue {
 }
 
 impl InFlightQueue {
-    /// Whether there was room for the packet.
+    /// Queues a packet. Returns false if the queue is full.
     #[must_use]
     pub(super) fn push(&mut self, due_ns: u64, packet: SimPacket) -> bool {
         let fits = self.bytes + packet.bytes() <= BYTES_MAX;
@@ -46,13 +46,14 @@ impl InFlightQueue {
         fits
     }
 
-    /// Delays a packet, which keeps its place among those due at the same time.
+    /// Inserts a packet without checking the limit. A postponed packet keeps its sequence number, and so its
+    /// order among packets with the same due time.
     pub(super) fn insert(&mut self, due: DeliveryKey, packet: SimPacket) {
         self.bytes += packet.bytes();
         self.packets.insert(due, packet);
     }
 
-    /// The first packet, if it is due.
+    /// Removes and returns the first packet, if it is due.
     pub(super) fn pop_due(&mut self, now_ns: u64) -> Option<(DeliveryKey, SimPacket)> {
         let (due, packet) =
             self.packets.first_entry().filter(|first| first.key().0 <= now_ns)?.remove_entry();
@@ -75,7 +76,8 @@ impl SimPacket {
     }
 }
 
-/// What is delivered of a burst, and how long after its sending: all first copies, then the second ones.
+/// Returns the delay and contents of each delivered packet of a burst: first the originals, then the
+/// duplicates.
 pub(super) fn deliveries(transmit: &Transmit<'_>, verdicts: &[PacketVerdict]) -> Vec<(Duration, Bytes)> {
     let mut unread = Bytes::copy_from_slice(transmit.contents);
     let (mut originals, mut duplicates) = (Vec::with_capacity(verdicts.len()), Vec::new());

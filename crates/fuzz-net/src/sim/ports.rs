@@ -1,4 +1,4 @@
-//! Owns the addresses that are bound, and what has arrived at each and is not yet read. Refuses time.
+//! The bound addresses of a simulated network, and their receive buffers.
 
 use crate::table::{NodeFlags, NodeIndex};
 use bytes::Bytes;
@@ -9,15 +9,15 @@ use std::net::{IpAddr, SocketAddr};
 use std::sync::Arc;
 use std::task::Waker;
 
-/// What a receiver's buffer takes, in bytes of UDP payload.
+/// The capacity of a receive buffer, in bytes of UDP payload.
 pub(super) const RECEIVED_BYTES_MAX: usize = 1 << 20;
 
-/// Ports are assigned from here (RFC 6335, section 6)
+/// The first dynamic port (RFC 6335, section 6).
 const DYNAMIC_PORTS_FIRST: u16 = 49152;
-/// to here.
+/// The last dynamic port.
 const DYNAMIC_PORTS_LAST: u16 = u16::MAX;
 
-/// Tells one socket from an earlier one at the same address.
+/// Distinguishes a socket from earlier sockets at the same address.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) struct PortId(u64);
 
@@ -29,7 +29,7 @@ pub(super) struct PortOwner {
     pub(super) flags: Arc<NodeFlags>,
 }
 
-/// What has arrived.
+/// A packet in a receive buffer.
 #[derive(Debug)]
 pub(super) struct ReceivedPacket {
     pub(super) from: SocketAddr,
@@ -37,11 +37,11 @@ pub(super) struct ReceivedPacket {
     pub(super) contents: Bytes,
 }
 
-/// A bound address.
+/// A bound address and its receive buffer.
 #[derive(Debug)]
 pub(super) struct Port {
     id: PortId,
-    /// `None` for a client's.
+    /// `None` for a client's port.
     owner: Option<PortOwner>,
     received: VecDeque<ReceivedPacket>,
     bytes: usize,
@@ -52,7 +52,7 @@ pub(super) struct Port {
 #[derive(Debug, Default)]
 pub(super) struct PortTable {
     bound: BTreeMap<SocketAddr, Port>,
-    /// The last port assigned at each address.
+    /// The last dynamic port assigned for each IP address.
     assigned: BTreeMap<IpAddr, u16>,
     next_id: u64,
 }
@@ -80,30 +80,30 @@ impl PortTable {
         Ok((address, id))
     }
 
-    /// Closes a port, if it is still open: whose it was.
+    /// Closes a port if it is still open, and returns its owner.
     pub(super) fn close(&mut self, address: SocketAddr, id: PortId) -> Option<PortOwner> {
         self.get_if_open(address, id)?;
         self.bound.remove(&address)?.owner
     }
 
-    /// Closes all ports of a node: where they were.
+    /// Closes all ports of a node. Returns their addresses, each with the node's id.
     pub(super) fn close_all(&mut self, node: &str) -> Vec<(SocketAddr, NodeIndex)> {
         let is_owned = |port: &Port| port.owner.as_ref().is_some_and(|owner| &*owner.name == node);
         let closed = self.bound.extract_if(.., |_, port| is_owned(port));
         closed.filter_map(|(address, port)| Some((address, port.owner?.id))).collect()
     }
 
-    /// The port at an address, whoever's it is.
+    /// Returns the port that is bound to `address`.
     pub(super) fn get_mut(&mut self, address: SocketAddr) -> Option<&mut Port> {
         self.bound.get_mut(&address)
     }
 
-    /// This very port, unless it has been closed.
+    /// Returns the port with this address and id, unless it has been closed.
     pub(super) fn get_if_open(&mut self, address: SocketAddr, id: PortId) -> Option<&mut Port> {
         self.get_mut(address).filter(|port| port.id == id)
     }
 
-    /// The first free port after the last one assigned, so that a port is not soon another's.
+    /// Assigns the first free port after the last assigned one, so that port numbers are not reused soon.
     fn assign(&mut self, ip: IpAddr) -> Option<u16> {
         let last = self.assigned.get(&ip).copied().unwrap_or(DYNAMIC_PORTS_LAST);
         let next = last.checked_add(1).unwrap_or(DYNAMIC_PORTS_FIRST);
@@ -115,7 +115,8 @@ impl PortTable {
 }
 
 impl Port {
-    /// Keeps what has arrived; the reader to wake, if one waits. Gives it back if the buffer is full.
+    /// Buffers a packet and returns the waker of a waiting reader, if any. Returns the packet as an error if
+    /// the buffer is full.
     pub(super) fn receive(&mut self, received: ReceivedPacket) -> Result<Option<Waker>, ReceivedPacket> {
         if self.bytes + received.contents.len() > RECEIVED_BYTES_MAX {
             return Err(received);
@@ -125,29 +126,29 @@ impl Port {
         Ok(self.reader.take())
     }
 
-    /// What has arrived first, of what is not yet read.
+    /// Removes and returns the oldest buffered packet.
     pub(super) fn read(&mut self) -> Option<ReceivedPacket> {
         let received = self.received.pop_front()?;
         self.bytes -= received.contents.len();
         Some(received)
     }
 
-    /// Whom to wake when something arrives.
+    /// Registers the waker to call when a packet arrives.
     pub(super) fn register_reader(&mut self, reader: &Waker) {
         self.reader = Some(reader.clone());
     }
 
-    /// Bytes not yet read.
+    /// Returns the number of buffered bytes.
     pub(super) fn bytes(&self) -> usize {
         self.bytes
     }
 
-    /// Until when what arrives must wait, if longer than now.
+    /// Returns the end of the owner's pause, if the owner is paused at `now_ns`.
     pub(super) fn paused_until_ns(&self, now_ns: u64) -> Option<u64> {
         self.owner.as_ref()?.flags.paused_until_ns(now_ns)
     }
 
-    /// Whether what arrives is lost.
+    /// Returns true if the owner is unplugged, so that arriving packets are dropped.
     pub(super) fn is_unplugged(&self) -> bool {
         self.owner.as_ref().is_some_and(|owner| owner.flags.is_unplugged())
     }

@@ -1,5 +1,5 @@
-//! Owns the tasks of simulated nodes, QUIC's and their own, so that all of a node can be ended between two of its packets, or
-//! stand still for a while. Refuses real sockets.
+//! The simulation's task runtime. It tracks each node's tasks, including QUIC's, so that a whole node can be
+//! killed between two packets, or paused. Real sockets are not supported.
 
 mod gate;
 
@@ -14,50 +14,50 @@ use std::time::Duration;
 use tokio::task::AbortHandle;
 use tokio::time::{Instant, sleep_until};
 
-/// Runs nodes on tokio's timers and tasks, and remembers whose tasks they are. A handle: clones share one memory.
+/// Runs nodes on tokio's timers and tasks, and tracks which node spawned each task. Clones share this state.
 #[derive(Clone, Debug, Default)]
 pub struct SimRuntime(Arc<Mutex<BTreeMap<Arc<str>, NodeTasks>>>);
 
-/// Tasks of one node.
+/// The tasks of one node.
 #[derive(Debug, Default)]
 struct NodeTasks {
     handles: Vec<AbortHandle>,
-    /// When to look for those that have ended.
+    /// The number of handles at which those of finished tasks are next pruned.
     prune_at: usize,
-    /// Which all of them pass before they do anything.
+    /// Checked before each poll of any of the node's tasks.
     gate: Arc<PauseGate>,
 }
 
-/// Spawns for one node.
+/// The quinn runtime of one node.
 #[derive(Debug)]
 struct NodeRuntime {
     node: Arc<str>,
     runtime: SimRuntime,
 }
 
-/// Handles kept before those of ended tasks are dropped.
+/// The minimum number of handles that accumulate between prunings.
 const PRUNE_MIN: usize = 64;
 
 impl SimRuntime {
-    /// A runtime without tasks. What it spawns runs on the tokio runtime it is asked from.
+    /// Creates a runtime without tasks. Tasks run on the tokio runtime from which they are spawned.
     #[must_use]
     pub fn new() -> Self {
         Self::default()
     }
 
-    /// What `node` hands to quinn, and spawns its own tasks on.
+    /// Returns the runtime that `node` passes to quinn and spawns its own tasks on.
     #[must_use]
     pub fn for_node(&self, node: &str) -> Arc<dyn Runtime> {
         Arc::new(NodeRuntime { node: node.into(), runtime: self.clone() })
     }
 
-    /// Stops all tasks of `node`, also those it spawns meanwhile, for this long from now: none of them is polled, whatever
-    /// it waits for, until all of them are, in the order in which something happened to them. So what was due meanwhile is
-    /// overdue, and happens at once. Of several pauses the one that ends last counts.
+    /// Suspends all tasks of `node` for `duration`, including tasks spawned during the pause. When the pause
+    /// ends, tasks are polled in the order in which they were woken, so overdue timers fire immediately.
+    /// Overlapping pauses last until the latest end.
     ///
     /// # Panics
     ///
-    /// Outside a tokio runtime.
+    /// Panics if called outside a tokio runtime.
     pub fn pause(&self, node: &str, duration: Duration) {
         let gate = Arc::clone(&self.0.lock().entry(node.into()).or_default().gate);
         let until = Instant::now() + duration;
@@ -68,15 +68,15 @@ impl SimRuntime {
         });
     }
 
-    /// Ends the pauses of `node`, as its crash does.
+    /// Ends all pauses of `node`, as a crash does.
     pub fn resume(&self, node: &str) {
         if let Some(tasks) = self.0.lock().get(node) {
             tasks.gate.open();
         }
     }
 
-    /// Aborts all tasks spawned for `node` so far: its endpoints and connections send nothing more, not even a goodbye.
-    /// They are gone when tokio next runs them.
+    /// Aborts all tasks spawned for `node` so far. Its endpoints and connections send nothing more, not even
+    /// a close frame. The tasks are dropped when tokio next schedules them.
     pub fn kill(&self, node: &str) {
         let killed = self.0.lock().get_mut(node).map(|tasks| std::mem::take(&mut tasks.handles));
         for task in killed.into_iter().flatten() {
@@ -84,8 +84,8 @@ impl SimRuntime {
         }
     }
 
-    /// How many tasks have not ended, by node; nodes without any are left out. At the end of an experiment there should be
-    /// none, or someone holds on to an endpoint or a connection.
+    /// Returns the number of unfinished tasks of each node that has any. At the end of an experiment the map
+    /// should be empty; otherwise an endpoint or a connection has leaked.
     #[must_use]
     pub fn tasks_alive(&self) -> BTreeMap<String, usize> {
         let alive = |tasks: &NodeTasks| tasks.handles.iter().filter(|task| !task.is_finished()).count();
@@ -96,7 +96,7 @@ impl SimRuntime {
 }
 
 impl NodeTasks {
-    /// Drops the handles of ended tasks whenever their number has doubled.
+    /// Adds a task. Prunes the handles of finished tasks whenever the number of handles has doubled.
     fn push(&mut self, task: AbortHandle) {
         if self.handles.len() >= self.prune_at {
             self.handles.retain(|task| !task.is_finished());
@@ -151,7 +151,7 @@ mod tests {
         assert_eq!(runtime.tasks_alive()["a"], 1, "a new life");
     }
 
-    /// Ticks every 100 ms for ever, and notes when.
+    /// Spawns a task that ticks every 100 ms forever. Returns the recorded tick times in milliseconds.
     fn tick(runtime: &Arc<dyn Runtime>) -> Arc<Mutex<Vec<u128>>> {
         let ticks: Arc<Mutex<Vec<u128>>> = Arc::default();
         let recorded = Arc::clone(&ticks);

@@ -1,4 +1,4 @@
-//! Owns one simulated UDP socket, as QUIC sees it. Refuses to decide anything: it hands over to its network.
+//! A simulated UDP socket for quinn. It delegates sending and receiving to its network.
 
 use super::ports::PortOwner;
 use super::{NetShared, PacketSource};
@@ -12,10 +12,11 @@ use std::pin::Pin;
 use std::sync::Arc;
 use std::task::{Context, Poll};
 
-/// Packets in one burst: as many as quinn ever sends, so that it forms the bursts it forms on Linux.
+/// The maximum number of packets in one burst. It equals quinn's own limit, so that quinn forms the same
+/// bursts as on Linux.
 const SEGMENTS_MAX: usize = 10;
 
-/// A socket of a [`SimNet`](super::SimNet), made by its `bind`.
+/// A simulated UDP socket, created by [`SimNet::bind`](super::SimNet::bind).
 pub struct SimSocket {
     net: Arc<NetShared>,
     source: PacketSource,
@@ -61,7 +62,7 @@ impl AsyncUdpSocket for SimSocket {
         while count < bufs.len().min(meta.len())
             && let Some(received) = port.read()
         {
-            // What is larger than the reader allows for is lost, as QUIC would have it.
+            // Drop a packet that exceeds the reader's buffer, as QUIC would.
             let Some(buffer) = bufs[count].get_mut(..received.contents.len()) else { continue };
             buffer.copy_from_slice(&received.contents);
             meta[count] = RecvMeta {
@@ -108,7 +109,7 @@ impl fmt::Debug for SimSocket {
     }
 }
 
-/// Sends never block.
+/// A poller that is always ready, because sends never block.
 #[derive(Debug)]
 struct AlwaysWritable;
 

@@ -1,4 +1,4 @@
-//! Packets on a paused clock, sent and received as QUIC would.
+//! Tests of the simulated network on a paused clock, through the socket interface that QUIC uses.
 
 use super::*;
 use crate::faults::{Bandwidth, Latency, LinkFaults};
@@ -12,7 +12,7 @@ use tokio::time::{advance, sleep, timeout};
 
 const MS: fn(u64) -> Duration = Duration::from_millis;
 
-/// The nodes a and b, and a client.
+/// A network with nodes a and b, and a client.
 struct NetFixture {
     table: FaultTable,
     net: SimNet,
@@ -44,14 +44,14 @@ fn slow(millis: u64) -> LinkFaults {
     LinkFaults { latency: Latency::Fixed(MS(millis)), ..LinkFaults::default() }
 }
 
-/// Sends a burst of packets of four bytes, or one packet.
+/// Sends `contents` as a burst of four-byte packets, or as one packet if it fits.
 fn send(from: &dyn AsyncUdpSocket, to: &SimSocket, contents: &[u8]) {
     let segment_size = (contents.len() > 4).then_some(4);
     let transmit = Transmit { destination: to.address(), ecn: None, contents, segment_size, src_ip: None };
     from.try_send(&transmit).unwrap();
 }
 
-/// The next packets that can be read at once.
+/// Waits for packets, and returns one batch of them.
 async fn receive_many(socket: &SimSocket) -> Vec<(SocketAddr, Vec<u8>)> {
     let (mut buffers, mut meta) = (vec![[0; 1500]; 16], vec![RecvMeta::default(); 16]);
     let mut bufs: Vec<_> = buffers.iter_mut().map(|buffer| IoSliceMut::new(buffer)).collect();
@@ -59,7 +59,7 @@ async fn receive_many(socket: &SimSocket) -> Vec<(SocketAddr, Vec<u8>)> {
     (0..count).map(|i| (meta[i].addr, bufs[i][..meta[i].len].to_vec())).collect()
 }
 
-/// The next packets that can be read at once, as text.
+/// Waits for packets, and returns one batch of them as space-separated text.
 async fn receive_text(socket: &SimSocket) -> String {
     let packets = receive_many(socket).await;
     let texts: Vec<_> = packets.iter().map(|(_, contents)| str::from_utf8(contents).unwrap()).collect();
@@ -171,7 +171,7 @@ async fn paused_nodes_packets_are_delivered_in_order_after_the_pause() {
     sleep(MS(2)).await;
     fixture.table.pause("b", MS(20));
     send(&*fixture.client, &fixture.b, b"2");
-    // Due at the very end of the pause: it keeps its place among those that are held.
+    // This packet is due exactly when the pause ends, and must keep its order among the postponed packets.
     fixture.set_faults(slow(20));
     send(&*fixture.a, &fixture.b, b"3");
     send(&*fixture.client, &fixture.b, b"4");
@@ -332,7 +332,7 @@ async fn the_dispatcher_ends_with_the_last_socket() {
     assert_eq!(alive(), 0);
 }
 
-/// All faults that let a packet go at once or never.
+/// Returns faults that drop, duplicate or corrupt packets, but never delay them.
 fn faults_without_delay() -> LinkFaults {
     LinkFaults {
         drop: 0.1,
@@ -348,7 +348,7 @@ fn faults_without_delay() -> LinkFaults {
 async fn faulty_socket_and_simulated_socket_deliver_the_same_packets() {
     let simulated = NetFixture::new();
     simulated.set_faults(faults_without_delay());
-    // The same nodes, as wrappers around sockets to which nothing happens.
+    // Model the same nodes with a `FaultySocket` around a fault-free client socket.
     let (wire, table) = (NetFixture::new(), FaultTable::new(1));
     let inner = wire.net.bind_client(address(7, 1)).unwrap();
     let wrapped = FaultySocket::wrap(inner, &table, "a").unwrap();

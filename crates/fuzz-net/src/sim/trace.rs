@@ -1,5 +1,5 @@
-//! Owns the running hash over all packets of a simulation. Refuses to keep them: who wants each one turns on this crate's
-//! log at level `trace`, and compares two runs line by line.
+//! The running hash of all packets in a simulation. Packets are not stored; to compare two runs packet by
+//! packet, enable this crate's log at level `trace`.
 
 use crate::link::{PacketCorruption, PacketVerdict, nanos};
 use std::fmt;
@@ -7,12 +7,12 @@ use std::net::{IpAddr, SocketAddr};
 use std::time::Duration;
 use xxhash_rust::xxh3::Xxh3Default;
 
-/// The hash so far.
+/// The hash of all packets recorded so far.
 #[derive(Default)]
 pub(super) struct TraceHasher(Xxh3Default);
 
 impl TraceHasher {
-    /// Adds one packet, as it was sent.
+    /// Adds one packet, as sent, and its verdict to the hash.
     pub(super) fn record(
         &mut self,
         now_ns: u64,
@@ -29,7 +29,7 @@ impl TraceHasher {
         self.verdict(verdict);
     }
 
-    /// 32 hexadecimal digits.
+    /// Returns the hash as 32 hexadecimal digits.
     pub(super) fn hash(&self) -> String {
         format!("{:032x}", self.0.digest128())
     }

@@ -1,4 +1,4 @@
-//! The wrapper over a socket that remembers what it is asked to send; real sockets are in `tests/`.
+//! Tests of the faulty socket over a mock that records its sends. The integration tests cover real sockets.
 
 use super::*;
 use crate::faults::{Bandwidth, Latency, LinkFaults};
@@ -11,7 +11,7 @@ use std::task::{Wake, Waker};
 
 const SEGMENT: usize = 4;
 
-/// What the inner socket was asked to send.
+/// A transmit that reached the inner socket.
 #[derive(Debug, PartialEq)]
 struct SentTransmit {
     destination: SocketAddr,
@@ -21,7 +21,7 @@ struct SentTransmit {
     src_ip: Option<IpAddr>,
 }
 
-/// An inner socket that tells the test what it sends, and receives one empty datagram as often as `arrivals` says.
+/// A mock socket that reports its sends to the test, and receives `arrivals` empty datagrams.
 #[derive(Debug)]
 struct RecordingSocket {
     address: SocketAddr,
@@ -78,7 +78,7 @@ impl AsyncUdpSocket for RecordingSocket {
     }
 }
 
-/// Node a's socket, and nodes b and c to send to.
+/// Node a's socket, with nodes b and c as destinations.
 struct SocketFixture {
     table: FaultTable,
     inner: Arc<RecordingSocket>,
@@ -115,7 +115,7 @@ impl SocketFixture {
         self.table.stats()[0].stats
     }
 
-    /// What has been sent without waiting.
+    /// Returns the transmits sent so far, without blocking.
     fn sent(&self) -> Vec<SentTransmit> {
         self.sent.try_iter().collect()
     }
@@ -275,7 +275,8 @@ fn delayed_bursts_arrive_intact_in_order_and_not_early() {
 #[test]
 fn network_partition_drops_packets_in_flight() {
     let fixture = SocketFixture::new();
-    // Longer than any pause of this thread, lest the packet arrive before the cut.
+    // The latency must exceed any stall of this thread, or the packet could arrive before the network
+    // partition starts.
     fixture.set_faults("b", slow(200));
     fixture.set_faults("c", slow(201));
     fixture.send(2, b"aaaabb").unwrap();

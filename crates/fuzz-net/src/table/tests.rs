@@ -1,4 +1,5 @@
-//! What is judged, what is left alone, and when the gate opens; on tokio's paused clock where time matters.
+//! Tests of the fault table: which packets are evaluated, and when a node's `faulty` flag is set. Tests that
+//! depend on time use tokio's paused clock.
 
 use super::*;
 use crate::faults::Latency;
@@ -8,7 +9,7 @@ const A: &str = "127.0.0.1:1";
 const B: &str = "127.0.0.1:2";
 const CLIENT: &str = "127.0.0.1:9";
 
-/// The nodes a and b with one address each.
+/// A table with nodes a and b, each with one address.
 struct TableFixture {
     table: FaultTable,
     a: NodeIndex,
@@ -24,7 +25,7 @@ impl TableFixture {
         Self { table, a, flags }
     }
 
-    /// Judges one packet of a's.
+    /// Evaluates one packet sent by a.
     fn evaluate(&self, destination: &str) -> BurstDecision {
         self.table.evaluate(self.a, destination.parse().unwrap(), [100])
     }

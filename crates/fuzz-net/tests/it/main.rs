@@ -1,4 +1,5 @@
-//! Faulty sockets on real loopback UDP, raw and under QUIC; and QUIC on a simulated network.
+//! Integration tests: faulty sockets on loopback, with raw UDP and with QUIC, and QUIC on the simulated
+//! network.
 
 #[cfg(test)]
 mod pinned;

@@ -1,5 +1,5 @@
-//! QUIC with nothing left to chance: every random input comes from a seed, so that the same run has the same bytes.
-//! The key exchange keeps no secret: it is for simulations alone.
+//! Deterministic QUIC: every random input is derived from a seed, so that repeated runs send identical bytes.
+//! The key exchange is insecure, and is only for simulations.
 
 use quinn::crypto::rustls::{QuicClientConfig, QuicServerConfig};
 use quinn::{
@@ -17,20 +17,20 @@ use std::time::{Duration, SystemTime, UNIX_EPOCH};
 /// The name in the certificate all nodes share.
 pub(crate) const SERVER_NAME: &str = "node";
 
-/// Within the certificate's time, whenever the test runs.
+/// The fixed current time, which is within the certificate's validity period.
 const NOW: Duration = Duration::from_secs(1_800_000_000);
 
-/// A stream of bytes (splitmix64).
+/// A seeded random number generator (splitmix64).
 #[derive(Clone, Debug)]
 pub(crate) struct SplitMix(u64);
 
-/// The cryptography that members use.
+/// Returns the crypto provider that nodes use.
 #[expect(deprecated, reason = "members use it too")]
 pub(crate) fn provider() -> CryptoProvider {
     rustls::crypto::ring::default_provider()
 }
 
-/// What an endpoint needs.
+/// The configurations needed to create an endpoint.
 pub(crate) struct QuicConfigs {
     pub(crate) endpoint: EndpointConfig,
     pub(crate) server: ServerConfig,
@@ -60,7 +60,9 @@ impl SplitMix {
     }
 }
 
-/// `generation` counts a node's starts: each draws new values, but all answer for each other's connections.
+/// Returns the configurations of one node. `generation` counts the node's starts. Each start gets new random
+/// values, but all starts share one stateless reset key, so that each can reset the connections of earlier
+/// ones.
 pub(crate) fn configs(seed: u64, node: u64, generation: u64, transport: TransportConfig) -> QuicConfigs {
     let stream = |purpose| SplitMix::new(&[seed, node, generation, purpose]);
     let mut provider = provider();
@@ -109,9 +111,9 @@ fn tls(seed: u64, provider: Arc<CryptoProvider>) -> (rustls::ClientConfig, rustl
     (client, server)
 }
 
-/// Ed25519: its signatures are of one length, and deterministic.
+/// Creates a self-signed Ed25519 certificate. Ed25519 signatures are deterministic and have a fixed length.
 fn certificate(seed: u64) -> (CertificateDer<'static>, PrivatePkcs8KeyDer<'static>) {
-    // PKCS#8 around the 32 bytes that are the key.
+    // The PKCS#8 prefix of a 32-byte key.
     const PKCS8: [u8; 16] =
         [0x30, 0x2e, 0x02, 0x01, 0x00, 0x30, 0x05, 0x06, 0x03, 0x2b, 0x65, 0x70, 0x04, 0x22, 0x04, 0x20];
     let key = [&PKCS8[..], &SplitMix::new(&[seed]).bytes::<32>()].concat();
@@ -163,7 +165,7 @@ impl rustls::time_provider::TimeProvider for FixedTime {
     }
 }
 
-/// In the place of X25519: both sides take what they send each other, combined, for the secret.
+/// An insecure replacement for X25519: the shared secret is the XOR of the two public values.
 #[derive(Debug)]
 struct InsecureKeyExchange(Mutex<SplitMix>);
 

@@ -1,4 +1,4 @@
-//! QUIC over faulty sockets: two endpoints in one process.
+//! Tests of QUIC over faulty sockets, with two endpoints in one process.
 
 use crate::pinned::provider;
 use crate::support::{TEST_TIMEOUT, faulty_socket, until};
@@ -15,7 +15,7 @@ use tokio::time::{Instant, timeout};
 
 const MS: fn(u64) -> Duration = Duration::from_millis;
 
-/// Nodes a and b with an endpoint each, and a table over both.
+/// Nodes a and b, each with an endpoint, and their fault table.
 struct EndpointPair {
     table: FaultTable,
     a: Endpoint,
@@ -39,7 +39,7 @@ impl EndpointPair {
         Self { table, a, b, b_address }
     }
 
-    /// A connection between them, as each of them sees it.
+    /// Connects a to b, and returns both ends of the connection.
     async fn connect(&self) -> (Connection, Connection) {
         let dial = async { self.a.connect(self.b_address, "localhost").unwrap().await.unwrap() };
         let accept = async { self.b.accept().await.expect("the endpoint is open").await.unwrap() };
@@ -81,7 +81,7 @@ fn configs() -> (ClientConfig, ServerConfig) {
         .unwrap();
     let mut client = ClientConfig::new(Arc::new(QuicClientConfig::try_from(client).unwrap()));
     let mut server = ServerConfig::with_crypto(Arc::new(QuicServerConfig::try_from(server).unwrap()));
-    // Lost packets are sent again soon.
+    // A low initial RTT makes retransmissions quick.
     let mut transport = TransportConfig::default();
     transport.initial_rtt(MS(5));
     let transport = Arc::new(transport);
@@ -90,7 +90,7 @@ fn configs() -> (ClientConfig, ServerConfig) {
     (client, server)
 }
 
-/// Sends `bytes` from one end on a stream of its own; returns what the other end read.
+/// Sends `bytes` on a new stream, and returns the bytes that the other end read.
 async fn transfer(from: &Connection, to: &Connection, bytes: &[u8]) -> Vec<u8> {
     let write = async {
         let mut stream = from.open_uni().await.unwrap();
@@ -181,7 +181,7 @@ async fn unplugged_nodes_close_does_not_reach_the_peer() {
     pair.table.unplug("a");
     a.close(0u8.into(), b"goodbye");
     pair.a.wait_idle().await;
-    // b still believes in the connection, and speaks into the void.
+    // b still considers the connection open, and its packets are dropped.
     b.send_datagram("anyone?".into()).unwrap();
     until("b's packets are lost", || pair.stat("b", |stats| stats.blocked) >= 1).await;
     assert_eq!(b.close_reason(), None);

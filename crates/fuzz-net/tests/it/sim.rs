@@ -1,4 +1,4 @@
-//! Clusters of QUIC endpoints on a simulated network: the same seed gives the same bytes, whatever happens to them.
+//! Tests of QUIC clusters on the simulated network: the same seed gives the same bytes, under any faults.
 
 use crate::pinned::{SERVER_NAME, SplitMix, configs};
 use chinwag_fuzz_net::{
@@ -73,7 +73,7 @@ const RANDOM: &str = "
     clock_jump = { per_minute = 10, max = '2s' }
 ";
 
-/// All that two runs of one seed must have in common.
+/// The results that must be equal in two runs with the same seed.
 #[derive(Debug, PartialEq)]
 struct SimOutcome {
     trace_hash: String,
@@ -83,7 +83,7 @@ struct SimOutcome {
     failed: u64,
 }
 
-/// Endpoints that ask each other all the time.
+/// Endpoints that continuously send echo requests to each other.
 struct EchoCluster {
     seed: u64,
     net: SimNet,
@@ -93,7 +93,7 @@ struct EchoCluster {
     counters: Arc<RequestCounters>,
 }
 
-/// What became of the questions of all nodes.
+/// The request outcomes of all nodes.
 #[derive(Debug, Default)]
 struct RequestCounters {
     succeeded: AtomicU64,
@@ -105,12 +105,12 @@ struct EchoNode {
     tasks: JoinSet<()>,
 }
 
-/// Plays a scenario on a cluster, with this seed.
+/// Parses a scenario and plays it on a cluster with the given seed.
 fn run(scenario: &str, seed: u64) -> SimOutcome {
     replay(&Scenario::parse(scenario).unwrap().with_nemesis(seed, names()))
 }
 
-/// Plays a scenario on a cluster, with its own seed.
+/// Plays a scenario on a cluster with the scenario's own seed.
 fn replay(scenario: &Scenario) -> SimOutcome {
     let runtime = tokio::runtime::Builder::new_current_thread().enable_time().start_paused(true).build();
     runtime.unwrap().block_on(async {
@@ -209,7 +209,7 @@ fn address(node: u64) -> SocketAddr {
     ([10, 0, 0, u8::try_from(node).unwrap()], 4433).into()
 }
 
-/// Returns what it is sent, on every stream of every connection.
+/// Runs an echo server on every stream of every connection.
 async fn serve_echo(endpoint: Endpoint) {
     async fn echo(incoming: quinn::Incoming) -> Result<(), Box<dyn Error + Send + Sync>> {
         let connection = incoming.await?;
@@ -228,7 +228,7 @@ async fn serve_echo(endpoint: Endpoint) {
     }
 }
 
-/// Sends a question of random length to a random other node every few milliseconds, one after the other.
+/// Sends requests of random length to random peers, one at a time, a few milliseconds apart.
 async fn send_requests(endpoint: Endpoint, node: u64, mut random: SplitMix, counters: Arc<RequestCounters>) {
     let mut connections = BTreeMap::<u64, Connection>::new();
     loop {
@@ -249,7 +249,7 @@ async fn send_requests(endpoint: Endpoint, node: u64, mut random: SplitMix, coun
     }
 }
 
-/// Asks over a connection that is known, or a new one, which it returns.
+/// Sends one request over the cached connection, or over a new one, and returns the connection.
 async fn echo_request(
     endpoint: &Endpoint,
     peer: u64,
@@ -273,7 +273,7 @@ fn trace_is_determined_by_the_seed() {
     assert_eq!(outcome, run(HOSTILE, 1));
     assert_ne!(outcome.trace_hash, run(HOSTILE, 2).trace_hash);
 
-    // All of it has happened, and the cluster has worked all the same.
+    // Every kind of fault occurred, and the cluster still made progress.
     let total = |count: fn(&chinwag_fuzz_net::LinkStats) -> u64| -> u64 {
         outcome.links.iter().map(|link| count(&link.stats)).sum()
     };
@@ -291,7 +291,7 @@ fn trace_is_determined_by_the_seed() {
     assert!(outcome.succeeded > 500 && outcome.failed > 10, "{outcome:?}");
 }
 
-/// Hash seeds, addresses and the like differ from process to process; none of it may show.
+/// Hash seeds, memory addresses and similar state differ between processes, and must not affect the trace.
 #[test]
 fn another_process_gives_the_same_bytes() {
     const CHILD: &str = "CHINWAG_SIM_CHILD";

@@ -1,4 +1,4 @@
-//! Sockets on ports of the system's choice, and waiting for conditions.
+//! Test helpers: sockets on ephemeral ports, and waiting for conditions.
 
 use chinwag_fuzz_net::{FaultTable, FaultySocket};
 use quinn::{AsyncUdpSocket, Runtime, TokioRuntime};
@@ -6,17 +6,17 @@ use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
-/// How long a test waits before it fails: far longer than anything it waits for.
+/// The timeout after which a test fails. It is far longer than any expected wait.
 pub(crate) const TEST_TIMEOUT: Duration = Duration::from_secs(20);
 
-/// A socket on a port of the system's choice, not wrapped.
+/// Binds a plain socket to an ephemeral port.
 pub(crate) fn bare_socket() -> (Arc<dyn AsyncUdpSocket>, SocketAddr) {
     let socket = std::net::UdpSocket::bind("127.0.0.1:0").unwrap();
     let address = socket.local_addr().unwrap();
     (TokioRuntime.wrap_udp_socket(socket).unwrap(), address)
 }
 
-/// A wrapped socket of `node`.
+/// Binds a faulty socket of `node` to an ephemeral port.
 pub(crate) fn faulty_socket(table: &FaultTable, node: &str) -> (Arc<FaultySocket>, SocketAddr) {
     let (socket, address) = bare_socket();
     (FaultySocket::wrap(socket, table, node).unwrap(), address)

@@ -1,4 +1,5 @@
-//! Raw packets. That something does not arrive is seen from what is sent after it and does: loopback keeps order.
+//! Tests with raw UDP packets. Loopback preserves order, so the arrival of a later packet proves that an
+//! earlier one was dropped.
 
 use crate::support::{TEST_TIMEOUT, bare_socket, faulty_socket, until};
 use chinwag_fuzz_net::{FaultTable, FaultySocket, Latency, LinkFaults, NodeSelector};
@@ -18,13 +19,14 @@ async fn send(
     segment_size: Option<usize>,
 ) {
     let transmit = Transmit { destination: to, ecn: None, contents, segment_size, src_ip: None };
-    // As QUIC does: until the reactor has seen the socket, a send would block. Loopback itself never does.
+    // Wait for writability as QUIC does: a send would block until the reactor has registered the socket.
+    // Loopback itself never blocks.
     let mut poller = Arc::clone(socket).create_io_poller();
     poll_fn(|cx| poller.as_mut().poll_writable(cx)).await.unwrap();
     socket.try_send(&transmit).unwrap();
 }
 
-/// The next packets that arrive, as many as came together, and who sent them.
+/// Receives the next batch of coalesced packets, and the sender's address.
 async fn receive(socket: &Arc<impl AsyncUdpSocket + ?Sized>) -> (Vec<Vec<u8>>, SocketAddr) {
     let mut buffer = vec![0; 1 << 16];
     let mut meta = [RecvMeta::default()];

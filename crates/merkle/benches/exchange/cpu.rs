@@ -1,15 +1,16 @@
-//! Owns the stopwatch: CPU time of this thread, since the machine may be shared.
+//! Timing helpers. They measure this thread's CPU time, because the machine may be shared.
 
 use rustix::time::{ClockId, clock_gettime};
 
-/// CPU seconds that `work` takes, and what comes of it.
+/// Runs `work`, and returns its CPU time in seconds and its result.
 pub(crate) fn seconds<T>(work: impl FnOnce() -> T) -> (f64, T) {
     let start = now();
     let result = work();
     (now() - start, result)
 }
 
-/// CPU nanoseconds for each of `items`, of the fastest of many short runs over some of them: what disturbs makes slower.
+/// Returns the CPU time per item in nanoseconds. Uses the fastest of many short runs, because interference
+/// only slows a run down.
 pub(crate) fn nanos_each<T>(items: &[T], mut work: impl FnMut(&T)) -> f64 {
     const RUN: usize = 1 << 14;
     const ROUNDS: usize = 6;

@@ -1,4 +1,4 @@
-//! Owns two replicas that differ in so many keys; refuses to know how that is found out.
+//! Benchmark data: pairs of replicas that differ in a given number of keys.
 
 use std::collections::BTreeSet;
 
@@ -6,18 +6,19 @@ use chinwag_merkle::{LeafIndex, PrefixInterval, TreeEntry, TreeSnapshot};
 
 use crate::pair::{ExchangeSource, SplitMix, entry_hash_of};
 
-/// Where keys lie, and which of them differ.
+/// The distribution of key positions, and of the differing keys.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(crate) enum KeyLayout {
     /// Positions are hashes, and any key may differ.
     Uniform,
-    /// Positions are hashes; the differing keys are half of those in one stretch.
+    /// Positions are hashes, and the differing keys are half of the keys in one contiguous range.
     Clustered,
-    /// Positions are the first 16 bytes of keys with long common beginnings, of three tenants of very different size.
+    /// Positions are the first 16 bytes of keys with long common prefixes, from three tenants of very
+    /// different sizes.
     Ascii,
 }
 
-/// A replica in one sorted list.
+/// A replica stored as one sorted list.
 pub(crate) struct SortedReplica {
     pub(crate) entries: Vec<TreeEntry>,
     pub(crate) leaf_index: LeafIndex,
@@ -29,7 +30,7 @@ impl SortedReplica {
         Self { leaf_index: leaf_index.expect("the entries are in order"), entries }
     }
 
-    /// What lies in an interval.
+    /// Returns the entries in an interval.
     pub(crate) fn within(&self, interval: PrefixInterval) -> &[TreeEntry] {
         let from = self.entries.partition_point(|entry| entry.position < interval.first());
         let to = self.entries.partition_point(|entry| entry.position <= interval.last());
@@ -47,16 +48,17 @@ impl ExchangeSource for SortedReplica {
     }
 }
 
-/// Two replicas, and what each holds that the other does not hold alike.
+/// Two replicas, and for each the positions that are missing or different on the other.
 pub(crate) struct ReplicaPair {
     pub(crate) replicas: [SortedReplica; 2],
     pub(crate) only: [BTreeSet<u128>; 2],
-    /// Differing keys.
+    /// The number of differing keys.
     pub(crate) differing: usize,
 }
 
 impl ReplicaPair {
-    /// Of the `differing` keys half are changed, and a quarter is missing on each side.
+    /// Builds two replicas from `base`. Half of the `differing` keys are changed, and a quarter are missing
+    /// on each side.
     pub(crate) fn new(base: &[TreeEntry], differing: usize, layout: KeyLayout, seed: u64) -> Self {
         let picked = pick(base.len(), differing, layout, seed);
         let mut sides = [Vec::with_capacity(base.len()), Vec::with_capacity(base.len())];
@@ -80,7 +82,7 @@ impl ReplicaPair {
         Self { replicas: sides.map(SortedReplica::new), only, differing }
     }
 
-    /// Elements that one side holds and the other does not.
+    /// Returns the size of the symmetric difference, counting a changed key twice.
     pub(crate) fn differing_entries(&self) -> usize {
         self.only.iter().map(BTreeSet::len).sum()
     }
@@ -104,7 +106,8 @@ fn pick(keys: usize, differing: usize, layout: KeyLayout, seed: u64) -> BTreeSet
     picked
 }
 
-/// As many keys, in the order of their positions; of the skewed ones slightly fewer, since some are drawn twice.
+/// Generates `keys` entries in position order. The ASCII layout yields slightly fewer, because duplicates are
+/// removed.
 pub(crate) fn keys(keys: usize, layout: KeyLayout) -> Vec<TreeEntry> {
     let mut random = SplitMix(keys as u64);
     let mut entries: Vec<TreeEntry> = (0..keys as u64)

@@ -1,31 +1,31 @@
-//! Owns the plain baseline: a tree of fixed fan-out whose levels are compared one by one, with whole hashes.
+//! The first baseline: a Merkle tree with fixed fan-out, compared level by level.
 
 use chinwag_merkle::{EntryHash, PrefixInterval, TreeEntry};
 
 use crate::data::ReplicaPair;
 
-/// Keys in a leaf, about.
+/// The target number of keys per leaf.
 const LEAF_KEYS: f64 = 24.0;
-/// Bytes of a message before its hashes, and of the number of a node.
+/// The sizes in bytes of a message header and of a tree node's index.
 const HEADER_BYTES: usize = 17;
 const NODE_BYTES: usize = 4;
-/// Bytes of an entry in a leaf's list: position and digest.
+/// The size in bytes of a listed entry: its position and hash.
 const ENTRY_BYTES: usize = 24;
 
 pub(crate) struct FixedFanoutTree {
     fan_bits: u32,
-    /// The root first.
+    /// The hashes of each level, starting at the root.
     levels: Vec<Vec<u128>>,
 }
 
-/// What comparing two of them cost.
+/// The cost of comparing two trees.
 pub(crate) struct ComparisonCost {
     pub(crate) bytes: usize,
     pub(crate) round_trips: usize,
 }
 
 impl FixedFanoutTree {
-    /// An empty tree whose leaves will hold about 24 of `keys` keys, as near as its depth allows.
+    /// Creates an empty tree whose depth gives as close as possible to 24 of `keys` keys per leaf.
     pub(crate) fn new(keys: usize, fan_bits: u32) -> Self {
         let depth = (1..10).min_by_key(|depth| {
             let leaves = f64::from(fan_bits * depth).exp2();
@@ -56,7 +56,8 @@ impl FixedFanoutTree {
         self.levels.iter().map(|level| level.len() * 16).sum()
     }
 
-    /// What it takes the first replica to know every differing key: a level for each round trip, then lists.
+    /// Returns the cost for the first replica to find every differing key: one round trip per level, then one
+    /// for the leaves' lists.
     pub(crate) fn compare(pair: &ReplicaPair, fan_bits: u32, hash_bytes: usize) -> ComparisonCost {
         let trees = pair.replicas.each_ref().map(|replica| Self::from_entries(&replica.entries, fan_bits));
         let differ =
@@ -95,7 +96,7 @@ impl FixedFanoutTree {
     }
 }
 
-/// Floats that are numbers, in order.
+/// Maps a non-negative float to an integer with the same ordering.
 fn ordered(value: f64) -> u64 {
     value.to_bits()
 }

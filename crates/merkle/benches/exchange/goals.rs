@@ -1,9 +1,9 @@
-//! Owns the list of goals and what became of them.
+//! The benchmark's performance goals and their results.
 
 use std::fmt::Display;
 use std::io::{self, Write};
 
-/// Every goal, and what was measured.
+/// All goals and their measurements.
 #[derive(Default)]
 pub(crate) struct Goals(Vec<Goal>);
 
@@ -15,7 +15,7 @@ struct Goal {
 }
 
 impl Goals {
-    /// A goal that is a limit.
+    /// Records a goal that is met if `measured` does not exceed `limit`.
     pub(crate) fn at_most(&mut self, name: impl Display, measured: f64, limit: f64) {
         let met = measured <= limit;
         let number = |value: f64| match value {
@@ -28,7 +28,7 @@ impl Goals {
         self.0.push(Goal { name: name.to_string(), measured: number(measured), target, met });
     }
 
-    /// Prints the table; true if all are met.
+    /// Prints the table of goals. Returns true if all are met.
     pub(crate) fn print(&self, out: &mut impl Write) -> io::Result<bool> {
         writeln!(out, "\n{:<66} {:>12} {:>12}", "goal", "measured", "target")?;
         for Goal { name, measured, target, met } in &self.0 {

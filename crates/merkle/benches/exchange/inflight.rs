@@ -1,4 +1,5 @@
-//! Owns a simulation of writes on their way: two replicas get all of them, some late, and compare all the while.
+//! A simulation of writes in flight. Two replicas receive every write, some of them late, and are compared
+//! periodically.
 
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BinaryHeap};
@@ -7,41 +8,42 @@ use chinwag_merkle::{Cutoff, EntryHash, MerkleTree, PrefixInterval, TreeEntry, T
 
 use crate::pair::{ExchangeSource, SplitMix, entry_hash_of, exchange};
 
-/// Simulated milliseconds, and those before the first comparison.
+/// The simulated duration, and the time before the first comparison.
 const DURATION_MS: u64 = 60_000;
 const WARM_UP_MS: u64 = 20_000;
-/// Milliseconds between comparisons.
+/// The time between comparisons.
 const COMPARISON_INTERVAL_MS: u64 = 500;
-/// One delivery in so many is slow.
+/// One in this many deliveries is slow.
 const SLOW_ONE_IN: u64 = 200;
-/// Wall time at the start: nothing is special about it.
+/// An arbitrary wall time at which the simulation starts.
 const START_MS: u64 = 1_800_000_000_000;
 
-/// How it goes.
+/// The parameters of one simulation.
 #[derive(Clone, Copy)]
 pub(crate) struct InFlightCase {
-    /// Writes in a millisecond.
+    /// Writes per millisecond.
     pub(crate) rate: u64,
     pub(crate) keys: u64,
-    /// How long slow deliveries take at most, in milliseconds.
+    /// The maximum delay of a slow delivery.
     pub(crate) delay_max_ms: u64,
-    /// In milliseconds.
+    /// The grace period of the cutoff.
     pub(crate) grace_ms: u64,
 }
 
-/// What the comparisons said, while nothing was lost.
+/// The results of the comparisons. No write is lost, so every difference is temporary.
 #[derive(Default)]
 pub(crate) struct InFlightResults {
     pub(crate) comparisons: u64,
-    /// Keys that differ for the moment: what a comparison without a cut would repair.
+    /// The number of keys that differed at comparison time, which a comparison without a cutoff would repair.
     pub(crate) live: u64,
-    /// Comparisons whose roots at the cut were equal.
+    /// The number of comparisons whose roots were equal at the cutoff.
     pub(crate) roots_equal: u64,
-    /// Differences that exchanges at the cut found: each costs a read.
+    /// The number of differences that exchanges found at the cutoff. Each costs a read.
     pub(crate) false_differences: u64,
-    /// Those that would have been repaired after that read: not equal by then, and not young.
+    /// The number of those differences that would be repaired after the read, because the key still differs
+    /// and is not recent.
     pub(crate) false_writes: u64,
-    /// Keys remembered, of one replica, at most.
+    /// The peak number of keys with retained versions on one replica.
     pub(crate) recent_max: usize,
 }
 
@@ -106,7 +108,7 @@ struct SimVersion {
     key: u64,
     /// Wall time in milliseconds.
     timestamp_ms: u64,
-    /// Later versions have higher ones.
+    /// A sequence number that increases with time.
     number: u64,
 }
 
@@ -114,7 +116,7 @@ struct SimVersion {
 struct SimReplica {
     tree: MerkleTree,
     store: BTreeMap<u128, EntryHash>,
-    /// By key: the latest version's number.
+    /// For each key, the number of its latest version plus one.
     latest: Vec<u64>,
 }
 
@@ -156,7 +158,7 @@ fn position(key: u64) -> u128 {
     SplitMix(key).position()
 }
 
-/// A replica as it was at a cut.
+/// A view of a replica as of a cutoff.
 struct ReplicaAtCutoff<'a> {
     replica: &'a SimReplica,
     cutoff: Cutoff,

@@ -1,8 +1,8 @@
-//! Measures what trees and exchanges cost, beside a plain tree of fixed fan-out and a rateless sketch in the same run,
-//! and prints every goal with what became of it.
+//! Benchmarks Merkle trees and exchanges against a tree with fixed fan-out and a rateless IBLT, and prints
+//! whether each goal is met.
 //!
-//! `cargo bench -p chinwag-merkle --bench exchange [-- KEYS]` runs over 100,000 and 1,000,000 keys, or as many as it is
-//! told. Times are CPU time of one thread; bytes are those of both directions.
+//! `cargo bench -p chinwag-merkle --bench exchange [-- KEYS]` runs with the given key counts, by default
+//! 100,000 and 1,000,000. Times are the CPU time of one thread, and byte counts include both directions.
 
 mod cpu;
 mod data;
@@ -23,9 +23,10 @@ use goals::Goals;
 use inflight::InFlightCase;
 use pair::{PairOutcome, SplitMix, exchange, key_id};
 
-/// Exchanges of a row, each over other differences and with another salt.
+/// The number of exchanges per table row, each with different differing keys and a different salt.
 const EXCHANGES: u64 = 12;
-/// Pairs of exchanges over the same differences that are looked through for misses.
+/// The number of exchange pairs checked for missed differences. Both exchanges of a pair compare the same
+/// replicas.
 const MISSES_PAIRS: u64 = 100;
 const TOKENS: u64 = 200;
 
@@ -59,7 +60,7 @@ fn main() -> io::Result<()> {
     if met { Ok(()) } else { Err(io::Error::other("not every goal is met")) }
 }
 
-/// What the exchanges of a row came to, in the mean.
+/// The results of one table row: mean bytes, maximum round trips and mean keys read.
 #[derive(Default)]
 struct ExchangeRow {
     bytes: f64,
@@ -220,7 +221,7 @@ fn maintenance(out: &mut impl Write, goals: &mut Goals, size: usize) -> io::Resu
     Ok(())
 }
 
-/// Looks for differences that exchanges miss, and that two in a row miss.
+/// Counts the differences missed by one exchange, and by two consecutive exchanges.
 fn misses(out: &mut impl Write, goals: &mut Goals) -> io::Result<()> {
     progress("misses")?;
     let base = keys(100_000, KeyLayout::Uniform);
@@ -260,7 +261,7 @@ fn misses(out: &mut impl Write, goals: &mut Goals) -> io::Result<()> {
     Ok(())
 }
 
-/// What it costs to find out that nothing differs.
+/// Measures the cost of confirming that replicas are equal.
 fn equal(out: &mut impl Write, goals: &mut Goals) -> io::Result<()> {
     let trees: u16 = 256;
     let tree =
@@ -277,7 +278,7 @@ fn equal(out: &mut impl Write, goals: &mut Goals) -> io::Result<()> {
     Ok(())
 }
 
-/// Compares replicas that miss nothing while writes are on their way.
+/// Measures false differences between replicas that lose no writes but have writes in flight.
 fn writes_in_flight(out: &mut impl Write, goals: &mut Goals) -> io::Result<()> {
     writeln!(
         out,

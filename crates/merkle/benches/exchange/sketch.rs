@@ -1,4 +1,5 @@
-//! Owns the other baseline: a rateless sketch of the whole set, by the crate riblt.
+//! The second baseline: a rateless invertible Bloom lookup table (IBLT) of the whole set, using the `riblt`
+//! crate.
 
 use std::collections::BTreeSet;
 
@@ -8,12 +9,13 @@ use riblt::{CodedSymbol, RandomMapping, RatelessIBLT, Symbol};
 use crate::cpu::seconds;
 use crate::data::ReplicaPair;
 
-/// Bytes of a cell: position and digest, a 64-bit check, a count.
+/// The size of an IBLT cell in bytes: position and hash, a 64-bit checksum, and a count.
 pub(crate) const CELL_BYTES: usize = 24 + 8 + 1;
-/// Bytes of a cell as small as they could be: an id that its owner can look up, a 32-bit check, a count.
+/// The smallest plausible size of a cell in bytes: an id that its owner can look up, a 32-bit checksum, and a
+/// count.
 pub(crate) const SMALL_CELL_BYTES: usize = 8 + 4 + 1;
 
-/// Position and digest.
+/// An entry's position and 64 bits of its hash.
 #[derive(Clone, PartialEq, Eq, Debug)]
 struct SketchRecord([u8; 24]);
 
@@ -39,7 +41,8 @@ impl SketchRecord {
     }
 }
 
-/// The fewest cells from which all that differs can be told. What both hold cancels out, so it need not be put in.
+/// Returns the fewest cells from which all differences can be decoded. Shared entries cancel out, so they are
+/// omitted.
 pub(crate) fn cells_needed(pair: &ReplicaPair) -> usize {
     let only = |side: usize| {
         let differs = |entry: &&TreeEntry| pair.only[side].contains(&entry.position);
@@ -54,7 +57,7 @@ pub(crate) fn cells_needed(pair: &ReplicaPair) -> usize {
     enough
 }
 
-/// CPU seconds for one side to sketch all that it holds.
+/// Returns the CPU time, in seconds, for one side to encode all its entries.
 pub(crate) fn encode_seconds(entries: &[TreeEntry], cells: usize) -> f64 {
     let records: Vec<SketchRecord> = entries.iter().map(SketchRecord::from_entry).collect();
     let (seconds, _sketch) = seconds(|| {
@@ -89,7 +92,7 @@ fn decodes(sides: &[Vec<SketchRecord>; 2], cells: usize) -> bool {
     coded.iter().all(CodedSymbol::is_empty)
 }
 
-/// Puts a record into a cell, or takes it out.
+/// Adds a record to a cell, or removes it.
 fn toggle(cell: &mut CodedSymbol<SketchRecord>, record: &SketchRecord, count: i64) {
     cell.sum.iter_mut().zip(record.0).for_each(|(sum, byte)| *sum ^= byte);
     cell.hash ^= record.hash_();

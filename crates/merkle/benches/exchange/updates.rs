@@ -1,4 +1,4 @@
-//! Owns what it costs to keep a tree: time for each write, memory, recovery, and cutting it at tokens.
+//! Measures the cost of maintaining a tree: time per write, memory, recovery, and splitting at tokens.
 
 use std::hint::black_box;
 
@@ -9,20 +9,20 @@ use crate::data::SortedReplica;
 use crate::fixed::FixedFanoutTree;
 use crate::pair::{SplitMix, tree_key};
 
-/// Writes that are timed.
+/// The number of timed writes.
 const WRITES: usize = 1 << 18;
 
-/// Nanoseconds of CPU for each write, both elements hashed.
+/// The CPU time per write in nanoseconds, including computing the old and new entry hashes.
 pub(crate) struct UpdateTimes {
     pub(crate) fixed: [(u32, f64); 3],
     pub(crate) leaf_index: f64,
-    /// With a mark asked for before, and a young version remembered.
+    /// Includes requesting a dirty mark and retaining the recent version.
     pub(crate) tree: f64,
     /// The two hashes alone.
     pub(crate) hashes: f64,
 }
 
-/// An overwrite of a key that is there.
+/// An overwrite of an existing key.
 struct Overwrite {
     position: u128,
     old: u64,
@@ -37,7 +37,7 @@ impl Overwrite {
     }
 }
 
-/// What accounts for a write: where it was, what was there before, and what is there now.
+/// Applies a write to a tree, given its position and its old and new entry hashes.
 type ApplyFn<'a> = Box<dyn FnMut(u128, Option<EntryHash>, Option<EntryHash>) + 'a>;
 
 pub(crate) fn updates(replica: &SortedReplica) -> UpdateTimes {
@@ -85,7 +85,7 @@ pub(crate) fn updates(replica: &SortedReplica) -> UpdateTimes {
     }
 }
 
-/// Bytes of a tree that grew key by key, and what growing cost: keys read again for each that came.
+/// The memory of a tree built key by key, and the number of keys that its leaf splits scanned.
 pub(crate) struct GrowthCost {
     pub(crate) bytes: usize,
     pub(crate) keys_read: u64,
@@ -117,7 +117,8 @@ pub(crate) fn snapshot_seconds(replica: &SortedReplica) -> f64 {
     nanos_each(&[(); 100], |()| drop(black_box(replica.leaf_index.clone()))) / 1e9
 }
 
-/// CPU seconds to put a tree together of which every leaf is in doubt, the reading of the store aside.
+/// Returns the CPU time, in seconds, to restore a tree in which every leaf is dirty, excluding reads from the
+/// store.
 pub(crate) fn recovery_seconds(replica: &SortedReplica) -> f64 {
     let (seconds, tree) = seconds(|| {
         let leaves = replica.leaf_index.leaves();
@@ -131,7 +132,8 @@ pub(crate) fn recovery_seconds(replica: &SortedReplica) -> f64 {
     seconds
 }
 
-/// Most leaves scanned to cut the directory at a token and to put it together again, over so many tokens.
+/// Returns the maximum numbers of leaves scanned to split the index at a token and to rejoin it, over
+/// `tokens` random tokens.
 pub(crate) fn leaves_scanned_at_tokens(replica: &SortedReplica, tokens: u64) -> (u64, u64) {
     let (mut split, mut joined) = (0, 0);
     let mut random = SplitMix(3);

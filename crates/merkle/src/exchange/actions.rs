@@ -1,72 +1,74 @@
-//! Owns what goes in and out of an exchange; refuses to decide any of it.
+//! The events, actions and results of a Merkle exchange.
 
 use super::message::MerkleMessage;
 use crate::entries::TreeEntry;
 use crate::interval::PrefixInterval;
 
-/// What the host feeds to an exchange.
+/// An event that the driver passes to an exchange.
 #[derive(Clone, Debug)]
 pub enum MerkleEvent {
-    /// The other side's message arrived.
+    /// A message from the peer arrived.
     Message(MerkleMessage),
-    /// A scan asked for by [`MerkleAction::Scan`] is done.
+    /// A scan requested by [`MerkleAction::Scan`] completed.
     Scanned {
         /// The interval of the scan.
         interval: PrefixInterval,
-        /// Every key the store holds there, in the order of positions.
+        /// All of the store's entries in the interval, in position order.
         entries: Vec<TreeEntry>,
     },
 }
 
-/// What the host does for an exchange, in the order given.
+/// An action that the driver must execute for an exchange, in the order returned.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum MerkleAction {
-    /// Send this to the other side.
+    /// Send this message to the peer.
     Send(MerkleMessage),
-    /// Read every key in this interval, and answer with [`MerkleEvent::Scanned`]; scans may be answered in any order.
-    /// Each leaf is asked for once, at most [`SCANS_AHEAD_MAX`](crate::SCANS_AHEAD_MAX) at a time.
+    /// Read every key in this interval and respond with [`MerkleEvent::Scanned`]. Scans may complete in any
+    /// order. Each leaf is requested once, and at most [`SCANS_AHEAD_MAX`](crate::SCANS_AHEAD_MAX) scans are
+    /// outstanding.
     Scan(PrefixInterval),
-    /// Most of what one of the two holds is missing on the other, which would be better served by all of it in order
-    /// than by being told position by position. The host may drop the exchange and do so, or go on. Comes first, and
-    /// once at most.
+    /// The given side has most of the keys, and the other lacks them, so streaming all keys in order would be
+    /// cheaper than finding each difference. The driver may drop the exchange and stream, or continue. This
+    /// action precedes any scan, and occurs at most once.
     SuggestBulk(ReplicaSide),
-    /// This side holds something at these positions that the other does not hold alike: to be sent there. They are
-    /// in order; the initiator's are not more than [`DIFFERENCES_MAX`](crate::DIFFERENCES_MAX). Keys that share
-    /// a position are one difference.
+    /// The local records at these positions are missing or different on the peer, and should be sent to it.
+    /// The positions are sorted, and the initiator gets at most [`DIFFERENCES_MAX`](crate::DIFFERENCES_MAX).
+    /// Keys that share a position count as one difference.
     Differences(Vec<u128>),
-    /// The exchange is over.
+    /// The exchange has finished.
     Done(MerkleDiffResult),
 }
 
-/// One of the two replicas.
+/// One of the two replicas in an exchange.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum ReplicaSide {
-    /// This one.
+    /// The local replica.
     Local,
-    /// The other one.
+    /// The peer's replica.
     Remote,
 }
 
-/// How an exchange ended.
+/// The result of a finished exchange.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct MerkleDiffResult {
-    /// The roots were equal, by 64 bits of salted hash: both replicas held the same in the whole tree. Only that
-    /// proves it; an exchange that finds nothing may have missed something.
+    /// True if the 64-bit salted root hashes were equal, so both replicas had the same contents. Nothing else
+    /// proves equality: an exchange that finds no differences may have missed some.
     pub roots_equal: bool,
-    /// There may be more differences from this position on: what the next exchange is to start from. The initiator's
-    /// alone.
+    /// The cursor from which the next exchange should start, because there may be more differences from this
+    /// position on. Only the initiator gets one.
     pub resume: Option<u128>,
-    /// What it took.
+    /// The cost of the exchange.
     pub stats: MerkleDiffStats,
 }
 
-/// What an exchange took on this side.
+/// The cost of an exchange on the local side.
 #[derive(Clone, Copy, PartialEq, Eq, Default, Debug)]
 pub struct MerkleDiffStats {
     /// Messages sent and received.
     pub messages: u8,
-    /// Leaves known entry by entry: each was scanned once, but those of a single position, which need none.
+    /// The number of leaves examined entry by entry. Each was scanned once, except single-position leaves,
+    /// which need no scan.
     pub leaves: u64,
-    /// Keys the host read.
+    /// The number of keys that the driver read.
     pub keys_scanned: u64,
 }

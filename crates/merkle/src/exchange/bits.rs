@@ -1,16 +1,16 @@
-//! Owns the bit stream inside a step: numbers, hashes and sets of indices; refuses to know what they mean.
+//! The bit-level encoding inside a turn: numbers, hashes and sets of indices.
 //!
-//! Bits fill each byte from its lowest; a value of several bits goes in from its lowest. Counts are Elias gamma codes
-//! of the count plus one.
+//! Bytes are filled, and values are written, least significant bit first. A count is written as the Elias
+//! gamma code of the count plus one.
 
-/// The stream ended early, or holds a number or index that cannot be.
+/// The stream ended early, or contains an invalid number or index.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(super) struct MalformedBits;
 
 #[derive(Default)]
 pub(super) struct BitWriter {
     bytes: Vec<u8>,
-    /// Bits used of the last byte, 0 if it is full or there is none.
+    /// The number of bits used in the last byte; 0 if that byte is full or there is none.
     used: u32,
 }
 
@@ -61,7 +61,7 @@ impl BitWriter {
         }
     }
 
-    /// Appends everything another writer holds.
+    /// Appends all bits of another writer.
     pub(super) fn append(&mut self, other: &Self) {
         let Some((last, full)) = other.bytes.split_last() else { return };
         full.iter().for_each(|byte| self.put(u128::from(*byte), 8));
@@ -78,7 +78,7 @@ impl BitWriter {
     }
 }
 
-/// How far each index lies beyond the one before it, none of them being equal.
+/// Returns the number of indices skipped before each index. The indices must be strictly ascending.
 fn gaps(set: &[usize]) -> impl Iterator<Item = usize> + '_ {
     set.iter().scan(0, |next, index| {
         let gap = index - *next;
@@ -87,15 +87,15 @@ fn gaps(set: &[usize]) -> impl Iterator<Item = usize> + '_ {
     })
 }
 
-/// Bits that [`BitWriter::put_count`] takes.
+/// Returns the number of bits that [`BitWriter::put_count`] writes for `count`.
 const fn count_bits(count: usize) -> usize {
     2 * (count as u128 + 1).ilog2() as usize + 1
 }
 
 pub(super) struct BitReader<'a> {
-    /// What is not read to the end.
+    /// The bytes that are not yet fully read.
     bytes: &'a [u8],
-    /// Bits read of the first byte, below 8.
+    /// The number of bits already read from the first byte; below 8.
     bit_offset: u32,
 }
 
@@ -167,7 +167,7 @@ impl<'a> BitReader<'a> {
         Ok(set)
     }
 
-    /// Ends the reading: nothing may be left but the unused bits of the last byte, all zero.
+    /// Checks that only the padding bits of the last byte remain, and that they are zero.
     pub(super) fn finish(mut self) -> Result<(), MalformedBits> {
         if self.bit_offset > 0 && self.read_bits(8 - self.bit_offset)? != 0 || !self.bytes.is_empty() {
             Err(MalformedBits)

@@ -1,4 +1,4 @@
-//! Owns the ways an exchange fails; refuses to say what the host makes of it, beyond trying again or not.
+//! The errors of a Merkle exchange.
 
 use super::TURNS_MAX;
 use crate::cutoff::Cutoff;
@@ -6,28 +6,28 @@ use crate::entries::InvalidScanError;
 use crate::interval::PrefixInterval;
 use crate::roots::{TreeId, TreeMismatchError};
 
-/// The exchange failed and is over. No difference was reported and none may be taken as settled; the host ends the
-/// session, and tries again with a new salt unless the variant says otherwise.
+/// An error that ends an exchange. No differences were reported, and none may be assumed resolved. The driver
+/// should end the session and retry with a new salt, unless the variant says that retrying will not help.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, thiserror::Error)]
 pub enum ExchangeError {
-    /// The two members' trees cannot be compared. Trying again will not help.
+    /// The two nodes' trees cannot be compared. Retrying will not help.
     #[error(transparent)]
     Mismatch(#[from] TreeMismatchError),
-    /// The other member cuts the ring into another number of partitions. Trying again will not help.
+    /// The peer divides the ring into a different number of partitions. Retrying will not help.
     #[error("the other member's partition is {other} bits deep, this one's {own}")]
     Depth {
-        /// The depth of this side's interval.
+        /// The depth of the local interval.
         own: u8,
-        /// The depth the other announced.
+        /// The depth that the peer announced.
         other: u8,
     },
-    /// The other side's snapshot is of another cut than this one's: the responder's has to be of the cut that
-    /// [`MerkleMessage::cutoff`](crate::MerkleMessage::cutoff) names.
+    /// The two snapshots have different cutoffs. The responder must take its snapshot at the cutoff that
+    /// [`MerkleMessage::cutoff`](crate::MerkleMessage::cutoff) returns.
     #[error("the other side compares as of another moment")]
     Cutoff {
-        /// The cut of this side's snapshot.
+        /// The cutoff of the local snapshot.
         own: Cutoff,
-        /// The cut the other announced.
+        /// The cutoff that the peer announced.
         other: Cutoff,
     },
     /// The message is about another tree.
@@ -39,27 +39,27 @@ pub enum ExchangeError {
     /// A message was lost, repeated or reordered.
     #[error("message {got} came where message {expected} was due")]
     OutOfTurn {
-        /// The turn that was due.
+        /// The expected turn.
         expected: u8,
         /// The turn of the message.
         got: u8,
     },
-    /// A message of a kind that has no place in this turn.
+    /// The message's type is not valid in this turn.
     #[error("message {0} is of a kind that has no place there")]
     Unexpected(u8),
-    /// A message whose packed part does not fit what was offered.
+    /// The message's payload is malformed, or does not match the previous offers.
     #[error("message {0} is garbled")]
     Malformed(u8),
-    /// The exchange took more turns than it could need.
+    /// The exchange exceeded the maximum number of turns.
     #[error("no end after {TURNS_MAX} messages")]
     TooManyTurns,
-    /// The host's scan cannot be right.
+    /// The driver's scan was invalid.
     #[error("scan of {0:?}: {1}")]
     Scan(PrefixInterval, #[source] InvalidScanError),
-    /// The host brought a scan that was not asked for.
+    /// The driver supplied a scan that was not requested.
     #[error("a scan of {0:?} that was not asked for")]
     UnexpectedScan(PrefixInterval),
-    /// The exchange was over before.
+    /// The exchange has already finished or failed.
     #[error("the exchange is over")]
     Finished,
 }

@@ -1,37 +1,38 @@
-//! Owns the matching of two replicas' items by shortened hashes; refuses to know how a list got here.
+//! Hash lists: matches the items of two replicas by their truncated hashes.
 
 use std::collections::BTreeMap;
 
 use super::scan_cache::PositionDigest;
 use crate::digest::salted_hash;
 
-/// How much of an item's salted hash a list shows.
+/// The number of bits of each item's salted hash that a list contains.
 ///
-/// A differing item is missed if as many differing items of the other side have its hash. So what counts is how many of
-/// those there may be: in a long list, or in a cell where the other side holds far more.
+/// A differing item is missed if its hash occurs equally often among the peer's differing items. The width
+/// must therefore grow with the number of such items, which is large in a long list, or in a cell where the
+/// peer has far more keys.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(super) enum HashWidth {
-    /// Both sides hold about as much: at most one in 8,192 is missed, if all differ.
+    /// Both sides have similar key counts. Even if all items differ, at most one in 8,192 is missed.
     Narrow,
-    /// The other side holds far more than this one.
+    /// The peer has far more keys than the local side.
     Wide,
-    /// Nothing may be missed.
+    /// Full-width hashes, for an exchange that must miss nothing.
     Exact,
 }
 
-/// Bits of all hashes in an exact exchange.
+/// The width of all hashes in an exact exchange, in bits.
 pub(super) const EXACT_BITS: u32 = 60;
 
-/// To a side that holds so many times what this one does, lists are wide.
+/// Lists are wide if the peer's key count divided by this ratio exceeds the local count.
 const WIDE_RATIO: u64 = 8;
 
 impl HashWidth {
-    /// Of lists by a side that holds `local_count` keys, for one that holds `peer_count`.
+    /// Chooses the width for a sender with `local_count` keys and a receiver with `peer_count` keys.
     pub(super) const fn choose(local_count: u64, peer_count: u64) -> Self {
         if peer_count / WIDE_RATIO <= local_count { Self::Narrow } else { Self::Wide }
     }
 
-    /// Bits for each item in a list of so many.
+    /// Returns the bits per item in a list of `items` items.
     pub(super) const fn bits(self, items: usize) -> u32 {
         let spare = match self {
             Self::Narrow => 13,
@@ -42,12 +43,12 @@ impl HashWidth {
     }
 }
 
-/// The part of an item's salted hash that a list shows.
+/// Returns the low `bits` bits of an item's salted hash.
 pub(super) fn short_hash(item: &PositionDigest, salt: u64, bits: u32) -> u64 {
     salted_hash(&item.digest, salt) & (u64::MAX >> (64 - bits))
 }
 
-/// The hashes of everything one side holds in a cell, in the order of positions.
+/// The truncated hashes of all of one side's items in a cell, in position order.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub(super) struct HashList {
     pub(super) width: HashWidth,
@@ -62,17 +63,18 @@ impl HashList {
     }
 }
 
-/// What two sides do not have in common.
+/// The items that did not match between the local side and the peer's list.
 #[derive(Clone, PartialEq, Eq, Default, Debug)]
 pub(super) struct ListDiff {
-    /// Positions of this side's items.
+    /// The positions of the unmatched local items.
     pub(super) local: Vec<u128>,
-    /// Indices into the other side's list.
+    /// The indices of the unmatched items in the peer's list.
     pub(super) remote: Vec<usize>,
 }
 
-/// Matches items with a list. Where a hash occurs more often on one side, all of it counts as unmatched: a false
-/// difference costs a read, a false match would cost an exchange.
+/// Matches local items against the peer's list. If a hash occurs more often on one side, all its occurrences
+/// count as unmatched, because a false difference costs a read, whereas a false match would cost another
+/// exchange.
 pub(super) fn compare(items: &[PositionDigest], list: &HashList, salt: u64) -> ListDiff {
     let mut surplus: BTreeMap<u64, i64> = BTreeMap::new();
     let local_hashes: Vec<u64> = items.iter().map(|item| short_hash(item, salt, list.bits())).collect();

@@ -1,10 +1,11 @@
-//! Owns what travels between two replicas in an exchange; refuses to interpret it: the turns of an exchange do that.
+//! The messages of a Merkle exchange, and their wire format.
 //!
 //! ```text
 //! message: version 1 | partition varint | n 1 | salt 8 | turn 1 | body
-//! body:    0 open    scheme 1 | key id 4 | cut varint | depth 1 | start 0 or 1 + varint | count varint | root 8
+//! body:    0 open    scheme 1 | key id 4 | cutoff varint | depth 1 | start 0 or 1 + varint | count varint |
+//! root 8
 //!          1 equal   (nothing)
-//!          2 step    count varint | length varint | packed bits
+//!          2 turn    count varint | length varint | packed bits
 //! ```
 
 use serde::{Deserialize, Serialize};
@@ -14,18 +15,19 @@ use crate::digest::TreeKeyId;
 use crate::roots::TreeId;
 use crate::wire::{MerkleDecodeError, decode, encode};
 
-/// One message of an exchange, for the other replica's [`MerkleExchange::handle_event`](super::MerkleExchange::handle_event).
+/// One message of an exchange, to be passed to the peer's
+/// [`MerkleExchange::handle_event`](super::MerkleExchange::handle_event).
 ///
-/// [`encode`](Self::encode) and [`decode`](Self::decode) are its bytes; it may as well be a part of a larger
-/// postcard value, whose receiver then bounds its length.
+/// [`encode`](Self::encode) and [`decode`](Self::decode) convert it to and from bytes. It may also be
+/// embedded in a larger postcard value, whose receiver must then limit its length.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub struct MerkleMessage {
     pub(super) version: u8,
     pub(super) tree: TreeId,
-    /// Drawn by the initiator; names the exchange, too.
+    /// Chosen by the initiator. Also identifies the exchange.
     #[serde(with = "postcard::fixint::le")]
     pub(super) salt: u64,
-    /// How many messages of this exchange came before.
+    /// The number of earlier messages in this exchange.
     pub(super) turn: u8,
     pub(super) body: MessageBody,
 }
@@ -38,47 +40,49 @@ pub(super) enum MessageBody {
     Turn(TurnPayload),
 }
 
-/// What the initiator announces.
+/// The payload of the initiator's first message.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub(super) struct OpenPayload {
     pub(super) scheme: u8,
     pub(super) key_id: TreeKeyId,
-    /// What both sides' snapshots are to be of.
+    /// The cutoff at which both sides must take their snapshots.
     pub(super) cutoff: Cutoff,
-    /// The depth of the partition's interval: members that cut the ring differently must not compare slices of it.
+    /// The depth of the partition's interval. Nodes that divide the ring differently must not compare their
+    /// partitions.
     pub(super) depth: u8,
-    /// Differences below this position are not wanted.
+    /// Differences below this position are not reported.
     pub(super) start: Option<u128>,
-    /// Keys the initiator holds.
+    /// The number of keys that the initiator has.
     pub(super) count: u64,
     #[serde(with = "postcard::fixint::le")]
     pub(super) root: u64,
 }
 
-/// Answers to what the last message offered, and new offers.
+/// The responses to the previous message's offers, and new offers.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub(super) struct TurnPayload {
-    /// Keys the sender holds.
+    /// The number of keys that the sender has.
     pub(super) count: u64,
     pub(super) packed: Vec<u8>,
 }
 
 impl MerkleMessage {
-    /// The bytes of the message.
+    /// Encodes the message.
     #[must_use]
     pub fn encode(&self) -> Vec<u8> {
         encode(self)
     }
 
-    /// Reads back what [`encode`](Self::encode) wrote.
+    /// Decodes a message produced by [`encode`](Self::encode).
     ///
     /// # Errors
-    /// If the bytes are anything else.
+    /// Fails if the bytes are too long, have another protocol version, or are malformed.
     pub fn decode(bytes: &[u8]) -> Result<Self, MerkleDecodeError> {
         decode(bytes)
     }
 
-    /// The cut that the initiator asks for, if this is its first message: what the responder's snapshot is to be of.
+    /// Returns the cutoff at which the responder must take its snapshot, or `None` unless this is the
+    /// initiator's first message.
     #[must_use]
     pub const fn cutoff(&self) -> Option<Cutoff> {
         match &self.body {

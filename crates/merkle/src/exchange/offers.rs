@@ -1,10 +1,10 @@
-//! Owns the reading of a step: what the other side answers to this side's offers, and what it offers in turn; refuses
-//! to draw conclusions. Stored or received bits never panic here.
+//! Decodes one turn of an exchange: the peer's responses to the local offers, and its new offers. An offer is
+//! the hash of a cell, or the list of hashes in a cell. Malformed input never causes a panic.
 //!
 //! ```text
-//! step:   bit + 128 (the end, if any) | set of the answered offers | per answered offer, in order:
-//!   hash     of this side's, and it differs:  0 list | 1 shape of both halves
-//!   list     of this side's, and some of it is not held there alike:  set of those items
+//! turn:   bit + 128 (the end, if any) | set of the offers with a response | per such offer, in order:
+//!   local hash that differs:                        0 list | 1 shape of both halves
+//!   local list with items missing or different:     set of those items
 //! list:      count | if any: bit (0: narrow, 1: wide) | hashes
 //! shape:     1 shape shape | 0 1 (empty) | 0 0 hash      nothing for a cell wholly below the start
 //! ```
@@ -13,16 +13,17 @@ use super::bits::{BitReader, MalformedBits};
 use super::lists::{EXACT_BITS, HashList, HashWidth};
 use crate::interval::{POSITION_BITS, PrefixInterval};
 
-/// Most differences one exchange reports.
+/// The maximum number of differences that one exchange reports.
 pub const DIFFERENCES_MAX: usize = 16_384;
-/// Most cells one step may offer.
+/// The maximum number of offers in one turn.
 pub(super) const OFFERS_MAX: usize = 1 << 18;
-/// Bits of the salted hashes of the first cells: each may hide much.
+/// The hash width of the first-level cells, in bits. It is larger because a collision there can hide many
+/// differences.
 const FIRST_HASH_BITS: u32 = 18;
-/// Bits of the salted hashes of all other cells: one difference in 32,768 is missed at each level.
+/// The hash width of all other cells, in bits. One difference in 32,768 is missed at each level.
 const CELL_HASH_BITS: u32 = 15;
 
-/// Bits of the hashes of cells that `cell` is cut into, if `root` is all of the tree.
+/// Returns the hash width of the subcells of `cell`. `root` is the interval of the entire tree.
 pub(super) fn hash_bits(cell: PrefixInterval, root: PrefixInterval, is_exact: bool) -> u32 {
     if is_exact {
         EXACT_BITS
@@ -33,19 +34,21 @@ pub(super) fn hash_bits(cell: PrefixInterval, root: PrefixInterval, is_exact: bo
     }
 }
 
-/// What this side put into its last step and the other side answers, if it finds a difference.
+/// An offer in the last local turn. The peer responds to it if it finds a difference.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub(super) enum SentOffer {
     /// A cell's hash.
     Hash { cell: PrefixInterval },
-    /// The hashes of everything in a cell, perhaps nothing; kept are the positions behind them.
+    /// The hashes of all items in a cell, possibly none. `positions` records the position of each listed
+    /// item.
     List { cell: PrefixInterval, positions: Vec<u128> },
 }
 
-/// What the other side put into its last step and this side answers: its offers as they are read.
+/// An offer in the peer's last turn, to which the local side must respond.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub(super) enum PeerOffer {
-    /// The other side holds something in the cell that is not what this side holds: how the roots' 64 bits are told.
+    /// The peer has keys in the cell, and they differ from the local keys. Represents a mismatch of the
+    /// 64-bit root hashes.
     Unequal {
         cell: PrefixInterval,
     },
@@ -68,18 +71,18 @@ impl PeerOffer {
     }
 }
 
-/// A step, read.
+/// A decoded turn.
 #[derive(Default, Debug)]
 pub(super) struct DecodedTurn {
-    /// The other side's offers, in the order of positions.
+    /// The peer's offers, in position order.
     pub(super) peer_offers: Vec<PeerOffer>,
-    /// Positions of this side that the other side does not hold as they are here.
+    /// The local positions that are missing or different on the peer.
     pub(super) differing: Vec<u128>,
-    /// From this position on, the other side has not looked.
+    /// The position from which the peer stopped comparing, because it reached a limit.
     pub(super) end: Option<u128>,
 }
 
-/// Reads a step against the offers it answers, in an exchange over `root` from `start` on.
+/// Decodes a turn that responds to `offers`, in an exchange over `root` that begins at `start`.
 pub(super) fn decode_turn(
     packed: &[u8],
     offers: &[SentOffer],

@@ -1,5 +1,5 @@
-//! Owns the writing of a step: which of the other side's cells differ, and what to say about them; refuses to wait:
-//! where a leaf has to be scanned first, it says which, and is asked again.
+//! Builds one turn of an exchange: finds which of the peer's cells differ, and splits or lists each of them.
+//! If a leaf must be scanned first, the builder records the leaf, and is run again after the scan.
 
 use super::bits::BitWriter;
 use super::lists::{HashList, HashWidth, ListDiff, compare, short_hash};
@@ -10,27 +10,28 @@ use crate::entries::LEAF_KEYS_MAX;
 use crate::interval::{POSITION_BITS, PrefixInterval};
 use crate::wire::MESSAGE_BYTES_MAX;
 
-/// Cells a partition is cut into by the first answer.
+/// The approximate number of cells into which the first response splits the tree.
 const FIRST_CELLS: u64 = 512;
-/// Cells a differing cell is cut into later.
+/// The approximate number of cells into which later responses split a differing cell.
 const FANOUT: u64 = 64;
-/// With no more differing cells than this, small ones are listed at once: that saves a round trip. With more, they
-/// are cut finer first: that saves bytes.
+/// With at most this many differing cells, small cells are listed immediately, which saves a round trip. With
+/// more, they are split further first, which saves bytes.
 const LISTED_AT_ONCE_MAX: usize = 24;
-/// Keys in the finest cells.
+/// The number of keys in the finest cells.
 const FINE_KEYS: u64 = 8;
-/// Cells of so many keys are small: as many as a leaf of the other side may have here. Cutting them again into leaves
-/// would cost a turn.
+/// The maximum number of keys in a small cell. One of the peer's leaves may contain this many local keys, and
+/// splitting it into leaves again would cost a turn.
 const SMALL_KEYS_MAX: u64 = LEAF_KEYS_MAX * 3 / 2;
-/// How much one step may hold, and one exchange report. Each bounds what follows a first cell, which is always
-/// answered.
+/// The limits on one message, and on the differences that one exchange reports. The first cell of a message
+/// is always handled; the limits apply to later cells.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct ExchangeLimits {
-    /// Differing items told or reported.
+    /// The maximum number of differing items sent or reported.
     pub(super) differences: usize,
-    /// Bytes after which no further cell is answered. One answer alone is at most as long again.
+    /// The message size after which no further cell is handled. One cell's response adds at most as many
+    /// bytes again.
     pub(super) turn_bytes: usize,
-    /// Leaves looked into after which no further cell is answered.
+    /// The number of examined leaves after which no further cell is handled.
     pub(super) turn_leaves: usize,
 }
 
@@ -39,30 +40,31 @@ impl ExchangeLimits {
         Self { differences: DIFFERENCES_MAX, turn_bytes: MESSAGE_BYTES_MAX / 2, turn_leaves: 16_384 };
 }
 
-/// What both sides agreed on or told each other at some point.
+/// The parameters of an exchange, including those learned from the peer.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct ExchangeParams {
     pub(super) salt: u64,
-    /// Cells wholly below are none of this exchange.
+    /// Cells entirely below this position are excluded from the exchange.
     pub(super) start: u128,
-    /// Keys the other side holds.
+    /// The number of keys that the peer has.
     pub(super) peer_count: u64,
     pub(super) is_exact: bool,
     pub(super) limits: ExchangeLimits,
 }
 
-/// A step to send, and what this side learnt from writing it.
+/// An encoded turn, and the differences found while building it.
 pub(super) struct TurnResponse {
     pub(super) packed: Vec<u8>,
-    /// What is offered in the step; nothing is left to say if there is none.
+    /// The offers in the turn. If there are none, the exchange is finished.
     pub(super) offers: Vec<SentOffer>,
-    /// Positions this side holds that the other does not hold alike.
+    /// The local positions that are missing or different on the peer.
     pub(super) found: Vec<u128>,
-    /// From this position on, this side has not looked.
+    /// The position from which the local side stopped comparing, because it reached a limit.
     pub(super) end: Option<u128>,
 }
 
-/// Answers claims, in the order of positions; `None` if `scan_cache` misses scans.
+/// Builds the response to the peer's offers, in position order. Returns `None` if `scan_cache` needs scans
+/// first.
 pub(super) fn build_response(
     peer_offers: &[PeerOffer],
     params: ExchangeParams,
@@ -95,21 +97,21 @@ pub(super) fn build_response(
 struct ResponseWriter<'a> {
     params: ExchangeParams,
     scan_cache: &'a mut ScanCache,
-    /// The answers, without what precedes them in the step.
+    /// The responses to the offers, without the header that precedes them in the turn.
     bits: BitWriter,
-    /// Indices of the claims answered.
+    /// The indices of the peer's offers that have a response.
     responded: Vec<usize>,
     offers: Vec<SentOffer>,
     found: Vec<u128>,
-    /// Differing items of either side named so far.
+    /// The number of differing items found so far, on either side.
     differences: usize,
     leaves: LeafCounter,
-    /// Whether small cells are cut finer before they are listed.
+    /// True if small cells are split further before they are listed.
     fine: bool,
     end: Option<u128>,
 }
 
-/// Counts the leaves touched by a walk in the order of positions.
+/// Counts the distinct leaves visited by a traversal in position order.
 #[derive(Default)]
 struct LeafCounter {
     count: usize,
@@ -123,7 +125,7 @@ impl LeafCounter {
 }
 
 impl ResponseWriter<'_> {
-    /// For each claim, whether it is a hash that is not this side's.
+    /// Returns, for each of the peer's offers, whether it is a hash that differs from the local one.
     fn differing_cells(&mut self, peer_offers: &[PeerOffer]) -> Vec<bool> {
         let mut differing = vec![false; peer_offers.len()];
         for (offer, differs) in peer_offers.iter().zip(&mut differing) {
@@ -138,7 +140,8 @@ impl ResponseWriter<'_> {
                     if indexed.is_none() {
                         self.touch_leaf_around(*cell);
                     }
-                    // Unknown for want of a scan is taken for equal: the claims are gone through again.
+                    // Treat a digest that needs a scan as equal for now; the offers are processed again after
+                    // the scan.
                     let digest = indexed.or_else(|| self.scan_cache.digest_of(*cell));
                     digest.is_some_and(|digest| digest.is_empty() || self.cell_hash(digest, *bits) != *hash)
                 }
@@ -148,8 +151,8 @@ impl ResponseWriter<'_> {
         differing
     }
 
-    /// Whether the step has room for no further cell; then it is cut there. There is always room for a first one, so
-    /// every exchange gets further than the one before.
+    /// Returns true if the turn must end before `cell`, and records the end if a limit is reached. The first
+    /// cell always fits, so every exchange makes progress.
     fn is_full(&mut self, cell: PrefixInterval) -> bool {
         let full = self.bits.len() >= self.params.limits.turn_bytes
             || self.leaves.count >= self.params.limits.turn_leaves
@@ -173,7 +176,7 @@ impl ResponseWriter<'_> {
         }
     }
 
-    /// Says more about a cell that differs: cuts or lists it.
+    /// Responds to a differing cell by splitting it or listing its items.
     fn respond_to_cell(&mut self, cell: PrefixInterval) {
         let digest = self.scan_cache.leaf_index().digest_of(cell);
         if let Some(digest) = digest
@@ -205,13 +208,13 @@ impl ResponseWriter<'_> {
         }
     }
 
-    /// Compares a list with this side's items: keeps which of them the other side lacks, and tells which of its own
-    /// this side lacks.
+    /// Compares the peer's list with the local items. Records the local items that the peer lacks, and tells
+    /// the peer which of its items are missing locally.
     fn respond_to_list(&mut self, index: usize, cell: PrefixInterval, list: &HashList) {
         let Some(items) = self.items_up_to_limit(cell, list.hashes.len()) else { return };
         let mut diff = compare(&items, list, self.params.salt);
         self.limit(&mut diff);
-        // A changed record is one item on each side.
+        // A changed record is one item on each side, so count it once.
         self.differences += diff.local.len().max(diff.remote.len());
         self.found.append(&mut diff.local);
         if !diff.remote.is_empty() {
@@ -220,8 +223,9 @@ impl ResponseWriter<'_> {
         }
     }
 
-    /// This side's items in a cell of which the other side listed `listed`. The more this side holds, the more of it
-    /// differs for sure: beyond what one exchange reports, no leaf is read.
+    /// Returns the local items in a cell for which the peer listed `listed` items, or `None` if scans are
+    /// needed. Local items beyond that count must differ, so leaves beyond the limit on reported differences
+    /// are not read.
     fn items_up_to_limit(&mut self, cell: PrefixInterval, listed: usize) -> Option<Vec<PositionDigest>> {
         let budget = (self.params.limits.differences - self.differences + listed) as u64;
         let (mut items, mut local_count, mut complete) = (Vec::new(), 0_u64, true);
@@ -242,13 +246,13 @@ impl ResponseWriter<'_> {
         if complete {
             return Some(items);
         }
-        // The comparison is still to come; so much of it is foreseen.
+        // The comparison must wait for scans, so count the differences that are already certain.
         self.differences +=
             usize::try_from(local_count.min(budget)).map_or(0, |count| count.saturating_sub(listed));
         None
     }
 
-    /// Leaves out positions below the start, and more of them than one exchange reports.
+    /// Drops positions below the start, and positions beyond the limit on reported differences.
     fn limit(&mut self, diff: &mut ListDiff) {
         diff.local.retain(|position| *position >= self.params.start);
         let budget = self.params.limits.differences - self.differences;

@@ -1,5 +1,5 @@
-//! Owns what this side knows of its own keys during an exchange: the directory as it stood, and each scanned leaf,
-//! once; refuses to read a store: it notes which leaves it misses.
+//! The scan cache: the local snapshot of the leaf index during an exchange, and the contents of each scanned
+//! leaf. It records which leaves still need a scan, so that each is scanned once.
 
 use std::collections::BTreeMap;
 
@@ -8,7 +8,8 @@ use crate::entries::{InvalidScanError, MerkleLeaf, TreeEntry, ValidatedEntries};
 use crate::interval::PrefixInterval;
 use crate::leaf_index::LeafIndex;
 
-/// Everything at one position. Keys with colliding positions are one item, so that they cannot make a list long.
+/// The digest of all keys at one position. Keys with colliding positions form one item, so they cannot
+/// lengthen a hash list.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(super) struct PositionDigest {
     pub(super) position: u128,
@@ -19,9 +20,9 @@ pub(super) struct ScanCache {
     leaf_index: LeafIndex,
     /// The items of each leaf scanned so far, by its first position.
     scanned: BTreeMap<u128, Vec<PositionDigest>>,
-    /// Leaves that are needed and not asked for yet, by their first position.
+    /// The leaves that need a scan that has not been requested yet, by first position.
     missing: BTreeMap<u128, PrefixInterval>,
-    /// Leaves asked for and not here yet, by their first position.
+    /// The leaves whose scans are outstanding, by first position.
     outstanding: BTreeMap<u128, PrefixInterval>,
     keys_scanned: u64,
 }
@@ -37,7 +38,7 @@ impl ScanCache {
         }
     }
 
-    /// Takes a scan that was asked for; `None` if it was not.
+    /// Stores the result of a scan. Returns `None` if the scan was not requested.
     pub(super) fn record_scan(
         &mut self,
         interval: PrefixInterval,
@@ -53,7 +54,7 @@ impl ScanCache {
         }))
     }
 
-    /// The next leaves to ask for, so that no more than `outstanding_max` are awaited at a time.
+    /// Returns the next leaves to scan, keeping at most `outstanding_max` scans outstanding.
     pub(super) fn request_scans(&mut self, outstanding_max: usize) -> Vec<PrefixInterval> {
         let mut requested = Vec::new();
         while self.outstanding.len() < outstanding_max
@@ -65,7 +66,7 @@ impl ScanCache {
         requested
     }
 
-    /// The sum of a cell; `None` if a scan is missing.
+    /// Returns the digest of a cell, or `None` if a scan is needed.
     pub(super) fn digest_of(&mut self, cell: PrefixInterval) -> Option<Digest> {
         if let Some(digest) = self.leaf_index.digest_of(cell) {
             return Some(digest);
@@ -74,7 +75,7 @@ impl ScanCache {
         Some(self.items_of_leaf(&leaf, cell)?.iter().map(|item| item.digest).sum())
     }
 
-    /// Everything in a cell; `None` if a scan is missing.
+    /// Returns all items in a cell, or `None` if a scan is needed.
     pub(super) fn items_of(&mut self, cell: PrefixInterval) -> Option<Vec<PositionDigest>> {
         let (mut items, mut complete) = (Vec::new(), true);
         for leaf in self.leaves_of(cell) {
@@ -86,7 +87,8 @@ impl ScanCache {
         complete.then_some(items)
     }
 
-    /// The part of a leaf that lies in `cell`; `None`, and noted, if it has to be scanned first.
+    /// Returns the items of a leaf that lie in `cell`. If the leaf needs a scan, records that and returns
+    /// `None`.
     pub(super) fn items_of_leaf(
         &mut self,
         leaf: &MerkleLeaf,
@@ -97,7 +99,7 @@ impl ScanCache {
             return Some(&[]);
         }
         if leaf.interval.is_point() {
-            // The sum of a single position is all there is to know of it.
+            // A single position needs no scan, because the leaf's digest is the item's digest.
             self.scanned
                 .entry(first)
                 .or_insert_with(|| vec![PositionDigest { position: first, digest: leaf.digest }]);
@@ -114,12 +116,12 @@ impl ScanCache {
         &self.leaf_index
     }
 
-    /// The leaves that overlap a cell and hold something.
+    /// Returns the non-empty leaves that overlap a cell.
     pub(super) fn leaves_of(&self, cell: PrefixInterval) -> Vec<MerkleLeaf> {
         self.leaf_index.leaves_overlapping(cell).filter(|leaf| !leaf.digest.is_empty()).collect()
     }
 
-    /// Whether a scan is missing or awaited.
+    /// Returns true if any scan is needed or outstanding.
     pub(super) fn is_waiting(&self) -> bool {
         !self.missing.is_empty() || !self.outstanding.is_empty()
     }

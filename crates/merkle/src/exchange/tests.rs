@@ -1,4 +1,4 @@
-//! The parts of an exchange on their own: bits, lists, and steps that nobody sane would send.
+//! Unit tests of the exchange: the bit encoding, hash lists, limits, and hostile messages.
 
 use std::collections::BTreeSet;
 
@@ -55,7 +55,7 @@ fn offer() -> impl Strategy<Value = SentOffer> {
 proptest! {
     #[test]
     fn bit_fields_round_trip(fields in proptest::collection::vec(field(), 0..20), split: prop::sample::Index) {
-        // Written in two parts, to put them together at any bit.
+        // Write the fields in two parts, to test appending at any bit offset.
         let mut parts = [BitWriter::default(), BitWriter::default()];
         let middle = split.index(fields.len() + 1);
         for (index, field) in fields.iter().enumerate() {
@@ -100,7 +100,7 @@ proptest! {
 
 #[test]
 fn turn_with_too_many_offers_is_rejected() {
-    // Empty cells without end: a shape that splits at every bit, again and again.
+    // Produce a large number of empty cells, with repeated shapes that split at every bit.
     let offers = vec![SentOffer::Hash { cell: PrefixInterval::WHOLE }; OFFERS_MAX / 128 + 1];
     let mut bits = BitWriter::default();
     bits.put_bit(false);
@@ -214,10 +214,10 @@ fn snapshot(store: &[TreeEntry]) -> TreeSnapshot {
     TreeSnapshot::without_cutoff(leaf_index(store))
 }
 
-/// What both sides found, and how it ended for the initiator.
+/// The differences that each side found, and the initiator's result.
 type RunResult = ([Vec<u128>; 2], MerkleDiffResult);
 
-/// Lets two sides with these limits exchange.
+/// Runs an exchange in which both sides use `limits`.
 fn run(
     stores: [&[TreeEntry]; 2],
     snapshots: [TreeSnapshot; 2],
@@ -281,7 +281,8 @@ fn run_with(
 proptest! {
     #![proptest_config(ProptestConfig { rng_seed: RngSeed::Fixed(1), failure_persistence: None, ..ProptestConfig::with_cases(64) })]
 
-    /// Whatever limit cuts an exchange short, on whichever side, its cursor leads on to the rest.
+    /// Whichever limit ends an exchange early, on either side, resuming from its cursor finds the remaining
+    /// differences.
     #[test]
     fn a_cursor_never_skips_a_difference(
         keys in proptest::collection::btree_map(any::<u128>().prop_map(|bits| bits >> (bits % 90)), 0u8..24, 0..600),
@@ -290,7 +291,7 @@ proptest! {
         turn_leaves in 1usize..20,
         equal_kinds in 0u8..20,
     ) {
-        // Of each key one side may hold nothing, or the other, or both something else.
+        // Each key is equal on both sides, missing on one side, or different on the two sides.
         let store = |side: u8| -> Vec<TreeEntry> {
             let record = |kind: u8| match kind {
                 _ if kind < equal_kinds => Some(0),
@@ -326,13 +327,13 @@ proptest! {
         for (side, found) in found.iter().enumerate() {
             let missed: Vec<_> = only(side).difference(found).copied().collect();
             prop_assert!(missed.is_empty(), "{:?}", missed);
-            // Short hashes of two keys may be equal, and nobody can tell which of them differs.
+            // Two keys may have the same short hash, and then both are reported.
             let false_positives: Vec<_> = found.difference(&only(side)).copied().collect();
             prop_assert!(false_positives.len() <= 2, "{:?}", false_positives);
         }
     }
 
-    /// Claims that no honest side would make cost no more than the limits allow.
+    /// Offers that no honest peer would send cost no more than the limits allow.
     #[test]
     fn hostile_offers_are_bounded(
         empties in proptest::collection::vec(any::<bool>(), 1..64),
@@ -346,7 +347,7 @@ proptest! {
         let limits = ExchangeLimits { differences, turn_bytes: 2_000, turn_leaves };
         side.params.limits = limits;
 
-        // The whole is cut into 64 cells, each of them empty or of any hash.
+        // Split the root into 64 cells, each either empty or with an arbitrary hash.
         let mut bits = BitWriter::default();
         bits.put_bit(false);
         bits.put_set(&[0], 1);
@@ -391,7 +392,7 @@ fn drifted_leaf_index_causes_no_panic() {
         (0..300).map(|key| TreeEntry { position: key << 119, entry_hash: EntryHash(key) }).collect();
     let accurate = leaf_index(&store);
     let mut drifted = accurate.clone();
-    // Taken away twice: counts wrap below zero, and leaves ask for scans that do not come.
+    // Remove entries twice, so that counts wrap below zero, and ignore the resulting scan requests.
     let removals = store[100..200].iter().flat_map(|entry| [entry, entry]);
     let scan_requests =
         removals.filter_map(|entry| drifted.apply(entry.position, Some(entry.entry_hash), None)).count();

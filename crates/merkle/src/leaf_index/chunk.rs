@@ -1,4 +1,4 @@
-//! Owns a run of neighbouring leaves, shared between the clones of a directory; refuses to know how leaves are cut.
+//! A chunk: a run of adjacent leaves, shared copy-on-write between the clones of a leaf index.
 
 use std::sync::Arc;
 
@@ -7,26 +7,28 @@ use super::search::strided_search;
 use crate::digest::Digest;
 use crate::interval::PrefixInterval;
 
-/// Most leaves in one chunk: what a write to a shared chunk copies, and a search in it goes through.
+/// The maximum number of leaves in a chunk. It bounds the cost of copying a shared chunk on write, and of
+/// searching one.
 const CHUNK_LEAVES_MAX: usize = 32;
-/// Leaves in a newly packed chunk, so that the next cuts find room.
+/// The number of leaves in a newly packed chunk, which leaves space for later splits.
 const CHUNK_LEAVES_PACKED: usize = CHUNK_LEAVES_MAX * 3 / 4;
-/// A chunk with fewer leaves is packed anew together with a neighbour.
+/// A chunk with fewer leaves is repacked together with a neighbour.
 const CHUNK_LEAVES_MIN: usize = CHUNK_LEAVES_MAX / 4;
 
-/// Neighbouring leaves in the order of positions.
+/// Adjacent leaves in position order.
 #[derive(Clone, Debug)]
 pub(super) struct LeafChunk(Arc<[PackedLeaf]>);
 
 impl LeafChunk {
-    /// Packs leaves into chunks of good and even size.
+    /// Packs leaves into evenly sized chunks of at most `CHUNK_LEAVES_PACKED` leaves.
     pub(super) fn pack(leaves: &[PackedLeaf]) -> impl Iterator<Item = Self> + '_ {
         let chunks = leaves.len().div_ceil(CHUNK_LEAVES_PACKED).max(1);
         let size = leaves.len().div_ceil(chunks).max(1);
         leaves.chunks(size).map(|leaves| Self(leaves.into()))
     }
 
-    /// Adds to a leaf, which then has changed; the leaf, if it is now over its limit.
+    /// Adds `delta` to a leaf's digest and flags the leaf as changed. Returns its interval if it is now
+    /// overfull.
     pub(super) fn add(&mut self, index: usize, delta: Digest) -> Option<PrefixInterval> {
         let leaf = &mut Arc::make_mut(&mut self.0)[index];
         leaf.add(delta);
@@ -37,7 +39,7 @@ impl LeafChunk {
         Arc::make_mut(&mut self.0)[index].flags = flags;
     }
 
-    /// Puts any number of leaves in the place of one.
+    /// Replaces one leaf with any number of leaves.
     pub(super) fn replace(&mut self, index: usize, replacement: &[PackedLeaf]) {
         self.0 = [&self.0[..index], replacement, &self.0[index + 1..]].concat().into();
     }
@@ -50,13 +52,13 @@ impl LeafChunk {
         self.0.iter().map(PackedLeaf::digest).sum()
     }
 
-    /// The leaf that covers a position at or after the first.
+    /// Returns the index of the leaf that contains `position`, which must not precede the chunk.
     pub(super) fn index_of(&self, position: u128) -> usize {
         strided_search(&self.0, PackedLeaf::first, position)
     }
 
-    /// The lowest position of the chunk. A chunk emptied for a moment sorts last and is packed away before it is
-    /// searched.
+    /// Returns the lowest position of the chunk. A temporarily empty chunk sorts last, and is repacked before
+    /// any search.
     pub(super) fn first(&self) -> u128 {
         self.0.first().map_or(u128::MAX, PackedLeaf::first)
     }
@@ -69,7 +71,7 @@ impl LeafChunk {
         !self.is_short() && self.0.len() <= CHUNK_LEAVES_MAX
     }
 
-    /// Bytes of memory behind the pointer, the allocator's own aside.
+    /// Returns the size of the heap allocation in bytes, excluding allocator overhead.
     pub(super) fn bytes(&self) -> usize {
         let counters = 2 * size_of::<usize>();
         counters + size_of_val(&*self.0)

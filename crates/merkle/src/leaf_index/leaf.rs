@@ -1,22 +1,22 @@
-//! Owns how a leaf lies in memory, and what its tree's owner notes about it; refuses to know its neighbours.
+//! The compact in-memory representation of a leaf, and its checkpoint flags.
 
 use super::search::halves;
 use crate::digest::Digest;
 use crate::entries::{LEAF_KEYS_MAX, MerkleLeaf};
 use crate::interval::{POSITION_BITS, PrefixInterval};
 
-/// What a tree's owner notes of a leaf beside its sum.
+/// The checkpoint and recovery state of a leaf.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(crate) struct LeafFlags(u8);
 
 impl LeafFlags {
-    /// It is not what was last saved of it.
+    /// The leaf has changed since it was last checkpointed.
     pub(crate) const CHANGED: Self = Self(1);
-    /// A mark that covers all of it was given out since it was last saved.
+    /// A dirty mark that covers the whole leaf has been issued since the last checkpoint.
     pub(crate) const MARKED: Self = Self(2);
-    /// Its sum is what was saved before a crash, and may be wrong: it is to be scanned.
+    /// The digest was restored after a crash and may be wrong, so the leaf must be scanned.
     pub(crate) const DIRTY: Self = Self(4);
-    /// A leaf was saved under its first position.
+    /// A checkpoint contains a leaf under this leaf's first position.
     pub(crate) const CHECKPOINTED: Self = Self(8);
 
     pub(crate) const fn has(self, flags: Self) -> bool {
@@ -37,20 +37,20 @@ impl LeafFlags {
         Self(self.0 & !flags.0)
     }
 
-    /// Of a leaf that two others became: it has changed, is marked if both are, doubted if one is, and saved if the lower
-    /// one is.
+    /// Returns the flags of a leaf joined from two siblings. It is changed, marked if both are, dirty if
+    /// either is, and checkpointed if the lower one is.
     const fn joined(self, upper: Self) -> Self {
         let (both, any) = (self.0 & upper.0, self.0 | upper.0);
         Self(both & Self::MARKED.0 | any & Self::DIRTY.0 | self.0 & Self::CHECKPOINTED.0).with(Self::CHANGED)
     }
 }
 
-/// A leaf as it is kept, in 40 bytes; a [`MerkleLeaf`] takes 64, for the alignment of its numbers.
+/// A leaf packed into 40 bytes. A [`MerkleLeaf`] takes 64 because of the alignment of its `u128` fields.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct PackedLeaf {
     first: [u64; 2],
     sum: [u64; 2],
-    /// Signed: what was taken away too often widens to the count that [`Digest`] makes of it.
+    /// Signed, so that a count that has wrapped below zero sign-extends to the same value as in a [`Digest`].
     count: i32,
     depth: u8,
     pub(super) flags: LeafFlags,
@@ -79,20 +79,20 @@ impl PackedLeaf {
         MerkleLeaf { interval: self.interval(), digest: self.digest() }
     }
 
-    /// Adds to the leaf, which then has changed.
+    /// Adds `delta` to the digest, and flags the leaf as changed.
     pub(super) fn add(&mut self, delta: Digest) {
         self.flags = self.flags.with(LeafFlags::CHANGED);
         self.sum = halves(from_halves(self.sum).wrapping_add(delta.sum));
         self.count = self.count.wrapping_add(narrow(delta.count));
     }
 
-    /// Whether the leaf holds more than it should and could be cut. A single position cannot, so a leaf of one may
-    /// grow without end: that bounds what keys with colliding positions can cause.
+    /// Returns true if the leaf has too many keys and can be split. A leaf of a single position cannot be
+    /// split, and may grow without limit, which bounds the work that keys with colliding positions can cause.
     pub(super) fn is_overfull(&self) -> bool {
         i64::from(self.count).cast_unsigned() > LEAF_KEYS_MAX && self.depth < POSITION_BITS
     }
 
-    /// This lower half and the upper one as one leaf.
+    /// Joins this leaf and its upper sibling into one leaf.
     pub(super) fn joined(&self, upper: &Self, interval: PrefixInterval) -> Self {
         let digest = [self.digest(), upper.digest()].into_iter().sum();
         Self::new(MerkleLeaf { interval, digest }, self.flags.joined(upper.flags))
@@ -103,7 +103,7 @@ const fn from_halves([high, low]: [u64; 2]) -> u128 {
     (high as u128) << 64 | low as u128
 }
 
-/// The low bits of a count; one leaf never has more than they can say.
+/// Returns the low 32 bits of a count, which suffice for any one leaf.
 const fn narrow(count: u64) -> i32 {
     let [a, b, c, d, ..] = count.to_le_bytes();
     i32::from_le_bytes([a, b, c, d])

@@ -1,12 +1,13 @@
-//! Owns the search for the interval around a position; refuses to know what is searched.
+//! Searches for the interval that contains a position, in a sorted list of intervals.
 
 use std::hint::select_unpredictable;
 
-/// How far from where it should be a position is looked for, before all is looked through.
+/// The distance around the interpolated index that is searched before falling back to the full list.
 const WINDOW: usize = 8;
 
-/// Of a few intervals in order, the last that begins at or below `position`, or the first of all. Each of the two steps
-/// looks at several at once: what a search waits for is memory, and these it waits for together.
+/// Searches a short sorted list. Returns the index of the last interval that starts at or below `position`,
+/// or 0 if there is none. Each of the two passes reads several intervals independently, so that their memory
+/// latencies overlap.
 pub(super) fn strided_search<T>(intervals: &[T], first: impl Fn(&T) -> u128, position: u128) -> usize {
     const STRIDE: usize = 6;
     let is_below = |interval: &&T| first(interval) <= position;
@@ -14,8 +15,9 @@ pub(super) fn strided_search<T>(intervals: &[T], first: impl Fn(&T) -> u128, pos
     from + intervals[from..].iter().take(STRIDE).skip(1).filter(is_below).count()
 }
 
-/// The same among many intervals, each told by its first position, that are mostly of even size. If they were, it would be
-/// at `fraction` of them, in 2^64ths: there it is looked for first.
+/// Returns the index of the last interval that starts at or below `position`, among many intervals of mostly
+/// equal size. `firsts` holds their first positions. The search starts at the interpolated index, the
+/// fraction `fraction` / 2^64 of the list.
 pub(super) fn interpolation_search(firsts: &[u128], fraction: u64, position: u128) -> usize {
     let [guess, _] = halves(u128::from(fraction) * firsts.len() as u128);
     let guess = usize::try_from(guess).unwrap_or(firsts.len());
@@ -26,18 +28,20 @@ pub(super) fn interpolation_search(firsts: &[u128], fraction: u64, position: u12
     from + binary_search(&firsts[from..to], position)
 }
 
-/// The upper and the lower half of a number.
+/// Returns the high and low 64 bits of a number.
 pub(super) fn halves(number: u128) -> [u64; 2] {
     let [a, b, c, d, e, f, g, h, i, j, k, l, m, n, o, p] = number.to_be_bytes();
     [u64::from_be_bytes([a, b, c, d, e, f, g, h]), u64::from_be_bytes([i, j, k, l, m, n, o, p])]
 }
 
-/// The same among intervals of any size.
+/// Returns the index of the last interval that starts at or below `position`, or 0, by branchless binary
+/// search.
 fn binary_search(firsts: &[u128], position: u128) -> usize {
     let (mut index, mut rest) = (0, firsts.len());
     while rest > 1 {
         let half = rest / 2;
-        // A branch would be foretold wrongly every other time. Compared as one number, that is what becomes of it.
+        // A branch would be mispredicted half of the time. A single `u128` comparison compiles to a branch,
+        // so compare the halves.
         let ([high, low], [high_sought, low_sought]) = (halves(firsts[index + half]), halves(position));
         let is_below = (high < high_sought) | ((high == high_sought) & (low <= low_sought));
         index = select_unpredictable(is_below, index + half, index);

@@ -1,8 +1,9 @@
-//! Owns cutting a directory in two at any position and putting two together; refuses to read more than one leaf for it.
+//! Splitting a leaf index at any token, and joining two indexes. Each operation needs a scan of at most one
+//! leaf.
 //!
-//! Both parts of a cut directory are about the whole interval still: one holds nothing from the token on, the other
-//! nothing below it. So they compare with any other directory of that interval, and a replica that is to be compared
-//! in a part of it only cuts that part out of a clone.
+//! Both parts of a split index still cover the full interval: one has no keys from the token on, and the
+//! other has none below it. Each part can therefore be compared with any other index of that interval. To
+//! compare only a subrange, a replica splits that range off a clone.
 
 use std::ops::RangeInclusive;
 
@@ -11,39 +12,41 @@ use crate::digest::Digest;
 use crate::entries::{InvalidScanError, MerkleLeaf, TreeEntry, ValidatedEntries, build_leaves};
 use crate::interval::PrefixInterval;
 
-/// Two directories could not be put together. Both are lost; they are clones, or built again from a scan.
+/// An error from joining two leaf indexes. The lower index has been consumed, so join a clone, or rebuild it
+/// from a scan.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, thiserror::Error)]
 pub enum LeafIndexJoinError {
-    /// They are about different intervals.
+    /// The indexes cover different intervals.
     #[error("{0:?} is another interval than {1:?}")]
     Interval(PrefixInterval, PrefixInterval),
-    /// A leaf of the lower one reaches beyond the token, or one of the upper one below it, that is not the leaf around
-    /// it: the keys of the two do not lie apart.
+    /// The key ranges overlap: the lower index has a non-empty leaf entirely at or above the token, or the
+    /// upper index has one entirely below it.
     #[error("there are keys on the wrong side of {0:#034x}")]
     Overlapping(u128),
-    /// The scan was wrong in itself.
+    /// The scan was invalid.
     #[error(transparent)]
     Entries(#[from] InvalidScanError),
 }
 
 impl LeafIndex {
-    /// What has to be scanned before this directory can be cut at `token`: the leaf around it; `None` if the token lies
-    /// between leaves, or nothing lies around it.
+    /// Returns the leaf that must be scanned before this index can be split at `token`. Returns `None` if the
+    /// token is on a leaf boundary, in an empty leaf, or outside the index.
     #[must_use]
     pub fn scan_to_split(&self, token: u128) -> Option<PrefixInterval> {
         let leaf = self.leaf_at(token)?;
         (leaf.interval.first() != token && !leaf.digest.is_empty()).then_some(leaf.interval)
     }
 
-    /// Cuts the directory at `token`: the keys below it stay, those from it on are the result's. `scanned` is everything
-    /// the store holds in [`scan_to_split`](Self::scan_to_split), in the order of positions; it is believed over the
-    /// leaf's sum.
+    /// Splits the index at `token`, keeping the keys below it and returning an index of the other keys.
+    /// `scanned` must be all of the store's entries in [`scan_to_split`](Self::scan_to_split), in position
+    /// order. The scan overrides the leaf's digest.
     ///
     /// # Errors
-    /// If the entries cannot be such a scan. Nothing has changed.
+    /// Fails if the entries are out of order or outside the leaf that contains the token. The index is
+    /// unchanged.
     ///
     /// # Panics
-    /// If `token` is outside the directory's interval.
+    /// Panics if `token` is outside the interval.
     pub fn split_off(&mut self, token: u128, scanned: &[TreeEntry]) -> Result<Self, InvalidScanError> {
         let leaf = self.leaf_at(token).expect("the token lies within");
         let middle = leaf.interval;
@@ -59,7 +62,7 @@ impl LeafIndex {
             lower.extend(build_leaves(middle, below.iter().copied())?);
             upper.extend(build_leaves(middle, above.iter().copied())?);
         } else {
-            // All of it lies on one side.
+            // The leaf is empty or starts at the token, so it needs no split.
             lower.push(MerkleLeaf { interval: middle, digest: Digest::EMPTY });
             upper.push(leaf);
         }
@@ -70,8 +73,9 @@ impl LeafIndex {
         Ok(upper)
     }
 
-    /// What has to be scanned before this directory, of keys below `token`, can be joined to `upper`, of keys from it on:
-    /// the positions of one leaf of one of them; `None` if they are cut alike there, as they are after a split.
+    /// Returns the positions that must be scanned before this index, with keys below `token`, can be joined
+    /// with `upper`, with keys from `token` on. The range lies within one leaf of one index. Returns `None`
+    /// if no scan is needed, as after a split.
     #[must_use]
     pub fn scan_to_join(&self, token: u128, upper: &Self) -> Option<RangeInclusive<u128>> {
         let (lower_last, upper_first) = (self.last_nonempty()?, upper.first_nonempty()?);
@@ -84,11 +88,11 @@ impl LeafIndex {
         }
     }
 
-    /// Takes in the directory of the keys from `token` on, this one being that of keys below. `scanned` is everything the
-    /// two stores hold in [`scan_to_join`](Self::scan_to_join), in the order of positions.
+    /// Joins this index, with keys below `token`, and `upper`, with keys from `token` on. `scanned` must be
+    /// all entries of both stores in [`scan_to_join`](Self::scan_to_join), in position order.
     ///
     /// # Errors
-    /// If the two cannot be joined.
+    /// Fails if the intervals differ, the key ranges overlap, or the scan is invalid.
     pub fn join(self, token: u128, upper: &Self, scanned: &[TreeEntry]) -> Result<Self, LeafIndexJoinError> {
         if self.interval != upper.interval {
             return Err(LeafIndexJoinError::Interval(self.interval, upper.interval));
@@ -102,7 +106,8 @@ impl LeafIndex {
         let below = |first: u128| self.leaves().take_while(move |leaf| leaf.interval.last() < first);
         let above = |last: u128| upper.leaves().skip_while(move |leaf| leaf.interval.first() <= last);
         let mut leaves: Vec<MerkleLeaf>;
-        // The coarser of the two leaves at the border gives way to the other side's, which its keys are added to.
+        // The coarser of the two boundary leaves is replaced by the other side's finer leaves, and its keys
+        // are added to them.
         let coarser = if lower_last.interval.covers(&upper_first.interval) {
             lower_last.interval
         } else {
@@ -147,7 +152,7 @@ impl LeafIndex {
     }
 }
 
-/// Adds each entry to the leaf around it.
+/// Adds each entry to the leaf that contains its position.
 fn add_entries(
     leaves: &mut [MerkleLeaf],
     seam: PrefixInterval,
@@ -162,7 +167,7 @@ fn add_entries(
     Ok(())
 }
 
-/// Empty leaves that tile all positions from `from` up to `to`; none unless both are there.
+/// Returns empty leaves that tile `from..=to`, or no leaves if either bound is `None`.
 fn empty_leaves(from: Option<u128>, to: Option<u128>) -> impl Iterator<Item = MerkleLeaf> {
     let gap = from.zip(to).into_iter();
     gap.flat_map(|(from, to)| PrefixInterval::tile(from, to))

@@ -1,4 +1,4 @@
-//! A directory against the plain set it stands for.
+//! Tests of the leaf index against a plain map of the same keys.
 
 use std::collections::BTreeMap;
 
@@ -10,17 +10,17 @@ use crate::digest::{Digest, EntryHash};
 use crate::entries::{InvalidScanError, LEAF_KEYS_MAX, TreeEntry};
 use crate::interval::PrefixInterval;
 
-/// The store: keys by position and a number of their own.
+/// A model store: entry hashes by position and key number.
 pub(crate) type ModelStore = BTreeMap<(u128, u16), EntryHash>;
 
 /// A run of writes.
 #[derive(Clone, Debug)]
 enum WriteRun {
-    /// New keys, spread over the positions that share their first `depth` bits with one place.
+    /// Inserts keys at positions that share their first `depth` bits with a fixed position.
     Insert { keys: u16, depth: u8, seed: u128 },
-    /// Other records for keys that are there.
+    /// Overwrites existing keys.
     Update { from: Index, keys: usize, seed: u128 },
-    /// Neighbouring keys are deleted.
+    /// Deletes adjacent keys.
     Remove { from: Index, keys: usize },
 }
 
@@ -34,7 +34,7 @@ fn writes() -> impl Strategy<Value = WriteRun> {
     ]
 }
 
-/// Bits without a pattern.
+/// Returns pseudorandom bits derived from `seed` and `number`.
 pub(crate) fn scatter(seed: u128, number: u16) -> u128 {
     let mixed = seed.wrapping_add(number.into()).wrapping_mul(0x9E37_79B9_7F4A_7C15_F39C_C060_5CED_C835);
     (mixed ^ (mixed >> 61)).wrapping_mul(0xD6E8_FEB8_6659_FD93_A5A3_5625_3C6E_4D31)
@@ -48,7 +48,7 @@ pub(crate) fn scan(store: &ModelStore, interval: PrefixInterval) -> Vec<TreeEntr
         .collect()
 }
 
-/// Writes one key, and refines if asked to.
+/// Writes one key, and refines its leaf if the leaf is overfull.
 fn put(leaf_index: &mut LeafIndex, store: &mut ModelStore, at: (u128, u16), new: Option<EntryHash>) {
     let old = match new {
         Some(new) => store.insert(at, new),
@@ -59,7 +59,7 @@ fn put(leaf_index: &mut LeafIndex, store: &mut ModelStore, at: (u128, u16), new:
     }
 }
 
-/// What must hold of a directory at any time.
+/// Asserts the invariants of a leaf index, and that it matches `store`.
 pub(crate) fn assert_matches_store(leaf_index: &LeafIndex, store: &ModelStore) {
     let rebuilt = LeafIndex::from_entries(leaf_index.interval(), scan(store, leaf_index.interval())).unwrap();
     assert_eq!(leaf_index.total(), rebuilt.total());
@@ -182,7 +182,8 @@ fn scan_overrides_a_drifted_digest() {
     );
     assert_eq!(leaf_index.refine(PrefixInterval::WHOLE, &[entry(2, 21)]), Ok(RefineOutcome::Drifted));
     assert_eq!(leaf_index.total(), Digest { count: 1, sum: 21 });
-    // A record nobody counted is taken away: the count wraps, the leaf asks to be scanned, and the scan mends it.
+    // Removing records that were never added wraps the count. The leaf then requests a scan, which corrects
+    // it.
     assert_eq!(leaf_index.apply(3, Some(EntryHash(1)), None), None);
     assert_eq!(leaf_index.apply(3, Some(EntryHash(1)), None), Some(PrefixInterval::WHOLE));
     assert_eq!(leaf_index.refine(PrefixInterval::WHOLE, &[]), Ok(RefineOutcome::Drifted));
@@ -212,7 +213,7 @@ fn invalid_scan_changes_nothing() {
     assert!(LeafIndex::from_entries(half, [entry(5, 1)]).is_err());
 }
 
-/// The keys of a store on one side of a token.
+/// Returns the part of a store within a range of positions.
 fn part(store: &ModelStore, range: std::ops::Range<u128>) -> ModelStore {
     store.range((range.start, 0)..(range.end, 0)).map(|(at, entry_hash)| (*at, *entry_hash)).collect()
 }
@@ -235,7 +236,7 @@ proptest! {
             put(&mut leaf_index, &mut store, (position_of(seed, key), key), Some(EntryHash(scatter(!seed, key))));
         }
         for (token, index, kind) in tokens {
-            // Far from all keys, at one of them, or at a leaf's beginning.
+            // Choose a token that is arbitrary, at a key, or at the start of a leaf.
             let positions: Vec<u128> = match kind {
                 0 => vec![token],
                 1 => store.keys().map(|at| at.0).chain([token]).collect(),
@@ -249,7 +250,7 @@ proptest! {
             assert_matches_store(&leaf_index, &stores[0]);
             assert_matches_store(&upper, &stores[1]);
 
-            // Each part goes its own way.
+            // Write to both parts independently.
             for (number, keys, removes) in &writes {
                 for key in 0..*keys {
                     let position = position_of(*number, key);
@@ -264,7 +265,8 @@ proptest! {
             prop_assert!(around.len() as u64 <= LEAF_KEYS_MAX);
             leaf_index = leaf_index.join(token, &upper, &around).unwrap();
             prop_assert_eq!(leaf_index.total(), scan(&store, PrefixInterval::WHOLE).into_iter().map(|entry| entry.entry_hash).collect());
-            // Two leaves that were one may be over its limit together: the next write to it asks for a scan.
+            // The leaf at the boundary may be overfull after the join. The next write to it would request a
+            // scan.
             let overfull: Vec<_> = leaf_index.leaves().filter(|leaf| leaf.digest.count > LEAF_KEYS_MAX).map(|leaf| leaf.interval).collect();
             prop_assert!(overfull.len() <= 1);
             for leaf in overfull {

@@ -1,9 +1,10 @@
-//! Owns what of a tree outlives a crash, and the putting together of it; refuses to write or read it: the host does.
+//! Checkpoints of a Merkle tree, and recovery from them after a crash. The driver does the reading and
+//! writing.
 //!
-//! Saved are the leaves as they were at the last checkpoint, and a mark for every leaf written to since. A mark is
-//! an interval; it is in the batch of the first write to its leaf, so no write is durable without one. A saved leaf that
-//! a mark touches may have any sum, and is scanned. Marks may have been given out for leaves of other shapes than those
-//! saved: it is overlap that counts.
+//! The persistent state is the leaves as of the last checkpoint, plus a dirty mark for every leaf written
+//! since. A mark is an interval. It is stored in the batch of the first write to its leaf, so no write is
+//! durable without a mark. A checkpointed leaf that overlaps a mark may have a stale digest, and must be
+//! scanned. Overlap is the test, because leaves may have been split or joined since the checkpoint.
 
 use std::collections::BTreeSet;
 
@@ -12,27 +13,29 @@ use crate::entries::MerkleLeaf;
 use crate::interval::PrefixInterval;
 use crate::leaf_index::{LeafFlags, LeafIndex};
 
-/// What to write in one batch, so that a crash from then on costs a scan of no more than what was written since.
+/// The changes to persist in one batch, so that recovery from a later crash scans only the leaves written
+/// since.
 #[derive(Clone, PartialEq, Eq, Default, Debug)]
 pub struct TreeCheckpoint {
-    /// Leaves to save, each under its first position, in place of what is saved there.
+    /// The leaves to store, each keyed by its first position and replacing any leaf stored there.
     pub leaves: Vec<MerkleLeaf>,
-    /// First positions of saved leaves that are no more.
+    /// The first positions of stored leaves to delete.
     pub removed: Vec<u128>,
-    /// Marks to delete.
+    /// The dirty marks to delete.
     pub marks: Vec<PrefixInterval>,
 }
 
 impl TreeCheckpoint {
-    /// Whether there is nothing to write.
+    /// Returns true if there is nothing to write.
     #[must_use]
     pub const fn is_empty(&self) -> bool {
         self.leaves.is_empty() && self.removed.is_empty() && self.marks.is_empty()
     }
 }
 
-/// A directory of saved leaves in the order of positions, and of the marks with them. What is missing, overlaps or is
-/// touched by a mark is doubted. Beside it, first positions of leaves that cannot be true.
+/// Builds a leaf index from checkpointed leaves, in position order, and dirty marks. Gaps, conflicting leaves
+/// and leaves that overlap a mark become dirty. Also returns the first positions of the invalid leaves that
+/// were dropped.
 pub(super) fn restore(
     interval: PrefixInterval,
     checkpointed: impl IntoIterator<Item = MerkleLeaf>,
@@ -53,7 +56,7 @@ pub(super) fn restore(
     (LeafIndex::from_checkpoint(interval, leaves.into_iter()), invalid)
 }
 
-/// Fills what no leaf covers with doubted ones, and leaves out what does not lie beside the others.
+/// Fills gaps with dirty leaves, and drops leaves that overlap an earlier leaf or lie outside `interval`.
 fn tiled(
     interval: PrefixInterval,
     checkpointed: impl IntoIterator<Item = MerkleLeaf>,
@@ -68,7 +71,7 @@ fn tiled(
     for leaf in checkpointed {
         let first = leaf.interval.first();
         let Some(from) = next.filter(|from| *from <= first && interval.covers(&leaf.interval)) else {
-            // Leaves of two shapes are there at once, and the one that came first may not be the true one.
+            // The checkpoint has conflicting leaves, and the earlier ones may be the wrong ones.
             leaves.iter_mut().for_each(|(_, flags)| *flags = flags.with(LeafFlags::DIRTY));
             invalid.insert(first);
             continue;
@@ -85,10 +88,10 @@ fn tiled(
     (leaves, invalid)
 }
 
-/// The marks that no other covers: apart from each other, in order.
+/// Returns the marks that no other mark covers. They are disjoint and sorted.
 fn outermost(marks: impl IntoIterator<Item = PrefixInterval>) -> Vec<PrefixInterval> {
     let mut marks: Vec<_> = marks.into_iter().collect();
-    // Of those that begin together, the largest comes first.
+    // Among marks with the same first position, the largest sorts first.
     marks.sort_unstable();
     marks.dedup_by(|mark, outer| outer.covers(mark));
     marks

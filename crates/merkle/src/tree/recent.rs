@@ -1,12 +1,13 @@
-//! Owns what became of keys lately: enough to say what each held at an earlier cut. Refuses to know what is older: that
-//! is in the directory alone.
+//! Recent versions: enough history of recently written keys to compute their entry hashes as of an earlier
+//! cutoff. Older state exists only in the leaf index.
 //!
-//! A key with young versions has a *line*: the element it had before them, and one version for each cut that passed
-//! since, the latest of its time. The last of them is what the directory counts. Comparing at a cut, a line takes that
-//! out of the directory's sums and puts in the last version before the cut.
+//! Each recently written key has a *history*: its entry hash before the recent writes, and its latest version
+//! in each cutoff period since. The leaf index counts the newest version. To compare at a cutoff, that
+//! version is subtracted from the digests, and the last version before the cutoff is added.
 //!
-//! Writes are entered into their lines many at a time, in the order of positions, or when somebody asks. One by one each would
-//! wait for memory several times, as keys are written all over.
+//! Writes are buffered, and applied to the histories in position order when the buffer is full or a query
+//! needs them. Written keys are scattered, so applying writes one by one would cost several cache misses
+//! each.
 
 use std::cell::{RefCell, RefMut};
 use std::collections::BTreeMap;
@@ -16,38 +17,41 @@ use crate::cutoff::{CUTOFF_PERIOD_MS, Cutoff, round_down_to_cutoff};
 use crate::digest::EntryHash;
 use crate::interval::PrefixInterval;
 
-/// Versions kept of one key, at most; beyond them the oldest is forgotten. Only stamps far in the future lead there.
+/// The maximum number of superseded versions retained per key; the oldest is discarded first. Only timestamps
+/// far in the future reach this limit.
 pub(super) const VERSIONS_MAX: usize = 16;
-/// Keys with young versions, at most; beyond them a young version counts at once, and may show as a difference.
+/// The maximum number of keys with a history. Beyond it, a new version is included at every cutoff, and may
+/// appear as a difference.
 const HISTORIES_MAX: usize = 1 << 18;
-/// Writes that wait to be entered, at most: the more lines there are, the more of them.
+/// The bounds on the write buffer's size. Within them, the limit is the number of histories.
 const BUFFERED_WRITES_MAX: RangeInclusive<usize> = 16..=512;
 
-/// What a line is found by.
+/// The map key of a history.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 #[repr(Rust, packed(4))]
 struct HistoryKey {
     position: u128,
-    /// Tells the lines of keys with colliding positions apart.
+    /// Distinguishes the histories of keys with colliding positions.
     number: u32,
 }
 
-/// An element or none, and when that was written.
+/// A write time in milliseconds, and the entry hash written, or `None` for a removal.
 type TimedHash = (u64, Option<EntryHash>);
 
 #[derive(Debug)]
 pub(super) struct RecentVersions {
     table: RefCell<HistoryTable>,
-    /// Versions below are no longer told apart; without a floor, none are.
+    /// The oldest cutoff that can be queried. Earlier versions are not distinguished; without a horizon, no
+    /// versions are retained.
     horizon: Option<Cutoff>,
-    /// No version has a later stamp.
+    /// The highest timestamp of any write.
     latest_ms: u64,
 }
 
 #[derive(Debug)]
 struct HistoryTable {
     histories: BTreeMap<HistoryKey, KeyHistory>,
-    /// What is not entered yet, in the order in which it happened.
+    /// The writes not yet applied to the histories, in order of arrival.
     writes: Vec<BufferedWrite>,
     last_number: u32,
 }
@@ -60,16 +64,18 @@ struct BufferedWrite {
     timestamp_ms: u64,
 }
 
-/// There is one for each key that was written in the last half minute, so its size counts.
+/// The recent versions of one key. Every key written in the last half minute has a history, so its size
+/// matters.
 #[derive(Debug)]
 struct KeyHistory {
-    /// What the key held before its young versions.
+    /// The key's entry hash before its recent versions.
     base: Option<EntryHash>,
-    /// Superseded versions, by rising stamp, none of the same time between cuts as another or as the last.
+    /// Superseded versions in timestamp order, at most one per cutoff period, and none in the period of the
+    /// current version.
     earlier: Box<[TimedHash]>,
-    /// What the key holds now: by that its line is found.
+    /// The key's current entry hash, which identifies its history among those at the same position.
     current: Option<EntryHash>,
-    /// When that was written.
+    /// The timestamp of the current version.
     timestamp_ms: u64,
 }
 
@@ -79,7 +85,7 @@ impl RecentVersions {
         Self { table: RefCell::new(table), horizon: None, latest_ms: 0 }
     }
 
-    /// Notes that a key's element became `new`, by a version written at `timestamp_ms`.
+    /// Records that a version written at `timestamp_ms` changed a key's entry hash from `old` to `new`.
     pub(super) fn apply(
         &mut self,
         position: u128,
@@ -97,7 +103,8 @@ impl RecentVersions {
         self.latest_ms = self.latest_ms.max(timestamp_ms);
     }
 
-    /// Notes a version that arrived late: the key holds, and keeps, `current`, which has a later one.
+    /// Records a version that arrived late. The key keeps its entry hash `current`, which includes a newer
+    /// version.
     pub(super) fn record_superseded(
         &mut self,
         position: u128,
@@ -115,7 +122,8 @@ impl RecentVersions {
         }
     }
 
-    /// Forgets what no comparison at `horizon` or a later cut asks for. What was forgotten at a higher floor counts at once.
+    /// Sets the horizon, and discards versions that no cutoff from `horizon` on needs. Writes whose history a
+    /// higher horizon discarded stay included at every cutoff.
     pub(super) fn set_horizon(&mut self, horizon: Cutoff) {
         if self.horizon != Some(horizon) {
             self.histories().retain(|_, history| !history.prune(horizon));
@@ -124,8 +132,8 @@ impl RecentVersions {
         }
     }
 
-    /// Tells `each` by how much the sums at a cut differ from what they are now, line by line, in the order of positions: the position,
-    /// what to take out, and what to put in.
+    /// Calls `each` for every key in `interval` that was written at or after the cutoff, in position order.
+    /// The arguments are the position, the current entry hash, and the entry hash as of the cutoff.
     pub(super) fn for_each_change(
         &self,
         cutoff: Cutoff,
@@ -139,19 +147,19 @@ impl RecentVersions {
         }
     }
 
-    /// Whether a key at a position has versions that do not count at a cut.
+    /// Returns true if a key at `position` has a version that the cutoff does not include.
     pub(super) fn is_recent(&self, position: u128, cutoff: Cutoff) -> bool {
         self.histories()
             .range(key_range(position, position))
             .any(|(_, history)| !cutoff.includes(history.timestamp_ms))
     }
 
-    /// The last cut before what a key holds was written, or anything younger that it had held before, in milliseconds; 0 if it
-    /// counts at every cut.
+    /// Returns the highest timestamp in the key's history, rounded down to a cutoff period, or 0 if every
+    /// cutoff includes the key's record.
     pub(super) fn included_after_ms(&self, position: u128, current: Option<EntryHash>) -> u64 {
         let timestamp_ms = self.just_written(position, current).unwrap_or_else(|| {
             let histories = self.histories();
-            // Keys that hold nothing any more are not told apart.
+            // Removed keys at the same position cannot be distinguished.
             let matching = histories
                 .range(key_range(position, position))
                 .filter(|(_, history)| history.current == current);
@@ -160,7 +168,8 @@ impl RecentVersions {
         round_down_to_cutoff(timestamp_ms)
     }
 
-    /// The stamp of the last write if it is this key's, and no line need be looked at: it has one, and none is of a later time.
+    /// A fast path that avoids flushing the buffer. Returns the last write's timestamp if the write is to
+    /// this key, will get a history, and is in the latest cutoff period of any write.
     fn just_written(&self, position: u128, current: Option<EntryHash>) -> Option<u64> {
         let HistoryTable { histories, writes, .. } = &*self.table.borrow();
         let last = writes.last().filter(|write| (write.position, write.new) == (position, current))?;
@@ -170,7 +179,7 @@ impl RecentVersions {
             .then_some(last.timestamp_ms)
     }
 
-    /// Whether comparisons at a cut can still be told from others.
+    /// Returns true if the cutoff is not below the horizon.
     pub(super) fn can_rewind_to(&self, cutoff: Cutoff) -> bool {
         self.horizon.is_none_or(|horizon| horizon <= cutoff)
     }
@@ -185,13 +194,13 @@ impl RecentVersions {
         self.histories().len()
     }
 
-    /// How many superseded versions there are.
+    /// Returns the number of superseded versions retained.
     #[cfg(test)]
     pub(super) fn versions(&self) -> usize {
         self.histories().values().map(|history| history.earlier.len()).sum()
     }
 
-    /// The lines, with all writes in them.
+    /// Applies the buffered writes, and returns the histories.
     fn histories(&self) -> RefMut<'_, BTreeMap<HistoryKey, KeyHistory>> {
         let mut table = self.table.borrow_mut();
         table.apply_buffered(self.horizon);
@@ -230,7 +239,7 @@ fn find_history(
 }
 
 impl KeyHistory {
-    /// Notes that the key holds another version.
+    /// Records a new current version.
     fn advance(&mut self, new: Option<EntryHash>, timestamp_ms: u64) {
         let (old, superseded_ms) = (self.current, self.timestamp_ms);
         (self.current, self.timestamp_ms) = (new, timestamp_ms.max(superseded_ms));
@@ -239,7 +248,8 @@ impl KeyHistory {
         }
     }
 
-    /// Notes a superseded version. Of those between the same two cuts only the latest can ever be asked for.
+    /// Records a superseded version. Only the latest version of each cutoff period can be queried, so only
+    /// that one is kept.
     fn insert_superseded(&mut self, timestamp_ms: u64, entry_hash: Option<EntryHash>) {
         let period = |timestamp_ms: u64| timestamp_ms / CUTOFF_PERIOD_MS;
         if period(timestamp_ms) == period(self.timestamp_ms) {
@@ -258,20 +268,20 @@ impl KeyHistory {
         }
     }
 
-    /// Forgets so many of the oldest versions: the last of them stands for all.
+    /// Discards the `count` oldest versions. The last of them becomes the base.
     fn discard_oldest(&mut self, count: usize) {
         if let ([.., last], rest) = self.earlier.split_at(count) {
             (self.base, self.earlier) = (last.1, rest.into());
         }
     }
 
-    /// What the key held at a cut.
+    /// Returns the key's entry hash as of a cutoff that does not include the current version.
     fn at(&self, cutoff: Cutoff) -> Option<EntryHash> {
         let included = self.earlier.partition_point(|(timestamp_ms, _)| cutoff.includes(*timestamp_ms));
         included.checked_sub(1).map_or(self.base, |last| self.earlier[last].1)
     }
 
-    /// Forgets versions below the floor; true if nothing is left.
+    /// Discards versions below the horizon. Returns true if the history is no longer needed.
     fn prune(&mut self, horizon: Cutoff) -> bool {
         self.discard_oldest(
             self.earlier.partition_point(|(timestamp_ms, _)| horizon.includes(*timestamp_ms)),
@@ -280,7 +290,7 @@ impl KeyHistory {
     }
 }
 
-/// The lines of the keys from one position to another.
+/// Returns the range of history keys for the positions `first..=last`.
 const fn key_range(first: u128, last: u128) -> RangeInclusive<HistoryKey> {
     HistoryKey { position: first, number: 0 }..=HistoryKey { position: last, number: u32::MAX }
 }

@@ -1,4 +1,4 @@
-//! Trees against plain models of what they stand for: a store that crashes, versions that arrive in any order.
+//! Model-based tests of the Merkle tree: a store that crashes, and versions that arrive in any order.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -12,7 +12,7 @@ use crate::interval::PrefixInterval;
 use crate::leaf_index::RefineOutcome;
 use crate::leaf_index::tests::{ModelStore, assert_matches_store, scan, scatter};
 
-/// What becomes durable together.
+/// Changes that become durable atomically.
 #[derive(Clone, Default)]
 struct ModelBatch {
     record: Option<((u128, u16), Option<EntryHash>)>,
@@ -20,7 +20,7 @@ struct ModelBatch {
     checkpoint: TreeCheckpoint,
 }
 
-/// What a disk holds.
+/// The contents of a model disk.
 #[derive(Clone, Default)]
 struct ModelDisk {
     records: ModelStore,
@@ -41,13 +41,13 @@ impl ModelDisk {
     }
 }
 
-/// A replica that writes, saves and crashes.
+/// A replica that writes, checkpoints and crashes.
 struct CrashingReplica {
-    /// As readers see it: with every batch that was handed over.
+    /// The state that readers see, which includes every submitted batch.
     visible: ModelDisk,
-    /// As it would be after a crash that loses all it can.
+    /// The state after a crash that loses all unsynced batches.
     durable: ModelDisk,
-    /// Batches handed over and not durable yet.
+    /// Batches that are submitted but not yet durable.
     unsynced: Vec<ModelBatch>,
     tree: MerkleTree,
     random: u128,
@@ -80,7 +80,7 @@ impl CrashingReplica {
         }
     }
 
-    /// A run of writes to one region: new keys, other records, or removals, so that leaves are cut and joined.
+    /// Runs inserts, overwrites or deletes in one region, so that leaves are split and joined.
     fn write_some(&mut self) {
         let (kind, depth) = (self.below(3), self.below(3) * 40);
         let interval = self.tree.leaf_index().interval();
@@ -114,7 +114,8 @@ impl CrashingReplica {
         }
     }
 
-    /// Loses memory and some of what was not durable, and starts again. Returns how many leaves it doubts.
+    /// Loses the memory and some unsynced batches, then restores the tree. Returns the number of dirty
+    /// leaves.
     fn crash(&mut self) -> usize {
         let kept = self.below(self.unsynced.len() + 1);
         self.sync(kept);
@@ -151,7 +152,7 @@ impl CrashingReplica {
         dirty.len()
     }
 
-    /// Scans up to so many doubted leaves.
+    /// Scans up to `leaves` dirty leaves.
     fn recover(&mut self, leaves: usize) {
         for _ in 0..leaves {
             let Some(leaf) = self.tree.next_dirty_leaf() else { return };
@@ -251,17 +252,17 @@ fn no_bookkeeping_without_checkpoints_or_horizon() {
     assert_eq!(tree.recent_keys(), 0, "no cut was ever named");
 }
 
-/// A key's version: which key, when, and what.
+/// A version: its key, timestamp and entry hash.
 type TestVersion = (u16, u64, EntryHash);
 
-/// Takes versions in the order given, the latest stamp wins.
+/// A last-writer-wins replica that applies versions in the order given.
 struct LwwReplica {
     tree: MerkleTree,
     store: ModelStore,
     timestamps: BTreeMap<u16, u64>,
 }
 
-/// Keys share positions.
+/// Returns the store key of a key number. Every three keys share a position.
 fn at(key: u16) -> (u128, u16) {
     (scatter(9, key / 3), key)
 }
@@ -296,7 +297,7 @@ impl LwwReplica {
     }
 }
 
-/// What all keys held at a cut, once every version has arrived.
+/// Returns the expected store as of a cutoff, once every version has arrived.
 fn store_at(cutoff: Cutoff, versions: &[TestVersion]) -> ModelStore {
     let mut latest: BTreeMap<u16, (u64, EntryHash)> =
         (0..200).map(|key| (key, (0, EntryHash(scatter(4, key))))).collect();
@@ -345,7 +346,7 @@ proptest! {
         order in any::<u128>(),
     ) {
         let start = 1_000 * CUTOFF_PERIOD_MS;
-        // Coordinators give no two versions of a key the same stamp.
+        // Coordinators never give two versions of a key the same timestamp.
         let mut timestamps = BTreeSet::new();
         let versions: Vec<TestVersion> = writes
             .into_iter()
@@ -373,7 +374,7 @@ proptest! {
 }
 
 proptest! {
-    /// Whether or not the writes before were entered into their lines.
+    /// The result must not depend on whether earlier writes are still buffered.
     #[test]
     fn write_is_included_after_its_keys_highest_timestamp(
         writes in proptest::collection::vec((0u16..60, 0..3 * CUTOFF_PERIOD_MS), 0..200),
@@ -382,7 +383,8 @@ proptest! {
         let (mut tree, mut keys) = (MerkleTree::new(PrefixInterval::WHOLE), BTreeMap::new());
         tree.set_horizon(Cutoff::at(horizon, 0));
         for (number, (key, after)) in (0..).zip(writes) {
-            // Time goes on, and clocks differ by up to three cuts: at first some versions count at once.
+            // Time advances, and clocks differ by up to three cutoff periods, so some early versions are
+            // below the horizon.
             let timestamp_ms = horizon - CUTOFF_PERIOD_MS + 100 * number + after;
             let ((position, _), new) = (at(key), Some(EntryHash(number.into())));
             let (current, latest) = keys.entry(key).or_insert((None, 0));
@@ -418,7 +420,7 @@ fn deletes_and_inserts_are_rewound_to_the_cutoff() {
     assert_eq!(at(&tree, now, &[6]), [6]);
     assert_eq!(tree.total_at(old), Some([first].into_iter().collect()));
     assert_eq!(tree.total_at(now), Some([second].into_iter().collect()));
-    // Gone and back, within one time.
+    // Reinsert the key in the cutoff period in which it was deleted.
     assert_eq!(tree.apply(5, None, Some(first), start + 1), None);
     assert_eq!(tree.total_at(old), Some([first].into_iter().collect()));
     assert_eq!(tree.total_at(now), Some([first, second].into_iter().collect()));

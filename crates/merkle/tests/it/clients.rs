@@ -1,4 +1,4 @@
-//! What clients may do who choose their keys: nothing that hides a difference, or makes finding it dear.
+//! Tests with adversarial clients: chosen keys can neither hide a difference nor make finding it expensive.
 
 use std::collections::BTreeSet;
 
@@ -7,9 +7,9 @@ use chinwag_merkle::{Digest, PrefixInterval, RefineOutcome, TreeKey, entry_hash}
 use crate::pair::{PairOutcome, SplitMix, entry_hash_of, exchange};
 use crate::replica::MemoryReplica;
 
-/// Keys of everybody else.
+/// The number of keys written by honest clients.
 const HONEST: u64 = 20_000;
-/// Keys of the malicious client.
+/// The number of keys written by the malicious client.
 const CHOSEN: u64 = 10_000;
 
 /// A record: position, key, value.
@@ -24,7 +24,7 @@ fn replicas(chosen: impl Fn(u64) -> Vec<TestRecord>) -> [MemoryReplica; 2] {
     [0, 1].map(|side| MemoryReplica::load(PrefixInterval::WHOLE, honest(side).chain(chosen(side))))
 }
 
-/// Exchanges until nothing is missed, twice at most, and checks that what was found is what differs.
+/// Runs two exchanges, checks that together they find every difference, and returns the outcome of the first.
 fn outcome([one, other]: &[MemoryReplica; 2]) -> PairOutcome {
     let outcome = exchange(one, other, 3, None);
     let found = &outcome.positions() | &exchange(one, other, 4, None).positions();
@@ -39,7 +39,8 @@ fn cost(outcome: &PairOutcome) -> (usize, u64) {
 #[test]
 fn keys_with_one_position_cost_no_more_than_one_key() {
     let (bytes, keys) = cost(&outcome(&replicas(|_| Vec::new())));
-    // All in one place; in a few places; in neighbouring places, as keys of a byte-ordered ring may lie.
+    // Put the chosen keys at one position, at a few positions, or at adjacent positions as in a byte-ordered
+    // ring.
     let placements: [fn(u64) -> u128; 3] =
         [|_| 0x77 << 120, |key| SplitMix(key % 7).position(), |key| (0x77 << 120) + u128::from(key)];
     for placement in placements {
@@ -70,8 +71,8 @@ fn writing_colliding_keys_causes_no_repeated_scans() {
     assert!(read < 100, "{read} keys");
 }
 
-/// A set of at least two records whose hashes, under a key that the client knows, cancel out if they are combined by
-/// exclusive or: found by elimination, as any client can who knows the hashes of a few more than 128 records.
+/// Finds at least two records whose hashes under a known key XOR to zero. Any client that knows the hashes of
+/// slightly more than 128 records can do this by Gaussian elimination.
 fn xor_cancelling_keys(known: &TreeKey) -> Option<Vec<u64>> {
     let mut basis: Vec<(u128, BTreeSet<u64>)> = Vec::new();
     for key in 0..CHOSEN {
@@ -104,7 +105,7 @@ fn keys_whose_unkeyed_hashes_cancel_out_hide_nothing() {
     );
     assert!(chosen.len() > 2);
 
-    // One replica misses just those.
+    // One replica lacks exactly the chosen keys.
     let missing = |side: u64| -> Vec<TestRecord> {
         let missed = |key: &u64| side == 1 && chosen.binary_search(key).is_ok();
         (0..CHOSEN).filter(|key| !missed(key)).map(|key| (SplitMix(!key).position(), key, 0)).collect()

@@ -1,4 +1,4 @@
-//! An exchange finds exactly what differs, whatever the replicas hold and however they are cut.
+//! Tests that an exchange finds exactly the differing keys, for any contents and leaf boundaries.
 
 use std::collections::BTreeSet;
 
@@ -9,7 +9,7 @@ use proptest::test_runner::RngSeed;
 use crate::pair::{PairOutcome, SplitMix, entry_hash_of, exchange};
 use crate::replica::MemoryReplica;
 
-/// How positions lie.
+/// The distribution of key positions.
 #[derive(Clone, Copy, Debug)]
 enum KeyLayout {
     Uniform,
@@ -36,7 +36,7 @@ impl KeyLayout {
     }
 }
 
-/// What becomes of the differing keys.
+/// The way in which the differing keys differ.
 #[derive(Clone, Copy, Debug)]
 enum Divergence {
     /// Half changed, a quarter missing on each side.
@@ -47,8 +47,8 @@ enum Divergence {
     ResponderLacks,
 }
 
-/// Two replicas of `n` keys of which about `d` differ. The initiator is loaded at once, the responder written key by
-/// key with detours, so that their directories are cut differently.
+/// Builds two replicas of `n` keys, of which about `d` differ. The initiator is bulk-loaded. The responder is
+/// written key by key, with temporary extra keys, so that their leaf boundaries differ.
 fn replicas(
     interval: PrefixInterval,
     layout: KeyLayout,
@@ -76,7 +76,7 @@ fn replicas(
             (true, Divergence::Mixed, _) => initiator.push((position, key, value ^ 1)),
         }
     }
-    // A detour: keys that come and go leave the shape they caused.
+    // Insert and delete temporary keys, which leave behind the splits that they caused.
     let temporary: Vec<u128> = (0..200).map(|_| within(layout.position(&mut random))).collect();
     temporary.iter().for_each(|position| write(&mut responder, *position, u64::MAX, Some(0)));
     temporary.iter().for_each(|position| write(&mut responder, *position, u64::MAX, None));
@@ -87,7 +87,8 @@ fn below(random: &mut SplitMix, bound: usize) -> usize {
     usize::try_from(random.next() % bound as u64).expect("a remainder is below its usize modulus")
 }
 
-/// Writes or deletes a key, as a replica does: the store first, then the directory, then the split it asks for.
+/// Writes or deletes a key as a replica does: updates the store, then the leaf index, then splits the leaf if
+/// requested.
 fn write(replica: &mut MemoryReplica, position: u128, key: u64, record: Option<u64>) {
     let new = record.map(|record| entry_hash_of(key, record));
     let old = match new {
@@ -104,10 +105,12 @@ fn holds(replica: &MemoryReplica, position: u128) -> bool {
     replica.store.range((position, 0)..=(position, u64::MAX)).next().is_some()
 }
 
-/// Of so many keys one may be mistaken for a differing one, for sharing a short hash with one that is: it costs a read.
+/// One false positive is tolerated per this many differing keys. It comes from a shared short hash, and costs
+/// a read.
 const FALSE_POSITIVE_ONE_IN: usize = 4096;
 
-/// Checks an outcome against the truth, and returns how many differing keys some replica that holds them did not find.
+/// Asserts that an outcome has few false positives, and returns the number of differing keys missed by a
+/// replica that has them.
 fn check(initiator: &MemoryReplica, responder: &MemoryReplica, outcome: &PairOutcome) -> usize {
     let (missed, false_positives) = audit(initiator, responder, outcome);
     let differing = initiator.differing(responder).len();
@@ -115,7 +118,8 @@ fn check(initiator: &MemoryReplica, responder: &MemoryReplica, outcome: &PairOut
     missed
 }
 
-/// The same, but for how many keys that are held alike were found: returns these too.
+/// Checks an outcome against the true differences, and returns the numbers of missed keys and false
+/// positives.
 fn audit(initiator: &MemoryReplica, responder: &MemoryReplica, outcome: &PairOutcome) -> (usize, usize) {
     let truth = initiator.differing(responder);
     let mut missed = BTreeSet::new();
@@ -214,7 +218,7 @@ fn equal_replicas_exchange_two_short_messages_and_read_nothing() {
 
 #[test]
 fn lopsided_replicas_miss_no_difference() {
-    // The small side's cells are wide, and what it lists is compared with thousands of keys.
+    // The small side's cells are wide, so its lists are compared with thousands of keys.
     let large = MemoryReplica::load(
         PrefixInterval::WHOLE,
         (0..12_000).map(|key| (SplitMix(key).position(), key, key)),
@@ -249,7 +253,7 @@ fn cursors_page_through_differences_beyond_the_limit() {
             let outcome = exchange(initiator, responder, 8 + exchanges, start);
             exchanges += 1;
             let sides = [&outcome.initiator, &outcome.responder];
-            // Where one side holds nearly nothing, the other reads no more than it may report.
+            // If one side is nearly empty, the other reads little more than it may report.
             let scanned = sides.map(|side| side.done.stats.keys_scanned);
             let lopsided = initiator.store.len() != responder.store.len();
             assert!(
@@ -315,7 +319,8 @@ fn differences_missed_with_one_salt_are_found_with_another() {
         let again = exchange(&initiator, &responder, !salt, None);
         assert!(truth.is_subset(&(&outcome.positions() | &again.positions())), "two in a row miss nothing");
     }
-    // 2e-4 are allowed; most levels that a difference passes through miss 2^-15.
+    // The allowed miss rate is 2e-4. Most levels that a difference passes through miss it with probability
+    // 2^-15.
     assert!(missed * 5000 <= differences, "{missed} of {differences} missed");
     assert!(
         false_positives <= 1 + differences / FALSE_POSITIVE_ONE_IN,

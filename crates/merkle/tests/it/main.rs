@@ -1,4 +1,4 @@
-//! The crate from outside: pairs of replicas that exchange, and what must not go wrong between them.
+//! Integration tests: exchanges between pairs of replicas, including adversarial keys and invalid messages.
 
 mod clients;
 mod exchange;

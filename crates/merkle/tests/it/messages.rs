@@ -1,4 +1,5 @@
-//! Whatever arrives that should not: an error, never a panic and never a wrong "clean".
+//! Tests of invalid messages: they cause an error, never a panic or a false report that the replicas are
+//! equal.
 
 use chinwag_merkle::{
     Cutoff, ExchangeError, LeafIndex, MESSAGE_BYTES_MAX, MerkleAction, MerkleDecodeError, MerkleEvent,
@@ -19,7 +20,7 @@ fn replicas() -> (MemoryReplica, MemoryReplica) {
     (initiator, responder)
 }
 
-/// Everything said in an exchange between the two.
+/// Returns all messages of an exchange between the two replicas.
 fn transcript(initiator: &MemoryReplica, responder: &MemoryReplica, salt: u64) -> Vec<MerkleMessage> {
     let (mut local, mut outgoing) = ExchangeDriver::initiate(initiator, salt, None);
     let mut remote = ExchangeDriver::respond(responder);
@@ -32,7 +33,8 @@ fn transcript(initiator: &MemoryReplica, responder: &MemoryReplica, salt: u64) -
     messages
 }
 
-/// A side that has had its part of the first `turns` messages.
+/// Returns the side that receives the next message, after it has handled its share of the first `turns`
+/// messages.
 fn side_after<'a>(
     initiator: &'a MemoryReplica,
     responder: &'a MemoryReplica,

@@ -1,4 +1,4 @@
-//! Owns the carrying of messages between two replicas, and the scans they ask for; refuses to judge what they find.
+//! A test driver for exchanges: delivers the messages between two replicas, and runs the requested scans.
 
 use std::collections::{BTreeSet, VecDeque};
 
@@ -9,7 +9,7 @@ use chinwag_merkle::{
 
 pub(crate) const TREE: TreeId = TreeId { partition: 5, n: 3 };
 
-/// A small seeded generator (splitmix64): enough to spread test data, and the same everywhere.
+/// A small seeded generator (splitmix64) for test data, with the same output on every platform.
 #[derive(Clone)]
 pub(crate) struct SplitMix(pub(crate) u64);
 
@@ -35,27 +35,27 @@ pub(crate) fn tree_key() -> TreeKey {
     TreeKey::new(*b"a key for trials")
 }
 
-/// The element of a numbered key with a numbered record.
+/// Returns the entry hash of a numbered key with a numbered record.
 pub(crate) fn entry_hash_of(key: u64, record: u64) -> EntryHash {
     entry_hash(&tree_key(), &key.to_le_bytes(), &record.to_le_bytes())
 }
 
-/// What an exchange asks of a replica.
+/// The replica operations that an exchange needs.
 pub(crate) trait ExchangeSource {
     fn snapshot(&self) -> TreeSnapshot;
     fn scan(&self, interval: PrefixInterval) -> Vec<TreeEntry>;
 }
 
-/// What an exchange came to on one side.
+/// The outcome of an exchange on one side.
 #[derive(Debug)]
 pub(crate) struct SideOutcome {
-    /// Positions held there and not alike on the other side.
+    /// This side's positions that are missing or different on the other side.
     pub(crate) found: Vec<u128>,
     pub(crate) bulk: Option<ReplicaSide>,
     pub(crate) done: MerkleDiffResult,
 }
 
-/// What an exchange came to.
+/// The outcome of an exchange on both sides.
 #[derive(Debug)]
 pub(crate) struct PairOutcome {
     pub(crate) initiator: SideOutcome,
@@ -65,7 +65,7 @@ pub(crate) struct PairOutcome {
 }
 
 impl PairOutcome {
-    /// All that was found.
+    /// Returns the differing positions that either side found.
     pub(crate) fn positions(&self) -> BTreeSet<u128> {
         self.initiator.found.iter().chain(&self.responder.found).copied().collect()
     }
@@ -75,7 +75,7 @@ impl PairOutcome {
     }
 }
 
-/// One side of an exchange, with the host's part played.
+/// Drives one side of an exchange.
 pub(crate) struct ExchangeDriver<'a, H> {
     source: &'a H,
     pub(crate) exchange: MerkleExchange,
@@ -101,7 +101,7 @@ impl<'a, H: ExchangeSource> ExchangeDriver<'a, H> {
         Self { source, exchange, scanned: BTreeSet::new(), found: None, bulk: None, done: None }
     }
 
-    /// Feeds a message, and carries out all that follows but the sending.
+    /// Handles a message, executes all resulting actions except sends, and returns the messages to send.
     pub(crate) fn handle_message(
         &mut self,
         message: MerkleMessage,
@@ -142,7 +142,7 @@ impl<'a, H: ExchangeSource> ExchangeDriver<'a, H> {
     }
 }
 
-/// Runs one exchange to its end, every message going through its bytes.
+/// Runs one exchange to completion, encoding and decoding every message.
 pub(crate) fn exchange<H: ExchangeSource>(
     initiator: &H,
     responder: &H,

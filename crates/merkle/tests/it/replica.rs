@@ -1,4 +1,4 @@
-//! Owns a replica in memory: a store and the directory beside it; refuses to talk to another.
+//! An in-memory replica for tests.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -6,7 +6,7 @@ use chinwag_merkle::{EntryHash, LeafIndex, PrefixInterval, TreeEntry, TreeSnapsh
 
 use crate::pair::{ExchangeSource, entry_hash_of};
 
-/// A replica: a store in memory, ordered by position and key, and the directory beside it.
+/// An in-memory store, ordered by position and key, and its leaf index.
 #[derive(Clone)]
 pub(crate) struct MemoryReplica {
     pub(crate) store: BTreeMap<(u128, u64), EntryHash>,
@@ -18,7 +18,7 @@ impl MemoryReplica {
         Self { store: BTreeMap::new(), leaf_index: LeafIndex::new(interval) }
     }
 
-    /// A replica loaded at once.
+    /// Builds a replica from records in one bulk load.
     pub(crate) fn load(
         interval: PrefixInterval,
         records: impl IntoIterator<Item = (u128, u64, u64)>,
@@ -40,7 +40,7 @@ impl MemoryReplica {
             .collect()
     }
 
-    /// Positions at which two replicas do not hold the same.
+    /// Returns the positions at which the two replicas differ.
     pub(crate) fn differing(&self, other: &Self) -> BTreeSet<u128> {
         let only = |a: &Self, b: &Self| {
             let differs = |at: &(&(u128, u64), &EntryHash)| b.store.get(at.0) != Some(at.1);

@@ -1,4 +1,5 @@
-//! Draws the disk faults of a nemesis: faults on a fixed set of nodes, and one outage of the whole cluster.
+//! Generates the disk faults of a nemesis: faults on a fixed set of nodes, and one outage of the whole
+//! cluster.
 
 use super::{AffectedNodes, DrawContext, Episode, TimedAction, exponential, one_at_a_time, random_index};
 use crate::disk::{DiskFault, DiskFaultName, DiskFile};
@@ -8,7 +9,7 @@ use crate::scenario::ScenarioAction;
 use std::ops::Range;
 use std::time::Duration;
 
-/// The kinds of damage. Bit flips are the most common ones.
+/// The kinds of corruption. Bit flips are the most common.
 const CORRUPTIONS: [DiskFaultName; 6] = [
     DiskFaultName::FlipBit,
     DiskFaultName::FlipBit,
@@ -17,7 +18,7 @@ const CORRUPTIONS: [DiskFaultName; 6] = [
     DiskFaultName::Truncate,
     DiskFaultName::Delete,
 ];
-/// The files that are damaged, roughly in proportion to the data in them.
+/// The files to corrupt, weighted roughly by the amount of data in them.
 const FILES: [DiskFile; 8] = [
     DiskFile::Wal,
     DiskFile::Wal,
@@ -36,11 +37,13 @@ const IO_FAULTS: [DiskFaultName; 5] = [
     DiskFaultName::SyncErrors,
     DiskFaultName::Stall,
 ];
-/// The shares of episodes that are damage, and that are a rollback. The others are faults of a running disk.
+/// The fractions of episodes that are corruption and rollback. The other episodes are faults of a running
+/// disk.
 const CORRUPTION_SHARE: f64 = 0.6;
 const ROLLBACK_SHARE: f64 = 0.05;
-/// The time between a snapshot and the crash before its rollback, and between the restart and the next fault. In that
-/// time the other nodes learn how far the node has voted, and tell it so. No protocol can detect a rollback otherwise.
+/// The time between a snapshot and the crash before its rollback, and between the restart and the next fault.
+/// In that time the peers learn the node's vote watermark and report it back. No protocol can detect a
+/// rollback otherwise.
 const ROLLBACK_MARGIN: Duration = Duration::from_secs(3);
 /// The time that a node has to restart after one fault, before its disk has the next.
 const RESTART_TIME: Duration = Duration::from_secs(2);
@@ -51,12 +54,13 @@ pub(super) struct DiskPlan<'a> {
     pub(super) actions: Vec<TimedAction>,
     /// The times during which no other fault may happen.
     pub(super) exclusions: Vec<Range<Duration>>,
-    /// The nodes that may be removed without handing over. `None` if there are no disk faults, and so no limit.
+    /// The nodes that may be removed without ownership handoff. `None` if there are no disk faults, and so no
+    /// limit.
     pub(super) removable: Option<Vec<&'a str>>,
 }
 
 impl<'a> DrawContext<'a> {
-    /// Adds the times at which nodes are down to `down`.
+    /// Generates the disk faults and the outage, and records in `down` when each node is down.
     pub(super) fn draw_disk_faults(&self, nemesis: &Nemesis, down: &mut AffectedNodes<'a>) -> DiskPlan<'a> {
         let mut plan = DiskPlan::default();
         if let Some(outage) = nemesis.outage {
@@ -80,7 +84,7 @@ impl<'a> DrawContext<'a> {
         plan
     }
 
-    /// Draws one fault of `node`'s disk. Returns the time at which it is over.
+    /// Generates one fault of `node`'s disk. Returns the time at which the fault ends.
     fn draw_disk_episode(
         &self,
         node: &'a str,
@@ -112,7 +116,8 @@ impl<'a> DrawContext<'a> {
         episode.ends
     }
 
-    /// All nodes lose power at once, in the last two thirds of the time for faults.
+    /// Generates a simultaneous power loss of all nodes, in the last two thirds of the time before the quiet
+    /// period.
     fn draw_outage(
         &self,
         mean: Duration,

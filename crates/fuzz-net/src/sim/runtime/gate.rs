@@ -1,4 +1,5 @@
-//! Owns whether the tasks of one node run or stand still, and whom to wake when they run again. Refuses time of its own.
+//! The pause gate: suspends the tasks of one node, and wakes them when the pause ends. The gate has no timer;
+//! the caller opens it.
 
 use parking_lot::Mutex;
 use std::future::poll_fn;
@@ -8,23 +9,23 @@ use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
 use std::task::{Poll, Waker};
 use tokio::time::Instant;
 
-/// Where the tasks of a node stop while it is paused.
+/// Blocks the tasks of a node while the node is paused.
 #[derive(Debug, Default)]
 pub(super) struct PauseGate {
-    /// Whether it is closed: all that a task asks while nothing is wrong.
+    /// True while the gate is closed. Tasks check only this flag while the gate is open.
     closed: AtomicBool,
     state: Mutex<GateState>,
 }
 
 #[derive(Debug, Default)]
 struct GateState {
-    /// `None` while it is open.
+    /// The end of the pause, or `None` while the gate is open.
     until: Option<Instant>,
-    /// Those that something happened to, in that order.
+    /// The tasks that were woken during the pause, in wake order.
     waiting: Vec<Waker>,
 }
 
-/// Runs `task` while `gate` is open.
+/// Wraps `task` so that it is polled only while `gate` is open.
 pub(super) fn gated(
     gate: Arc<PauseGate>,
     mut task: Pin<Box<dyn Future<Output = ()> + Send>>,
@@ -35,7 +36,7 @@ pub(super) fn gated(
 }
 
 impl PauseGate {
-    /// Closes the gate, or keeps it closed for longer.
+    /// Closes the gate until `until`, or extends the current pause.
     pub(super) fn close(&self, until: Instant) {
         let mut state = self.state.lock();
         state.until = state.until.max(Some(until));
@@ -52,7 +53,7 @@ impl PauseGate {
         waiting.into_iter().for_each(Waker::wake);
     }
 
-    /// Opens the gate unless it was closed for longer meanwhile.
+    /// Opens the gate unless the pause has been extended beyond now.
     pub(super) fn open_if_due(&self) {
         let until = self.state.lock().until;
         if until.is_some_and(|until| until <= Instant::now()) {
@@ -60,7 +61,7 @@ impl PauseGate {
         }
     }
 
-    /// Whether a task must stop here; it is woken when the gate opens.
+    /// Returns true if the gate is closed, and then registers `task` to be woken when the gate opens.
     fn register_if_closed(&self, task: &Waker) -> bool {
         if !self.closed.load(Relaxed) {
             return false;
