@@ -1,8 +1,9 @@
-//! What it costs to check a history: seconds of CPU and memory for a million operations, read from JSONL, by every metric but
-//! linearizability. Run with `cargo bench -p chinwag-history --bench check`; a number of operations may follow after `--`.
+//! Benchmark of the checker: the CPU time and memory needed to read a million operations from JSONL and
+//! compute every metric except linearizability. Run it with `cargo bench -p chinwag-history --bench check`; a
+//! different number of operations can follow after `--`.
 //!
-//! The history is that of 64 sessions on 10,000 keys, half of whose operations are reads and a tenth of whose reads are
-//! stale, with contexts, as chinwag writes it.
+//! The history has 64 sessions on 10,000 keys and includes causal contexts, as chinwag writes it. Half of the
+//! operations are reads, and a tenth of the reads are stale.
 
 #![expect(
     clippy::print_stdout,
@@ -27,7 +28,7 @@ use rand::{RngExt as _, SeedableRng as _};
 const OPERATIONS: u64 = 1_000_000;
 const SESSIONS: u32 = 64;
 const KEYS: usize = 10_000;
-/// Nanoseconds from one operation to the next of a session.
+/// Nanoseconds between consecutive operations of a session.
 const STEP_NS: u64 = 1_000_000;
 const GOAL_SECONDS: f64 = 10.0;
 const GOAL_MIB: f64 = 1024.0;
@@ -54,12 +55,12 @@ fn main() {
     std::fs::remove_file(&path).unwrap();
 }
 
-/// Each key has one newest version, and sometimes a replica that is a version behind answers.
+/// Writes the history. Each key has one newest version, and some reads return the version before it.
 fn write_history(path: &Path, operations: u64) {
     let mut rng = StdRng::seed_from_u64(7);
     let mut writer =
         HistoryWriter::new(BufWriter::new(File::create(path).unwrap()), &HistoryHeader::default()).unwrap();
-    // By key: the versions made so far, and the operation that last gave its context.
+    // For each key: the number of versions, the id of the last put, and the last two values.
     let mut keys: Vec<(u64, Option<u64>, [String; 2])> =
         vec![(0, None, [String::new(), String::new()]); KEYS];
     for id in 0..operations {
@@ -100,16 +101,16 @@ fn write_history(path: &Path, operations: u64) {
     writer.finish().unwrap();
 }
 
-/// CPU time of this process, user and system.
+/// Returns the user and system CPU time of this process, in seconds.
 fn cpu_seconds() -> f64 {
     let stat = std::fs::read_to_string("/proc/self/stat").unwrap();
     let fields: Vec<&str> = stat.rsplit_once(')').unwrap().1.split_whitespace().collect();
     let ticks = |index: usize| fields[index].parse::<f64>().unwrap();
-    // Fields 14 and 15 of proc(5), in hundredths of a second on every Linux there is.
+    // Fields 14 and 15 of proc(5), in clock ticks of 1/100 s.
     (ticks(11) + ticks(12)) / 100.0
 }
 
-/// The most memory this process ever held.
+/// Returns the peak resident memory of this process, in MiB.
 fn peak_mib() -> f64 {
     let status = std::fs::read_to_string("/proc/self/status").unwrap();
     let line = status.lines().find(|line| line.starts_with("VmHWM:")).unwrap();

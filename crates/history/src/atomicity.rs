@@ -1,29 +1,35 @@
-//! How far one key is from behaving as a single register: whether it does (atomic, which for one key is linearizable), by how
-//! much its operations would have to be stretched until it did (Γ, Δ), and whether reads are at most one write behind
-//! (2-atomic). It judges calls with unique values by their zones; [`search`] takes any.
+//! Atomicity checks for one key: whether the key behaves as a single register (is atomic, which for one key
+//! means linearizable), how far its operations would have to be stretched to make it atomic (Γ and Δ), and
+//! whether reads are at most one write behind (2-atomicity). This module uses zones, which need unique
+//! written values; [`search`] accepts any calls.
 //!
-//! A **cluster** is a write and the reads that returned its value. Its `min_end` is the least end and its `max_start` the greatest
-//! beginning of any call in it. Its zone lies between the two: forward if `min_end < max_start`, when the value must have been there from
-//! `min_end` to `max_start`; otherwise backward, when one moment between `max_start` and `min_end` is enough. Equal times are no order.
+//! A **cluster** is a write together with the reads that returned its value. Let f be the earliest end and m
+//! the latest start of any call in the cluster. The cluster's **zone** is the interval between the two. The
+//! zone is *forward* if f < m: the register must have held the value from f to m. Otherwise the zone is
+//! *backward*: one instant between m and f is enough. Events with equal times are concurrent.
+//!
+//! Zones are from Gibbons and Korach, "Testing Shared Memories" (1997); Δ from Golab, Li and Shah, "Analyzing
+//! Consistency Properties for Fun and Profit" (2011); and Γ from Golab et al., "Client-Centric Benchmarking
+//! of Eventual Consistency for Cloud Storage Systems" (2014).
 
 use std::collections::BTreeMap;
 
 pub(crate) mod search;
 pub(crate) mod two_atomic;
 
-/// A time: nanoseconds since the run's start, or one of the two ends.
+/// Nanoseconds since the start of the run, or one of the sentinels [`BEFORE_ALL`] and [`AFTER_ALL`].
 pub(crate) type TimeNs = i64;
 
-/// Before everything: when the initial value was written.
+/// A time before all operations: the time at which the initial value was written.
 pub(crate) const BEFORE_ALL: TimeNs = i64::MIN / 8;
 
-/// After everything: when a call of unknown outcome ends.
+/// A time after all operations: the end of a call with an unknown outcome.
 pub(crate) const AFTER_ALL: TimeNs = i64::MAX / 8;
 
-/// A value by number.
+/// The numeric id of a value.
 pub(crate) type ValueId = u32;
 
-/// The value of a key that has none: nobody wrote it yet, or a delete was the last to write.
+/// The value of a key that was never written, or whose last write was a delete.
 pub(crate) const ABSENT: ValueId = 0;
 
 /// One operation on a register.
@@ -32,35 +38,38 @@ pub(crate) struct RegisterCall {
     /// The operation's id in its history.
     pub(crate) id: u64,
     pub(crate) start: TimeNs,
-    /// [`AFTER_ALL`] if it may have happened at any time from `start` on, or never.
+    /// The end time, or [`AFTER_ALL`] if the call may have taken effect at any time from `start` on, or
+    /// never.
     pub(crate) end: TimeNs,
     pub(crate) action: RegisterAction,
 }
 
-/// What a call did, or was told. Reads without an answer and writes that certainly did not happen are no calls.
+/// The effect or result of a call. Unanswered reads and writes that certainly failed are not represented as
+/// calls.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum RegisterAction {
-    /// It returned this value.
+    /// A read that returned this value.
     Read(ValueId),
-    /// It wrote this value.
+    /// A write of this value.
     Write(ValueId),
-    /// It replaced the first value by the second; of unknown outcome, only if the first was there.
+    /// Replaced the first value with the second. If the outcome is unknown, the call takes effect only if the
+    /// register held the first value.
     CompareAndSet(ValueId, ValueId),
-    /// It added this text to what was there.
+    /// Appended this string to the current value.
     Append(ValueId),
 }
 
-/// A write with the reads that returned it.
+/// A write and the reads that returned its value.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) struct ValueCluster {
-    /// The id of the write; none for the initial value.
+    /// The id of the write; `None` for the initial value.
     pub(crate) write: Option<u64>,
-    /// When the write began.
+    /// The start time of the write.
     start: TimeNs,
-    /// The least end, and whose it is.
+    /// The earliest end of any call in the cluster (f), and that call's id.
     min_end: TimeNs,
     min_end_id: Option<u64>,
-    /// The greatest beginning, and whose it is.
+    /// The latest start of any call in the cluster (m), and that call's id.
     max_start: TimeNs,
     max_start_id: Option<u64>,
 }
@@ -70,7 +79,7 @@ impl ValueCluster {
         self.min_end < self.max_start
     }
 
-    /// Whether one of its reads ended before its write began.
+    /// Returns true if one of the cluster's reads ended before its write began.
     fn has_read_before_write(&self) -> bool {
         self.min_end < self.start
     }
@@ -85,21 +94,22 @@ impl ValueCluster {
     }
 }
 
-/// The calls of one key as clusters, in order of their values.
+/// The calls on one key, grouped into clusters and sorted by value.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct KeyClusters {
     list: Vec<ValueCluster>,
-    /// The first read of a value that nobody wrote.
+    /// The id of the first read that returned a value that no call wrote.
     unwritten_read: Option<u64>,
 }
 
-/// Calls whose clusters say nothing: a value was written twice (or written by a delete, and so absent like the initial one),
-/// or a call is no plain read or write.
+/// The calls cannot be checked with zones: a value was written twice (a delete counts as a second write of
+/// the initial value), or a call is not a plain read or write.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) struct ValuesNotUnique;
 
 impl KeyClusters {
-    /// Gathers calls by value. Writes of unknown outcome that nobody read are left out: nothing says that they happened.
+    /// Groups calls by value. A write with an unknown outcome that no read returned is dropped, because it
+    /// may never have taken effect.
     pub(crate) fn from_calls(calls: &[RegisterCall]) -> Result<Self, ValuesNotUnique> {
         let initial = ValueCluster {
             write: None,
@@ -147,12 +157,13 @@ impl KeyClusters {
         Ok(Self { list, unwritten_read })
     }
 
-    /// Γ: the least by which all calls, longer by half of it on each side, would be atomic; none if they are. Costs
-    /// O(n log n).
+    /// Computes Γ: the smallest amount such that the calls become atomic when each is extended by half of
+    /// that amount on both sides. Returns `None` if the calls are already atomic. Takes O(n log n) time.
     ///
-    /// The score of two clusters in conflict is the lesser of `m_a − f_b` and `m_b − f_a`, which is the first exactly if
-    /// `f_a + m_a ≤ f_b + m_b`. So clusters in order of that sum, each held against the greatest `max_start` before it, give the
-    /// greatest score of all; two backward zones, which cannot conflict, score nothing above zero.
+    /// The score of two conflicting clusters is the smaller of `m_a − f_b` and `m_b − f_a`, which is the
+    /// first if and only if `f_a + m_a ≤ f_b + m_b`. Sorting the clusters by that sum and comparing each with
+    /// the largest preceding m therefore finds the highest score. Two backward zones cannot conflict, and
+    /// never score above zero.
     pub(crate) fn gamma(&self) -> Option<ZoneConflict> {
         let mut order: Vec<&ValueCluster> = self.list.iter().collect();
         order.sort_by_cached_key(|cluster| cluster.min_end + cluster.max_start);
@@ -170,11 +181,12 @@ impl KeyClusters {
         worst
     }
 
-    /// Δ: the least by which reads would have to begin earlier for all to be atomic; none if they are. No Δ is enough for a
-    /// read that ended before its write began: it then is [`AFTER_ALL`]. Costs O(n log n).
+    /// Computes Δ: the smallest amount by which reads would have to start earlier for the calls to be atomic.
+    /// Returns `None` if the calls are already atomic. If a read ended before its write began, no amount is
+    /// enough and Δ is [`AFTER_ALL`]. Takes O(n log n) time.
     ///
-    /// To let `a` give way to `b` it must have been written by `f_b`. Where it was not, only the other way is left, and that
-    /// costs more: `m_b − f_a`. So Δ is the greater of the score of Γ and of these.
+    /// Cluster `a` can be ordered before cluster `b` only if the write of `a` began by `f_b`. Otherwise only
+    /// the opposite order is possible, at the higher cost `m_b − f_a`. Δ is the maximum of these costs and Γ.
     pub(crate) fn delta(&self) -> Option<ZoneConflict> {
         let mut worst: Option<ZoneConflict> = None;
         for early in self.list.iter().filter(|cluster| cluster.has_read_before_write()) {
@@ -204,18 +216,19 @@ impl KeyClusters {
         worst
     }
 
-    /// A read of a value that nobody wrote, if there is one: then nothing makes the calls atomic.
+    /// Returns the id of a read of a value that no call wrote, if any. Such a read rules out atomicity.
     pub(crate) fn unwritten_read(&self) -> Option<u64> {
         self.unwritten_read
     }
 }
 
-/// Two clusters that no single register could have shown.
+/// Two clusters that an atomic register could not have produced.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct ZoneConflict {
-    /// By how much, in nanoseconds: above 0.
+    /// The size of the conflict in nanoseconds; always positive.
     pub(crate) amount_ns: TimeNs,
-    /// The calls that show it: of each cluster its write, the call that ended first and the one that began last.
+    /// The ids of the calls that prove the conflict: for each cluster, its write, the call that ended first
+    /// and the call that began last.
     pub(crate) calls: Vec<u64>,
 }
 

@@ -1,9 +1,11 @@
-//! Checks a history: every metric of weak consistency that what clients saw can tell, and by name each operation that should
-//! not have come out as it did. It asks nothing of the cluster, and says so where a history does not tell enough.
+//! The consistency checker. It computes every weak-consistency metric that can be derived from a client-side
+//! history, and reports each anomaly by name. It does not contact the cluster, and reports when a history
+//! lacks the information that a metric needs.
 //!
-//! The definitions are those of [`crate::metrics`], with these added. A **register** overwrites whatever was there, so under
-//! [`DataModel::Register`] a read misses a write only if that began after the returned version's write had ended, or after a
-//! read that returned it had. A session asks one thing at a time; its operations are in order of the time sent.
+//! The definitions are those of [`crate::metrics`], with two additions. A write to a **register** overwrites
+//! the previous value, so under [`DataModel::Register`] a read misses a write only if that write began after
+//! the write of the returned version had ended, or after a read that returned that version had ended. A
+//! session has one operation in flight at a time, and its operations are ordered by send time.
 
 use std::collections::BTreeSet;
 
@@ -44,43 +46,45 @@ pub use transactions::{IsolationAnomaly, IsolationReport, check_transactions};
 pub use verdict::{CheckVerdict, UndecidedReason};
 pub use windows::{InconsistencyWindows, WindowQuantile};
 
-/// What to check, and how.
+/// The metrics to compute and the limits of a check.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct CheckSettings {
-    /// How values come about.
+    /// How writes to a key combine.
     pub model: DataModel,
-    /// The metrics wanted; none for all that the model has.
+    /// The metrics to compute; `None` for all that the model supports.
     pub only: Option<BTreeSet<CheckMetric>>,
-    /// The most steps to look for a key's linear order.
+    /// The maximum number of steps of the linearizability search, per key.
     pub step_budget: u64,
-    /// The seed of what is drawn for intervals.
+    /// The random seed for bootstrap confidence intervals.
     pub seed: u64,
-    /// The most anomalies of one name that are listed; all are counted.
+    /// The maximum number of anomalies listed per metric. All anomalies are counted.
     pub listed_max: usize,
-    /// What the history does not tell, and cannot be asked therefore.
+    /// The information that the history lacks. Metrics that need it are skipped.
     pub missing: MissingInformation,
 }
 
-/// What a history does not tell. Our own tell all of it.
+/// The information that an imported history lacks. Histories recorded by chinwag lack none.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct MissingInformation {
-    /// When things happened: there is only an order.
+    /// Events have an order but no timestamps.
     pub times: bool,
-    /// Which write a read returned, as values were written more than once. What is said of reads then is what is certain,
-    /// whichever it was, so that each rate is the least there can be.
+    /// Values were written more than once, so the write that a read returned is ambiguous. Only violations
+    /// that hold for every candidate write are counted, so each rate is a lower bound.
     pub writers: bool,
-    /// Which writes made what a read returned, as texts were appended to others: only a search says whether that can be.
+    /// Appended strings cannot be traced back to their writes. Only the linearizability search can check the
+    /// reads.
     pub answers: bool,
-    /// When things happened, though clocks are said to be apart: what that would excuse is not known.
+    /// A clock skew bound was given, but cannot be applied because events have no timestamps.
     pub clocks: bool,
-    /// At which consistency level anything was asked.
+    /// The consistency levels of operations are not recorded.
     pub levels: bool,
-    /// How many operations were left out, as they are none on a key's present value.
+    /// The number of operations that were skipped because they do not read or write a key's current value.
     pub operations: u64,
 }
 
 impl CheckSettings {
-    /// Everything the model has, with up to ten million steps per key.
+    /// Returns settings that select all metrics of `model`, with a budget of ten million search steps per
+    /// key.
     #[must_use]
     pub fn new(model: DataModel) -> Self {
         Self {
@@ -93,15 +97,15 @@ impl CheckSettings {
         }
     }
 
-    /// Whether this metric is wanted. That a key is not linearizable is no anomaly where siblings are, unless it is asked
-    /// for by name.
+    /// Returns true if the check computes `metric`. Under the siblings model, linearizability is checked only
+    /// if it is requested explicitly.
     #[must_use]
     pub fn wants(&self, metric: CheckMetric) -> bool {
         let by_default = metric != CheckMetric::Linearizability || self.model != DataModel::Siblings;
         self.can_compute(metric) && self.only.as_ref().map_or(by_default, |only| only.contains(&metric))
     }
 
-    /// Whether the model has this metric, and the history tells what it needs.
+    /// Returns true if the model supports `metric` and the history has the information that it needs.
     fn can_compute(&self, metric: CheckMetric) -> bool {
         let model_supports = match self.model {
             DataModel::Siblings => true,
@@ -115,50 +119,50 @@ impl CheckSettings {
     }
 }
 
-/// Everything a check found.
+/// The result of checking a history.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 pub struct CheckReport {
-    /// How values were taken to come about.
+    /// The model that the history was checked under.
     pub model: DataModel,
-    /// All operations.
+    /// The number of operations.
     pub operations: u64,
-    /// Answered reads.
+    /// The number of answered reads.
     pub reads: u64,
-    /// Writes that were not refused.
+    /// The number of writes that were not rejected.
     pub writes: u64,
-    /// Operations of unknown outcome; a read among them counts nowhere else.
+    /// The number of operations with an unknown outcome. Such reads are not part of any metric.
     pub unknown: u64,
-    /// Operations refused.
+    /// The number of rejected operations.
     pub refused: u64,
-    /// Keys.
+    /// The number of distinct keys.
     pub keys: u64,
-    /// Sessions.
+    /// The number of distinct sessions.
     pub sessions: u64,
-    /// From the run's start to the last moment in the history, in milliseconds.
+    /// The time from the start of the run to the last timestamp in the history, in milliseconds.
     pub duration_ms: f64,
-    /// What the history does not tell.
+    /// The information that the history lacks.
     pub untold: MissingInformation,
-    /// How the file was understood, if another tool wrote it.
+    /// How the file was interpreted, if another tool wrote it.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub interpretation: Option<FileInterpretation>,
-    /// The reads, by level.
+    /// The read metrics of each consistency level.
     pub levels: Vec<LevelReport>,
-    /// For how long acknowledged writes were missed.
+    /// The inconsistency windows: how long reads kept missing acknowledged writes.
     pub windows: Option<InconsistencyWindows>,
-    /// Acknowledged writes that no read after the end of all writing to their key knows, among those of keys that were read
-    /// then, the last two times to the same effect.
+    /// The rate of lost updates: acknowledged writes that are visible to no read sent after the last write to
+    /// their key ended. Counts only keys whose last two such reads returned the same versions.
     pub lost: Option<crate::metrics::Rate>,
-    /// What became of the elements of sets and lists.
+    /// The element counts of sets and lists.
     pub elements: Option<ElementCounts>,
-    /// Keys as registers.
+    /// The linearizability and atomicity results.
     pub registers: RegisterReport,
-    /// Whether causality was looked into: not with more than 4096 sessions.
+    /// Whether causal consistency was checked. The check is skipped with more than 4096 sessions.
     pub causality_checked: bool,
-    /// What the check comes to.
+    /// The overall verdict.
     pub verdict: CheckVerdict,
-    /// What could not be told.
+    /// The reasons why parts of the check were inconclusive.
     pub undecided: Vec<UndecidedReason>,
-    /// What should not have come out so.
+    /// The anomalies found.
     pub anomalies: AnomalyReport,
 }
 
@@ -192,14 +196,14 @@ impl CheckReport {
         }
     }
 
-    /// What was found of one level's reads.
+    /// Returns the read metrics of `level`, or `None` if no read at that level was answered.
     #[must_use]
     pub fn level(&self, level: ConsistencyLevel) -> Option<&LevelReport> {
         self.levels.iter().find(|report| report.level == level)
     }
 }
 
-/// Checks a history.
+/// Checks a history for the metrics and anomalies that `settings` selects.
 #[must_use]
 pub fn check(history: &CompactHistory, settings: &CheckSettings) -> CheckReport {
     run::run(history, settings, None)

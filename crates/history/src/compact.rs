@@ -1,5 +1,6 @@
-//! A history with numbers in place of names: less than 100 bytes an operation, so that ten million fit in a gibibyte. It keeps
-//! what measuring and checking need (not which members answered) and judges nothing.
+//! A compact in-memory history with interned strings. It uses less than 100 bytes per operation, so ten
+//! million operations fit in 1 GiB. It keeps only the fields that metrics and checks need: the names of
+//! responding replicas, spans and error messages are dropped.
 
 use crate::history::{
     DataModel, History, HistoryHeader, HistoryReadError, HistoryReader, HistoryRecord, Operation,
@@ -17,12 +18,12 @@ use entry::{DELAY_OVERFLOW, KindAndOutcome, NO_BASIS, OutcomeCode};
 use intern::{NONE, StringInterner};
 use packed::VarintReader;
 
-/// All operations of one history.
+/// All operations of one history, in compact form.
 #[derive(Debug, Default)]
 pub struct CompactHistory {
     entries: Vec<CompactOperation>,
     model: DataModel,
-    /// As [`HistoryHeader::compare_and_set`].
+    /// See [`HistoryHeader::compare_and_set`].
     pub(crate) compare_and_set: bool,
     measured_from_ns: u64,
     keys: StringInterner,
@@ -31,43 +32,44 @@ pub struct CompactHistory {
     lists: StringInterner,
     contexts: StringInterner,
     nodes: StringInterner,
-    /// The number of the member that each operation was sent to, by place.
+    /// For each entry, the interned name of the node that the client contacted.
     node_numbers: Vec<u32>,
-    /// The sessions, by number.
+    /// The original session id of each session number.
     sessions: Vec<u32>,
-    /// The numbers of sessions.
+    /// The session number of each original session id.
     session_numbers: BTreeMap<u32, u32>,
-    /// What is late by more than an entry can say, by place: nanoseconds from when it was due to when it was sent.
+    /// The send delays in nanoseconds that are too large for an entry, by entry index.
     large_send_delays: BTreeMap<u32, u64>,
-    /// The line each value was written on, by value.
+    /// The line on which each interned value was written.
     written_on: Vec<u32>,
-    /// Places in `entries`, key by key.
+    /// Indexes into `entries`, grouped by key.
     by_key: Vec<u32>,
-    /// Where each key's begin in `by_key`; one more than there are keys.
+    /// The offset of each key's group in `by_key`, followed by the total length.
     starts: Vec<u32>,
 }
 
 impl CompactHistory {
-    /// An empty one of a history whose keys' values come about so.
+    /// Creates an empty history with the given data model.
     pub fn new(model: DataModel) -> Self {
         Self { model, ..Self::default() }
     }
 
-    /// An empty one of the history with this header.
+    /// Creates an empty history with the data model and compare-and-set flag of `header`.
     pub fn with_header(header: &HistoryHeader) -> Self {
         Self { compare_and_set: header.compare_and_set, ..Self::new(header.model) }
     }
 
-    /// Reads a history from its file, line by line, and checks what every measurement rests on: ids and written values are
-    /// unique, and nothing ends before it was sent.
+    /// Reads a history file line by line and validates the assumptions of the analyses: ids and written
+    /// values are unique, and no operation ends before it was sent.
     ///
     /// # Errors
-    /// The first [`HistoryReadError`] met; where an id repeats, once the whole file is read.
+    /// Returns the first [`HistoryReadError`] encountered. Duplicate ids are detected only after the whole
+    /// file has been read.
     pub fn read(mut source: impl BufRead) -> Result<Self, HistoryReadError> {
         Self::read_from(&mut source)
     }
 
-    /// Not generic, so that it is compiled once, here.
+    /// This function is not generic, so that it is compiled only once.
     fn read_from(source: &mut dyn BufRead) -> Result<Self, HistoryReadError> {
         let mut reader = HistoryReader::new(source)?;
         let mut compact = Self::with_header(reader.header());
@@ -92,7 +94,7 @@ impl CompactHistory {
         Ok(compact)
     }
 
-    /// What a history in memory holds. Unlike in a file, a value may be written twice.
+    /// Converts an in-memory history. Unlike a file, it may write the same value twice.
     #[must_use]
     pub fn from_history(history: &History) -> Self {
         let mut compact =
@@ -104,8 +106,8 @@ impl CompactHistory {
         compact
     }
 
-    /// Moves every beginning earlier and every end later by `bound_ns` nanoseconds: what is certain when clients' clocks may be
-    /// that far apart from each other.
+    /// Allows for clock skew between clients by moving every start earlier and every end later by `bound_ns`
+    /// nanoseconds.
     pub fn widen(&mut self, bound_ns: u64) {
         for entry in &mut self.entries {
             entry.sent_ns = entry.sent_ns.saturating_sub(bound_ns);
@@ -114,36 +116,37 @@ impl CompactHistory {
         }
     }
 
-    /// How its keys' values came about.
+    /// Returns the data model.
     #[must_use]
     pub fn model(&self) -> DataModel {
         self.model
     }
 
-    /// How many operations there are.
+    /// Returns the number of operations.
     #[must_use]
     pub fn len(&self) -> usize {
         self.entries.len()
     }
 
-    /// Whether there is none.
+    /// Returns true if there are no operations.
     #[must_use]
     pub fn is_empty(&self) -> bool {
         self.entries.is_empty()
     }
 
-    /// Says when measuring began, in nanoseconds since the run's start.
+    /// Sets the start of the measurement, in nanoseconds since the start of the run.
     pub fn set_measured_from_ns(&mut self, time_ns: u64) {
         self.measured_from_ns = time_ns;
     }
 
-    /// When measuring began, in nanoseconds since the run's start: what was sent earlier prepared the run.
+    /// Returns the start of the measurement, in nanoseconds since the start of the run. Operations sent
+    /// earlier are warm-up.
     #[must_use]
     pub fn measured_from_ns(&self) -> u64 {
         self.measured_from_ns
     }
 
-    /// The last moment in it, in nanoseconds since the run's start.
+    /// Returns the last timestamp in the history, in nanoseconds since the start of the run.
     #[must_use]
     pub fn end_ns(&self) -> u64 {
         let last =
@@ -155,7 +158,7 @@ impl CompactHistory {
         &self.entries
     }
 
-    /// How many keys there are.
+    /// Returns the number of distinct keys.
     pub fn key_count(&self) -> usize {
         self.keys.len()
     }
@@ -164,22 +167,22 @@ impl CompactHistory {
         text(self.keys.get(to_u32(number)))
     }
 
-    /// The places of one key's operations among all entries, in recorded order.
+    /// Returns the entry indexes of one key's operations, in recorded order.
     pub(crate) fn entry_indexes(&self, key: usize) -> &[u32] {
         &self.by_key[self.starts[key] as usize..self.starts[key + 1] as usize]
     }
 
-    /// Each key with its [`operations`](Self::operations).
+    /// Iterates over the keys, each with its [`operations`](Self::operations).
     pub fn by_key(&self) -> impl Iterator<Item = (&str, Vec<Operation>)> {
         (0..self.key_count()).map(|key| (self.key(key), self.operations(key)))
     }
 
-    /// The operations on one key, in recorded order.
+    /// Returns the operations on the key with the given number, in recorded order.
     pub fn operations(&self, key: usize) -> Vec<Operation> {
         self.entry_indexes(key).iter().map(|&entry_index| self.operation(entry_index)).collect()
     }
 
-    /// When an operation was due, in nanoseconds since the run's start.
+    /// Returns an operation's scheduled send time, in nanoseconds since the start of the run.
     pub(crate) fn intended_ns(&self, entry_index: u32) -> u64 {
         let entry = &self.entries[entry_index as usize];
         let delay_ns = if entry.send_delay_ns == DELAY_OVERFLOW {
@@ -190,8 +193,7 @@ impl CompactHistory {
         entry.sent_ns.saturating_sub(delay_ns)
     }
 
-    /// One operation as the history tells it, without its key, the member asked, the names of replicas,
-    /// the legs and the reasons.
+    /// Reconstructs one operation. Its key, node, replica names, spans and error message are left empty.
     pub(crate) fn operation(&self, entry_index: u32) -> Operation {
         let entry = &self.entries[entry_index as usize];
         let mut operation = Operation {
@@ -221,12 +223,12 @@ impl CompactHistory {
         operation
     }
 
-    /// The member that an operation was sent to, which coordinated it.
+    /// Returns the node that the client sent an operation to.
     pub(crate) fn node(&self, entry_index: u32) -> &str {
         text(self.nodes.get(self.node_numbers[entry_index as usize]))
     }
 
-    /// How many sessions there are. They are numbered from 0.
+    /// Returns the number of sessions. They are numbered from 0.
     pub(crate) fn session_count(&self) -> usize {
         self.sessions.len()
     }
@@ -238,14 +240,14 @@ impl CompactHistory {
     fn returned(&self, list: u32) -> Vec<RecordedVersion> {
         let mut numbers = VarintReader(if list == NONE { &[] } else { self.lists.get(list) });
         let version = |value: u64, dot: RecordedDot| RecordedVersion {
-            // Shifted by one, so that 0 is a tombstone.
+            // Value numbers are offset by one, so that 0 means a tombstone.
             value: value.checked_sub(1).and_then(|value| Some(self.value(u32::try_from(value).ok()?))),
             dot,
         };
         std::iter::from_fn(|| Some(version(numbers.next()?, numbers.dot()?))).collect()
     }
 
-    /// Takes one more operation. The ledger must be sealed before anything is asked of it.
+    /// Appends an operation. Call [`seal`](Self::seal) before querying the history.
     pub fn push(&mut self, operation: &Operation) {
         let (written_or_returned, dot_or_seen) = if operation.is_write() {
             let value = operation.value.as_ref();
@@ -314,7 +316,7 @@ impl CompactHistory {
         (returned, seen)
     }
 
-    /// Refuses a value that was written before.
+    /// Records the line on which a value was written. Returns an error if the value was written before.
     fn record_written_value(&mut self, operation: &Operation, line: usize) -> Result<(), HistoryReadError> {
         let Some(value) = &operation.value else { return Ok(()) };
         let (at, id) = (self.values.intern(value.as_bytes()) as usize, operation.id);
@@ -333,7 +335,7 @@ impl CompactHistory {
     }
 
     fn check_unique_ids(&self, lines: &[u32]) -> Result<(), HistoryReadError> {
-        // What is in order of ids needs no list of them.
+        // Strictly increasing ids are unique, so no index is needed.
         if self.entries.is_sorted_by(|one, next| one.id < next.id) {
             return Ok(());
         }
@@ -348,7 +350,8 @@ impl CompactHistory {
         Err(HistoryReadError::IdRepeated { line: line(entry_index), id: id(entry_index), first: line(first) })
     }
 
-    /// Arranges operations by key, and drops what only taking them needed: none may follow.
+    /// Builds the index by key and frees the memory that only appending needs. No operation may be appended
+    /// afterwards.
     pub fn seal(&mut self) {
         let Self { keys, values, dots, lists, contexts, nodes, .. } = self;
         for interned in [keys, values, dots, lists, contexts, nodes] {

@@ -1,6 +1,6 @@
-//! Why a read was stale: which write it missed, who had that write when it was read, what kept it from the replicas that
-//! answered, and what would have made the read fresh. It reads a history and asks nothing of the cluster; what the history
-//! does not tell it says it does not know.
+//! Root-cause analysis of a stale read: which write the read missed, which replicas had that write, why the
+//! responding replicas did not, and what would have made the read fresh. The analysis uses only the history,
+//! and reports when the history lacks the traces that it needs.
 
 use crate::history::{ConsistencyLevel, History, Operation, OperationKind, ReplicaSpan};
 use crate::metrics::{StalenessChecker, VisibilityEvidence, WriteIndex, WriteOrder, for_each_missed_set};
@@ -17,70 +17,72 @@ pub use cause::{CauseKind, StalenessCause};
 pub use propagation::{DeliveryMechanism, WriteDelivery, WritePropagation};
 pub use text::format_stale_reads;
 
-/// Of the writes that a read missed beside the first, so many are named.
+/// The maximum number of missed writes listed in addition to the first.
 const LATER_MAX: usize = 20;
 
-/// Among so many of the worst stale reads one is looked for of each cause.
+/// The number of worst stale reads that are searched for one example of each cause.
 const CANDIDATES: usize = 200;
 
-/// Why one read was stale. Times are nanoseconds since the run's start, as in the history.
+/// The explanation of one stale read. Times are nanoseconds since the start of the run.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct StaleReadExplanation {
-    /// The key.
+    /// The key that was read.
     pub key: String,
-    /// The read.
+    /// The stale read.
     pub read: OperationSummary,
-    /// How many acknowledged writes it missed.
+    /// The number of acknowledged writes that the read missed.
     pub missed: u64,
-    /// Of these the one that was acknowledged first. The rest of the explanation is about it.
+    /// The missed write that was acknowledged first. The rest of the explanation is about this write.
     pub write: OperationSummary,
-    /// The ids of the next ones, as they were acknowledged; 20 at most.
+    /// The ids of up to 20 further missed writes, in order of acknowledgement.
     pub later: Vec<u64>,
-    /// What kept the write from the read; of several replicas that answered without it, the gravest reason.
+    /// Why the read missed the write. If several replicas responded without the write, this is the most
+    /// severe cause.
     pub cause: StalenessCause,
-    /// Everyone who was sent the write or asked by the read, by name.
+    /// The replicas that were sent the write or the read, sorted by name.
     pub replicas: Vec<ReplicaTimeline>,
-    /// What would have made the read fresh, each as the end of "it would have been fresh if".
+    /// Changes that would have made the read fresh. Each completes the sentence "it would have been fresh
+    /// if".
     pub fresh_if: Vec<String>,
 }
 
-/// An operation, in short.
+/// A summary of one operation.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct OperationSummary {
-    /// Its id in the history.
+    /// The operation's id in the history.
     pub id: u64,
-    /// What was asked.
+    /// The kind of operation.
     pub kind: OperationKind,
-    /// At which level.
+    /// The consistency level.
     pub level: ConsistencyLevel,
-    /// The session that asked.
+    /// The session that issued the operation.
     pub session: u32,
-    /// The member that asked the replicas; the one that was asked by the client, where no more is known.
+    /// The coordinator, or the node that the client contacted if the coordinator is unknown.
     pub coordinator: String,
-    /// When it was sent.
+    /// When the client sent the request.
     pub sent: u64,
-    /// When it was answered.
+    /// When the client received the response.
     pub done: u64,
 }
 
-/// One replica's part in the matter.
+/// One replica's part in a stale read.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ReplicaTimeline {
-    /// Its name.
+    /// The replica's name.
     pub name: String,
-    /// What passed between it and the write's coordinator.
+    /// The span between the write's coordinator and this replica.
     pub write: Option<ReplicaSpan>,
-    /// What passed between it and the read's.
+    /// The span between the read's coordinator and this replica.
     pub read: Option<ReplicaSpan>,
-    /// Since when it had the write; absent if it never had, as far as is known.
+    /// When and how the replica received the write; `None` if the history does not show that it did.
     pub had: Option<WriteDelivery>,
-    /// Since when it had all writes that the read missed.
+    /// When the replica had received all writes that the read missed.
     pub had_all: Option<u64>,
-    /// What kept the write from it, if the read's answer was made of what it said.
+    /// Why the replica lacked the write. Set only if its response counted towards the read's result.
     pub cause: Option<StalenessCause>,
 }
 
-/// There is nothing to explain.
+/// The operation is not a stale read, so there is nothing to explain.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum NotStaleError {
     /// No operation has the id.
@@ -89,18 +91,18 @@ pub enum NotStaleError {
     /// The operation is a write.
     #[error("operation {0} is a {1}: only a get can be stale")]
     Write(u64, OperationKind),
-    /// The read gave nothing.
+    /// The read was not answered.
     #[error("get {0} was not answered, so it was not stale: it told its client nothing")]
     Unanswered(u64),
-    /// The read knew all there was to know.
+    /// The read saw every write acknowledged before it was sent.
     #[error("get {0} was not stale: it knew every write of key {1} acknowledged before it was sent")]
     Fresh(u64, String),
 }
 
-/// Explains why a read was stale.
+/// Explains why the read with the id `read` was stale.
 ///
 /// # Errors
-/// [`NotStaleError`] if it was not.
+/// Returns [`NotStaleError`] if the id does not belong to a stale read.
 pub fn explain(history: &History, read: u64) -> Result<StaleReadExplanation, NotStaleError> {
     let operation = history
         .operations
@@ -124,8 +126,8 @@ pub fn explain(history: &History, read: u64) -> Result<StaleReadExplanation, Not
     Ok(StaleReadExplanation::new(history, &order, operation, &missed))
 }
 
-/// Of each key the worst stale read, at most so many: those that missed most writes first, and of these those that missed one
-/// for the longest time. What only prepared the run is left out.
+/// Explains the worst stale read of each key, for at most `count` keys. Reads are ranked by the number of
+/// missed writes, then by the age of the oldest missed write. Reads sent before measuring began are ignored.
 #[must_use]
 pub fn worst_stale_reads(history: &History, count: usize) -> Vec<StaleReadExplanation> {
     let mut reads: Vec<(StalenessRank, u64)> = Vec::new();
@@ -137,7 +139,7 @@ pub fn worst_stale_reads(history: &History, count: usize) -> Vec<StaleReadExplan
     reads.into_iter().filter_map(|(_, id)| explain(history, id).ok()).collect()
 }
 
-/// One of the worst stale reads for each kind of cause that there is among them, the worst first.
+/// Explains one example of each cause that occurs among the worst stale reads, worst first.
 #[must_use]
 pub fn worst_by_cause(history: &History) -> Vec<StaleReadExplanation> {
     let mut seen = BTreeSet::new();
@@ -146,10 +148,10 @@ pub fn worst_by_cause(history: &History) -> Vec<StaleReadExplanation> {
     reads
 }
 
-/// How many writes a read missed, and for how long it missed the first: the worse, the less.
+/// The number of writes that a read missed and the age of the oldest one. Worse reads sort first.
 type StalenessRank = Reverse<(usize, u64)>;
 
-/// The stale reads of each key that has any, with their ids.
+/// Returns, for each key, the rank and id of each stale read.
 fn stale_reads(history: &History) -> impl Iterator<Item = Vec<(StalenessRank, u64)>> {
     history.by_key().into_values().map(move |operations| {
         let order = WriteOrder::new(operations, VisibilityEvidence::for_model(history.header.model));
@@ -168,7 +170,8 @@ fn stale_reads(history: &History) -> impl Iterator<Item = Vec<(StalenessRank, u6
     })
 }
 
-/// Calls `visit` with each read, given by its place, and the acknowledged writes it missed, in the order of their ends.
+/// Calls `visit` with each of the given reads and the acknowledged writes that it missed, in order of
+/// acknowledgement.
 fn for_each_read(
     order: &WriteOrder<'_>,
     reads: impl Iterator<Item = usize>,
@@ -191,12 +194,13 @@ fn for_each_read(
 }
 
 impl StaleReadExplanation {
-    /// `missed` is what the read missed, and not empty.
+    /// `missed` holds the writes that the read missed, and must not be empty.
     fn new(history: &History, order: &WriteOrder<'_>, read: &Operation, missed: &[WriteIndex]) -> Self {
         let write = order.write(missed[0]);
         let propagation = WritePropagation::new(history, order, &read.key);
         let deliveries = propagation.deliveries_of(missed[0]);
-        // Who has a write has all that its writer knew.
+        // A replica that has a write also reflects every write that it superseded, so only the newest missed
+        // writes matter.
         let is_newest = |write_index: &WriteIndex| {
             !missed
                 .iter()

@@ -1,5 +1,6 @@
-//! What clients saw: one record per operation and per scenario step, on one timeline. It holds facts only and judges
-//! nothing. The file format is in [`file`] and described in `docs/history.md`.
+//! The history of a run: one record per client operation and per scenario event, on a single timeline. This
+//! module only records; other modules analyze. The file format is implemented in [`file`] and described in
+//! `docs/history.md`.
 
 use serde::{Deserialize, Serialize};
 use std::fmt;
@@ -18,56 +19,58 @@ pub use file::{
 #[cfg(feature = "parquet")]
 pub use parquet::{ParquetExportError, export};
 
-/// The operations and scenario steps of one run.
+/// The operations and scenario events of one run.
 #[derive(Debug, Clone, Default, PartialEq)]
 pub struct History {
-    /// What was run.
+    /// The description of the run.
     pub header: HistoryHeader,
-    /// Every operation the workload planned and sent, in the order they were recorded.
+    /// Every operation that the workload sent, in recorded order.
     pub operations: Vec<Operation>,
-    /// What the scenario did, in time order.
+    /// The scenario events, in time order.
     pub events: Vec<ScenarioEvent>,
-    /// What came into force on the links between members, in time order.
+    /// The changes of the links between nodes, in time order.
     pub links: Vec<LinkChange>,
-    /// What replicas were given beside the requests' own messages, in time order.
+    /// The versions that replicas received outside of a request's own messages, in time order.
     pub repairs: Vec<RepairEvent>,
-    /// Nanoseconds since the run's start: what was sent earlier prepared the run and is not measured.
+    /// The start of the measurement, in nanoseconds since the start of the run. Operations sent earlier are
+    /// warm-up.
     pub measured_from_ns: u64,
 }
 
-/// What was run: enough to run it again.
+/// The description of a run, with enough detail to repeat it.
 #[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct HistoryHeader {
-    /// The seed of workload and faults, if the run had one.
+    /// The random seed of the workload and the faults, if the run had one.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub seed: Option<u64>,
     /// The scenario's name, if there was one.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub scenario: Option<String>,
-    /// The configuration of the run, in its owner's own shape.
+    /// The configuration of the run, in a form chosen by the program that recorded it.
     #[serde(default, skip_serializing_if = "serde_json::Value::is_null")]
     pub configuration: serde_json::Value,
-    /// How its keys' values came about.
+    /// How writes to a key combine.
     #[serde(default, skip_serializing_if = "DataModel::is_siblings")]
     pub model: DataModel,
-    /// Whether a write with a basis is a compare-and-set: it is applied only if the key holds what that operation read or wrote.
+    /// Whether a write with a `basis` is a compare-and-set, applied only if the key holds the value that the
+    /// basis operation read or wrote.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub compare_and_set: bool,
 }
 
-/// How a key's values come about.
+/// The data model of a history's keys: how a put combines with the current value.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum DataModel {
-    /// A put overwrites what its context covers, and stands beside the rest.
+    /// A put supersedes the versions that its causal context covers, and becomes a sibling of the others.
     #[default]
     Siblings,
-    /// A put overwrites whatever is there.
+    /// A put overwrites the current value.
     Register,
-    /// A put adds its value to those that are there, in no order.
+    /// A put adds its value to an unordered set.
     Set,
-    /// A put adds its value behind those that are there.
+    /// A put appends its value to a list.
     List,
 }
 
@@ -78,97 +81,100 @@ impl DataModel {
     }
 }
 
-/// One operation of one session, as its client saw it. Times are nanoseconds since the run's start, on one monotonic
-/// clock.
+/// One operation as its client observed it. Times are nanoseconds since the start of the run, on a single
+/// monotonic clock.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct Operation {
-    /// Unique in the history.
+    /// An id that is unique within the history.
     pub id: u64,
-    /// The session that asked.
+    /// The session that issued the operation.
     pub session: u32,
-    /// The member it was sent to, which coordinates it.
+    /// The node that the client sent the request to.
     pub node: String,
-    /// What was asked.
+    /// The kind of operation.
     pub kind: OperationKind,
-    /// The consistency level it was asked at.
+    /// The requested consistency level.
     pub level: ConsistencyLevel,
-    /// The key asked for.
+    /// The key.
     pub key: String,
-    /// When the plan wanted it sent. Latency counts from here, so that waiting for a slow cluster is not left out.
+    /// The scheduled send time. Latency is measured from here, to avoid coordinated omission.
     pub intended: u64,
-    /// When it was sent.
+    /// The actual send time.
     pub sent: u64,
-    /// When its answer came, or when the client gave up on it. Absent if the run ended before either.
+    /// When the response arrived or the client timed out; `None` if the run ended first.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub done: Option<u64>,
-    /// The earlier operation on this key whose context was supplied with this write.
+    /// For a write, the id of the earlier operation on this key whose causal context it supplied.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub basis: Option<u64>,
-    /// What a put wrote: a value no other put of the history wrote.
+    /// For a put, the value written. No other put in the history writes the same value.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub value: Option<String>,
-    /// The dot a write was given, when the client learned it.
+    /// For a write, the dot that it was assigned, if the client learned it.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub dot: Option<RecordedDot>,
-    /// The versions a get returned.
+    /// For a get, the versions returned.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub returned: Vec<RecordedVersion>,
-    /// The context a get returned: every version it covers was returned or had been overwritten.
+    /// For a get, the causal context returned. Every version that it covers was returned or is superseded.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub seen: Option<RecordedContext>,
-    /// How it ended.
+    /// The outcome reported to the client.
     pub outcome: OperationOutcome,
-    /// The members that answered the coordinator, where known.
+    /// The replicas that responded to the coordinator, if known.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub replicas: Vec<String>,
-    /// What passed between its coordinator and each replica, where somebody saw both: those that the coordinator heard, in
-    /// that order, before the others.
+    /// One span per replica, if the operation was traced. Spans whose response reached the coordinator come
+    /// first, in order of arrival.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub legs: Vec<ReplicaSpan>,
 }
 
-/// What passed between the coordinator of an operation and one replica of its key. Times are of the operation's clock: all
-/// members share it, so one way there and one way back are known, and not their sum alone.
+/// The trace of one request from an operation's coordinator to a replica, and of its response. All nodes use
+/// the operation's clock, so both one-way delays are known, and not only the round-trip time.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct ReplicaSpan {
-    /// The replica, which may be the coordinator itself, or a fallback.
+    /// The replica. It may be the coordinator itself or a fallback.
     pub replica: String,
     /// When the coordinator sent the request.
     pub asked: u64,
-    /// When the replica had read the key, or had the write where reads see it. Absent if the request was lost, or refused.
+    /// When the replica had read the key, or had made the write visible to reads. `None` if the request was
+    /// lost or rejected.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub served: Option<u64>,
-    /// When the coordinator had the answer. Absent if it was lost, or came after the coordinator had given up.
+    /// When the coordinator received the response. `None` if the response was lost or arrived after the
+    /// timeout.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub heard: Option<u64>,
-    /// What befell packets from the coordinator to the replica until it had served.
+    /// Packet statistics from the coordinator to the replica, until the request was served.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub there: Option<SpanPacketStats>,
-    /// What befell packets from the replica to the coordinator until the answer was heard.
+    /// Packet statistics from the replica to the coordinator, until the response arrived.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub back: Option<SpanPacketStats>,
 }
 
-/// A message that takes longer than this many nanoseconds is late. Of others no history tells what befell their packets.
+/// The delay above which a message counts as late, in nanoseconds. Packet statistics are recorded only for
+/// late messages.
 pub const LATE_THRESHOLD_NS: u64 = 10_000_000;
 
-/// Who sent a message has given it up if it did not arrive within so many nanoseconds.
+/// The time after which an undelivered message counts as lost, in nanoseconds.
 pub const LOST_THRESHOLD_NS: u64 = 1_000_000_000;
 
-/// What befell the packets of a link while a message was under way on it. Packets are encrypted: which of them carried the
-/// message nobody knows.
+/// Statistics of all packets on a link while a message was in flight. Packets are encrypted, so the ones that
+/// carried the message cannot be identified.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default, deny_unknown_fields)]
 pub struct SpanPacketStats {
-    /// Lost by chance or for want of room.
+    /// Packets dropped at random or because a queue was full.
     #[serde(skip_serializing_if = "is_zero")]
     pub lost: u64,
-    /// Lost because the link was cut, or the member at one of its ends was down.
+    /// Packets dropped because the link was cut or a node at one of its ends was down.
     #[serde(skip_serializing_if = "is_zero")]
     pub cut: u64,
-    /// The longest that one which arrived was under way, in nanoseconds; 0 if none was notably late.
+    /// The longest delay of a delivered packet, in nanoseconds; 0 if none was notably late.
     #[serde(skip_serializing_if = "is_zero")]
     pub slowest: u64,
 }
@@ -177,64 +183,65 @@ fn is_zero(number: &u64) -> bool {
     *number == 0
 }
 
-/// From now on something else is in force on a link between two members. Links begin without faults.
+/// A change of the condition of a directed link between two nodes. Links start without faults.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct LinkChange {
-    /// When: nanoseconds since the run's start.
+    /// The time of the change, in nanoseconds since the start of the run.
     pub at: u64,
-    /// The member that sends.
+    /// The sending node.
     pub from: String,
-    /// The member it sends to.
+    /// The receiving node.
     pub to: String,
-    /// What is in force.
+    /// The link's new condition.
     pub now: RecordedLinkState,
 }
 
-/// What is in force on a link.
+/// The condition of a link.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum RecordedLinkState {
-    /// Nothing: packets arrive at once.
+    /// No faults: packets arrive immediately.
     Perfect,
-    /// Packets suffer this, in words.
+    /// Packets are subject to the faults that this text describes.
     Faulty(String),
-    /// Nothing arrives.
+    /// No packets arrive.
     Cut,
-    /// Nothing arrives, as this member is down.
+    /// No packets arrive, because the named node is down.
     Down(String),
 }
 
-/// A replica holds other versions of a key since, and no leg of an operation tells of it.
+/// A change of a replica's versions of a key that no span of an operation accounts for.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct RepairEvent {
-    /// When: nanoseconds since the run's start.
+    /// The time of the change, in nanoseconds since the start of the run.
     pub at: u64,
     /// The replica.
     pub replica: String,
     /// The key.
     pub key: String,
-    /// What brought them.
+    /// The mechanism that delivered the versions.
     pub by: RepairMechanism,
-    /// All versions it holds since.
+    /// All versions of the key that the replica has after the change.
     pub versions: Vec<RecordedDot>,
 }
 
-/// What brings a replica versions it has missed.
+/// The mechanism that delivered missed versions to a replica.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum RepairMechanism {
-    /// This operation: a read that found it lagging, or a write that came very late.
+    /// The operation with this id: a read that triggered read repair, or a write that arrived very late.
     Operation(u64),
-    /// A hint that was kept for it.
+    /// Hinted handoff.
     Hint,
-    /// An exchange of anti-entropy.
+    /// An anti-entropy exchange.
     Exchange,
 }
 
 impl Operation {
-    /// An operation that was just planned: all times 0, nothing returned, its outcome unknown.
+    /// Creates an operation that has not been sent: its times are 0, it has no result, and its outcome is
+    /// unknown.
     #[must_use]
     pub fn new(
         id: u64,
@@ -265,8 +272,9 @@ impl Operation {
         }
     }
 
-    /// The member that asked the replicas, where that is known: the one a read was sent to, and the replica that gave a write
-    /// its version. That one was asked first, and no message is as fast as none.
+    /// Returns the node that sent the requests to the replicas, if known. For a read, this is the node that
+    /// the client contacted. For a write, it is the replica that assigned the version, which is recognized as
+    /// the first replica to be sent the write and to serve it.
     #[must_use]
     pub fn coordinator(&self) -> Option<&str> {
         if self.kind == OperationKind::Get {
@@ -277,32 +285,32 @@ impl Operation {
         first.map(|(span, _)| &*span.replica)
     }
 
-    /// Whether it is a put or a delete.
+    /// Returns true for a put or a delete.
     #[must_use]
     pub fn is_write(&self) -> bool {
         self.kind != OperationKind::Get
     }
 
-    /// Whether it is a get that was answered, with versions or with their absence.
+    /// Returns true for a get that returned versions or "not found".
     #[must_use]
     pub fn is_answered_read(&self) -> bool {
         self.kind == OperationKind::Get && self.is_answered() && self.done.is_some()
     }
 
-    /// Whether it is a write the client was told is stored.
+    /// Returns true for a write that was acknowledged to the client.
     #[must_use]
     pub fn is_acknowledged_write(&self) -> bool {
         self.is_write() && self.is_answered() && self.done.is_some()
     }
 
-    /// Whether the client was told a result: neither refused nor unknown.
+    /// Returns true if the client received a result, that is, the outcome is neither rejected nor unknown.
     #[must_use]
     pub fn is_answered(&self) -> bool {
         matches!(self.outcome, OperationOutcome::Ok | OperationOutcome::NotFound)
     }
 }
 
-/// What an operation asks for.
+/// The kind of an operation.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum OperationKind {
@@ -314,28 +322,29 @@ pub enum OperationKind {
     Delete,
 }
 
-/// How an operation ended, as its client was told.
+/// The outcome of an operation, as reported to its client.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum OperationOutcome {
-    /// Answered; a write is stored at as many replicas as its level asks for.
+    /// The operation succeeded. A write is stored on as many replicas as its consistency level requires.
     Ok,
-    /// A get was answered: the key has no value (tombstones may be returned).
+    /// A get succeeded and found no value. It may have returned tombstones.
     NotFound,
-    /// Nothing happened, and nothing will.
+    /// The operation was rejected, and never takes effect (Jepsen's `:fail`).
     Refused {
-        /// In the words the client was told.
+        /// The error message that the client received.
         reason: String,
     },
-    /// A write may have been applied, or may still be; a get gave nothing.
+    /// The outcome is indeterminate (Jepsen's `:info`): a write may take effect at any time, and a get
+    /// returned nothing.
     Unknown {
-        /// In the words the client was told.
+        /// The error message that the client received.
         reason: String,
     },
 }
 
 impl OperationOutcome {
-    /// Why it did not end well, in the words the client was told; nothing if it did.
+    /// Returns the error message, or an empty string if the operation succeeded.
     #[must_use]
     pub fn reason(&self) -> &str {
         match self {
@@ -345,18 +354,19 @@ impl OperationOutcome {
     }
 }
 
-/// One version of a key, as a read returned it or a replica holds it.
+/// One version of a key, as returned by a read or stored on a replica.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct RecordedVersion {
-    /// The value; absent for a tombstone.
+    /// The value; `None` for a tombstone.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub value: Option<String>,
-    /// The dot of the write that made it.
+    /// The dot of the write that created the version.
     pub dot: RecordedDot,
 }
 
-/// How many replicas must answer an operation. As text: `one`, `quorum`, `all`, or a number from 1 to 255.
+/// The consistency level of a recorded operation: how many replicas must respond. Written as `one`, `quorum`,
+/// `all`, or a number from 1 to 255.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 #[serde(try_from = "String", into = "String")]
 pub enum ConsistencyLevel {
@@ -366,17 +376,18 @@ pub enum ConsistencyLevel {
     Quorum,
     /// Every replica.
     All,
-    /// This many.
+    /// The given number of replicas.
     Count(NonZeroU8),
 }
 
-/// The text names no consistency level; nothing was done. Write `one`, `quorum`, `all` or a number from 1 to 255.
+/// The string is not a consistency level. Valid levels are `one`, `quorum`, `all` and the numbers from 1 to
+/// 255.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[error("`{0}` is not a consistency level: write one, quorum, all, or a number from 1 to 255")]
 pub struct ParseLevelError(String);
 
 impl ConsistencyLevel {
-    /// How many of so many replicas must answer.
+    /// Returns the number of responses that this level requires from a key with `replicas` replicas.
     pub fn required_responses(self, replicas: usize) -> usize {
         match self {
             Self::One => 1,
@@ -438,17 +449,17 @@ impl From<ConsistencyLevel> for String {
     }
 }
 
-/// One step of the scenario.
+/// One event of the scenario, such as the start of a fault.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct ScenarioEvent {
-    /// When it happened: nanoseconds since the run's start.
+    /// The time of the event, in nanoseconds since the start of the run.
     pub at: u64,
-    /// The phase of the scenario that it begins or belongs to, in a word or two.
+    /// The short name of the scenario phase that the event starts or belongs to.
     pub phase: String,
-    /// What happened, in a sentence.
+    /// A one-sentence description.
     pub what: String,
-    /// Whether any fault is in force from here until the next event.
+    /// Whether any fault is active from this event until the next.
     #[serde(default)]
     pub fault: bool,
 }

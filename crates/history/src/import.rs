@@ -1,8 +1,9 @@
-//! Histories of other tools: what Jepsen, Knossos, Elle, elle-cli and Maelstrom write, porcupine's logs, and the reports of etcd's
-//! robustness tests. `docs/check.md` has them in a table.
+//! Import of other tools' histories: the output of Jepsen, Knossos, Elle, elle-cli and Maelstrom, Porcupine's
+//! logs, and the reports of etcd's robustness tests. `docs/check.md` lists the formats.
 //!
-//! Their operations are told as a history like our own, so that everything can be asked of them that they tell. Values are
-//! compared as EDN compares them, and events come in the order of the file: what it says of time only measures.
+//! Operations are converted to a chinwag history, so that every metric for which they have enough information
+//! can be computed. Values are compared by EDN equality. Events are ordered by their position in the file;
+//! timestamps are used only for measurements.
 
 use crate::history::{
     ConsistencyLevel, DataModel, History, Operation, OperationKind, OperationOutcome, RecordedDot,
@@ -27,35 +28,35 @@ use file_format::FileFormat;
 use serde::{Deserialize, Serialize};
 pub use transactions::ImportedTransactions;
 
-/// The longest file read, in bytes.
+/// The maximum size of an imported file, in bytes.
 const FILE_BYTES_MAX: u64 = 1 << 30;
 
-/// A log that cannot be read.
+/// An error while importing a history.
 #[derive(Debug, thiserror::Error)]
 pub enum ImportError {
-    /// The source failed; a retry may succeed.
+    /// Reading from the source failed. A retry may succeed.
     #[error(transparent)]
     Io(#[from] io::Error),
-    /// The text is not of the form.
+    /// The text is not valid in its format.
     #[error("line {line}: {what}")]
     Malformed {
-        /// Counted from 1.
+        /// The line number, starting at 1.
         line: usize,
-        /// What was expected.
+        /// A description of the problem.
         what: String,
     },
-    /// The text is right, and chinwag cannot judge what it is about.
+    /// The text is valid, but chinwag does not support its workload.
     #[error(
         "line {line}: {what} is not judged: what can be are registers (read, write, cas), mutexes (acquire, release), sets (add, \
          broadcast), lists (append) and transactions of reads with writes or appends"
     )]
     Unsupported {
-        /// Counted from 1.
+        /// The line number, starting at 1.
         line: usize,
-        /// What the history is about.
+        /// The unsupported workload or operation.
         what: String,
     },
-    /// The file is none of the forms that are read.
+    /// The file is not in a supported format, is too large, or does not fit the given initial value.
     #[error("{0}")]
     Format(String),
 }
@@ -66,37 +67,38 @@ impl ImportError {
     }
 }
 
-/// A key or value, as EDN writes it.
+/// A key or value, in EDN syntax.
 pub type EdnText = String;
 
-/// A value; none for nil, and for a key that was never written.
+/// A register's value; `None` for nil and for a key that was never written.
 pub type RegisterValue = Option<EdnText>;
 
-/// What a file holds.
+/// The contents of an imported file.
 #[derive(Debug, Clone)]
 pub enum ImportedFile {
-    /// Operations on one key each.
+    /// Single-key operations.
     Operations(ImportedHistory),
-    /// Transactions of several parts.
+    /// Transactions made of micro-operations.
     Transactions(ImportedTransactions),
 }
 
-/// How a file was understood. Other tools' histories do not describe themselves, so this is inferred from their contents.
+/// How an imported file was interpreted. Other tools' histories do not describe themselves, so this is
+/// inferred from their contents.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct FileInterpretation {
-    /// The format, where keys are found, and what registers hold at first. For people.
+    /// Human-readable notes on the format, the location of keys, and the initial value of registers.
     pub read_as: Vec<String>,
-    /// The parts of the file that are left out of the check. For people.
+    /// Human-readable notes on the parts of the file that were not checked.
     pub not_judged: Vec<String>,
-    /// The number of keys that are left out, because they have an operation that cannot be judged.
+    /// The number of keys that were skipped because they have an unsupported operation.
     pub keys_left_out: u64,
-    /// The value that all reads return which no write explains, if there are such reads and they agree. It is probably the
-    /// initial value of the registers.
+    /// The value returned by all reads that no write explains, if there are such reads and they agree. It is
+    /// probably the initial value of the registers.
     pub suspected_initial: Option<EdnText>,
 }
 
 impl FileInterpretation {
-    /// The hint for a [suspected initial value](Self::suspected_initial).
+    /// Returns a hint for the user if there is a [suspected initial value](Self::suspected_initial).
     #[must_use]
     pub fn hint(&self) -> Option<String> {
         let value = self.suspected_initial.as_ref()?;
@@ -108,95 +110,100 @@ impl FileInterpretation {
     }
 }
 
-/// What a log of operations tells.
+/// An imported history of single-key operations.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct ImportedHistory {
-    /// The operations of clients, in the order of their invocations.
+    /// The client operations, in order of invocation.
     pub calls: Vec<ImportedCall>,
-    /// What keys hold.
+    /// The inferred data model.
     pub model: DataModel,
-    /// All events, those of the nemesis included.
+    /// The number of events in the file, including those of the nemesis.
     pub events: u64,
-    /// Operations that are none on a key's present value, such as etcd's leases: they are not judged.
+    /// The number of operations that were skipped because they do not read or write a key's current value,
+    /// such as etcd's leases.
     pub skipped: u64,
-    /// Whether every event tells its time. Otherwise times are places in the file.
+    /// Whether every client event has a timestamp. Otherwise times only reflect the order in the file.
     pub is_timed: bool,
-    /// Whether it is known which writes made what a read returned. Texts appended to others may not tell.
+    /// Whether each read can be traced to the writes that produced its value. String appends can make this
+    /// impossible.
     pub has_known_writers: bool,
-    /// Whether clocks are said to be apart, which cannot be allowed for without times.
+    /// Whether a clock skew bound was given but could not be applied, because there are no timestamps.
     pub has_unapplied_skew: bool,
-    /// How many of the first [`calls`](Self::calls) are not in the file, and write the initial value of a key.
+    /// The number of leading [`calls`](Self::calls) that are not in the file, and that write the initial
+    /// value of a key.
     pub initial_writes: u64,
-    /// How the file was understood.
+    /// How the file was interpreted.
     pub interpretation: FileInterpretation,
 }
 
-/// One operation.
+/// One imported operation.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct ImportedCall {
-    /// The line of its invocation; where events share lines its number.
+    /// The line of the invocation, or the event's index if events share lines.
     pub id: u64,
-    /// The process that made it.
+    /// The process that invoked the operation.
     pub process: u32,
-    /// The key; empty where there is only one.
+    /// The key; empty if the history has only one.
     pub key: EdnText,
-    /// When it began, in nanoseconds, or its place in the file.
+    /// The invocation time in nanoseconds, or its position in the file if there are no timestamps.
     pub start: u64,
-    /// When it ended; none if it may have happened at any later time, or never.
+    /// The completion time; `None` if the operation may have taken effect at any later time, or never.
     pub end: Option<u64>,
-    /// What became of it.
+    /// The outcome.
     pub outcome: CallOutcome,
-    /// What it did.
+    /// The effect or result.
     pub action: CallAction,
 }
 
-/// What became of an operation.
+/// The outcome of an imported operation.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum CallOutcome {
-    /// It was answered.
+    /// The operation succeeded (`:ok`).
     Answered,
-    /// It did not happen.
+    /// The operation did not take effect (`:fail`).
     Failed,
-    /// It may have happened or not.
+    /// The operation may or may not have taken effect (`:info`, or no completion).
     Unknown,
 }
 
-/// What an operation did.
+/// The effect or result of an imported operation.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum CallAction {
-    /// It returned this value.
+    /// A read that returned this value.
     Read(RegisterValue),
-    /// It wrote this value.
+    /// A write of this value.
     Write(RegisterValue),
-    /// It replaced the first value by the second.
+    /// A compare-and-set from the first value to the second.
     CompareAndSet(RegisterValue, RegisterValue),
-    /// It added this text to the one that was there.
+    /// An append of this string to the current string.
     Append(EdnText),
-    /// It added this element to a set or list.
+    /// An add of this element to a set or list.
     Add(EdnText),
-    /// It returned all these elements of one.
+    /// A read of a set or list that returned these elements.
     ReadAll(Vec<EdnText>),
 }
 
-/// Reads a log in whatever form it is. Its registers start without a value.
+/// Reads another tool's history and detects its format. Registers start without a value.
 ///
 /// # Errors
-/// The first [`ImportError`] met.
+/// Returns the first [`ImportError`] encountered.
 pub fn read(source: impl BufRead) -> Result<ImportedFile, ImportError> {
     read_with_initial(source, None)
 }
 
-/// Reads a log whose registers hold `initial` before their first write. The value is written in EDN, such as `0` or `"a"`.
+/// Reads another tool's history whose registers hold `initial` before their first write. The value is given
+/// in EDN, such as `0` or `"a"`.
 ///
 /// # Errors
-/// The first [`ImportError`] met. [`ImportError::Format`] if `initial` is not valid EDN, or if the log has no registers.
+/// Returns the first [`ImportError`] encountered. This is [`ImportError::Format`] if `initial` is not valid
+/// EDN, or if it is given for a history without registers.
 pub fn read_with_initial(source: impl BufRead, initial: Option<&str>) -> Result<ImportedFile, ImportError> {
     let mut bytes = Vec::new();
     source.take(FILE_BYTES_MAX + 1).read_to_end(&mut bytes)?;
     parse(bytes, initial)
 }
 
-/// Not generic, so that it is compiled once, here.
+/// This function is not generic, so that it is compiled only once.
 fn parse(bytes: Vec<u8>, initial: Option<&str>) -> Result<ImportedFile, ImportError> {
     let initial = initial.map(initial::parse).transpose()?.flatten();
     if bytes.len() as u64 > FILE_BYTES_MAX {
@@ -238,8 +245,8 @@ fn parse(bytes: Vec<u8>, initial: Option<&str>) -> Result<ImportedFile, ImportEr
 }
 
 impl ImportedHistory {
-    /// With every beginning earlier and every end later by `bound_ns`, in nanoseconds. One without times stays as it is, and its
-    /// check says so.
+    /// Allows for clock skew by moving every start earlier and every end later by `bound_ns` nanoseconds. A
+    /// history without timestamps is left unchanged, and its check reports that the bound was not applied.
     #[must_use]
     pub fn widened(mut self, bound_ns: u64) -> Self {
         if !self.is_timed {
@@ -253,7 +260,8 @@ impl ImportedHistory {
         self
     }
 
-    /// Whether some key was written the same value more than once, so that a read of it may be of either write.
+    /// Returns true if the same value was written to a key more than once, which makes reads of that value
+    /// ambiguous.
     #[must_use]
     pub fn repeats_values(&self) -> bool {
         let mut written = BTreeSet::new();
@@ -263,7 +271,8 @@ impl ImportedHistory {
             .any(|write| !written.insert(write))
     }
 
-    /// The operations as a history like our own: a compare-and-set is the write it was, and a write of nil a delete.
+    /// Converts the operations to a chinwag history. A compare-and-set becomes a plain write, and a write of
+    /// nil becomes a delete.
     #[must_use]
     pub fn history(&self) -> History {
         let mut history = History {
@@ -276,7 +285,7 @@ impl ImportedHistory {
 }
 
 impl CallAction {
-    /// The value it wrote; none if it only read.
+    /// Returns the value written, or `None` for a read.
     fn written(&self) -> Option<Option<&EdnText>> {
         match self {
             Self::Write(value) | Self::CompareAndSet(_, value) => Some(value.as_ref()),

@@ -1,5 +1,6 @@
-//! What must never be in a history, given what the replicas hold once the run is over and quiet. Each check is a function
-//! that names what it found; it trusts clients and replicas' contents, and no clock of the store.
+//! Invariants of a run, checked against its history and the final state of the replicas after the cluster has
+//! become quiescent. Each check returns the violations that it found. The checks rely on client observations
+//! and replica contents, never on the store's clocks.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -17,79 +18,81 @@ use causality::resurrected_on;
 pub(crate) use causality::{false_concurrency_on, false_dominance_on};
 pub use lww::lost_to_older_writes;
 
-/// What each replica holds of each key at the end: replica to key to versions.
+/// The contents of every replica at the end of a run.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(transparent)]
 pub struct FinalState {
-    /// By replica name. A replica that could not be asked is not here, and counts as holding nothing.
+    /// The versions by replica name and key. A replica that could not be queried is absent, and counts as
+    /// empty.
     pub replicas: BTreeMap<String, BTreeMap<String, BTreeSet<RecordedVersion>>>,
 }
 
-/// The rules a history is held to.
+/// An invariant that a run must satisfy.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum Invariant {
-    /// An acknowledged write is held, or overwritten by one that knew it, or all its copies may have been on lost disks.
+    /// An acknowledged write is stored or superseded, unless all of its copies may have been on lost disks.
     AcknowledgedWriteKept,
-    /// Where the last writer wins, no acknowledged write is gone for an older one.
+    /// In a last-writer-wins bucket, no acknowledged write is replaced by an older one.
     LatestWriteKept,
-    /// A value that is read or held was put on that key, and not refused.
+    /// Every value that is read or stored was put to that key by a write that was not rejected.
     ValueWritten,
-    /// All owners of a key hold the same versions.
+    /// All primaries of a key store the same versions.
     Converged,
-    /// A dot names one value for ever.
+    /// A dot never identifies more than one value.
     DotUnique,
-    /// Every member believes every other alive.
+    /// Every node considers every other node alive.
     ViewComplete,
-    /// Versions returned together did not know each other.
+    /// No sibling that a read returns supersedes another.
     FalseConcurrency,
-    /// What an acknowledged write or delete knew is held by no owner.
+    /// No primary stores a version that an acknowledged put or delete superseded.
     OverwrittenStaysGone,
-    /// What a read's context covers was returned, or overwritten by one that knew it.
+    /// Every write that a read's causal context covers was returned or superseded.
     FalseDominance,
-    /// No member keeps a hint for one it believes alive.
+    /// No node keeps a hint for a peer that it considers alive.
     HintsDrained,
-    /// A member's trees say what its records say.
+    /// Each node's Merkle trees match its stored records.
     TreesHonest,
-    /// Nothing of a member runs on once it has stopped.
+    /// No task of a node keeps running after the node has stopped.
     TasksEnded,
-    /// No bounded queue of a member ever filled up.
+    /// No bounded queue of a node ever became full.
     QueuesBounded,
-    /// All members that know an epoch know the same owners under it.
+    /// All nodes that know an epoch agree on its ring ownership.
     OneRingPerEpoch,
-    /// In the end nothing moves, and every member holds what it owns and nothing else.
+    /// At the end no partition is moving, and every node stores exactly the partitions that it owns.
     RingSettled,
-    /// Where owners alone count, a read of a quorum knows every write that a quorum acknowledged before it.
+    /// With strict quorums, a quorum read sees every write that a quorum acknowledged before the read was
+    /// sent.
     QuorumsOverlap,
-    /// No read of a session breaks what the session was promised.
+    /// No read violates the guarantees of its session.
     SessionGuarantees,
-    /// Some order of the operations on a register explains all answers, and its versions grow in that order.
+    /// The operations on a register are linearizable, and its versions increase in the linearization order.
     Linearizable,
     /// No node panics, exits without an injected write error, or fails to start again.
     NodesSurvive,
     /// The removal of one dead node is not rejected as a loss of data while all other nodes have complete copies.
     RemovalAccepted,
-    /// A watcher that applies all answers in order ends with the values that the keys hold.
+    /// A watcher that applies all responses in order ends with the values that the keys hold.
     WatchConverged,
     /// A complete listing has every key that a quorum read would find, and no key that was never written.
     ListingComplete,
 }
 
-/// One breach of an invariant.
+/// One violation of an invariant.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct InvariantViolation {
-    /// The rule broken.
+    /// The invariant that was violated.
     pub invariant: Invariant,
-    /// The key it was broken on.
+    /// The key on which the violation was observed.
     pub key: String,
-    /// The operations involved, by id.
+    /// The ids of the operations involved.
     pub operations: Vec<u64>,
-    /// What happened, in a sentence.
+    /// A one-sentence description.
     pub what: String,
 }
 
 impl FinalState {
-    /// What the owners given of each key hold.
+    /// Returns the state restricted to the replicas that `owners` lists for each key.
     #[must_use]
     pub fn restricted_to(&self, owners: &BTreeMap<String, Vec<String>>) -> Self {
         let mut owned = self.clone();
@@ -99,7 +102,7 @@ impl FinalState {
         owned
     }
 
-    /// Every version of a key that any replica holds.
+    /// Returns every version of a key that any replica stores.
     fn stored_versions(&self, key: &str) -> BTreeSet<&RecordedVersion> {
         self.replicas.values().filter_map(|keys| keys.get(key)).flatten().collect()
     }
@@ -118,19 +121,20 @@ impl FinalState {
     }
 }
 
-/// What replicas hold of one key: by replica, each version.
+/// The stored versions of one key, each with the name of its replica.
 type StoredVersions<'a> = Vec<(&'a str, &'a RecordedVersion)>;
 
-/// Acknowledged writes that are neither held by any replica nor overwritten, step by step, by a write that is. A write
-/// overwrites what the operation whose context it supplied had returned, and so on back.
+/// Finds acknowledged writes that are neither stored on any replica nor superseded, directly or transitively,
+/// by a stored write. A write supersedes the versions returned by the operation whose causal context it
+/// supplied.
 ///
-/// A delete asks for absence, so it is kept as long as nothing it deleted is held, whether or not its tombstone still is;
-/// and a delete of unknown outcome explains the absence of what it knew.
+/// A delete counts as preserved if none of the versions that it deleted is stored, even if its tombstone was
+/// purged. A delete with an unknown outcome also explains the absence of the versions that it superseded.
 ///
-/// Where a put overwrites whatever is there, one that is held has overwritten all but those that began after it was over.
+/// Under the register model, a stored put supersedes every write except those that began after it completed.
 ///
-/// A write survives the loss of as many disks as it had further copies: with `disks_lost`, one that no more than so many
-/// members acknowledged may have been on exactly those, and its absence says nothing.
+/// A write acknowledged by at most `disks_lost` replicas may have been on exactly the lost disks, so it is
+/// not reported.
 #[must_use]
 pub fn lost_acknowledged_writes(
     history: &CompactHistory,
@@ -147,8 +151,9 @@ pub fn lost_acknowledged_writes(
     history.by_key().flat_map(lost).collect()
 }
 
-/// What is wrong with a history of keys that have siblings: [lost writes](lost_acknowledged_writes), siblings of which one knew the other,
-/// contexts that cover what a read should have returned, and overwritten values that `owners`, a part of `state`, hold at the end.
+/// Runs the checks for keys with siblings: [lost writes](lost_acknowledged_writes), false concurrency, false
+/// dominance, and superseded values that are still stored. The last check uses `owners`, the part of `state`
+/// that is on the keys' primaries.
 #[must_use]
 pub fn check_sibling_invariants(
     history: &CompactHistory,
@@ -179,7 +184,8 @@ fn lost_on_key(
         .writes()
         .filter(|(_, write)| write.kind == OperationKind::Delete)
         .map(|(write_index, _)| write_index);
-    // One whose tombstone is held knows that, so it is not among these; it is kept for being held.
+    // A delete is visible to itself, so one whose tombstone is stored is excluded here. It is preserved
+    // through that tombstone.
     let effective = deletes.filter(|&write_index| {
         !stored.iter().any(|&stored| order.visible_to_write(write_index).contains(stored))
     });
@@ -189,7 +195,7 @@ fn lost_on_key(
         .chain(effective)
         .flat_map(|write_index| order.visible_to_write(write_index).ranges());
     let preserved = WriteSet::union(known.copied().collect());
-    // An acknowledgement is one copy at least, whether or not its member is known.
+    // An acknowledged write had at least one copy, even if its replicas were not recorded.
     let survives_disk_loss = |write: &Operation| write.replicas.len().max(1) > disks_lost;
     let durable =
         order.writes().filter(|(_, write)| write.is_acknowledged_write() && survives_disk_loss(write));
@@ -212,8 +218,9 @@ fn lost_write_violation(key: &str, write: &Operation) -> InvariantViolation {
     }
 }
 
-/// Reads at `quorum` or `all` that miss a write which was acknowledged at one of these levels before they were sent. For runs
-/// of siblings in which nobody stood in for an owner; reads that ended after `until_ns`, in nanoseconds, are not judged.
+/// Finds reads at `quorum` or `all` that missed a write acknowledged at one of these levels before the read
+/// was sent. Applies to runs with siblings and without fallbacks. Reads that ended after `until_ns`, in
+/// nanoseconds, are not checked.
 #[must_use]
 pub fn missed_by_quorums(history: &CompactHistory, until_ns: u64) -> Vec<InvariantViolation> {
     let is_quorum =
@@ -232,7 +239,8 @@ pub fn missed_by_quorums(history: &CompactHistory, until_ns: u64) -> Vec<Invaria
             checked.map(|index| (read(index).sent, index)),
             &acknowledged,
             |index, missing, _| {
-                // Once a tombstone is gone, nothing that a read returns tells of it or of what it deleted.
+                // After a tombstone is purged, reads show no trace of the delete or of the versions that it
+                // deleted.
                 let is_deleted = |write_index| {
                     writes.iter().any(|(&delete, write)| {
                         write.kind == OperationKind::Delete
@@ -267,8 +275,8 @@ pub fn missed_by_quorums(history: &CompactHistory, until_ns: u64) -> Vec<Invaria
     violations
 }
 
-/// Values that a read returned or a replica holds though no put wrote them on that key, or the put was refused, or the read
-/// had ended before the put was sent.
+/// Finds values that a read returned or a replica stores, although no put wrote them to that key, the put was
+/// rejected, or the read ended before the put was sent.
 #[must_use]
 pub fn unwritten_values(history: &CompactHistory, state: &FinalState) -> Vec<InvariantViolation> {
     let mut stored = state.by_key();
@@ -277,7 +285,7 @@ pub fn unwritten_values(history: &CompactHistory, state: &FinalState) -> Vec<Inv
         unwritten_on_key(key, &operations, &stored)
     });
     let mut unwritten: Vec<InvariantViolation> = in_history.collect();
-    // What is left is of keys that nobody put anything on.
+    // The remaining keys have no operations in the history.
     unwritten.extend(stored.into_iter().flat_map(|(key, stored)| unwritten_on_key(key, &[], &stored)));
     unwritten
 }
@@ -312,8 +320,8 @@ fn unwritten_on_key(
     read.chain(stored).collect()
 }
 
-/// Keys whose owners do not all hold the same versions, for the owners given of each key. A key that only has tombstones
-/// is as good as none: owners remove them each in their own time.
+/// Finds keys whose primaries, as listed in `owners`, do not all store the same versions. A key with only
+/// tombstones counts as absent, because each replica purges tombstones independently.
 #[must_use]
 pub fn not_converged(state: &FinalState, owners: &BTreeMap<String, Vec<String>>) -> Vec<InvariantViolation> {
     let nothing = BTreeSet::new();
@@ -348,8 +356,9 @@ fn format_versions(versions: &BTreeSet<RecordedVersion>) -> String {
     if versions.is_empty() { "nothing".to_owned() } else { names.collect::<Vec<_>>().join(" and ") }
 }
 
-/// Dots that name two values (or a value and a tombstone, or values of two keys) among what puts were given, reads
-/// returned and replicas hold. Sequence numbers count per partition, so `partition_of` says which partition a key is in.
+/// Finds dots that identify two different versions (two values, a value and a tombstone, or values of two
+/// keys) in write responses, read results and replica contents. Sequence numbers are per partition, so
+/// `partition_of` must map each key to its partition.
 #[must_use]
 pub fn reused_dots<P: Ord>(
     history: &CompactHistory,
@@ -365,7 +374,8 @@ pub fn reused_dots<P: Ord>(
     partitions.into_values().flat_map(|keys| reused_dots_in_partition(history, &stored, &keys)).collect()
 }
 
-/// [`reused_dots`] in one partition, of whose keys it takes the numbers they have in the ledger.
+/// Runs [`reused_dots`] on one partition. `keys` maps each of its keys to the key's number in the history, if
+/// it has one.
 fn reused_dots_in_partition(
     history: &CompactHistory,
     stored: &BTreeMap<&str, StoredVersions<'_>>,

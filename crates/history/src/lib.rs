@@ -1,17 +1,25 @@
-//! What clients of a store saw, and every judgement of it. Owns the definitions of staleness and of each guarantee; refuses
-//! to run anything: a history comes from a file, from a run, or from another tool.
+//! Operation histories and their analysis. This crate defines staleness and each consistency guarantee. It
+//! does not run workloads: a history comes from a file, from an experiment, or from another tool.
 //!
-//! In reading order: [`history`] is what clients saw, [`import`] reads what other tools wrote, [`compact`] keeps it all in
-//! little memory, [`metrics`] measures how stale it was, [`explain`] says why, [`invariants`] is what must never be in one,
-//! [`check`] holds it against the guarantees of the literature, [`predict`] says what was to be expected, [`pacing`] and
-//! [`steady_state`] how far the load was what was planned. [`oracle`] has the definitions word by word, to test the others against.
+//! The modules, in reading order:
+//!
+//! - [`history`]: the record of the operations that clients observed, and its file format.
+//! - [`import`]: parsers for the histories of other tools.
+//! - [`compact`]: a compact in-memory form of a history.
+//! - [`metrics`]: staleness and latency measurements.
+//! - [`explain`]: the cause of a stale read.
+//! - [`invariants`]: properties that every run must satisfy.
+//! - [`check`]: checkers for linearizability, session guarantees and other consistency models.
+//! - [`predict`]: staleness prediction with probabilistically bounded staleness (PBS).
+//! - [`pacing`] and [`steady_state`]: whether the load followed its schedule and was in a steady state.
+//! - [`oracle`]: reference implementations that test the checkers.
 //!
 //! ```
 //! use chinwag_history::history::{History, OperationKind, ConsistencyLevel, Operation, OperationOutcome};
 //! use chinwag_history::compact::CompactHistory;
 //! use chinwag_history::metrics::{self, MetricsSettings};
 //!
-//! // One session writes; another reads later and gets nothing: that read is stale.
+//! // One session writes. Another reads later and finds no value, so its read is stale.
 //! let mut put = Operation::new(1, 0, "replica0", OperationKind::Put, ConsistencyLevel::One, "k");
 //! (put.sent, put.done, put.value, put.outcome) = (10, Some(20), Some("s0-1".into()), OperationOutcome::Ok);
 //! let mut get = Operation::new(2, 1, "replica2", OperationKind::Get, ConsistencyLevel::One, "k");

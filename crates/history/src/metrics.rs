@@ -1,23 +1,27 @@
-//! Measures a history: how stale its reads were, how much was missing, how soon writes became visible, and how long
-//! operations took, per consistency level. Every number comes from what clients saw; nothing is asked of the cluster.
+//! Staleness and latency metrics of a history, per consistency level: how often reads were stale, how many
+//! writes they missed, how soon writes became visible, and how long operations took. All metrics are computed
+//! from client observations alone.
 //!
-//! The definitions, for a read `r` and the writes (puts and deletes) of its key:
+//! The definitions, for a read `r` and the writes (puts and deletes) to its key:
 //!
-//! - `D(r)`: the writes acknowledged before `r` was sent. The *observed* variant adds each write of unknown outcome from
-//!   the moment an earlier read that returned it ended. Equal times are no order: such a write is still in flight.
-//! - `w ⊑ r`: `r` returned `w`, or `r`'s context covers `w`'s dot, or `r` returned a version whose writer knew `w`. What a
-//!   writer knew is what the operation whose context it supplied returned and covered, and so on back.
-//! - `M(r)`: the writes of `D(r)` for which `w ⊑ r` does not hold. `r` is **stale** if there is one: a missing sibling
-//!   counts. It is stale in the **lenient** sense if no maximal element of `D(r)` is known to it at all.
+//! - `D(r)`: the writes acknowledged before `r` was sent. The *observed* variant adds each write with an
+//!   unknown outcome from the time when a read that returned it ended. Equal times are concurrent: a write
+//!   acknowledged at the instant when `r` is sent is still in flight.
+//! - `w ⊑ r`, or `w` is **visible** to `r`: `r` returned `w`, or the causal context of `r` covers the dot of
+//!   `w`, or `r` returned a write to which `w` is visible. A write inherits the visible writes of the
+//!   operation whose context it supplied.
+//! - `M(r)`: the **missed** writes, which are the writes in `D(r)` that are not visible to `r`. `r` is
+//!   **stale** if it missed any write, even one sibling. It is stale in the **lenient** sense if no maximal
+//!   element of `D(r)` is visible to it.
 //!
-//! Where a put overwrites whatever is there ([`DataModel::Register`](crate::history::DataModel)), a read knows whatever was not
-//! certainly written later than what it returned: `w ⊑ r` unless `w` began after the returned version's write had ended, or
-//! after a read that returned it had.
+//! Under [`DataModel::Register`](crate::history::DataModel), every write is visible to a read unless it
+//! certainly came after the returned version: `w ⊑ r` holds unless `w` began after the returned version's
+//! write had ended, or after a read that returned that version had ended.
 //!
-//! A context is taken to cover the whole past of what it covers, as those of a correct store do, so a history that tells
-//! contexts must tell the dots of acknowledged writes too. Gets without an answer
-//! are left out and counted. A put is recognized by its value, a delete by its dot; a delete whose dot the client never
-//! learned cannot be recognized, so it is no element of `D`.
+//! A causal context is assumed to be transitively closed, as in a correct store, so a history that records
+//! contexts must also record the dots of acknowledged writes. Unanswered gets are counted but not checked. A
+//! put is identified by its value and a delete by its dot. A delete whose dot the client never learned cannot
+//! be identified, so it is not in `D`.
 
 use std::collections::BTreeMap;
 
@@ -52,16 +56,18 @@ pub use visibility::{TVisibility, VisibilityBin, VisibilityCurve, VisibilityThre
 pub(crate) use visibility::{VisibilityHistogram, bin_edges};
 pub use write_set::{WriteIndex, WriteSet};
 
-/// The most entries of `KStaleness::exceeding` and of `SiblingStats::reads_by_count`; the last one of the latter holds the rest.
+/// The maximum length of `KStaleness::exceeding` and of `SiblingStats::reads_by_count`. The last entry of the
+/// latter also counts all larger numbers.
 pub const DISTRIBUTION_LEN_MAX: usize = 17;
 
-/// How to measure.
+/// The parameters of [`measure`].
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct MetricsSettings {
-    /// The least latency an operation of unknown outcome counts with: the client's time limit, in nanoseconds. It
-    /// matters for operations the run ended before.
+    /// The client timeout in nanoseconds. An operation with an unknown outcome counts with at least this
+    /// latency, which matters for operations still in flight when the run ended. The default is one second.
     pub timeout_ns: u64,
-    /// The width of one bucket over time, in nanoseconds and at least 1; none to choose one that gives at most 120.
+    /// The width of a timeline bucket in nanoseconds, at least 1. `None`, the default, selects a width that
+    /// gives at most 120 buckets.
     pub bucket_ns: Option<u64>,
 }
 
@@ -71,99 +77,105 @@ impl Default for MetricsSettings {
     }
 }
 
-/// Everything measured of one history.
+/// All metrics of one history.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 pub struct HistoryMetrics {
-    /// From the run's start to the last moment in the history, in milliseconds.
+    /// The time from the start of the run to the last timestamp in the history, in milliseconds.
     pub duration_ms: f64,
-    /// All operations.
+    /// The number of operations.
     pub operations: u64,
-    /// Operations of unknown outcome.
+    /// The number of operations with an unknown outcome.
     pub unknown: u64,
-    /// Operations that were refused.
+    /// The number of rejected operations.
     pub errors: u64,
-    /// Stale reads of all levels.
+    /// The stale read rate over all consistency levels.
     pub stale: RateEstimate,
-    /// The width of the buckets over time, in milliseconds.
+    /// The width of a timeline bucket, in milliseconds.
     pub bucket_ms: f64,
-    /// One entry per level that occurs, in the order of levels.
+    /// The metrics of each consistency level that occurs, sorted by level.
     pub levels: Vec<LevelMetrics>,
-    /// Time from intended to done at all levels.
+    /// The latency from the scheduled send time to completion, over all consistency levels.
     pub latency: OperationLatencies,
-    /// One entry per member that was sent an operation.
+    /// The metrics of each node that clients sent an operation to.
     pub members: Vec<CoordinatorMetrics>,
 }
 
-/// What was measured at one consistency level.
+/// The metrics of one consistency level.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 pub struct LevelMetrics {
-    /// The level.
+    /// The consistency level.
     pub level: ConsistencyLevel,
-    /// All operations.
+    /// The number of operations.
     pub operations: u64,
-    /// Gets that were answered; the others are in `unknown` or `errors`.
+    /// The number of answered gets. Other gets are counted in `unknown` or `errors`.
     pub reads: u64,
-    /// Puts and deletes, whatever their outcome.
+    /// The number of puts and deletes, with any outcome.
     pub writes: u64,
-    /// Operations of unknown outcome.
+    /// The number of operations with an unknown outcome.
     pub unknown: u64,
-    /// Operations that were refused.
+    /// The number of rejected operations.
     pub errors: u64,
-    /// Answered reads with any acknowledged write missing.
+    /// The rate of answered reads that missed at least one acknowledged write.
     pub stale: RateEstimate,
-    /// Answered reads that know nothing of the newest acknowledged writes.
+    /// The rate of answered reads that missed all of the newest acknowledged writes.
     pub stale_lenient: RateEstimate,
-    /// As `stale`, among acknowledged or observed writes.
+    /// The rate of answered reads that missed at least one acknowledged or observed write.
     pub stale_observed: RateEstimate,
-    /// As `stale_lenient`, among acknowledged or observed writes.
+    /// The rate of answered reads that missed all of the newest acknowledged or observed writes.
     pub stale_lenient_observed: RateEstimate,
-    /// Stale reads by the member asked and the one that had taken the key's newest write, for each two with such reads.
+    /// The stale read rate for each pair of the node that received the read and the node that received the
+    /// key's newest write.
     #[serde(default)]
     pub stale_after: Vec<NodePairStaleness>,
-    /// How many acknowledged writes reads missed.
+    /// The distribution of the number of acknowledged writes that reads missed.
     pub k_staleness: KStaleness,
-    /// How soon an acknowledged write was visible.
+    /// The t-visibility: how soon acknowledged writes became visible.
     pub visibility: TVisibility,
-    /// Concurrent values per read.
+    /// The distribution of the number of siblings per read.
     pub siblings: SiblingStats,
-    /// Time from intended to done.
+    /// The latency from the scheduled send time to completion.
     pub latency: OperationLatencies,
-    /// The run in equal slices of time.
+    /// The metrics over time, in buckets of equal width.
     pub timeline: Vec<TimelineBucket>,
 }
 
-/// The distribution of `|M(r)|` over answered reads.
+/// The k-staleness: the distribution of the number of missed writes, `|M(r)|`, over answered reads.
 #[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize)]
 pub struct KStaleness {
-    /// The mean; absent without reads.
+    /// The mean; `None` without reads.
     pub mean: Option<f64>,
-    /// The 95 % interval of the mean, as if reads were independent; absent with fewer than two.
+    /// The 95 % confidence interval of the mean, assuming independent reads; `None` with fewer than two
+    /// reads.
     #[serde(default)]
     pub mean_within: Option<(f64, f64)>,
-    /// The most writes one read missed.
+    /// The largest number of writes that one read missed.
     pub max: u64,
-    /// At index `j`, the share of reads that missed more than `j` writes; ends where it reaches 0, or at
-    /// [`DISTRIBUTION_LEN_MAX`] entries.
+    /// At index `j`, the fraction of reads that missed more than `j` writes. The list ends when the fraction
+    /// reaches 0, or after [`DISTRIBUTION_LEN_MAX`] entries.
     pub exceeding: Vec<f64>,
 }
 
-/// Values returned per read that returned any.
+/// The distribution of the number of values per read. The mean and the percentile cover only reads that
+/// returned a value.
 #[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize)]
 pub struct SiblingStats {
-    /// The mean; absent if no read returned a value.
+    /// The mean; `None` if no read returned a value.
     pub mean: Option<f64>,
-    /// The 95 % interval of the mean, as if reads were independent; absent with fewer than two.
+    /// The 95 % confidence interval of the mean, assuming independent reads; `None` with fewer than two
+    /// reads.
     #[serde(default)]
     pub mean_within: Option<(f64, f64)>,
-    /// 99 % of reads returned at most this many.
+    /// The 99th percentile.
     pub p99: u64,
-    /// The most one read returned.
+    /// The largest number of values that one read returned.
     pub max: u64,
-    /// At index `i`, the answered reads that returned `i` values; the last of [`DISTRIBUTION_LEN_MAX`] holds all above.
+    /// At index `i`, the number of answered reads that returned `i` values. The last of
+    /// [`DISTRIBUTION_LEN_MAX`] entries also counts all larger numbers.
     pub reads_by_count: Vec<u64>,
 }
 
-/// Measures a history: what was sent before its `measured_from_ns` is known to the reads that follow, and counted nowhere.
+/// Computes the metrics of a history. Operations sent before the start of the measurement are not counted,
+/// but later reads are still expected to see their writes.
 #[must_use]
 pub fn measure(history: &CompactHistory, settings: &MetricsSettings) -> HistoryMetrics {
     let end_ns = history.end_ns();
@@ -219,13 +231,13 @@ pub fn measure(history: &CompactHistory, settings: &MetricsSettings) -> HistoryM
     }
 }
 
-/// The seed of what is drawn for intervals: a history has one summary.
+/// The random seed for bootstrap intervals. It is fixed so that a history's metrics are reproducible.
 const BOOTSTRAP_SEED: u64 = 1;
 
-/// What is counted of one level, read by read.
+/// Accumulates the metrics of one consistency level.
 #[derive(Default)]
 struct LevelAccumulator<'a> {
-    /// Where the level's operations are in the ledger.
+    /// The entry indexes of the level's operations.
     entry_indexes: Vec<u32>,
     stale: BlockedTrials,
     stale_lenient: BlockedTrials,
@@ -235,7 +247,7 @@ struct LevelAccumulator<'a> {
     reads_by_missing: BTreeMap<u64, u64>,
     reads_by_values: BTreeMap<usize, u64>,
     visibility: [VisibilityHistogram; 2],
-    /// By slice of time: answered reads, and the stale ones among them.
+    /// For each timeline bucket, the number of answered reads and of stale reads.
     reads_by_bucket: BTreeMap<u64, (u64, u64)>,
 }
 
@@ -300,7 +312,7 @@ impl LevelAccumulator<'_> {
 }
 
 impl KStaleness {
-    /// From how many reads missed how many writes.
+    /// Builds the distribution from a histogram of reads by the number of missed writes.
     pub(crate) fn from_histogram(reads_by_missing: &BTreeMap<u64, u64>) -> Self {
         let reads = reads_by_missing.values().sum();
         let max = reads_by_missing.last_key_value().map_or(0, |(&missing, _)| missing);
@@ -319,7 +331,7 @@ impl KStaleness {
 }
 
 impl SiblingStats {
-    /// From how many answered reads returned how many values.
+    /// Builds the distribution from a histogram of answered reads by the number of values.
     fn from_histogram(reads_by_values: &BTreeMap<usize, u64>) -> Self {
         let max = reads_by_values.last_key_value().map_or(0, |(&values, _)| values);
         let mut reads_by_count = vec![0; if reads_by_values.is_empty() { 0 } else { max + 1 }];
@@ -350,17 +362,17 @@ fn values_in(read: &Operation) -> usize {
     read.returned.iter().filter(|version| version.value.is_some()).count()
 }
 
-/// How many are true.
+/// Counts the flags that are true.
 fn count(flags: impl Iterator<Item = bool>) -> u64 {
     flags.filter(|&flag| flag).count() as u64
 }
 
-/// A share of a whole; none of nothing.
+/// Returns `part / whole`, or `None` if `whole` is 0.
 fn fraction(part: u64, whole: u64) -> Option<f64> {
     (whole > 0).then(|| part as f64 / whole as f64)
 }
 
-/// Nanoseconds as milliseconds.
+/// Converts nanoseconds to milliseconds.
 pub fn millis(nanoseconds: u64) -> f64 {
     nanoseconds as f64 / 1e6
 }

@@ -1,5 +1,6 @@
-//! Second opinions: every metric computed once more straight from its definition, slowly, on histories small enough for
-//! that; and simulated stores whose truth is known. They share nothing with what they are held against.
+//! Test oracles for the checker: slow reference implementations that compute every metric directly from its
+//! definition on small histories, and simulated stores with a known ground truth. The oracles are implemented
+//! independently of the code that they test.
 
 use crate::check::CheckMetric;
 use crate::history::{
@@ -21,41 +22,44 @@ pub(crate) mod store;
 
 pub use ground_truth::AccuracyCounts;
 
-/// The steps of one such history.
+/// The number of simulation steps per generated history.
 const STEPS: usize = 100;
 
-/// What the check of the checker found.
+/// The result of the checker's self-test.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 pub struct SelfTestReport {
     /// One row per metric.
     pub metrics: Vec<SelfTestRow>,
-    /// Operations simulated for the columns of truth: of stores that tell contexts, of stores that do not, of registers.
+    /// The number of operations simulated for the ground truth: for stores with causal contexts, for stores
+    /// without, and for registers.
     pub operations: [u64; 3],
 }
 
-/// One metric against its oracles.
+/// The self-test result of one metric.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 pub struct SelfTestRow {
     /// The metric.
     pub metric: CheckMetric,
-    /// Random histories judged by the definition as well.
+    /// The number of random histories compared with the reference implementation.
     pub histories: u64,
-    /// Of these, the ones on which the two disagree.
+    /// The number of histories on which the checker and the reference implementation disagree.
     pub disagreements: u64,
-    /// Against the truth of simulated operations whose clients are told contexts; for registers, of simulated registers.
+    /// The accuracy against the ground truth of simulated stores that return causal contexts or, for register
+    /// metrics, of simulated registers.
     pub truth: Option<AccuracyCounts>,
-    /// The same, of stores that tell no contexts.
+    /// The accuracy against the ground truth of simulated stores that return no causal contexts.
     pub truth_without_contexts: Option<AccuracyCounts>,
 }
 
 impl SelfTestReport {
-    /// Whether nothing disagrees. Misses and false alarms are no disagreement: evidence may fall short of the truth.
+    /// Returns true if the checker always agreed with the reference implementations. False positives and
+    /// false negatives against the ground truth do not count, because client-side evidence can be incomplete.
     #[must_use]
     pub fn is_clean(&self) -> bool {
         self.metrics.iter().all(|row| row.disagreements == 0)
     }
 
-    /// The table for people.
+    /// Formats the result as a table.
     #[must_use]
     pub fn render(&self) -> String {
         let mut out = format!(
@@ -88,21 +92,22 @@ impl SelfTestReport {
     }
 }
 
-/// How much is tried.
+/// The size of a self-test.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct SelfTestSize {
-    /// Histories of stores, and as many of registers, that are judged twice; and three times as many sets of calls.
+    /// The number of store histories, and of register histories, to compare with the reference
+    /// implementation. Three times as many call sets test the atomicity checks.
     pub histories: u64,
-    /// Operations whose truth is known, at least, for each metric.
+    /// The minimum number of operations with a known ground truth, per metric.
     pub operations: usize,
 }
 
 impl SelfTestSize {
-    /// A minute's.
+    /// The full self-test, which takes about a minute.
     pub const FULL: Self = Self { histories: 1000, operations: 10_000 };
 }
 
-/// Holds every metric against its definition and against the truth.
+/// Tests every metric against its reference implementation and against the ground truth.
 #[must_use]
 pub fn self_test(size: SelfTestSize) -> SelfTestReport {
     let mut rows: BTreeMap<CheckMetric, SelfTestRow> = BTreeMap::new();
@@ -122,7 +127,8 @@ pub fn self_test(size: SelfTestSize) -> SelfTestReport {
             seed,
             steps: STEPS,
             with_contexts: seed % 3 != 0,
-            // Contexts that lie are no base for the rest: those are planted on their own.
+            // False dominance is not injected here, because wrong contexts would invalidate the other
+            // metrics. It is tested separately.
             inject: INJECTED_ANOMALIES[rotation_index(seed, INJECTED_ANOMALIES.len())],
             converge: seed % 5 < 2,
         };
@@ -148,7 +154,7 @@ pub fn self_test(size: SelfTestSize) -> SelfTestReport {
     SelfTestReport { metrics: rows.into_values().collect(), operations: [with, without, registers] }
 }
 
-/// What is planted in the histories that are judged twice, in turn.
+/// The anomalies injected into the generated histories, in rotation.
 const INJECTED_ANOMALIES: [Option<CheckMetric>; 4] = [
     None,
     Some(CheckMetric::LostUpdate),
@@ -160,7 +166,7 @@ fn rotation_index(seed: u64, len: usize) -> usize {
     usize::try_from(seed).unwrap_or(0) % len
 }
 
-/// Operations on registers that answer at random, as no store would: only times and sessions make sense.
+/// Generates a register history with random read results. Only its times and sessions are well-formed.
 fn register_history(seed: u64) -> History {
     let mut rng = StdRng::seed_from_u64(seed);
     let mut operations: Vec<Operation> = Vec::new();
@@ -179,7 +185,7 @@ fn register_history(seed: u64) -> History {
         let mut operation = Operation::new(id, number, "", kind, ConsistencyLevel::One, key);
         operation.sent = free_at[session] + rng.random_range(0..6);
         operation.intended = operation.sent;
-        // Ends are apart, so that which write was the last is no question.
+        // End times are distinct, so that the last write is unambiguous.
         let done = operation.sent + rng.random_range(0..12);
         operation.done = (done..).find(|done| operations.iter().all(|other| other.done != Some(*done)));
         free_at[session] = operation.done.unwrap_or(done);
@@ -196,7 +202,7 @@ fn register_history(seed: u64) -> History {
         let of_key: Vec<&(String, String, u64)> =
             writes.iter().filter(|(key, ..)| *key == read.key).collect();
         if !of_key.is_empty() && rng.random_bool(0.9) {
-            // Mostly what was sent by then, sometimes what was not.
+            // Usually return a write that was sent before the read ended, and occasionally any write.
             let by_then: Vec<_> =
                 of_key.iter().copied().filter(|(.., id)| sent[id] <= read.done.unwrap_or(0)).collect();
             let from = if by_then.is_empty() || rng.random_bool(0.02) { &of_key } else { &by_then };
@@ -223,7 +229,7 @@ mod tests {
             let Some(truth) = row.truth else { continue };
             assert!(truth.broken >= 5, "too few to miss: {table}");
             assert_eq!(truth.false_alarms, 0, "{}: {table}", row.metric);
-            // Nobody can tell which delete made a tombstone if its client never heard of it.
+            // A tombstone cannot be matched to a delete whose client never learned its dot.
             let by_tombstones = [
                 CheckMetric::MonotonicReads,
                 CheckMetric::MonotonicWrites,

@@ -1,4 +1,5 @@
-//! How well a load kept to its plan, and whether it was the cluster that was too slow or whoever made the load.
+//! Schedule adherence of a load generator: how late operations were sent, and whether the cluster or the
+//! generator was the bottleneck.
 
 use hdrhistogram::Histogram;
 use serde::{Deserialize, Serialize};
@@ -9,30 +10,32 @@ use crate::compact::CompactHistory;
 use crate::metrics::millis;
 use crate::steady_state::SteadyStateTest;
 
-/// An operation sent later than this after it was due is late: timers go off on ticks of a millisecond, and this is two.
+/// The delay after which an operation counts as sent late. It is two timer ticks of one millisecond.
 pub const LATE_SEND_THRESHOLD: Duration = Duration::from_millis(2);
-/// If so many of the operations of idle sessions were sent late, the load was not what was planned.
+/// The fraction of late operations of idle sessions above which the load generator is the bottleneck.
 const BEHIND_MAX: f64 = 0.01;
-/// If the process that makes the load takes so much of a core, whatever it waited for, it waited for itself.
+/// The fraction of one core above which the load generator is considered CPU-bound.
 const CPU_MAX: f64 = 0.95;
-/// Longer delays count as this, in nanoseconds.
+/// The largest send delay recorded, in nanoseconds. Larger delays are clamped.
 const LATENESS_MAX_NS: u64 = 60_000_000_000;
 
-/// What was sent late or not at all, as it comes in.
+/// Accumulates the operations that were sent late or not at all.
 #[derive(Debug, Default)]
 pub struct PacingStats {
-    /// Operations that were planned and not sent.
+    /// The number of operations that were scheduled but not sent.
     pub unsent: u64,
-    /// Operations sent [`LATE_SEND_THRESHOLD`] because their session still waited for an earlier one.
+    /// The number of operations delayed by more than [`LATE_SEND_THRESHOLD`] because their session was
+    /// waiting for an earlier response.
     pub late: u64,
-    /// Operations sent [`LATE_SEND_THRESHOLD`] although their session was free.
+    /// The number of operations delayed by more than [`LATE_SEND_THRESHOLD`] although their session was idle.
     pub behind: u64,
-    /// How late the operations of free sessions were sent, in nanoseconds.
+    /// The send delays of operations whose session was idle, in nanoseconds.
     lateness: Option<Histogram<u64>>,
 }
 
 impl PacingStats {
-    /// Notes an operation that was sent so long after it was due, by a session that waited for that time or not.
+    /// Records an operation that was sent `lateness` after its scheduled time. `is_idle` is true if its
+    /// session was idle at that time.
     pub fn record(&mut self, is_idle: bool, lateness: Duration) {
         if !is_idle {
             self.late += u64::from(lateness > LATE_SEND_THRESHOLD);
@@ -43,7 +46,7 @@ impl PacingStats {
         self.lateness.get_or_insert_with(histogram).saturating_record(nanos);
     }
 
-    /// What it amounts to. `history` says whether the measured part was steady.
+    /// Summarizes the send delays, and tests `history` for a steady state.
     #[must_use]
     pub fn summary(&self, history: &CompactHistory) -> LoadSummary {
         let free = self.lateness.as_ref();
@@ -78,33 +81,35 @@ fn histogram() -> Histogram<u64> {
     Histogram::new_with_max(LATENESS_MAX_NS, 2).expect("a minute at 2 digits is within a histogram's range")
 }
 
-/// How well the load kept to its plan. All of it is about an open loop; a closed one has no times to keep to.
+/// How well the load followed its schedule. The send delays apply only to an open loop, because a closed loop
+/// has no schedule.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Serialize, Deserialize)]
 pub struct LoadSummary {
-    /// Operations sent more than 2 ms after they were due because their session still waited for an earlier one: the
-    /// cluster was slow, or the sessions too few.
+    /// The number of operations sent more than 2 ms late because their session was waiting for an earlier
+    /// response. The cluster was slow, or there were too few sessions.
     pub late: u64,
-    /// Operations sent as late although their session was free: whoever makes the load was too slow.
+    /// The number of operations sent more than 2 ms late although their session was idle. The load generator
+    /// was too slow.
     pub behind: u64,
-    /// Operations whose session was free when they were due.
+    /// The number of operations whose session was idle at their scheduled time.
     pub free: u64,
-    /// How late those were sent: the median.
+    /// The median send delay of operations of idle sessions, in milliseconds.
     pub lateness_p50_ms: Option<f64>,
-    /// 99 % were sent at most so late.
+    /// The 99th percentile of the send delay of operations of idle sessions, in milliseconds.
     pub lateness_p99_ms: Option<f64>,
-    /// The latest.
+    /// The maximum send delay of operations of idle sessions, in milliseconds.
     pub lateness_max_ms: Option<f64>,
-    /// CPU time per time of the process that made the load, where known: 1 is one core. In an experiment the members share
-    /// that process.
+    /// The CPU usage of the load generator's process, if known; 1 is one core. In an experiment, the nodes
+    /// run in the same process.
     pub cpu_share: Option<f64>,
-    /// Milliseconds since the run's start: what was sent earlier is not measured.
+    /// The start of the measurement, in milliseconds since the start of the run.
     pub measured_from_ms: f64,
-    /// Whether what is measured was steady.
+    /// Whether the measured part of the run was in a steady state.
     pub steadiness: SteadyStateTest,
 }
 
 impl LoadSummary {
-    /// Why the load was not what was planned, if whoever made it was to blame.
+    /// Returns an explanation if the load generator itself was the bottleneck.
     #[must_use]
     pub fn bottleneck(&self) -> Option<String> {
         let behind = self.behind as f64 / self.free.max(1) as f64;

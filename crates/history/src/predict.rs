@@ -1,15 +1,17 @@
-//! Predicts staleness: probabilistically bounded staleness (Bailis and others, VLDB 2012) by the WARS
-//! model. It knows four one-way delays per replica and nothing else: no read repair, no hints, no anti-entropy, no failures,
-//! and a read that takes its first R answers.
+//! Staleness prediction with the WARS model of probabilistically bounded staleness (PBS), from Bailis et al.,
+//! "Probabilistically Bounded Staleness for Practical Partial Quorums" (VLDB 2012). The model has four
+//! one-way delays per replica, and a read uses its first R responses. It does not model read repair, hinted
+//! handoff, anti-entropy or failures.
 //!
-//! A write reaches replica `i` after `W_i` and its acknowledgement the coordinator `A_i` later; a read reaches it after `R_i`
-//! and its answer comes `S_i` later. The write is done at `w`, the W-th smallest `W_i + A_i`. A read sent `t` after that takes
-//! the R replicas with the smallest `R_i + S_i`, and is stale if each of them was asked before the write arrived:
-//! `w + t + R_i < W_i`. So it is fresh from `t* = min(W_i − R_i − w)` on, and one pass over trials serves every `t`: the chance
-//! of freshness is the distribution of `t*`.
+//! A write reaches replica `i` after `W_i`, and its acknowledgement reaches the coordinator `A_i` later. A
+//! read reaches the replica after `R_i`, and its response arrives `S_i` later. The write completes at `w`,
+//! the W-th smallest `W_i + A_i`. A read sent `t` after that uses the R replicas with the smallest `R_i +
+//! S_i`, and is stale if it reached each of them before the write did: `w + t + R_i < W_i`. The read is
+//! therefore fresh from `t* = min(W_i − R_i − w)` on. The probability of a fresh read is the distribution
+//! function of `t*`, so one Monte Carlo pass serves every `t`.
 //!
-//! The delays are those of a published fit ([`predict`]), or those that were seen inside a cluster while it ran
-//! ([`MeasuredDelays`]); then the prediction stands beside what the same run measured.
+//! The delays come from a published fit ([`predict`]), or from the traces of a run ([`MeasuredDelays`]). In
+//! the second case the prediction is compared with the measurements of the same run.
 
 use rand::SeedableRng as _;
 use rand::rngs::StdRng;
@@ -30,44 +32,45 @@ pub use delay_samples::DelaySamples;
 pub use fits::{DelayMixture, LatencyFit, MixtureComponent, ParseFitError};
 pub use measured_delays::{ExcludedReads, MISSED_MAX, MeasuredDelays};
 
-/// The most replicas of a key.
+/// The largest supported replication factor.
 pub const N_MAX: usize = 7;
 
-/// The chances of freshness whose times are given.
+/// The probabilities of a fresh read whose times are reported.
 const TARGET_PROBABILITIES: [f64; 3] = [0.9, 0.99, 0.999];
 
-/// What is predicted for one choice of R and W.
+/// The PBS prediction for one choice of R and W.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 pub struct PbsPrediction {
-    /// Answers a read waits for.
+    /// The number of responses that a read waits for.
     pub r: usize,
-    /// Acknowledgements a write waits for.
+    /// The number of acknowledgements that a write waits for.
     pub w: usize,
-    /// The chance that a read sent at the moment a write is done returns it.
+    /// The probability that a read sent at the instant when a write completes returns that write.
     pub fresh_at_once: f64,
-    /// From when on the chance of freshness is at least so much.
+    /// The times at which the probability of a fresh read reaches 90, 99 and 99.9 %.
     pub fresh_after: Vec<FreshAfter>,
-    /// The chance that a read misses the last k writes if none of them is still spreading, for k from 1 to 5.
+    /// For k from 1 to 5, the probability that a read misses all of the last k writes if each stays on only W
+    /// random replicas.
     pub misses_last: [f64; 5],
-    /// 99.9 % of reads take at most this, in milliseconds.
+    /// The 99.9th percentile of the read latency, in milliseconds.
     pub read_p99_9_ms: f64,
-    /// 99.9 % of writes take at most this, in milliseconds.
+    /// The 99.9th percentile of the write latency, in milliseconds.
     pub write_p99_9_ms: f64,
-    /// Fresh from then on, one per trial, ascending, in milliseconds.
+    /// The value of `t*` in each trial, sorted, in milliseconds.
     #[serde(skip)]
     fresh_from: Vec<f64>,
 }
 
-/// A time from which on reads are fresh with some chance.
+/// The time after a write at which reads are fresh with a given probability.
 #[derive(Debug, Clone, Copy, PartialEq, Serialize, Deserialize)]
 pub struct FreshAfter {
-    /// The chance.
+    /// The probability of a fresh read.
     pub chance: f64,
-    /// The time in milliseconds.
+    /// The time since the write completed, in milliseconds.
     pub t_ms: f64,
 }
 
-/// A choice that cannot be predicted for. Nothing was computed; change the named number.
+/// A parameter of a prediction is out of range.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum PredictError {
     /// N is out of range.
@@ -76,22 +79,23 @@ pub enum PredictError {
     /// R or W is out of range.
     #[error("{name} is {given}; it must be 1 to N, which is {n}")]
     Quorum {
-        /// Which.
+        /// The parameter: `R` or `W`.
         name: &'static str,
-        /// What it is.
+        /// The value given.
         given: usize,
-        /// The replicas there are.
+        /// The replication factor.
         n: usize,
     },
-    /// No trials.
+    /// The number of trials is 0.
     #[error("at least one trial is needed")]
     NoTrials,
 }
 
-/// Predicts for several choices of (R, W) from the same draws.
+/// Predicts staleness and latency for each `(R, W)` pair in `choices`, with replication factor `n`. All pairs
+/// use the same `trials` random samples from `fit`.
 ///
 /// # Errors
-/// The first number that is out of range.
+/// Returns a [`PredictError`] for the first parameter that is out of range.
 pub fn predict(
     fit: &LatencyFit,
     n: usize,
@@ -102,7 +106,7 @@ pub fn predict(
     simulate(n, choices, trials, seed, |rng| WarsTrial::draw(fit, n, rng))
 }
 
-/// Predicts from trials that are drawn so.
+/// Runs the Monte Carlo simulation on trials from `draw`.
 fn simulate(
     n: usize,
     choices: &[(usize, usize)],
@@ -134,21 +138,22 @@ fn simulate(
 }
 
 impl PbsPrediction {
-    /// The chance that a read sent so many milliseconds after a write was done returns it.
+    /// Returns the probability that a read sent `t_ms` milliseconds after a write completed returns that
+    /// write.
     #[must_use]
     pub fn fresh_at(&self, t_ms: f64) -> f64 {
         self.fresh_from.partition_point(|&from| from <= t_ms) as f64 / self.fresh_from.len() as f64
     }
 }
 
-/// The delays of one write and one read, by replica.
+/// The delays of one write and one read for each replica, in milliseconds.
 #[derive(Debug)]
 struct WarsTrial {
     write: Vec<f64>,
-    /// When the coordinator of the write heard of each.
+    /// The arrival times of the acknowledgements at the coordinator, sorted.
     acknowledged: Vec<f64>,
     read: Vec<f64>,
-    /// Replicas and when the coordinator of the read heard of each, the first first.
+    /// The arrival time and the replica of each read response, sorted by time.
     responses: Vec<(f64, usize)>,
 }
 
@@ -165,7 +170,7 @@ impl WarsTrial {
         Self::new(write, acknowledgement, read, response)
     }
 
-    /// From the four delays of each replica.
+    /// Builds a trial from the four WARS delays of each replica.
     fn new(write: Vec<f64>, acknowledgement: Vec<f64>, read: Vec<f64>, response: Vec<f64>) -> Self {
         let mut acknowledged: Vec<f64> = write.iter().zip(acknowledgement).map(|(w, a)| w + a).collect();
         acknowledged.sort_unstable_by(f64::total_cmp);
@@ -176,7 +181,7 @@ impl WarsTrial {
     }
 }
 
-/// What trials gave for one choice.
+/// The results of all trials for one choice of R and W.
 #[derive(Debug, Default)]
 struct TrialResults {
     fresh_from: Vec<f64>,
@@ -215,7 +220,7 @@ impl TrialResults {
     }
 }
 
-/// The least of ascending samples that at least this share is at or below.
+/// Returns the nearest-rank quantile of sorted samples.
 fn quantile(ascending: &[f64], fraction: f64) -> f64 {
     let rank = libm::ceil(ascending.len() as f64 * fraction);
     #[expect(clippy::cast_possible_truncation, clippy::cast_sign_loss, reason = "a rank among samples")]
@@ -223,7 +228,7 @@ fn quantile(ascending: &[f64], fraction: f64) -> f64 {
     ascending[rank - 1]
 }
 
-/// The chance that R replicas, drawn at random, are none of the W that a write reached.
+/// Returns the probability that R random replicas include none of the W replicas that a write reached.
 fn disjoint_probability(n: usize, r: usize, w: usize) -> f64 {
     (0..r).map(|at| n.saturating_sub(w + at) as f64 / (n - at) as f64).product()
 }

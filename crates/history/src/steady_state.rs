@@ -1,44 +1,47 @@
-//! Whether the measured part of a run was steady: no trend in how long operations took nor in how many were answered. It
-//! tells a trend from chance and refuses to say why there is one.
+//! The steady-state test: detects a trend in latency or throughput over the measured part of a run. It does
+//! not diagnose the cause of a trend.
 
 use crate::compact::CompactHistory;
 use serde::{Deserialize, Serialize};
 
-/// The measured part is cut into so many windows.
+/// The number of windows into which the measured part is divided.
 const WINDOWS: usize = 20;
-/// A window with fewer operations has no median worth comparing.
+/// The minimum number of operations per window for a meaningful median.
 const OPERATIONS_MIN: usize = 10;
-/// The two-sided 99.5 % point of the normal distribution: two series are tested, and together they cry wolf in one
-/// steady run of a hundred (Bonferroni).
+/// The critical value of a two-sided test at the 0.5 % level. Two series are tested, so the combined false
+/// positive rate is at most 1 % (Bonferroni correction).
 const Z_MAX: f64 = 2.807;
 
-/// What the test says.
+/// The result of the steady-state test.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum SteadyStateVerdict {
-    /// Too few operations to tell.
+    /// There are too few operations for the test.
     #[default]
     TooShort,
-    /// No trend that chance would not explain.
+    /// There is no significant trend.
     Steady,
-    /// Latency or throughput had a trend: the averages of this run depend on how long it was.
+    /// Latency or throughput has a trend, so the averages of this run depend on its length.
     NotSteady,
 }
 
-/// The test of Mann ("Nonparametric tests against trend", Econometrica 1945) and Kendall ("Rank Correlation Methods",
-/// 1975) on 20 windows. It sees what rises or falls over the whole part; what comes and goes, as a fault does, it need not.
+/// The Mann-Kendall trend test on 20 windows (Mann, "Nonparametric Tests Against Trend", 1945; Kendall, "Rank
+/// Correlation Methods", 1975). The test detects monotonic trends, and may miss a temporary change such as a
+/// fault.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Serialize, Deserialize)]
 pub struct SteadyStateTest {
-    /// What the test says.
+    /// The result of the test.
     pub verdict: SteadyStateVerdict,
-    /// The standard score of the windows' median latencies, positive if they rose; none if it is too short.
+    /// The z-score of the windows' median latencies, positive for a rising trend; `None` if the run is too
+    /// short.
     pub latency_z: Option<f64>,
-    /// The same of operations answered per window.
+    /// The z-score of the number of answered operations per window, positive for a rising trend; `None` if
+    /// the run is too short.
     pub throughput_z: Option<f64>,
 }
 
 impl SteadyStateTest {
-    /// Of the operations sent since measuring began.
+    /// Runs the test on the operations sent since the start of the measurement.
     #[must_use]
     pub fn run(history: &CompactHistory) -> Self {
         let from_ns = history.measured_from_ns();
@@ -73,7 +76,8 @@ fn median(latencies: &mut [u64]) -> f64 {
     *latencies.select_nth_unstable(middle).1 as f64
 }
 
-/// The standard score of Kendall's S, corrected for ties and for S being whole. 0 if all are equal.
+/// Returns the z-score of Kendall's S, with tie and continuity corrections. Returns 0 if all values are
+/// equal.
 fn mann_kendall(series: &[f64]) -> f64 {
     let pairs = (0..series.len()).flat_map(|i| (0..i).map(move |j| (j, i)));
     let sign = |(earlier, later): (usize, usize)| match series[later].total_cmp(&series[earlier]) {

@@ -1,14 +1,13 @@
-//! Numbers as people read them, in tables that line up in a terminal: with the digits they need and a dash for what is not
-//! known.
+//! Formatting of numbers and aligned tables for a terminal. Unknown values are printed as a dash.
 
 use std::fmt;
 
 use crate::metrics::{Rate, VisibilityCurve};
 
-/// The narrowest column but the first.
+/// The minimum width of every column except the first.
 const COLUMN_MIN: usize = 14;
 
-/// A first column to the left and all others to the right.
+/// Formats a table with a left-aligned first column and right-aligned other columns.
 pub fn aligned(lines: &[(String, Vec<String>)]) -> String {
     let width = |text: &String| text.chars().count();
     let first = lines.iter().map(|(name, _)| width(name)).max().unwrap_or(0);
@@ -22,12 +21,13 @@ pub fn aligned(lines: &[(String, Vec<String>)]) -> String {
     text
 }
 
-/// A share in percent with the digits it needs: three, or two significant ones below a tenth of a percent.
+/// Formats a fraction as a percentage, with three decimals below 0.1 %, two below 10 %, and one otherwise.
 pub fn percent(fraction: Option<f64>) -> String {
     fraction.map_or_else(|| "-".to_owned(), |fraction| format!("{} %", percent_digits(fraction)))
 }
 
-/// The same without its sign.
+/// Formats a fraction as a percentage without the percent sign, with three decimals below 0.1 %, two below 10
+/// %, and one otherwise.
 pub fn percent_digits(fraction: f64) -> String {
     let percent = fraction * 100.0;
     match percent {
@@ -38,7 +38,7 @@ pub fn percent_digits(fraction: f64) -> String {
     }
 }
 
-/// The two ends in percent.
+/// Formats the confidence interval of a rate in percent.
 pub fn interval(rate: &Rate) -> String {
     if rate.n == 0 {
         return "-".to_owned();
@@ -46,14 +46,15 @@ pub fn interval(rate: &Rate) -> String {
     format!("{} - {} %", percent_digits(rate.low), percent_digits(rate.high))
 }
 
-/// The share and its interval.
+/// Formats the rate and its confidence interval.
 impl fmt::Display for Rate {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "{} ({})", percent(self.rate), interval(self))
     }
 }
 
-/// Milliseconds with three significant digits, as seconds from one second on.
+/// Formats a duration in milliseconds with about three significant digits. From one second on, the unit is
+/// seconds.
 pub fn milliseconds(value: Option<f64>) -> String {
     let Some(value) = value else { return "-".to_owned() };
     match value {
@@ -67,12 +68,12 @@ pub fn milliseconds(value: Option<f64>) -> String {
     }
 }
 
-/// With so many digits after the point.
+/// Formats a number with `digits` decimals.
 pub fn decimal(value: Option<f64>, digits: usize) -> String {
     value.map_or_else(|| "-".to_owned(), |value| format!("{value:.digits$}"))
 }
 
-/// The time of one of the reported chances.
+/// Formats the time at which a curve reaches its target probability with the index `target`, or "never".
 pub fn threshold_time(curve: &VisibilityCurve, target: usize) -> String {
     match curve.reached.get(target) {
         Some(reached) if reached.t_ms.is_some() => milliseconds(reached.t_ms),

@@ -1,36 +1,40 @@
-//! Whether calls are linearizable, whatever their values: the search of Wing and Gong with Lowe's memory of configurations.
-//! The problem is NP-complete, so it gives up after a number of steps and then says that it does not know.
+//! A linearizability checker for arbitrary register calls: the search of Wing and Gong ("Testing and
+//! Verifying Concurrent Objects", 1993) with Lowe's memoization of configurations ("Testing for
+//! Linearizability", 2017). The problem is NP-complete, so the search stops after a budget of steps and
+//! reports an unknown result.
 
 use std::collections::BTreeSet;
 
 use super::{ABSENT, AFTER_ALL, RegisterAction, RegisterCall, ValueId};
 
-/// What a search found.
+/// The result of a linearizability search.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum SearchResult {
-    /// Some order of the calls explains every answer.
+    /// Some order of the calls explains every response.
     Linearizable,
-    /// None does. The call is the one whose end no order reached.
+    /// No order explains every response. Holds the id of the call whose end no order could get past.
     NotLinearizable(u64),
-    /// The budget was spent first.
+    /// The step budget or the memory for concatenated strings ran out first.
     Unknown,
 }
 
-/// What appending does to values, which the search knows by number only.
+/// String concatenation for appends, on the numeric value ids that the search uses.
 pub(crate) trait Concatenate {
-    /// The number of the two texts together.
+    /// Returns the id of the concatenation of the two strings.
     fn concatenate(&mut self, first: ValueId, second: ValueId) -> ValueId;
 
-    /// Whether there are more texts than there is space for: the search then ends without an answer.
+    /// Returns true if the concatenated strings exceed their memory limit. The search then ends without a
+    /// result.
     fn is_over_memory_limit(&self) -> bool {
         false
     }
 }
 
-/// Looks for an order of the calls in which each answer is what a register would have given, in at most `budget` steps.
+/// Searches for an order of the calls in which every response matches a sequential register, in at most
+/// `budget` steps.
 ///
-/// A read that fits is taken at once, and never taken back for another choice: it changes nothing, so whatever order there is
-/// with the read later, there is with it now.
+/// A read that matches the current value is linearized immediately and is not a backtracking point. A read
+/// does not change the value, so any valid order that has the read later is also valid with the read now.
 pub(crate) fn search(calls: &[RegisterCall], strings: &mut impl Concatenate, budget: u64) -> SearchResult {
     if let Some(read) = find_impossible_read(calls) {
         return SearchResult::NotLinearizable(read);
@@ -38,7 +42,7 @@ pub(crate) fn search(calls: &[RegisterCall], strings: &mut impl Concatenate, bud
     let mut search = SearchState::new(calls);
     let mut state = ABSENT;
     let mut event_index = search.next[search.head()];
-    // The latest end any order came to.
+    // The latest end event that any order reached.
     let mut furthest = (0, None);
     for _ in 0..budget {
         if strings.is_over_memory_limit() {
@@ -57,7 +61,7 @@ pub(crate) fn search(calls: &[RegisterCall], strings: &mut impl Concatenate, bud
             if event_index > furthest.0 {
                 furthest = (event_index, Some(calls[call].id));
             }
-            // The call at whose end we stand is in no order begun this way: take the last choice back.
+            // No order with this prefix can include the call that ends here, so undo the last choice.
             let Some((linearized, before)) = search.backtrack(calls) else {
                 return SearchResult::NotLinearizable(furthest.1.unwrap_or(calls[call].id));
             };
@@ -78,7 +82,7 @@ pub(crate) fn search(calls: &[RegisterCall], strings: &mut impl Concatenate, bud
     if search.ends_left == 0 { SearchResult::Linearizable } else { SearchResult::Unknown }
 }
 
-/// A read of a value that no call can have left there.
+/// Returns the id of a read whose value no call could have written.
 fn find_impossible_read(calls: &[RegisterCall]) -> Option<u64> {
     let mut possible = BTreeSet::from([ABSENT]);
     for call in calls {
@@ -86,7 +90,7 @@ fn find_impossible_read(calls: &[RegisterCall]) -> Option<u64> {
             RegisterAction::Write(value) | RegisterAction::CompareAndSet(_, value) => {
                 _ = possible.insert(value)
             }
-            // Texts put together make values that nobody wrote.
+            // Concatenation produces values that no single call wrote.
             RegisterAction::Append(_) => return None,
             RegisterAction::Read(_) => {}
         }
@@ -95,7 +99,8 @@ fn find_impossible_read(calls: &[RegisterCall]) -> Option<u64> {
     calls.iter().find(is_impossible).map(|call| call.id)
 }
 
-/// The value after a call, if it could have been answered so.
+/// Applies a call to the register. Returns the new value, or `None` if the call's response does not match
+/// `state`.
 fn apply_call(call: &RegisterCall, state: ValueId, strings: &mut impl Concatenate) -> Option<ValueId> {
     match call.action {
         RegisterAction::Read(value) => (value == state).then_some(state),
@@ -105,47 +110,51 @@ fn apply_call(call: &RegisterCall, state: ValueId, strings: &mut impl Concatenat
     }
 }
 
-/// A call's beginning or end.
+/// The start or end of a call.
 #[derive(Debug, Clone, Copy)]
 struct CallEvent {
     call: usize,
     is_end: bool,
 }
 
-/// The events of the calls that are not in the order yet, as a linked list in time; and the configurations met.
+/// The search state: the events of the calls not yet linearized, as a linked list in time order, and the
+/// visited configurations.
 struct SearchState {
     events: Vec<CallEvent>,
     next: Vec<usize>,
     previous: Vec<usize>,
-    /// By call: its events. A call of unknown outcome has no end.
+    /// The indexes of each call's events. A call with an unknown outcome has no end event.
     begins: Vec<usize>,
     ends: Vec<Option<usize>>,
     ends_left: usize,
-    /// The calls in the order, with the value before each.
+    /// The linearized calls in order, each with the register's value before the call.
     linearized: Vec<(usize, ValueId)>,
-    /// Which are taken, a bit each: calls that ended by their place in time, then those of unknown outcome.
+    /// Two bitsets of linearized calls: one for completed calls and one for calls with an unknown outcome,
+    /// each in order of start time.
     bits: [Vec<u64>; 2],
     bit_of: Vec<(usize, usize)>,
     visited: VisitedCache,
 }
 
-/// The configurations met lately, in a bounded space. To have forgotten one costs the steps to find out again that it leads
-/// nowhere, and never the answer.
+/// A bounded cache of visited configurations. An evicted configuration costs the steps to explore it again,
+/// but never changes the result.
 #[derive(Debug)]
 struct VisitedCache {
-    /// The most words that the recent ones may take.
+    /// The size limit of `recent`, in 64-bit words.
     size_max: usize,
     recent: BTreeSet<Vec<u64>>,
-    /// Those before, which are forgotten once there are as many recent ones; but for those met again.
+    /// The previous contents of `recent`, dropped when `recent` fills up again. An entry that is visited
+    /// again moves back to `recent`.
     older: BTreeSet<Vec<u64>>,
-    /// What the recent ones take, in words.
+    /// The size of `recent`, in 64-bit words.
     size: usize,
 }
 
-/// The most words that each half of what was met may take: 32 MiB.
+/// The size limit of each half of the cache, in 64-bit words (32 MiB).
 const VISITED_WORDS_MAX: usize = 4 << 20;
 
-/// What a configuration takes beside its own words: a vector, its place in a tree, and what the allocator adds.
+/// The overhead of one cached configuration in words: its vector, its tree slot and the allocator's
+/// bookkeeping.
 const VISITED_OVERHEAD_WORDS: usize = 7;
 
 impl VisitedCache {
@@ -153,7 +162,7 @@ impl VisitedCache {
         Self { size_max, recent: BTreeSet::new(), older: BTreeSet::new(), size: 0 }
     }
 
-    /// Whether a configuration was not met, as far as is known; it is now.
+    /// Records a configuration. Returns true if it was not in the cache.
     fn insert(&mut self, configuration: Vec<u64>) -> bool {
         if self.recent.contains(&configuration) {
             return false;
@@ -177,7 +186,7 @@ impl SearchState {
         };
         let mut times: Vec<_> = calls.iter().enumerate().map(begin).collect();
         times.extend(calls.iter().enumerate().filter_map(end));
-        // At one time beginnings come first: equal times are no order.
+        // At equal times starts sort before ends, so that the calls count as concurrent.
         times.sort_unstable();
 
         let events: Vec<CallEvent> =
@@ -195,7 +204,7 @@ impl SearchState {
                 counts[kind] += 1;
             }
         }
-        // The place after the last event is the list's head and its end.
+        // The index after the last event is the sentinel of the circular list.
         let head = events.len();
         Self {
             next: (1..=head).chain([0]).collect(),
@@ -215,7 +224,8 @@ impl SearchState {
         self.events.len()
     }
 
-    /// A read that could be answered now with this value: it began before any call that is left has ended.
+    /// Finds a read that returned `state` and can be linearized next, because it began before any remaining
+    /// call ended.
     fn find_matching_read(&self, calls: &[RegisterCall], state: ValueId) -> Option<usize> {
         let mut event_index = self.next[self.head()];
         while event_index != self.head() && !self.events[event_index].is_end {
@@ -228,7 +238,8 @@ impl SearchState {
         None
     }
 
-    /// Takes the last choice back, with the reads that followed from it: the call, and the value before it.
+    /// Undoes the last choice and the reads linearized after it. Returns the call and the register's value
+    /// before the call.
     fn backtrack(&mut self, calls: &[RegisterCall]) -> Option<(usize, ValueId)> {
         loop {
             let (linearized, before) = self.linearized.pop()?;
@@ -239,11 +250,13 @@ impl SearchState {
         }
     }
 
-    /// Whether these calls with this one and this value were never met together; they are now.
+    /// Records the configuration of the linearized calls plus `call`, with the value `state`. Returns true if
+    /// the configuration had not been visited.
     fn visit(&mut self, call: usize, state: ValueId) -> bool {
         let (kind, bit) = self.bit_of[call];
         self.bits[kind][bit / 64] |= 1 << (bit % 64);
-        // Calls are taken nearly in order of time: long runs of ones in front and of zeros behind go without saying.
+        // Calls are linearized almost in time order, so leading words of ones and trailing words of zeros are
+        // omitted.
         let [ended, unknown] = &self.bits;
         let ones = ended.iter().take_while(|word| **word == u64::MAX).count();
         let used = ended.iter().rposition(|word| *word != 0).map_or(0, |last| last + 1);
@@ -280,7 +293,7 @@ impl SearchState {
         self.previous[after] = before;
     }
 
-    /// Links in again what was unlinked last.
+    /// Reinserts the most recently unlinked event.
     fn link(&mut self, event_index: usize) {
         let (before, after) = (self.previous[event_index], self.next[event_index]);
         self.next[before] = event_index;

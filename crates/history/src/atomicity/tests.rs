@@ -1,4 +1,5 @@
-//! Zones, chunks and the search by hand. [`crate::oracle`] holds them against exhaustive references.
+//! Hand-written cases for zones, 2-atomicity and the search. [`crate::oracle`] compares them with exhaustive
+//! search.
 
 use super::search::{SearchResult, search};
 use super::{AFTER_ALL, KeyClusters, RegisterAction, RegisterCall, TimeNs};
@@ -24,13 +25,13 @@ fn read_of_last_write_is_atomic_and_read_of_older_write_is_not() {
     assert_eq!(run_search(&with(2)), SearchResult::Linearizable);
 
     let stale = KeyClusters::from_calls(&with(1)).unwrap();
-    // The read began at 40; it would have had to begin, or the second write to end, so that they meet.
+    // The second write ended at 30 and the read began at 40: the two must move 10 closer to be concurrent.
     let gamma = stale.gamma().unwrap();
     assert_eq!((gamma.amount_ns, gamma.calls), (10, vec![1, 2, 3]));
     assert_eq!(stale.delta().unwrap().amount_ns, 10);
     assert!(stale.is_two_atomic());
     assert_eq!(run_search(&with(1)), SearchResult::NotLinearizable(3));
-    // The initial value is two behind.
+    // The initial value is two writes behind.
     assert!(!KeyClusters::from_calls(&with(0)).unwrap().is_two_atomic());
 }
 

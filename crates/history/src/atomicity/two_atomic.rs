@@ -1,17 +1,20 @@
-//! Whether each read returned the last write or the one before (2-atomic), by "forward zones first" (Golab, Hurwitz and Li,
-//! 2013): O(n log n). It needs clusters, and so unique values.
+//! The 2-atomicity check: whether every read returned the last or the second-to-last write. Implements the
+//! "forward zones first" algorithm of Golab, Hurwitz and Li, "On the k-Atomicity-Verification Problem"
+//! (2013), in O(n log n) time. The algorithm works on clusters, so written values must be unique.
 //!
-//! Forward zones that overlap in a row make a chunk. Within one, the order of its writes is forced but for a few choices: by
-//! the beginnings of their zones, perhaps with the first two exchanged; and a backward zone within it can only come before or
-//! after all of them. Each choice is tried; other backward zones never stand in the way.
+//! A run of overlapping forward zones forms a chunk. Within a chunk only a few write orders are possible: the
+//! order of the zones' starts, optionally with the first two swapped. A backward zone inside the chunk must
+//! come before or after all of its forward zones. The check tries each of these orders. Backward zones
+//! outside of chunks never cause a violation.
 
 use super::{BEFORE_ALL, KeyClusters, ValueCluster};
 
-/// More backward zones than this within one chunk leave some value two writes behind.
+/// With more backward zones than this in one chunk, some read is two writes behind.
 const BACKWARD_ZONES_MAX: usize = 2;
 
 impl KeyClusters {
-    /// Whether every read returned one of the last two writes in some order that time allows.
+    /// Returns true if, in some order consistent with real time, every read returned one of the last two
+    /// writes.
     pub(crate) fn is_two_atomic(&self) -> bool {
         if self.unwritten_read.is_some() || self.list.iter().any(ValueCluster::has_read_before_write) {
             return false;
@@ -51,7 +54,7 @@ impl KeyClusters {
     }
 }
 
-/// Whether any of the orders that a chunk allows works out.
+/// Returns true if any of the chunk's candidate write orders is viable.
 fn has_viable_order(forward: &[&ValueCluster], backward: &[&ValueCluster]) -> bool {
     let natural = forward.to_vec();
     let mut swapped = natural.clone();
@@ -73,8 +76,9 @@ fn has_viable_order(forward: &[&ValueCluster], backward: &[&ValueCluster]) -> bo
     }
 }
 
-/// Whether writes can take effect in this order. Each does as early as it may: not before those ahead of it, nor before it
-/// began, nor before the last read of the value two ahead; and it must by the first end of its cluster.
+/// Returns true if the writes can take effect in this order. Each write takes effect as early as possible:
+/// after the preceding writes, after its own start, and after the last read of the value two positions
+/// earlier has started. That time must not be later than the earliest end in the write's cluster.
 fn is_viable(order: &[&ValueCluster]) -> bool {
     let mut earliest = BEFORE_ALL;
     order.iter().enumerate().all(|(position, cluster)| {

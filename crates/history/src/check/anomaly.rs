@@ -1,52 +1,52 @@
-//! What should not have come out as it did, each by name, with the operations that show it.
+//! Anomalies: the consistency violations that a check finds, each with the operations that prove it.
 
 use std::collections::BTreeMap;
 
 use super::metric::CheckMetric;
 use serde::{Deserialize, Serialize};
 
-/// The most anomalies of one name that are listed unless more are asked for; all are counted.
+/// The default number of anomalies listed per metric. All anomalies are counted.
 pub const ANOMALIES_LISTED_MAX: usize = 100;
 
-/// One anomaly.
+/// One consistency violation.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Anomaly {
-    /// What was broken.
+    /// The guarantee that was violated.
     pub name: CheckMetric,
-    /// The key it shows on.
+    /// The key on which the violation was observed.
     pub key: String,
-    /// The operations that show it, by id: the one that should have come out otherwise first.
+    /// The ids of the operations that prove the violation, starting with the offending one.
     pub operations: Vec<u64>,
-    /// What happened, in a sentence.
+    /// A one-sentence description.
     pub what: String,
 }
 
-/// All anomalies of a history. A read is in here once, under the most telling name it earned: one that misses its own
-/// session's write breaks read-your-writes, and is stale as well.
+/// All anomalies of a history. A read that misses writes is reported once, under the most specific metric: a
+/// read that misses its own session's write is also stale, but is reported as a read-your-writes violation.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct AnomalyReport {
-    /// How many of each name.
+    /// The number of anomalies per metric.
     pub counts: BTreeMap<CheckMetric, u64>,
-    /// The first of each name, as many as were asked for; the most telling names first.
+    /// The first anomalies of each metric, up to the configured limit, with the most specific metrics first.
     pub listed: Vec<Anomaly>,
-    /// How many of each name are listed.
+    /// The maximum number of anomalies listed per metric.
     #[serde(skip)]
     listed_max: usize,
 }
 
 impl AnomalyReport {
-    /// None yet, and up to so many of each name to be listed.
+    /// Creates an empty report that lists up to `listed_max` anomalies per metric.
     pub(crate) fn new(listed_max: usize) -> Self {
         Self { counts: BTreeMap::new(), listed: Vec::new(), listed_max }
     }
 
-    /// Whether there are none.
+    /// Returns true if no anomaly was found.
     #[must_use]
     pub fn is_empty(&self) -> bool {
         self.counts.is_empty()
     }
 
-    /// Counts an anomaly, and lists it if there is room for more of its name.
+    /// Counts an anomaly, and lists it unless its metric has reached the limit.
     pub(crate) fn add(&mut self, metric: CheckMetric, describe: impl FnOnce() -> Anomaly) {
         let count = self.counts.entry(metric).or_default();
         *count += 1;
@@ -55,7 +55,7 @@ impl AnomalyReport {
         }
     }
 
-    /// Puts the list in order of names.
+    /// Sorts the listed anomalies by metric.
     pub(crate) fn sort(&mut self) {
         self.listed.sort_by_key(|anomaly| anomaly.name);
     }

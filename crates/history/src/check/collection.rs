@@ -1,22 +1,23 @@
-//! Whether a set or list that only grows is linearizable. No search is needed: what reads returned puts them in order, and with
-//! them all that was added between two of them; then nobody may have ended before somebody began who comes earlier in it.
+//! The linearizability check for grow-only sets and lists. No search is needed: the returned elements order
+//! the reads, and place each add between two reads. The key is linearizable if no operation ended before the
+//! start of an operation that precedes it in this order.
 
 use std::collections::BTreeMap;
 
 use crate::history::Operation;
 use crate::metrics::{StalenessChecker, WriteOrder};
 
-/// What is said of one key.
+/// The result for one key.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) enum CollectionResult {
     Linearizable,
-    /// The operations that show that it is not.
+    /// Holds the ids of the operations that prove the violation.
     NotLinearizable(Vec<u64>),
-    /// An element was appended to a list more than once: which of them a read returned is not known.
+    /// An element was appended to a list more than once, so the append that a read returned is ambiguous.
     Unknown,
 }
 
-/// An operation in the order. Those of one place may come in any order among themselves.
+/// An operation and its rank in the order. Operations of equal rank may be linearized in any order.
 #[derive(Debug, Clone, Copy)]
 struct RankedOperation {
     rank: usize,
@@ -32,7 +33,7 @@ impl RankedOperation {
     }
 }
 
-/// Judges a key by its reads and writes.
+/// Checks whether the reads and writes of one set or list are linearizable.
 pub(crate) fn check_collection(
     order: &WriteOrder<'_>,
     check: &StalenessChecker<'_>,
@@ -57,7 +58,7 @@ pub(crate) fn check_collection(
     if is_list && writers.values().any(|writers| writers.len() > 1) {
         return CollectionResult::Unknown;
     }
-    // Reads stand at odd places, behind the elements that they have.
+    // Reads get odd ranks, after the adds of the elements that they returned.
     let mut ranked: Vec<RankedOperation> =
         reads.iter().map(|(read, elements)| RankedOperation::new(2 * elements.len() + 1, read)).collect();
     let mut ranks: BTreeMap<&str, usize> = BTreeMap::new();
@@ -74,12 +75,12 @@ pub(crate) fn check_collection(
         let rank = ranks.get(element).copied().unwrap_or(last_rank);
         earliest_add(writers.iter().map(|write| RankedOperation::new(rank, write)))
     }));
-    // What nobody saw and nobody acknowledged may never have happened.
+    // An unacknowledged add that no read returned may never have taken effect.
     ranked.retain(|operation| operation.rank < last_rank || operation.end_ns < u64::MAX);
     check_real_time_order(ranked)
 }
 
-/// What a read returned: in its order for a list, and each element once for a set.
+/// Returns the elements of a read: in order for a list, sorted and deduplicated for a set.
 fn elements(read: &Operation, is_list: bool) -> Vec<&str> {
     let mut elements: Vec<&str> =
         read.returned.iter().filter_map(|version| version.value.as_deref()).collect();
@@ -90,23 +91,23 @@ fn elements(read: &Operation, is_list: bool) -> Vec<&str> {
     elements
 }
 
-/// Whether all of `fewer` are in `more`; both are in order.
+/// Returns true if `fewer` is a subset of `more`. Both must be sorted.
 fn is_subset(fewer: &[&str], more: &[&str]) -> bool {
     let mut more = more.iter();
     fewer.iter().all(|element| more.any(|other| other == element))
 }
 
-/// Of several adds of one element to a set the first put it there, whichever that was: it began with or after the first of them
-/// to begin, and was over when the first of them ended.
+/// Combines several adds of one element into the add that took effect first. Whichever add that was, it took
+/// effect between the earliest start and the earliest end among them.
 fn earliest_add(writes: impl Iterator<Item = RankedOperation> + Clone) -> Option<RankedOperation> {
     let start_ns = writes.clone().map(|write| write.start_ns).min()?;
     writes.min_by_key(|write| write.end_ns).map(|write| RankedOperation { start_ns, ..write })
 }
 
-/// Whether nobody ended before somebody began who comes earlier in the order.
+/// Checks that no operation ended before the start of an operation with a lower rank.
 fn check_real_time_order(mut ranked: Vec<RankedOperation>) -> CollectionResult {
     ranked.sort_by_cached_key(|it| it.rank);
-    // The one that began last among all that come earlier.
+    // The operation with the latest start among all lower ranks.
     let mut latest: Option<RankedOperation> = None;
     for same in ranked.chunk_by(|one, next| one.rank == next.rank) {
         if let Some(before) = latest
@@ -128,7 +129,8 @@ mod tests {
     use crate::metrics::{StalenessChecker, VisibilityEvidence, WriteOrder};
     use proptest::prelude::{Just, Strategy, any, prop, prop_oneof, proptest};
 
-    /// An operation: when it was sent and for how long, whether it was answered, and the elements it returned if it read.
+    /// A generated operation: its send time, its duration, whether it was answered, and the returned elements
+    /// if it is a read.
     type GeneratedOperation = (u64, u64, bool, Option<Vec<u8>>);
 
     fn operations() -> impl Strategy<Value = Vec<GeneratedOperation>> {
@@ -144,7 +146,7 @@ mod tests {
         prop::collection::vec((0u64..20, 0u64..10, any::<bool>(), returned), 1..7)
     }
 
-    /// Writes add 0, 1 and so on, in the order drawn.
+    /// Builds the operations. The writes add the elements 0, 1 and so on, in order.
     fn build_operations(generated: &[GeneratedOperation]) -> Vec<Operation> {
         let mut next = 0;
         let build = |(id, (sent, length, answered, returned)): (usize, &GeneratedOperation)| {
@@ -172,7 +174,7 @@ mod tests {
         generated.iter().enumerate().map(build).collect()
     }
 
-    /// Whether some order explains every answer: each is tried.
+    /// Tries every order of the operations, and returns true if one explains all responses.
     fn is_explained(remaining: &[&Operation], state: &[&str], is_list: bool) -> bool {
         let end_ns = |operation: &Operation| operation.done.unwrap_or(u64::MAX);
         if remaining.iter().all(|it| it.done.is_none()) {

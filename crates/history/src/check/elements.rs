@@ -1,22 +1,24 @@
-//! What became of each element of a set or list, as Jepsen's `set-full` has it: from when on every read has it, or none.
+//! Per-element analysis of sets and lists, as in Jepsen's `set-full` checker: whether each element eventually
+//! appears in all reads or in none.
 
 use std::collections::{BTreeMap, BTreeSet};
 
 use crate::metrics::{StalenessChecker, WriteIndex, WriteOrder};
 use serde::{Deserialize, Serialize};
 
-/// How many elements came to what.
+/// The number of set or list elements with each outcome.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ElementCounts {
-    /// All that a client tried to add.
+    /// Elements that a client attempted to add.
     pub tried: u64,
-    /// Those in every read from some read on.
+    /// Elements that appear in every read from some read on.
     pub stable: u64,
-    /// Of these, the ones that a read missed though they were known to be there: their add had ended, or a read that had them.
+    /// Stable elements that a read missed after they were known to exist, that is, after their add or a read
+    /// that returned them had ended.
     pub stale: u64,
-    /// Those known to be there, and in no read from some read on.
+    /// Elements that were known to exist, and are absent from every read from some read on.
     pub lost: u64,
-    /// Those of which no read tells: nobody read after they were known to be there, or nobody knew that they were.
+    /// Elements with no evidence either way: they were never known to exist, or no read was sent after that.
     pub never_read: u64,
 }
 
@@ -30,20 +32,20 @@ impl std::ops::AddAssign for ElementCounts {
     }
 }
 
-/// What became of the elements of one key.
+/// The outcomes of the elements of one key.
 #[derive(Debug, Default)]
 pub(crate) struct ElementOutcomes {
     pub(crate) elements: ElementCounts,
-    /// The writes of lost elements; one for each.
+    /// One write for each lost element.
     pub(crate) lost: BTreeSet<WriteIndex>,
 }
 
-/// What reads tell of one element. Reads go by their place in order of time.
+/// The observations of one element. Reads are identified by their position in send order.
 #[derive(Debug, Default)]
 struct ElementObservations {
-    /// When it was first known to be there.
+    /// The earliest time at which the element was known to exist, in nanoseconds.
     known_since_ns: Option<u64>,
-    /// The last read that had it, and the last that did not.
+    /// The last read that returned the element, and the last read that did not.
     last_present: Option<usize>,
     last_absent: Option<usize>,
     write: Option<WriteIndex>,
@@ -84,7 +86,7 @@ impl ElementOutcomes {
             if element.last_present != last {
                 element.last_absent = last;
             }
-            // A read that was sent before the element was known to be there may well lack it.
+            // A read sent before the element was known to exist is allowed to miss it.
             let is_missed = element.last_absent.zip(element.known_since_ns);
             let is_missed = is_missed
                 .is_some_and(|(read, known_since_ns)| operations[checker.reads[read]].sent > known_since_ns);

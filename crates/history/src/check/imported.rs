@@ -1,5 +1,6 @@
-//! Checks of imported logs. They are judged as our own histories are; only whether a key is linearizable is asked of the
-//! operations as they were, since a compare-and-set is more than a write.
+//! Checks of imported histories. They are checked like chinwag's own histories, except that linearizability
+//! is checked on the original operations, because a compare-and-set constrains the order more than a write
+//! does.
 
 use super::{CheckReport, CheckSettings, CheckVerdict, MissingInformation, UndecidedReason, run};
 use crate::atomicity::search::Concatenate;
@@ -11,7 +12,8 @@ use std::collections::BTreeMap;
 use std::rc::Rc;
 
 impl ImportedHistory {
-    /// The settings for this log: without what it does not tell.
+    /// Returns a copy of `settings` adapted to this history: its missing information, and its model unless
+    /// that is a register.
     #[must_use]
     pub fn settings(&self, settings: &CheckSettings) -> CheckSettings {
         let mut settings = settings.clone();
@@ -30,8 +32,8 @@ impl ImportedHistory {
     }
 }
 
-/// Checks an imported log, given as a ledger of its [`history`](ImportedHistory::history) as well, with its own
-/// [`settings`](ImportedHistory::settings).
+/// Checks an imported history. `history` must be built from its [`history`](ImportedHistory::history), and
+/// `settings` must come from its [`settings`](ImportedHistory::settings).
 #[must_use]
 pub fn check_imported(
     imported: &ImportedHistory,
@@ -53,7 +55,7 @@ pub fn check_imported(
     report
 }
 
-/// The operations of each key.
+/// The imported calls that did not fail, grouped by key.
 #[derive(Debug)]
 pub(crate) struct CallsByKey<'a>(BTreeMap<&'a str, Vec<&'a ImportedCall>>);
 
@@ -66,7 +68,7 @@ impl<'a> CallsByKey<'a> {
         Self(keys)
     }
 
-    /// Whether any answer shows what the store did: that of a read, or of a compare-and-set.
+    /// Returns true if any response reveals the store's state: that of a read or of a compare-and-set.
     pub(crate) fn has_observations(&self) -> bool {
         let reveals_state = |call: &&ImportedCall| {
             call.outcome == CallOutcome::Answered
@@ -75,7 +77,7 @@ impl<'a> CallsByKey<'a> {
         self.0.values().flatten().any(reveals_state)
     }
 
-    /// One key's operations as calls on a register.
+    /// Returns one key's operations as register calls, and the table of their value ids.
     pub(crate) fn calls(&self, key: &str) -> (Vec<RegisterCall>, ValueTable) {
         let mut values = ValueTable::default();
         let calls = self.0.get(key).into_iter().flatten().filter_map(|call| values.call(call)).collect();
@@ -83,18 +85,19 @@ impl<'a> CallsByKey<'a> {
     }
 }
 
-/// The most bytes that the texts of one key may take that nobody wrote or read, but a search put together.
+/// The memory limit per key, in bytes, for strings that the search creates by concatenation.
 const CONCATENATED_BYTES_MAX: usize = 64 << 20;
 
-/// What a text takes beside its own bytes: its handles in a vector and a tree, and what the allocator adds.
+/// The overhead of one string in bytes: its handles in the vector and the map, and the allocator's
+/// bookkeeping.
 const STRING_OVERHEAD_BYTES: usize = 96;
 
-/// The values of one key by number.
+/// Maps the values of one key to numeric ids and back.
 #[derive(Debug, Default)]
 pub(crate) struct ValueTable {
     ids: BTreeMap<Rc<str>, ValueId>,
     texts: Vec<Rc<str>>,
-    /// What those take that were put together.
+    /// The memory used by strings created by concatenation, in bytes.
     concatenated_bytes: usize,
 }
 
@@ -114,7 +117,8 @@ impl ValueTable {
         if value == ABSENT { "" } else { &self.texts[value as usize - 1] }
     }
 
-    /// None for a read without an answer, which tells nothing.
+    /// Converts an imported call. Returns `None` for an unanswered read, and for operations on sets and
+    /// lists.
     fn call(&mut self, call: &ImportedCall) -> Option<RegisterCall> {
         let mut value_id = |text: &Option<String>| text.as_ref().map_or(ABSENT, |text| self.intern(text));
         let action = match &call.action {
@@ -142,7 +146,7 @@ impl Concatenate for ValueTable {
         let text = if first == ABSENT {
             self.text(second).to_owned()
         } else {
-            // Both stand in quotes.
+            // Both strings are quoted, so drop the inner quotes.
             let (first, second) = (self.text(first), self.text(second));
             format!(
                 "{}{}",

@@ -1,4 +1,5 @@
-//! One key's share of a check: what its reads missed, which of them are suspect, and what no store may do to a key.
+//! The per-key part of a check: the writes that reads missed, candidates for session violations, lost updates
+//! and unwritten values.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -7,26 +8,26 @@ use super::sessions::{SessionPositions, ViolationCandidate};
 use crate::history::{DataModel, Operation, OperationKind, RecordedVersion};
 use crate::metrics::{StalenessChecker, WriteIndex, WriteOrder, WriteSet, for_each_missed_set};
 
-/// One key with its operations.
+/// The check state of one key.
 #[derive(Debug)]
 pub(crate) struct KeyCheck<'a> {
     pub(crate) number: usize,
-    /// The places of its operations in the ledger, in the order of `order.operations()`.
+    /// The history indexes of the key's operations, in the order of `order.operations()`.
     pub(crate) entry_indexes: &'a [u32],
     pub(crate) order: &'a WriteOrder<'a>,
     pub(crate) checker: &'a StalenessChecker<'a>,
-    /// Acknowledged writes that are lost.
+    /// The acknowledged writes that were lost.
     pub(crate) lost: BTreeSet<WriteIndex>,
-    /// Whether the key was read after all writing to it had ended, twice to the same effect, so that it can be said what is
-    /// lost.
+    /// Whether lost updates can be detected: the key was read after its last write ended, and the last two
+    /// such reads returned the same versions. For a set or list: some element is stable or lost.
     pub(crate) is_quiescent: bool,
-    /// The read that shows it: the last.
+    /// The history index of the last read, which is the evidence for lost updates.
     pub(crate) last_read: Option<u32>,
-    /// What became of its elements, if it is a set or list.
+    /// The element counts, if the key is a set or list.
     pub(crate) elements: ElementCounts,
 }
 
-/// Two reads, by their places in `order.operations()`.
+/// The indexes of two reads in `order.operations()`.
 pub(crate) type ReadPair = (usize, usize);
 
 impl<'a> KeyCheck<'a> {
@@ -63,13 +64,14 @@ impl<'a> KeyCheck<'a> {
         self.entry_indexes[self.order.operation_index(write_index)]
     }
 
-    /// The writes that a read returned.
+    /// Returns the writes whose versions a read returned.
     pub(crate) fn returned(&self, index: usize) -> BTreeSet<WriteIndex> {
         let versions = self.order.operations()[index].returned.iter();
         versions.filter_map(|version| self.order.writer_of(version)).collect()
     }
 
-    /// Where nothing is overwritten, what was there and is in no read from some read on is lost, whoever else still writes.
+    /// Finds the lost elements of a set or list. Nothing is overwritten, so an element that existed and is
+    /// absent from all reads from some read on is lost, even if writes continue.
     fn find_lost_elements(&mut self) {
         let outcomes = ElementOutcomes::new(self.order, self.checker);
         (self.lost, self.elements) = (outcomes.lost, outcomes.elements);
@@ -77,8 +79,9 @@ impl<'a> KeyCheck<'a> {
         self.last_read = self.checker.reads.last().map(|&at| self.entry_indexes[at]);
     }
 
-    /// Finds what is lost: what no read sent after the end of all writing knows, once the last two of them returned the same.
-    /// A delete explains the absence of what it knew, and is itself kept as long as nothing of that is returned.
+    /// Finds lost updates: acknowledged writes that are visible to no read sent after the last write ended,
+    /// provided that the last two such reads agree. A delete explains the absence of the writes that it
+    /// superseded, and itself counts as preserved if no such read returns any of them.
     fn find_lost_updates(&mut self) {
         let ends = self.order.writes().map(|(_, write)| write.done.unwrap_or(u64::MAX));
         let last_write_end_ns = ends.max().unwrap_or(0);
@@ -110,7 +113,8 @@ impl<'a> KeyCheck<'a> {
         self.lost = acknowledged.filter(|&write_index| !preserved.contains(write_index)).collect();
     }
 
-    /// Consecutive reads of one session, with a write that the first returned and the second misses, if there is one.
+    /// Returns each pair of consecutive reads of a session, with a write that the first read returned and the
+    /// second missed, if any.
     pub(crate) fn consecutive_reads(
         &self,
         sessions: &SessionPositions<'_>,
@@ -133,12 +137,14 @@ impl<'a> KeyCheck<'a> {
         pairs
     }
 
-    /// One of the writes that a read misses: rather one that is not lost, which has a name of its own.
+    /// Picks one of the missed writes to report. Prefers a write that is not lost, because lost writes are
+    /// reported separately.
     pub(crate) fn pick_write_to_report(&self, missed: &[WriteIndex]) -> Option<WriteIndex> {
         missed.iter().find(|write_index| !self.lost.contains(write_index)).or_else(|| missed.first()).copied()
     }
 
-    /// Each read of a session that had completed a write of the key, with one of those that it misses, if it misses any.
+    /// Returns each read whose session had earlier completed a write to the key, with one such write that the
+    /// read missed, if any.
     pub(crate) fn reads_after_own_write(
         &self,
         sessions: &SessionPositions<'_>,
@@ -153,7 +159,7 @@ impl<'a> KeyCheck<'a> {
         own.values_mut().for_each(|writes| writes.sort_unstable());
         let mut missed: BTreeMap<usize, Vec<WriteIndex>> = BTreeMap::new();
         let sent = |read: usize| self.order.operations()[read].sent;
-        // An answer may come at the moment the next question is asked.
+        // A session may send a read at the very time its write is acknowledged, so include equal times.
         let reads = self.checker.reads.iter().map(|&read| (sent(read) + 1, read));
         for_each_missed_set(self.order, reads, &self.checker.acknowledged, |read, missing, _| {
             if !missing.is_empty() {
@@ -175,14 +181,15 @@ impl<'a> KeyCheck<'a> {
         found.collect()
     }
 
-    /// For each read that misses anything that may be in its past: of each session the earliest acknowledged write among
-    /// it, and the earliest read that returned any of it.
+    /// Collects candidates for session violations. For each read that missed writes that may be in its causal
+    /// past, adds per session the earliest such acknowledged write, and the earliest read that returned any
+    /// of the missed writes.
     pub(crate) fn collect_candidates(
         &self,
         sessions: &SessionPositions<'_>,
         candidates: &mut Vec<ViolationCandidate>,
     ) {
-        // A write can be in someone's past once it was acknowledged or a read that returned it has ended.
+        // A write can enter a causal past once it is acknowledged, or once a read that returned it has ended.
         let is_completed =
             |(write_index, _): &(WriteIndex, &Operation)| self.order.completed_by_ns(*write_index) < u64::MAX;
         let recognizable = self
@@ -224,12 +231,13 @@ impl<'a> KeyCheck<'a> {
         });
     }
 
-    /// The first read of each session that returned each write.
+    /// Returns, for each write, the first read of each session that returned it.
     fn first_readers(&self, sessions: &SessionPositions<'_>) -> BTreeMap<WriteIndex, Vec<u32>> {
         let mut first: BTreeMap<(WriteIndex, u32), u32> = BTreeMap::new();
         for &index in &self.checker.reads {
             let read = self.entry_index(index);
-            // What was returned before it was sent is an unwritten value, and no evidence.
+            // A read that ended before the write was sent returned an unwritten value, and creates no
+            // dependency.
             let done = self.order.operations()[index].done;
             for write_index in self
                 .returned(index)
@@ -249,7 +257,8 @@ impl<'a> KeyCheck<'a> {
         readers
     }
 
-    /// Reads that returned a value which nobody had written on this key by the time they ended, or that was refused.
+    /// Returns the reads of a value that no write to this key had sent by the end of the read, or whose write
+    /// was rejected.
     pub(crate) fn unwritten_values(&self) -> Vec<(usize, String)> {
         let found = self.checker.reads.iter().flat_map(|&index| {
             let read = self.order.operations()[index];

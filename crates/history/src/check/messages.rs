@@ -1,4 +1,4 @@
-//! The sentences that anomalies are told in.
+//! The descriptions of anomalies.
 
 use super::anomaly::Anomaly;
 use super::metric::CheckMetric;
@@ -6,7 +6,7 @@ use crate::compact::CompactHistory;
 use crate::history::OperationKind;
 use crate::metrics::millis;
 
-/// A read that broke a rule, before it is known whether it broke a more telling one. Its order is that of telling.
+/// A read that violated a guarantee. The sort order puts each read's most specific violation first.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) struct ReadViolation {
     pub(super) read: u32,
@@ -15,7 +15,8 @@ pub(super) struct ReadViolation {
     pub(super) through: Option<u32>,
 }
 
-/// Says what a read missed, and by what rule it should not have.
+/// Builds the anomaly for a violation: which write the read missed, and which guarantee required the read to
+/// see it.
 pub(super) fn describe(
     history: &CompactHistory,
     ReadViolation { read, name, write, through }: ReadViolation,
@@ -55,12 +56,12 @@ pub(super) fn describe(
     }
 }
 
-/// An operation by kind and id.
+/// Formats an operation as its kind and id.
 pub(super) fn format_operation(kind: OperationKind, id: u64) -> String {
     format!("{kind} {id}")
 }
 
-/// Several operations by id.
+/// Formats a list of operation ids.
 pub(super) fn format_ids(operations: &[u64]) -> String {
     let names: Vec<String> = operations.iter().map(u64::to_string).collect();
     format!("operation{} {}", if names.len() == 1 { "" } else { "s" }, names.join(", "))

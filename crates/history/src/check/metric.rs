@@ -1,59 +1,65 @@
-//! What can be asked of a history, by name.
+//! The metrics that a check can compute, and their names.
 
 use serde::{Deserialize, Serialize};
 use std::fmt;
 use std::str::FromStr;
 
-/// One metric. Those that name anomalies say so with [`reports_anomalies`](Self::reports_anomalies).
+/// A metric or guarantee to check. [`reports_anomalies`](Self::reports_anomalies) says which ones report
+/// anomalies.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
 pub enum CheckMetric {
-    /// A read returned a value nobody wrote, or that was refused, or written only later.
+    /// A read returned a value that was never written, whose write was rejected, or that was written only
+    /// later.
     UnwrittenValue,
-    /// An acknowledged write that no read after the end of all writing knows.
+    /// An acknowledged write is visible to no read sent after the last write to its key ended.
     LostUpdate,
-    /// A version returned beside one whose writer knew it.
+    /// A read returned two siblings, although one superseded the other.
     FalseConcurrency,
-    /// A context that covers a write which was neither returned nor known to a writer of what was.
+    /// A read's causal context covers a write that the read did not return and that no returned version
+    /// superseded.
     FalseDominance,
-    /// A read misses a write its own session had completed.
+    /// A read missed a write that its own session had completed.
     ReadYourWrites,
-    /// A read misses a version that its session's read before returned.
+    /// A read missed a version that the previous read of its session returned.
     MonotonicReads,
-    /// A read misses a write that its writer did before another which the reading session knew.
+    /// A read missed a write, although its session had read a later write of the same writer.
     MonotonicWrites,
-    /// A read misses a version that was read before a write was made which the reading session knew.
+    /// A read missed a version, although its session had read a write whose writer had read that version
+    /// before.
     WritesFollowReads,
-    /// A read misses a write in its causal past.
+    /// A read missed a write in its causal past.
     Causal,
-    /// A read misses an acknowledged write.
+    /// A read missed an acknowledged write.
     Stale,
-    /// The answers of a key are those of no register.
+    /// A key's responses are not linearizable.
     Linearizability,
-    /// The seed's stale rate, for comparison.
+    /// The stale rate under the baseline rule of an older tool, for comparison. A read is stale if it
+    /// returned neither the last write completed before the read began, nor a write that had not ended when
+    /// that write began.
     Seed,
-    /// How many writes reads missed, and in how long a chain.
+    /// The number of writes that each read missed, and the longest chain among them.
     KStaleness,
-    /// For how long what reads missed had been acknowledged.
+    /// The time from the acknowledgement of the oldest missed write to the read.
     Age,
-    /// The chance of freshness by time since the last write.
+    /// The probability of a fresh read, by time since the last write.
     TVisibility,
-    /// The share of reads that miss the last k writes, by time since the first of them.
+    /// The fraction of reads that missed all of the last k writes, by time since the oldest of them.
     KtStaleness,
-    /// For how long writes are missed.
+    /// The inconsistency window: how long reads kept missing a write.
     Window,
-    /// Values per read.
+    /// The number of values per read.
     Siblings,
-    /// By how much operations would have to be longer to be those of a register.
+    /// Γ: how much operations would have to be extended for the key to be atomic.
     Gamma,
-    /// By how much reads would have to begin earlier.
+    /// Δ: how much earlier reads would have to start for the key to be atomic.
     Delta,
-    /// Whether reads are at most one write behind.
+    /// Whether every read is at most one write behind.
     TwoAtomicity,
 }
 
 impl CheckMetric {
-    /// All, those that name anomalies first and of these the most telling first.
+    /// All metrics. The ones that report anomalies come first, from the most to the least specific.
     pub const ALL: [Self; 21] = [
         Self::UnwrittenValue,
         Self::LostUpdate,
@@ -78,35 +84,35 @@ impl CheckMetric {
         Self::TwoAtomicity,
     ];
 
-    /// Whether it says of single operations that they should not have come out so.
+    /// Returns true if the metric reports individual operations as anomalies.
     #[must_use]
     pub fn reports_anomalies(self) -> bool {
         self <= Self::Linearizability
     }
 
-    /// Whether it is measured in time, and not just a matter of order.
+    /// Returns true if the metric needs timestamps, and not only the order of events.
     pub(crate) fn needs_times(self) -> bool {
         use CheckMetric::{Age, Delta, Gamma, KtStaleness, TVisibility, Window};
         matches!(self, Age | TVisibility | KtStaleness | Window | Gamma | Delta)
     }
 
-    /// Whether it can only be said if it is known which write a read returned.
+    /// Returns true if the metric needs to know which write a read returned.
     pub(crate) fn needs_writers(self) -> bool {
         matches!(self, Self::Seed | Self::TVisibility | Self::KtStaleness | Self::Window)
     }
 
-    /// Whether it is about versions that stand beside each other.
+    /// Returns true if the metric applies only to keys with siblings.
     pub(crate) fn needs_siblings(self) -> bool {
         matches!(self, Self::FalseConcurrency | Self::FalseDominance)
     }
 
-    /// Whether it makes sense where nothing is overwritten.
+    /// Returns true if the metric applies to sets and lists.
     pub(crate) fn applies_to_collections(self) -> bool {
         use CheckMetric::{Delta, FalseConcurrency, FalseDominance, Gamma, Seed, Siblings, TwoAtomicity};
         !matches!(self, FalseConcurrency | FalseDominance | Seed | Siblings | Gamma | Delta | TwoAtomicity)
     }
 
-    /// Its name on the command line and in documents.
+    /// Returns the metric's name on the command line and in JSON.
     #[must_use]
     pub fn name(self) -> &'static str {
         match self {
@@ -141,7 +147,7 @@ impl fmt::Display for CheckMetric {
     }
 }
 
-/// The text names no metric; nothing was done.
+/// The string is not the name of a metric.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[error("`{0}` is no metric: choose from {list}", list = CheckMetric::ALL.map(CheckMetric::name).join(", "))]
 pub struct ParseMetricError(String);

@@ -1,4 +1,5 @@
-//! A verdict for every read, as a table for whoever draws his own plots: what the rates of a check are made of.
+//! A table with the staleness of every read, exported as CSV or Parquet. It holds the raw data behind a
+//! check's rates.
 
 use super::CheckSettings;
 use crate::compact::CompactHistory;
@@ -6,16 +7,16 @@ use crate::metrics::{ReadStaleness, StalenessChecker, VisibilityEvidence, WriteO
 use std::borrow::Cow;
 use std::io::{self, Write};
 
-/// Every answered read of a history with what it missed, in order of time.
+/// Every answered read of a history and the writes that it missed, in order of send time.
 #[derive(Debug)]
 pub struct ReadTable<'a> {
     history: &'a CompactHistory,
     settings: &'a CheckSettings,
-    /// The place of each in the ledger.
+    /// Each read's index in the history, and its staleness.
     rows: Vec<(u32, ReadStaleness)>,
 }
 
-/// One of them, column by column. What the history does not tell is absent.
+/// One row of the table. A field is `None` if the history lacks the information.
 #[derive(Debug, Clone, PartialEq)]
 struct ReadRow<'a> {
     id: u64,
@@ -28,7 +29,7 @@ struct ReadRow<'a> {
 }
 
 impl<'a> ReadTable<'a> {
-    /// Judges every read against the acknowledged writes.
+    /// Computes the staleness of every answered read with respect to acknowledged writes.
     #[must_use]
     pub fn new(history: &'a CompactHistory, settings: &'a CheckSettings) -> Self {
         let mut rows = Vec::new();
@@ -65,10 +66,10 @@ impl<'a> ReadTable<'a> {
         })
     }
 
-    /// Writes them as CSV, with a head.
+    /// Writes the table as CSV with a header row.
     ///
     /// # Errors
-    /// The sink's own; the table may be there in part.
+    /// Returns the sink's I/O error. The table may have been written in part.
     pub fn write_csv(&self, sink: impl Write) -> io::Result<()> {
         let mut out = io::BufWriter::new(sink);
         writeln!(out, "id,sent_ms,level,key,stale,writes_missed,age_ms")?;
@@ -83,7 +84,7 @@ impl<'a> ReadTable<'a> {
     }
 }
 
-/// A text as a field of CSV: in quotes if it would end the field or the line.
+/// Quotes a CSV field if it contains a quote, a comma or a line break.
 fn csv_field(text: &str) -> Cow<'_, str> {
     if text.contains(['"', ',', '\n', '\r']) {
         Cow::Owned(format!("\"{}\"", text.replace('"', "\"\"")))
@@ -94,7 +95,7 @@ fn csv_field(text: &str) -> Cow<'_, str> {
 
 #[cfg(feature = "parquet")]
 mod columns {
-    //! The same table as a Parquet file.
+    //! Parquet export of the per-read table.
 
     use super::{ReadRow, ReadTable};
     use parquet::basic::Compression;
@@ -117,14 +118,14 @@ mod columns {
         optional double age_ms;
     }";
 
-    /// So many rows make one group.
+    /// The number of rows per Parquet row group.
     const ROWS_PER_GROUP: usize = 100_000;
 
     impl ReadTable<'_> {
-        /// Writes them as a Parquet file, with the columns of the CSV.
+        /// Writes the table as a Parquet file with the columns of the CSV export.
         ///
         /// # Errors
-        /// The writer's own; the file is unusable then.
+        /// Returns the Parquet writer's error. The file is then unusable.
         pub fn write_parquet(&self, sink: impl Write + Send) -> Result<(), ParquetError> {
             let schema = Arc::new(parse_message_type(SCHEMA)?);
             let properties = WriterProperties::builder().set_compression(Compression::SNAPPY).build();

@@ -1,4 +1,4 @@
-//! What is said of the reads of one consistency level: tallies that take one read at a time, and what comes of them.
+//! The read metrics of one consistency level: accumulators that take one read at a time, and their reports.
 
 use std::collections::BTreeMap;
 
@@ -12,92 +12,97 @@ use crate::metrics::{
 use hdrhistogram::Histogram;
 use serde::{Deserialize, Serialize};
 
-/// The most writes that ⟨k,t⟩ looks back over.
+/// The largest k of ⟨k,t⟩-staleness.
 pub(crate) const K_MAX: usize = 5;
 
-/// The times of ⟨k,t⟩, in nanoseconds.
+/// The values of t of ⟨k,t⟩-staleness, in nanoseconds.
 pub(crate) const T_STEPS_NS: [u64; 5] = [0, 1_000_000, 10_000_000, 100_000_000, 1_000_000_000];
 
-/// The run is cut into this many stretches to see siblings grow.
+/// The number of equal intervals into which a run is divided to show sibling growth.
 pub(crate) const TENTHS: usize = 10;
 
-/// Ages above this many nanoseconds (a day) count as this.
+/// The largest age recorded, in nanoseconds (one day). Larger ages are clamped.
 const AGE_MAX_NS: u64 = 86_400_000_000_000;
 
-/// A number of writes, against acknowledged writes and against acknowledged or observed ones.
+/// A measurement taken twice: against acknowledged writes, and against acknowledged or observed writes.
 #[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize)]
 pub struct AckedAndObserved<T> {
-    /// Against writes that were acknowledged.
+    /// The measurement against acknowledged writes.
     pub acknowledged: T,
-    /// Against these and those of unknown outcome that a read had returned.
+    /// The measurement against acknowledged writes, plus writes with an unknown outcome that a read had
+    /// returned.
     pub observed: T,
 }
 
-/// What was found of the reads of one level. What was not asked for is absent.
+/// The read metrics of one consistency level. Metrics that were not requested are `None`.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 pub struct LevelReport {
-    /// The level.
+    /// The consistency level.
     pub level: ConsistencyLevel,
-    /// Answered reads.
+    /// The number of answered reads.
     pub reads: u64,
-    /// The seed's rate.
+    /// The stale rate under the baseline rule; see [`CheckMetric::Seed`].
     pub seed: Option<RateEstimate>,
-    /// Reads that miss a write.
+    /// The rate of reads that missed at least one write.
     pub stale: Option<AckedAndObserved<RateEstimate>>,
-    /// Reads that know none of the newest writes.
+    /// The rate of reads that missed all of the newest writes.
     pub stale_lenient: Option<AckedAndObserved<RateEstimate>>,
-    /// Writes missed per read.
+    /// The number of writes missed per read.
     pub missed: Option<AckedAndObserved<KStaleness>>,
-    /// The longest chain of writes missed per read.
+    /// The length of the longest chain of writes missed per read.
     pub chain: Option<AckedAndObserved<KStaleness>>,
-    /// How long the oldest write that a stale read misses had been there.
+    /// The age of the oldest write that each stale read missed.
     pub age: Option<AckedAndObserved<StalenessAges>>,
-    /// The chance of freshness by time since the last write.
+    /// The t-visibility: the probability of a fresh read, by time since the last write.
     pub visibility: Option<AckedAndObserved<TVisibility>>,
-    /// Reads at least so long after the end of the k-th latest write that miss the last k.
+    /// The ⟨k,t⟩-staleness: among reads sent at least t after the end of the k-th latest write, the rate that
+    /// missed all of the last k writes.
     pub kt: Option<AckedAndObserved<Vec<KtCell>>>,
-    /// Rules that sessions rely on, with the share of reads (or pairs of reads) that broke each.
+    /// For each session guarantee, the fraction of reads (or pairs of reads) that violated it.
     pub guarantees: BTreeMap<CheckMetric, RateEstimate>,
-    /// Values per read.
+    /// The number of values per read.
     pub siblings: Option<SiblingReport>,
 }
 
-/// Quantiles of ages in milliseconds, over stale reads.
+/// Quantiles of the age of the oldest missed write, over stale reads. The quantiles are `None` if no read was
+/// stale.
 #[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize)]
 pub struct StalenessAges {
-    /// Stale reads.
+    /// The number of stale reads.
     pub n: u64,
-    /// The median.
+    /// The median age in milliseconds.
     pub p50_ms: Option<f64>,
-    /// 99 % are at most this old.
+    /// The 99th percentile in milliseconds.
     pub p99_ms: Option<f64>,
-    /// The oldest.
+    /// The maximum age in milliseconds.
     pub max_ms: Option<f64>,
 }
 
-/// One cell of ⟨k,t⟩.
+/// The ⟨k,t⟩-staleness for one pair of k and t.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 pub struct KtCell {
-    /// How many of the latest writes.
+    /// The number of latest writes considered.
     pub k: usize,
-    /// The least time since the end of the first of them, in milliseconds.
+    /// The minimum time since the end of the oldest of these writes, in milliseconds.
     pub t_ms: f64,
-    /// The reads that miss them all.
+    /// The rate of reads that missed all k writes.
     pub missed: RateEstimate,
 }
 
-/// Values per answered read.
+/// The distribution of the number of values per answered read.
 #[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize)]
 pub struct SiblingReport {
-    /// At index `i`, the reads that returned `i` values; the last of 17 holds all above.
+    /// At index `i`, the number of reads that returned `i` values. Index 16, the last, also counts all larger
+    /// numbers.
     pub reads_by_count: Vec<u64>,
-    /// The most one read returned.
+    /// The largest number of values that one read returned.
     pub max: u64,
-    /// The mean over reads that returned any, in each tenth of the run: whether they grow.
+    /// The mean over reads that returned a value, for each tenth of the run. Shows whether siblings
+    /// accumulate.
     pub mean_by_tenth: Vec<Option<f64>>,
 }
 
-/// Tallies of one level.
+/// Accumulates the read metrics of one consistency level.
 #[derive(Debug, Default)]
 pub(crate) struct ReadAccumulator {
     reads: u64,
@@ -111,7 +116,7 @@ pub(crate) struct ReadAccumulator {
 struct StalenessAccumulator {
     stale: BlockedTrials,
     lenient: BlockedTrials,
-    /// Reads by how many writes, and by how long a chain, they missed.
+    /// Histograms of reads by the number of missed writes, and by the length of the longest missed chain.
     missed: BTreeMap<u64, u64>,
     chain: BTreeMap<u64, u64>,
     ages: Histogram<u64>,
@@ -140,18 +145,20 @@ impl Default for StalenessAccumulator {
     }
 }
 
-/// What one read adds to one side.
+/// The staleness of one read against one set of writes: acknowledged, or acknowledged and observed.
 #[derive(Debug)]
 pub(crate) struct StalenessSample {
     pub(crate) staleness: ReadStaleness,
-    /// From the end of the key's latest write to the read.
+    /// Nanoseconds from the end of the key's latest write to the read.
     pub(crate) since_write_ns: Option<u64>,
-    /// For each `k` from 1: from the end of the k-th latest write to the read, and whether it misses the last k.
+    /// For each `k` from 1: nanoseconds from the end of the k-th latest write to the read, and whether the
+    /// read missed all of the last k writes.
     pub(crate) latest: Vec<(u64, bool)>,
 }
 
 impl ReadAccumulator {
-    /// Adds a read: its verdict, both sides of it, and whether the seed would have called it stale.
+    /// Records a read: its verdict, its staleness against both sets of writes, and whether it is stale under
+    /// the baseline rule.
     pub(crate) fn add(
         &mut self,
         block: BootstrapBlock,
@@ -165,7 +172,7 @@ impl ReadAccumulator {
         self.by_write_set.observed.add(block, verdict.contended, &by_write_set.observed);
     }
 
-    /// Adds the values that a read returned in one tenth of the run.
+    /// Records the number of values that a read returned, in the given tenth of the run.
     pub(crate) fn add_siblings(&mut self, tenth: usize, values: u64) {
         *self.siblings.by_count.entry(values).or_default() += 1;
         if values > 0 {
@@ -175,7 +182,7 @@ impl ReadAccumulator {
         }
     }
 
-    /// Whether any read was added.
+    /// Returns true if any read was recorded.
     pub(crate) fn has_reads(&self) -> bool {
         self.reads > 0
     }

@@ -1,5 +1,5 @@
-//! A history's keys as single registers: which behave as one, and how far the others are from it. Keys of siblings are no
-//! registers; they are counted and left out.
+//! Register metrics over all keys: which keys are linearizable, and how far the others are from atomic. Keys
+//! with siblings are not registers; they are counted and skipped.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -12,53 +12,55 @@ use crate::history::{OperationKind, OperationOutcome};
 use crate::metrics::{WriteOrder, millis};
 use serde::{Deserialize, Serialize};
 
-/// How keys did as registers.
+/// The linearizability and atomicity results over all keys.
 #[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize)]
 pub struct RegisterReport {
-    /// Keys with any operation.
+    /// The number of keys with at least one operation.
     pub keys: u64,
-    /// Of these, the ones whose operations are those of a register: no read of them returned two values.
+    /// The number of keys that can be checked as registers, because no read returned siblings.
     pub registers: u64,
-    /// Of those, the ones whose values were each written once, so that they have zones: they are what Γ, Δ and 2-atomicity
-    /// are about. A key with deletes has none.
+    /// The number of registers whose written values are unique, so that zones apply. Γ, Δ and 2-atomicity
+    /// cover only these keys. A key with deletes is not among them.
     pub zoned: u64,
-    /// Γ: by how much operations would have to be longer.
+    /// Γ: how much operations would have to be extended for a key to be atomic.
     pub gamma: Option<AtomicityDistances>,
-    /// Δ: by how much reads would have to begin earlier.
+    /// Δ: how much earlier reads would have to start for a key to be atomic.
     pub delta: Option<AtomicityDistances>,
-    /// Keys each of whose reads returned one of the last two writes.
+    /// The number of keys whose reads all returned one of the last two writes.
     pub two_atomic: Option<u64>,
-    /// Linearizable keys, those that are not, and those not decided within the budget.
+    /// The number of keys that are linearizable, not linearizable, or undecided.
     pub linearizable: Option<LinearizabilityCounts>,
 }
 
-/// An amount over all zoned keys.
+/// The distribution of Γ or Δ over the keys that have zones.
 #[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize)]
 pub struct AtomicityDistances {
-    /// Keys for which it is 0.
+    /// The number of keys for which the value is 0.
     pub none: u64,
-    /// The median over the others, in milliseconds.
+    /// The median of the positive, finite values, in milliseconds.
     pub p50_ms: Option<f64>,
-    /// The greatest, in milliseconds; without keys for which no amount is enough.
+    /// The largest finite value, in milliseconds.
     pub max_ms: Option<f64>,
-    /// Keys for which no amount is enough: a read ended before what it returned was written, or nobody wrote it.
+    /// The number of keys for which the value is infinite: a read returned a value that was never written or,
+    /// for Δ, was written after the read ended.
     pub endless: u64,
 }
 
-/// Verdicts on keys.
+/// The number of keys with each linearizability result.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct LinearizabilityCounts {
-    /// Keys some order explains.
+    /// Linearizable keys.
     pub yes: u64,
-    /// Keys none does.
+    /// Keys that are not linearizable.
     pub no: u64,
-    /// Keys for which the budget was spent first.
+    /// Keys that could not be decided, usually because the step budget ran out.
     pub unknown: u64,
-    /// Of those, the ones for which the texts put together by the search took all their space: no budget decides them.
+    /// Undecided keys whose search hit the memory limit for concatenated strings. A larger budget does not
+    /// decide them.
     pub too_long: u64,
 }
 
-/// Tallies over keys.
+/// Accumulates the register metrics over keys.
 #[derive(Debug, Default)]
 pub(crate) struct RegisterAccumulator {
     totals: RegisterReport,
@@ -69,12 +71,13 @@ pub(crate) struct RegisterAccumulator {
 }
 
 impl RegisterAccumulator {
-    /// Adds a key of siblings, which is left out.
+    /// Counts a key that is skipped because it has siblings.
     pub(crate) fn add_key_with_siblings(&mut self) {
         self.totals.keys += 1;
     }
 
-    /// Adds a key whose elements are never overwritten; names the operations that show that it is not linearizable.
+    /// Records the result for a set or list. Returns the ids of the operations that prove a linearizability
+    /// violation, if any.
     pub(crate) fn add_collection(&mut self, result: super::collection::CollectionResult) -> Option<Vec<u64>> {
         use super::collection::CollectionResult;
         self.totals.keys += 1;
@@ -88,7 +91,8 @@ impl RegisterAccumulator {
         evidence
     }
 
-    /// Adds a key by its calls; names those that show that it is not linearizable.
+    /// Checks and records one register. Returns the ids of the calls that prove a linearizability violation,
+    /// if any.
     pub(crate) fn add(
         &mut self,
         calls: &[RegisterCall],
@@ -112,7 +116,7 @@ impl RegisterAccumulator {
             return None;
         }
         let (verdict, calls) = match clusters {
-            // One key is linearizable exactly if it is atomic, and zones say so at once.
+            // One key is linearizable if and only if it is atomic, which zones decide without a search.
             Some(clusters) => match (clusters.unwritten_read(), clusters.gamma()) {
                 (Some(read), _) => (SearchResult::NotLinearizable(read), Some(vec![read])),
                 (None, Some(conflict)) => {
@@ -165,7 +169,7 @@ impl AtomicityDistances {
     }
 }
 
-/// The calls on one key; none if a read returned two values.
+/// Converts one key's operations to register calls. Returns `None` if a read returned siblings.
 pub(crate) fn register_calls(order: &WriteOrder<'_>, compare_and_set: bool) -> Option<Vec<RegisterCall>> {
     let mut value_ids = ValueIds::default();
     let calls = order.operations().iter().filter_map(|operation| {
@@ -199,8 +203,9 @@ pub(crate) fn register_calls(order: &WriteOrder<'_>, compare_and_set: bool) -> O
     Some(if compare_and_set { to_compare_and_set(calls, order) } else { calls })
 }
 
-/// The same calls, with each write expecting the value of its basis. A write of unknown outcome that nobody saw is left out: to
-/// have happened explains nothing, and each would double the search.
+/// Turns each write into a compare-and-set that expects the value of its basis operation. Drops writes with
+/// an unknown outcome whose value was never observed: they explain no response, and each would double the
+/// search space.
 fn to_compare_and_set(mut calls: Vec<RegisterCall>, order: &WriteOrder<'_>) -> Vec<RegisterCall> {
     let value = |call: &RegisterCall| {
         let (RegisterAction::Read(value)
@@ -226,7 +231,7 @@ fn to_compare_and_set(mut calls: Vec<RegisterCall>, order: &WriteOrder<'_>) -> V
     calls
 }
 
-/// A key's values by number.
+/// Assigns numeric ids to the values of one key.
 #[derive(Debug, Default)]
 struct ValueIds<'a>(BTreeMap<&'a str, ValueId>);
 
@@ -237,12 +242,12 @@ impl<'a> ValueIds<'a> {
     }
 }
 
-/// Nanoseconds as a time of a call: 36 years are as good as never.
+/// Converts nanoseconds to a call time. Times beyond about 36 years are clamped to [`AFTER_ALL`].
 pub(crate) fn call_time(nanoseconds: u64) -> TimeNs {
     TimeNs::try_from(nanoseconds).map_or(AFTER_ALL, |time| time.min(AFTER_ALL))
 }
 
-/// Values of histories that never append.
+/// The concatenation for histories that have no appends.
 #[derive(Debug)]
 pub(crate) struct NoAppends;
 

@@ -1,4 +1,5 @@
-//! The course of a check: key by key, then once over all sessions, then names for what was found.
+//! The driver of a check: it checks each key, then the guarantees that span keys, and then reports the
+//! anomalies.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -19,7 +20,7 @@ use crate::history::{ConsistencyLevel, Operation, OperationKind};
 use crate::invariants::{InvariantViolation, false_concurrency_on, false_dominance_on};
 use crate::metrics::{BootstrapBlock, Rate, StalenessChecker, VisibilityEvidence, WriteIndex, WriteOrder};
 
-/// Checks a history. An imported one comes with its operations as they were.
+/// Checks a history. For an imported history, `imported` holds the original operations.
 pub(super) fn run(
     history: &CompactHistory,
     settings: &CheckSettings,
@@ -43,11 +44,12 @@ struct CheckRun<'a> {
     levels: BTreeMap<ConsistencyLevel, ReadAccumulator>,
     windows: Vec<WriteWindow>,
     lost: (u64, u64),
-    /// Where the lost writes are in the ledger: a read that misses one is named for nothing else.
+    /// The history indexes of lost writes. A read that misses a lost write is not reported as another
+    /// anomaly.
     lost_writes: BTreeSet<u32>,
     registers: RegisterAccumulator,
     elements: ElementCounts,
-    /// Each read with each write it returned.
+    /// Pairs of a read and a write that it returned, as history indexes.
     returned: Vec<(u32, u32)>,
     candidates: Vec<ViolationCandidate>,
     read_violations: Vec<ReadViolation>,
@@ -111,12 +113,12 @@ impl<'a> CheckRun<'a> {
         self.check_register(&key, is_explained);
     }
 
-    /// How many anomalies and named reads there are so far.
+    /// Returns the number of anomalies and read violations found so far.
     fn violation_count(&self) -> u64 {
         self.read_violations.len() as u64 + self.report.anomalies.counts.values().sum::<u64>()
     }
 
-    /// What each read missed, by acknowledged writes and by observed ones.
+    /// Records each read's staleness against acknowledged and against observed writes.
     fn check_staleness(&mut self, key: &KeyCheck<'_>) {
         let order = key.order;
         let verdicts = key.checker.verdicts();
@@ -154,7 +156,7 @@ impl<'a> CheckRun<'a> {
         }
     }
 
-    /// What a session may rely on within one key.
+    /// Checks the session guarantees within one key: monotonic reads and read-your-writes.
     fn check_key_sessions(&mut self, key: &KeyCheck<'_>) {
         for ((first, second), missed_write) in key.consecutive_reads(&self.sessions) {
             self.record_guarantee_trial(
@@ -244,7 +246,7 @@ impl<'a> CheckRun<'a> {
         }
     }
 
-    /// Siblings that are none, and overwrites that nobody made.
+    /// Checks for false concurrency and false dominance.
     fn check_siblings(&mut self, number: usize, operations: &[Operation]) {
         let wanted = [CheckMetric::FalseConcurrency, CheckMetric::FalseDominance]
             .map(|metric| self.settings.wants(metric));
@@ -264,7 +266,8 @@ impl<'a> CheckRun<'a> {
         }
     }
 
-    /// A key with an anomaly that has a more telling name is no register's for that.
+    /// Checks the key's linearizability and atomicity. If `is_explained`, the key already has a more specific
+    /// anomaly, and no linearizability anomaly is reported for it.
     fn check_register(&mut self, key: &KeyCheck<'_>, is_explained: bool) {
         let wanted =
             [CheckMetric::Gamma, CheckMetric::Delta, CheckMetric::TwoAtomicity, CheckMetric::Linearizability];
@@ -296,7 +299,7 @@ impl<'a> CheckRun<'a> {
         }
     }
 
-    /// What sessions may rely on across keys.
+    /// Checks the session guarantees that span keys.
     fn check_sessions(&mut self) {
         self.returned.sort_unstable();
         self.returned.dedup();
@@ -383,8 +386,8 @@ fn staleness_sample(
     }
 }
 
-/// Whether the seed would have called a read stale: it returned neither the last write that was completed before it began,
-/// nor one that was not finished when that began.
+/// Returns true if a read is stale under the baseline rule: it returned neither the last write completed
+/// before the read began, nor a write that had not ended when that write began.
 fn is_stale_by_baseline(key: &KeyCheck<'_>, index: usize) -> bool {
     let order = key.order;
     let read = order.operations()[index];

@@ -1,23 +1,26 @@
-//! What sessions may rely on across keys: monotonic writes, writes follow reads, and causality. One pass over all operations
-//! in time, with a vector of positions for each session; a read is looked at closely only if it misses something.
+//! The session guarantees that span keys: monotonic writes, writes follow reads, and causal consistency
+//! (Terry et al., "Session Guarantees for Weakly Consistent Replicated Data", 1994). The check makes one pass
+//! over all operations in time order and keeps a vector clock per session. Only reads that missed a write are
+//! examined.
 //!
-//! Everything here is client evidence: the order of a session's operations, and who returned whose write. A write of unknown
-//! outcome is in nobody's past until a read has returned it.
+//! The check uses client-side evidence only: the order of each session's operations, and which read returned
+//! which write. A write with an unknown outcome is in no causal past until a read has returned it.
 
 use std::collections::BTreeMap;
 
 use crate::compact::{CompactHistory, CompactOperation};
 
-/// With more sessions than this, causality is not looked into: a vector for each would not fit.
+/// The maximum number of sessions for the causal consistency check, whose vector clocks need memory quadratic
+/// in this number.
 pub const SESSIONS_MAX: usize = 4096;
 
-/// Where each operation stands in its session.
+/// The position of each operation in its session.
 #[derive(Debug)]
 pub(crate) struct SessionPositions<'a> {
     history: &'a CompactHistory,
-    /// By operation: its place among its session's operations, in order of time sent.
+    /// For each operation, its position among its session's operations in order of send time.
     pub(crate) position: Vec<u32>,
-    /// How many sessions there are.
+    /// The number of sessions.
     pub(crate) count: usize,
 }
 
@@ -36,44 +39,46 @@ impl<'a> SessionPositions<'a> {
         Self { history, position, count: history.session_count() }
     }
 
-    /// The number of an operation's session, from 0.
+    /// Returns the number of an operation's session, counted from 0.
     pub(crate) fn session_of(&self, entry_index: u32) -> u32 {
         self.history.entries()[entry_index as usize].session
     }
 }
 
-/// A write that a read misses, and an operation that would oblige the read to know it if it is in the read's past: the
-/// write itself, or a read that returned it. Of all in one session that a read misses, the earliest is enough.
+/// A possible session violation: a read, a write that it missed, and an operation that makes the miss a
+/// violation if it is in the read's causal past. For each read, the earliest such operation of each session
+/// is enough.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) struct ViolationCandidate {
-    /// The read that misses the write.
+    /// The read that missed the write.
     pub(crate) read: u32,
     pub(crate) write: u32,
-    /// The write, if it was acknowledged, or the read that returned it.
+    /// The write itself if it was acknowledged, or a read that returned the write.
     pub(crate) dependency: u32,
 }
 
-/// A read that broke a rule, with what shows it.
+/// A read that violated a session guarantee, and the write that it missed.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) struct SessionViolation {
     pub(crate) read: u32,
     pub(crate) write: u32,
-    /// The operation in between: what the reading session knew, or had read before.
+    /// The later write that the reading session had read, and that created the dependency.
     pub(crate) through: Option<u32>,
 }
 
-/// What was found of each rule: one breach at most per read.
+/// The violations of each guarantee, at most one per read.
 #[derive(Debug, Default)]
 pub(crate) struct SessionViolations {
     pub(crate) monotonic_writes: Vec<SessionViolation>,
     pub(crate) writes_follow_reads: Vec<SessionViolation>,
-    /// None if there are more than [`SESSIONS_MAX`] sessions.
+    /// `None` if there are more than [`SESSIONS_MAX`] sessions.
     pub(crate) causal: Option<Vec<SessionViolation>>,
 }
 
-/// Looks for breaches.
+/// Finds the violations of monotonic writes, writes follow reads and causal consistency.
 ///
-/// `returned` has each read with each write it returned, once and ascending; `candidates` is ascending by read.
+/// `returned` pairs each read with each write that it returned, sorted and without duplicates. `candidates`
+/// is sorted by read.
 pub(crate) fn find_session_violations(
     history: &CompactHistory,
     sessions: &SessionPositions<'_>,
@@ -102,14 +107,14 @@ pub(crate) fn find_session_violations(
     found
 }
 
-/// The rows of one operation among rows in order of operations.
+/// Returns the rows of one operation from a slice that is sorted by operation.
 fn rows_of<T>(all: &[T], index: u32, operation: impl Fn(&T) -> u32) -> &[T] {
     let from = all.partition_point(|row| operation(row) < index);
     let len = all[from..].partition_point(|row| operation(row) == index);
     &all[from..from + len]
 }
 
-/// What happens in time, by the operation's place.
+/// An event of the pass. Holds the operation's history index.
 #[derive(Debug, Clone, Copy)]
 enum SessionEvent {
     /// A write that some read returned is sent.
@@ -121,12 +126,14 @@ enum SessionEvent {
 struct SessionChecker<'a> {
     history: &'a CompactHistory,
     sessions: &'a SessionPositions<'a>,
-    /// By session: how many operations of each session are in its past.
+    /// The vector clock of each session: how many operations of every session are in its causal past.
     vector_clocks: Vec<Vec<u32>>,
-    /// The past of each write that reads are still to return, and how many are.
+    /// The vector clock of each write that later reads will return. `pending_reads` counts those reads per
+    /// write.
     snapshots: BTreeMap<u32, Vec<u32>>,
     pending_reads: Vec<u32>,
-    /// By session, then by session: the latest write of the other that it has read.
+    /// For each reading session and each writing session, the writer's latest write that the reader has
+    /// returned.
     read_from: Vec<BTreeMap<u32, u32>>,
 }
 
@@ -147,8 +154,9 @@ impl<'a> SessionChecker<'a> {
         }
     }
 
-    /// The beginnings of writes and the ends of answered reads, in time. At one time ends come first: a session may ask on
-    /// at the moment it was answered, and nothing is returned at the moment it is sent.
+    /// Returns the starts of returned writes and the ends of answered reads, in time order. At equal times
+    /// ends come first: a session may send a request at the instant of its last response, and no write is
+    /// returned at the instant it is sent.
     fn events(&self) -> impl Iterator<Item = SessionEvent> + use<'a> {
         let entries = self.history.entries();
         let sorted_by_time = |wanted: &dyn Fn(u32, &CompactOperation) -> bool,
@@ -192,7 +200,8 @@ impl<'a> SessionChecker<'a> {
         let (session, position) = self.session_and_position(read);
         for &(_, write) in returned {
             let (writer, written) = self.session_and_position(write);
-            // One that is not there was returned before it was sent: that is an unwritten value, and no evidence.
+            // Without a snapshot, the write was returned before it was sent. That is an unwritten value and
+            // creates no dependency.
             let Some(clock) = self.snapshots.get(&write) else { continue };
             for (known, &more) in self.vector_clocks[session as usize].iter_mut().zip(clock) {
                 *known = more.max(*known);
@@ -229,7 +238,7 @@ impl<'a> SessionChecker<'a> {
             );
         }
         let known = self.vector_clocks[reader as usize].get(session as usize).copied().unwrap_or(0);
-        // Its own place is in its own past by now, and no obligation.
+        // The read is already in its own session's vector clock, but does not depend on itself.
         if let Some(causal) = &mut found.causal
             && known > position
             && dependency != read

@@ -1,4 +1,4 @@
-//! Hand-written histories, one for each anomaly: each has exactly that one.
+//! Tests of the checker, with one hand-written history for each kind of anomaly.
 
 use super::{
     CheckMetric, CheckReport, CheckSettings, CheckVerdict, DataModel, ElementCounts, LevelReport, ReadTable,
@@ -21,7 +21,7 @@ fn check_file(name: &str, settings: &CheckSettings) -> CheckReport {
     check(&CompactHistory::read(open(&format!("{name}.jsonl"))).unwrap(), settings)
 }
 
-/// The anomalies found: name and operations.
+/// Returns the metric and the operation ids of each listed anomaly.
 fn listed_anomalies(report: &CheckReport) -> Vec<(CheckMetric, Vec<u64>)> {
     let listed = report.anomalies.listed.iter();
     listed.map(|anomaly| (anomaly.name, anomaly.operations.clone())).collect()
@@ -58,7 +58,7 @@ fn register_that_reverts_is_not_linearizable() {
         "{}",
         render(&report)
     );
-    // Nobody who reads siblings was promised a register.
+    // The siblings model does not promise linearizability.
     let siblings = check_file("linearizability", &CheckSettings::new(DataModel::Siblings));
     assert_eq!(siblings.anomalies.counts.get(&CheckMetric::Linearizability), None);
 }
@@ -82,14 +82,14 @@ fn stale_rate_includes_reads_reported_as_other_anomalies() {
     assert_eq!(listed_anomalies(&check_file("read-your-writes", &only)), [(CheckMetric::Stale, vec![2, 1])]);
 }
 
-/// Checks a log of another tool as its users do.
+/// Imports and checks another tool's history through the public API.
 fn check_log(text: &str, settings: &CheckSettings) -> CheckReport {
     let ImportedFile::Operations(log) = read(text.as_bytes()).unwrap() else { panic!("{text}") };
     check_imported(&log, &CompactHistory::from_history(&log.history()), &log.settings(settings))
 }
 
-/// Operations of several processes on a register: `0 write 1` is one of process 0 as a whole, `0( write 1` and `0) write 1` are its
-/// beginning and its end.
+/// Builds a Jepsen log of register operations. `0 write 1` is a complete operation of process 0; `0( write 1`
+/// and `0) write 1` are its invocation and its completion.
 fn register_log(operations: &[&str]) -> String {
     let event = |operation: &str, kind: &str| {
         let (process, rest) = operation.split_once(' ').unwrap();
@@ -109,7 +109,7 @@ fn imported_histories_are_checked() {
     let settings = CheckSettings::new(DataModel::Register);
     let checked = |name: &str| check_log(&std::io::read_to_string(open(name)).unwrap(), &settings);
     let report = checked("jepsen.edn");
-    // The read of what had been replaced.
+    // Read 8 returned an overwritten value.
     assert_eq!(listed_anomalies(&report), [(CheckMetric::Stale, vec![8, 4])], "{}", render(&report));
     assert_eq!(report.registers.linearizable.unwrap().no, 1);
     let report = checked("porcupine.txt");
@@ -136,7 +136,7 @@ fn exhausted_budget_is_reported_as_undecided() {
                 --budget\n";
     assert!(render(&report).ends_with(last), "{}", render(&report));
     assert_eq!(check_log(&text, &CheckSettings::new(DataModel::Register)).verdict, CheckVerdict::NoAnomaly);
-    // What was not asked for leaves nothing open.
+    // A metric that was not requested cannot be undecided.
     let only = CheckSettings { only: Some([CheckMetric::Stale].into()), ..settings };
     assert_eq!(check_log(&text, &only).verdict, CheckVerdict::NoAnomaly);
 }
@@ -154,7 +154,7 @@ fn history_without_answered_reads_is_undecided() {
     }
     let report = check_log(failed, &settings);
     assert_eq!((report.operations, report.refused, report.unknown), (2, 1, 1));
-    // Who asks only for what needs a key at rest must be told that there was none.
+    // A request for lost updates alone must report that no key was quiescent.
     let only =
         |metric| CheckSettings { only: Some([metric].into()), ..CheckSettings::new(DataModel::Siblings) };
     assert_eq!(
@@ -178,11 +178,11 @@ fn with_repeated_values_only_certainly_stale_reads_count() {
     };
     assert_eq!(stale(&["0 write 1", "0 write 2", "0 write 1", "1 read 2"]), 1);
     assert_eq!(stale(&["0 write 1", "0 write 2", "0 write 1", "1 read 1"]), 0);
-    // The second 1 may have come last, or was still to be written.
+    // The second write of 1 may have taken effect last.
     assert_eq!(stale(&["0 write 1", "2( write 1", "0 write 2", "1 read 1", "2) write 1"]), 0);
-    // One that is written only later cannot have been read.
+    // A write that starts after the read cannot explain it.
     assert_eq!(stale(&["0 write 1", "0 write 2", "1 read 1", "0 write 1"]), 1);
-    // A compare-and-set writes, and a write of nothing does.
+    // A compare-and-set and a write of nil both count as writes.
     assert_eq!(stale(&["0 write 1", "0 cas [1 2]", "0 write 2", "1 read 1"]), 1);
     assert_eq!(stale(&["0 write 1", "0 write nil", "0 write 1", "1 read nil"]), 1);
     assert_eq!(stale(&["0 write 1", "0 write 1", "0 write nil", "1 read nil"]), 0);
@@ -232,7 +232,7 @@ fn edn_values_equal_only_themselves() {
         let (write, read) = (format!("0 write {value}"), format!("1 read {value}"));
         let report = check_log(&register_log(&["0 write first", &write, &read]), &settings);
         assert_eq!(report.verdict, CheckVerdict::NoAnomaly, "{value}: {}", render(&report));
-        // And as nothing else.
+        // The value must not compare equal to a different one.
         let other = format!("1 read {}", values[(at + 1) % values.len()]);
         assert_eq!(
             check_log(&register_log(&["0 write first", &write, &other]), &settings).verdict,
@@ -323,7 +323,7 @@ fn reads_with_ambiguous_writes_have_no_verdict() {
 #[test]
 fn search_bounds_memory_for_concatenated_strings() {
     let text = |at: usize| format!("\"{}.\"", at.to_string().repeat(2000));
-    // One text is appended twice, so that only a search could tell, and it would try every order.
+    // One string is appended twice, so only the search can decide the key, and it would try every order.
     let appends: Vec<String> = (0..24).chain([0]).map(text).collect();
     let begin = appends.iter().enumerate().map(|(at, text)| format!("{at}( append {text}"));
     let end = appends.iter().enumerate().map(|(at, text)| format!("{at}) append {text}"));
@@ -345,7 +345,7 @@ fn list_with_duplicate_append_is_undecided() {
     let report = checked("0 read [1 2 2]");
     assert_eq!(report.undecided, [UndecidedReason::Repeated(1)], "{}", render(&report));
     assert_eq!(report.verdict, CheckVerdict::Undecided, "{}", render(&report));
-    // What nobody appended stays impossible.
+    // A read of an element that was never appended is still a violation.
     assert_eq!(checked("0 read [1 2 3]").registers.linearizable.unwrap().no, 1);
 }
 
@@ -370,7 +370,7 @@ fn keys_deleted_by_lease_revocation_are_not_lost() {
     };
     let (result, text) = verdict(&[put(1, 1, 5), revoke(2), none(3)]);
     assert_eq!(result, CheckVerdict::NoAnomaly, "{text}");
-    // What was put without the lease stays, and nothing goes before the lease does.
+    // A value put without the lease must survive, and a leased value must not vanish before the revocation.
     for lost in [vec![put(1, 1, 5), put(2, 2, 0), revoke(3), none(4)], vec![put(1, 1, 5), none(2), revoke(3)]]
     {
         let (result, text) = verdict(&lost);
@@ -386,7 +386,7 @@ fn elements_are_stable_lost_or_never_read() {
         let events: Vec<&str> = events.iter().flatten().map(String::as_str).collect();
         check_log(&register_log(&events), &CheckSettings::new(DataModel::Register))
     };
-    // 0 was missed once, 1 is gone, and nobody read after 2.
+    // Element 0 is missed once, element 1 is lost, and no read follows the add of element 2.
     let report = checked(&[add(0), read("#{}"), add(1), read("#{0 1}"), read("#{0}"), add(2)]);
     let expected = ElementCounts { tried: 3, stable: 1, stale: 1, lost: 1, never_read: 1 };
     assert_eq!(report.elements, Some(expected), "{}", render(&report));

@@ -1,4 +1,5 @@
-//! A report as text: a table per level of reads, what is said of the history as a whole, and the anomalies by name.
+//! The text form of a check report: one table per consistency level, the metrics of the whole history, and
+//! the anomalies.
 
 use super::anomaly::AnomalyReport;
 use super::metric::CheckMetric;
@@ -9,13 +10,13 @@ use crate::metrics::{KStaleness, Rate, RateEstimate, VisibilityCurve};
 use crate::text::{decimal, interval, milliseconds, percent, threshold_time};
 use std::fmt::Write as _;
 
-/// The most anomalies of one name that are shown.
+/// The maximum number of anomalies printed per metric.
 pub(super) const SHOWN_MAX: usize = 5;
 
 /// The width of the first column.
 const LABEL_WIDTH: usize = 34;
 
-/// The report for people. Its lines may change; scripts read the JSON.
+/// Formats a report for a terminal. The format is not stable; scripts should read the JSON form.
 #[must_use]
 pub fn render(report: &CheckReport) -> String {
     let mut out = String::new();
@@ -114,7 +115,8 @@ fn render_level(out: &mut String, level: &LevelReport, missing: MissingInformati
     }
 }
 
-/// One line if both sides say the same, two otherwise.
+/// Prints the measurement against acknowledged writes, and a second line if the one against observed writes
+/// differs.
 fn write_both<T: PartialEq>(
     out: &mut String,
     label: &str,
@@ -231,7 +233,7 @@ fn render_anomalies(out: &mut String, anomalies: &AnomalyReport) {
         writeln!(out, "\n{metric}: {count}").ok();
         let listed: Vec<_> = anomalies.listed.iter().filter(|anomaly| anomaly.name == metric).collect();
         for anomaly in listed.iter().take(SHOWN_MAX) {
-            // Histories of one key need not name it.
+            // The key is empty in a single-key history.
             let key = if anomaly.key.is_empty() { String::new() } else { format!("key {}: ", anomaly.key) };
             writeln!(out, "  {key}{}", anomaly.what).ok();
         }
@@ -241,7 +243,8 @@ fn render_anomalies(out: &mut String, anomalies: &AnomalyReport) {
     }
 }
 
-/// What was found has been said by name; anything else is said in the last line.
+/// Prints the closing verdict. Anomalies were already listed, so they need no line unless something is also
+/// undecided.
 fn render_verdict(out: &mut String, report: &CheckReport) {
     let reasons: Vec<String> = report.undecided.iter().map(ToString::to_string).collect();
     let reasons = reasons.join("; ");

@@ -1,5 +1,7 @@
-//! The check of transactions: which anomalies of isolation a history shows, and which levels of isolation it rules out. What is
-//! looked for is the strictest level, strict serializability.
+//! The transactional checker: it reports the isolation anomalies in a history and the isolation levels that
+//! they rule out. Histories are checked against strict serializability. The anomalies are those of Adya,
+//! "Weak Consistency: A Generalized Theory and Optimistic Implementations for Distributed Transactions"
+//! (1999).
 
 use super::CheckVerdict;
 use crate::import::{FileInterpretation, ImportedTransactions};
@@ -9,52 +11,52 @@ use std::collections::BTreeMap;
 use std::fmt::Write as _;
 use std::time::Duration;
 
-/// How long one group of transactions that depend on each other is searched for a cycle. What is found after that is a cycle all
-/// the same, but perhaps not the most telling one.
+/// The time limit for the cycle search in one strongly connected component of the dependency graph. A cycle
+/// reported after the limit is still a cycle, but may not be the most specific one.
 const SEARCH_TIME_MAX: Duration = Duration::from_secs(60);
 
-/// The names under which it is said that nothing could be told.
+/// The anomaly names that the `adya` crate uses for inconclusive results.
 const INCONCLUSIVE: [&str; 2] = ["empty-transaction-graph", "cycle-search-timeout"];
 
-/// What was found of a history of transactions.
+/// The result of checking a history of transactions.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 pub struct IsolationReport {
-    /// All transactions.
+    /// The number of transactions.
     pub transactions: u64,
     /// Whether keys are `lists` or `registers`.
     pub keys: String,
-    /// How the file was understood.
+    /// How the file was interpreted.
     pub interpretation: FileInterpretation,
-    /// What the check comes to.
+    /// The overall verdict.
     pub verdict: CheckVerdict,
-    /// Why not everything could be told.
+    /// The reasons why parts of the check were inconclusive.
     pub undecided: Vec<String>,
-    /// The anomalies by the names that Adya, and Elle after him, gave them.
+    /// The anomalies, keyed by the names that Adya and Elle use.
     pub anomalies: BTreeMap<String, Vec<IsolationAnomaly>>,
-    /// The weakest levels of isolation that these rule out.
+    /// The weakest isolation levels that the anomalies rule out.
     pub not: Vec<String>,
-    /// The stronger ones, which are ruled out with them.
+    /// The stronger isolation levels, which are ruled out as a consequence.
     pub also_not: Vec<String>,
 }
 
-/// One anomaly.
+/// One isolation anomaly.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct IsolationAnomaly {
-    /// The transactions that show it, by the lines of their answers.
+    /// The transactions that prove the anomaly, identified by the lines of their responses.
     pub transactions: Vec<u64>,
-    /// What happened.
+    /// A description of the anomaly.
     pub what: String,
 }
 
-/// Checks a history of transactions.
+/// Checks a history of transactions against strict serializability.
 #[must_use]
 pub fn check_transactions(imported: &ImportedTransactions) -> IsolationReport {
     let workload = if imported.are_lists { Workload::ListAppend } else { Workload::RwRegister };
     let options = Opts { timeout: SEARCH_TIME_MAX, ..Opts::default() };
     let mut result = adya::check(&imported.history, workload, &options);
     if !imported.are_lists && result.valid == Valid::True {
-        // Registers do not show in which order they were written. If the store is strictly serializable, it is that of time; so
-        // what contradicts it rules out that level, and no other.
+        // Registers do not reveal the order of their writes. Under strict serializability that order agrees
+        // with real time, so a contradiction found under this assumption rules out only that level.
         result = adya::check(&imported.history, workload, &Opts { linearizable_keys: true, ..options });
         if result.valid == Valid::False {
             (result.not, result.also_not) = (vec!["strict-serializable".to_owned()], Vec::new());
@@ -95,7 +97,7 @@ pub fn check_transactions(imported: &ImportedTransactions) -> IsolationReport {
 }
 
 impl IsolationReport {
-    /// The report for people.
+    /// Formats the report for a terminal.
     #[must_use]
     pub fn render(&self) -> String {
         let mut out = format!(
@@ -143,7 +145,8 @@ mod tests {
     use crate::check::CheckVerdict;
     use crate::import::{ImportedFile, read};
 
-    /// Checks transactions of one process after another: what each was answered, or was to do if it `fail`ed.
+    /// Checks sequential transactions, each from its own process and given as its completion type and its
+    /// micro-operations.
     fn check_sequential(transactions: &[(&str, &str)]) -> IsolationReport {
         let events = transactions.iter().enumerate().map(|(index, (completion, parts))| {
             let event = |kind: &str| format!("{{:process {index} :type :{kind} :f :txn :value {parts}}}\n");
@@ -169,7 +172,7 @@ mod tests {
         );
         let result = check_sequential(&[&retried[..], &[("ok", "[[:r x []]]")]].concat());
         assert_eq!(result.verdict, CheckVerdict::Undecided, "{}", result.render());
-        // The same of registers, and of reads that return something else.
+        // Keys are also skipped for a repeated write to a register, and for reads that mix lists and scalars.
         for micro_ops in ["[:w y 1] [:r x nil]", "[:append y 1] [:r x [2]] [:r x 2]"] {
             let transaction = format!("[{micro_ops}]");
             let result = check_sequential(&[("ok", &transaction), ("ok", &transaction)]);

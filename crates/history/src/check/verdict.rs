@@ -1,4 +1,5 @@
-//! What a check comes to. That nothing was found is a verdict only where everything that was asked could be told.
+//! The overall verdict of a check. A history is reported as free of anomalies only if every requested check
+//! was conclusive.
 
 use super::metric::CheckMetric;
 use super::{CheckReport, CheckSettings};
@@ -6,18 +7,18 @@ use crate::history::DataModel;
 use serde::{Deserialize, Serialize};
 use std::fmt;
 
-/// What a check comes to.
+/// The overall result of a check.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
 pub enum CheckVerdict {
-    /// Only numbers were asked for.
+    /// Only measurements were requested, and no anomaly checks.
     #[default]
     Unasked,
-    /// Everything asked was looked into, and nothing was found.
+    /// All requested checks were conclusive and found no anomaly.
     NoAnomaly,
-    /// Something was found, whatever else could not be told.
+    /// At least one anomaly was found. Other checks may have been inconclusive.
     Anomalies,
-    /// Nothing was found, and not everything could be told.
+    /// No anomaly was found, but some checks were inconclusive.
     Undecided,
 }
 
@@ -31,29 +32,30 @@ impl CheckVerdict {
     }
 }
 
-/// Something that could not be told.
+/// A reason why a check was inconclusive.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
 pub enum UndecidedReason {
-    /// No read was answered, and only reads show what a store did.
+    /// No read was answered, so the history reveals nothing about the store's state.
     NoReads,
-    /// The steps allowed were spent before it was known whether so many keys are linearizable.
+    /// The linearizability search ran out of steps on this many keys.
     Budget(u64),
-    /// The texts that a search put together took all their space before it was known whether so many keys are linearizable.
+    /// The linearizability search ran out of memory for concatenated strings on this many keys.
     TooLong(u64),
-    /// So many keys are lists that an element was appended to more than once, so that their order is not known.
+    /// This many lists had an element appended more than once, so the order of their appends is unknown.
     Repeated(u64),
-    /// So many keys are no registers, so they can be neither linearizable nor not.
+    /// This many keys returned siblings, so linearizability does not apply to them.
     NoRegisters(u64),
-    /// This many keys have operations that cannot be judged.
+    /// This many keys have unsupported operations.
     KeysLeftOut(u64),
-    /// There are too many sessions to look into causality.
+    /// There are too many sessions to check causal consistency.
     Causality,
-    /// No key was read at rest, so that nothing can be called lost.
+    /// No key was read while quiescent, so lost updates cannot be detected.
     NothingAtRest,
-    /// Clocks are said to be apart, and there are no times.
+    /// A clock skew bound was given, but the history has no timestamps.
     Clocks,
-    /// This metric was asked for, and the model does not have it or the history does not tell what it needs.
+    /// This metric was requested, but the model does not support it or the history lacks the information that
+    /// it needs.
     Untold(CheckMetric),
 }
 
@@ -88,9 +90,10 @@ impl fmt::Display for UndecidedReason {
 }
 
 impl CheckReport {
-    /// Says what the check came to, once everything else is known.
+    /// Sets the verdict and the reasons for an inconclusive result. Must be called after all other fields are
+    /// filled.
     ///
-    /// `has_observations` says whether any answer shows what the store did.
+    /// `has_observations` is true if any response reveals the store's state.
     pub(super) fn conclude(&mut self, settings: &CheckSettings, has_observations: bool) {
         let is_requested = |metric| settings.only.as_ref().is_some_and(|only| only.contains(&metric));
         let unavailable = settings.only.iter().flatten().filter(|metric| !settings.can_compute(**metric));
@@ -119,7 +122,8 @@ impl CheckReport {
         if settings.wants(CheckMetric::Causal) && !self.causality_checked {
             undecided.push(UndecidedReason::Causality);
         }
-        // Most histories end with their load: that nothing could be lost is news only to who asked for it.
+        // Most histories end while writes are still running, so mention this only if lost updates were
+        // requested explicitly.
         if is_requested(CheckMetric::LostUpdate)
             && has_observations
             && self.lost.as_ref().is_none_or(|lost| lost.n == 0)

@@ -1,49 +1,51 @@
-//! Inconsistency windows: for how long after a write had been acknowledged some read still missed it, as the last old read
-//! shows (Bermbach), not the first new one. A write that is overwritten, or no longer read, before a read shows that its
-//! window had closed is censored, and Kaplan and Meier's estimate takes it as lasting at least so long.
+//! Inconsistency windows: how long after its acknowledgement a write was still missed by some read. A window
+//! ends at the last stale read, not at the first fresh one (Bermbach and Tai, "Eventual Consistency: How Soon
+//! Is Eventual?", 2011). A window is right-censored if the write is overwritten, or the key is no longer
+//! read, before a read shows that the window has closed. Quantiles use the Kaplan-Meier estimator.
 
 use std::collections::BTreeSet;
 
 use crate::metrics::{StalenessChecker, WriteIndex, WriteOrder, for_each_missed_set, millis};
 use serde::{Deserialize, Serialize};
 
-/// The shares of writes whose windows are reported.
+/// The reported quantiles of the window length.
 const QUANTILES: [f64; 4] = [0.5, 0.9, 0.99, 0.999];
 
-/// One write's window.
+/// The inconsistency window of one write.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) struct WriteWindow {
-    /// Nanoseconds from its acknowledgement to the last read that missed it; 0 if none did.
+    /// Nanoseconds from the acknowledgement to the last read that missed the write; 0 if no read missed it.
     pub(crate) length_ns: u64,
-    /// Whether it may have gone on: no later read of the key, before the write was overwritten, shows that it was there.
+    /// Whether the window may be longer: no later read saw the write before it was overwritten.
     pub(crate) censored: bool,
 }
 
-/// All windows of a history.
+/// The distribution of the inconsistency windows of a history.
 #[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize)]
 pub struct InconsistencyWindows {
-    /// Acknowledged writes.
+    /// The number of acknowledged writes.
     pub writes: u64,
-    /// Of these, the ones whose window was not seen to close.
+    /// The number of writes whose window was not observed to close.
     pub censored: u64,
-    /// The longest window seen, in milliseconds.
+    /// The longest observed window, in milliseconds.
     pub longest_ms: f64,
-    /// For 50, 90, 99 and 99.9 % of writes, by when their window had closed.
+    /// The 50th, 90th, 99th and 99.9th percentiles of the window length.
     pub closed: Vec<WindowQuantile>,
 }
 
-/// By when a share of all windows had closed.
+/// One quantile of the inconsistency window.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 pub struct WindowQuantile {
-    /// The share.
+    /// The fraction of windows, from 0 to 1.
     pub share: f64,
-    /// Milliseconds after the acknowledgement; absent if too many were censored to say.
+    /// The time after the acknowledgement by which this fraction had closed, in milliseconds. `None` if too
+    /// many windows are censored.
     pub after_ms: Option<f64>,
 }
 
 impl InconsistencyWindows {
     pub(crate) fn estimate(mut windows: Vec<WriteWindow>) -> Self {
-        // At one length those that closed come first: the others lasted at least as long.
+        // At equal lengths closed windows sort first, because the censored ones lasted at least as long.
         windows.sort_unstable();
         let mut at_risk = windows.len() as f64;
         let mut survival = 1.0;
@@ -53,7 +55,7 @@ impl InconsistencyWindows {
             survival *= 1.0 - ended / at_risk;
             at_risk -= same.len() as f64;
             for target in closed.iter_mut().filter(|target| target.after_ms.is_none()) {
-                // A hair of rounding must not cost a whole step.
+                // The tolerance keeps a rounding error from moving the quantile to the next length.
                 if ended > 0.0 && 1.0 - survival >= target.share - 1e-12 {
                     target.after_ms = Some(millis(same[0].length_ns));
                 }
@@ -68,8 +70,8 @@ impl InconsistencyWindows {
     }
 }
 
-/// The window of each acknowledged write of one key, in order of their ends. Costs O(n log n) and the number of writes that
-/// reads missed.
+/// Returns the window of each acknowledged write of one key, in order of acknowledgement. Takes O(n log n)
+/// time plus the total number of missed writes.
 pub(crate) fn write_windows(
     order: &WriteOrder<'_>,
     checker: &StalenessChecker<'_>,
@@ -88,7 +90,7 @@ pub(crate) fn write_windows(
     let times: Vec<u64> = checker.reads.iter().map(|&index| sent(index)).collect();
     let window = |&(end, write_index): &(u64, WriteIndex)| {
         let last = last_stale_ns[write_index as usize];
-        // Any later read missed it, and then it would be the last, or knew it.
+        // Any read after the last stale one saw the write, so it shows that the window closed.
         let after = times.partition_point(|&time| time <= last.unwrap_or(end));
         let is_closed = times.get(after).is_some_and(|&time| time < overwritten[write_index as usize]);
         (write_index, WriteWindow { length_ns: last.map_or(0, |last| last - end), censored: !is_closed })
@@ -96,7 +98,7 @@ pub(crate) fn write_windows(
     checker.acknowledged.iter().map(window).collect()
 }
 
-/// By slot: when the first write that knew it began, or [`u64::MAX`].
+/// Returns, for each write, the start time of the first write that superseded it, or [`u64::MAX`].
 fn overwritten_at(order: &WriteOrder<'_>) -> Vec<u64> {
     let count = order.writes().count();
     let mut overwritten = vec![u64::MAX; count];

@@ -1,14 +1,14 @@
-//! One operation in numbers, and what can be asked of it without its ledger.
+//! The fixed-size record of one operation in a compact history.
 
 use crate::history::{ConsistencyLevel, OperationKind};
 
-/// No time: an operation that never ended.
+/// The end time of an operation that never ended.
 pub(crate) const NEVER: u64 = u64::MAX;
 
-/// No operation's id: files that use it are refused.
+/// The id that means "no basis". Files that use it as an operation id are rejected.
 pub(super) const NO_BASIS: u64 = u64::MAX;
 
-/// How an operation ended, without the words.
+/// An operation's outcome without its error message.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum OutcomeCode {
     Ok,
@@ -17,37 +17,38 @@ pub(super) enum OutcomeCode {
     Unknown,
 }
 
-/// One operation.
+/// One operation, with numbers in place of strings.
 #[derive(Debug, Clone)]
 pub(crate) struct CompactOperation {
-    /// Its id in the file.
+    /// The operation's id in the file.
     pub(crate) id: u64,
-    /// When it was sent.
+    /// The send time, in nanoseconds since the start of the run.
     pub(crate) sent_ns: u64,
-    /// When it ended, or [`NEVER`].
+    /// The end time, or [`NEVER`].
     pub(crate) done_ns: u64,
-    /// The id of the operation whose context it supplied, or [`NO_BASIS`].
+    /// The id of the operation whose causal context this write supplied, or [`NO_BASIS`].
     pub(super) basis: u64,
-    /// The number of its key.
+    /// The key's number.
     pub(crate) key: u32,
-    /// The number of the session that asked.
+    /// The session's number.
     pub(crate) session: u32,
-    /// The number of what a put wrote, or of what a get returned.
+    /// The interned value of a put, or the interned version list of a get.
     pub(super) written_or_returned: u32,
-    /// The number of a write's dot, or of the context of a get.
+    /// The interned dot of a write, or the interned causal context of a get.
     pub(super) dot_or_context: u32,
-    /// Nanoseconds from when it was due to when it was sent; [`DELAY_OVERFLOW`] if they are in the ledger's own list.
+    /// Nanoseconds from the scheduled to the actual send time, or [`DELAY_OVERFLOW`] if the delay is stored
+    /// separately.
     pub(super) send_delay_ns: u32,
     pub(crate) level: ConsistencyLevel,
     pub(super) kind_and_outcome: KindAndOutcome,
-    /// The members whose answers made the answer: 255 for that many or more.
+    /// The number of replicas that responded, saturating at 255.
     pub(super) replicas: u8,
 }
 
-/// Stands for more nanoseconds than fit.
+/// Marks a send delay that does not fit in 32 bits.
 pub(super) const DELAY_OVERFLOW: u32 = u32::MAX;
 
-/// What was asked and how it ended, in one byte.
+/// An operation's kind and outcome, packed into one byte.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) struct KindAndOutcome(u8);
 
@@ -74,7 +75,7 @@ impl CompactOperation {
         self.kind_and_outcome.kind()
     }
 
-    /// Whether the client was told a result.
+    /// Returns true if the client received a result.
     pub(crate) fn is_answered(&self) -> bool {
         matches!(self.kind_and_outcome.outcome(), OutcomeCode::Ok | OutcomeCode::NotFound)
             && self.done_ns != NEVER

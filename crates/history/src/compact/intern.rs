@@ -1,32 +1,32 @@
-//! Byte strings by number: each distinct one is kept once, in the order of first sight. It forgets nothing and refuses
-//! more than 2^32 - 1 of them.
+//! A string interner: stores each distinct byte string once and numbers them in order of insertion. Strings
+//! are never removed, and there can be at most 2^32 - 1 of them.
 
 use std::hash::{DefaultHasher, Hasher as _};
 
-/// Stands for no byte string.
+/// The number that means "no string".
 pub(crate) const NONE: u32 = u32::MAX;
 
-/// The table of a set of numbers is kept at most this full, in percent.
+/// The maximum load factor of the hash table, in percent.
 const LOAD_PERCENT_MAX: usize = 70;
 
-/// So many byte strings share a beginning from which their ends are counted: together they take less than 4 GiB, as a
-/// line of a file has at most 16 MiB.
+/// The number of strings that share a base offset. A block is smaller than 4 GiB, because a line of a history
+/// file has at most 16 MiB.
 const BLOCK_LEN: usize = 128;
 
-/// Distinct byte strings, numbered from 0.
+/// A set of distinct byte strings, numbered from 0.
 #[derive(Debug, Default)]
 pub(crate) struct StringInterner {
     bytes: Vec<u8>,
-    /// Where each ends in `bytes`, counted from where its block begins.
+    /// The end offset of each string, relative to the start of its block.
     ends: Vec<u32>,
-    /// Where each block of [`BLOCK_LEN`] begins in `bytes`.
+    /// The offset in `bytes` of each block of [`BLOCK_LEN`] strings.
     blocks: Vec<usize>,
-    /// Open addressing over numbers; [`NONE`] is an empty place.
+    /// An open-addressing hash table of string numbers. [`NONE`] marks an empty slot.
     table: Vec<u32>,
 }
 
 impl StringInterner {
-    /// The number of a byte string, new or known.
+    /// Returns the number of a byte string, and inserts the string if it is new.
     pub(crate) fn intern(&mut self, text: &[u8]) -> u32 {
         if (self.ends.len() + 1) * 100 > self.table.len() * LOAD_PERCENT_MAX {
             self.grow();
@@ -46,7 +46,7 @@ impl StringInterner {
         self.table[slot]
     }
 
-    /// The byte string of a number that [`intern`](Self::intern) gave.
+    /// Returns the byte string for a number that [`intern`](Self::intern) returned.
     pub(crate) fn get(&self, number: u32) -> &[u8] {
         let number = number as usize;
         let begin = self.blocks[number / BLOCK_LEN];
@@ -54,12 +54,12 @@ impl StringInterner {
         &self.bytes[begin + start as usize..begin + self.ends[number] as usize]
     }
 
-    /// How many there are.
+    /// Returns the number of strings.
     pub(crate) fn len(&self) -> usize {
         self.ends.len()
     }
 
-    /// Gives back the memory that only [`intern`](Self::intern) needs; it must not be called again.
+    /// Frees the hash table. [`intern`](Self::intern) must not be called afterwards.
     pub(crate) fn seal(&mut self) {
         self.table = Vec::new();
         self.bytes.shrink_to_fit();
@@ -75,7 +75,7 @@ impl StringInterner {
         }
     }
 
-    /// Where the byte string is in the table, or where it belongs.
+    /// Returns the table slot that holds the string, or the empty slot where it would be inserted.
     fn find_slot(&self, text: &[u8]) -> usize {
         let mut hasher = DefaultHasher::new();
         hasher.write(text);

@@ -1,9 +1,9 @@
-//! Versions, dots and clocks as byte strings, so that equal ones are kept once. Numbers are written seven bits to a byte,
-//! lowest first. It reads only what it wrote.
+//! Varint (LEB128) encoding of versions, dots and causal contexts, so that they can be interned as byte
+//! strings. The decoder does not validate its input, which always comes from this module.
 
 use crate::history::{RecordedContext, RecordedDot};
 
-/// Appends numbers.
+/// Appends one varint.
 pub(super) fn push(out: &mut Vec<u8>, mut number: u64) {
     while number >= 0x80 {
         out.push(low_byte(number) | 0x80);
@@ -16,7 +16,7 @@ fn low_byte(number: u64) -> u8 {
     (number & 0x7f).to_le_bytes()[0]
 }
 
-/// Reads numbers back, in the order they were pushed.
+/// An iterator over the varints in a byte string.
 #[derive(Debug)]
 pub(super) struct VarintReader<'a>(pub(super) &'a [u8]);
 

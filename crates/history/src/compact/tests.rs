@@ -1,4 +1,4 @@
-//! What goes into a ledger comes out of it; what a history's reader refuses, it refuses.
+//! Tests that a compact history preserves operations, and rejects the same files as the full history reader.
 
 use super::CompactHistory;
 use crate::history::{

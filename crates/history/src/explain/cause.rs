@@ -1,5 +1,5 @@
-//! What kept a write from a replica until it had answered a read: the state of the link, the packets on it, or nothing but
-//! the time a message takes.
+//! Classifies why a replica had not received a write when it served a read: a node that was down, a link that
+//! was cut, packet loss, or ordinary message delay.
 
 use super::ReplicaTimeline;
 use super::text::{format_duration, format_link, format_time};
@@ -9,45 +9,45 @@ use crate::history::{
 };
 use serde::{Deserialize, Serialize};
 
-/// What kept a write from a replica.
+/// The reason why a replica lacked a write.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct StalenessCause {
-    /// In a word.
+    /// The category of the cause.
     pub why: CauseKind,
-    /// The replica that answered without the write; empty if that is not known.
+    /// The replica that responded without the write; empty if unknown.
     pub replica: String,
-    /// The link that failed the write: from whom, to whom.
+    /// The link responsible, as sender and receiver.
     pub link: Option<(String, String)>,
-    /// In a sentence, in which the write is "it".
+    /// A one-sentence description, in which "it" is the write.
     pub text: String,
-    /// When the replica had the write in the end, in another.
+    /// A sentence on when the replica eventually received the write; may be empty.
     pub arrival: String,
 }
 
-/// The kinds of causes, the gravest first.
+/// The categories of causes, most severe first.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum CauseKind {
-    /// The replica was down when the write was sent, or its coordinator was soon after.
+    /// The replica was down when the write was sent, or the coordinator went down soon afterwards.
     Down,
     /// The link was cut.
     Cut,
-    /// Packets were lost while the write was under way.
+    /// Packets were lost while the write was in flight.
     Lost,
-    /// The write was under way for more than 10 ms.
+    /// The write was in flight for more than 10 ms.
     Late,
-    /// The write was not sent to it, though nothing is known to have been in the way.
+    /// The coordinator did not send the write to the replica, although no fault is recorded.
     NotSent,
-    /// It had had the write, and no longer.
+    /// The replica had stored the write earlier, but no longer had it.
     Gone,
-    /// Nothing was wrong: it answered before the write could reach it.
+    /// There was no fault: the replica served the read before the write could arrive.
     OnItsWay,
-    /// The history does not tell.
+    /// The history has no trace of the write.
     NotFollowed,
 }
 
 impl StalenessCause {
-    /// Why `replica` answered `read` without `write`.
+    /// Determines why `replica` responded to `read` without `write`.
     pub(super) fn diagnose(
         history: &History,
         write: &Operation,
@@ -72,7 +72,7 @@ impl StalenessCause {
         });
         let is_blocked =
             |link| link_state_at(history, link, sent).is_some_and(LinkChange::blocks_all_packets);
-        // A connection does not hold without answers.
+        // A connection also stalls when only the reverse direction is cut.
         let is_reverse_blocked = was_slow && !is_blocked(&outbound) && is_blocked(&inbound);
         let link = if is_reverse_blocked { inbound } else { outbound };
         let cut_since = replica_span.and_then(|replica_span| replica_span.there).filter(|it| it.cut > 0);
@@ -110,7 +110,7 @@ impl StalenessCause {
         }
     }
 
-    /// Nothing is known of the way of the write.
+    /// Returns the cause for a write that was not traced.
     pub(super) fn not_traced(write: &Operation) -> Self {
         let (kind, id) = (write.kind, write.id);
         let text = format!("this history does not tell how {kind} {id} went from replica to replica");
@@ -124,7 +124,7 @@ impl LinkChange {
     }
 }
 
-/// What was in force on a link.
+/// Returns the last change of a link at or before the given time.
 fn link_state_at<'a>(
     history: &'a History,
     (from, to): &(String, String),
@@ -134,7 +134,8 @@ fn link_state_at<'a>(
     changes.filter(|change| change.from == *from && change.to == *to).last()
 }
 
-/// What stopped a link that carried packets at this time, if that was within the second for which they are watched.
+/// Returns the first change that blocked a link within one second after the given time, which is how long a
+/// message's packets are tracked.
 fn blocked_soon_after<'a>(
     history: &'a History,
     (from, to): &(String, String),
@@ -147,7 +148,7 @@ fn blocked_soon_after<'a>(
     soon.find(|it| it.blocks_all_packets())
 }
 
-/// A message that no cut stopped when it was sent.
+/// Classifies a message whose link was not blocked when it was sent.
 fn diagnose_in_flight(
     replica_span: &ReplicaSpan,
     link: &(String, String),
@@ -204,7 +205,7 @@ fn describe_gone(served: u64, replica: &ReplicaTimeline) -> String {
     )
 }
 
-/// Since when something is in force, what, and what the scenario calls it.
+/// Describes when a link fault began, the scenario phase, and the kind of fault.
 fn describe_fault(history: &History, change: &LinkChange) -> String {
     let phase = history.events.iter().take_while(|event| event.at <= change.at).last();
     let phase = phase.map(|event| format!(", in the phase \"{}\"", event.phase)).unwrap_or_default();
@@ -216,7 +217,7 @@ fn describe_fault(history: &History, change: &LinkChange) -> String {
     }
 }
 
-/// When the replica had the write in the end.
+/// Describes when the replica eventually received the write.
 fn describe_arrival(replica: &ReplicaTimeline, write: u64, read_served_ns: u64) -> String {
     match replica.had {
         Some(delivery) if delivery.at < read_served_ns => String::new(),

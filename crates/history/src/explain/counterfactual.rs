@@ -1,5 +1,5 @@
-//! What would have made a stale read fresh, all messages taking as long as they took: more time, more answers, another
-//! replica, or a write that waits for more replicas.
+//! Counterfactuals for a stale read: changes that would have made it fresh with the same message delays.
+//! These are a later read, more responses, a different replica, or a write that waits for more replicas.
 
 use std::collections::BTreeMap;
 
@@ -7,8 +7,8 @@ use super::text::format_duration;
 use super::{ReplicaTimeline, WriteDelivery};
 use crate::history::{History, Operation};
 
-/// What would have, each as the end of "it would have been fresh if". `deliveries` has, for each write that the read missed and
-/// no other of them knew, who had it since when.
+/// Returns the changes, each phrased to complete "it would have been fresh if". `deliveries` has the delivery
+/// times per replica of each missed write that no other missed write superseded.
 pub(super) fn fresh_if(
     history: &History,
     write: &Operation,
@@ -29,7 +29,7 @@ pub(super) fn fresh_if(
     .collect()
 }
 
-/// The first answers that had it all together, if more than the read waited for.
+/// Suggests waiting for the smallest number of responses that together contained all missed writes.
 fn if_more_responses(
     read: &Operation,
     deliveries: &[BTreeMap<&str, WriteDelivery>],
@@ -57,7 +57,7 @@ fn if_more_responses(
     Some(format!("it had waited for {responses} answers{level}, {} longer", format_duration(longer)))
 }
 
-/// A replica whose answer alone would have done, and came too late.
+/// Suggests the replicas that had all missed writes, but whose responses came too late to count.
 fn if_other_replica(read: &Operation, replicas: &[ReplicaTimeline]) -> Option<String> {
     let has_all = |replica: &&ReplicaTimeline| {
         let served = replica.read.as_ref().and_then(|replica_span| replica_span.served);
@@ -69,7 +69,7 @@ fn if_other_replica(read: &Operation, replicas: &[ReplicaTimeline]) -> Option<St
     (!names.is_empty()).then(|| format!("{whose} had been that of {}", names.join(" or ")))
 }
 
-/// How much later the same replicas would have had it all.
+/// Suggests the delay after which the responding replicas would have had all missed writes.
 fn if_sent_later(read: &Operation, deliveries: &[BTreeMap<&str, WriteDelivery>]) -> Option<String> {
     let served = |name: &str| read.legs.iter().find(|replica_span| replica_span.replica == name)?.served;
     let wait_for = |delivered: &BTreeMap<&str, WriteDelivery>| {
@@ -83,7 +83,7 @@ fn if_sent_later(read: &Operation, deliveries: &[BTreeMap<&str, WriteDelivery>])
     Some(format!("it had come {} later", format_duration(wait.max(1))))
 }
 
-/// The write would have been acknowledged only once the replicas that answered had it.
+/// Suggests acknowledging the write only after the replicas that answered the read had stored it.
 fn if_write_waited(write: &Operation, replicas: &[ReplicaTimeline]) -> Option<String> {
     let lacked = replicas.iter().filter(|it| it.cause.is_some());
     let heard = lacked

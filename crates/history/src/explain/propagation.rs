@@ -1,5 +1,6 @@
-//! Who had a write, and since when: it follows the write from the replica that gave it its version along every message that
-//! carried it, since replicas send each other all they hold of a key. It knows nothing of reads that were stale.
+//! Reconstructs when each replica received a write. Replicas send each other their full state of a key, so a
+//! write also travels with later writes and with repairs. This module follows all of these messages, starting
+//! at the write's coordinator.
 
 use std::collections::BTreeMap;
 
@@ -7,32 +8,33 @@ use crate::history::{History, Operation, RecordedContext, RepairEvent, RepairMec
 use crate::metrics::{WriteIndex, WriteOrder};
 use serde::{Deserialize, Serialize};
 
-/// Since when a replica had a write, and what had brought it.
+/// When and how a replica received a write.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub struct WriteDelivery {
-    /// Nanoseconds since the run's start.
+    /// Nanoseconds since the start of the run.
     pub at: u64,
-    /// What had.
+    /// The mechanism that delivered the write.
     pub by: DeliveryMechanism,
 }
 
-/// What brings a replica a write.
+/// The mechanism that delivered a write to a replica.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum DeliveryMechanism {
-    /// The message of this write: of the one in question, or of a later one whose coordinator held that.
+    /// The replication message of the write with this id: the write itself, or a later one whose coordinator
+    /// had it.
     Write(u64),
-    /// The repair that followed this read.
+    /// The read repair that followed the read with this id.
     ReadRepair(u64),
-    /// A hint that was kept for it.
+    /// Hinted handoff.
     Hint,
-    /// An exchange of anti-entropy.
+    /// An anti-entropy exchange.
     Exchange,
-    /// It is not known; it had it at the latest when it answered this read.
+    /// The mechanism is unknown, but the replica had the write when it answered the read with this id.
     ShownBy(u64),
 }
 
-/// Everything that brought replicas versions of one key, in time order.
+/// All deliveries of one key's versions to replicas, in time order.
 #[derive(Debug)]
 pub struct WritePropagation<'a> {
     order: &'a WriteOrder<'a>,
@@ -49,16 +51,16 @@ struct Arrival<'a> {
 
 #[derive(Debug)]
 enum ArrivalContent<'a> {
-    /// A write, with all that the replica `from` held when it left there.
+    /// A write, together with everything that the replica `from` had when it sent the write.
     Write { write_index: WriteIndex, from: &'a str, sent_ns: u64 },
-    /// These versions, and no others are left.
+    /// A repair, after which the replica has exactly these versions.
     Versions(&'a RepairEvent),
-    /// Nothing: what a read returned that nobody else answered shows what the replica had.
+    /// No delivery: a read answered by this replica alone reveals its state. Holds the read's index.
     RevealedByRead(usize),
 }
 
 impl<'a> WritePropagation<'a> {
-    /// Follows every version of `key`, whose operations `order` has.
+    /// Collects the deliveries of `key`. `order` must hold that key's operations.
     pub fn new(history: &'a History, order: &'a WriteOrder<'a>, key: &str) -> Self {
         let mut arrivals: Vec<Arrival<'a>> =
             order.writes().flat_map(|(write_index, write)| write_arrivals(write_index, write)).collect();
@@ -76,7 +78,7 @@ impl<'a> WritePropagation<'a> {
         Self { order, arrivals }
     }
 
-    /// Since when each replica had the write in a slot.
+    /// Returns when and how each replica first received the given write.
     pub fn deliveries_of(&self, write_index: WriteIndex) -> BTreeMap<&'a str, WriteDelivery> {
         let mut deliveries: BTreeMap<&str, WriteDelivery> = BTreeMap::new();
         for Arrival { at, replica, by, content } in &self.arrivals {
@@ -115,7 +117,7 @@ fn mechanism_of(order: &WriteOrder<'_>, by: RepairMechanism) -> DeliveryMechanis
     }
 }
 
-/// Where a write arrived, the replica that gave it its version included.
+/// Returns the arrival of a write at each replica that stored it, including its coordinator.
 fn write_arrivals<'a>(write_index: WriteIndex, write: &'a Operation) -> impl Iterator<Item = Arrival<'a>> {
     let from = write.coordinator().unwrap_or(&write.node);
     let sent_ns = write.legs.iter().find(|span| span.replica == from).and_then(|span| span.served);

@@ -1,4 +1,5 @@
-//! Each cause in a history written by hand, in which `a` gave put 1 its version and get 2 was answered by `c` without it.
+//! One hand-written history per cause. In each, `a` coordinates put 1, and `c` answers get 2 without that
+//! write.
 
 use super::{
     CauseKind, DeliveryMechanism, NotStaleError, StaleReadExplanation, explain, format_stale_reads,
@@ -28,7 +29,7 @@ fn put(id: u64, at: u64, spans: Vec<ReplicaSpan>) -> Operation {
     }
 }
 
-/// A read at one that asks all three and takes the first answer.
+/// Builds a read at level one that is sent to all three replicas and uses the first response.
 fn get(id: u64, at: u64, first: &str, spans: Vec<ReplicaSpan>) -> Operation {
     Operation {
         sent: at * MS,
@@ -40,7 +41,8 @@ fn get(id: u64, at: u64, first: &str, spans: Vec<ReplicaSpan>) -> Operation {
     }
 }
 
-/// Put 1 at 100 ms reaches `b` 2 ms later, and `c` as `to_c` says; get 2 at 110 ms is answered by `c` alone, then by `b`.
+/// Put 1 is sent at 100 ms and reaches `b` 2 ms later; `to_c` is its span to `c`. Get 2 is sent at 110 ms and
+/// uses the response of `c`; the response of `b` arrives too late.
 fn history(to_c: Option<ReplicaSpan>) -> History {
     let spans = [span("a", 100, Some(100), Some(100)), span("b", 100, Some(102), Some(104))];
     let answers = [span("c", 110, Some(110), Some(110)), span("b", 110, Some(112), Some(115))];
@@ -60,7 +62,7 @@ fn history(to_c: Option<ReplicaSpan>) -> History {
     history
 }
 
-/// The same with the message to `c` lost.
+/// Builds the history in which the write's message to `c` is lost.
 fn with_a_lost_write() -> History {
     history(Some(span("c", 100, None, None)))
 }
@@ -72,7 +74,7 @@ fn with_link(to_c: Option<ReplicaSpan>, now: RecordedLinkState) -> History {
     History { links, ..history(to_c) }
 }
 
-/// `c` is given put 1 after all.
+/// Builds a repair that delivers put 1 to `c`.
 fn repaired(at: u64, by: RepairMechanism) -> RepairEvent {
     RepairEvent {
         at: at * MS,

@@ -1,27 +1,27 @@
-//! Explanations as text for a terminal.
+//! Formats explanations for a terminal.
 
 use super::{DeliveryMechanism, OperationSummary, ReplicaTimeline, StaleReadExplanation, WriteDelivery};
 use crate::metrics::millis;
 use crate::text::milliseconds;
 use std::fmt;
 
-/// A moment of the run.
+/// Formats a time since the start of the run, in seconds.
 pub(super) fn format_time(nanoseconds: u64) -> String {
     format!("{:.4} s", nanoseconds as f64 / 1e9)
 }
 
-/// A length of time.
+/// Formats a duration.
 pub(super) fn format_duration(nanoseconds: u64) -> String {
     milliseconds(Some(millis(nanoseconds)))
 }
 
-/// A directed link.
+/// Formats a directed link.
 pub(super) fn format_link((from, to): &(String, String)) -> String {
     format!("{from} → {to}")
 }
 
 impl WriteDelivery {
-    /// What brought the write with this id.
+    /// Describes how the write with the id `write` was delivered.
     pub(super) fn describe(self, write: u64) -> String {
         match self.by {
             DeliveryMechanism::Write(id) if id == write => "by its own message".to_owned(),
@@ -66,7 +66,7 @@ impl fmt::Display for StaleReadExplanation {
     }
 }
 
-/// What each replica had and said.
+/// Formats a table of when each replica received the write and how it responded to the read.
 fn replica_table(replicas: &[ReplicaTimeline], write: &OperationSummary, read: &OperationSummary) -> String {
     if replicas.is_empty() {
         return String::new();
@@ -94,7 +94,7 @@ impl fmt::Display for OperationSummary {
     }
 }
 
-/// Since when a replica had the write.
+/// Describes when a replica received the write.
 fn describe_delivery(replica: &ReplicaTimeline, write: &OperationSummary) -> String {
     match replica.had {
         Some(delivery) if replica.name == write.coordinator => {
@@ -106,7 +106,7 @@ fn describe_delivery(replica: &ReplicaTimeline, write: &OperationSummary) -> Str
     }
 }
 
-/// What a replica said to the read, and whether that was heard.
+/// Describes a replica's response to the read, and whether the coordinator received it in time.
 fn describe_response(replica: &ReplicaTimeline, read: &OperationSummary) -> String {
     let Some(replica_span) = &replica.read else {
         return if replica.cause.is_some() { "without it" } else { "was not asked" }.to_owned();
@@ -127,7 +127,7 @@ fn describe_response(replica: &ReplicaTimeline, read: &OperationSummary) -> Stri
     }
 }
 
-/// Stale reads, a line each: the id to ask for, how stale it was, and why.
+/// Formats one line per stale read: its id, the number and age of the missed writes, its key and the cause.
 #[must_use]
 pub fn format_stale_reads(reads: &[StaleReadExplanation]) -> String {
     let row = |explanation: &StaleReadExplanation| {

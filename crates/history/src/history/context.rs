@@ -1,21 +1,22 @@
-//! Dots and sets of dots as clients were told them. Contexts are opaque to clients; whoever records a history opens
-//! them for the observer.
+//! Dots and causal contexts as they appear in a history. Contexts are opaque to clients, so the program that
+//! records a history decodes them for analysis.
 
 use serde::{Deserialize, Serialize};
 
-/// The name of one version: the actor that coordinated the write and its sequence number there. Sequence numbers count
-/// per partition, so a dot names a version only together with its key's partition. As text: `[actor, seq]`.
+/// The id of one version: the actor that coordinated the write, and that actor's sequence number. Sequence
+/// numbers are per partition, so a dot is unique only within its key's partition. Serialized as `[actor,
+/// seq]`.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 #[serde(from = "(u64, u64)", into = "(u64, u64)")]
 pub struct RecordedDot {
-    /// The actor.
+    /// The actor that coordinated the write.
     pub actor: u64,
-    /// Its sequence number, from 1.
+    /// The actor's sequence number, starting at 1.
     pub seq: u64,
 }
 
 impl RecordedDot {
-    /// What stands for the dot of a store that gives none.
+    /// The placeholder for stores that do not assign dots.
     pub const NONE: Self = Self { actor: 0, seq: 0 };
 }
 
@@ -31,20 +32,20 @@ impl From<RecordedDot> for (u64, u64) {
     }
 }
 
-/// A causal past: for each actor of `vv` all its dots up to a sequence number, and beyond them the exact `dots`.
+/// A causal context: a version vector plus individual dots beyond it.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct RecordedContext {
-    /// Pairs of an actor and the highest sequence number below which nothing is missing.
+    /// The version vector: each actor with the sequence number up to which all of its dots are covered.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub vv: Vec<(u64, u64)>,
-    /// Single dots beyond `vv`.
+    /// Individual dots beyond `vv`.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub dots: Vec<RecordedDot>,
 }
 
 impl RecordedContext {
-    /// Whether the dot is in this past.
+    /// Returns true if the context covers `dot`.
     #[must_use]
     pub fn covers(&self, dot: RecordedDot) -> bool {
         self.vv.iter().any(|&(actor, seq)| actor == dot.actor && dot.seq <= seq) || self.dots.contains(&dot)

@@ -1,5 +1,6 @@
-//! The history file: JSON Lines, a header first, then operations and events as they end. It refuses what it does not
-//! understand, and every refusal names its line. The schema is in `docs/history.md`.
+//! The history file format: JSON Lines, with a header followed by operations and events in order of
+//! completion. The reader rejects unknown fields, and every error names its line. The schema is in
+//! `docs/history.md`.
 
 use super::{
     History, HistoryHeader, LinkChange, Operation, OperationKind, RepairEvent, ReplicaSpan, ScenarioEvent,
@@ -8,25 +9,26 @@ use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
 use std::io::{self, BufRead, BufWriter, Read as _, Write};
 
-/// The version of the format written. Readers take older ones too, which lack some records, and refuse newer ones.
+/// The format version that is written. Readers accept older versions, which lack some record types, and
+/// reject newer ones.
 pub const FORMAT_VERSION: u32 = 2;
 
-/// The longest line a reader takes, in bytes: a guard against files that are no histories.
+/// The maximum line length that a reader accepts, in bytes. Guards against files that are not histories.
 pub const LINE_BYTES_MAX: u64 = 16 << 20;
 
 /// One line after the header.
 #[derive(Debug, Clone, PartialEq, Eq)]
 #[expect(clippy::large_enum_variant, reason = "almost every record is the large one")]
 pub enum HistoryRecord {
-    /// An operation of a client.
+    /// A client operation.
     Operation(Operation),
-    /// A step of the scenario.
+    /// A scenario event.
     Event(ScenarioEvent),
-    /// Something came into force on a link.
+    /// A change of a link's condition.
     Link(LinkChange),
-    /// A replica was given versions it had missed.
+    /// A delivery of missed versions to a replica.
     Repair(RepairEvent),
-    /// When measuring began, in nanoseconds since the run's start.
+    /// The start of the measurement, in nanoseconds since the start of the run.
     MeasuredFrom(u64),
 }
 
@@ -60,7 +62,7 @@ struct VersionedHeader<T> {
     run: T,
 }
 
-/// Writes a history line by line, buffered. Call [`finish`](Self::finish), or the last lines may be missing.
+/// A buffered writer of history files. Call [`finish`](Self::finish), or the last lines may be lost.
 #[derive(Debug)]
 pub struct HistoryWriter<W: Write> {
     out: BufWriter<W>,
@@ -68,60 +70,61 @@ pub struct HistoryWriter<W: Write> {
 }
 
 impl<W: Write> HistoryWriter<W> {
-    /// Begins a history with its header line.
+    /// Starts a history by writing its header line.
     ///
     /// # Errors
-    /// The sink's own; the history is unusable then.
+    /// Returns the sink's I/O error. The history is then unusable.
     pub fn new(sink: W, header: &HistoryHeader) -> io::Result<Self> {
         let mut writer = Self { out: BufWriter::new(sink), line: Vec::new() };
         writer.line(&LineOut::ChinwagHistory(VersionedHeader { version: FORMAT_VERSION, run: header }))?;
         Ok(writer)
     }
 
-    /// Adds an operation, once its fields will not change any more.
+    /// Writes an operation. Call this once the operation's fields are final.
     ///
     /// # Errors
-    /// The sink's own; the line may be there in part.
+    /// Returns the sink's I/O error. The line may have been written in part.
     pub fn operation(&mut self, operation: &Operation) -> io::Result<()> {
         self.line(&LineOut::Op(operation))
     }
 
-    /// Adds a step of the scenario.
+    /// Writes a scenario event.
     ///
     /// # Errors
-    /// The sink's own; the line may be there in part.
+    /// Returns the sink's I/O error. The line may have been written in part.
     pub fn event(&mut self, event: &ScenarioEvent) -> io::Result<()> {
         self.line(&LineOut::Event(event))
     }
 
-    /// Adds a change of a link.
+    /// Writes a link change.
     ///
     /// # Errors
-    /// The sink's own; the line may be there in part.
+    /// Returns the sink's I/O error. The line may have been written in part.
     pub fn link(&mut self, change: &LinkChange) -> io::Result<()> {
         self.line(&LineOut::Link(change))
     }
 
-    /// Adds a repair.
+    /// Writes a repair event.
     ///
     /// # Errors
-    /// The sink's own; the line may be there in part.
+    /// Returns the sink's I/O error. The line may have been written in part.
     pub fn repair(&mut self, repair: &RepairEvent) -> io::Result<()> {
         self.line(&LineOut::Repair(repair))
     }
 
-    /// Says when measuring began, in nanoseconds since the run's start. Once at most; of several the last counts.
+    /// Writes the start of the measurement, in nanoseconds since the start of the run. Call this at most
+    /// once; readers use the last such line.
     ///
     /// # Errors
-    /// The sink's own; the line may be there in part.
+    /// Returns the sink's I/O error. The line may have been written in part.
     pub fn measured_from(&mut self, time_ns: u64) -> io::Result<()> {
         self.line(&LineOut::MeasuredFrom(time_ns))
     }
 
-    /// Hands everything to the sink and returns it.
+    /// Flushes the buffer and returns the sink.
     ///
     /// # Errors
-    /// The sink's own; the last lines may be missing.
+    /// Returns the sink's I/O error. The last lines may be missing.
     pub fn finish(self) -> io::Result<W> {
         self.out.into_inner().map_err(io::IntoInnerError::into_error)
     }
@@ -133,7 +136,7 @@ impl<W: Write> HistoryWriter<W> {
 }
 
 impl LineOut<'_> {
-    /// Not generic, so that it is compiled once, here, whoever writes and to what.
+    /// Encodes the line. This function is not generic, so that it is compiled only once.
     fn encode(&self, bytes: &mut Vec<u8>) -> serde_json::Result<()> {
         bytes.clear();
         serde_json::to_writer(&mut *bytes, self)?;
@@ -142,82 +145,85 @@ impl LineOut<'_> {
     }
 }
 
-/// Why a history could not be read. Nothing after the named line was looked at; mend or cut the file there.
+/// An error while reading a history. Later lines were not examined; fix or truncate the file at the named
+/// line.
 #[derive(Debug, thiserror::Error)]
 pub enum HistoryReadError {
-    /// The source failed; a retry may succeed.
+    /// Reading from the source failed. A retry may succeed.
     #[error("line {line}: {source}")]
     Io {
-        /// Counted from 1.
+        /// The line number, starting at 1.
         line: usize,
-        /// The source's error.
+        /// The underlying I/O error.
         source: io::Error,
     },
-    /// The line is no JSON of the schema: cut short, or written by something else.
+    /// The line is not JSON that matches the schema. It may be truncated, or written by another program.
     #[error("line {line}: {source}")]
     Malformed {
-        /// Counted from 1.
+        /// The line number, starting at 1.
         line: usize,
-        /// What was expected, and the column.
+        /// The parse error, with its column.
         source: serde_json::Error,
     },
     /// The line is longer than [`LINE_BYTES_MAX`].
     #[error("line {line}: longer than {LINE_BYTES_MAX} bytes")]
     TooLong {
-        /// Counted from 1.
+        /// The line number, starting at 1.
         line: usize,
     },
-    /// The file does not begin with a header; it is no history.
+    /// The file does not begin with a header, so it is not a history.
     #[error("line 1: a history begins with its `chinwag_history` header")]
     HeaderMissing,
-    /// A second header: two histories in one file, whose times do not compare.
+    /// The file has a second header. The times of two histories are not comparable.
     #[error("line {line}: a second header; one file holds one history")]
     HeaderRepeated {
-        /// Counted from 1.
+        /// The line number, starting at 1.
         line: usize,
     },
-    /// A newer format version, or none there ever was; use the chinwag that wrote it.
+    /// The format version is newer or invalid. Use the version of chinwag that wrote the file.
     #[error("line 1: history version {found}; this chinwag reads versions 1 to {FORMAT_VERSION}")]
     Version {
-        /// The version found.
+        /// The version in the file.
         found: u32,
     },
-    /// Two operations share an id, so no evidence can name either.
+    /// Two operations have the same id, so references to them are ambiguous.
     #[error("line {line}: operation {id} was already on line {first}")]
     IdRepeated {
-        /// Counted from 1.
+        /// The line number, starting at 1.
         line: usize,
-        /// The id.
+        /// The duplicate id.
         id: u64,
-        /// Where it came first.
+        /// The line of the first occurrence.
         first: usize,
     },
-    /// Two puts wrote the same value: a read of it would hide staleness.
+    /// Two puts wrote the same value, which could hide a stale read.
     #[error(
         "line {line}: the value of operation {id} was already written on line {first}; values must be unique"
     )]
     ValueRepeated {
-        /// Counted from 1.
+        /// The line number, starting at 1.
         line: usize,
-        /// The operation.
+        /// The id of the second put.
         id: u64,
-        /// Where the value came first.
+        /// The line of the first put.
         first: usize,
     },
-    /// An operation or a leg of it ended before it began, or a put has no value.
+    /// An operation is inconsistent: for example, it or one of its spans ended before it began, or it is a
+    /// put without a value.
     #[error("line {line}: operation {id} {what}")]
     Impossible {
-        /// Counted from 1.
+        /// The line number, starting at 1.
         line: usize,
-        /// The operation.
+        /// The operation's id.
         id: u64,
-        /// What is wrong with it.
+        /// A description of the inconsistency.
         what: &'static str,
     },
 }
 
-/// Reads a history line by line: the header at once, then each record as the iterator's next item. After an error the
-/// iterator is at its end. Whether ids and values are unique is for [`History::read`] to say.
+/// A streaming reader of history files. It reads the header on creation and then yields one record per line.
+/// The iterator ends after an error. It does not check that ids and values are unique; [`History::read`]
+/// does.
 #[derive(Debug)]
 pub struct HistoryReader<R> {
     source: R,
@@ -228,17 +234,18 @@ pub struct HistoryReader<R> {
 }
 
 impl<R: BufRead> HistoryReader<R> {
-    /// Reads the header line.
+    /// Creates a reader and reads the header line.
     ///
     /// # Errors
-    /// Any [`HistoryReadError`] of line 1.
+    /// Returns a [`HistoryReadError`] if the header is missing, malformed or of an unsupported version, or if
+    /// the source fails.
     pub fn new(source: R) -> Result<Self, HistoryReadError> {
         let header = HistoryHeader::default();
         let mut reader = Self { source, header, line: 0, buffer: Vec::new(), failed: false };
         let Some(LineIn::ChinwagHistory(VersionedHeader { version, run })) = reader.next_line()? else {
             return Err(HistoryReadError::HeaderMissing);
         };
-        // The version is looked at first: another version's header may well have other fields.
+        // Check the version first, because the header of another version may have different fields.
         if !(1..=FORMAT_VERSION).contains(&version) {
             return Err(HistoryReadError::Version { found: version });
         }
@@ -247,17 +254,17 @@ impl<R: BufRead> HistoryReader<R> {
         Ok(reader)
     }
 
-    /// What was run.
+    /// Returns the header.
     pub fn header(&self) -> &HistoryHeader {
         &self.header
     }
 
-    /// The number of the line read last, from 1.
+    /// Returns the number of the line read last, starting at 1.
     pub fn line(&self) -> usize {
         self.line
     }
 
-    /// The next line that is not blank, or none at the end.
+    /// Parses the next non-blank line. Returns `None` at the end of the file.
     fn next_line(&mut self) -> Result<Option<LineIn>, HistoryReadError> {
         loop {
             self.line += 1;
@@ -304,16 +311,16 @@ impl<R: BufRead> Iterator for HistoryReader<R> {
 }
 
 impl History {
-    /// Reads a whole history and checks what every measurement rests on: ids and written values are unique, and nothing
-    /// ends before it was sent.
+    /// Reads a whole history and validates the assumptions of the analyses: ids and written values are
+    /// unique, and no operation ends before it was sent.
     ///
     /// # Errors
-    /// The first [`HistoryReadError`] met.
+    /// Returns the first [`HistoryReadError`] encountered.
     pub fn read(mut source: impl BufRead) -> Result<Self, HistoryReadError> {
         Self::read_from(&mut source)
     }
 
-    /// Not generic, so that it is compiled once, here.
+    /// This function is not generic, so that it is compiled only once.
     fn read_from(source: &mut dyn BufRead) -> Result<Self, HistoryReadError> {
         let mut reader = HistoryReader::new(source)?;
         let mut history = Self::default();
@@ -345,7 +352,7 @@ impl History {
         Ok(history)
     }
 
-    /// The operations on each key, in recorded order.
+    /// Groups the operations by key, in recorded order.
     pub(crate) fn by_key(&self) -> BTreeMap<&str, Vec<&Operation>> {
         let mut by_key: BTreeMap<&str, Vec<&Operation>> = BTreeMap::new();
         for operation in &self.operations {
@@ -354,7 +361,7 @@ impl History {
         by_key
     }
 
-    /// Puts all but operations in time order.
+    /// Sorts events, link changes and repairs by time. Operations keep their order.
     pub fn sort(&mut self) {
         self.events.sort_by_cached_key(|event| event.at);
         self.links.sort_by_cached_key(|change| change.at);
@@ -364,7 +371,7 @@ impl History {
     /// Writes the whole history.
     ///
     /// # Errors
-    /// The sink's own; the file may be there in part.
+    /// Returns the sink's I/O error. The file may have been written in part.
     pub fn write<W: Write>(&self, sink: W) -> io::Result<W> {
         let mut writer = HistoryWriter::new(sink, &self.header)?;
         if self.measured_from_ns > 0 {
@@ -387,7 +394,7 @@ impl History {
 }
 
 impl ReplicaSpan {
-    /// Whether nothing happened before what it follows from.
+    /// Returns true if the span's times are in causal order.
     fn is_consistent(&self) -> bool {
         let Self { asked, served, heard, .. } = self;
         served.is_none_or(|served| *asked <= served)
@@ -396,7 +403,7 @@ impl ReplicaSpan {
 }
 
 impl Operation {
-    /// Refuses what cannot have happened.
+    /// Returns an error if the operation's fields contradict each other.
     pub(crate) fn validate(&self, line: usize) -> Result<(), HistoryReadError> {
         let what = match self {
             Self { done: Some(done), sent, .. } if done < sent => "ended before it was sent",

@@ -1,5 +1,5 @@
-//! The history as a Parquet file, for tools that read columns: one row per operation, with the names of `docs/history.md`. It
-//! streams, a group of rows at a time, and judges nothing.
+//! Parquet export of a history: one row per operation, with the column names of `docs/history.md`. The export
+//! streams one row group at a time.
 
 use super::{
     HistoryReadError, HistoryReader, HistoryRecord, Operation, OperationOutcome, RecordedContext, RecordedDot,
@@ -14,10 +14,10 @@ use parquet::schema::parser::parse_message_type;
 use std::io::{BufRead, Write};
 use std::sync::Arc;
 
-/// So many operations are held in memory and make one group of rows.
+/// The number of operations per row group. One row group is held in memory.
 const ROWS_PER_GROUP: usize = 100_000;
 
-/// Numbers are unsigned, as in JSON. The columns follow in the order of [`RowGroup::columns`].
+/// The Parquet schema. Integers are unsigned, as in JSON. The column order must match [`RowGroup::columns`].
 const SCHEMA: &str = "
 message operation {
     required int64 id (INTEGER(64, false));
@@ -81,10 +81,10 @@ message operation {
     }
 }";
 
-/// Why a history was not written. The file is unusable then.
+/// An error during a Parquet export. The output file is unusable.
 #[derive(Debug, thiserror::Error)]
 pub enum ParquetExportError {
-    /// The history has a mistake in it; mend the line.
+    /// The history is invalid at the line that the error names.
     #[error(transparent)]
     Read(#[from] HistoryReadError),
     /// The file could not be written.
@@ -92,11 +92,12 @@ pub enum ParquetExportError {
     Write(#[from] ParquetError),
 }
 
-/// Writes a whole history, and returns how many operations it has. Its header and its events are in the file's metadata,
-/// as the JSON of their lines, under `chinwag.run` and `chinwag.events`.
+/// Exports a history to Parquet and returns the number of operations. The header and the events are stored as
+/// JSON in the file's metadata, under `chinwag.run` and `chinwag.events`. Link changes and repairs are not
+/// exported.
 ///
 /// # Errors
-/// The first [`ParquetExportError`] met.
+/// Returns the first [`ParquetExportError`] encountered.
 pub fn export(source: impl BufRead, sink: impl Write + Send) -> Result<u64, ParquetExportError> {
     let mut reader = HistoryReader::new(source)?;
     let schema = Arc::new(parse_message_type(SCHEMA)?);
@@ -107,7 +108,7 @@ pub fn export(source: impl BufRead, sink: impl Write + Send) -> Result<u64, Parq
         match record {
             HistoryRecord::Event(event) => events.push(event),
             HistoryRecord::MeasuredFrom(time) => measured_from = time,
-            // What `chinwag explain` reads of the inside of the cluster stays in the history.
+            // Link changes and repairs are used only by `chinwag explain`, which reads the history file.
             HistoryRecord::Link(_) | HistoryRecord::Repair(_) => {}
             HistoryRecord::Operation(operation) => {
                 operation.validate(reader.line())?;
@@ -133,7 +134,7 @@ pub fn export(source: impl BufRead, sink: impl Write + Send) -> Result<u64, Parq
     Ok(count)
 }
 
-/// One column's values, and for each row how much of it is there (Dremel's definition and repetition levels).
+/// One column's values, with their Dremel definition and repetition levels.
 #[derive(Debug)]
 struct Column<T> {
     values: Vec<T>,
@@ -163,12 +164,13 @@ impl<T> Column<T> {
         self.push(value, definition, 0);
     }
 
-    /// A list inside `parent_level` groups that are there. The items of `items` are there themselves.
+    /// Appends a list of required items. `parent_level` is the definition level of the enclosing groups.
     fn list(&mut self, parent_level: i16, items: impl IntoIterator<Item = T>) {
         self.list_of_optional(parent_level, items.into_iter().map(|item| (Some(item), parent_level + 1)));
     }
 
-    /// The same, each item with how much of it is there.
+    /// Appends a list of optional items, each with its definition level. `parent_level` is the definition
+    /// level of the enclosing groups.
     fn list_of_optional(&mut self, parent_level: i16, items: impl IntoIterator<Item = (Option<T>, i16)>) {
         let mut repetition = 0;
         for (item, definition) in items {
@@ -184,7 +186,7 @@ impl<T> Column<T> {
 type IntColumn = Column<i64>;
 type StringColumn = Column<ByteArray>;
 
-/// The rows of one group, by column.
+/// One row group, stored by column.
 #[derive(Debug, Default)]
 struct RowGroup {
     len: usize,
@@ -273,7 +275,7 @@ impl RowGroup {
         self.span_replica.list(0, legs.into_iter().map(|span| text(span.replica)));
     }
 
-    /// In the order of [`SCHEMA`].
+    /// Returns the columns in the order of [`SCHEMA`].
     fn columns(self) -> impl Iterator<Item = AnyColumn> {
         use AnyColumn::{Int, Utf8};
         let pair = |[actor, seq]: [Column<i64>; 2]| [Int(actor), Int(seq)];
@@ -321,7 +323,7 @@ impl RowGroup {
     }
 }
 
-/// The two numbers of a dot.
+/// Accessors for the two fields of a dot.
 const DOT_FIELDS: [fn(&RecordedDot) -> u64; 2] = [|dot| dot.actor, |dot| dot.seq];
 
 fn text(text: String) -> ByteArray {

@@ -1,4 +1,4 @@
-//! Round trips, the exact text of the format, and refusals that name their line.
+//! Tests of the history file: round trips, the exact text of the format, and errors with line numbers.
 
 use super::{
     ConsistencyLevel, History, HistoryHeader, HistoryReadError, HistoryReader, LinkChange, Operation,
@@ -19,7 +19,7 @@ fn header() -> HistoryHeader {
     }
 }
 
-/// A put at quorum with everything there is to say of it.
+/// Builds a quorum put with all of its optional fields set.
 fn put() -> Operation {
     Operation {
         intended: 1_000,
@@ -205,7 +205,7 @@ proptest! {
     }
 }
 
-/// The error met reading a history with these lines after its header.
+/// Returns the error from reading a history that has these lines after its header.
 fn read_error(lines: &[String]) -> HistoryReadError {
     let file = serialize(&History { header: header(), ..History::default() }) + &lines.join("\n");
     History::read(file.as_bytes()).unwrap_err()

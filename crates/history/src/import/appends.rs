@@ -1,14 +1,16 @@
-//! Texts that are appended to: what a read returned names its writes in their order, so each append that any read saw is known
-//! to have come right after another one. It then is a compare-and-set, and no search has to try it anywhere else.
+//! Resolves string appends. A read's result lists the appends in order, so every append that some read saw
+//! has a known predecessor. Such an append becomes a compare-and-set, and the linearizability search does not
+//! have to try it in other positions.
 //!
-//! A state is named by the text appended last. That is enough as long as each text is written once, and none is the beginning of
-//! another, so that a state can be taken apart in one way only.
+//! A state is identified by the last string appended. This works if every string is written once and none is
+//! a prefix of another, so that a state can be split in only one way.
 
 use super::{CallAction, CallOutcome, EdnText, ImportedCall};
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Bound;
 
-/// Puts appends in terms of states, and says whether that could be done for every key; the calls are as before if not.
+/// Rewrites appends and reads in terms of states. Returns false, and leaves the calls unchanged, if that is
+/// impossible for some key.
 pub(super) fn resolve(calls: &mut [ImportedCall]) -> bool {
     let mut by_key: BTreeMap<&EdnText, Vec<&ImportedCall>> = BTreeMap::new();
     for call in calls.iter() {
@@ -24,7 +26,7 @@ pub(super) fn resolve(calls: &mut [ImportedCall]) -> bool {
             CallAction::Read(Some(text)) => CallAction::Read(Some(chains.state(text))),
             CallAction::Append(text) => match chains.predecessors.get(text) {
                 Some(before) => CallAction::CompareAndSet(before.clone(), Some(text.clone())),
-                // Nobody saw it, so it made a state that nobody saw.
+                // No read saw this append, so its predecessor is unknown and its state was never observed.
                 None => CallAction::Write(Some(text.clone())),
             },
             other => other.clone(),
@@ -33,14 +35,14 @@ pub(super) fn resolve(calls: &mut [ImportedCall]) -> bool {
     true
 }
 
-/// The texts of one key, and which came before each.
+/// The strings written to one key, and the predecessor of each.
 #[derive(Debug, Default)]
 struct AppendChains {
-    /// What was put or appended, as it stands within what reads return.
+    /// All strings that were put or appended, without quotes.
     texts: BTreeSet<EdnText>,
-    /// Those that were put: nothing stands before them.
+    /// The strings that were put, which can only start a state.
     put: BTreeSet<EdnText>,
-    /// By a text that some read returned: the one before it, or none if it was the first.
+    /// The predecessor of each string that a read returned; `None` if the string came first.
     predecessors: BTreeMap<EdnText, Option<EdnText>>,
 }
 
@@ -61,7 +63,7 @@ impl AppendChains {
                 _ => {}
             }
         }
-        // In order, a text comes right before those that begin with it.
+        // In sorted order, a prefix comes directly before a string that starts with it.
         if chains
             .texts
             .iter()
@@ -81,7 +83,8 @@ impl AppendChains {
         Some(chains)
     }
 
-    /// The texts that a state consists of; none if it is of anything else, or if one was put behind others.
+    /// Splits a state into written strings. Returns `None` if the state contains anything else, or has a put
+    /// string after its start.
     fn split(&self, state: &str) -> Option<Vec<EdnText>> {
         let mut rest = unquoted(state);
         let mut parts = Vec::new();
@@ -98,7 +101,8 @@ impl AppendChains {
         Some(parts)
     }
 
-    /// The name of a state: its last text, or itself if its texts cannot have come one after another like this.
+    /// Returns the id of a state: its last string, or the whole state if its strings contradict the known
+    /// predecessors.
     fn state(&self, state: &str) -> EdnText {
         let parts = self.split(state).unwrap_or_default();
         let follows = |index: usize| {
@@ -112,7 +116,7 @@ impl AppendChains {
     }
 }
 
-/// A text without the quotes it is written with.
+/// Removes the enclosing quotes.
 fn unquoted(text: &str) -> &str {
     text.strip_prefix('"').and_then(|text| text.strip_suffix('"')).unwrap_or(text)
 }

@@ -1,5 +1,6 @@
-//! What operations mean: which key each is on, and what it did to it. It knows the workloads of Jepsen, Knossos, porcupine and
-//! Maelstrom by the names of their operations, and names those that it cannot judge.
+//! Interprets paired events as operations: finds each operation's key and effect. The workloads of Jepsen,
+//! Knossos, Porcupine and Maelstrom are recognized by their operation names, and unsupported workloads are
+//! reported by name.
 
 use std::collections::BTreeSet;
 
@@ -10,7 +11,7 @@ use super::{
 };
 use crate::history::DataModel;
 
-/// Workloads that are not judged, by the name of an operation that only they have.
+/// Unsupported workloads, each recognized by an operation name that only it uses.
 const UNSUPPORTED_WORKLOADS: [(&str, &str); 15] = [
     ("transfer", "a bank's accounts"),
     ("enqueue", "a queue"),
@@ -29,10 +30,11 @@ const UNSUPPORTED_WORKLOADS: [(&str, &str); 15] = [
     ("decrement", "a counter"),
 ];
 
-/// The names that a mutex is judged by: to hold it is to have replaced nothing by this.
+/// The value of a locked mutex. A mutex is checked as a register on which `acquire` is a compare-and-set from
+/// nil to this value.
 const LOCKED: &str = "held";
 
-/// Whether operations are transactions of several parts, such as `[[:r 1 nil] [:append 2 3]]`.
+/// Returns true if the operations are transactions of micro-operations, such as `[[:r 1 nil] [:append 2 3]]`.
 pub(super) fn are_transactions(pairs: &[EventPair]) -> bool {
     let is_micro_op = |part: &Edn| match part {
         Edn::Sequence(words) => matches!(words.first().and_then(Edn::keyword), Some("r" | "w" | "append")),
@@ -44,7 +46,7 @@ pub(super) fn are_transactions(pairs: &[EventPair]) -> bool {
     })
 }
 
-/// Says what each operation did, and adds to `interpretation` how its keys were found.
+/// Converts paired events to calls, and records in `interpretation` where the keys were found.
 pub(super) fn import_calls(
     paired: PairedEvents,
     mut interpretation: FileInterpretation,
@@ -74,14 +76,14 @@ pub(super) fn import_calls(
     })
 }
 
-/// Where a history has its keys.
+/// Where a history stores the key of an operation.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum KeyLayout {
     /// There is only one key.
     Single,
     /// In the field `:key`.
     Field,
-    /// In each value, as `[key value]`. That is what `jepsen.independent` writes.
+    /// In each value, as `[key value]`, which is how `jepsen.independent` writes it.
     InValue,
 }
 
@@ -96,7 +98,7 @@ impl KeyLayout {
         }
     }
 
-    /// The shape of one operation in this layout.
+    /// Describes an operation in this layout, for error messages.
     const fn shape(self) -> &'static str {
         match self {
             Self::Single => "no key",
@@ -105,7 +107,8 @@ impl KeyLayout {
         }
     }
 
-    /// The layout that an operation shows. `None` if its pair may be a plain value as well.
+    /// Returns the layout that an operation implies, or `None` if its two-element value could also be a plain
+    /// value.
     fn implied_by(pair: &EventPair) -> Option<Self> {
         if pair.key.is_some() {
             return Some(Self::Field);
@@ -115,7 +118,7 @@ impl KeyLayout {
         let is_pair = |form: &Edn| form.items().is_some_and(|items| items.len() == 2);
         match pair.f.as_deref() {
             Some("cas") if !is_pair(second) => Some(Self::Single),
-            // These compare pairs, or nothing, in a single register.
+            // This may be a compare-and-set on a single register whose old value is nil or a pair.
             Some("cas") if *first == Edn::Nil || is_pair(first) => None,
             Some("cas") => Some(Self::InValue),
             Some("write" | "put" | "add" | "append" | "broadcast") => None,
@@ -124,12 +127,13 @@ impl KeyLayout {
     }
 }
 
-/// The layout that all operations agree on. Otherwise the error names the first operation that differs from most.
+/// Returns the layout that all operations agree on. Otherwise the error names the first operation that
+/// differs from the majority.
 fn key_layout(pairs: &[EventPair]) -> Result<KeyLayout, ImportError> {
     let implied = || pairs.iter().filter_map(|pair| Some((pair, KeyLayout::implied_by(pair)?)));
     let count = |layout| implied().filter(|(_, actual)| *actual == layout).count();
     let ambiguous = pairs.len() - implied().count();
-    // Once any operation shows keys in values, the pairs that could be either do too.
+    // Once any operation has its key in its value, the ambiguous operations count towards that layout.
     let support = |layout| match count(layout) {
         implied @ 1.. if layout == KeyLayout::InValue => implied + ambiguous,
         implied => implied,
@@ -148,7 +152,7 @@ fn key_layout(pairs: &[EventPair]) -> Result<KeyLayout, ImportError> {
     Err(ImportError::new(outlier.line, what))
 }
 
-/// Takes the key out of a pair's values.
+/// Moves the key out of an operation's `[key value]` invocation and response.
 fn extract_key(pair: &mut EventPair) -> Result<(), ImportError> {
     let split_key = |both: &mut Edn| match std::mem::replace(both, Edn::Nil) {
         Edn::Sequence(mut items) if items.len() == 2 => {
@@ -179,7 +183,8 @@ fn is_supported(f: &str) -> bool {
     )
 }
 
-/// Leaves out every key with an operation of unknown meaning, which may have changed it. Does nothing if no key would be left.
+/// Drops every key that has an unsupported operation, because that operation may have changed the key. Does
+/// nothing if no key would remain.
 fn drop_unsupported_keys(pairs: &mut Vec<EventPair>, interpretation: &mut FileInterpretation) {
     let unknown = || pairs.iter().filter(|pair| !is_supported(pair.f.as_deref().unwrap_or_default()));
     let keys: BTreeSet<Option<Edn>> = unknown().map(|pair| pair.key.clone()).collect();
@@ -196,7 +201,7 @@ fn drop_unsupported_keys(pairs: &mut Vec<EventPair>, interpretation: &mut FileIn
     pairs.retain(|pair| !keys.contains(&pair.key));
 }
 
-/// What keys hold, by the names of operations and by what reads return.
+/// Infers the data model from the operation names and the results of reads.
 fn infer_model(pairs: &[EventPair]) -> Result<DataModel, ImportError> {
     let unsupported =
         |pair: &EventPair, what: &str| ImportError::Unsupported { line: pair.line, what: what.to_owned() };
@@ -226,7 +231,7 @@ fn infer_model(pairs: &[EventPair]) -> Result<DataModel, ImportError> {
     if appends {
         Ok(DataModel::List)
     } else if written_values.is_empty() {
-        // Whatever was read, nobody added to it.
+        // Reads returned collections and no operation writes, so treat the key as a set.
         Ok(DataModel::Set)
     } else if written_values.iter().any(|value| value.items().is_some())
         || read.output.items().is_some_and(|items| items.iter().any(|item| !written_values.contains(&item)))
@@ -237,7 +242,7 @@ fn infer_model(pairs: &[EventPair]) -> Result<DataModel, ImportError> {
     }
 }
 
-/// What an operation on a register was to write.
+/// Returns the value that a register operation tried to write.
 fn written_value(pair: &EventPair) -> Option<&Edn> {
     match pair.f.as_deref()? {
         "write" | "put" => Some(&pair.input),
@@ -248,7 +253,7 @@ fn written_value(pair: &EventPair) -> Option<&Edn> {
 
 fn import_call(pair: EventPair, model: DataModel) -> Result<ImportedCall, ImportError> {
     let f = pair.f.as_deref().unwrap_or_default();
-    // Stores of texts call an absent value an empty one.
+    // String key-value workloads represent an absent value as the empty string.
     let is_text = matches!(f, "get" | "put" | "append");
     let value = |form: &Edn| match form {
         Edn::Nil => None,
@@ -282,7 +287,7 @@ fn import_call(pair: EventPair, model: DataModel) -> Result<ImportedCall, Import
     })
 }
 
-/// What a read of a set or list returned. Nothing is as good as an empty one.
+/// Returns the elements of a read of a set or list. Nil counts as empty.
 fn elements(pair: &EventPair) -> Result<Vec<String>, ImportError> {
     match &pair.output {
         Edn::Nil => Ok(Vec::new()),

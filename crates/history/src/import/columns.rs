@@ -1,14 +1,14 @@
-//! Events in columns: `history.txt`, and the same within the lines that Jepsen logs, whatever stands before them. Other lines
-//! are passed over, since messages may fill several.
+//! Import of Jepsen events in columns: `history.txt`, and the event lines of `jepsen.log` with any prefix.
+//! Other lines are skipped, because log messages can span several lines.
 
 use super::ImportError;
 use super::edn::{self, Edn};
 use super::events::JepsenEvent;
 
-/// What stands before an event in a log, up to the columns.
+/// The logger name that precedes an event's columns in a log.
 const LOGGER: &str = "jepsen.util";
 
-/// Reads the log, and hands each event over.
+/// Parses the text and passes each event to `on_event`.
 pub(super) fn read(
     text: &str,
     mut on_event: impl FnMut(JepsenEvent) -> Result<(), ImportError>,
@@ -21,8 +21,8 @@ pub(super) fn read(
     Ok(())
 }
 
-/// The columns are the process, what became of the operation, its name, its value, and perhaps an error. There may be any
-/// blanks between them.
+/// Parses one line. The columns are the process, the event type, the operation name, the value and an
+/// optional error, separated by any whitespace.
 fn parse_event(line: usize, text: &str) -> Result<Option<JepsenEvent>, ImportError> {
     let columns = text.split_once(LOGGER).map_or(text, |(_, event)| {
         event.trim_start_matches(|character: char| {
@@ -44,7 +44,7 @@ fn parse_event(line: usize, text: &str) -> Result<Option<JepsenEvent>, ImportErr
     if f.is_empty() {
         return Err(ImportError::new(line, "an event ends early: the name of its operation is missing"));
     }
-    // What did not happen, or perhaps not, may tell an error in place of its value.
+    // A `:fail` or `:info` event may have an error in place of its value.
     let value = if matches!(kind, ":invoke" | ":ok") { edn::parse_first(rest, line)? } else { Edn::Nil };
     let [process, kind, f] = [process, kind, f].map(|word| edn::parse_first(word, line));
     let f = f?;

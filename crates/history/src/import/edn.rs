@@ -1,21 +1,21 @@
-//! EDN, as far as histories are written in it, with values that are equal exactly where Clojure says so: `1` is `1N` and not
-//! `1.0` or `"1"`, `[1 2]` is `(1 2)` and not `#{1 2}`. Forms are handed over one at a time, so a log need not fit in memory
-//! twice.
+//! A parser for the subset of EDN that histories use. Values are equal exactly when they are equal in
+//! Clojure: `1` equals `1N` but not `1.0` or `"1"`, and `[1 2]` equals `(1 2)` but not `#{1 2}`. Forms are
+//! passed to the caller one at a time, so a file is not held in memory twice.
 
 use super::ImportError;
 use std::fmt::{self, Write as _};
 
-/// The deepest nesting read: a history has three or four levels.
+/// The maximum nesting depth. Real histories have three or four levels.
 const DEPTH_MAX: usize = 32;
 
-/// One form. Two are equal if their values are.
+/// One EDN form, normalized so that equal values compare equal.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) enum Edn {
     /// `nil`
     Nil,
-    /// A number, written in the one way that all equal ones share.
+    /// A number in canonical form.
     Number(String),
-    /// A string, as what it says.
+    /// A string, with its escapes resolved.
     Text(String),
     /// A character.
     Character(char),
@@ -25,16 +25,16 @@ pub(super) enum Edn {
     Symbol(String),
     /// A vector or list.
     Sequence(Vec<Self>),
-    /// A set, in order.
+    /// A set, sorted.
     Set(Vec<Self>),
-    /// A map, in order of its keys.
+    /// A map, sorted by key.
     Map(Vec<(Self, Self)>),
-    /// A value with a tag, without the `#`.
+    /// A tagged value. The tag excludes the `#`.
     Tagged(String, Box<Self>),
 }
 
 impl Edn {
-    /// What a map holds under a keyword.
+    /// Looks up a keyword in a map.
     pub(super) fn get(&self, key: &str) -> Option<&Self> {
         let Self::Map(pairs) = self else { return None };
         pairs
@@ -43,12 +43,12 @@ impl Edn {
             .map(|(_, value)| value)
     }
 
-    /// The name of a keyword.
+    /// Returns the name of a keyword.
     pub(super) fn keyword(&self) -> Option<&str> {
         if let Self::Keyword(name) = self { Some(name) } else { None }
     }
 
-    /// The forms of a vector, list or set.
+    /// Returns the elements of a vector, list or set.
     pub(super) fn items(&self) -> Option<&[Self]> {
         if let Self::Sequence(items) | Self::Set(items) = self { Some(items) } else { None }
     }
@@ -64,7 +64,7 @@ impl Edn {
         Self::Map(pairs)
     }
 
-    /// A word that is no string, keyword or character: a number if it reads as one.
+    /// Parses a bare token as nil, a number or a symbol.
     fn token(token: &str) -> Self {
         match token {
             "nil" => Self::Nil,
@@ -73,7 +73,7 @@ impl Edn {
     }
 }
 
-/// The form as EDN writes it.
+/// Formats the form as EDN.
 impl fmt::Display for Edn {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let all = |f: &mut fmt::Formatter<'_>, open: &str, items: &[Self], close: char| {
@@ -103,7 +103,7 @@ impl fmt::Display for Edn {
     }
 }
 
-/// Writes a string as Clojure does: character by character, so that the text of two together is the texts of both.
+/// Writes a string as Clojure does. Escaping is per character, so it commutes with concatenation.
 fn quote(f: &mut fmt::Formatter<'_>, text: &str) -> fmt::Result {
     f.write_char('"')?;
     for character in text.chars() {
@@ -120,7 +120,7 @@ fn quote(f: &mut fmt::Formatter<'_>, text: &str) -> fmt::Result {
     f.write_char('"')
 }
 
-/// A number in the form that it shares with all it is equal to; none for a word that is none.
+/// Returns the canonical form of a number, or `None` if the token is not a number.
 fn canonical_number(word: &str) -> Option<String> {
     let (sign, digits) = match word.strip_prefix(['-', '+']) {
         Some(digits) if word.starts_with('-') => ("-", digits),
@@ -136,7 +136,7 @@ fn canonical_number(word: &str) -> Option<String> {
         return Some(if whole.is_empty() { "0".to_owned() } else { format!("{sign}{whole}") });
     }
     if let Some(exact) = digits.strip_suffix('M') {
-        // Decimals are equal whatever zeros they end with.
+        // Trailing zeros do not affect the equality of decimals.
         let exact = if exact.contains(['e', 'E']) || !exact.contains('.') {
             exact
         } else {
@@ -154,13 +154,13 @@ fn canonical_number(word: &str) -> Option<String> {
     Some(if value == 0.0 { "0.0".to_owned() } else { format!("{sign}{value:?}") })
 }
 
-/// Reads one form from the beginning of a text, whatever follows it; nil if there is none.
+/// Parses the first form in `text` and ignores the rest. Returns nil if there is no form.
 pub(super) fn parse_first(text: &str, line: usize) -> Result<Edn, ImportError> {
     let mut reader = EdnReader { rest: text, line };
     if reader.skip_blank(0)? { reader.form(0) } else { Ok(Edn::Nil) }
 }
 
-/// The only form in `text`; `None` if it is invalid, or if there is none or more than one.
+/// Parses the only form in `text`. Returns `None` if the form is invalid, or if there is not exactly one.
 pub(super) fn parse_only(text: &str) -> Option<Edn> {
     let mut reader = EdnReader { rest: text, line: 1 };
     if !reader.skip_blank(0).ok()? {
@@ -170,7 +170,8 @@ pub(super) fn parse_only(text: &str) -> Option<Edn> {
     (!reader.skip_blank(0).ok()?).then_some(form)
 }
 
-/// Reads forms one after another, or all in one vector or list, and hands each over with its line.
+/// Parses a sequence of forms, which may be wrapped in one vector or list, and passes each to `on_form` with
+/// its line number.
 pub(super) fn read(
     text: &str,
     mut on_form: impl FnMut(usize, Edn) -> Result<(), ImportError>,
@@ -178,13 +179,13 @@ pub(super) fn read(
     let mut reader = EdnReader { rest: text, line: 1 };
     let mut is_open = false;
     while reader.skip_blank(0)? {
-        // A vector around the whole history is opened here and closed below, so that its forms come one at a time.
+        // Skip the brackets of a vector around the whole history, so that its forms are parsed one at a time.
         if !is_open && reader.rest.starts_with(['[', '(']) || is_open && reader.rest.starts_with([']', ')']) {
             reader.advance(1);
             is_open = !is_open;
             continue;
         }
-        // So is a tag around it, or the one of an event.
+        // Skip a tag on the whole history or on an event.
         if reader.rest.starts_with('#') && !reader.rest.starts_with("#{") {
             reader.advance(1);
             reader.word();
@@ -217,7 +218,7 @@ impl EdnReader<'_> {
         ImportError::new(self.line, what)
     }
 
-    /// Moves to the next form, past blanks, commas, comments and what is discarded; false at the end.
+    /// Skips whitespace, commas, comments and discarded forms. Returns false at the end of the input.
     fn skip_blank(&mut self, depth: usize) -> Result<bool, ImportError> {
         loop {
             let blank = self.rest.len()
@@ -272,7 +273,7 @@ impl EdnReader<'_> {
         }
     }
 
-    /// The forms between a bracket and the one that closes it.
+    /// Parses the forms between an opening bracket and its closing bracket.
     fn delimited(&mut self, open: &str, close: char, depth: usize) -> Result<Vec<Edn>, ImportError> {
         let line = self.line;
         self.advance(open.len());
@@ -289,7 +290,7 @@ impl EdnReader<'_> {
         }
     }
 
-    /// A value with its tag. `##Inf` and its like are numbers.
+    /// Parses a tagged value. Symbolic values such as `##Inf` are numbers.
     fn tagged(&mut self, depth: usize) -> Result<Edn, ImportError> {
         self.advance(1);
         let tag = self.word();
@@ -332,7 +333,7 @@ impl EdnReader<'_> {
 
     fn character(&mut self) -> Result<Edn, ImportError> {
         self.advance(1);
-        // The character itself may be one that ends words.
+        // The character itself may be a delimiter.
         let Some(first) = self.rest.chars().next() else { return Err(self.error("a `\\` ends the file")) };
         self.advance(first.len_utf8());
         let more = self.word();
@@ -350,7 +351,7 @@ impl EdnReader<'_> {
         character.map(Edn::Character).ok_or_else(|| self.error(format!("`\\{name}` is no character")))
     }
 
-    /// Everything up to the next blank or bracket.
+    /// Consumes everything up to the next delimiter.
     fn word(&mut self) -> String {
         let ends = |character: char| {
             character.is_whitespace()
@@ -422,7 +423,7 @@ mod tests {
         for text in [r#"{:a [1 "x\"y" nil], "b" #{:c \d}}"#, "#foo/bar [1.5 2/3 sym]", r#""\n\b\\ é""#] {
             assert_eq!(form(&form(text).to_string()), form(text), "{text}");
         }
-        // What ends a word may be a character, and a string may hold what looks like a comment.
+        // A delimiter can be a character literal, and a string can contain a semicolon.
         assert_eq!(form(r#"[\( \; "; no comment"]"#).items().unwrap().len(), 3);
     }
 

@@ -1,6 +1,7 @@
-//! The reports of etcd's robustness tests: one JSON object for each request of a client, as porcupine's operations are, with
-//! when it was sent and answered. Keys are judged one by one, as registers. A lease that is revoked may take its keys with it.
-//! Other requests about leases, compactions and reads of the past are counted and left out.
+//! Import of the reports of etcd's robustness tests. A report has one JSON object per client request, in the
+//! shape of a Porcupine operation with call and return times. Each key is checked as a separate register.
+//! Revoking a lease may delete its keys. Other lease requests, compactions and reads of old revisions are
+//! counted and skipped.
 
 use std::collections::BTreeMap;
 
@@ -12,7 +13,7 @@ use super::{
 use crate::history::DataModel;
 use serde::Deserialize;
 
-/// One line of `operations.json`. Fields that are not needed are left out.
+/// One line of `operations.json`, without the fields that the check does not need.
 #[derive(Debug, Deserialize)]
 #[serde(rename_all = "PascalCase")]
 struct EtcdOperation {
@@ -62,7 +63,7 @@ struct TxnRequest {
     operations_on_failure: Option<Vec<TxnOperation>>,
 }
 
-/// One part of a transaction: which field counts is told by its type.
+/// One operation of a transaction. Its type says which field is set.
 #[derive(Debug, Deserialize)]
 #[serde(rename_all = "PascalCase")]
 struct TxnOperation {
@@ -81,7 +82,7 @@ struct PutRequest {
     key: String,
     #[serde(default)]
     value: ValueOrHash,
-    /// 0 for none.
+    /// The lease id, or 0 for none.
     #[serde(default, rename = "LeaseID")]
     lease: i64,
 }
@@ -115,7 +116,7 @@ struct EtcdResponse {
     error: String,
     #[serde(default)]
     client_error: String,
-    /// It is known to have happened, though its client was not answered.
+    /// The request is known to have taken effect, although its client got no response.
     #[serde(default, alias = "PartialResponse")]
     persisted: bool,
 }
@@ -143,14 +144,14 @@ struct KeyValue {
     value: ValueOrHash,
 }
 
-/// Gathers the operations of all clients.
+/// Collects the operations of all clients.
 #[derive(Debug, Default)]
 pub(super) struct EtcdImporter {
     calls: Vec<ImportedCall>,
     processes: BTreeMap<i64, u32>,
-    /// What was put with each lease: key and value.
+    /// The keys and values put with each lease.
     leased: BTreeMap<i64, Vec<(String, RegisterValue)>>,
-    /// The leases revoked, each with a call that says when.
+    /// The revoked leases, each with a call that holds the time of the revocation.
     revoked: Vec<(i64, ImportedCall)>,
     last_id: u64,
     event_count: u64,
@@ -168,14 +169,14 @@ impl ValueOrHash {
 }
 
 impl RangeResponse {
-    /// What a read of one key found.
+    /// Returns the value of `key` in the result.
     fn value_of(&self, key: &str) -> RegisterValue {
         self.pairs.iter().flatten().find(|pair| pair.key == key).and_then(|pair| pair.value.text())
     }
 }
 
 impl EtcdImporter {
-    /// Takes one operation.
+    /// Adds one operation.
     pub(super) fn push(&mut self, line: usize, object: serde_json::Value) -> Result<(), ImportError> {
         let operation: EtcdOperation = serde_json::from_value(object).map_err(|error| {
             ImportError::new(line, format!("no operation of etcd's robustness tests: {error}"))
@@ -185,7 +186,7 @@ impl EtcdImporter {
         let process = *self.processes.entry(operation.client_id).or_insert(next);
         let time = |time: i64| u64::try_from(time).unwrap_or(0);
         let outcome = operation.output.outcome();
-        // Reports that share a line are counted on from it.
+        // Operations that share a line get consecutive ids.
         self.last_id = (line as u64).max(self.last_id + 1);
         let call = |key, action| ImportedCall {
             id: self.last_id,
@@ -212,7 +213,8 @@ impl EtcdImporter {
 
     pub(super) fn finish(mut self) -> ImportedHistory {
         for (lease, revoke) in self.revoked {
-            // A key is gone with its lease, unless it was put again without it: so each may have been deleted or not.
+            // Revoking a lease deletes a key unless the key was overwritten without the lease, so each delete
+            // has an unknown outcome.
             for (key, value) in self.leased.get(&lease).into_iter().flatten().cloned() {
                 let action = CallAction::CompareAndSet(value, None);
                 self.calls.push(ImportedCall {
@@ -225,7 +227,7 @@ impl EtcdImporter {
             }
         }
         self.calls.sort_by_cached_key(|call| (call.start, call.id));
-        // Times may count from any moment.
+        // Timestamps may have any origin.
         let origin_ns = self.calls.first().map_or(0, |call| call.start);
         for call in &mut self.calls {
             call.start -= origin_ns;
@@ -261,16 +263,16 @@ impl EtcdResponse {
 }
 
 impl EtcdOperation {
-    /// All that it may have put.
+    /// Returns the puts of both branches of the transaction.
     fn puts(&self) -> impl Iterator<Item = &PutRequest> {
         let parts =
             self.input.txn.iter().flat_map(|txn| [&txn.operations_on_success, &txn.operations_on_failure]);
         parts.flatten().flatten().filter_map(|part| part.put.as_ref())
     }
 
-    /// What it did, key by key.
+    /// Returns the operation's effect on each key.
     fn actions(&self) -> Vec<(String, CallAction)> {
-        // A read that asked for no agreement may be old, and one of the past is.
+        // Serializable reads may be stale and reads of an old revision are, so both are skipped.
         let is_current = |range: &RangeRequest| range.revision == 0 && self.output.revision >= 0;
         let none = RangeResponse::default();
         match (&self.input.range, &self.input.txn) {
@@ -301,7 +303,7 @@ impl TxnOperation {
     }
 }
 
-/// A read of one key, or of those that it found of many.
+/// Converts a range request to a read of its single key, or to one read per key that it returned.
 fn reads(range: &RangeRequest, result: &RangeResponse) -> Vec<(String, CallAction)> {
     if range.end.is_empty() {
         return vec![(range.start.clone(), CallAction::Read(result.value_of(&range.start)))];

@@ -1,83 +1,83 @@
-//! Events paired into operations: an invocation, and what became of it. The order of events is that of the file; what they
-//! say of time only measures.
+//! Pairs Jepsen invocation events with their completions. Events are ordered by their position in the file;
+//! timestamps are used only for measurements.
 
 use std::collections::BTreeMap;
 
 use super::edn::Edn;
 use super::{CallOutcome, ImportError};
 
-/// The latest time that is believed: 36 years after the first.
+/// The largest accepted time since the first event, in nanoseconds (about 36 years).
 const TIME_MAX_NS: u64 = 1 << 60;
 
-/// One event of a log.
+/// One Jepsen event.
 #[derive(Debug, Clone)]
 pub(super) struct JepsenEvent {
     pub(super) line: usize,
     pub(super) process: Edn,
     pub(super) kind: Edn,
-    /// The name of the operation; Elle's histories leave it out.
+    /// The operation's name. Elle's histories omit it.
     pub(super) f: Option<String>,
     pub(super) key: Option<Edn>,
     pub(super) value: Edn,
-    /// In nanoseconds.
+    /// The timestamp in nanoseconds.
     pub(super) time: Option<u64>,
-    /// Its number, if the log tells it.
+    /// The event's `:index`, if present.
     pub(super) index: Option<u64>,
 }
 
-/// An invocation, and what became of it.
+/// An invocation and its completion.
 #[derive(Debug)]
 pub(super) struct EventPair {
     pub(super) line: usize,
-    /// The line of its invocation; where events share lines its number.
+    /// The line of the invocation, or the event's index if events share lines.
     pub(super) id: u64,
     pub(super) process: u32,
     pub(super) f: Option<String>,
     pub(super) key: Option<Edn>,
-    /// The value it was invoked with.
+    /// The invocation's value.
     pub(super) input: Edn,
-    /// The value it was answered with.
+    /// The completion's value.
     pub(super) output: Edn,
     pub(super) start: u64,
     pub(super) end: Option<u64>,
-    /// The event that ended it, if there is one, whatever it said.
+    /// The completion event, of any type.
     pub(super) completion: Option<CompletionEvent>,
     pub(super) outcome: CallOutcome,
 }
 
-/// The event that ended an operation.
+/// The event that completed an operation.
 #[derive(Debug, Clone, Copy)]
 pub(super) struct CompletionEvent {
     pub(super) line: usize,
-    /// Its line or number, like the operation's.
+    /// The event's line, or its index if events share lines.
     pub(super) id: u64,
-    /// Its place in time.
+    /// The event's normalized time, in nanoseconds.
     pub(super) time: u64,
 }
 
-/// The events of one log.
+/// Pairs up the events of one file.
 #[derive(Debug, Default)]
 pub(super) struct EventPairer {
     pairs: Vec<EventPair>,
-    /// The places of invocations without an answer yet.
+    /// For each process, the index of its pending invocation.
     pending: BTreeMap<Edn, usize>,
     processes: BTreeMap<Edn, u32>,
-    /// Events of any process, those of the nemesis included.
+    /// The number of events, including those of the nemesis.
     event_count: u64,
     /// The number of events of each process that is not a client.
     other_processes: BTreeMap<Edn, u64>,
-    /// Client events that tell their time.
+    /// The number of client events with a timestamp.
     timed_events: u64,
     client_events: u64,
-    /// What the first time told says. It may count from 1970, or from any other moment.
+    /// The first timestamp. Timestamps may have any origin, such as the Unix epoch.
     origin_ns: Option<u64>,
-    /// The earliest place in time for the next event.
+    /// The earliest time that the next event can be assigned.
     next_ns: u64,
     line: usize,
     shares_lines: bool,
 }
 
-/// What the events of a log come to.
+/// The paired events of a file.
 #[derive(Debug)]
 pub(super) struct PairedEvents {
     pub(super) pairs: Vec<EventPair>,
@@ -87,7 +87,8 @@ pub(super) struct PairedEvents {
 }
 
 impl PairedEvents {
-    /// Says which events were skipped because their process is not a number. `None` if there are none.
+    /// Describes the events that were skipped because their process is not a number. Returns `None` if there
+    /// are none.
     pub(super) fn describe_other_processes(&self) -> Option<String> {
         const NAMED_MAX: usize = 3;
         let events: u64 = self.other_processes.values().sum();
@@ -99,7 +100,7 @@ impl PairedEvents {
 }
 
 impl JepsenEvent {
-    /// Reads the map that Jepsen, Knossos and Elle write for an event.
+    /// Parses the map that Jepsen, Knossos and Elle write for an event.
     pub(super) fn from_edn(line: usize, form: &Edn) -> Result<Self, ImportError> {
         let field = |key: &str| form.get(key).filter(|value| **value != Edn::Nil).cloned();
         let missing = |what: &str| match form.get("valid?").or_else(|| form.get("workload")) {
@@ -124,7 +125,7 @@ impl JepsenEvent {
         Ok(Self {
             line,
             kind: field("type").ok_or_else(|| missing("no :type"))?,
-            // Elle takes events without a process for those of one.
+            // Elle assigns events without a process to a single process.
             process: field("process").unwrap_or_else(|| Edn::Number("0".to_owned())),
             f: field("f").map(|f| f.keyword().map_or_else(|| f.to_string(), str::to_owned)),
             key: field("key"),
@@ -134,13 +135,14 @@ impl JepsenEvent {
         })
     }
 
-    /// Whether a client sent it. What is named is no client, but the nemesis or the like.
+    /// Returns true for a client's event. Clients are numbered; named processes, such as the nemesis, are not
+    /// clients.
     fn is_from_client(&self) -> bool {
         matches!(self.process, Edn::Number(_))
     }
 }
 
-/// A time before the run's beginning counts as that.
+/// Parses a timestamp. Negative times become 0.
 fn nanoseconds(text: &str) -> u64 {
     match text.parse() {
         Ok(time) => time,
@@ -177,7 +179,7 @@ impl EventPairer {
             }
         };
         let Some(pair_index) = self.pending.remove(&event.process) else {
-            // A client may say something that belongs to no operation.
+            // A client may log an `:info` event that belongs to no operation.
             return match outcome {
                 CallOutcome::Unknown => Ok(()),
                 _ => Err(malformed("an answer to nothing: its process has invoked nothing".to_owned())),
@@ -196,8 +198,8 @@ impl EventPairer {
         Ok(())
     }
 
-    /// The event's place in time, counted from the first event; none if it cannot be. The next one comes after it, though its
-    /// clock may say otherwise.
+    /// Assigns an event its time since the first event. Times increase strictly, even if the timestamps do
+    /// not. Returns `None` if the timestamp is out of range.
     fn assign_time(&mut self, time: Option<u64>) -> Option<u64> {
         self.client_events += 1;
         self.timed_events += u64::from(time.is_some());

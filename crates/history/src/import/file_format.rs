@@ -1,29 +1,29 @@
-//! Which form a file has, by its beginning; and names for those that are not read, so that whoever brings one learns what to
-//! bring in its place.
+//! Detects a file's format from its first bytes. Common unsupported formats are recognized too, so that the
+//! error can say which file to use instead.
 
 use super::ImportError;
 
-/// What is said of a file in which nothing is known.
+/// The error message for a file of unknown format.
 pub(super) const UNKNOWN: &str = "no operation found: this is no history of chinwag, no history.edn, history.txt or jepsen.log of \
      Jepsen, no JSON of elle-cli, and no operations.json of etcd's robustness tests";
 
-/// How much of a file is looked at.
+/// The number of bytes examined.
 const HEAD_BYTES: usize = 4096;
 
-/// A form that is read.
+/// A supported file format.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum FileFormat {
-    /// Maps in EDN.
+    /// Jepsen events as EDN maps.
     Edn,
-    /// Events in columns, perhaps within a log.
+    /// Jepsen events in columns, possibly embedded in a log.
     Columns,
-    /// Maps in JSON.
+    /// Jepsen events as JSON objects.
     Json,
-    /// Requests to etcd in JSON.
+    /// A report of etcd's robustness tests, in JSON.
     Etcd,
 }
 
-/// How files begin that are not read, and what they are.
+/// The magic bytes of unsupported formats, each with its error message.
 const UNSUPPORTED_FORMATS: [(&[u8], &str); 7] = [
     (b"JEPSEN", "this is Jepsen's binary form (test.jepsen): history.edn is beside it"),
     (b"\x1f\x8b", "this is compressed (gzip): unpack it, as in `gunzip -c FILE | chinwag check -`"),
@@ -38,7 +38,7 @@ const UNSUPPORTED_FORMATS: [(&[u8], &str); 7] = [
 ];
 
 impl FileFormat {
-    /// The name of this file format in the report.
+    /// Returns the name of this format for the report.
     pub(super) const fn description(self) -> &'static str {
         match self {
             Self::Edn => "Jepsen events in EDN",
@@ -48,10 +48,10 @@ impl FileFormat {
         }
     }
 
-    /// Tells the form.
+    /// Detects the format.
     ///
     /// # Errors
-    /// [`ImportError::Format`] for one that is known and not read.
+    /// Returns [`ImportError::Format`] for a format that is recognized but unsupported.
     pub(super) fn detect(bytes: &[u8]) -> Result<Self, ImportError> {
         let text = bytes.trim_ascii_start();
         if let Some((_, what)) = UNSUPPORTED_FORMATS.iter().find(|(head, _)| text.starts_with(head)) {

@@ -1,4 +1,4 @@
-//! The value that registers hold before their first write. A history does not record it.
+//! Initial values of registers. Other tools' histories do not record them, so the user supplies one.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -14,12 +14,12 @@ pub(super) fn parse(text: &str) -> Result<Option<Edn>, ImportError> {
     Ok(Some(edn::parse_only(text).ok_or_else(invalid)?).filter(|value| *value != Edn::Nil))
 }
 
-/// The error for an initial value in a history that has no registers.
+/// Returns the error for an initial value given for a history without registers.
 pub(super) fn without_registers() -> ImportError {
     ImportError::Format("this history has sets or lists, which start empty: leave out --initial".to_owned())
 }
 
-/// The report's description of the initial value.
+/// Describes the initial value for the report.
 pub(super) fn describe(initial: Option<&Edn>) -> String {
     initial.map_or_else(
         || "registers start without a value".to_owned(),
@@ -27,13 +27,14 @@ pub(super) fn describe(initial: Option<&Edn>) -> String {
     )
 }
 
-/// The only value in `values`, if there is exactly one.
+/// Returns the single distinct value in `values`, if there is exactly one.
 pub(super) fn only_value(values: impl Iterator<Item = EdnText>) -> Option<EdnText> {
     let mut distinct: BTreeSet<EdnText> = values.collect();
     distinct.pop_first().filter(|_| distinct.is_empty())
 }
 
-/// Begins each key of `imported` with a write of `initial`. Without one, looks for signs that there should be one.
+/// Prepends a write of `initial` to each key of `imported`. Without an initial value, looks for reads that
+/// suggest one.
 pub(super) fn apply(
     mut imported: ImportedHistory,
     initial: Option<&Edn>,
@@ -52,7 +53,7 @@ pub(super) fn apply(
     Ok(imported)
 }
 
-/// The writes come from a process of their own, one after another, and have the id 0.
+/// Prepends one write per key. The writes are sequential, come from a separate process, and have the id 0.
 fn prepend_writes(imported: &mut ImportedHistory, value: &Edn) {
     let keys: BTreeSet<EdnText> = imported.calls.iter().map(|call| call.key.clone()).collect();
     let process = imported.calls.iter().map(|call| call.process.saturating_add(1)).max().unwrap_or(0);
@@ -74,7 +75,8 @@ fn prepend_writes(imported: &mut ImportedHistory, value: &Edn) {
     imported.calls.splice(..0, (0..).step_by(2).zip(keys).map(write));
 }
 
-/// The values that a read returned, or a successful compare-and-set found, before any write of them had begun.
+/// Returns the values that a read or a successful compare-and-set observed before any write of them had
+/// begun.
 fn unwritten_values(calls: &[ImportedCall]) -> impl Iterator<Item = EdnText> {
     let mut first_written = BTreeMap::new();
     for call in calls.iter().filter(|call| call.outcome != CallOutcome::Failed) {

@@ -1,10 +1,12 @@
-//! Histories in JSON, as elle-cli reads them: the maps of EDN with texts for keywords, in one array or one after another.
+//! Import of JSON histories as elle-cli reads them: Jepsen's maps with strings in place of keywords, in one
+//! array or one after another.
 
 use super::ImportError;
 use super::edn::Edn;
 use serde_json::Value;
 
-/// Reads objects one after another, or all in one array, and hands each over with its line.
+/// Parses a sequence of JSON values, which may be wrapped in one array, and passes each to `on_value` with
+/// its line number.
 pub(super) fn read(
     text: &str,
     mut on_value: impl FnMut(usize, Value) -> Result<(), ImportError>,
@@ -16,7 +18,7 @@ pub(super) fn read(
         *rest = after;
         line
     };
-    // An array around the whole history is opened here and closed below, so that its elements come one at a time.
+    // Skip the brackets of an array around the whole history, so that its elements are parsed one at a time.
     let mut is_open = false;
     loop {
         let blank = rest.len()
@@ -46,7 +48,7 @@ pub(super) fn read(
     }
 }
 
-/// An event as the map it would be in EDN.
+/// Converts a JSON event to the equivalent EDN map.
 pub(super) fn event_to_edn(object: &Value) -> Edn {
     let Value::Object(fields) = object else { return to_edn(object) };
     let pairs = fields.iter().map(|(name, value)| {
@@ -60,7 +62,8 @@ pub(super) fn event_to_edn(object: &Value) -> Edn {
     Edn::map(pairs.collect())
 }
 
-/// One part of a transaction, such as `["r", 1, null]`, has a keyword in front; anything else is a value.
+/// Converts a micro-operation such as `["r", 1, null]`, whose first element becomes a keyword. Anything else
+/// is a plain value.
 fn micro_op(value: &Value) -> Edn {
     match value {
         Value::Array(words) if words.len() == 3 && words[0].is_string() => {

@@ -1,4 +1,4 @@
-//! Logs of other tools, by hand: what is read of them, and how they are refused.
+//! Tests of the importers on hand-written histories: parsing, interpretation and errors.
 
 use super::{CallAction, CallOutcome, ImportError, ImportedFile, ImportedHistory, read, read_with_initial};
 use crate::check::{CheckReport, CheckSettings, CheckVerdict, check_imported, check_transactions};
@@ -21,7 +21,7 @@ fn some(text: &str) -> Option<String> {
     Some(text.to_owned())
 }
 
-/// What each operation did, with its key.
+/// Returns the key and the action of each call.
 fn actions(log: &ImportedHistory) -> Vec<(&str, &CallAction)> {
     log.calls.iter().map(|call| (call.key.as_str(), &call.action)).collect()
 }
@@ -85,7 +85,7 @@ fn operations_on_shared_lines_are_identified_by_index() {
     };
     assert_eq!(ids(&edn([""; 4])), [1, 3]);
     assert_eq!(ids(&edn([":index 10", ":index 11", ":index 12", ":index 13"])), [10, 12]);
-    // Where each has its own line, that is what it goes by, wherever it stands in an array.
+    // An event on its own line is identified by its line number, also inside an array.
     let json = "[\n  {\n    \"type\": \"invoke\", \"process\": 0, \"f\": \"read\"\n  },\n  {\n    \"type\": \"ok\", \
         \"process\": 0, \"f\": \"read\"\n  },\n  {\"type\": \"invoke\", \"process\": 1, \"f\": \"read\"}\n]";
     assert_eq!(ids(json), [2, 8]);
@@ -200,11 +200,11 @@ fn read_of_appended_strings_resolves_to_last_append() {
         set(Some("\"a.\""), "\"b.\""),
         CallAction::Read(some("\"b.\"")),
         CallAction::Write(some("\"c.\"")),
-        // These cannot have come in both orders.
+        // This order contradicts the earlier read.
         CallAction::Read(some("\"b.a.\"")),
     ];
     assert!(read.has_known_writers && read.calls.iter().map(|call| &call.action).eq(&expected), "{read:?}");
-    // Where one text begins another, a state can be taken apart in two ways.
+    // If one string is a prefix of another, a state can be split in two ways.
     let ambiguous = import_operations(
         &[call(0, "append", "\"a\"", "\"a\""), call(0, "append", "\"ab\"", "\"ab\"")].concat(),
     );
@@ -225,9 +225,9 @@ fn data_model_is_inferred_from_operations() {
     assert_eq!(model("append", "1", "[1]"), DataModel::List);
     assert_eq!(model("append", "\"1\"", "\"1\""), DataModel::Register);
     assert_eq!(model("write", "[1]", "[1]"), DataModel::Register);
-    // Nobody wrote the 2, so this is no read of all that was written.
+    // No operation wrote 2, so this is not Jepsen's comments workload.
     assert_eq!(model("write", "1", "[2]"), DataModel::Register);
-    // To a set or list that nobody added to there are only reads.
+    // A set or list without adds has only reads.
     for empty in ["#{}", "[]"] {
         assert_eq!(model("read", "nil", empty), DataModel::Set);
     }
@@ -274,7 +274,8 @@ fn errors_name_their_line() {
     assert!(import_error("what is this\n").starts_with("no operation found"));
 }
 
-/// A history in which one process runs operations in turn. Each is its `:f`, and its `:value` in the invocation and the response.
+/// Builds a history of sequential operations by one process. Each is given as its `:f`, its invocation
+/// `:value` and its response `:value`.
 fn sequence(operations: &[(&str, &str, &str)]) -> String {
     let event = |kind, f, value| format!("{{:process 0 :type :{kind} :f :{f} :value {value}}}\n");
     operations.iter().map(|(f, input, output)| event("invoke", f, input) + &event("ok", f, output)).collect()

@@ -1,5 +1,5 @@
-//! Histories of transactions, such as `[[:append 1 2] [:r 3 nil]]`, told to the checker that judges them: the crate `adya`, which
-//! looks for the cycles that each level of isolation forbids, as Elle does.
+//! Import of transactional histories, such as `[[:append 1 2] [:r 3 nil]]`. They are converted for the `adya`
+//! crate, which, like Elle, searches for the dependency cycles that each isolation level forbids.
 
 use std::collections::BTreeSet;
 
@@ -9,23 +9,24 @@ use super::{CallOutcome, FileInterpretation, ImportError, initial};
 use adya::History;
 use adya::history::{Id, Interner, Mop, Op, OpType, ReadValue, Scalar};
 
-/// A history of transactions. Each goes by the line of its answer, or where events share lines by that event's number.
+/// An imported history of transactions. A transaction is identified by the line of its response, or by that
+/// event's index if events share lines.
 #[derive(Debug, Clone)]
 pub struct ImportedTransactions {
     pub(crate) history: History,
-    /// Whether keys are lists that are appended to; otherwise they are registers.
+    /// Whether the keys are append-only lists. Otherwise they are registers.
     pub(crate) are_lists: bool,
-    /// How many there are.
+    /// The number of transactions.
     pub(crate) count: u64,
-    /// Keys whose parts are left out, as it is not known which write a read of them returned.
+    /// The number of keys that were skipped because their reads cannot be traced to writes.
     pub(crate) ambiguous_keys: u64,
-    /// Whether an answered one read any other key.
+    /// Whether any successful transaction read a key that was not skipped.
     pub(crate) has_reads: bool,
-    /// How the file was understood.
+    /// How the file was interpreted.
     pub(crate) interpretation: FileInterpretation,
 }
 
-/// Tells the transactions as events again, in their order.
+/// Converts paired events to the event history of the `adya` crate.
 pub(super) fn import_transactions(
     mut pairs: Vec<EventPair>,
     initial: Option<&Edn>,
@@ -49,7 +50,7 @@ pub(super) fn import_transactions(
             Ok(Op { index, kind, process: Some(pair.process.into()), value: value?, time: None })
         };
         events.push((pair.start, op(OpType::Invoke, pair.id, &pair.input)?));
-        // What was never answered may have happened, like what ended with `:info`.
+        // A transaction without a completion may have taken effect, like one that ended with `:info`.
         let (id, time) =
             pair.completion.map_or((pair.id, u64::MAX), |completion| (completion.id, completion.time));
         let completed = match pair.outcome {
@@ -90,7 +91,7 @@ pub(super) fn import_transactions(
     })
 }
 
-/// The values that reads of registers returned, and that no transaction writes to their key.
+/// Returns the values of register reads that no transaction wrote to that key.
 fn unwritten_reads(pairs: &mut [EventPair]) -> impl Iterator<Item = &mut Edn> {
     let written =
         pairs.iter().flat_map(|pair| pair.input.items().unwrap_or_default()).filter_map(|micro_op| {
@@ -110,9 +111,9 @@ fn unwritten_reads(pairs: &mut [EventPair]) -> impl Iterator<Item = &mut Edn> {
     })
 }
 
-/// The keys to which a value was written more than once, or of which a read returned a list where others hold none, or the other
-/// way round. For a single one of them the crate would say of all keys that nothing is wrong. The `initial` value
-/// counts as written.
+/// Returns the keys that cannot be checked: a value was written to the key more than once, or a read's result
+/// is a list in a register history or a scalar in a list history. The `initial` value counts as written.
+/// Given one such key, the `adya` crate would report the whole history as valid.
 fn find_ambiguous_keys(ops: &[Op], are_lists: bool, initial: Option<Id>) -> BTreeSet<Id> {
     let mut written = BTreeSet::new();
     let mut is_unambiguous = |op: &Op, micro_op: &Mop| match micro_op {
@@ -129,7 +130,7 @@ fn find_ambiguous_keys(ops: &[Op], are_lists: bool, initial: Option<Id>) -> BTre
         .collect()
 }
 
-/// One part: `[:r key values]`, `[:w key value]` or `[:append key value]`.
+/// Parses one micro-operation: `[:r key values]`, `[:w key value]` or `[:append key value]`.
 fn micro_op(micro_op: &Edn, interner: &mut Interner, line: usize) -> Result<Mop, ImportError> {
     let Some([name, key, value]) = micro_op.items() else {
         return Err(ImportError::new(
@@ -158,7 +159,7 @@ fn micro_op(micro_op: &Edn, interner: &mut Interner, line: usize) -> Result<Mop,
     }
 }
 
-/// A key or value by its text in EDN, so that equal ones are one.
+/// Converts a key or value by its EDN text, so that equal forms are interned once.
 fn scalar(form: &Edn) -> Scalar {
     let text = form.to_string();
     text.parse().map_or(Scalar::Str(text), Scalar::Int)

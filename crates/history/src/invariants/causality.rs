@@ -1,5 +1,5 @@
-//! Whether reads tell the causal order that clients' own evidence proves: who supplied whose context. Refuses to guess: where
-//! evidence is incomplete, nothing is reported.
+//! Checks that reads respect the causal order that clients can prove from the contexts they supplied. Where
+//! that evidence is incomplete, no violation is reported.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -7,18 +7,18 @@ use super::{FinalState, Invariant, InvariantViolation};
 use crate::history::{Operation, OperationKind, RecordedDot, RecordedVersion};
 use crate::metrics::{WriteIndex, WriteOrder};
 
-/// Reads that returned two versions though the writer of one knew the other: it was given it, or a version whose writer
-/// knew it, and so on back. The known one had been overwritten and should not have been returned.
+/// Finds reads that returned two versions of which one superseded the other, directly or transitively. The
+/// superseded version should not have been returned.
 ///
-/// A value met under two dots was written twice by some retry, and whoever knew one of them did not overwrite the other:
-/// it is left out.
+/// A value that appears under two dots was written twice by a retry. Superseding one copy does not supersede
+/// the other, so such values are skipped.
 pub(crate) fn false_concurrency_on(key: &str, order: &WriteOrder<'_>) -> Vec<InvariantViolation> {
     let unique_values = values_with_one_dot(order.operations());
     let reads = order.operations().iter().filter(|read| read.is_answered_read());
     reads.flat_map(|read| ordered_siblings(order, read, &unique_values, key)).collect()
 }
 
-/// The values that are known under one dot only.
+/// Returns the values that appear under exactly one dot.
 fn values_with_one_dot<'a>(operations: &[&'a Operation]) -> BTreeSet<&'a str> {
     let mut dots: BTreeMap<&str, BTreeSet<RecordedDot>> = BTreeMap::new();
     for operation in operations {
@@ -58,11 +58,12 @@ fn ordered_siblings(
         .collect()
 }
 
-/// Values that an owner holds at the end although the writer of an acknowledged write or delete knew them: they came back.
+/// Finds resurrected values: values that a primary stores at the end, although an acknowledged put or delete
+/// superseded them.
 ///
-/// `state` is what owners hold. Who holds a key and does not own it is compared with them too, but nobody waits for that.
-/// Retried values are left out as in [`false_concurrency_on`], and so are writers that no more than `disks_lost` members
-/// acknowledged: what they wrote may have gone with exactly those disks.
+/// `state` holds the contents of the primaries only, because a run does not wait for other replicas to
+/// converge. Retried values are skipped as in [`false_concurrency_on`]. Superseding writes acknowledged by at
+/// most `disks_lost` replicas are skipped too, because they may have been on exactly the lost disks.
 pub(super) fn resurrected_on(
     key: &str,
     order: &WriteOrder<'_>,
@@ -92,11 +93,12 @@ pub(super) fn resurrected_on(
     resurrected.map(to_violation).collect()
 }
 
-/// Acknowledged puts that a read's context covers though the read neither returned them nor any version whose writer, by
-/// clients' evidence, knew them: whoever writes with that context overwrites what nobody overwrote.
+/// Finds acknowledged puts that a read's causal context covers, although the read returned neither the put
+/// nor a version that provably superseded it. A write with that context would discard a value that no client
+/// saw.
 ///
-/// A delete that knew the put explains its absence, whatever the delete's outcome and whether or not its tombstone was
-/// returned.
+/// A delete that superseded the put explains its absence, whatever the delete's outcome and whether or not
+/// its tombstone was returned.
 pub(crate) fn false_dominance_on(key: &str, order: &WriteOrder<'_>) -> Vec<InvariantViolation> {
     let reads = (0..order.operations().len()).filter(|&index| order.operations()[index].is_answered_read());
     reads.flat_map(|index| silently_dropped(order, index, key)).collect()
@@ -104,7 +106,7 @@ pub(crate) fn false_dominance_on(key: &str, order: &WriteOrder<'_>) -> Vec<Invar
 
 fn silently_dropped(order: &WriteOrder<'_>, index: usize, key: &str) -> Vec<InvariantViolation> {
     let read = order.operations()[index];
-    // What the writer of a value nobody wrote knew, nobody can say.
+    // If a returned value has no known writer, the versions that it superseded are unknown.
     let has_unknown_writer =
         |version: &RecordedVersion| version.value.is_some() && order.writer_of(version).is_none();
     let Some(seen) = read.seen.as_ref().filter(|_| !read.returned.iter().any(has_unknown_writer)) else {
@@ -113,7 +115,7 @@ fn silently_dropped(order: &WriteOrder<'_>, index: usize, key: &str) -> Vec<Inva
     let covered = order.covered_by(seen);
     let unexplained = covered.difference(order.visible_to(index)).filter(|&write_index| {
         let write = order.write(write_index);
-        // A dot that only reads told may be one of several.
+        // A dot learned only from reads may be one of several that a retried put was assigned.
         write.kind == OperationKind::Put && write.is_acknowledged_write() && write.dot.is_some()
     });
     let deleted = |write_index: WriteIndex| {

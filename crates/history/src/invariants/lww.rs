@@ -1,20 +1,21 @@
-//! Whether the last writer won: what is held of each key in the end, against when each write was given its version. Trusts
-//! no clock of a member: all times are the history's.
+//! The last-writer-wins invariant: compares each key's final value with the times at which its writes were
+//! assigned their versions. All times come from the history, not from the nodes' clocks.
 
 use super::{FinalState, Invariant, InvariantViolation};
 use crate::history::{Operation, OperationKind, OperationOutcome};
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
-/// Of two writes that are no further apart, in nanoseconds, either may be the last: members' clocks may differ by a second,
-/// and each may be off by that much in its own direction.
+/// The clock skew tolerance in nanoseconds: of two writes at most this far apart, either may win. Each node's
+/// clock may be off by one second in either direction.
 const CLOCK_SKEW_MAX_NS: u64 = 2_000_000_000;
 
-/// Acknowledged writes, in a bucket that keeps the latest version, that are gone although what is held in their place had
-/// been given its version before they were sent, by more than clocks may differ.
+/// Finds acknowledged writes in a last-writer-wins bucket that lost to an older write: the stored write was
+/// assigned its version more than the clock skew tolerance (2 s) before the lost write was sent.
 ///
-/// Where nothing is held, a delete is: the last that may have been carried out. With `disks_lost`, a write that no more
-/// than so many members acknowledged may have gone with exactly those disks.
+/// If no value is stored, the winner is taken to be the last delete that may have taken effect. A write
+/// acknowledged by at most `disks_lost` replicas may have been on exactly the lost disks, so it is not
+/// reported.
 #[must_use]
 pub fn lost_to_older_writes(
     operations: &[Operation],
@@ -67,7 +68,7 @@ fn lost_to_older_on_key(
     undone.map(violation).collect()
 }
 
-/// Nothing is held, and nobody deleted anything.
+/// Reports the durable writes of a key that has no stored value and no delete.
 fn lost(key: &str, writes: &[&Operation], disks_lost: usize) -> Vec<InvariantViolation> {
     let violation = |write: &Operation| InvariantViolation {
         invariant: Invariant::LatestWriteKept,
@@ -78,13 +79,14 @@ fn lost(key: &str, writes: &[&Operation], disks_lost: usize) -> Vec<InvariantVio
     durable_writes(writes, disks_lost).map(violation).collect()
 }
 
-/// The writes that must not be gone for nothing.
+/// Returns the acknowledged writes that had more copies than there were lost disks.
 fn durable_writes<'a>(writes: &[&'a Operation], disks_lost: usize) -> impl Iterator<Item = &'a Operation> {
     let survives_disk_loss = move |write: &&Operation| write.replicas.len().max(1) > disks_lost;
     writes.iter().copied().filter(|write| write.is_acknowledged_write()).filter(survives_disk_loss)
 }
 
-/// When a write had certainly been given its version: once any replica had it, or its client the answer.
+/// Returns the time by which a write had certainly been assigned its version: when a replica first stored it,
+/// or when its client got the response.
 fn versioned_by_ns(write: &Operation) -> u64 {
     let served = write.legs.iter().filter_map(|span| span.served).min();
     let answered = write.done.filter(|_| write.is_answered());
@@ -104,7 +106,7 @@ mod tests {
     use crate::history::{RecordedVersion, ReplicaSpan};
     use crate::invariants::tests::{delete, put, unknown, value};
 
-    /// A write that begins at this second; its id is the second too.
+    /// Moves a write to start at the given second. The tests use the same number as the write's id.
     fn at(second: u64, mut write: Operation) -> Operation {
         (write.sent, write.done) = (second * 1_000_000_000, Some(second * 1_000_000_000 + 5_000_000));
         write

@@ -1,4 +1,4 @@
-//! Each check on histories that keep its rule by a hair and on ones that break it.
+//! Tests of each invariant on histories that barely satisfy it and on histories that violate it.
 
 use std::collections::BTreeMap;
 
@@ -18,7 +18,7 @@ fn operation(kind: OperationKind, id: u64) -> Operation {
     operation
 }
 
-/// An acknowledged put of `v<id>`, sent at 10 times its id.
+/// Builds an acknowledged put of `v<id>`, sent at 10 times its id.
 pub(super) fn put(id: u64, basis: Option<u64>) -> Operation {
     let mut put = operation(OperationKind::Put, id);
     (put.value, put.dot, put.basis) = (Some(format!("v{id}")), Some(dot(id)), basis);
@@ -61,7 +61,7 @@ pub(super) fn history(operations: &[Operation]) -> CompactHistory {
     CompactHistory::from_history(&History { operations: operations.to_vec(), ..History::default() })
 }
 
-/// What replicas a, b, ... hold of key `k`.
+/// Builds a final state from the versions of key `k` on replicas a, b and c.
 fn state(replicas: &[&[RecordedVersion]]) -> FinalState {
     let stored = ["a", "b", "c"].into_iter().zip(replicas).map(|(replica, versions)| {
         (replica.to_owned(), BTreeMap::from([("k".to_owned(), versions.iter().cloned().collect())]))
@@ -80,7 +80,7 @@ fn write_is_lost_unless_some_replica_stores_it() {
     assert_eq!(lost(&[put(1, None), put(2, None)], &[value(1), value(2)]), Vec::<u64>::new());
     assert_eq!(lost(&[put(1, None), put(2, None)], &[value(2)]), [1], "a sibling was dropped");
     assert_eq!(lost(&[put(1, None)], &[]), [1]);
-    // It is enough that any replica holds it: whether all agree is another question.
+    // One replica is enough; convergence is a separate invariant.
     let somewhere = state(&[&[], &[value(1)]]);
     assert!(lost_acknowledged_writes(&history(&[put(1, None)]), &somewhere, 0).is_empty());
 }
@@ -101,7 +101,7 @@ fn transitively_superseded_write_is_not_lost() {
     let chain = [put(1, None), get(2, &[1]), put(3, Some(2)), put(4, Some(3)), get(5, &[4]), put(6, Some(5))];
     assert!(lost(&chain, &[value(6)]).is_empty());
     assert_eq!(lost(&chain, &[value(1)]), [3, 4, 6]);
-    // The chain's last link is lost, and with it everything only it knew.
+    // Losing the last write also loses every write that only it superseded.
     assert_eq!(lost(&chain, &[]), [1, 3, 4, 6]);
 }
 
@@ -117,7 +117,7 @@ fn unknown_write_supersedes_only_if_it_took_effect() {
     let operations = [put(1, None), get(2, &[1]), unknown(put(3, Some(2)))];
     assert!(lost(&operations, &[value(3)]).is_empty());
     assert_eq!(lost(&operations, &[]), [1]);
-    // It was read, and what was then written knew it.
+    // The write was read, and then superseded by put 5.
     let observed = [&operations[..], &[get(4, &[3]), put(5, Some(4))]].concat();
     assert!(lost(&observed, &[value(5)]).is_empty());
 }
@@ -128,7 +128,7 @@ fn delete_is_lost_only_if_deleted_value_reappears() {
     assert!(lost(&operations, &[tombstone(3)]).is_empty());
     assert!(lost(&operations, &[]).is_empty(), "the tombstone was purged");
     assert_eq!(lost(&operations, &[value(1)]), [3], "the value came back");
-    // A write concurrent with the delete is no part of it.
+    // The delete does not supersede a concurrent write.
     let concurrent = [&operations[..], &[put(4, None)]].concat();
     assert_eq!(lost(&concurrent, &[tombstone(3)]), [4]);
     assert!(lost(&concurrent, &[tombstone(3), value(4)]).is_empty());
@@ -203,13 +203,13 @@ fn primaries_must_store_same_versions() {
     };
     let both = [value(1), value(2)];
     assert!(not_converged(&state(&[&both, &both]), &owners(&["a", "b"])).is_empty());
-    // What a member that is no owner holds does not matter.
+    // The contents of a node that is not a primary are ignored.
     assert!(not_converged(&state(&[&both, &both, &[]]), &owners(&["a", "b"])).is_empty());
 
     let found = not_converged(&state(&[&both, &[value(2)], &both]), &owners(&["a", "b", "c"]));
     assert_eq!((found.len(), found[0].invariant), (1, Invariant::Converged));
     assert_eq!(found[0].what, "a, c hold v1 and v2; b hold v2");
-    // An owner that could not be asked cannot be said to agree; neither do a value and its tombstone.
+    // A primary that could not be queried counts as diverged. A value and its tombstone also differ.
     assert_eq!(not_converged(&state(&[&both]), &owners(&["a", "b"])).len(), 1);
     assert_eq!(not_converged(&state(&[&[value(1)], &[tombstone(1)]]), &owners(&["a", "b"])).len(), 1);
 }
@@ -229,7 +229,7 @@ fn dot_identifies_one_value() {
     read.returned = vec![tombstone(1)];
     assert_eq!(find_reused(&[put(1, None), read], &[]).len(), 1);
 
-    // Two keys share a dot: wrong within one partition, and right in two.
+    // Two keys may share a dot only if they are in different partitions.
     let mut other = put(1, None);
     (other.key, other.id) = ("other".to_owned(), 9);
     let both = history(&[put(1, None), other]);

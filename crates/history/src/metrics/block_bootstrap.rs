@@ -1,35 +1,36 @@
-//! Rates with an interval that knows how reads resemble each other: those of one key and one stretch of time are kept
-//! together, and whole blocks are drawn anew (a block bootstrap). Pure arithmetic from a seed that is handed in.
+//! Confidence intervals for rates of correlated trials, by a block bootstrap. Reads of the same group of keys
+//! in the same time interval form a block, and whole blocks are resampled. The result is deterministic for a
+//! given seed.
 
 use super::Rate;
 use rand::rngs::StdRng;
 use rand::{RngExt as _, SeedableRng as _};
 use serde::{Deserialize, Serialize};
 
-/// Keys are put into this many groups.
+/// The number of groups into which keys are divided.
 const KEY_GROUPS: usize = 50;
 
-/// The run is cut into this many equal stretches.
+/// The number of equal time intervals into which a run is divided.
 const TIME_INTERVALS: usize = 20;
 
-/// How often all blocks are drawn anew.
+/// The number of bootstrap resamples.
 const RESAMPLES: usize = 400;
 
-/// With fewer blocks than this that hold any trial, drawing them anew says nothing.
+/// The minimum number of non-empty blocks for a meaningful bootstrap.
 const BLOCKS_MIN: usize = 10;
 
-/// A rate with both intervals.
+/// A rate with its Wilson interval and its bootstrap interval.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 pub struct RateEstimate {
-    /// The rate, with the interval of independent trials.
+    /// The rate, with the interval that assumes independent trials.
     #[serde(flatten)]
     pub rate: Rate,
-    /// The interval of dependent ones; none if nothing happened, everything did, or there are fewer than 10 blocks.
+    /// The block bootstrap interval; `None` if the rate is 0 or 1, or if fewer than 10 blocks have trials.
     pub blocks: Option<BootstrapInterval>,
 }
 
 impl RateEstimate {
-    /// The rate with one interval: from the lower of the two lower ends to the higher of the two upper ones.
+    /// Returns the rate with the smallest interval that contains both intervals.
     #[must_use]
     pub fn widest(&self) -> Rate {
         let Some(blocks) = self.blocks else { return self.rate };
@@ -37,29 +38,31 @@ impl RateEstimate {
     }
 }
 
-/// What drawing blocks anew says of a rate.
+/// A 95 % block bootstrap confidence interval of a rate.
 #[derive(Debug, Clone, Copy, PartialEq, Serialize, Deserialize)]
 pub struct BootstrapInterval {
-    /// 2.5 % of the draws have a lower rate.
+    /// The 2.5th percentile of the resampled rates.
     pub low: f64,
-    /// 2.5 % of the draws have a higher one.
+    /// The 97.5th percentile of the resampled rates.
     pub high: f64,
-    /// How many times the variance of independent trials the draws vary: so many reads count as one.
+    /// The bootstrap variance divided by the variance of independent trials. This many reads carry the
+    /// information of one independent read.
     pub design_effect: f64,
 }
 
-/// Trials by block.
+/// Counts of trials and hits per bootstrap block.
 #[derive(Debug, Clone)]
 pub struct BlockedTrials {
     blocks: Vec<(u64, u64)>,
 }
 
-/// Where a trial belongs.
+/// The bootstrap block of a trial.
 #[derive(Debug, Clone, Copy)]
 pub struct BootstrapBlock(usize);
 
 impl BootstrapBlock {
-    /// By the number of its key and its time in a run of this length.
+    /// Returns the block for a key number and a time, in a run of length `run_ns`. Both times are in
+    /// nanoseconds.
     pub fn new(key: usize, time_ns: u64, run_ns: u64) -> Self {
         let interval = u128::from(time_ns) * TIME_INTERVALS as u128 / (u128::from(run_ns) + 1);
         let interval =
@@ -75,14 +78,14 @@ impl Default for BlockedTrials {
 }
 
 impl BlockedTrials {
-    /// Counts a trial.
+    /// Records one trial.
     pub fn add(&mut self, block: BootstrapBlock, hit: bool) {
         let (hits, n) = &mut self.blocks[block.0];
         *hits += u64::from(hit);
         *n += 1;
     }
 
-    /// The rate of hits.
+    /// Returns the rate of hits with its intervals. `seed` seeds the resampling.
     pub fn estimate(&self, seed: u64) -> RateEstimate {
         let filled: Vec<(u64, u64)> = self.blocks.iter().copied().filter(|(_, n)| *n > 0).collect();
         let sum = |blocks: &mut dyn Iterator<Item = (u64, u64)>| {
@@ -124,7 +127,7 @@ mod tests {
 
     const RUN: u64 = 1000;
 
-    /// Ten reads of each key and stretch, alike or not.
+    /// Returns the design effect of ten reads per key and interval that are either identical or independent.
     fn effect(correlated: bool) -> f64 {
         let mut rng = StdRng::seed_from_u64(1);
         let mut trials = BlockedTrials::default();

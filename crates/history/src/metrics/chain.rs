@@ -1,11 +1,13 @@
-//! The longest chain among some writes: each knew, or where time is the evidence followed, the one before.
+//! The longest chain in a set of writes, where each write supersedes the previous one: causally, or for
+//! registers in real time.
 
 use std::collections::BTreeSet;
 
 use super::order::WriteOrder;
 use super::write_set::WriteIndex;
 
-/// Its length. Costs O(m log² m) for m writes that know each other in few runs.
+/// Returns the length of the longest chain. Takes O(m log² m) time for m writes whose visible sets consist of
+/// few ranges.
 pub(super) fn longest_chain(order: &WriteOrder<'_>, writes: &[WriteIndex]) -> u64 {
     match writes {
         [] | [_] => writes.len() as u64,
@@ -14,7 +16,8 @@ pub(super) fn longest_chain(order: &WriteOrder<'_>, writes: &[WriteIndex]) -> u6
     }
 }
 
-/// The most writes of which each began after the one before was over: always the next to be over.
+/// Finds the longest chain in real time by greedy interval scheduling: always picks the next write to
+/// complete.
 fn longest_in_real_time(order: &WriteOrder<'_>, writes: &[WriteIndex]) -> u64 {
     let mut by_end = writes.to_vec();
     by_end.sort_by_cached_key(|&write_index| order.completed_by_ns(write_index));
@@ -29,8 +32,9 @@ fn longest_in_real_time(order: &WriteOrder<'_>, writes: &[WriteIndex]) -> u64 {
     length
 }
 
-/// Layer by layer: a write is in the layer after the highest that has one it knew. Whoever knew one in a layer knew one in
-/// each below it, so the highest is found by halving.
+/// Finds the longest causal chain by layering. A write goes into the layer above the highest layer that has a
+/// write visible to it. Visibility is transitive, so every lower layer has such a write too, and binary
+/// search finds the highest.
 fn longest_causal(order: &WriteOrder<'_>, writes: &[WriteIndex]) -> u64 {
     let size = |write_index: WriteIndex| {
         order.visible_to_write(write_index).ranges().iter().map(|(from, to)| to - from).sum::<WriteIndex>()

@@ -1,4 +1,4 @@
-//! Operations by the member that coordinated them: which of them gave stale answers, or slow ones, and when.
+//! Metrics per coordinator: staleness and latency over time, grouped by the node that the client contacted.
 
 use std::collections::BTreeMap;
 
@@ -7,35 +7,36 @@ use super::{Rate, count};
 use crate::compact::{CompactHistory, CompactOperation};
 use serde::{Deserialize, Serialize};
 
-/// What was measured of the operations that one member coordinated, at all levels.
+/// The metrics of the operations that clients sent to one node, over all consistency levels.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 pub struct CoordinatorMetrics {
-    /// The member.
+    /// The node's name.
     pub member: String,
-    /// All operations sent to it.
+    /// The number of operations sent to the node.
     pub operations: u64,
-    /// Operations of unknown outcome.
+    /// The number of operations with an unknown outcome.
     pub unknown: u64,
-    /// Operations that were refused.
+    /// The number of rejected operations.
     pub errors: u64,
-    /// Stale reads among those answered.
+    /// The stale rate of answered reads.
     pub stale: Rate,
-    /// The run in the slices that levels have, too.
+    /// The metrics over time, in the same buckets as the timelines of the consistency levels.
     pub timeline: Vec<TimelineBucket>,
 }
 
-/// Stale reads at one member after writes through one, which may be the same.
+/// The stale rate of reads through one node that follow a write through a given node, which may be the same
+/// one.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 pub struct NodePairStaleness {
-    /// The member that was asked.
+    /// The node that received the reads.
     pub member: String,
-    /// The member through which the key's newest acknowledged write had gone.
+    /// The node that received the key's newest acknowledged write.
     pub writer: String,
-    /// Stale reads among those answered.
+    /// The stale rate of answered reads.
     pub stale: Rate,
 }
 
-/// Answered reads and the stale ones among them, by the members asked to read and to write.
+/// Counts answered and stale reads per pair of the read's node and the write's node.
 #[derive(Default)]
 pub(super) struct NodePairAccumulator<'a>(BTreeMap<[&'a str; 2], (u64, u64)>);
 
@@ -56,19 +57,19 @@ impl<'a> NodePairAccumulator<'a> {
     }
 }
 
-/// What is counted of each member, by its name.
+/// The accumulators of all nodes, by name.
 #[derive(Default)]
 pub(super) struct CoordinatorAccumulators<'a>(BTreeMap<&'a str, CoordinatorAccumulator>);
 
 #[derive(Default)]
 struct CoordinatorAccumulator {
     entry_indexes: Vec<u32>,
-    /// By slice of time: answered reads, and the stale ones among them.
+    /// For each timeline bucket, the number of answered reads and of stale reads.
     reads_by_bucket: BTreeMap<u64, (u64, u64)>,
 }
 
 impl<'a> CoordinatorAccumulators<'a> {
-    /// Of operations by their places, in any order.
+    /// Groups the operations with the given entry indexes by node. The indexes may be in any order.
     pub(super) fn new(history: &'a CompactHistory, entry_indexes: impl Iterator<Item = u32>) -> Self {
         let mut nodes = Self::default();
         for entry_index in entry_indexes {
@@ -77,14 +78,14 @@ impl<'a> CoordinatorAccumulators<'a> {
         nodes
     }
 
-    /// Adds what became of an answered read that this member coordinated.
+    /// Records an answered read that this node coordinated.
     pub(super) fn add_read(&mut self, node: &'a str, bucket_index: u64, is_stale: bool) {
         let (reads, stale) = self.0.entry(node).or_default().reads_by_bucket.entry(bucket_index).or_default();
         *reads += 1;
         *stale += u64::from(is_stale);
     }
 
-    /// By name, `node2` before `node10`.
+    /// Returns the metrics sorted by name, with `node2` before `node10`.
     pub(super) fn metrics(
         self,
         history: &CompactHistory,

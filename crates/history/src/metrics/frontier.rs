@@ -1,11 +1,12 @@
-//! The elements of `D` as they come in, arranged so that what a read misses is found without looking at the rest.
+//! The frontier of `D`: an incremental index of the acknowledged writes that finds the writes a read missed
+//! without scanning the others.
 
 use std::collections::{BTreeMap, BTreeSet};
 
 use super::order::WriteOrder;
 use super::write_set::{WriteIndex, WriteSet};
 
-/// The elements of `D` so far.
+/// The writes in `D` so far.
 #[derive(Debug)]
 pub(super) struct Frontier<'a> {
     order: &'a WriteOrder<'a>,
@@ -14,11 +15,12 @@ pub(super) struct Frontier<'a> {
 
 #[derive(Debug)]
 enum FrontierIndex {
-    /// By who knew whom: the maximal elements are at hand, and every other one hangs below one that knew it. `M` is closed
-    /// upwards, so all of it is found by walking down from the maximal elements a read does not know.
+    /// Causal order. `maximal` holds the maximal writes, and every other write is a child of a write that
+    /// superseded it. `M` is upward closed, so a walk down from the maximal writes that are not visible to a
+    /// read finds all of it.
     Causal { maximal: Vec<WriteIndex>, children: BTreeMap<WriteIndex, Vec<WriteIndex>> },
-    /// By time: slots are in order of beginnings and a read knows a run from the first, so `M` is the rest of them. Entered
-    /// has them as they came, with the times.
+    /// Real-time order. Writes are indexed by start time and a prefix of them is visible to a read, so `M` is
+    /// the remainder. `entered` lists the writes in order of insertion, with their times.
     RealTime { present: BTreeSet<WriteIndex>, entered: Vec<(u64, WriteIndex)> },
 }
 
@@ -32,7 +34,7 @@ impl<'a> Frontier<'a> {
         Self { order, writes }
     }
 
-    /// Adds an element that entered `D` at this time, which is no earlier than the one before.
+    /// Adds a write that entered `D` at the given time. Times must not decrease.
     pub(super) fn insert(&mut self, time_ns: u64, write_index: WriteIndex) {
         match &mut self.writes {
             FrontierIndex::RealTime { present, entered } => {
@@ -57,8 +59,8 @@ impl<'a> Frontier<'a> {
         }
     }
 
-    /// Puts into `missing` what a read that knew `visible` misses, and says whether it knows no maximal element though there
-    /// is one.
+    /// Fills `missing` with the writes that are not in `visible`. Returns true if `D` is not empty and none
+    /// of its maximal writes is in `visible`.
     pub(super) fn missing(&self, visible: &WriteSet, missing: &mut Vec<WriteIndex>) -> bool {
         missing.clear();
         match &self.writes {
@@ -81,8 +83,8 @@ impl<'a> Frontier<'a> {
         }
     }
 
-    /// Whether a maximal element is known, its slot being below `until`. It was over no earlier than the last one began, so
-    /// it is among the last to enter.
+    /// Returns true if a maximal write is visible, that is, has an index below `until`. A maximal write
+    /// completed no earlier than the last write began, so it is among the last to be inserted.
     fn is_maximal_write_visible(
         &self,
         entered: &[(u64, WriteIndex)],

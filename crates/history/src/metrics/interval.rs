@@ -1,28 +1,29 @@
-//! Shares with their uncertainty: Wilson intervals and monotone fits. Pure arithmetic.
+//! Statistics helpers: Wilson score intervals for rates, normal intervals for means, and isotonic regression.
 
 use serde::{Deserialize, Serialize};
 
 /// The standard normal quantile of a two-sided 95 % interval.
 const Z_95: f64 = 1.959_963_984_540_054;
 
-/// A share of `n` trials, with its 95 % Wilson interval. Reads of one key and moment resemble each other, which an interval
-/// of independent trials does not know: read it as the least uncertainty there is.
+/// A proportion of `n` trials with its 95 % Wilson score interval. The interval assumes independent trials.
+/// Reads of the same key at the same time are correlated, so the interval is a lower bound on the
+/// uncertainty.
 #[derive(Debug, Clone, Copy, PartialEq, Serialize, Deserialize)]
 pub struct Rate {
-    /// `count / n`; absent when nothing was tried.
+    /// `count / n`; `None` if there were no trials.
     pub rate: Option<f64>,
-    /// How many of the trials.
+    /// The number of hits.
     pub count: u64,
-    /// The trials.
+    /// The number of trials.
     pub n: u64,
-    /// The interval's lower end.
+    /// The lower bound of the interval.
     pub low: f64,
-    /// The interval's upper end.
+    /// The upper bound of the interval.
     pub high: f64,
 }
 
 impl Rate {
-    /// `count` of `n` trials, and at most `n`.
+    /// Creates the rate of `count` hits in `n` trials. `count` is clamped to `n`.
     #[must_use]
     pub fn new(count: u64, n: u64) -> Self {
         let count = count.min(n);
@@ -35,19 +36,21 @@ impl Rate {
     }
 }
 
-/// The 95 % Wilson interval of a share of `n` trials, which are at least one.
+/// Returns the 95 % Wilson score interval of the proportion `proportion` in `n` trials. `n` must be at least
+/// 1.
 pub fn wilson(proportion: f64, n: u64) -> (f64, f64) {
     let trials = n as f64;
     let square = Z_95 * Z_95 / trials;
     let centre = proportion + square / 2.0;
     let spread = Z_95 * libm::sqrt(proportion * (1.0 - proportion) / trials + square / (4.0 * trials));
-    // At the ends the formula is exact and its rounding is not.
+    // At 0 and 1 the bound is exact, so avoid the rounding error of the formula.
     let low = if proportion <= 0.0 { 0.0 } else { (centre - spread) / (1.0 + square) };
     let high = if proportion >= 1.0 { 1.0 } else { (centre + spread) / (1.0 + square) };
     (low, high)
 }
 
-/// The 95 % interval of the mean of values and how often each occurs, by the normal distribution; none of less than two.
+/// Returns the 95 % normal-approximation interval of the mean of a histogram of `(value, count)` pairs, or
+/// `None` with fewer than two samples.
 pub(super) fn mean_interval(counts: impl Iterator<Item = (u64, u64)> + Clone) -> Option<(f64, f64)> {
     let sum = |of: fn(f64) -> f64| counts.clone().map(|(value, n)| of(value as f64) * n as f64).sum::<f64>();
     let n = sum(|_| 1.0);
@@ -60,13 +63,13 @@ pub(super) fn mean_interval(counts: impl Iterator<Item = (u64, u64)> + Clone) ->
     Some((mean - spread, mean + spread))
 }
 
-/// How far the rank of a quantile may be off, as a share of `n` values: 95 % of samples have it within so much.
+/// Returns the half-width of the 95 % interval of a quantile's rank, as a fraction of the `n` samples.
 pub(super) fn rank_spread(quantile: f64, n: u64) -> f64 {
     Z_95 * libm::sqrt(quantile * (1.0 - quantile) / n as f64)
 }
 
-/// The non-decreasing sequence nearest to the means of weighted points, in least squares (pool adjacent violators).
-/// Points are `(mean, weight)` in order of the variable; weights are positive.
+/// Computes the weighted least-squares isotonic (non-decreasing) regression with the pool adjacent violators
+/// algorithm. Points are `(mean, weight)` pairs sorted by the independent variable. Weights must be positive.
 #[must_use]
 pub(super) fn isotonic(points: &[(f64, f64)]) -> Vec<f64> {
     // Each pool is its mean, weight and number of points.

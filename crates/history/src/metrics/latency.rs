@@ -1,5 +1,5 @@
-//! How long operations took, from the moment the plan wanted them sent, so that time spent waiting for a slow cluster is
-//! counted (no coordinated omission). An operation of unknown outcome stays in as having taken at least the time limit.
+//! Latency distributions. Latency is measured from the scheduled send time, which avoids coordinated
+//! omission. An operation with an unknown outcome is included with a latency of at least the client timeout.
 
 use super::interval::rank_spread;
 use super::millis;
@@ -7,40 +7,42 @@ use crate::compact::{CompactHistory, CompactOperation, NEVER};
 use hdrhistogram::Histogram;
 use serde::{Deserialize, Serialize};
 
-/// Latencies above this many nanoseconds (one hour) count as this.
+/// The largest latency recorded, in nanoseconds (one hour). Larger latencies are clamped.
 const LATENCY_MAX_NS: u64 = 3_600_000_000_000;
 
-/// The quantiles of a spectrum leave out these shares, then a tenth of each, and so on.
+/// The tail fractions of the spectrum's quantiles in the first decade. Each further decade divides them by
+/// ten.
 const TAIL_FRACTIONS: [f64; 10] = [1.0, 0.8, 0.7, 0.6, 0.5, 0.4, 0.3, 0.25, 0.2, 0.15];
 
-/// A spectrum ends at this many nines: more operations than anybody measures.
+/// The number of decades in a spectrum, which is more than any run has operations for.
 const NINES_MAX: i32 = 9;
 
-/// Latencies of one level, or of all.
+/// The latency distributions of one consistency level, or of all levels.
 #[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize)]
 pub struct OperationLatencies {
-    /// Of gets, puts and deletes together.
+    /// The latency of gets, puts and deletes together.
     pub all: LatencyDistribution,
-    /// Of gets.
+    /// The latency of gets.
     pub reads: LatencyDistribution,
-    /// Of puts and deletes.
+    /// The latency of puts and deletes.
     pub writes: LatencyDistribution,
 }
 
-/// Latency quantiles in milliseconds, exact to 0.1 %; absent without operations.
+/// A latency distribution in milliseconds, accurate to 0.1 %. The statistics are `None` if there are no
+/// operations.
 #[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize)]
 pub struct LatencyDistribution {
-    /// Operations counted: all but the refused.
+    /// The number of operations, excluding rejected ones.
     pub n: u64,
-    /// Of these, the ones of unknown outcome: they took at least what they count as.
+    /// The number of operations with an unknown outcome, whose recorded latency is a lower bound.
     pub at_least: u64,
     /// The median.
     pub p50_ms: Option<f64>,
-    /// 99 % took at most this.
+    /// The 99th percentile.
     pub p99_ms: Option<f64>,
-    /// 99.9 % took at most this.
+    /// The 99.9th percentile.
     pub p99_9_ms: Option<f64>,
-    /// The longest.
+    /// The maximum.
     pub max_ms: Option<f64>,
     /// The mean.
     #[serde(default)]
@@ -48,28 +50,29 @@ pub struct LatencyDistribution {
     /// The standard deviation.
     #[serde(default)]
     pub deviation_ms: Option<f64>,
-    /// Ten quantiles for each nine, ascending from 0, as long as one operation in `n` took longer.
+    /// The percentile spectrum: ten quantiles per decade of the tail, ascending from 0, for as long as the
+    /// tail holds at least one operation.
     #[serde(default)]
     pub spectrum: Vec<LatencyQuantile>,
 }
 
-/// One quantile of latency, with the 95 % interval of independent operations.
+/// One latency quantile with its 95 % confidence interval, assuming independent operations.
 #[derive(Debug, Clone, Copy, PartialEq, Serialize, Deserialize)]
 pub struct LatencyQuantile {
-    /// The share of operations that took at most `ms`.
+    /// The fraction of operations that took at most `ms`.
     pub quantile: f64,
-    /// Milliseconds.
+    /// The latency in milliseconds.
     pub ms: f64,
-    /// The interval's lower end, in milliseconds.
+    /// The lower bound of the interval, in milliseconds.
     pub low_ms: f64,
-    /// Its upper end; none where there are too few operations to have one.
+    /// The upper bound of the interval, in milliseconds; `None` if there are too few operations.
     pub high_ms: Option<f64>,
-    /// How many operations took at most `ms`.
+    /// The number of operations that took at most `ms`.
     pub count: u64,
 }
 
 impl OperationLatencies {
-    /// Of operations by their places.
+    /// Computes the latencies of the operations with the given entry indexes.
     pub(super) fn compute(history: &CompactHistory, entry_indexes: &[u32], timeout_ns: u64) -> Self {
         let distribution_of = |wanted: fn(&CompactOperation) -> bool| {
             let entry_indexes = entry_indexes.iter().copied();
@@ -113,14 +116,15 @@ impl LatencyDistribution {
         }
     }
 
-    /// One of the quantiles of the spectrum; none if there are too few operations for it.
+    /// Looks up a quantile in the spectrum. Returns `None` if the spectrum does not include it, for example
+    /// because there are too few operations.
     #[must_use]
     pub fn at(&self, quantile: f64) -> Option<&LatencyQuantile> {
         self.spectrum.iter().find(|point| (point.quantile - quantile).abs() < 1e-9)
     }
 }
 
-/// The latencies that occurred, in nanoseconds, each with how many operations took at most that long; both ascend.
+/// The cumulative distribution: ascending pairs of a cumulative operation count and a latency in nanoseconds.
 struct CumulativeCounts(Vec<(u64, u64)>);
 
 impl CumulativeCounts {
@@ -137,9 +141,9 @@ impl CumulativeCounts {
         self.0.last().map_or(0, |last| last.0)
     }
 
-    /// The shortest latency that this share of operations did not exceed, after how many did not.
+    /// Returns the cumulative count and the latency at a quantile.
     fn at(&self, quantile: f64) -> Option<(u64, u64)> {
-        // A share of a whole number is whole but for rounding.
+        // The tolerance keeps a rounding error from raising an integer rank.
         let rank = quantile * self.n() as f64 - 1e-6;
         self.0.get(self.0.partition_point(|&(count, _)| (count as f64) < rank)).copied()
     }
@@ -149,7 +153,7 @@ impl CumulativeCounts {
         let nines = (0..NINES_MAX).map(|nines| libm::pow(0.1, f64::from(nines)));
         let tail = nines.flat_map(|part| TAIL_FRACTIONS.map(|share| share * part));
         let points = tail.take_while(|tail| tail * n as f64 >= 0.999_999).filter_map(|tail| {
-            // As it would be written: 0.99, and not what is next to it.
+            // Round, so that 0.99 is not serialized as a neighbouring float.
             let quantile = libm::round((1.0 - tail) * 1e12) / 1e12;
             let spread = rank_spread(quantile, n);
             let (count, latency) = self.at(quantile)?;
@@ -162,8 +166,9 @@ impl CumulativeCounts {
     }
 }
 
-/// What the reads took and what the writes did that were sent from this time on, in milliseconds. One that was given up
-/// counts as the limit at least, and none that was refused.
+/// Returns the read latencies and the write latencies, in milliseconds, of the operations sent at or after
+/// `from_ns`. An operation with an unknown outcome counts as at least `timeout_ns`, and rejected operations
+/// are excluded. Both parameters are in nanoseconds.
 pub fn latencies(history: &CompactHistory, from_ns: u64, timeout_ns: u64) -> [Vec<f64>; 2] {
     let mut times = [Vec::new(), Vec::new()];
     for (entry_index, entry) in (0..).zip(history.entries()).filter(|(_, entry)| entry.sent_ns >= from_ns) {
@@ -172,7 +177,7 @@ pub fn latencies(history: &CompactHistory, from_ns: u64, timeout_ns: u64) -> [Ve
     times
 }
 
-/// What an operation counts as, in nanoseconds; nothing if it was refused, which is an answer but not the store's service.
+/// Returns an operation's latency in nanoseconds, or `None` if it was rejected and therefore never served.
 pub(super) fn latency_of(history: &CompactHistory, entry_index: u32, timeout_ns: u64) -> Option<u64> {
     let entry = &history.entries()[entry_index as usize];
     let elapsed_ns =
@@ -184,7 +189,8 @@ pub(super) fn latency_of(history: &CompactHistory, entry_index: u32, timeout_ns:
     }
 }
 
-/// The smallest value with at least this many thousandths of all values at or below it. The values are ascending.
+/// Returns the nearest-rank quantile of a sorted slice: the smallest value that at least `thousandths` per
+/// mille of the values do not exceed.
 pub fn nearest_rank<T>(ascending: &[T], thousandths: usize) -> Option<&T> {
     let rank = (ascending.len() * thousandths).div_ceil(1000);
     ascending.get(rank.saturating_sub(1))

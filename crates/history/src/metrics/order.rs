@@ -1,5 +1,6 @@
-//! Which write knew which: the order of one key's writes as client evidence proves it. It reads recorded operations only;
-//! what a store claims counts as evidence only if the caller says so.
+//! The visibility order of one key's writes: which writes are visible to each operation. The order is derived
+//! from recorded operations alone. The store's causal contexts count as evidence only if the caller asks for
+//! that.
 
 use std::collections::BTreeMap;
 
@@ -9,50 +10,53 @@ use crate::history::{
     DataModel, Operation, OperationKind, OperationOutcome, RecordedContext, RecordedDot, RecordedVersion,
 };
 
-/// What proves that a version was known.
+/// The evidence that makes a write visible to an operation.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum VisibilityEvidence {
-    /// A client was given it, or a version whose writer was.
+    /// A client received the write, or a version that transitively superseded it.
     Returned,
-    /// That, or a context covered its dot: the store's own claim.
+    /// A client received the write or a version that superseded it, or a causal context covered its dot.
+    /// Coverage is the store's own claim.
     ReturnedOrCovered,
-    /// It was not certainly written after what was returned: a register overwrites what came before, so a version is missed
-    /// only if its write began after the returned one's had ended, or had been read.
+    /// Real-time order, for registers. A write is visible unless it began after the returned version's write
+    /// had ended or had been read.
     RealTime,
 }
 
 impl VisibilityEvidence {
-    /// What orders the writes of a key whose values come about so.
+    /// Returns the evidence that applies to a data model.
     pub fn for_model(model: DataModel) -> Self {
         match model {
             DataModel::Siblings => Self::ReturnedOrCovered,
             DataModel::Register => Self::RealTime,
-            // Nothing is overwritten, so a read knows what it returned and no more.
+            // Nothing is overwritten, so only the returned elements are visible to a read.
             DataModel::Set | DataModel::List => Self::Returned,
         }
     }
 }
 
-/// The writes of one key that may have been applied, and what each operation on the key knew of them.
+/// The writes to one key that may have taken effect, and the subset that is visible to each operation.
 #[derive(Debug)]
 pub struct WriteOrder<'a> {
     operations: Vec<&'a Operation>,
-    /// Every write that was not refused: those with a dot first, in dot order, so that a clock covers runs of slots. Where
-    /// time is the evidence, in order of their beginnings, so that what is known is a run from the first slot on.
+    /// The operation indexes of all writes that were not rejected. Writes with a dot come first, in dot
+    /// order, so that a context covers contiguous ranges. Under real-time evidence, writes are sorted by
+    /// start time, so that every visible set is a prefix.
     writes: Vec<usize>,
-    /// The dots of the first slots.
+    /// The dots of the leading writes that have one.
     dots: Vec<RecordedDot>,
     by_value: WritesByValue<'a>,
     by_id: BTreeMap<u64, usize>,
-    /// By slot: when the write was certainly over, as it had ended or a read had returned it.
+    /// For each write, the time by which it had certainly taken effect: its acknowledgement, or the end of
+    /// the first read that returned it.
     completed_by_ns: Vec<u64>,
-    /// Per operation. A write knows itself.
+    /// The writes visible to each operation. A write is visible to itself.
     visible: Vec<Option<WriteSet>>,
     evidence: VisibilityEvidence,
 }
 
 impl<'a> WriteOrder<'a> {
-    /// Orders the operations of one key.
+    /// Computes the order for the operations of one key.
     pub fn new(operations: Vec<&'a Operation>, evidence: VisibilityEvidence) -> Self {
         let learned = dots_of_values(&operations);
         let dot_of = |op: &Operation| op.dot.or_else(|| learned.get(op.value.as_deref()?).copied());
@@ -93,28 +97,28 @@ impl<'a> WriteOrder<'a> {
         order
     }
 
-    /// The key's operations, as given.
+    /// Returns the key's operations in their original order.
     pub fn operations(&self) -> &[&'a Operation] {
         &self.operations
     }
 
-    /// Each write that may have been applied.
+    /// Iterates over the writes that may have taken effect, with their write indexes.
     pub fn writes(&self) -> impl Iterator<Item = (WriteIndex, &'a Operation)> {
         (0..).zip(self.writes.iter().map(|&index| self.operations[index]))
     }
 
-    /// The write in a slot.
+    /// Returns the write with the given write index.
     pub(crate) fn write(&self, write_index: WriteIndex) -> &'a Operation {
         self.operations[self.writes[write_index as usize]]
     }
 
-    /// The place of the write in a slot among [`operations`](Self::operations).
+    /// Converts a write index to an index into [`operations`](Self::operations).
     pub(crate) fn operation_index(&self, write_index: WriteIndex) -> usize {
         self.writes[write_index as usize]
     }
 
-    /// The write that made a version: by its value, or for a tombstone by its dot. None if several wrote that value, as it
-    /// is not known which of them was read.
+    /// Finds the write that created a version, by its value or, for a tombstone, by its dot. Returns `None`
+    /// if there is no such write, or if several writes have that value.
     pub(crate) fn writer_of(&self, version: &RecordedVersion) -> Option<WriteIndex> {
         match &version.value {
             Some(value) => self.by_value.unique_writer(value),
@@ -124,7 +128,8 @@ impl<'a> WriteOrder<'a> {
         }
     }
 
-    /// Every write that may have made a version which this read returned: of several with that value, those that had begun.
+    /// Returns every write that may have created a version that `read` returned. If several writes have the
+    /// value, these are the ones that began before the read ended.
     pub(crate) fn possible_writers_of(
         &self,
         read: &Operation,
@@ -139,24 +144,25 @@ impl<'a> WriteOrder<'a> {
         self.writer_of(version).into_iter().chain(begun)
     }
 
-    /// Whether a client can recognize the write in what a read returns. A register whose value is absent shows a delete.
+    /// Returns true if a client can identify the write in a read's result. In a register, an absent value
+    /// identifies a delete.
     pub(crate) fn is_identifiable(&self, write_index: WriteIndex) -> bool {
         self.is_real_time()
             || self.write(write_index).kind == OperationKind::Put
             || (write_index as usize) < self.dots.len()
     }
 
-    /// Whether time is the evidence.
+    /// Returns true if the evidence is real-time order.
     pub(crate) fn is_real_time(&self) -> bool {
         self.evidence == VisibilityEvidence::RealTime
     }
 
-    /// When the write in a slot was certainly over.
+    /// Returns the time by which a write had certainly taken effect, or [`u64::MAX`].
     pub(crate) fn completed_by_ns(&self, write_index: WriteIndex) -> u64 {
         self.completed_by_ns[write_index as usize]
     }
 
-    /// When a read first ended that had returned the write in each slot.
+    /// Returns, for each write, the earliest end of a read that returned it.
     pub(crate) fn first_read_ends(&self) -> Vec<Option<u64>> {
         let mut first: Vec<Option<u64>> = vec![None; self.writes.len()];
         for read in self.operations.iter().filter(|op| op.is_answered_read()) {
@@ -168,12 +174,12 @@ impl<'a> WriteOrder<'a> {
         first
     }
 
-    /// What the operation at this place among [`operations`](Self::operations) knew.
+    /// Returns the writes visible to the operation at the given index in [`operations`](Self::operations).
     pub fn visible_to(&self, index: usize) -> &WriteSet {
         self.visible[index].as_ref().expect("`close` fills every place")
     }
 
-    /// What the write in a slot knew, itself included.
+    /// Returns the writes visible to a write, including the write itself.
     pub(crate) fn visible_to_write(&self, write_index: WriteIndex) -> &WriteSet {
         self.visible_to(self.writes[write_index as usize])
     }
@@ -186,14 +192,15 @@ impl<'a> WriteOrder<'a> {
         let first = self.first_read_ends();
         let completed =
             self.writes.iter().map(ended).zip(first).map(|(end, read)| end.min(read.unwrap_or(end)));
-        // What was read before it was sent (a history may say so) was over no sooner.
+        // An invalid history may show a read of a write before it was sent. The write still completes no
+        // earlier than its start.
         completed
             .zip(&self.writes)
             .map(|(completed, &index)| completed.max(self.operations[index].sent))
             .collect()
     }
 
-    /// Fills `visible` where time is the evidence.
+    /// Computes the visible sets under real-time evidence.
     fn compute_real_time_visibility(&mut self) {
         let begun_by = |time: u64| -> WriteSet {
             let until = self.writes.partition_point(|&index| self.operations[index].sent <= time);
@@ -208,7 +215,8 @@ impl<'a> WriteOrder<'a> {
             visible[index] = Some(begun_by(self.completed_by_ns(write_index)));
         }
         for (index, read) in self.operations.iter().enumerate().filter(|(_, op)| op.is_answered_read()) {
-            // Of several writes of a value the one that was over last: what the read missed even so, it missed for certain.
+            // If several writes have the value, assume the one that completed last, so that only certain
+            // misses are counted.
             let returned = read.returned.iter().flat_map(|version| self.possible_writers_of(read, version));
             let mut latest = returned.map(|write_index| self.completed_by_ns(write_index)).max();
             if read.returned.iter().all(|version| version.value.is_none()) {
@@ -221,8 +229,8 @@ impl<'a> WriteOrder<'a> {
         self.visible = visible;
     }
 
-    /// Fills `visible`, each operation after those it rests on. A recorded history has no circle; in a forged one the
-    /// operation that closes it counts as knowing nothing there.
+    /// Computes the visible sets in dependency order. A recorded history has no dependency cycles. In a
+    /// forged one, the dependency that closes a cycle is ignored.
     fn compute_causal_visibility(&mut self) {
         let mut entered = vec![false; self.operations.len()];
         let write_index_at: BTreeMap<usize, WriteIndex> = self.writes.iter().copied().zip(0..).collect();
@@ -242,13 +250,13 @@ impl<'a> WriteOrder<'a> {
         }
     }
 
-    /// The operations whose knowledge this one inherits: for a write, the one whose context it supplied; for a get, the
-    /// writes of what it returned.
+    /// Returns the operations whose visible writes this operation inherits: for a write, the operation whose
+    /// context it supplied; for a get, the writes that it returned.
     fn dependencies(&self, index: usize) -> impl Iterator<Item = usize> {
         let operation = self.operations[index];
         let basis =
             operation.basis.filter(|_| operation.is_write()).and_then(|id| self.by_id.get(&id).copied());
-        // Only an answer carries a context.
+        // Only an answered operation has a context.
         let basis = basis.filter(|&dependency| self.operations[dependency].is_answered());
         let returned = operation.returned.iter().filter(|_| operation.is_answered_read());
         let writers = returned.flat_map(move |version| self.possible_writers_of(operation, version));
@@ -268,7 +276,7 @@ impl<'a> WriteOrder<'a> {
         WriteSet::union(ranges)
     }
 
-    /// The writes whose dots a clock covers.
+    /// Returns the writes whose dots a causal context covers.
     pub(crate) fn covered_by(&self, context: &RecordedContext) -> WriteSet {
         WriteSet::union(self.covered(context).collect())
     }
@@ -295,7 +303,7 @@ impl<'a> WriteOrder<'a> {
     }
 }
 
-/// The dots of written values, as reads told them.
+/// Returns the dot of each value, as reported by reads.
 fn dots_of_values<'a>(operations: &[&'a Operation]) -> BTreeMap<&'a str, RecordedDot> {
     let mut learned = BTreeMap::new();
     for operation in operations.iter().filter(|op| op.is_answered_read()) {

@@ -1,5 +1,6 @@
-//! Judges each answered read: one sweep per key over time, holding the maximal elements of what is acknowledged. A key
-//! with `n` operations costs `O(n log n + n·|F|·log n)` and, for a stale read, the number of writes it missed.
+//! Computes the staleness of every answered read, with one sweep over time per key that maintains the
+//! frontier `F` of maximal acknowledged writes. A key with `n` operations takes `O(n log n + n·|F|·log n)`
+//! time, plus the number of writes that each stale read missed.
 
 use super::chain::longest_chain;
 use super::frontier::Frontier;
@@ -7,56 +8,61 @@ use super::order::WriteOrder;
 use super::write_set::WriteIndex;
 use crate::history::{ConsistencyLevel, Operation, OperationOutcome};
 
-/// What one answered read missed.
+/// The staleness of one answered read.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct ReadVerdict {
     /// The read's operation id.
     pub operation: u64,
-    /// Its level.
+    /// The read's consistency level.
     pub level: ConsistencyLevel,
-    /// When it was sent, in nanoseconds.
+    /// The read's send time, in nanoseconds.
     pub sent_ns: u64,
-    /// Judged against acknowledged writes.
+    /// The staleness with respect to acknowledged writes.
     pub acknowledged: ReadStaleness,
-    /// Judged against acknowledged or observed writes.
+    /// The staleness with respect to acknowledged or observed writes.
     pub observed: ReadStaleness,
-    /// Nanoseconds from the end of the key's latest acknowledged write to this read; none if there was no write.
+    /// Nanoseconds from the end of the key's latest acknowledged write to the read; `None` if there was no
+    /// such write.
     pub since_write_ns: Option<u64>,
-    /// Whether a write of the key was in flight while the read was. A write of unknown outcome counts as in flight until
-    /// its client gave up: longer, and one lost answer would take its key out of the curves for the rest of the run.
+    /// Whether a write to the key was concurrent with the read. A write with an unknown outcome counts as in
+    /// flight only until its client timed out. Otherwise one lost response would mark its key as contended
+    /// for the rest of the run.
     pub contended: bool,
 }
 
-/// A read against one choice of `D`.
+/// The staleness of a read with respect to one definition of `D`, the writes that the read is expected to
+/// see.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub struct ReadStaleness {
-    /// The size of `M`.
+    /// The number of missed writes, `|M|`.
     pub missing: u64,
-    /// The length of the longest chain in `M`, each write of it having known the one before.
+    /// The length of the longest chain of missed writes in which each supersedes the previous one.
     pub chain: u64,
-    /// Nanoseconds from when the first element of `M` entered `D` to the read; none if nothing is missing.
+    /// Nanoseconds from when the oldest missed write entered `D` to the read; `None` if no write was missed.
     pub age_ns: Option<u64>,
-    /// Whether `D` is not empty and no maximal element of it is known to the read.
+    /// Whether the read is stale in the lenient sense: `D` is not empty, and none of its maximal writes is
+    /// visible.
     pub missed_all_newest: bool,
 }
 
-/// Judges the reads of one key.
+/// Computes the staleness of the reads of one key.
 #[derive(Debug)]
 pub struct StalenessChecker<'a> {
     order: &'a WriteOrder<'a>,
-    /// The places of answered reads, by time sent.
+    /// The operation indexes of the answered reads, sorted by send time.
     pub(crate) reads: Vec<usize>,
-    /// The elements of `D` and when they enter it, ascending: acknowledged writes, at their end.
+    /// The acknowledged writes, each entering `D` at its acknowledgement.
     pub(crate) acknowledged: TimedWrites,
-    /// As above, with each write of unknown outcome once a read that returned it has ended.
+    /// The acknowledged writes, plus each write with an unknown outcome from the end of the first read that
+    /// returned it.
     pub(crate) observed: TimedWrites,
 }
 
-/// Elements of `D` and when they enter it, ascending by that.
+/// Writes with the times at which they enter `D`, sorted by time.
 pub(crate) type TimedWrites = Vec<(u64, WriteIndex)>;
 
 impl<'a> StalenessChecker<'a> {
-    /// Prepares to judge the reads of the key that `order` is of.
+    /// Creates a checker for the key that `order` describes.
     pub fn new(order: &'a WriteOrder<'a>) -> Self {
         let operations = order.operations();
         let mut reads: Vec<usize> =
@@ -68,7 +74,7 @@ impl<'a> StalenessChecker<'a> {
         Self { order, reads, acknowledged, observed }
     }
 
-    /// What each answered read missed, by time sent.
+    /// Returns the staleness of each answered read, in order of send time.
     pub fn verdicts(&self) -> Vec<ReadVerdict> {
         let order = self.order;
         let by_acknowledged = self.staleness_per_read(&self.acknowledged);
@@ -95,7 +101,7 @@ impl<'a> StalenessChecker<'a> {
             .collect()
     }
 
-    /// The acknowledged write that ended last before `time_ns`, and when.
+    /// Returns the end time and the index of the last write acknowledged before `time_ns`.
     pub(crate) fn newest_before(&self, time_ns: u64) -> Option<(u64, WriteIndex)> {
         let before = self.acknowledged.partition_point(|&(end, _)| end < time_ns);
         before.checked_sub(1).map(|last| self.acknowledged[last])
@@ -121,8 +127,9 @@ impl<'a> StalenessChecker<'a> {
     }
 }
 
-/// Calls `visit` with the place of each read, the elements it misses among those that entered `D` before its time, and
-/// whether it knows none of the maximal ones. Reads come ascending by their times.
+/// Sweeps over `reads`, which are `(time_ns, operation index)` pairs sorted by time. For each, calls `visit`
+/// with the read's index, the missed writes among those that entered `D` before that time, and whether the
+/// read missed all maximal writes.
 pub(crate) fn for_each_missed_set(
     order: &WriteOrder<'_>,
     reads: impl Iterator<Item = (u64, usize)>,
@@ -141,7 +148,7 @@ pub(crate) fn for_each_missed_set(
     }
 }
 
-/// Acknowledged writes and when they became elements of `D`, ascending.
+/// Returns the acknowledged writes with their end times, sorted by time.
 fn acknowledged_writes(order: &WriteOrder<'_>) -> TimedWrites {
     let writes = order
         .writes()
@@ -152,7 +159,7 @@ fn acknowledged_writes(order: &WriteOrder<'_>) -> TimedWrites {
     ends
 }
 
-/// Writes of unknown outcome that a read returned, and when the first such read ended.
+/// Returns the writes with an unknown outcome that a read returned, each with the end of the first such read.
 fn observed_writes(order: &WriteOrder<'_>) -> TimedWrites {
     let first = order.first_read_ends();
     let unknown =
@@ -160,7 +167,7 @@ fn observed_writes(order: &WriteOrder<'_>) -> TimedWrites {
     unknown.filter_map(|(write_index, _)| Some((first[write_index as usize]?, write_index))).collect()
 }
 
-/// When the key's writes were in flight.
+/// The sorted start times and the sorted end times of a key's writes.
 struct WriteIntervals {
     sent: Vec<u64>,
     done: Vec<u64>,
@@ -175,8 +182,8 @@ impl WriteIntervals {
         Self { sent, done }
     }
 
-    /// Whether any write began before the read ended and was not over before it began: those that began, less those that
-    /// were over, as whatever was over had begun.
+    /// Returns true if any write is concurrent with the read: more writes began before the read ended than
+    /// ended before the read began.
     fn overlaps(&self, read: &Operation) -> bool {
         let began = self.sent.partition_point(|&sent| read.done.is_none_or(|done| sent < done));
         let ended = self.done.partition_point(|&done| done < read.sent);

@@ -1,4 +1,5 @@
-//! Hand-written histories with exact verdicts. [`crate::oracle`] holds random ones against the definitions.
+//! Tests of the metrics on hand-written histories. [`crate::oracle`] compares random histories with the
+//! definitions.
 
 use super::{
     HistoryMetrics, LevelMetrics, MetricsSettings, ReadVerdict, StalenessChecker, VisibilityEvidence,
@@ -10,7 +11,7 @@ use crate::history::{
     RecordedContext, RecordedDot, RecordedVersion,
 };
 
-/// Builds histories on one key; every operation is identified by its id.
+/// A builder of single-key histories, whose operations are identified by id.
 #[derive(Default)]
 struct HistoryBuilder {
     operations: Vec<Operation>,
@@ -26,14 +27,14 @@ impl HistoryBuilder {
         self.operations.last_mut().unwrap()
     }
 
-    /// An acknowledged put of value `v<id>` with dot (1, id).
+    /// Adds an acknowledged put of the value `v<id>` with the dot (1, id).
     fn put(&mut self, id: u64, time: (u64, u64)) -> &mut Operation {
         let put = self.add(OperationKind::Put, id, time);
         (put.value, put.dot) = (Some(format!("v{id}")), Some(dot(id)));
         put
     }
 
-    /// A get that returned the values of these puts.
+    /// Adds a get that returned the values of the given puts.
     fn get(&mut self, id: u64, time: (u64, u64), returned: &[u64]) -> &mut Operation {
         let get = self.add(OperationKind::Get, id, time);
         get.returned = returned.iter().map(|&put| value(put)).collect();
@@ -70,7 +71,8 @@ impl HistoryBuilder {
         verdicts.find(|verdict| verdict.operation == read).unwrap()
     }
 
-    /// Writes missing from a read and whether it is stale in the lenient sense, by acknowledged writes.
+    /// Returns the number of acknowledged writes that a read missed, and whether the read is stale in the
+    /// lenient sense.
     fn staleness(&self, read: u64) -> (u64, bool) {
         let result = self.verdict(read).acknowledged;
         (result.missing, result.missed_all_newest)
@@ -128,7 +130,7 @@ fn a_write_in_flight_is_not_missed() {
     let mut builder = HistoryBuilder::default();
     builder.put(1, (10, 35));
     builder.get(10, (30, 40), &[]);
-    // Acknowledged at the very moment a read is sent: no order between them.
+    // A write acknowledged at the instant when a read is sent is concurrent with the read.
     builder.get(11, (35, 40), &[]);
     builder.get(12, (36, 40), &[]);
     assert_eq!([10, 11, 12].map(|read| builder.staleness(read)), [FRESH, FRESH, (1, true)]);
@@ -178,7 +180,7 @@ fn write_superseded_by_returned_version_is_not_missed() {
     builder.put(2, (50, 60)).basis = Some(10);
     builder.get(11, (70, 80), &[2]);
     builder.get(12, (70, 80), &[1]);
-    // The context of a put's answer can be supplied as well.
+    // A write can also supply the context from a put's response.
     builder.put(3, (90, 95)).basis = Some(2);
     builder.get(13, (100, 110), &[3]);
     builder.get(14, (100, 110), &[1]);
@@ -250,7 +252,7 @@ fn write_covered_by_context_is_visible() {
     builder.get(13, (30, 40), &[2]).seen =
         Some(RecordedContext { vv: vec![(2, 9), (1, 0)], dots: Vec::new() });
     assert_eq!([10, 11, 12, 13].map(|read| builder.staleness(read)), [FRESH, (1, false), FRESH, (1, false)]);
-    // A writer that supplied that context overwrote what it covers.
+    // A write that supplies this context supersedes everything that the context covers.
     builder.put(3, (50, 60)).basis = Some(10);
     builder.get(14, (70, 80), &[3]);
     assert_eq!(builder.staleness(14), FRESH);
@@ -272,7 +274,7 @@ fn a_delete_is_a_write() {
     builder.put(1, (10, 20));
     builder.get(10, (30, 40), &[1]);
     builder.delete(2, (50, 60)).basis = Some(10);
-    // A tombstone returned, or covered; then the old value again, then nothing known at all.
+    // The reads return the tombstone, cover it, return the deleted value, and return nothing.
     let tombstone = RecordedVersion { value: None, dot: dot(2) };
     builder.get(11, (70, 80), &[]).returned = vec![tombstone];
     builder.get(12, (70, 80), &[]).seen = covering(&[1, 2]);
@@ -323,7 +325,7 @@ fn k_staleness_is_how_many_writes_reads_missed() {
     for id in 1..=3 {
         builder.put(id, (10 * id, 10 * id + 5)).basis = (id > 1).then(|| id - 1);
     }
-    // Each put overwrote the one before; the reads are 0, 0, 1 and 3 writes behind.
+    // Each put supersedes the previous one. The reads are 0, 0, 1 and 3 writes behind.
     builder.get(10, (50, 60), &[3]);
     builder.get(11, (50, 60), &[3]);
     builder.get(12, (50, 60), &[2]);
@@ -339,7 +341,7 @@ fn visibility_bins_reads_by_their_distance_from_the_last_write() {
     let ms = 1_000_000;
     builder.put(1, (0, ms));
     let mut id = 10;
-    // 2 ms after it 2 of 4 reads are fresh, 20 ms after it 3 of 4, 200 ms after it all 4.
+    // Of four reads each, 2 are fresh 2 ms after the write, 3 after 20 ms, and all 4 after 200 ms.
     for (t, fresh) in [(2, 2), (20, 3), (200, 4)] {
         for read in 0..4 {
             builder.get(id, ((1 + t) * ms, (1 + t) * ms + 10), if read < fresh { &[1] } else { &[] });
@@ -468,7 +470,7 @@ fn cyclic_contexts_terminate() {
     assert!(builder.staleness(11).0 <= 4);
 }
 
-/// A store of registers: no dots, no contexts.
+/// Returns a builder for the register model, which uses neither dots nor contexts.
 fn registers() -> HistoryBuilder {
     HistoryBuilder { model: DataModel::Register, ..HistoryBuilder::default() }
 }
@@ -496,7 +498,7 @@ fn either_concurrent_register_write_may_win() {
     builder.put(1, (10, 20));
     builder.put(2, (15, 30));
     builder.put(3, (25, 40));
-    // Begun at the very moment another was over: no order between them.
+    // This write starts at the instant when put 3 ends, so the two are concurrent.
     builder.put(4, (40, 50));
     for (read, returned) in [(10, 1), (11, 2), (12, 3), (13, 4)] {
         builder.get(read, (45, 48), &[returned]);

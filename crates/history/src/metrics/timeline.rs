@@ -1,4 +1,4 @@
-//! The run in equal slices of time, for plots.
+//! The timeline: metrics in time buckets of equal width, for plots.
 
 use std::collections::BTreeMap;
 
@@ -7,35 +7,36 @@ use super::{Rate, count, millis};
 use crate::compact::CompactHistory;
 use serde::{Deserialize, Serialize};
 
-/// The most slices [`bucket_width`] cuts a run into.
+/// The maximum number of buckets that [`bucket_width`] divides a run into.
 const BUCKETS_MAX: u64 = 120;
 
-/// The widths to choose from are these times a power of ten, in nanoseconds.
+/// Candidate widths are the minimum width times one of these factors times a power of ten.
 const STEPS: [u64; 3] = [1, 2, 5];
 
-/// The narrowest slice chosen: 10 ms in nanoseconds.
+/// The minimum automatic bucket width, in nanoseconds (10 ms).
 const WIDTH_MIN_NS: u64 = 10_000_000;
 
-/// What was sent within one slice of time, at one level.
+/// The metrics of the operations sent in one time bucket, for one consistency level or one node.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 pub struct TimelineBucket {
-    /// The slice's start, in milliseconds since the run's.
+    /// The start of the bucket, in milliseconds since the start of the run.
     pub at_ms: f64,
-    /// Operations sent.
+    /// The number of operations sent.
     pub operations: u64,
-    /// Of these, the ones of unknown outcome.
+    /// The number of operations with an unknown outcome.
     pub unknown: u64,
-    /// Of these, the ones refused.
+    /// The number of rejected operations.
     pub errors: u64,
-    /// Answered reads, and how many of them were stale.
+    /// The stale rate of answered reads.
     pub stale: Rate,
     /// The median latency, in milliseconds.
     pub p50_ms: Option<f64>,
-    /// The 99 % quantile of latency, in milliseconds.
+    /// The 99th percentile of the latency, in milliseconds.
     pub p99_ms: Option<f64>,
 }
 
-/// A round width, in nanoseconds, that cuts a run of this length into at most 120 slices.
+/// Returns a round bucket width that divides a run of the given length into at most 120 buckets. Both are in
+/// nanoseconds.
 pub(super) fn bucket_width(end_ns: u64) -> u64 {
     let widths = (0..)
         .flat_map(|power| STEPS.map(|step| WIDTH_MIN_NS.saturating_mul(step * 10u64.saturating_pow(power))));
@@ -43,8 +44,8 @@ pub(super) fn bucket_width(end_ns: u64) -> u64 {
     fitting.next().unwrap_or(u64::MAX)
 }
 
-/// The slices of operations given by their places, ascending by time sent; `reads` has, by slice, how many answered reads
-/// there were and how many of them were stale.
+/// Builds the timeline of the operations with the given entry indexes, which must be sorted by send time.
+/// `reads` holds the number of answered reads and of stale reads per bucket.
 pub(super) fn timeline(
     history: &CompactHistory,
     mut entry_indexes: &[u32],

@@ -1,57 +1,59 @@
-//! t-visibility: the chance that a read sent `t` after the key's latest acknowledged write is fresh. Reads with a write of
-//! their key in flight are a stratum of their own, because an overwrite cuts the wait short.
+//! t-visibility (Bailis et al., "Probabilistically Bounded Staleness for Practical Partial Quorums", 2012):
+//! the probability that a read sent `t` after the key's latest acknowledged write is fresh. Reads that are
+//! concurrent with a write to their key are reported separately, because an overwrite shortens the wait.
 
 use super::{Rate, ReadVerdict, isotonic, millis};
 use serde::{Deserialize, Serialize};
 
-/// The chances of freshness whose times are reported.
+/// The probabilities of a fresh read whose times are reported.
 const TARGETS: [f64; 4] = [0.5, 0.9, 0.99, 0.999];
 
 /// Bins per factor of ten in `t`.
 const BINS_PER_DECADE: i32 = 5;
 
-/// The first bin holds every `t` below 10 µs, the last every `t` from 1000 s.
+/// The decades of `t` in seconds. The first bin holds every `t` below 10 µs, and the last every `t` from 1000
+/// s on.
 const DECADES: std::ops::Range<i32> = -5..3;
 
-/// The curves of one level.
+/// The t-visibility curves of one consistency level.
 #[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize)]
 pub struct TVisibility {
-    /// Reads with no write of their key in flight.
+    /// The curve of reads without a concurrent write to their key.
     pub settled: VisibilityCurve,
-    /// Reads with one.
+    /// The curve of reads with a concurrent write to their key.
     pub contended: VisibilityCurve,
 }
 
-/// The chance of freshness as a function of `t`.
+/// The probability of a fresh read as a function of `t`, the time since the last write.
 #[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize)]
 pub struct VisibilityCurve {
-    /// Bins with at least one read, ascending.
+    /// The non-empty bins, in ascending order of `t`.
     pub bins: Vec<VisibilityBin>,
-    /// For 50, 90, 99 and 99.9 %, the time from which the fitted chance is at least that; absent if it never is.
+    /// The times at which the fitted probability reaches 50, 90, 99 and 99.9 %.
     pub reached: Vec<VisibilityThreshold>,
 }
 
 /// The reads whose `t` lies in one range.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 pub struct VisibilityBin {
-    /// The range's lower end, in milliseconds.
+    /// The lower bound of the range, in milliseconds.
     pub from_ms: f64,
-    /// The longest `t` of a read in it, in milliseconds.
+    /// The largest `t` of a read in the bin, in milliseconds.
     pub longest_ms: f64,
-    /// How many of its reads were fresh.
+    /// The rate of fresh reads.
     pub fresh: Rate,
-    /// The chance by the monotone fit over all bins.
+    /// The probability according to the isotonic regression over all bins.
     pub fit: f64,
 }
 
-/// When freshness reached a chance.
+/// The time at which the probability of a fresh read reaches a target.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 pub struct VisibilityThreshold {
-    /// The chance aimed at.
+    /// The target probability.
     pub chance: f64,
-    /// The longest `t` of the first bin whose fit is at least that, in milliseconds; absent if no bin's is.
+    /// The largest `t` in the first bin whose fit reaches the target, in milliseconds; `None` if no bin does.
     pub t_ms: Option<f64>,
-    /// The reads of that bin and all later ones, and how many were fresh: how far the claim is supported.
+    /// The rate of fresh reads in that bin and all later ones, which shows how much data supports the result.
     pub from_there: Rate,
 }
 
@@ -67,11 +69,11 @@ impl TVisibility {
     }
 }
 
-/// Reads by `t`, as they come in.
+/// Accumulates reads in logarithmic bins of `t`.
 #[derive(Debug, Clone)]
 pub(crate) struct VisibilityHistogram {
     edges: Vec<u64>,
-    /// Per bin: reads, fresh reads, longest `t`.
+    /// For each bin: the number of reads, the number of fresh reads, and the largest `t`.
     filled: Vec<(u64, u64, u64)>,
 }
 
@@ -83,7 +85,7 @@ impl Default for VisibilityHistogram {
 }
 
 impl VisibilityHistogram {
-    /// Adds a read by its `t` in nanoseconds and whether it was fresh.
+    /// Records a read with its `t` in nanoseconds.
     pub(crate) fn add(&mut self, t: u64, fresh: bool) {
         let at = self.edges.partition_point(|&edge| edge <= t) - 1;
         let (n, fresh_n, longest) = &mut self.filled[at];
@@ -92,7 +94,7 @@ impl VisibilityHistogram {
         *longest = t.max(*longest);
     }
 
-    /// The curve through them.
+    /// Fits the curve to the recorded reads.
     pub(crate) fn curve(&self) -> VisibilityCurve {
         let filled =
             self.edges.iter().copied().zip(self.filled.iter().copied()).filter(|(_, (n, ..))| *n > 0);
@@ -130,7 +132,7 @@ impl VisibilityThreshold {
     }
 }
 
-/// The lower ends of all bins in nanoseconds: 0, then five per decade from 10 µs on.
+/// Returns the lower bounds of all bins in nanoseconds: 0, and then five per decade from 10 µs on.
 pub(crate) fn bin_edges() -> Vec<u64> {
     let steps = DECADES.start * BINS_PER_DECADE..=DECADES.end * BINS_PER_DECADE;
     let edge = |step: i32| {

@@ -1,15 +1,15 @@
-//! A set of small numbers kept as ranges: what an operation knows of its key's writes. Writes that are overwritten in
-//! turn make long runs, so a set of thousands is a handful of ranges.
+//! A set of write indexes stored as ranges, used for the writes visible to an operation. Writes that
+//! supersede each other in turn form long ranges, so a set of thousands of writes needs only a few ranges.
 
-/// The place of a write in its key's list of writes.
+/// The index of a write among the writes to its key.
 pub type WriteIndex = u32;
 
-/// A set of slots: half-open ranges, ascending, none touching the next.
+/// A set of write indexes, stored as sorted half-open ranges that neither overlap nor touch.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct WriteSet(Vec<(WriteIndex, WriteIndex)>);
 
 impl WriteSet {
-    /// The union of any ranges, empty ones included.
+    /// Builds the union of arbitrary ranges, which may be empty or overlap.
     pub(crate) fn union(mut ranges: Vec<(WriteIndex, WriteIndex)>) -> Self {
         ranges.sort_unstable();
         let mut merged: Vec<(WriteIndex, WriteIndex)> = Vec::new();
@@ -22,13 +22,14 @@ impl WriteSet {
         Self(merged)
     }
 
-    /// Whether a slot is in it.
+    /// Returns true if the set contains the write.
     pub fn contains(&self, write_index: WriteIndex) -> bool {
         let after = self.0.partition_point(|&(from, _)| from <= write_index);
         after > 0 && write_index < self.0[after - 1].1
     }
 
-    /// Those that are not in `other`, ascending. Costs a search for each range of both and a step for each slot it gives.
+    /// Iterates in ascending order over the writes that are not in `other`. Takes one binary search per
+    /// range, plus one step per range of `other` and per write returned.
     pub(crate) fn difference<'a>(&'a self, other: &'a Self) -> impl Iterator<Item = WriteIndex> + 'a {
         self.0.iter().flat_map(|&(from, to)| {
             let first = other.0.partition_point(|&(_, end)| end <= from);

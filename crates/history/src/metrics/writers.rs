@@ -1,10 +1,11 @@
-//! Who wrote a value. It is one write wherever values are unique, as in our own histories; other tools' write some again.
+//! An index from values to the writes that wrote them. In chinwag's own histories each value has one write;
+//! imported histories may repeat values.
 
 use std::collections::BTreeMap;
 
 use super::write_set::WriteIndex;
 
-/// The writes of one key by what they wrote.
+/// The writes to one key, by value.
 #[derive(Debug, Default)]
 pub(crate) struct WritesByValue<'a> {
     unique: BTreeMap<&'a str, WriteIndex>,
@@ -24,12 +25,12 @@ impl<'a> WritesByValue<'a> {
         writers
     }
 
-    /// The write of a value that was written once.
+    /// Returns the write of a value that was written exactly once.
     pub(crate) fn unique_writer(&self, value: &str) -> Option<WriteIndex> {
         self.unique.get(value).copied()
     }
 
-    /// The writes of a value that was written more than once.
+    /// Returns the writes of a value that was written more than once.
     pub(crate) fn repeated_writers(&self, value: &str) -> &[WriteIndex] {
         self.repeated.get(value).map_or(&[], Vec::as_slice)
     }

@@ -1,4 +1,4 @@
-//! Registers by exhaustive search: every order of a handful of calls is tried.
+//! The reference implementation of the atomicity checks: an exhaustive search over all orders of a few calls.
 
 use crate::atomicity::search::{SearchResult, search};
 use crate::atomicity::{
@@ -8,11 +8,11 @@ use crate::check::{CheckMetric, NoAppends};
 use rand::rngs::StdRng;
 use rand::{RngExt as _, SeedableRng as _};
 
-/// The longest that one call of [`random_calls`] takes.
+/// The exclusive upper bound on the duration of a call from [`random_calls`].
 const CALL_TIME_MAX: TimeNs = 12;
 
-/// Up to `max` reads and writes of unique values within a short time, some of unknown outcome, and some reads of values
-/// that were not there yet.
+/// Generates up to `max` reads and writes of unique values in a short time span. Some writes have an unknown
+/// outcome, and some reads return values that are written only later.
 pub(crate) fn random_calls(rng: &mut StdRng, max: u64) -> Vec<RegisterCall> {
     let count = rng.random_range(2..=max);
     let mut written = 0;
@@ -37,8 +37,8 @@ pub(crate) fn random_calls(rng: &mut StdRng, max: u64) -> Vec<RegisterCall> {
     calls
 }
 
-/// Whether some order of the calls that keeps to time lets every read return one of the last `k` writes before it. The
-/// initial value counts as the first write; calls of unknown outcome may be left out.
+/// Returns true if, in some order consistent with real time, every read returns one of the last `k` writes.
+/// The initial value counts as the first write. Calls with an unknown outcome may be omitted.
 pub(crate) fn is_k_atomic(calls: &[RegisterCall], k: usize) -> bool {
     assert!(calls.len() <= 16, "every order is tried");
     let initial = vec![0];
@@ -51,7 +51,7 @@ fn extend(calls: &[RegisterCall], k: usize, placed: &mut Vec<bool>, written: &[u
         return true;
     }
     for index in (0..calls.len()).filter(open).collect::<Vec<_>>() {
-        // Whatever ended before this one began has to come first.
+        // Every call that ended before this one began must come first.
         if (0..calls.len()).any(|other| !placed[other] && calls[other].end < calls[index].start) {
             continue;
         }
@@ -71,9 +71,9 @@ fn extend(calls: &[RegisterCall], k: usize, placed: &mut Vec<bool>, written: &[u
     false
 }
 
-/// The least γ for which the calls, each γ/2 longer on both sides, are atomic.
+/// Returns the smallest γ such that the calls are atomic when each is extended by γ/2 on both sides.
 pub(crate) fn least_gamma(calls: &[RegisterCall]) -> TimeNs {
-    // Doubled, so that half of any γ is a whole number.
+    // Times are doubled, so that γ/2 is an integer.
     let stretched = |gamma: TimeNs| -> Vec<RegisterCall> {
         let end = |call: &RegisterCall| if call.end >= AFTER_ALL { AFTER_ALL } else { call.end * 2 + gamma };
         calls
@@ -84,7 +84,8 @@ pub(crate) fn least_gamma(calls: &[RegisterCall]) -> TimeNs {
     smallest_sufficient(|gamma| is_k_atomic(&stretched(gamma), 1)).unwrap_or(AFTER_ALL)
 }
 
-/// The least δ for which the calls are atomic once reads may begin up to δ earlier; [`AFTER_ALL`] if none is.
+/// Returns the smallest δ such that the calls are atomic when reads start δ earlier, or [`AFTER_ALL`] if
+/// there is none.
 pub(crate) fn least_delta(calls: &[RegisterCall]) -> TimeNs {
     let moved = |delta: TimeNs| -> Vec<RegisterCall> {
         let start = |call: &RegisterCall| match call.action {
@@ -96,8 +97,8 @@ pub(crate) fn least_delta(calls: &[RegisterCall]) -> TimeNs {
     smallest_sufficient(|delta| is_k_atomic(&moved(delta), 1)).unwrap_or(AFTER_ALL)
 }
 
-/// The least amount that is enough, as more always is; none if not even twice the length of a history of [`random_calls`]
-/// is.
+/// Finds the smallest amount that satisfies a monotone predicate, by binary search. Returns `None` if even
+/// 64, which exceeds the length of any history from [`random_calls`], does not.
 fn smallest_sufficient(is_enough: impl Fn(TimeNs) -> bool) -> Option<TimeNs> {
     let (mut low, mut high) = (0, 64);
     if !is_enough(high) {
@@ -110,7 +111,8 @@ fn smallest_sufficient(is_enough: impl Fn(TimeNs) -> bool) -> Option<TimeNs> {
     Some(low)
 }
 
-/// What zones, chunks and the search say of a few calls, against every order of them.
+/// Compares the zone-based checks and the linearizability search with exhaustive search on a few random
+/// calls. Returns whether they agree, per metric.
 pub(super) fn compare(seed: u64) -> Vec<(CheckMetric, bool)> {
     let calls = random_calls(&mut StdRng::seed_from_u64(seed), 7);
     let Ok(clusters) = KeyClusters::from_calls(&calls) else { return Vec::new() };

@@ -1,4 +1,4 @@
-//! One small history, judged twice: by the check, and by the definitions. Says which metrics disagree.
+//! Compares the checker with the reference implementation on one small history.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -8,7 +8,7 @@ use crate::compact::CompactHistory;
 use crate::history::{DataModel, History, Operation};
 use crate::metrics::{KStaleness, Rate, ReadVerdict, TVisibility, millis};
 
-/// The metrics judged here, and whether they agree on a history.
+/// Returns, for each metric, whether the checker and the reference implementation agree on the history.
 pub(super) fn compare(history: &History, model: DataModel) -> BTreeMap<CheckMetric, bool> {
     let report = check(&CompactHistory::from_history(history), &CheckSettings::new(model));
     let evidence = match model {
@@ -45,7 +45,7 @@ pub(super) fn compare(history: &History, model: DataModel) -> BTreeMap<CheckMetr
     agree
 }
 
-/// Whether a rate of the only level is `count` of `n`.
+/// Returns true if the selected rate of the history's only consistency level is `count` out of `n`.
 fn level_rate_equals(
     report: &CheckReport,
     rate: impl Fn(&crate::check::LevelReport) -> Option<Rate>,
@@ -111,7 +111,7 @@ fn visibility_agrees(report: &CheckReport, verdicts: &[ReadVerdict]) -> bool {
 fn kt_agrees(report: &CheckReport, reference: &ReferenceChecker<'_>, reads: &[&Operation]) -> bool {
     let Some(level) = report.levels.first() else { return reads.is_empty() };
     let cells = level.kt.iter().flat_map(|sides| &sides.acknowledged);
-    // These histories last microseconds: every time but 0 is out of reach.
+    // These histories last only microseconds, so only the cells for t = 0 have reads.
     let at_once: BTreeMap<usize, Rate> =
         cells.filter(|cell| cell.t_ms == 0.0).map(|cell| (cell.k, cell.missed.rate)).collect();
     (1..=5).all(|k| {
@@ -133,7 +133,7 @@ fn windows_agree(report: &CheckReport, reference: &ReferenceChecker<'_>, operati
     let Some(found) = &report.windows else { return false };
     let censored = windows.iter().filter(|(_, censored)| *censored).count() as u64;
     let longest = windows.last().map_or(0.0, |(length, _)| millis(*length));
-    // The product that Kaplan and Meier's estimate is, over the writes at risk at each length.
+    // The Kaplan-Meier product over the writes at risk at each length.
     let closed_by = |share: f64| {
         let survival = |until: u64| -> f64 {
             let ends = windows.iter().filter(|(length, censored)| !censored && *length <= until);
@@ -173,7 +173,7 @@ fn unwritten_values_agree(
     offending_operations(report, CheckMetric::UnwrittenValue) == returned.map(|read| read.id).collect()
 }
 
-/// The operations that anomalies of a name are about.
+/// Returns the id of the offending operation of each listed anomaly of a metric.
 pub(super) fn offending_operations(report: &CheckReport, name: CheckMetric) -> BTreeSet<u64> {
     let of_name = report.anomalies.listed.iter().filter(|anomaly| anomaly.name == name);
     of_name.filter_map(|anomaly| anomaly.operations.first().copied()).collect()

@@ -1,4 +1,5 @@
-//! The definitions, word by word: each is asked of all operations, and nothing is kept between two questions.
+//! The reference implementation of the metrics. Each definition is evaluated literally by scanning all
+//! operations, without indexes or caches.
 
 use std::collections::BTreeSet;
 
@@ -10,27 +11,28 @@ use crate::metrics::{ReadStaleness, ReadVerdict};
 
 mod sessions;
 
-/// What counts as proof that an operation knew a write.
+/// The evidence that makes a write visible to an operation.
 #[derive(Debug, Clone, Copy)]
 pub(crate) enum OracleEvidence<'a> {
-    /// What clients were told.
+    /// The versions and causal contexts that clients received.
     ReturnedOrCovered,
-    /// What clients were told, but for contexts.
+    /// The versions that clients received, ignoring causal contexts.
     Returned,
-    /// What clients were told, of a register: it was not certainly written after what was returned.
+    /// Real-time order, for registers: a write is visible unless it certainly came after the returned
+    /// version.
     RealTime,
-    /// What the store knows.
+    /// The ground truth of the simulated store.
     GroundTruth(&'a SimulatedRun),
 }
 
-/// The operations of a history, all of them or one key's.
+/// Evaluates the definitions on the operations of a history, or of one key.
 #[derive(Debug, Clone)]
 pub(crate) struct ReferenceChecker<'a> {
     all: &'a [Operation],
     evidence: OracleEvidence<'a>,
 }
 
-/// The write is there to be missed: who looks, and until when it was acknowledged.
+/// Shorthand for a reference to an operation.
 type Op<'a> = &'a Operation;
 
 impl<'a> ReferenceChecker<'a> {
@@ -71,7 +73,7 @@ impl<'a> ReferenceChecker<'a> {
             && read.returned.iter().any(|version| self.is_version(write, version))
     }
 
-    /// `write ⊑ operation`.
+    /// Returns true if `write ⊑ operation`.
     pub(crate) fn sees(&self, operation: Op<'a>, write: Op<'a>) -> bool {
         match self.evidence {
             OracleEvidence::ReturnedOrCovered | OracleEvidence::Returned => {
@@ -102,16 +104,16 @@ impl<'a> ReferenceChecker<'a> {
         self.of_key(&read.key).filter(move |write| write.is_write() && self.returns(read, write))
     }
 
-    /// When a write was certainly over.
+    /// Returns the time by which a write had certainly taken effect.
     fn completed_by_ns(&self, write: Op<'a>) -> u64 {
         let reads = self.of_key(&write.key).filter(|read| self.returns(read, write));
         let end = write.done.filter(|_| write.is_answered());
         let completed_ns = reads.filter_map(|read| read.done).chain(end).min().unwrap_or(u64::MAX);
-        // What was read before it was sent was over no sooner.
+        // A write that was read before it was sent still completes no earlier than its start.
         completed_ns.max(write.sent)
     }
 
-    /// Whether a write began only after all that an operation shows was certainly over.
+    /// Returns true if `write` began after every write that `operation` reveals had certainly taken effect.
     fn follows(&self, write: Op<'a>, operation: Op<'a>) -> bool {
         let completed_ns = if operation.is_write() {
             Some(self.completed_by_ns(operation))
@@ -138,7 +140,8 @@ impl<'a> ReferenceChecker<'a> {
         write.is_acknowledged_write() && self.is_identifiable(write)
     }
 
-    /// When a write entered `D`, by acknowledgement or by observation.
+    /// Returns when a write entered `D`: at its acknowledgement or, if `by_observation`, when a read first
+    /// returned it.
     pub(crate) fn entered(&self, write: Op<'a>, by_observation: bool) -> Option<u64> {
         if self.is_acknowledged(write) {
             return write.done;
@@ -201,22 +204,22 @@ impl<'a> ReferenceChecker<'a> {
         }
     }
 
-    /// Whether the last `k` writes to enter `D` are all missed, with the time since the first of them; none if there are
-    /// fewer.
+    /// Returns the time since the k-th latest write entered `D`, and whether the read missed all of the last
+    /// `k` writes. Returns `None` if `D` has fewer than `k` writes.
     pub(crate) fn misses_last(&self, read: Op<'a>, k: usize) -> Option<(u64, bool)> {
         let mut expected: Vec<(u64, Op<'a>)> = self
             .expected_writes(read, false)
             .into_iter()
             .filter_map(|write| Some((write.done?, write)))
             .collect();
-        // Which of two that ended together was later is anybody's choice: then there is none to judge.
+        // The order of writes that ended at the same time is arbitrary; ties are broken by id.
         expected.sort_by_cached_key(|&(end, write)| (end, write.id));
         let first = expected.len().checked_sub(k)?;
         let last = &expected[first..];
         Some((read.sent - last[0].0, last.iter().all(|(_, write)| !self.sees(read, write))))
     }
 
-    /// Whether the seed would call a read stale.
+    /// Returns true if a read is stale under the baseline rule.
     pub(crate) fn is_stale_by_baseline(&self, read: Op<'a>) -> bool {
         let Some(last) = self.expected_writes(read, false).into_iter().max_by_key(|write| write.done) else {
             return false;
@@ -232,7 +235,7 @@ impl<'a> ReferenceChecker<'a> {
         !deletes.any(is_acceptable)
     }
 
-    /// How long after its end a write was missed, and whether it may have been for longer.
+    /// Returns the length of a write's inconsistency window, and whether it is censored.
     pub(crate) fn window(&self, write: Op<'a>) -> (u64, bool) {
         let end = write.done.unwrap_or(0);
         let others = self.of_key(&write.key).filter(|op| op.is_write() && may_have_happened(op));
@@ -248,8 +251,8 @@ impl<'a> ReferenceChecker<'a> {
         (old.map_or(0, |old| old - end), !closed)
     }
 
-    /// Acknowledged writes of a key that was read after all writing to it had ended, the last two times to the same effect;
-    /// and which of them no such read knows.
+    /// Returns the number of acknowledged writes to a key, and the ids of the lost ones. Returns `None`
+    /// unless the last two reads were sent after all writes had ended and returned the same versions.
     pub(crate) fn lost(&self, key: &'a str) -> Option<(usize, BTreeSet<u64>)> {
         let writes: Vec<Op<'a>> =
             self.of_key(key).filter(|op| op.is_write() && may_have_happened(op)).collect();
@@ -281,7 +284,7 @@ impl<'a> ReferenceChecker<'a> {
         Some((acknowledged.len(), lost))
     }
 
-    /// Pairs of returned versions of which the writer of one had been given the other.
+    /// Counts the pairs of returned versions in which one superseded the other.
     pub(crate) fn false_siblings(&self, read: Op<'a>) -> usize {
         let returned: Vec<Op<'a>> = self.writers(read).collect();
         let known =
@@ -289,7 +292,8 @@ impl<'a> ReferenceChecker<'a> {
         returned.iter().map(known).sum()
     }
 
-    /// Acknowledged puts that a read's context covers though no client was given a reason for that.
+    /// Counts the acknowledged puts that a read's context covers, although no client evidence shows that they
+    /// were returned or superseded.
     pub(crate) fn silently_covered(&self, read: Op<'a>) -> usize {
         let Some(seen) = &read.seen else { return 0 };
         let values = read.returned.iter().filter(|version| version.value.is_some());
@@ -307,7 +311,8 @@ impl<'a> ReferenceChecker<'a> {
         covered.filter(|put| !is_deleted(put)).count()
     }
 
-    /// Whether a read returned a value that nobody had written by its end, or that was refused.
+    /// Returns true if a read returned a value whose write was rejected, or had not been sent by the end of
+    /// the read.
     pub(crate) fn returns_unwritten(&self, read: Op<'a>) -> bool {
         let values = read.returned.iter().filter(|version| version.value.is_some());
         let was_written = |version: &RecordedVersion| {

@@ -1,4 +1,4 @@
-//! What the check says of simulated operations, against what is true of them: false alarms and misses.
+//! Measures the checker's false positives and false negatives against the ground truth of simulated stores.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -14,7 +14,7 @@ use rand::rngs::StdRng;
 use rand::{RngExt as _, SeedableRng as _};
 use serde::{Deserialize, Serialize};
 
-/// The metrics that are held against the store's own knowledge.
+/// The metrics that are tested against the simulated store's ground truth.
 const METRICS: [CheckMetric; 10] = [
     CheckMetric::Stale,
     CheckMetric::ReadYourWrites,
@@ -28,16 +28,16 @@ const METRICS: [CheckMetric; 10] = [
     CheckMetric::FalseDominance,
 ];
 
-/// How often the check was right.
+/// The checker's accuracy for one metric against the ground truth.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct AccuracyCounts {
-    /// Judged and in order.
+    /// The number of correct operations.
     pub fine: u64,
-    /// Of these, the ones the check called broken.
+    /// The number of correct operations that the checker reported as violations.
     pub false_alarms: u64,
-    /// Judged and broken.
+    /// The number of actual violations.
     pub broken: u64,
-    /// Of these, the ones the check did not see.
+    /// The number of actual violations that the checker did not report.
     pub missed: u64,
 }
 
@@ -52,28 +52,29 @@ impl AccuracyCounts {
         *wrong += u64::from(truth != found);
     }
 
-    /// The share of what is in order that was called broken.
+    /// Returns the fraction of correct operations that were reported as violations.
     #[must_use]
     pub fn false_positives(&self) -> Rate {
         Rate::new(self.false_alarms, self.fine)
     }
 
-    /// The share of what is broken that was not seen.
+    /// Returns the fraction of actual violations that were not reported.
     #[must_use]
     pub fn false_negatives(&self) -> Rate {
         Rate::new(self.missed, self.broken)
     }
 }
 
-/// Simulates stores whose clients are told contexts, or are not, and counts: at least so many operations for each metric,
-/// with what it looks for planted where a store does not do it by itself.
+/// Simulates at least `operations` operations per metric, with or without causal contexts, and counts the
+/// checker's errors. Anomalies that the store does not produce by itself are injected. Also returns the
+/// largest number of operations simulated for a metric.
 pub(super) fn measure_on_stores(
     with_contexts: bool,
     operations: usize,
 ) -> (u64, BTreeMap<CheckMetric, AccuracyCounts>) {
     let mut counts = BTreeMap::new();
     let mut simulated = 0;
-    // A context that was never told cannot cover too much.
+    // False dominance cannot occur without contexts.
     for metric in METRICS.into_iter().filter(|metric| with_contexts || *metric != CheckMetric::FalseDominance)
     {
         let mut of_metric = 0;
@@ -105,7 +106,7 @@ fn count_errors(run: &SimulatedRun, metric: CheckMetric, counts: &mut AccuracyCo
     }
 }
 
-/// The operations that broke a rule, as the store knows.
+/// Returns the ids of the operations that violate a guarantee according to the ground truth.
 fn actual_violations(run: &SimulatedRun, metric: CheckMetric) -> BTreeSet<u64> {
     let operations = &run.history.operations;
     let truth = ReferenceChecker::new(operations, OracleEvidence::GroundTruth(run));
@@ -127,11 +128,11 @@ fn actual_violations(run: &SimulatedRun, metric: CheckMetric) -> BTreeSet<u64> {
         run.injected.iter().filter(|(_, write)| !explains(**write)).map(|(&broken, _)| broken).collect()
     };
     match metric {
-        // What a later writer knew was overwritten, not lost.
+        // A write that a later write had in its context was superseded, not lost.
         CheckMetric::LostUpdate => {
             injected(&|write| was_superseded(&[OperationKind::Put, OperationKind::Delete], write))
         }
-        // What a delete knew may well be covered and not be there.
+        // A write that a delete superseded may be covered without being returned.
         CheckMetric::FalseDominance => injected(&|write| was_superseded(&[OperationKind::Delete], write)),
         CheckMetric::UnwrittenValue | CheckMetric::FalseConcurrency => injected(&|_| false),
         _ => {
@@ -140,8 +141,8 @@ fn actual_violations(run: &SimulatedRun, metric: CheckMetric) -> BTreeSet<u64> {
     }
 }
 
-/// Simulates registers whose operations take effect at a known moment, half of which then have one read falsified, and
-/// counts what the zones say: by Γ (which is linearizability), Δ and 2-atomicity.
+/// Simulates atomic registers with known linearization points, and corrupts one read in every second history.
+/// Counts the errors of the zone-based checks: linearizability, Γ, Δ and 2-atomicity.
 pub(super) fn measure_on_registers(at_least: usize) -> (u64, BTreeMap<CheckMetric, AccuracyCounts>) {
     let mut counts: BTreeMap<CheckMetric, AccuracyCounts> = BTreeMap::new();
     let mut operations = 0;
@@ -158,7 +159,8 @@ pub(super) fn measure_on_registers(at_least: usize) -> (u64, BTreeMap<CheckMetri
         add(CheckMetric::Linearizability, behind > 0, clusters.gamma().is_some());
         add(CheckMetric::Gamma, behind > 0, clusters.gamma().is_some());
         add(CheckMetric::Delta, behind > 0, clusters.delta().is_some());
-        // One write that certainly came between may not have been the only one.
+        // With exactly one certain intervening write, concurrent writes may or may not add a second, so the
+        // truth is unknown.
         if behind != 1 {
             add(CheckMetric::TwoAtomicity, behind > 1, !clusters.is_two_atomic());
         }
@@ -166,7 +168,7 @@ pub(super) fn measure_on_registers(at_least: usize) -> (u64, BTreeMap<CheckMetri
     (operations as u64, counts)
 }
 
-/// Calls that take effect one after another, ten nanoseconds apart, each somewhere within its time.
+/// Generates calls whose linearization points are ten nanoseconds apart, each within its call's interval.
 fn atomic_calls(rng: &mut StdRng, count: u64) -> Vec<RegisterCall> {
     let mut value = 0;
     let mut calls = Vec::new();
@@ -184,8 +186,8 @@ fn atomic_calls(rng: &mut StdRng, count: u64) -> Vec<RegisterCall> {
     calls
 }
 
-/// Makes one read return a value that was overwritten for certain before it began, and gives how many times: by writes that
-/// each began after the one before had ended.
+/// Makes one read return the initial value, if a write certainly preceded the read. Returns the length of a
+/// chain of sequential writes that completed before the read.
 fn corrupt_read(rng: &mut StdRng, calls: &mut [RegisterCall]) -> u64 {
     let reads: Vec<usize> =
         (0..calls.len()).filter(|&at| matches!(calls[at].action, RegisterAction::Read(_))).collect();
@@ -199,7 +201,7 @@ fn corrupt_read(rng: &mut StdRng, calls: &mut [RegisterCall]) -> u64 {
             |call| if let RegisterAction::Write(value) = call.action { Some((value, *call)) } else { None },
         )
         .collect();
-    // From the initial value on: which writes certainly came one after another before the read.
+    // Count writes that certainly followed each other and preceded the read.
     let (mut last_end, mut chain) = (TimeNs::MIN, 0);
     for (_, write) in &writes {
         if write.start > last_end && write.end < calls[read].start {

@@ -1,5 +1,6 @@
-//! A small store of three replicas that copy to each other at random, and sessions that act at random. It knows what each
-//! replica had seen when it answered, which no client can tell for sure: the truth that the observer is held against.
+//! A simulated store with three replicas that synchronize at random, and sessions that issue random
+//! operations. The simulation records what each replica had seen when it responded. Clients cannot know this,
+//! and it is the ground truth for testing the checker.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -15,7 +16,7 @@ const REPLICAS: usize = 3;
 const SESSIONS: u32 = 5;
 const KEYS: [&str; 2] = ["a", "b"];
 
-/// What one replica holds of one key.
+/// One replica's state of one key.
 #[derive(Debug, Clone, Default)]
 struct ModelKeyState {
     siblings: BTreeSet<RecordedVersion>,
@@ -42,30 +43,32 @@ impl ModelKeyState {
     }
 }
 
-/// A run of the store.
+/// The history and the ground truth of one simulation.
 #[derive(Debug)]
 pub(crate) struct SimulatedRun {
     pub(crate) history: History,
-    /// By operation, the dots that the answer rested on: returned or overwritten, as its replica had seen it.
+    /// For each answered operation, the dots that its replica had seen: those returned and those superseded.
     pub(crate) seen: BTreeMap<u64, BTreeSet<RecordedDot>>,
-    /// By write, the dot it was given.
+    /// The dot assigned to each write.
     pub(crate) dots: BTreeMap<u64, RecordedDot>,
-    /// By write that was applied, whether its client learned that or not, what its writer knew.
+    /// The causal context of each write that took effect, whether or not it was acknowledged.
     pub(crate) writers: BTreeMap<u64, BTreeSet<RecordedDot>>,
-    /// The operations that were broken on purpose, lost writes or reads, each with the write it is about.
+    /// The injected anomalies: the id of each lost write or corrupted read, mapped to the id of the operation
+    /// that the anomaly concerns.
     pub(crate) injected: BTreeMap<u64, u64>,
 }
 
-/// How a run goes.
+/// The parameters of a simulation.
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct SimulatedRunConfig {
     pub(crate) seed: u64,
     pub(crate) steps: usize,
-    /// Whether clients are told contexts.
+    /// Whether responses include causal contexts.
     pub(crate) with_contexts: bool,
-    /// What the store is made to break now and then, if it is one of the four it can.
+    /// The anomaly to inject occasionally. Only lost updates, unwritten values, false concurrency and false
+    /// dominance can be injected.
     pub(crate) inject: Option<CheckMetric>,
-    /// Whether all replicas agree in the end and every key is read once more.
+    /// Whether the simulation ends by synchronizing all replicas and reading every key again.
     pub(crate) converge: bool,
 }
 
@@ -76,16 +79,16 @@ struct SimulatedStore {
     replicas: Vec<BTreeMap<&'static str, ModelKeyState>>,
     seqs: [u64; REPLICAS],
     operations: Vec<Operation>,
-    /// Sent and not yet ended; with the context the answer will carry, once the store did it.
+    /// The operations in flight, each with its response's context once the store has executed it.
     in_flight: Vec<(usize, Option<BTreeSet<RecordedDot>>)>,
-    /// The contexts that answers carried, by operation.
+    /// The context of each response, by operation id.
     contexts: BTreeMap<u64, BTreeSet<RecordedDot>>,
     dots: BTreeMap<u64, RecordedDot>,
     writers: BTreeMap<u64, BTreeSet<RecordedDot>>,
     injected: BTreeMap<u64, u64>,
 }
 
-/// Runs the store.
+/// Runs one simulation.
 pub(crate) fn run(config: SimulatedRunConfig) -> SimulatedRun {
     let mut store = SimulatedStore {
         rng: StdRng::seed_from_u64(config.seed),
@@ -166,7 +169,8 @@ impl SimulatedStore {
         self.replicas[to].entry(key).or_default().merge(&state);
     }
 
-    /// Lets the store do an open operation, or the client hear of it or give up.
+    /// Advances a random operation in flight: the store executes it, or its client gets the response or times
+    /// out.
     fn advance(&mut self) {
         if self.in_flight.is_empty() {
             return;
@@ -189,12 +193,12 @@ impl SimulatedStore {
         match context {
             Some(context) if !(operation.is_write() && times_out) => {
                 operation.outcome = OperationOutcome::Ok;
-                // Whoever can tell contexts can tell dots.
+                // A store that returns contexts also returns dots.
                 operation.dot =
                     operation.dot.filter(|_| self.config.with_contexts || self.rng.random_bool(0.7));
                 self.contexts.insert(operation.id, context);
             }
-            // The client learns nothing, and the store may have done it.
+            // The client learns nothing, although the store may have executed the operation.
             _ => (operation.dot, operation.returned, operation.seen) = (None, Vec::new(), None),
         }
         self.maybe_inject_anomaly(at);
@@ -222,7 +226,7 @@ impl SimulatedStore {
         }
     }
 
-    /// Gives a read a put back that the writer of what it returned knew.
+    /// Injects false concurrency: adds a put to a read's result that a returned version superseded.
     fn inject_false_concurrency(&mut self, at: usize) {
         let read = &self.operations[at];
         let by_dot = |dot: RecordedDot| self.dots.iter().find(|(_, given)| **given == dot).map(|(&id, _)| id);
@@ -243,7 +247,8 @@ impl SimulatedStore {
         self.injected.insert(at as u64, id);
     }
 
-    /// Makes a read's context cover an acknowledged put that its replica had not seen.
+    /// Injects false dominance: extends a read's context to cover an acknowledged put that its replica had
+    /// not seen.
     fn inject_false_dominance(&mut self, at: usize) {
         let read = &self.operations[at];
         let seen = &self.contexts[&read.id];
@@ -258,7 +263,8 @@ impl SimulatedStore {
         }
     }
 
-    /// Takes a write from every replica, if none has overwritten it yet.
+    /// Injects a lost update: removes a write from every replica, unless some replica has already superseded
+    /// it.
     fn inject_lost_update(&mut self, at: usize) {
         let (id, key) = (self.operations[at].id, self.operations[at].key.clone());
         let dot = self.dots[&id];
@@ -274,7 +280,7 @@ impl SimulatedStore {
         self.injected.insert(id, id);
     }
 
-    /// Lets one replica do an operation, and gives the context its answer carries.
+    /// Executes an operation on a random replica, and returns the context of its response.
     fn apply(&mut self, at: usize) -> BTreeSet<RecordedDot> {
         let replica = self.rng.random_range(0..REPLICAS);
         let operation = &mut self.operations[at];
@@ -298,7 +304,7 @@ impl SimulatedStore {
         context
     }
 
-    /// Ends what is open, lets all replicas agree, and has every session read every key.
+    /// Completes all operations in flight, synchronizes all replicas, and has every session read every key.
     fn converge(&mut self) {
         for (at, context) in std::mem::take(&mut self.in_flight) {
             self.now_ns += 1;

@@ -1,10 +1,12 @@
-//! Predictions from the delays of a run, held against what the same run measured.
+//! Compares PBS predictions from a run's measured delays with the staleness and latency of the same run.
 //!
-//! A read and a write are drawn from those that happened, each as a whole, so that what is slow together stays together:
-//! the write from those through the same member to the same replicas at the same level as the measured read's own last
-//! write, the read likewise. The read is fresh from `t* = min(W_i − R_i)` on, over the replicas whose answers it was made
-//! of, `W_i` counted from when the client knew the write done and `R_i` from when it sent the read. Where a replica
-//! coordinates, its own delays are next to nothing, as they were. A request that never arrived takes for ever.
+//! Each trial resamples one whole write and one whole read from the run, which preserves correlations between
+//! delays. The write is drawn from the writes with the same node, replicas and consistency level as the
+//! measured read's last write, and the read from the reads that match the measured read in the same way. The
+//! read is fresh from `t* = min(W_i − R_i)` on, taken over the replicas whose responses it used. `W_i` counts
+//! from the write's acknowledgement to the client, and `R_i` from the sending of the read. A replica that is
+//! also the coordinator keeps its measured delays, which are close to zero. A request that never arrived has
+//! an infinite delay.
 
 use super::measured_delays::{
     ExcludedReads, MISSED_MAX, MeasuredDelays, MeasuredRead, OperationTiming, PoolPosition, SamplePool,
@@ -18,18 +20,19 @@ use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
 use std::ops::RangeInclusive;
 
-/// A read that is never fresh, and one that always is.
+/// The values of `t*` for a read that is never fresh and for one that is always fresh.
 const NEVER: i64 = i64::MAX;
 const ALWAYS: i64 = i64::MIN;
 
-/// How to compare.
+/// The parameters of a comparison.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct ComparisonSettings {
-    /// Which reads are counted together.
+    /// How reads are binned by the time since the last write. The default is logarithmic bins.
     pub bins: TimeBinning,
-    /// About how many pairs of a write and a read are drawn for a curve, and operations for latencies.
+    /// The approximate number of samples per freshness curve and per latency distribution. The default is
+    /// 50,000.
     pub draws: usize,
-    /// The seed of what is drawn.
+    /// The random seed for resampling. The default is 1.
     pub seed: u64,
 }
 
@@ -39,96 +42,99 @@ impl Default for ComparisonSettings {
     }
 }
 
-/// By what time since the last write reads are counted together.
+/// How reads are binned by the time since the last write.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum TimeBinning {
-    /// Five ranges per factor of ten, those of the measured t-visibility.
+    /// Five bins per decade, as in the measured t-visibility.
     Decades,
-    /// Each of these milliseconds; other reads are in no bin.
+    /// One bin per millisecond in this range. Other reads are in no bin.
     Milliseconds(RangeInclusive<u64>),
 }
 
-/// Predicted beside measured.
+/// The PBS predictions for a run, next to its measurements.
 #[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize)]
 pub struct PbsComparison {
-    /// Reads by whether a fault was in force during them or their last write, and by level.
+    /// The freshness of reads, grouped by consistency level and by whether a fault was active during the read
+    /// or its last write.
     pub reads: Vec<FreshnessComparison>,
-    /// Latencies by whether a fault was in force, kind and level.
+    /// The latencies, grouped by whether a fault was active, by kind of operation and by consistency level.
     pub latencies: Vec<LatencyComparison>,
-    /// The reads that are compared with nothing.
+    /// The reads that were excluded from the comparison.
     pub left_out: ExcludedReads,
 }
 
-/// The reads of one level, without faults or with.
+/// The predicted and measured freshness of the reads of one consistency level, with or without faults.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 pub struct FreshnessComparison {
-    /// Whether a fault was in force. The model knows none, so the others are what it is to be judged by.
+    /// Whether a fault was active. The model has no faults, so its accuracy should be assessed on the
+    /// fault-free reads.
     pub faults: bool,
-    /// Their level.
+    /// The consistency level of the reads.
     pub level: ConsistencyLevel,
-    /// The fresh ones among them.
+    /// The measured rate of fresh reads.
     pub fresh: Rate,
-    /// The chance of that, predicted.
+    /// The predicted probability of a fresh read.
     pub predicted: f64,
-    /// The chance of freshness by the time since the last write was done.
+    /// The probability of a fresh read, by time since the last write completed.
     pub curve: Vec<FreshnessPoint>,
-    /// The root mean square of predicted less measured, over the points of the curve.
+    /// The root mean square error of the prediction over the points of the curve.
     pub rmse: Option<f64>,
-    /// What that would be if the prediction were the truth, because the reads of a point are few.
+    /// The RMSE expected from sampling noise alone, if the prediction were exact.
     pub noise_floor: Option<f64>,
-    /// How many missed the last k writes, for k from 1 on.
+    /// The rate of reads that missed the last k writes, for each k from 1.
     pub missed: Vec<KStalenessComparison>,
 }
 
-/// The reads of one range of times since the last write.
+/// The predicted and measured freshness in one bin of the time since the last write.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 pub struct FreshnessPoint {
-    /// The range's lower end, in milliseconds.
+    /// The lower bound of the bin, in milliseconds.
     pub from_ms: f64,
-    /// The longest time of a read in it, in milliseconds.
+    /// The largest time of a read in the bin, in milliseconds.
     pub longest_ms: f64,
-    /// The fresh ones among them.
+    /// The measured rate of fresh reads.
     pub fresh: Rate,
-    /// The chance of that, predicted for the very times of these reads.
+    /// The predicted probability of a fresh read, averaged over the exact times of these reads.
     pub predicted: f64,
 }
 
-/// Reads that missed all of the last k writes.
+/// The predicted and measured rate of reads that missed all of the last k writes.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 pub struct KStalenessComparison {
-    /// How many.
+    /// The number of writes.
     pub k: usize,
-    /// The share of reads that missed so many or more.
+    /// The measured rate of reads that missed at least k writes.
     pub measured: Rate,
-    /// The chance of that, predicted as if writes spread independently of each other.
+    /// The predicted probability, assuming that writes propagate independently.
     pub predicted: f64,
 }
 
-/// The latencies of one kind and level, from sent to done. Each replica's delays are drawn on their own: drawn as whole
-/// operations they would be what was measured.
+/// The predicted and measured latency, from send to completion, of one kind of operation at one consistency
+/// level. Each replica's delay is resampled separately, because resampling whole operations would only
+/// reproduce the measurement.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 pub struct LatencyComparison {
-    /// Whether a fault was in force.
+    /// Whether a fault was active.
     pub faults: bool,
-    /// Whether they are writes.
+    /// Whether the operations are writes.
     pub writes: bool,
-    /// Their level.
+    /// The consistency level of the operations.
     pub level: ConsistencyLevel,
-    /// How many.
+    /// The number of operations.
     pub operations: u64,
-    /// Measured, in milliseconds: the median, the 99th and the 99.9th percentile.
+    /// The measured 50th, 99th and 99.9th percentiles, in milliseconds.
     pub measured_ms: [f64; 3],
-    /// Predicted; none where so many answers were never heard that it has no end.
+    /// The predicted percentiles, in milliseconds; `None` where lost responses make the percentile infinite.
     pub predicted_ms: [Option<f64>; 3],
-    /// The root mean square difference of the percentiles from 1 to 99.9, as a share of the range of the measured ones;
-    /// none if all are the same, or one has no end.
+    /// The root mean square error over the percentiles from 1 to 99.9, divided by the range of the measured
+    /// percentiles. `None` if that range is 0 or a percentile is infinite.
     pub n_rmse: Option<f64>,
-    /// What that would be by chance, as the operations are few.
+    /// The normalized RMSE expected from sampling noise alone.
     pub noise_floor: Option<f64>,
 }
 
 impl MeasuredDelays {
-    /// Predicts what the reads measured.
+    /// Predicts freshness and latency from the measured delays, and compares them with the measured values.
     #[must_use]
     pub fn compare(&self, settings: &ComparisonSettings) -> PbsComparison {
         let mut by_level: BTreeMap<(bool, ConsistencyLevel), Vec<&MeasuredRead>> = BTreeMap::new();
@@ -144,7 +150,7 @@ impl MeasuredDelays {
         PbsComparison { reads, latencies: self.latencies(settings.draws, &mut rng), left_out: self.excluded }
     }
 
-    /// From when on reads like these are fresh.
+    /// Samples the distribution of `t*` for reads like the given ones.
     fn curve(&self, measured: &[&MeasuredRead], draws: usize, rng: &mut StdRng) -> FreshnessCdf {
         let each = draws.div_ceil(measured.len().max(1));
         let mut fresh_from = Vec::with_capacity(each * measured.len());
@@ -158,7 +164,8 @@ impl MeasuredDelays {
         FreshnessCdf(fresh_from)
     }
 
-    /// An operation like this one and, unless it is the only one, another: what happened is not to predict itself.
+    /// Draws a different operation from the same pool, so that no operation predicts itself. Returns the
+    /// operation itself if it is alone in its pool.
     fn resample(&self, position: PoolPosition, rng: &mut StdRng) -> &OperationTiming {
         let others = self.pools[position.pool].operations.len() - 1;
         if others == 0 {
@@ -212,13 +219,14 @@ impl MeasuredDelays {
     }
 }
 
-/// The chance of freshness by time: the distribution of the moments from which on drawn reads were fresh, ascending.
+/// The sorted samples of `t*` in nanoseconds. Their distribution function is the probability of a fresh read
+/// over time.
 #[derive(Debug)]
 struct FreshnessCdf(Vec<i64>);
 
 impl FreshnessCdf {
-    /// The chance that a read sent so long after the write is fresh. Of a write and a read that reach a replica in the same
-    /// tick of the clock either may be first, so they count as half.
+    /// Returns the probability that a read sent `t` nanoseconds after the write is fresh. If the write and
+    /// the read reach a replica in the same clock tick, either may be first, so ties count as one half.
     fn at(&self, t: i64) -> f64 {
         let (before, with) =
             (self.0.partition_point(|sample| *sample < t), self.0.partition_point(|sample| *sample <= t));
@@ -226,11 +234,12 @@ impl FreshnessCdf {
     }
 }
 
-/// When a read must be sent, since the write was done, to return it.
+/// Returns `t*`: how long after the write's completion the read must be sent to return the write.
 fn fresh_from_ns(write: &OperationTiming, read: &OperationTiming) -> i64 {
     let responses = read.replicas.iter().take(read.required_responses);
     let from = responses.map(|response| match (write.served_by(response.replica), response.served_ns) {
-        // It was there when the client knew it done: before any read that is sent then.
+        // The replica had the write when it was acknowledged, which is before any read that is sent
+        // afterwards.
         (Some(write_arrival), _) if write_arrival <= 0 => ALWAYS,
         (Some(write_arrival), Some(read_arrival)) => write_arrival - read_arrival,
         (None, _) | (_, None) => NEVER,
@@ -238,7 +247,8 @@ fn fresh_from_ns(write: &OperationTiming, read: &OperationTiming) -> i64 {
     from.min().unwrap_or(NEVER)
 }
 
-/// The latency of an operation whose replicas each take what they took in some operation like it.
+/// Samples an operation's latency in milliseconds, drawing each replica's round-trip time from a random
+/// operation of the pool.
 fn sample_latency_ms(pool: &SamplePool, operation: &OperationTiming, rng: &mut StdRng) -> f64 {
     let round_trips = operation.replicas.iter().map(|replica_timing| {
         let other = &pool.operations[rng.random_range(0..pool.operations.len())];
@@ -299,7 +309,7 @@ fn compare_freshness(
     }
 }
 
-/// Reads of one range, as they come in.
+/// Accumulates the reads of one bin.
 #[derive(Debug, Clone, Copy, Default)]
 struct FreshnessBin {
     reads: u64,
@@ -327,7 +337,7 @@ impl FreshnessBin {
 }
 
 impl TimeBinning {
-    /// The lower ends, ascending, in nanoseconds.
+    /// Returns the lower bounds of the bins in nanoseconds, ascending.
     fn edges(&self) -> Vec<u64> {
         match self {
             Self::Decades => bin_edges(),
@@ -335,7 +345,7 @@ impl TimeBinning {
         }
     }
 
-    /// Which bin a time since the last write falls into.
+    /// Returns the bin for a time since the last write, if any.
     fn bin_of(&self, edges: &[u64], since: i64) -> Option<usize> {
         let since = u64::try_from(since).ok()?;
         let at = edges.partition_point(|&edge| edge <= since).checked_sub(1)?;

@@ -1,5 +1,5 @@
-//! Delays that were seen between a coordinator and other members, to predict for any choice of N, R and W. What was lost has
-//! no delay, as the model has no failures.
+//! Empirical delays between coordinators and remote replicas, used to predict for any choice of N, R and W.
+//! Lost messages are ignored, because the model has no failures.
 
 use rand::rngs::StdRng;
 use rand::seq::IndexedRandom as _;
@@ -8,10 +8,11 @@ use rand::{RngExt as _, SeedableRng as _};
 use super::{LatencyFit, PbsPrediction, PredictError, WarsTrial, quantile, simulate};
 use crate::history::{Operation, ReplicaSpan};
 
-/// So many delays of a published fit are drawn.
+/// The number of samples drawn from a published fit, for writes and for reads.
 const FIT_SAMPLES: usize = 20_000;
 
-/// Ways from a coordinator to another member and back, in milliseconds.
+/// Samples of the request delay and the response delay between a coordinator and a remote replica, in
+/// milliseconds.
 #[derive(Debug, Clone, Default)]
 pub struct DelaySamples {
     writes: Vec<(f64, f64)>,
@@ -19,7 +20,8 @@ pub struct DelaySamples {
 }
 
 impl DelaySamples {
-    /// Those of a history. It has none unless its members were in one process.
+    /// Collects the delays from the spans of a history. A history has spans only if its nodes ran in one
+    /// process.
     #[must_use]
     pub fn from_operations(operations: &[Operation]) -> Self {
         let mut samples = Self::default();
@@ -32,7 +34,7 @@ impl DelaySamples {
         samples
     }
 
-    /// Those of a published fit, drawn from a seed.
+    /// Samples delays from a fit with the given random seed.
     #[must_use]
     pub fn from_fit(fit: &LatencyFit, seed: u64) -> Self {
         let mut rng = StdRng::seed_from_u64(seed);
@@ -42,13 +44,13 @@ impl DelaySamples {
         Self { writes: delays(&fit.write), reads: delays(&fit.other) }
     }
 
-    /// Whether there is nothing to predict from.
+    /// Returns true if there are no write samples or no read samples, so that no prediction is possible.
     #[must_use]
     pub fn is_empty(&self) -> bool {
         self.writes.is_empty() || self.reads.is_empty()
     }
 
-    /// One way of all, by the share that took no longer, in milliseconds.
+    /// Returns a quantile of all one-way delays, in milliseconds. `fraction` is from 0 to 1.
     #[must_use]
     pub fn quantile_ms(&self, fraction: f64) -> f64 {
         let delays = self.writes.iter().chain(&self.reads);
@@ -57,13 +59,14 @@ impl DelaySamples {
         quantile(&delays, fraction)
     }
 
-    /// Predicts for several choices of (R, W) in a cluster of so many `node_count`, each of which is asked alike.
+    /// Predicts staleness and latency for each `(R, W)` pair in `choices`, with replication factor `n`, in a
+    /// cluster of `node_count` nodes that receive requests uniformly.
     ///
     /// # Errors
-    /// The first number that is out of range.
+    /// Returns a [`PredictError`] for the first parameter that is out of range.
     ///
     /// # Panics
-    /// If there is [nothing](Self::is_empty) to predict from.
+    /// Panics if the samples are [empty](Self::is_empty).
     pub fn predict(
         &self,
         node_count: usize,
@@ -75,7 +78,8 @@ impl DelaySamples {
         simulate(n, choices, trials, seed, |rng| self.trial(node_count, n, rng))
     }
 
-    /// The first replica coordinates the write; the member that is asked to read may be a replica, too.
+    /// Draws one trial. The first replica coordinates the write, and the read's coordinator may also be a
+    /// replica.
     fn trial(&self, node_count: usize, n: usize, rng: &mut StdRng) -> WarsTrial {
         let reader = rng.random_range(0..node_count.max(n));
         let mut delays = |samples: &[(f64, f64)], coordinator_index: usize| -> (Vec<f64>, Vec<f64>) {
@@ -89,7 +93,7 @@ impl DelaySamples {
     }
 }
 
-/// There and back, if it came back.
+/// Returns the request delay and the response delay of a span, if the response arrived.
 fn one_way_delays(span: &ReplicaSpan) -> Option<(f64, f64)> {
     let (served, heard) = (span.served?, span.heard?);
     let millis = |from: u64, to: u64| crate::metrics::millis(to.saturating_sub(from));

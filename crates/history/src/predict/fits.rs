@@ -1,62 +1,64 @@
-//! The delays that were published with the model, and others of the same shape. Times are in milliseconds.
+//! The latency distributions published with the PBS paper, and others of the same form. Times are in
+//! milliseconds.
 
 use rand::RngExt as _;
 use rand::rngs::StdRng;
 use serde::{Deserialize, Serialize};
 use std::str::FromStr;
 
-/// One way there, in the mean, between two sites of the WAN fit.
+/// The additional one-way delay between two sites in the WAN fit.
 const WAN_ONE_WAY_MS: f64 = 75.0;
 
-/// One part of a mixture.
+/// One component of a mixture distribution.
 #[derive(Debug, Clone, Copy, PartialEq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum MixtureComponent {
-    /// At least `scale`; longer ones are rarer by the power `shape`.
+    /// A Pareto distribution.
     Pareto {
-        /// The least.
+        /// The minimum value.
         scale: f64,
-        /// The power.
+        /// The tail index.
         shape: f64,
     },
-    /// With this mean.
+    /// An exponential distribution.
     Exponential {
         /// The mean.
         mean: f64,
     },
 }
 
-/// A one-way delay: one of its parts, by chance.
+/// The distribution of a one-way delay: a mixture of two components.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 pub struct DelayMixture {
-    /// The share of the first part.
+    /// The weight of the first component, from 0 to 1.
     pub share: f64,
-    /// The first part.
+    /// The first component.
     pub first: MixtureComponent,
-    /// The second, for the rest.
+    /// The second component, which has the remaining weight.
     pub second: MixtureComponent,
 }
 
-/// The delays of a deployment.
+/// The WARS delay distributions of a deployment.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 pub struct LatencyFit {
-    /// Its name.
+    /// The name of the fit.
     pub name: String,
-    /// From a coordinator to a replica that stores a write.
+    /// The delay W, from the coordinator to a replica that stores a write.
     pub write: DelayMixture,
-    /// The three other ways: the acknowledgement, a read, and its answer.
+    /// The delays A, R and S: the acknowledgement, the read request and its response.
     pub other: DelayMixture,
-    /// What one way takes more between replicas that are not at the coordinator's site; none if all are at one.
+    /// The additional one-way delay to replicas outside the coordinator's site; `None` if there is only one
+    /// site.
     pub apart_ms: Option<f64>,
 }
 
-/// The text names no published fit; nothing was computed.
+/// The string is not the name of a published fit.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[error("`{0}` is no published fit: choose from lnkd-ssd, lnkd-disk, ymmr and wan")]
 pub struct ParseFitError(String);
 
 impl LatencyFit {
-    /// The published fits.
+    /// Returns the fits from the PBS paper: `lnkd-ssd`, `lnkd-disk`, `ymmr` and `wan`.
     #[must_use]
     pub fn published() -> [Self; 4] {
         let mixture = |share, scale, shape, rate: f64| DelayMixture {
@@ -80,7 +82,7 @@ impl LatencyFit {
         ]
     }
 
-    /// Exponential delays with these means.
+    /// Returns a fit with exponential delays that have the given means, in milliseconds.
     #[must_use]
     pub fn exponential(write_mean: f64, other_mean: f64) -> Self {
         let delay = |mean| DelayMixture {
@@ -92,13 +94,14 @@ impl LatencyFit {
         Self { name, write: delay(write_mean), other: delay(other_mean), apart_ms: None }
     }
 
-    /// The replicas that are at the site of a write's coordinator and of a read's, if there are several sites: a site has one
-    /// replica, and requests come to all alike.
+    /// Picks the replica at the site of the write's coordinator and the one at the site of the read's
+    /// coordinator, if there are several sites. Each site has one replica, and requests arrive at all sites
+    /// uniformly.
     pub(super) fn pick_local_replicas(&self, n: usize, rng: &mut StdRng) -> [Option<usize>; 2] {
         [(); 2].map(|()| self.apart_ms.map(|_| rng.random_range(0..n)))
     }
 
-    /// What one way between a coordinator at this site and a replica takes more.
+    /// Returns the additional one-way delay between a coordinator at the site `near` and a replica.
     pub(super) fn cross_site_delay_ms(&self, near: Option<usize>, replica: usize) -> f64 {
         match (near, self.apart_ms) {
             (Some(near), Some(apart_ms)) if near != replica => apart_ms,
@@ -120,7 +123,7 @@ impl DelayMixture {
     pub(super) fn draw(&self, rng: &mut StdRng) -> f64 {
         let [which, draw] = [(); 2].map(|()| rng.random::<f64>());
         match if which < self.share { self.first } else { self.second } {
-            // 1 − draw is above 0.
+            // 1 − draw is positive, so its logarithm is finite.
             MixtureComponent::Pareto { scale, shape } => scale * libm::exp(-libm::log1p(-draw) / shape),
             MixtureComponent::Exponential { mean } => -mean * libm::log1p(-draw),
         }

@@ -1,6 +1,6 @@
-//! What a history tells of the delays inside the cluster: operations with what passed between coordinator and replicas,
-//! and reads with how long the last write of their key had been done. It sorts what may stand for what, and predicts
-//! nothing.
+//! Extracts the delays inside the cluster from a history's spans, and the time from each key's last write to
+//! each read. Operations are grouped into pools of interchangeable samples, from which the comparison draws
+//! its predictions.
 
 use std::collections::BTreeMap;
 
@@ -8,10 +8,10 @@ use crate::history::{ConsistencyLevel, History, Operation, OperationKind, Scenar
 use crate::metrics::{ReadVerdict, StalenessChecker, VisibilityEvidence, WriteOrder};
 use serde::{Deserialize, Serialize};
 
-/// For how many of a key's last writes it is predicted whether a read misses them all.
+/// The largest k for which the rate of reads that miss the last k writes is predicted.
 pub const MISSED_MAX: usize = 5;
 
-/// The operations of one or more histories with what passed inside the cluster, in numbers.
+/// The replica delays and the read freshness measured in one or more histories.
 #[derive(Debug, Default)]
 pub struct MeasuredDelays {
     node_numbers: BTreeMap<String, u16>,
@@ -22,85 +22,89 @@ pub struct MeasuredDelays {
     delays: [RunningMean; 4],
 }
 
-/// Operations that may stand for each other: of one kind and level, through one member, to the same replicas.
+/// The key of a pool. Operations are interchangeable if they have the same kind, consistency level, node and
+/// replicas.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) struct PoolKey {
-    /// Whether a fault was in force while they ran. Those are scored apart: the model has none.
+    /// Whether a fault was active during the operations. These are scored separately, because the model has
+    /// no faults.
     pub(super) faults: bool,
     pub(super) is_write: bool,
     pub(super) level: ConsistencyLevel,
-    /// The member that was asked.
+    /// The node that the client contacted.
     node: u16,
-    /// The replica that gave a write its version; of a read, the member that was asked.
+    /// For a write, the replica that assigned its version. For a read, the node that the client contacted.
     coordinator: u16,
     replicas: Vec<u16>,
 }
 
-/// The operations of one group.
+/// A set of interchangeable operations.
 #[derive(Debug)]
 pub(super) struct SamplePool {
     pub(super) group: PoolKey,
     pub(super) operations: Vec<OperationTiming>,
 }
 
-/// What passed for one operation. Times are nanoseconds.
+/// The timing of one operation, in nanoseconds.
 #[derive(Debug)]
 pub(super) struct OperationTiming {
-    /// From sent to done.
+    /// The latency from send to completion.
     pub(super) latency_ns: i64,
-    /// What of that was before the first request to a replica left, and after the last answer needed was heard.
+    /// The part of the latency before the first replica request and after the last required response.
     pub(super) overhead_ns: i64,
-    /// How many answers it needed.
+    /// The number of responses required.
     pub(super) required_responses: usize,
-    /// Whether it was sent when all that is measured was.
+    /// Whether the operation was sent after the start of the measurement.
     pub(super) is_measured: bool,
-    /// The replicas in the order in which they were heard.
+    /// The replicas, in the order in which their responses arrived.
     pub(super) replicas: Box<[ReplicaTiming]>,
 }
 
-/// One replica's part in an operation.
+/// The timing of one replica in an operation.
 #[derive(Debug, Clone, Copy)]
 pub(super) struct ReplicaTiming {
     pub(super) replica: u16,
-    /// When it had served: since a write was done, or since a read was sent. None if it never had.
+    /// When the replica served the request, relative to a write's completion or to a read's send time. `None`
+    /// if it never did.
     pub(super) served_ns: Option<i64>,
-    /// From the first request of the operation until its answer was heard.
+    /// The time from the operation's first replica request until this replica's response arrived.
     pub(super) round_trip_ns: Option<i64>,
 }
 
-/// A read that the model speaks of.
+/// A read that the model applies to.
 #[derive(Debug)]
 pub(super) struct MeasuredRead {
     pub(super) faults: bool,
     pub(super) level: ConsistencyLevel,
-    /// The key's last write, and the read.
+    /// The key's last write, and the read itself.
     pub(super) write: PoolPosition,
     pub(super) read: PoolPosition,
-    /// Nanoseconds since each of the key's last writes was done, the latest first; as many as there were.
+    /// Nanoseconds since each of the key's last writes completed, latest first. `None` where there are fewer
+    /// writes.
     pub(super) since_writes_ns: [Option<i64>; MISSED_MAX],
-    /// How many of the key's acknowledged writes it missed.
+    /// The number of acknowledged writes that the read missed.
     pub(super) missing: u64,
 }
 
-/// Where an operation is: its pool and its number there.
+/// The location of an operation: its pool, and its index in that pool.
 #[derive(Debug, Clone, Copy)]
 pub(super) struct PoolPosition {
     pub(super) pool: usize,
     pub(super) index: usize,
 }
 
-/// Answered reads that are compared with no prediction, and why.
+/// The number of answered reads that were excluded from the comparison, by reason.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ExcludedReads {
-    /// No write of the key had been acknowledged yet.
+    /// No write to the key had been acknowledged yet.
     pub before_any_write: u64,
-    /// A write of the key was in flight.
+    /// A write to the key was in flight.
     pub contended: u64,
-    /// It, or the write before it, was not followed inside the cluster.
+    /// The read or the preceding write was not traced.
     pub not_followed: u64,
 }
 
-/// A sum that becomes a mean.
+/// A running mean.
 #[derive(Debug, Clone, Copy, Default)]
 struct RunningMean {
     sum: f64,
@@ -108,7 +112,8 @@ struct RunningMean {
 }
 
 impl MeasuredDelays {
-    /// Adds the operations of a history. What was sent before its `measured_from_ns` counts nowhere, and may stand for others.
+    /// Adds the operations of a history. Operations sent before the start of the measurement are not scored,
+    /// but can be drawn as samples.
     pub fn add_history(&mut self, history: &History) {
         let (faults, from_ns) = (FaultIntervals::from_events(&history.events), history.measured_from_ns);
         let mut locations = BTreeMap::new();
@@ -133,8 +138,8 @@ impl MeasuredDelays {
         }
     }
 
-    /// The means of the four delays between a coordinator and other members while no fault was in force, in milliseconds: of
-    /// a write's way there and back, and of a read's.
+    /// Returns the means of the four WARS delays between coordinators and remote replicas while no fault was
+    /// active, in milliseconds: write request, acknowledgement, read request and read response.
     #[must_use]
     pub fn mean_delays_ms(&self) -> [Option<f64>; 4] {
         self.delays.map(|RunningMean { sum, n }| (n > 0).then(|| sum / n as f64 / 1e6))
@@ -173,7 +178,8 @@ impl MeasuredDelays {
         Some(PoolPosition { pool, index: operations.len() - 1 })
     }
 
-    /// None if the history does not say whose answers an operation was made of.
+    /// Computes an operation's timing. Returns `None` if the history does not show which responses the
+    /// operation used.
     fn timing_of(&mut self, operation: &Operation, from_ns: u64) -> Option<OperationTiming> {
         let done = operation.done?;
         let first_asked = operation.legs.iter().map(|span| span.asked).min()?;
@@ -212,7 +218,7 @@ impl MeasuredDelays {
         }
     }
 
-    /// Takes in a read, given the ends and ids of its key's acknowledged writes, ascending.
+    /// Records a read. `writes` holds the end time and id of each acknowledged write to its key, sorted.
     fn record_read(
         &mut self,
         read: &ReadVerdict,
@@ -257,7 +263,7 @@ impl MeasuredDelays {
 }
 
 impl OperationTiming {
-    /// When the replica had a write, since the write was done.
+    /// Returns when the replica stored this write, relative to the write's completion.
     pub(super) fn served_by(&self, replica: u16) -> Option<i64> {
         self.replicas.iter().find(|timing| timing.replica == replica)?.served_ns
     }
@@ -270,7 +276,7 @@ impl RunningMean {
     }
 }
 
-/// When faults were in force: from when until when.
+/// The time intervals during which a fault was active.
 struct FaultIntervals(Vec<(u64, u64)>);
 
 impl FaultIntervals {
@@ -291,7 +297,7 @@ impl FaultIntervals {
     }
 }
 
-/// Per key, when each acknowledged write was done, and its id; ascending.
+/// Returns the end time and id of each acknowledged write, sorted and grouped by key.
 fn acknowledged_writes(history: &History) -> BTreeMap<&str, Vec<(u64, u64)>> {
     let mut writes: BTreeMap<&str, Vec<(u64, u64)>> = BTreeMap::new();
     for operation in history.operations.iter().filter(|it| it.is_acknowledged_write()) {
@@ -305,7 +311,7 @@ fn acknowledged_writes(history: &History) -> BTreeMap<&str, Vec<(u64, u64)>> {
     writes
 }
 
-/// How much later, in nanoseconds; 292 years at most.
+/// Returns `later − earlier` in nanoseconds, or `i64::MAX` if the difference exceeds about 292 years.
 fn difference(later: u64, earlier: u64) -> i64 {
     i64::try_from(i128::from(later) - i128::from(earlier)).unwrap_or(i64::MAX)
 }

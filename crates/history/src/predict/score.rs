@@ -1,18 +1,18 @@
-//! How far a prediction is from what was measured, and how far it would be by chance alone. Pure arithmetic.
+//! Error measures for predictions, and the error expected from sampling noise alone.
 
-/// The root of the mean square; none of nothing.
+/// Returns the root mean square, or `None` if there are no values.
 pub(super) fn root_mean_square(values: impl IntoIterator<Item = f64>) -> Option<f64> {
     let (sum, n) = values.into_iter().fold((0.0, 0u64), |(sum, n), value| (sum + value * value, n + 1));
     (n > 0).then(|| libm::sqrt(sum / n as f64))
 }
 
-/// The standard deviation of a share measured in `n` independent trials of this chance.
+/// Returns the standard error of a proportion measured in `n` independent trials with the given probability.
 pub(super) fn standard_error(probability: f64, n: u64) -> f64 {
     libm::sqrt(probability * (1.0 - probability) / n as f64)
 }
 
-/// The quantile of ascending samples, by straight lines between the values that occur: of times on a coarse clock, as if
-/// they were spread evenly within its ticks.
+/// Returns a quantile of sorted samples, interpolating linearly between distinct values. Times from a coarse
+/// clock are thus treated as evenly spread within each tick.
 pub(super) fn quantile(ascending: &[f64], fraction: f64) -> Option<f64> {
     let wanted = fraction.clamp(0.0, 1.0) * ascending.len() as f64;
     #[expect(clippy::cast_possible_truncation, clippy::cast_sign_loss, reason = "a rank among samples")]
@@ -26,14 +26,14 @@ pub(super) fn quantile(ascending: &[f64], fraction: f64) -> Option<f64> {
     Some(previous + (value - previous) * (wanted - below as f64) / ties as f64)
 }
 
-/// The shares at which latencies are compared: each percent, and 99.9 %.
+/// Returns the quantiles at which latencies are compared: every percentile from 1 to 99, and 99.9.
 pub(super) fn percentiles() -> impl Iterator<Item = f64> {
     (1..100).map(|percent| f64::from(percent) / 100.0).chain([0.999])
 }
 
-/// How far apart the quantiles of predicted and measured latencies are, as a share of the range of the measured ones,
-/// and how far those of so many samples would be from the predicted ones by chance (Woodruff 1952). Both ascending; none
-/// without samples or without a range.
+/// Returns the RMSE between predicted and measured quantiles, and the RMSE expected from sampling noise
+/// (Woodruff, 1952), both divided by the range of the measured quantiles. Both inputs must be sorted. Returns
+/// `None` if there are no samples or the range is 0.
 pub(super) fn normalized_rmse(measured: &[f64], predicted: &[f64]) -> Option<(f64, f64)> {
     let range = quantile(measured, 0.999)? - quantile(measured, 0.01)?;
     if range <= 0.0 {
@@ -75,7 +75,7 @@ mod tests {
         let shifted: Vec<f64> = measured.iter().map(|latency| latency + 98.9).collect();
         near(normalized_rmse(&measured, &measured).unwrap().0, 0.0);
         let (error, noise) = normalized_rmse(&measured, &shifted).unwrap();
-        // The range is that from the first to the 99.9th percentile: 989.
+        // The range from the 1st to the 99.9th percentile is 989.
         near(error, 0.1);
         assert!((0.01..0.02).contains(&noise), "{noise}");
         assert_eq!(normalized_rmse(&[5.0; 9], &shifted), None, "no range");

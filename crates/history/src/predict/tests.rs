@@ -1,9 +1,10 @@
-//! Predictions against what was published, and against our own longer runs of the same model where those are known to be
-//! nearer the truth.
+//! Tests of the predictions against the published results, and against longer runs of the same model where
+//! those are known to be more accurate.
 
 use super::{LatencyFit, PbsPrediction, PredictError, predict};
 
-/// Enough for tails as heavy as those of DISK and YMMR: one in a thousand of so many leaves about 1 % of doubt.
+/// Enough trials for the heavy tails of the `lnkd-disk` and `ymmr` fits: the 99.9th percentile then has an
+/// error of about 1 %.
 const HEAVY_TAIL_TRIALS: usize = 4_000_000;
 
 fn published(name: &str, choices: &[(usize, usize)], trials: usize) -> Vec<PbsPrediction> {

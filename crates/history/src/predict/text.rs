@@ -1,4 +1,4 @@
-//! A comparison in plain text: what was predicted beside what was measured. It computes nothing.
+//! The text form of a comparison of predictions with measurements.
 
 use super::{FreshnessComparison, FreshnessPoint, LatencyComparison, PbsComparison};
 use crate::metrics::Rate;
@@ -6,7 +6,7 @@ use crate::text::{aligned, interval, milliseconds, percent};
 use std::fmt;
 
 impl PbsComparison {
-    /// What is to be known of it in one line per level: for a summary of a run.
+    /// Formats one line per consistency level and fault state, for the summary of a run.
     #[must_use]
     pub fn summary_table(&self) -> String {
         let lines: Vec<(String, Vec<String>)> =
@@ -41,7 +41,8 @@ fn row_label(what: &str, faults: bool) -> String {
     format!("  {what}{}", if faults { ", faults" } else { "" })
 }
 
-/// All of it: the scores, each curve, the writes missed, the latencies, and what is compared with nothing.
+/// Formats the full comparison: the scores, the curves, the missed writes, the latencies and the excluded
+/// reads.
 impl fmt::Display for PbsComparison {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         if self.reads.is_empty() {

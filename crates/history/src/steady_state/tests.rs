@@ -1,4 +1,4 @@
-//! Trends are found, and their absence is mistaken for one as often as the test says and no oftener.
+//! Tests that trends are detected, and that the false positive rate is as specified.
 
 use super::{SteadyStateTest, SteadyStateVerdict, Z_MAX, mann_kendall};
 use crate::compact::CompactHistory;
@@ -8,7 +8,7 @@ use rand::{RngExt as _, SeedableRng as _};
 
 const MS: u64 = 1_000_000;
 
-/// An operation each millisecond for two seconds; operation `i` takes so long as `latency` says, in milliseconds.
+/// Builds one operation per millisecond for two seconds. Operation `i` takes `latency(i)` milliseconds.
 fn history(latency: impl Fn(u64) -> f64, measured_from: u64) -> History {
     #[expect(clippy::cast_possible_truncation, clippy::cast_sign_loss, reason = "a latency of a test")]
     let nanos = |ms: f64| (ms * 1e6) as u64;
@@ -78,8 +78,8 @@ fn falling_throughput_is_not_steady() {
     assert!(found.throughput_z.unwrap() < -Z_MAX);
 }
 
-/// Gilbert, "Statistical Methods for Environmental Pollution Monitoring" (1987), section 16.4: S of an untied rising series
-/// of n is n(n-1)/2.
+/// From Gilbert, "Statistical Methods for Environmental Pollution Monitoring" (1987), section 16.4: a
+/// strictly increasing series of length n has S = n(n-1)/2.
 #[test]
 fn z_score_matches_textbook() {
     let rising: Vec<f64> = (0..10).map(f64::from).collect();
@@ -91,7 +91,7 @@ fn z_score_matches_textbook() {
     assert_eq!(mann_kendall(&[1.0; 5]), 0.0);
 }
 
-/// 1 % of steady runs are called otherwise, no more: by each of two series in half a percent.
+/// Each of the two series must have a false positive rate of about 0.5 %, for a combined rate of 1 %.
 #[test]
 fn false_positive_rate_matches_significance_level() {
     let mut rng = StdRng::seed_from_u64(5);

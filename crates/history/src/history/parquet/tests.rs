@@ -1,4 +1,4 @@
-//! What a reader of Parquet gets is what was in the history.
+//! Tests that a Parquet reader gets back the contents of the history.
 
 use super::export;
 use crate::history::{

@@ -1,4 +1,4 @@
-//! Reads that tell the order clients know of, and reads that do not.
+//! Tests of the false concurrency and false dominance checks.
 
 use crate::history::{Operation, RecordedContext, RecordedVersion};
 use crate::invariants::tests::{delete, dot, get, history, put, tombstone, unknown, value};
@@ -18,7 +18,7 @@ fn violations(operations: &[Operation], invariant: Invariant) -> Vec<Vec<u64>> {
     all.filter(|violation| violation.invariant == invariant).map(|violation| violation.operations).collect()
 }
 
-/// A get whose context covers the dots of the operations up to `covered`.
+/// Builds a get whose context covers the dots of all operations with ids up to `covered`.
 fn get_with_context(id: u64, returned: &[u64], covered: u64) -> Operation {
     let mut get = get(id, returned);
     get.seen = Some(RecordedContext { vv: vec![(1, covered)], dots: Vec::new() });
@@ -35,9 +35,9 @@ const NOTHING: &[Vec<u64>] = &[];
 #[test]
 fn concurrent_siblings_are_accepted() {
     assert_eq!(siblings(&[put(1, None), put(2, None), get(3, &[1, 2])]), NOTHING);
-    // The second was written after the first was read, but without its context.
+    // The second put follows a read of the first, but does not supply its context.
     assert_eq!(siblings(&[put(1, None), get(2, &[1]), put(3, None), get(4, &[1, 3])]), NOTHING);
-    // Two that overwrite the same.
+    // Two puts supersede the same version.
     let fork = [put(1, None), get(2, &[1]), put(3, Some(2)), put(4, Some(2)), get(5, &[3, 4])];
     assert_eq!(siblings(&fork), NOTHING);
 }
@@ -49,7 +49,7 @@ fn superseded_sibling_is_false_concurrency() {
     assert_eq!(siblings(&read(&[1, 3])), [[9, 1, 3]]);
     assert_eq!(siblings(&read(&[1, 4])), [[9, 1, 4]], "through the one between");
     assert_eq!(siblings(&read(&[4])), NOTHING);
-    // A write of unknown outcome knew no less.
+    // A write with an unknown outcome still supersedes its context.
     let indeterminate = [put(1, None), get(2, &[1]), unknown(put(3, Some(2))), get(4, &[1, 3])];
     assert_eq!(siblings(&indeterminate), [[4, 1, 3]]);
 }
@@ -63,7 +63,7 @@ fn deleted_value_returned_with_its_tombstone_is_false_concurrency() {
     };
     assert_eq!(siblings(&read(&[1])), [[9, 1, 3]]);
     assert_eq!(siblings(&read(&[4])), NOTHING);
-    // Whose tombstone it is, nobody knows.
+    // The tombstone cannot be matched to a delete, because the delete's dot is unknown.
     let indeterminate =
         [put(1, None), get(2, &[1]), unknown(delete(3, 2)), returning(get(4, &[1]), tombstone(3))];
     assert_eq!(siblings(&indeterminate), NOTHING);
@@ -81,9 +81,9 @@ fn context_may_cover_returned_and_superseded_writes() {
     assert_eq!(dropped(&[put(1, None), put(2, None), get_with_context(3, &[1, 2], 2)]), NOTHING);
     let chain = [put(1, None), get(2, &[1]), put(3, Some(2)), put(4, Some(3)), get_with_context(5, &[4], 4)];
     assert_eq!(dropped(&chain), NOTHING);
-    // Stale, and says so.
+    // The read is stale, but its context does not cover the missed write.
     assert_eq!(dropped(&[put(1, None), put(2, None), get_with_context(3, &[1], 1)]), NOTHING);
-    // Through a write of unknown outcome that a read found.
+    // The chain passes through a write with an unknown outcome that a read returned.
     let indeterminate = [put(1, None), get(2, &[1]), unknown(put(3, Some(2))), get(4, &[3]), put(5, Some(4))];
     assert_eq!(dropped(&[&indeterminate[..], &[get_with_context(6, &[5], 5)]].concat()), NOTHING);
 }
@@ -96,10 +96,11 @@ fn covered_write_that_was_not_superseded_is_false_dominance() {
         "a sibling was dropped"
     );
     assert_eq!(dropped(&[put(1, None), get_with_context(2, &[], 1)]), [[2, 1]]);
-    // A context that covered it is a claim, not evidence: what was written with it knew nothing of the put.
+    // Coverage by a context is only the store's claim: the write that supplied this context never saw the
+    // put.
     let claimed = [put(1, None), get_with_context(2, &[], 1), put(3, Some(2)), get_with_context(4, &[3], 3)];
     assert_eq!(dropped(&claimed), [[2, 1], [4, 1]]);
-    // It was not acknowledged, so nobody may miss it.
+    // The put was not acknowledged, so its absence is allowed.
     assert_eq!(dropped(&[unknown(put(1, None)), get_with_context(2, &[], 1)]), NOTHING);
 }
 

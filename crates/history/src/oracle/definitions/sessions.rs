@@ -1,11 +1,12 @@
-//! What sessions may rely on, by definition: the order of a session's operations, and who returned whose write.
+//! The reference implementation of the session guarantees, based on session order and the reads-from
+//! relation.
 
 use std::collections::BTreeSet;
 
 use super::{Op, ReferenceChecker, may_have_happened};
 
 impl<'a> ReferenceChecker<'a> {
-    /// Whether one operation came before another in their session.
+    /// Returns true if `one` precedes `other` in the same session.
     fn precedes_in_session(&self, one: Op<'a>, other: Op<'a>) -> bool {
         one.session == other.session && (one.sent, one.id) < (other.sent, other.id)
     }
@@ -25,7 +26,8 @@ impl<'a> ReferenceChecker<'a> {
         (!own.is_empty()).then(|| own.iter().any(|write| !self.sees(read, write)))
     }
 
-    /// Whether the session of a read had, by its end, observed a write that its own session made after `earlier`.
+    /// Returns true if the session of `read` had, up to and including `read`, returned a write that follows
+    /// `earlier` in the session of `earlier`.
     fn observed_later(&self, read: Op<'a>, earlier: Op<'a>) -> bool {
         let by_then = |other: Op<'a>| other.id == read.id || self.precedes_in_session(other, read);
         self.reads().filter(|&other| by_then(other)).any(|observer| {
@@ -35,7 +37,7 @@ impl<'a> ReferenceChecker<'a> {
         })
     }
 
-    /// Whether a read returned a write, and after it was sent.
+    /// Returns true if `read` returned `write` and ended after the write was sent.
     fn reads_from(&self, read: Op<'a>, write: Op<'a>) -> bool {
         self.returns(read, write) && Some(write.sent) < read.done
     }
@@ -55,7 +57,7 @@ impl<'a> ReferenceChecker<'a> {
         })
     }
 
-    /// The ids of all operations in the causal past of one.
+    /// Returns the ids of all operations in the causal past of an operation.
     fn causal_past(&self, of: Op<'a>) -> BTreeSet<u64> {
         let mut past = BTreeSet::new();
         let mut next = vec![of];

@@ -1,5 +1,5 @@
-//! Predictions from histories: a small one computed by hand, and long ones drawn from the model, where what is predicted from
-//! the history must be what the model gives and what the history measures.
+//! Tests of the comparison on a small history computed by hand, and on long histories sampled from the WARS
+//! model. For the latter, the prediction must match both the model and the measurements.
 
 use super::{ComparisonSettings, TimeBinning};
 use crate::history::{
@@ -12,7 +12,7 @@ use rand::{RngExt as _, SeedableRng as _};
 
 const MS: u64 = 1_000_000;
 
-/// What passed with one replica, in milliseconds since the operation was sent.
+/// A replica with its request delay and response delay, in milliseconds.
 type ReplicaDelays = (&'static str, f64, f64);
 
 fn nanos(ms: f64) -> u64 {
@@ -56,7 +56,8 @@ fn put(id: u64, sent: u64, done: u64, replica_delays: &[ReplicaDelays]) -> Opera
     }
 }
 
-/// A get that returns what the put with this id wrote, and all before it.
+/// Builds a get that returns the value of the put with the id `of`, with a context that covers all earlier
+/// puts.
 fn get(id: u64, sent: u64, done: u64, of: u64, replica_delays: &[ReplicaDelays]) -> Operation {
     let mut get = operation(id, OperationKind::Get, sent, done, replica_delays);
     get.returned = vec![RecordedVersion { value: Some(format!("v{of}")), dot: (1, of + 1).into() }];
@@ -71,9 +72,10 @@ fn compare(history: &History, settings: &ComparisonSettings) -> PbsComparison {
     measured.compare(settings)
 }
 
-/// Two writes and two reads, each 8 ms after its write. The first write is at `a` 2 ms after it was done and at `b` 20 ms
-/// after; the second is at both by then. The first read is answered by `a` first, asked after 1 ms; the second by `b`, asked
-/// after 4 ms.
+/// Builds two writes, each followed by a read 8 ms after its completion. The first write reaches `a` 2 ms
+/// after its completion and `b` 20 ms after; the second has reached both when it completes. The first read
+/// uses the response of `a`, which it reaches after 1 ms; the second uses that of `b`, which it reaches after
+/// 4 ms.
 fn small_history() -> History {
     let mut operations = vec![
         put(1, 0, 10 * MS, &[("a", 12.0, 1.0), ("b", 30.0, 1.0), ("c", 0.0, 10.0)]),
@@ -93,14 +95,15 @@ fn small_history_matches_hand_calculation() {
     let found =
         compare(&small_history(), &ComparisonSettings { draws: 400, ..ComparisonSettings::default() });
     let [reads] = found.reads.as_slice() else { panic!("{found:?}") };
-    // Each read is drawn with the other's write and read: the first with the second's, whose write is everywhere at once;
-    // the second with the first's read of `a`, of the first write, which is there 2 − 1 = 1 ms after it was done. Both
-    // are before 8 ms.
+    // Each read is predicted from the other write and the other read. The second write is on all replicas at
+    // once. The first write and the first read meet at `a`, which gives 2 − 1 = 1 ms. Both times are below 8
+    // ms.
     assert_eq!((reads.fresh.count, reads.fresh.n, reads.predicted), (2, 2, 1.0));
     assert_eq!((reads.rmse, reads.noise_floor), (Some(0.0), Some(0.0)));
     assert_eq!(found.latencies.len(), 2);
 
-    // The same with the first read's replicas exchanged: `b` has the first write 20 ms after, and was asked after 1.
+    // Swap the first read's replicas: it now reaches `b` after 1 ms, and `b` gets the first write only after
+    // 20 ms.
     let mut history = small_history();
     for span in &mut history.operations[1].legs {
         span.replica = match span.replica.as_str() {
@@ -115,12 +118,13 @@ fn small_history_matches_hand_calculation() {
     let found = compare(&history, &ComparisonSettings { draws: 400, ..ComparisonSettings::default() });
     let reads = &found.reads[0];
     assert_eq!(reads.fresh.count, 1);
-    // Half of the draws are fresh 19 ms after the write, half at once; the reads came after 8 ms.
+    // Half of the samples are fresh 19 ms after the write, and half at once. The reads were sent after 8 ms.
     assert_eq!(reads.predicted, 0.5);
     assert_eq!((reads.curve.len(), reads.curve[0].predicted, reads.rmse), (1, 0.5, Some(0.0)));
     assert!((reads.noise_floor.unwrap() - 0.5f64.sqrt() / 2.0).abs() < 1e-12);
     assert_eq!((reads.missed[0].measured.count, reads.missed[0].predicted), (1, 0.5));
-    // The second read alone has two writes before it: 8 and 108 ms ago, and all is fresh after 108.
+    // Only the second read has two earlier writes, 8 and 108 ms before it, and every sample is fresh after
+    // 108 ms.
     assert_eq!((reads.missed[1].measured.count, reads.missed[1].predicted), (0, 0.0));
 }
 
@@ -142,7 +146,8 @@ fn excluded_reads_are_counted_and_faults_are_scored_separately() {
     assert_eq!((left_out.before_any_write, left_out.contended, left_out.not_followed), (1, 0, 1));
 }
 
-/// Writes and reads whose ways are drawn from the model, each read some whole milliseconds after its write.
+/// Generates writes and reads with delays sampled from `fit`. Each read is sent a whole number of
+/// milliseconds after its write.
 fn sampled_history(fit: &LatencyFit, pairs: u64, seed: u64) -> History {
     const NODES: [&str; 3] = ["x", "y", "z"];
     let mut rng = StdRng::seed_from_u64(seed);
@@ -169,7 +174,7 @@ fn sampled_history(fit: &LatencyFit, pairs: u64, seed: u64) -> History {
             if is_fresh { id } else { id.saturating_sub(2) },
             &read,
         ));
-        // Each knows the ones before: the store is one of contexts.
+        // Each put supplies the context of the previous one, and so supersedes all earlier puts.
         let put = operations.len() - 2;
         operations[put].basis = pair.checked_sub(1).map(|_| id - 2);
     }
@@ -191,7 +196,8 @@ fn prediction_from_history_matches_model_and_measurement() {
         }
         let (rmse, floor) = (reads.rmse.unwrap(), reads.noise_floor.unwrap());
         assert!(rmse < 1.4 * floor, "{write}/{other}: {rmse} is more than chance would have, {floor}");
-        // Of a real write one replica is the coordinator; which one is guessed here, and the guess depends on its delays.
+        // Writes are skipped: a real write's coordinator is a replica, but here it is inferred from the
+        // delays, which biases the result.
         for latencies in found.latencies.iter().filter(|it| !it.writes) {
             let (n_rmse, floor) = (latencies.n_rmse.unwrap(), latencies.noise_floor.unwrap());
             assert!(n_rmse < 2.0 * floor, "{write}/{other}: {latencies:?}");
