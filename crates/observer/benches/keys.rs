@@ -1,5 +1,5 @@
-//! How popular keys are, beside what YCSB's own code drew: the share of operations on the hottest key and on the ten hottest,
-//! by the number of records. Run with `cargo bench -p chinwag-observer --bench keys`.
+//! Compares key popularity with YCSB's own code: the share of operations on the hottest key and on the ten
+//! hottest, by the number of records. Run with `cargo bench -p chinwag-observer --bench keys`.
 
 #![expect(
     clippy::print_stdout,
@@ -11,7 +11,8 @@ use chinwag_observer::workload::{KeyDistribution, PlannedKey, Workload, Workload
 
 const OPERATIONS: usize = 4_000_000;
 
-/// Chooser, records, and YCSB's percentages at d9faaac, in as many draws. `zipf` is no chooser of YCSB's.
+/// The distribution, the record count, and YCSB's percentages for as many draws at commit d9faaac. YCSB has
+/// no `zipf`.
 const CASES: [(&str, KeyDistribution, usize, Option<[f64; 2]>); 9] = [
     ("zipfian", KeyDistribution::Zipfian, 100, Some([4.64, 20.2])),
     ("zipfian", KeyDistribution::Zipfian, 256, Some([4.10, 16.0])),
@@ -39,7 +40,7 @@ fn main() {
     }
 }
 
-/// The percentages of operations on the hottest key, and on the ten hottest.
+/// Returns the percentages of operations on the hottest key and on the ten hottest.
 fn shares(distribution: KeyDistribution, records: usize) -> [f64; 2] {
     let workload = Workload::new(WorkloadKeys::records("", records, distribution).unwrap(), 1);
     let mut counts = vec![0u32; records];

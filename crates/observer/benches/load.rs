@@ -1,11 +1,13 @@
-//! What it costs to make load: operations a second of one process against a server that answers at once, over real QUIC on
-//! 127.0.0.1, with the CPU time of an operation on either side. Run with `cargo bench -p chinwag-observer --bench load`.
+//! Measures the cost of the load generator: the throughput and CPU time per operation of one process, against
+//! a server that responds immediately, over real QUIC on 127.0.0.1. Run with `cargo bench -p chinwag-observer
+//! --bench load`.
 //!
-//! The server, on a thread of its own, tells gets from puts and answers each with what it has ready, so what is measured is
-//! the observer: plan, timers, client, history. The goal is 50,000 operations a second on one core.
+//! The server runs on its own thread and answers each get or put with a prebuilt response, so the benchmark
+//! measures only the observer: planning, timers, client and history. The goal is 50,000 operations per second
+//! on one core.
 //!
-//! With a number of operations after `--` it makes one run of so many, whose history goes to a file as it happens, measures
-//! it, and says how much memory that took: ten million must fit in a gibibyte.
+//! With a number of operations after `--`, it makes one run of that length, streams the history to a file,
+//! computes the metrics, and reports the peak memory. Ten million operations must fit in 1 GiB.
 
 #![expect(
     clippy::disallowed_methods,
@@ -36,9 +38,9 @@ use tokio::runtime::Runtime;
 use tokio::time::Instant;
 
 const SECONDS: u64 = 5;
-/// What a second must hold.
+/// The target throughput, in operations per second.
 const GOAL: f64 = 50_000.0;
-/// What a long run may take of memory.
+/// The memory limit of a long run.
 const GOAL_MIB: f64 = 1024.0;
 
 fn main() {
@@ -109,7 +111,7 @@ fn run(name: &str, address: SocketAddr, load: Workload) {
     }
 }
 
-/// Makes the load, and gives the CPU time of this thread and the time that took, in seconds.
+/// Drives the workload. Returns its pacing, this thread's CPU time and the elapsed time, both in seconds.
 fn generate_load(
     address: SocketAddr,
     load: Workload,
@@ -118,7 +120,7 @@ fn generate_load(
 ) -> (PacingStats, f64, f64) {
     runtime().block_on(async {
         let client = Client::new(&[address], &credential(Role::Client)).unwrap();
-        // The handshake is no operation.
+        // Complete the handshake before measuring.
         client.get("0").await.unwrap();
         let clients = [NodeClient { node: "null".to_owned(), client }];
         let plan = load.plan().unwrap();
@@ -142,7 +144,8 @@ fn long_run(address: SocketAddr, operations: u64) {
     const RATE: f64 = 30_000.0;
     let path = std::env::temp_dir().join(format!("chinwag-load-{}.jsonl", std::process::id()));
     let recorder = Recorder::new(&HistoryStorage::File(path.clone()), HistoryHeader::default()).unwrap();
-    // A session remembers a context of each key it met: what that takes is not the history's.
+    // Each session caches a context for every key it has used, and that memory should not be attributed to
+    // the history.
     let keys = (0..10_000).map(|key| format!("key{key}")).collect();
     let load = Workload { rate: RATE, sessions: 64, keys: WorkloadKeys::uniform(keys).unwrap(), ..load() };
     let duration = Duration::from_secs_f64(operations as f64 / RATE);
@@ -174,7 +177,7 @@ fn file_mb(path: &Path) -> f64 {
     std::fs::metadata(path).unwrap().len() as f64 / 1e6
 }
 
-/// The most memory this process ever held.
+/// Returns the peak resident memory of this process, in MiB.
 fn peak_mib() -> f64 {
     let status = std::fs::read_to_string("/proc/self/status").unwrap();
     let line = status.lines().find(|line| line.starts_with("VmHWM:")).unwrap();
@@ -190,7 +193,7 @@ fn credential(role: Role) -> Credential {
     Credential::mint(&ClusterSecret::from_bytes([7; 32]), role, [8; 32], now).unwrap()
 }
 
-/// Answers every request of every connection at once.
+/// Responds immediately to every request on every connection.
 async fn serve(address: &mpsc::Sender<SocketAddr>) {
     let crypto = Arc::new(credential(Role::Member).quic_server().unwrap());
     let config = quinn::ServerConfig::with_crypto(crypto);
@@ -216,7 +219,8 @@ async fn serve(address: &mpsc::Sender<SocketAddr>) {
     }
 }
 
-/// What a member of a cluster of three would say of a value of 100 bytes, and of a put.
+/// Returns the encoded responses that a node of a three-node cluster would give to a get of a 100-byte value
+/// and to a put.
 fn canned_responses() -> (Bytes, Bytes) {
     let dot: WireDot = (7, 3);
     let replicas = || vec!["node0".to_owned(), "node1".to_owned()];
@@ -242,7 +246,7 @@ fn to_f64(count: usize) -> f64 {
     f64::from(u32::try_from(count).unwrap())
 }
 
-/// CPU time this thread has used, in seconds, as the kernel counts it (proc(5): fields 14 and 15, in ticks of 10 ms).
+/// Returns the CPU time that this thread has used, in seconds (proc(5): fields 14 and 15, in ticks of 10 ms).
 fn cpu_seconds() -> f64 {
     let stat = std::fs::read_to_string("/proc/thread-self/stat").unwrap();
     let fields = stat.rsplit(')').next().unwrap().split_whitespace();

@@ -1,7 +1,10 @@
-//! Prediction against measurement over the grid on which the model was published (Bailis and others, VLDB 2012, section
-//! 5.2): exponential delays, a write's way to a replica 5, 10 or 20 ms in the mean, each other way 2, 5 or 10 ms; three
-//! replicas; 50,000 writes a cell at R = W = 1; t from 1 to 199 ms. The cluster is simulated, its delays are injected below
-//! QUIC, and predictions know no more than what its members saw of them. A number after `--` is of writes instead:
+//! Compares predicted with measured staleness on the grid of the PBS paper (Bailis et al., "Probabilistically
+//! Bounded Staleness for Practical Partial Quorums", VLDB 2012, section 5.2). Delays are exponential, with a
+//! mean of 5, 10 or 20 ms for write requests and 2, 5 or 10 ms for the other three. There are three replicas,
+//! 50,000 writes per cell at R = W = 1, and t ranges from 1 to 199 ms.
+//!
+//! The cluster is simulated and its delays are injected below QUIC. Predictions use only the delays that the
+//! nodes traced. A number after `--` sets the number of writes:
 //!
 //! ```text
 //! cargo bench -p chinwag-observer --bench pbs -- 5000
@@ -30,12 +33,13 @@ use parking_lot::Mutex;
 
 const WRITE_MEANS_MS: [u64; 3] = [5, 10, 20];
 const OTHER_MEANS_MS: [u64; 3] = [2, 5, 10];
-/// The times since a write whose reads are compared.
+/// The range of times since a write at which reads are compared.
 const T_MS: RangeInclusive<u64> = 1..=199;
-/// Writes of a cell at R = W = 1.
+/// The number of writes per cell at R = W = 1.
 const WRITES: u64 = 50_000;
-/// What is run for each cell: R, W, the share of the writes, and whether they are read. The first is the curve; the others are
-/// for the other curves that are not always fresh, and for the latencies of all levels.
+/// The runs of each cell: R, W, the fraction of the writes to make, and whether they are read. The first run
+/// gives the main curve. The others give the remaining curves that are not always fresh, and the latencies of
+/// all levels.
 const RUNS: [(u8, u8, f64, bool); 6] = [
     (1, 1, 1.0, true),
     (1, 2, 0.1, true),
@@ -44,15 +48,16 @@ const RUNS: [(u8, u8, f64, bool); 6] = [
     (1, 2, 0.5, false),
     (1, 3, 0.5, false),
 ];
-/// Writes of one simulation, so that several run side by side.
+/// The number of writes per simulation. Splitting the work lets simulations run in parallel.
 const CHUNK: u64 = 2_500;
-/// Pairs drawn for a curve.
+/// The number of Monte Carlo draws per predicted curve.
 const DRAWS: usize = 1_000_000;
 
-/// A mean of a write's way, one of the other ways, and a place in `RUNS`.
+/// The mean write delay, the mean of the other delays, and an index into `RUNS`.
 type RunKey = (u64, u64, usize);
 
-/// What was predicted and measured, and the means of `W`, `A`, `R` and `S` that were seen.
+/// For each run, the comparison of prediction and measurement, and the observed means of `W`, `A`, `R` and
+/// `S`.
 type Comparisons = BTreeMap<RunKey, (PbsComparison, [Option<f64>; 4])>;
 
 fn main() {
@@ -74,7 +79,7 @@ fn main() {
     latencies(&comparisons);
 }
 
-/// All simulations, the longest first.
+/// Returns all simulations, the longest first.
 fn chunks(writes: u64) -> Vec<(RunKey, ModelValidation)> {
     let mut chunks = Vec::new();
     for (index, (r, w, share, are_read)) in RUNS.into_iter().enumerate() {
@@ -103,14 +108,15 @@ fn chunks(writes: u64) -> Vec<(RunKey, ModelValidation)> {
     chunks
 }
 
-/// The curve is steep within three means of a write's way there, and there are most reads; the slowest has the longest.
+/// Returns the read schedules. Reads are densest within three mean write delays, where the curve is steep,
+/// and the slowest setting gets the most.
 fn read_schedules(write_mean_ms: u64) -> Vec<ReadSchedule> {
     let all =
         ReadSchedule { interval_ms: if write_mean_ms < 20 { 40 } else { 20 }, until_ms: MAX_READ_DELAY_MS };
     vec![all, ReadSchedule { interval_ms: 20, until_ms: (3 * write_mean_ms).next_multiple_of(20) }]
 }
 
-/// Runs all simulations.
+/// Runs all simulations and collects their measured delays.
 fn simulate_all(chunks: &[(RunKey, ModelValidation)]) -> BTreeMap<RunKey, MeasuredDelays> {
     let measured_delays: Mutex<BTreeMap<RunKey, MeasuredDelays>> = Mutex::default();
     in_parallel("simulated", chunks, |(run, validation)| {
@@ -120,7 +126,7 @@ fn simulate_all(chunks: &[(RunKey, ModelValidation)]) -> BTreeMap<RunKey, Measur
     measured_delays.into_inner()
 }
 
-/// Does the work for all items on all cores, and says how far it is.
+/// Calls `work` for all items on all cores, and prints the progress.
 fn in_parallel<T: Sync>(label: &str, items: &[T], work: impl Fn(&T) + Sync) {
     let (next, finished) = (AtomicUsize::new(0), AtomicUsize::new(0));
     let worker = || {
@@ -170,7 +176,7 @@ fn curves(comparisons: &Comparisons) {
     println!();
 }
 
-/// The share of fresh reads of the first point, measured and predicted, in percent.
+/// Returns the measured and the predicted freshness at the first point of the curve, in percent.
 fn initial_freshness(reads: &FreshnessComparison) -> (f64, f64) {
     let point = reads.curve.first();
     point.map_or((f64::NAN, f64::NAN), |point| {
@@ -208,7 +214,7 @@ fn latencies(comparisons: &Comparisons) {
     );
 }
 
-/// Mean, deviation and most of some scores, in words.
+/// Formats the mean, standard deviation and maximum of some scores.
 fn describe_scores(scores: impl Iterator<Item = f64> + Clone) -> String {
     let n = scores.clone().count() as f64;
     let mean = scores.clone().sum::<f64>() / n;

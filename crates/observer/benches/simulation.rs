@@ -1,8 +1,8 @@
-//! How much faster than real time a simulated cluster runs: virtual seconds per CPU second, by number of members and
-//! load, over a network that loses 1 % of its packets. Run with `cargo bench -p chinwag-observer --bench simulation`.
+//! Measures the speed of the simulation in virtual seconds per CPU second, by number of nodes and load, on a
+//! network that loses 1 % of its packets. Run with `cargo bench -p chinwag-observer --bench simulation`.
 //!
-//! Clients read, and read and then write what they read, at QUORUM. A request of a client makes several between members,
-//! and it is requests that cost: the goal is stated for 600 of these a second.
+//! Clients send reads and read-modify-writes at `quorum`. Each client request causes several requests between
+//! nodes, and the cost depends on the total, so the goal is stated for a total of 600 requests per second.
 
 #![expect(
     clippy::print_stdout,
@@ -21,10 +21,10 @@ use chinwag_observer::workload::{Workload, WorkloadKeys};
 const VIRTUAL_SECONDS: f64 = 60.0;
 const SCENARIO: &str = "name = \"speed\"\ndescription = \"1 % loss\"\nseed = 1\nduration = \"60s\"\n\
     [links]\nlatency = { log_normal = { median = \"3ms\", sigma = 0.5, cap = \"50ms\" } }\ndrop = 0.01\n";
-/// Asked of ten members at 600 requests a second.
+/// The target speed for ten nodes at 600 requests per second.
 const GOAL: f64 = 50.0;
-/// Operations a second that clients plan: the first makes about 600 requests a second, the second as many of clients
-/// alone.
+/// The planned operations per second. The first load causes about 600 requests per second in total, and the
+/// second about 600 client requests alone.
 const LOADS: [f64; 2] = [107.0, 400.0];
 
 fn main() {
@@ -84,7 +84,8 @@ fn to_f64(count: u64) -> f64 {
     f64::from(u32::try_from(count).unwrap())
 }
 
-/// CPU time this process has used, in seconds, as the kernel counts it (proc(5): fields 14 and 15, in ticks of 10 ms).
+/// Returns the CPU time that this process has used, in seconds (proc(5): fields 14 and 15, in ticks of 10
+/// ms).
 fn cpu_seconds() -> f64 {
     let stat = std::fs::read_to_string("/proc/self/stat").unwrap();
     let fields = stat.rsplit(')').next().unwrap().split_whitespace();

@@ -1,9 +1,10 @@
-//! Advice: the cheapest N, R and W with which enough reads are fresh soon enough after a write. It predicts each choice from
-//! delays that were seen, and then runs it: what is measured decides.
+//! The quorum advisor: finds the cheapest N, R and W for which a target fraction of reads is fresh a given
+//! time after a write. Each candidate is first predicted from observed message delays and then simulated; the
+//! measurement decides.
 //!
-//! Cheaper is, first, fewer copies of each key; then fewer answers waited for, of a read and a write together; then the shorter
-//! latency, as predicted. R and W beyond what makes them overlap (R + W = N + 1) are not considered. Only owners count, as
-//! fallbacks would undo the overlap.
+//! Candidates are ordered by replication factor, then by R + W, then by predicted latency. Quorums larger
+//! than needed to overlap (R + W = N + 1) are not considered. Only primaries count towards a quorum, because
+//! fallbacks would break the overlap.
 
 use std::num::NonZeroU8;
 use std::time::Duration;
@@ -22,65 +23,70 @@ use crate::metrics::{
 use crate::predict::{DelaySamples, PredictError};
 use crate::workload::{Workload, WorkloadKeys};
 
-/// Probes a second, in a scenario of ordinary length.
+/// The maximum number of probes per second.
 const MAX_PROBE_RATE: f64 = 50.0;
-/// Pairs of sessions that probe: one writes, the other reads.
+/// The number of session pairs that send probes. In each pair one session writes and the other reads.
 const SESSION_PAIRS: u32 = 32;
-/// So many runs at least share the probes: each has faults of its own, and those of one are little evidence.
+/// The minimum number of runs that the probes are spread over. Each run has different faults, so one run is
+/// weak evidence.
 const MIN_RUNS: f64 = 10.0;
-/// So many times the probes that would do if none were stale: then a few may be.
+/// Multiplies the number of probes that would suffice if none were stale, so that a few stale reads are
+/// tolerated.
 const PROBE_MARGIN: f64 = 4.0;
-/// However little is asked, with fewer probes a choice is hardly told from the next.
+/// The minimum number of probes for any target. With fewer, neighbouring candidates can hardly be
+/// distinguished.
 const MIN_PROBES: f64 = 2000.0;
-/// What is drawn for a prediction.
+/// The number of Monte Carlo trials per prediction.
 const TRIALS: usize = 100_000;
 
-/// What is asked for, and where.
+/// A freshness target, and the cluster and scenario in which it must be met.
 #[derive(Debug, Clone)]
 pub struct AdviceQuery {
-    /// The share of reads that must be fresh, above 0 and below 1.
+    /// The fraction of reads that must be fresh, strictly between 0 and 1.
     pub target_freshness: f64,
-    /// Reads are sent so long after a write of another client was acknowledged.
+    /// The delay between the acknowledgement of a write and the read that probes for it.
     pub read_delay: Duration,
-    /// How many members the cluster has.
+    /// The number of nodes in the cluster.
     pub nodes: u16,
-    /// What their names begin with.
+    /// The prefix of the node names.
     pub name_prefix: &'static str,
-    /// With fewer copies of each key a choice is not considered.
+    /// The smallest replication factor to consider.
     pub min_replication_factor: u8,
-    /// What network and members suffer.
+    /// The network and node faults to inject.
     pub scenario: Scenario,
-    /// With these, each read is of its write's session, at another member.
+    /// If set, each read belongs to the same session as its write, with these guarantees, and is sent to
+    /// another node.
     pub guarantees: Option<Guarantees>,
 }
 
-/// One choice of N, R and W, and what the model says of it.
+/// One choice of N, R and W, with its predicted freshness and latency.
 #[derive(Debug, Clone, Copy, PartialEq, Serialize)]
 pub struct QuorumCandidate {
-    /// Copies of each key.
+    /// The replication factor.
     pub n: u8,
-    /// Answers a read waits for.
+    /// The number of responses that a read waits for.
     pub r: u8,
-    /// Answers a write waits for.
+    /// The number of acknowledgements that a write waits for.
     pub w: u8,
-    /// The share of reads predicted to be fresh.
+    /// The fraction of reads predicted to be fresh.
     pub predicted: f64,
-    /// What 99.9 % of reads take at most and what 99.9 % of writes do, together, as predicted.
+    /// The sum of the predicted 99.9th percentile latencies of reads and of writes, in milliseconds.
     pub latency_ms: f64,
 }
 
-/// What probing a choice has shown so far.
+/// The accumulated results of probing one candidate.
 #[derive(Debug, Clone, Default)]
 pub struct ProbeResults {
     fresh: BlockedTrials,
-    /// Reads without an answer.
+    /// The number of reads that failed or timed out.
     pub unanswered: u64,
-    /// How long the others took, in nanoseconds.
+    /// The latencies of the successful reads.
     latencies_ns: Vec<u64>,
 }
 
 impl AdviceQuery {
-    /// A network whose delays are spread like those seen, with nothing else amiss, for a minute.
+    /// Returns a one-minute scenario without faults, whose link latency is a log-normal distribution fitted
+    /// to the observed delays.
     #[must_use]
     pub fn fitted_scenario(delays: &DelaySamples) -> Scenario {
         /// The 99 % quantile of the standard normal distribution.
@@ -96,10 +102,10 @@ impl AdviceQuery {
         )
     }
 
-    /// The choices to consider, the cheapest first.
+    /// Returns the candidates to consider, cheapest first.
     ///
     /// # Errors
-    /// [`PredictError`] if so many copies cannot be predicted for.
+    /// [`PredictError`] if the model cannot make a prediction for one of the replication factors.
     pub fn candidates(&self, delays: &DelaySamples) -> Result<Vec<QuorumCandidate>, PredictError> {
         let mut candidates = Vec::new();
         for n in self.min_replication_factor..=N_MAX.min(u8::try_from(self.nodes).unwrap_or(N_MAX)) {
@@ -125,34 +131,34 @@ impl AdviceQuery {
         Ok(candidates)
     }
 
-    /// How many reads to send: enough that the lower end of the interval can be as high as what is asked for although a few are
-    /// stale.
+    /// Returns the number of probe reads to send: enough for the lower bound of the confidence interval to
+    /// reach the target even if a few reads are stale.
     #[must_use]
     pub fn probes(&self) -> u64 {
-        // Of n reads, none stale, Wilson's interval begins at n / (n + z²).
+        // If none of n reads is stale, the lower bound of the Wilson score interval is n / (n + z²).
         const Z_SQUARE: f64 = 3.841_458_820_694_124;
         let minimum = Z_SQUARE * self.target_freshness / (1.0 - self.target_freshness);
         ceil_to_u64(libm::fmax(minimum * PROBE_MARGIN, MIN_PROBES))
     }
 
-    /// How many runs it takes to send them: each with a seed of its own, from 1 on.
+    /// Returns the number of runs needed to send all probes. The runs use the seeds 1, 2, 3 and so on.
     #[must_use]
     pub fn runs(&self) -> u64 {
         ceil_to_u64(self.probes() as f64 / (self.rate() * self.scenario.duration().as_secs_f64()))
     }
 
-    /// Reads a second.
+    /// Returns the number of probe reads per second.
     fn rate(&self) -> f64 {
         MAX_PROBE_RATE.min(self.probes() as f64 / MIN_RUNS / self.scenario.duration().as_secs_f64())
     }
 
-    /// Simulates the scenario once with a choice, probing it.
+    /// Simulates the scenario once with the given N, R and W under a probe workload, and returns the history.
     ///
     /// # Errors
-    /// [`ExperimentError`] if the simulation could not be run to its end.
+    /// [`ExperimentError`] if the simulation could not be completed.
     ///
     /// # Panics
-    /// If called from within a tokio runtime, or if no runtime can be made.
+    /// If called from within a tokio runtime, or if no runtime can be created.
     pub fn run(&self, [n, r, w]: [u8; 3], seed: u64) -> Result<History, ExperimentError> {
         let n = ReplicationFactor::new(n).expect("no other n is considered");
         let shape = ClusterShape::Custom { nodes: self.nodes, n, name_prefix: self.name_prefix };
@@ -178,14 +184,15 @@ impl AdviceQuery {
 }
 
 impl ProbeResults {
-    /// Adds the reads of one run. A session is refused what would be stale: of those `in_sessions`, one without an answer is not fresh.
+    /// Adds the reads of one run. Session guarantees turn a stale read into an error, so if `in_sessions` is
+    /// true a failed read counts as not fresh.
     pub fn add(&mut self, history: &History, in_sessions: bool) {
         let ledger = CompactHistory::from_history(history);
         for key in 0..ledger.key_count() {
             let operations = ledger.operations(key);
             let order = WriteOrder::new(operations.iter().collect(), VisibilityEvidence::ReturnedOrCovered);
             for verdict in StalenessChecker::new(&order).verdicts() {
-                // Runs share the blocks, which are many.
+                // All runs share one set of sample blocks, of which there are many.
                 self.fresh.add(
                     BootstrapBlock::new(key, verdict.sent_ns, ledger.end_ns()),
                     verdict.acknowledged.missing == 0,
@@ -204,7 +211,7 @@ impl ProbeResults {
         }
     }
 
-    /// What 99 % of the answered reads took at most, in milliseconds.
+    /// Returns the 99th percentile latency of the successful reads, in milliseconds.
     #[must_use]
     pub fn read_p99_ms(&self) -> Option<f64> {
         let mut latencies_ns = self.latencies_ns.clone();
@@ -212,20 +219,21 @@ impl ProbeResults {
         nearest_rank(&latencies_ns, 990).map(|&latency_ns| latency_ns as f64 / 1e6)
     }
 
-    /// The share of reads that were fresh. Its interval knows that reads of one key and moment resemble each other.
+    /// Returns the fraction of reads that were fresh. The confidence interval accounts for the correlation
+    /// between reads of the same key at about the same time.
     #[must_use]
     pub fn fresh(&self) -> Rate {
         self.fresh.estimate(1).widest()
     }
 }
 
-/// The next whole number.
+/// Rounds up to an integer.
 #[expect(clippy::cast_possible_truncation, clippy::cast_sign_loss, reason = "a number of reads or runs")]
 fn ceil_to_u64(number: f64) -> u64 {
     libm::ceil(number) as u64
 }
 
-/// N, R and W are at most 7.
+/// Converts N, R or W, which are at most 7.
 fn to_u8(number: usize) -> u8 {
     u8::try_from(number).unwrap_or(N_MAX)
 }

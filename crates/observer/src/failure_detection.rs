@@ -1,5 +1,6 @@
-//! What members believed of each other over a run, held against what was so: who was given up by a member that could
-//! reach it, how soon all agreed again after the last heal, how soon a restarted member was known.
+//! Failure detector evaluation: compares each node's view of its peers with the faults that the scenario
+//! injected. Measures false positives, the time for views to converge after the last heal, and the time to
+//! detect a restart.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -8,52 +9,55 @@ use chinwag_client::wire::{MemberChange, MemberChangeKind};
 use chinwag_fuzz_net::Scenario;
 use serde::{Deserialize, Serialize};
 
-/// A member that was cut off may be believed down for this long after: the news of its return needs a moment.
+/// How long an unreachable node may still be declared down after it becomes reachable again, because
+/// dissemination takes time.
 const GRACE_PERIOD: Duration = Duration::from_secs(5);
 
-/// One life of a member: from a start to the crash that ended it, and what it learned of the others. Times count from the
-/// start of the run; what happened before it happened at zero.
+/// One run of a node, from a start to the next crash, with the membership changes that the node observed.
+/// Times are relative to the start of the scenario; earlier events are clamped to zero.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct NodeRun {
-    /// The member's name.
+    /// The node's name.
     pub node: String,
-    /// When it was started.
+    /// When the node started.
     pub from: Duration,
-    /// When it crashed, if it did.
+    /// When the node crashed, if it did.
     pub until: Option<Duration>,
-    /// Its generation at its start. What is said of an earlier one is about a former life.
+    /// The node's generation at this start. Updates with a lower generation refer to an earlier run.
     pub generation: u64,
-    /// What it learned, and when.
+    /// The membership changes that the node observed, each with its time.
     pub changes: Vec<(Duration, MemberChange)>,
 }
 
-/// A member believed another down that ran and could be reached.
+/// A false positive of the failure detector: a node considered a peer down that was running and reachable.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 pub struct FalsePositive {
-    /// Who believed it.
+    /// The node that considered its peer down.
     pub who: String,
-    /// Of whom.
+    /// The peer that was considered down.
     pub whom: String,
-    /// Milliseconds from the start.
+    /// Milliseconds since the start of the scenario.
     pub at_ms: f64,
-    /// Whether it was its own finding; otherwise it was told.
+    /// True if the node declared the peer down itself; false if it learned of the declaration by gossip.
     pub own: bool,
 }
 
-/// What the members believed.
+/// The accuracy and speed of the failure detector during a run.
 #[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize)]
 pub struct FailureDetectorStats {
-    /// Healthy members that were believed down by others which no cut and no pause kept from them.
+    /// The cases in which a running node was considered down by a peer, although no network partition or
+    /// pause separated the two.
     pub wrongly_down: Vec<FalsePositive>,
-    /// Milliseconds from the last heal to when every member first believed every other alive; none if that never came, or
-    /// nothing was healed.
+    /// Milliseconds from the last heal until every node first considered every other node alive. `None` if
+    /// that never happened, or if nothing was healed.
     pub one_view_after_ms: Option<f64>,
-    /// Milliseconds from a member's restart to when every other knew that it was back: the longest of all restarts.
+    /// Milliseconds from a node's restart until all its peers had seen it come back; the maximum over all
+    /// restarts.
     pub restart_known_after_ms: Option<f64>,
 }
 
 impl FailureDetectorStats {
-    /// Holds what members learned in all their lives against what the scenario did to them.
+    /// Compares the membership changes observed in all node runs with the faults of `scenario`.
     #[must_use]
     pub fn new(runs: &[NodeRun], scenario: &Scenario) -> Self {
         let time_to_converge =
@@ -69,7 +73,8 @@ impl FailureDetectorStats {
         }
     }
 
-    /// Takes in those of another run: all that was wrong, and the longer of the times.
+    /// Adds the results of another experiment run: appends its false positives and keeps the maximum of each
+    /// time.
     pub fn add(&mut self, other: Self) {
         self.wrongly_down.extend(other.wrongly_down);
         let longer = |one: Option<f64>, other: Option<f64>| one.into_iter().chain(other).reduce(f64::max);
@@ -110,9 +115,9 @@ fn false_positives(runs: &[NodeRun], scenario: &Scenario) -> Vec<FalsePositive> 
     positives
 }
 
-/// The first moment from `heal` on at which every running member believes every other alive.
+/// Returns the first time at or after `heal` at which every running node considers every other alive.
 fn views_converged_at(runs: &[NodeRun], heal: Duration) -> Option<Duration> {
-    // At one moment a life ends before another begins, and a member starts before it learns.
+    // Events at the same time are ordered: crashes, then starts, then membership changes.
     let mut events: BTreeSet<(Duration, u8, usize, usize)> = BTreeSet::new();
     for (index, run) in runs.iter().enumerate() {
         events.extend(run.until.map(|until| (until, 0, index, 0)));
@@ -172,7 +177,8 @@ fn apply_change<'a>(
     }
 }
 
-/// From a restart to when all others knew of it, those left out that crashed before; `None` for a first start.
+/// Returns the time from a restart until all peers had seen it, ignoring peers that crashed first. Returns
+/// `None` for a first start.
 fn restart_detection_time(run: &NodeRun, runs: &[NodeRun]) -> Option<Duration> {
     runs.iter().find(|earlier| earlier.node == run.node && earlier.from < run.from)?;
     let peers = runs.iter().filter(|peer| peer.node != run.node && peer.is_running_at(run.from));

@@ -1,5 +1,5 @@
-//! The summary in forms that other programs read: CSV for spreadsheets and data frames, Prometheus' text, the percentile
-//! distribution of HdrHistogram. All are made of the same numbers, and none computes any.
+//! Machine-readable exports of a summary: CSV, the Prometheus text format, and HdrHistogram's percentile
+//! distribution. All formats export the summary's numbers and compute no statistics of their own.
 
 use crate::metrics::{LatencyDistribution, LevelMetrics, Rate, RateEstimate};
 use crate::summary::RunSummary;
@@ -9,43 +9,44 @@ mod prometheus;
 
 pub use prometheus::prometheus;
 
-/// What a number counts in.
+/// The unit of a measurement.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Unit {
-    /// A share, from 0 to 1.
+    /// A fraction, from 0 to 1.
     Ratio,
     /// Milliseconds.
     Milliseconds,
-    /// Things, or their mean.
+    /// A count, or a mean of counts.
     Count,
 }
 
-/// What tells a number from others of its name.
+/// Distinguishes measurements that have the same name.
 #[derive(Debug, Clone, Copy, PartialEq)]
 enum Qualifier {
-    /// The chance that a read is fresh.
+    /// The probability that a read is fresh.
     Probability(f64),
-    /// The share of operations that took no longer.
+    /// A latency quantile, from 0 to 1.
     Quantile(f64),
 }
 
-/// One number with its 95 % interval and how many it was measured of.
+/// One value with its 95 % confidence interval and its sample size.
 #[derive(Debug, Clone, PartialEq)]
 struct Measurement {
-    /// Empty for those of the whole run.
+    /// The consistency level; empty for measurements of the whole run.
     level: String,
     name: &'static str,
     help: &'static str,
     qualifier: Option<Qualifier>,
     unit: Unit,
-    /// None if there was nothing to measure.
+    /// `None` if there was nothing to measure.
     value: Option<f64>,
     interval: Option<(f64, Option<f64>)>,
     n: Option<u64>,
 }
 
-/// One row per level and metric, with a head: `level` is empty for the whole run, times are in milliseconds, and what was
-/// not measured is empty. No field needs quotes.
+/// Formats the summary as CSV: a header, then one row per consistency level and metric. `level` is empty for
+/// metrics of the whole run, times are in milliseconds, and values that were not measured are empty. No field
+/// needs quoting.
 #[must_use]
 pub fn csv(summary: &RunSummary) -> String {
     let mut text = "level,metric,unit,value,low,high,n\n".to_owned();
@@ -77,9 +78,9 @@ pub fn csv(summary: &RunSummary) -> String {
     text
 }
 
-/// The latencies of all operations as HdrHistogram prints a percentile distribution, in milliseconds: what its plotter reads
-/// from files named `.hgrm`. Readers take the rows of four columns, which begin with the shortest latency and end with the
-/// longest.
+/// Formats the latencies as an HdrHistogram percentile distribution, in milliseconds: the `.hgrm` format that
+/// the HdrHistogram plotter reads. Parsers use the four-column rows, which run from the shortest latency to
+/// the longest.
 #[must_use]
 pub fn hgrm(latency: &LatencyDistribution) -> String {
     let mut text =
@@ -94,7 +95,7 @@ pub fn hgrm(latency: &LatencyDistribution) -> String {
     let [longest, mean, deviation] =
         [latency.max_ms, latency.mean_ms, latency.deviation_ms].map(|value| value.unwrap_or(0.0));
     if latency.n > 0 {
-        // Beyond the share that all operations but one are.
+        // Plot the maximum at a quantile above (n - 1) / n, but below 1.
         row(longest, 1.0 - 0.5 / latency.n as f64, latency.n);
         writeln!(text, "{longest:>12.3} {:>14.12} {:>10}", 1.0, latency.n).ok();
     }
@@ -103,7 +104,7 @@ pub fn hgrm(latency: &LatencyDistribution) -> String {
     text
 }
 
-/// Everything that is a number: of the whole run, then of each level.
+/// Returns all numeric results: first for the whole run, then for each consistency level.
 fn measurements(summary: &RunSummary) -> Vec<Measurement> {
     let count = |name, help, value: u64| Measurement {
         value: Some(value as f64),
@@ -188,7 +189,7 @@ fn mean(
     Measurement { value: mean, interval, n: Some(n), ..Measurement::new(name, help, Unit::Count) }
 }
 
-/// The quantiles that people ask for.
+/// The latency quantiles to export.
 const QUANTILES: [f64; 5] = [0.5, 0.9, 0.95, 0.99, 0.999];
 
 fn latencies(

@@ -1,6 +1,6 @@
-//! A cluster in one process, under load and under faults, observed: starts it, plays a scenario on it, drives a workload
-//! against it, and says what happened. It watches through the client protocol, hears
-//! from members when their messages came and went, and refuses to change what it sees.
+//! The experiment runner: starts a cluster in one process, plays a fault scenario on it, drives a workload
+//! against it, and returns the results. It observes the cluster through the client protocol and through
+//! traces of the nodes' messages, and observing does not change the cluster's state.
 
 mod cluster;
 mod convergence;

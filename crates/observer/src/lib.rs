@@ -1,10 +1,12 @@
-//! The observer: it plans load, runs it on clusters of members and on other stores, and puts what it found in one record. It
-//! judges from client evidence alone and refuses to change what it observes.
+//! The experiment harness: plans workloads, runs them against chinwag clusters and other stores, and
+//! summarizes the results. Consistency is judged only from client-visible evidence, and observing a cluster
+//! does not change its state.
 //!
-//! In reading order: [`workload`] is what clients are told to do, [`lab`] runs them on a cluster, live or simulated, and keeps
-//! a [`history`], which `chinwag-history` judges; [`failure_detection`] is what members thought of each other, [`summary`] puts it all in
-//! one serializable record, [`table`] and [`report`] show that record to people, and [`formats`] to other programs. [`sweep`]
-//! and [`advise`] make many runs and compare them.
+//! In reading order: [`workload`] plans the clients' operations. [`lab`] runs them against a live or
+//! simulated cluster and records a [`history`], which `chinwag-history` checks. [`failure_detection`]
+//! evaluates the failure detector. [`summary`] collects all results in one serializable record, which
+//! [`table`] and [`report`] render for people and [`formats`] exports to other programs. [`sweep`] and
+//! [`advise`] make many runs and compare them.
 
 pub mod advise;
 pub mod failure_detection;

@@ -1,4 +1,5 @@
-//! The verdict on a run whose keys are registers: whether each was linearizable, and on how much that rests.
+//! The linearizability verdict for a run whose keys are registers, with the number of operations that support
+//! it.
 
 use std::collections::BTreeMap;
 use std::fmt;
@@ -11,27 +12,28 @@ use crate::compact::CompactHistory;
 use crate::history::{DataModel, Operation, OperationOutcome};
 use crate::invariants::{Invariant, InvariantViolation};
 
-/// What the linearizability checker made of one run, or of several.
+/// The linearizability checker's result for one run, or the sum over several.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct LinearizabilityResult {
-    /// Registers that were asked.
+    /// The number of registers that were accessed.
     pub keys: u64,
-    /// Those of them whose answers no order explains.
+    /// The number of registers whose history is not linearizable.
     pub broken: u64,
-    /// Those for which the search ran out of steps.
+    /// The number of registers for which the search exhausted its step limit.
     pub undecided: u64,
-    /// Answered reads, and mismatches: they tell what they found.
+    /// The number of successful reads, including failed compare-and-sets, which return the current value.
     pub reads: u64,
-    /// Acknowledged writes and deletes without a condition.
+    /// The number of acknowledged unconditional writes and deletes.
     pub writes: u64,
-    /// Those with one.
+    /// The number of acknowledged conditional writes and deletes.
     pub compare_and_sets: u64,
-    /// Changes of unknown outcome. The checker lets each happen at any later time, or never.
+    /// The number of writes with an unknown outcome. The checker allows each to take effect at any later
+    /// time, or never.
     pub unknown: u64,
 }
 
 impl LinearizabilityResult {
-    /// Judges a run; what it finds wrong is added to `violations`.
+    /// Checks a run for linearizability, and appends any violations to `violations`.
     pub fn evaluate(compact_history: &CompactHistory, violations: &mut Vec<InvariantViolation>) -> Self {
         let only = Some([CheckMetric::Linearizability].into());
         let report = check(
@@ -71,13 +73,15 @@ impl LinearizabilityResult {
         result
     }
 
-    /// Whether every register was decided, and anything was written and read.
+    /// Returns true if the search finished for every register, and the run had at least one read and one
+    /// write.
     pub const fn is_decided(&self) -> bool {
         self.undecided == 0 && self.reads > 0 && self.writes + self.compare_and_sets > 0
     }
 }
 
-/// Two acknowledged writes whose versions could not serve as fencing tokens.
+/// Returns the ids of two acknowledged writes whose versions could not serve as fencing tokens: equal, or
+/// against real-time order.
 fn versions_out_of_order(operations: &[Operation]) -> Option<[u64; 2]> {
     let mut writes: Vec<_> = operations.iter().filter(|it| it.is_acknowledged_write()).collect();
     writes.sort_unstable_by_key(|it| it.dot);
@@ -127,7 +131,8 @@ mod tests {
     use super::*;
     use crate::history::{ConsistencyLevel, History, HistoryHeader, OperationKind};
 
-    /// Of a read of nothing and then, one after the other, writes with these bases and versions.
+    /// Returns the verdict for a read of an absent key followed by sequential writes with these bases and
+    /// versions.
     fn verdict(writes: &[(Option<u64>, u64)]) -> String {
         let operation = |id, kind, outcome| Operation {
             sent: 10 * id,

@@ -1,5 +1,5 @@
-//! The summary as one HTML page that needs nothing else: own SVG, no script, no address of anywhere. It shows what the
-//! summary says and computes nothing of its own but intervals.
+//! The HTML report: a summary as one self-contained page, with inline SVG, no scripts and no external URLs.
+//! It displays the summary's numbers and computes only confidence intervals itself.
 
 use crate::history::DataModel;
 use crate::invariants::InvariantViolation;
@@ -22,14 +22,14 @@ pub use sweep::{SweepInfo, sweep_report};
 
 use page::{escape, figure, group_digits, page, table, typeset};
 
-/// The most steps of a scenario, violations, and members, that the page spells out.
+/// The maximum number of scenario steps, violations or nodes that the page lists.
 const MAX_LISTED: usize = 200;
 
-/// The page: the content of `report.html`.
+/// Renders the summary as the contents of `report.html`.
 #[must_use]
 pub fn report(summary: &RunSummary) -> String {
     let title = summary.scenario.as_deref().unwrap_or("Experiment");
-    // Who made the load too slowly has to know it before anything else is read.
+    // If the load generator was the bottleneck, the reader must learn that before reading any results.
     let (load_warning, load_footnote) = match summary.load.bottleneck() {
         Some(_) => (load_section(summary), String::new()),
         None => (String::new(), load_section(summary)),
@@ -116,7 +116,7 @@ fn headline(summary: &RunSummary) -> String {
     )
 }
 
-/// A count of reads and the interval of its share, in words.
+/// Formats a count of reads and the confidence interval of its fraction.
 fn with_interval(rate: &Rate) -> String {
     let (count, n) = (group_digits(rate.count), group_digits(rate.n));
     format!("{count} of {n} answered reads, 95 % interval {}", typeset(&interval(rate)))
@@ -151,7 +151,7 @@ fn and_more(count: usize) -> String {
     }
 }
 
-/// Whether the load was what was planned.
+/// Renders the section on whether the workload kept to its schedule.
 fn load_section(summary: &RunSummary) -> String {
     let unsent = format!("{} operations not sent in time", summary.unsent);
     let lines = [unsent].into_iter().chain(load(&summary.load));
@@ -163,7 +163,8 @@ fn load_section(summary: &RunSummary) -> String {
     )
 }
 
-/// The colours of the levels with how many `sample_size` of each there are, and what kinds of mark mean.
+/// Renders a legend: each level's colour with its sample size from `sample_size`, followed by the meanings of
+/// the `kinds` of mark.
 fn legend(summary: &RunSummary, sample_size: impl Fn(usize) -> u64, kinds: &[(&str, &str)]) -> String {
     let levels = summary.levels.iter().enumerate().map(|(index, level)| {
         let n = group_digits(sample_size(index));

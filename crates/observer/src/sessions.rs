@@ -1,4 +1,5 @@
-//! What a guarantee did for the sessions of a run, and what it cost them. Whether it held is judged from the history alone, as
+//! The effect and cost of session guarantees (Terry et al., "Session Guarantees for Weakly Consistent
+//! Replicated Data", 1994) in a run. Whether the guarantees held is checked from the history alone, as
 //! `chinwag check` does.
 
 use std::ops::AddAssign;
@@ -14,57 +15,57 @@ use crate::invariants::{Invariant, InvariantViolation};
 use crate::metrics::{MetricsSettings, measure, nearest_rank};
 use crate::text::{aligned, milliseconds, percent};
 
-/// What sessions were told, as it is counted during a run, or added up over many.
+/// Counters of the outcomes of reads in sessions with guarantees, for one run or summed over several.
 #[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize)]
 pub struct SessionCounters {
-    /// Reads that were answered.
+    /// The number of successful reads.
     pub reads: u64,
-    /// Those of them that waited for what their session depends on.
+    /// The number of successful reads that waited for their session's dependencies.
     pub waited: u64,
-    /// Reads that waited until their time was over.
+    /// The number of reads that timed out waiting for their dependencies.
     pub not_met: u64,
-    /// Reads that depended on a write of which no copy is left.
+    /// The number of reads that depended on a write that no replica has any more.
     pub lost: u64,
-    /// The bytes of the tokens that reads returned, together.
+    /// The total size of the session tokens that reads returned, in bytes.
     pub token_bytes: u64,
-    /// Those of the largest.
+    /// The size of the largest session token, in bytes.
     pub token_bytes_max: u64,
-    /// How long each one waited that did.
+    /// The wait time of each read that waited.
     #[serde(skip)]
     waits: Vec<Duration>,
 }
 
-/// The sessions of one run.
+/// The session guarantee results of one run.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 pub struct SessionResults {
-    /// What they were promised.
+    /// The names of the guarantees.
     pub guarantees: String,
-    /// What they were told.
+    /// The outcomes of the sessions' reads.
     #[serde(flatten)]
     pub told: SessionCounters,
-    /// The median wait of the reads that waited and were answered, in milliseconds.
+    /// The median wait of the successful reads that waited, in milliseconds.
     pub wait_p50_ms: Option<f64>,
-    /// 99 % of them waited no longer.
+    /// The 99th percentile wait of the successful reads that waited, in milliseconds.
     pub wait_p99_ms: Option<f64>,
-    /// How the load fared.
+    /// The workload's results with the guarantees.
     pub with: GuaranteeOutcome,
-    /// How the same load fared without the guarantee, if that was run too.
+    /// The results of the same workload without the guarantees, if that was run too.
     pub without: Option<GuaranteeOutcome>,
 }
 
-/// How a load fared, with a guarantee or without.
+/// The violations, failures and latency of a workload, run with or without session guarantees.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 pub struct GuaranteeOutcome {
-    /// Reads that the guarantee forbids.
+    /// The number of reads that violate the guarantees.
     pub violations: u64,
-    /// Operations that were refused, or whose outcome is unknown.
+    /// The number of operations that were rejected or have an unknown outcome.
     pub unanswered: u64,
-    /// By level, in milliseconds: p50 and p99 of reads, then of writes.
+    /// For each level, in milliseconds: the p50 and p99 latency of reads, then of writes.
     pub latency_ms: Vec<(ConsistencyLevel, [Option<f64>; 4])>,
 }
 
 impl SessionCounters {
-    /// Counts a read that was answered with a token of so many bytes.
+    /// Records a successful read that returned a token of `token_bytes` bytes.
     pub(crate) fn record_read(&mut self, waited: Option<Duration>, token_bytes: usize) {
         self.reads += 1;
         self.waited += u64::from(waited.is_some());
@@ -73,14 +74,14 @@ impl SessionCounters {
         self.token_bytes_max = self.token_bytes_max.max(token_bytes as u64);
     }
 
-    /// The median and the 99th percentile of the waits, in milliseconds.
+    /// Returns the median and the 99th percentile of the wait times, in milliseconds.
     fn waits_ms(&self) -> [Option<f64>; 2] {
         let mut waits = self.waits.clone();
         waits.sort_unstable();
         [500, 990].map(|rank| nearest_rank(&waits, rank).map(|wait| wait.as_secs_f64() * 1000.0))
     }
 
-    /// In a line.
+    /// Describes the counters in one line.
     #[must_use]
     pub fn describe(&self) -> String {
         self.describe_with_waits(self.waits_ms())
@@ -112,7 +113,7 @@ impl AddAssign for SessionCounters {
 }
 
 impl GuaranteeOutcome {
-    /// Of a history, held to these guarantees whether it was promised them or not.
+    /// Measures a history and checks it against `guarantees`, whether or not its sessions requested them.
     #[must_use]
     pub fn of(history: &CompactHistory, guarantees: Guarantees) -> Self {
         Self::with_anomalies(history, &anomalies(history, guarantees))
@@ -133,7 +134,7 @@ impl GuaranteeOutcome {
 }
 
 impl SessionResults {
-    /// Judges a run; adds what the guarantees forbid to `violations`.
+    /// Evaluates a run, and appends the violations of the guarantees to `violations`.
     pub(crate) fn evaluate(
         history: &CompactHistory,
         guarantees: Guarantees,
@@ -159,7 +160,7 @@ impl SessionResults {
         }
     }
 
-    /// The heads of a table's columns, and its rows.
+    /// Returns the column headers and the rows of the comparison table.
     pub(crate) fn cells(&self) -> (Vec<&str>, Vec<(String, Vec<String>)>) {
         let both = |cell: &dyn Fn(&GuaranteeOutcome) -> String| {
             [&self.with].into_iter().chain(&self.without).map(cell).collect()
@@ -182,12 +183,12 @@ impl SessionResults {
         ([&*self.guarantees].into_iter().chain(self.without.as_ref().map(|_| "without")).collect(), rows)
     }
 
-    /// What was told, in a line.
+    /// Describes the outcomes of the sessions' reads in one line.
     pub(crate) fn describe(&self) -> String {
         self.told.describe_with_waits([self.wait_p50_ms, self.wait_p99_ms])
     }
 
-    /// All of it for a terminal.
+    /// Formats the comparison table and the description for a terminal.
     pub(crate) fn table(&self) -> String {
         let (headers, rows) = self.cells();
         let mut lines = vec![("sessions".to_owned(), headers.into_iter().map(str::to_owned).collect())];

@@ -1,5 +1,5 @@
-//! One run in one serializable record: what was run, what was measured, what was broken. The report and the table show
-//! nothing that is not in it. The schema is in `docs/summary.md`.
+//! The summary: one serializable record of a run's configuration, measurements and violations. The report and
+//! the table show nothing else. The schema is documented in `docs/summary.md`.
 
 use crate::explain::{StaleReadExplanation, worst_by_cause};
 use crate::failure_detection::FailureDetectorStats;
@@ -18,109 +18,112 @@ use std::collections::BTreeMap;
 use std::ops::AddAssign;
 use std::time::Duration;
 
-/// The version of the schema; it grows when a field changes its meaning or goes.
+/// The version of the schema. It is incremented when a field changes its meaning or is removed.
 pub const SCHEMA_VERSION: u32 = 1;
 
-/// Everything said of one run. `stale.rate`, `unknown` and `converged_after_ms` are for scripts to rely on.
+/// The complete results of one run. Scripts can rely on `stale.rate`, `unknown` and `converged_after_ms`.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 pub struct RunSummary {
-    /// [`SCHEMA_VERSION`] of the chinwag that wrote it.
+    /// The [`SCHEMA_VERSION`] of the program that wrote this summary.
     pub schema_version: u32,
-    /// Stale reads among the answered reads of all levels.
+    /// The fraction of successful reads that were stale, over all consistency levels.
     pub stale: RateEstimate,
-    /// Operations whose outcome the clients never learned.
+    /// The number of operations whose outcome the clients never learned.
     pub unknown: u64,
-    /// Operations that were planned and not sent, because their session was still waiting for an earlier one when the run,
-    /// or the time for writes, ended. They are in no other number: many of them mean that the cluster could not keep up.
+    /// The number of planned operations that were not sent, because their session was still waiting for an
+    /// earlier one when the run or its write period ended. No other number includes them. A high count means
+    /// that the cluster could not keep up.
     pub unsent: u64,
-    /// How well the load kept to its plan.
+    /// How well the workload kept to its schedule.
     #[serde(default)]
     pub load: LoadSummary,
-    /// Milliseconds from the last heal to when all replicas agreed; none if they did not, or it was not looked at.
+    /// Milliseconds from the last heal until all replicas converged. `None` if they did not, or if
+    /// convergence was not measured.
     pub converged_after_ms: Option<f64>,
-    /// What broke, if anything.
+    /// The invariant violations that were found.
     pub violations: Vec<InvariantViolation>,
     /// The scenario's name, if there was one.
     pub scenario: Option<String>,
-    /// The seed of workload and faults, if there was one.
+    /// The seed of the workload and the faults, if there was one.
     pub seed: Option<u64>,
-    /// The command that runs the same again.
+    /// The command that reproduces the run.
     pub command: String,
-    /// The program that wrote it, with its version.
+    /// The program that wrote this summary, with its version.
     pub program: String,
-    /// The configuration of the run, in its owner's own shape.
+    /// The configuration of the run, in a format that the caller defines.
     pub configuration: serde_json::Value,
-    /// How keys' values came about: what a read missed was judged by it.
+    /// The store's data model, which defines when a read has missed a write.
     #[serde(default)]
     pub model: DataModel,
-    /// The member that decided the order of writes when the load began, on a store that has one.
+    /// The leader when the workload began, for a store that has one.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub leader: Option<String>,
-    /// The run's length in milliseconds.
+    /// The duration of the run, in milliseconds.
     pub duration_ms: f64,
-    /// All operations.
+    /// The total number of operations.
     pub operations: u64,
-    /// Operations that were refused.
+    /// The number of rejected operations.
     pub errors: u64,
-    /// The width of the slices of `levels[].timeline`, in milliseconds.
+    /// The width of the time buckets in `levels[].timeline`, in milliseconds.
     pub bucket_ms: f64,
-    /// What was measured at each level.
+    /// The metrics of each consistency level.
     pub levels: Vec<LevelMetrics>,
-    /// How long operations took, at all levels.
+    /// The latency of operations, over all consistency levels.
     #[serde(default)]
     pub latency: OperationLatencies,
-    /// What was measured of the operations that each member coordinated.
+    /// The metrics of the operations that each node coordinated.
     #[serde(default)]
     pub members: Vec<CoordinatorMetrics>,
     /// The steps of the scenario, in time order.
     pub events: Vec<ScenarioEvent>,
-    /// What brought replicas together.
+    /// The counts of read repairs, delivered hints and anti-entropy repairs.
     #[serde(default)]
     pub repairs: RepairTotals,
-    /// The exchanges of anti-entropy that changed what a member holds, in time order.
+    /// The anti-entropy exchanges that changed a node's data, in time order.
     #[serde(default)]
     pub exchanges: Vec<ExchangeRecord>,
-    /// How far replicas were apart over time.
+    /// The number of divergent keys over time.
     #[serde(default)]
     pub divergence: Divergence,
-    /// How soon after the last heal replicas agreed.
+    /// How soon after the last heal the replicas converged.
     #[serde(default)]
     pub convergence: Convergence,
-    /// How full the members' bounded queues ever were.
+    /// The high-water marks of the nodes' bounded queues.
     #[serde(default)]
     pub queues: Vec<QueuePeak>,
-    /// What the members believed of each other.
+    /// The accuracy and speed of the failure detector.
     #[serde(default)]
     pub beliefs: FailureDetectorStats,
-    /// What the model of staleness predicts from the delays inside the cluster, beside what was measured.
+    /// The staleness that the model predicts from the traced message delays, next to the measured staleness.
     #[serde(default)]
     pub predictions: PbsComparison,
     /// One of the worst stale reads for each kind of cause.
     #[serde(default)]
     pub worst_reads: Vec<StaleReadExplanation>,
-    /// What a guarantee did for sessions, if they had one.
+    /// The effect of the session guarantees, if the workload used any.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub sessions: Option<SessionResults>,
-    /// The checker's verdict, if keys were registers.
+    /// The linearizability checker's verdict, if the keys were registers.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub linearizability: Option<LinearizabilityResult>,
 }
 
-/// What brought replicas together, over all members and all their lives.
+/// Repair activity, summed over all nodes and all their runs.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct RepairTotals {
-    /// States handed to a replica that a read had found lagging.
+    /// The number of key states that read repair sent to stale replicas.
     pub by_reads: u64,
-    /// Hints delivered.
+    /// The number of delivered hints.
     pub hints_delivered: u64,
-    /// Key states that an exchange of anti-entropy changed.
+    /// The number of key states that anti-entropy changed.
     pub keys_by_anti_entropy: u64,
-    /// Rounds of anti-entropy, in each of which a member compared what it shares with another.
+    /// The number of anti-entropy rounds. In each round a node compares the partitions that it shares with
+    /// one peer.
     pub rounds: u64,
 }
 
 impl RepairTotals {
-    /// Sums up what members did.
+    /// Sums the activity counters of several nodes.
     pub fn of<'a>(nodes: impl IntoIterator<Item = &'a NodeActivity>) -> Self {
         let mut sum = Self::default();
         for activity in nodes {
@@ -144,33 +147,34 @@ impl AddAssign for RepairTotals {
     }
 }
 
-/// An exchange of anti-entropy that changed what a member holds.
+/// An anti-entropy exchange that changed a node's data.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub struct ExchangeRecord {
-    /// When it first did: nanoseconds since the run's start.
+    /// The time of the first change, in nanoseconds since the start of the run.
     pub at: u64,
-    /// The member that holds other versions since.
+    /// The node whose data changed.
     pub member: String,
-    /// The member it was compared with.
+    /// The peer in the exchange.
     pub with: String,
     /// The partition that was compared.
     pub partition: u16,
-    /// Key states that it changed.
+    /// The number of key states that the exchange changed.
     pub keys: u64,
 }
 
-/// How far replicas were apart over time: the keys whose owners did not hold the same versions. A key with tombstones
-/// alone counts as none. The disk of a member that is down counts as it was when the member crashed.
+/// Divergence over time: the number of keys whose replicas did not hold the same versions. A key with only
+/// tombstones counts as absent. A crashed node counts with the data that it had at the crash.
 #[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize)]
 pub struct Divergence {
-    /// How many keys were looked at.
+    /// The number of keys that were sampled.
     pub keys: u64,
-    /// What was seen, about every second from the start until the replicas agreed.
+    /// The samples, taken about once a second from the start until the replicas converged.
     pub samples: Vec<DivergenceSample>,
 }
 
 impl Divergence {
-    /// The share of keys that differed: on average of all looks, and the most. `None` if there was no look.
+    /// Returns the mean and the maximum fraction of divergent keys over all samples, or `None` without
+    /// samples.
     #[must_use]
     pub fn mean_and_max(&self) -> Option<(f64, f64)> {
         let share = |differing: u64| differing as f64 / self.keys.max(1) as f64;
@@ -180,36 +184,37 @@ impl Divergence {
     }
 }
 
-/// One look at all replicas.
+/// One sample of all replicas.
 #[derive(Debug, Clone, Copy, PartialEq, Serialize, Deserialize)]
 pub struct DivergenceSample {
-    /// Milliseconds from the start.
+    /// Milliseconds since the start of the run.
     pub at_ms: f64,
-    /// Keys whose owners did not hold the same versions.
+    /// The number of keys whose replicas did not hold the same versions.
     pub differing: u64,
 }
 
-/// How soon after the last heal, when all writing has stopped too, the owners of each key held the same versions for good.
-/// They are asked every 50 ms or so, and each time is that of the first answer that said so.
+/// How soon after the last heal, when writes also stop, the replicas of each key converged and stayed
+/// converged. Replicas are polled about every 50 ms, and each time is that of the first poll that showed
+/// convergence.
 #[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize)]
 pub struct Convergence {
-    /// How many keys there are. Those whose owners did not come to agree while the run lasted are in no step.
+    /// The total number of keys. Keys that did not converge during the run are in no step.
     pub keys: u64,
-    /// By when how many keys were agreed on, ascending.
+    /// The cumulative number of converged keys, in time order.
     pub steps: Vec<ConvergenceStep>,
 }
 
 /// One step of [`Convergence`].
 #[derive(Debug, Clone, Copy, PartialEq, Serialize, Deserialize)]
 pub struct ConvergenceStep {
-    /// Milliseconds from the last heal.
+    /// Milliseconds since the last heal.
     pub after_ms: f64,
-    /// The keys agreed on by then, with the 95 % interval of their share.
+    /// The keys that had converged by then, with the 95 % confidence interval of their fraction.
     pub agreed: Rate,
 }
 
 impl Convergence {
-    /// From the time each key that was agreed on took, of so many keys.
+    /// Builds the steps from the total number of `keys` and the convergence time of each key that converged.
     #[must_use]
     pub fn new(keys: u64, times: impl Iterator<Item = Duration>) -> Self {
         let mut counts: BTreeMap<Duration, u64> = BTreeMap::new();
@@ -224,7 +229,8 @@ impl Convergence {
         Self { keys, steps: steps.collect() }
     }
 
-    /// By when this share of all keys was agreed on; `None` if it never was.
+    /// Returns the time in milliseconds by which this fraction of all keys had converged, or `None` if it
+    /// never did.
     #[must_use]
     pub fn time_to_reach_ms(&self, fraction: f64) -> Option<f64> {
         let step = self.steps.iter().find(|step| step.agreed.rate.is_some_and(|rate| rate >= fraction));
@@ -232,21 +238,21 @@ impl Convergence {
     }
 }
 
-/// The fullest that one kind of bounded queue ever was, over all members and all their lives.
+/// The highest high-water mark of one kind of bounded queue, over all nodes and all their runs.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct QueuePeak {
-    /// What waits, and where.
+    /// The name of the queue.
     pub name: String,
-    /// The most that ever waited at once.
+    /// The largest number of items that were queued at once.
     pub high_water: u64,
-    /// The most that may wait: a queue that is full blocks whoever has more for it, or drops what comes.
+    /// The queue's capacity. A full queue blocks its producers or drops new items.
     pub bound: u64,
-    /// The member whose it was.
+    /// The node on which the high-water mark was reached.
     pub member: String,
 }
 
 impl QueuePeak {
-    /// What `member` says of one of its queues.
+    /// Converts the load that the node `member` reported for one of its queues.
     #[must_use]
     pub fn new(load: QueueLoad, member: &str) -> Self {
         let QueueLoad { name, high_water, bound } = load;
@@ -254,43 +260,44 @@ impl QueuePeak {
     }
 }
 
-/// What a summary says of a run beyond its history.
+/// The inputs of a summary that do not come from the history.
 #[derive(Debug, Clone, Default, PartialEq)]
 pub struct RunDetails {
-    /// The command that runs the same again.
+    /// The command that reproduces the run.
     pub command: String,
     /// The program and its version.
     pub program: String,
-    /// The member that decided the order of writes when the load began, on a store that has one.
+    /// The leader when the workload began, for a store that has one.
     pub leader: Option<String>,
-    /// Milliseconds from the last heal to when all replicas agreed, if they did.
+    /// Milliseconds from the last heal until all replicas converged, if they did.
     pub converged_after_ms: Option<f64>,
-    /// What the invariants found.
+    /// The invariant violations that were found.
     pub violations: Vec<InvariantViolation>,
-    /// Operations that were planned and not sent.
+    /// The number of planned operations that were not sent.
     pub unsent: u64,
-    /// How well the load kept to its plan.
+    /// How well the workload kept to its schedule.
     pub load: LoadSummary,
-    /// What brought replicas together.
+    /// The counts of read repairs, delivered hints and anti-entropy repairs.
     pub repairs: RepairTotals,
-    /// The exchanges that changed something.
+    /// The anti-entropy exchanges that changed a node's data.
     pub exchanges: Vec<ExchangeRecord>,
-    /// How far replicas were apart.
+    /// The number of divergent keys over time.
     pub divergence: Divergence,
-    /// How soon after the last heal replicas agreed.
+    /// How soon after the last heal the replicas converged.
     pub convergence: Convergence,
-    /// How full the members' queues were.
+    /// The high-water marks of the nodes' queues.
     pub queues: Vec<QueuePeak>,
-    /// What the members believed of each other.
+    /// The accuracy and speed of the failure detector.
     pub failure_detector: FailureDetectorStats,
-    /// What a guarantee did for sessions, if they had one.
+    /// The effect of the session guarantees, if the workload used any.
     pub sessions: Option<SessionResults>,
-    /// The checker's verdict, if keys were registers.
+    /// The linearizability checker's verdict, if the keys were registers.
     pub linearizability: Option<LinearizabilityResult>,
 }
 
 impl RunSummary {
-    /// Puts together what was measured of a history. Seed, scenario and configuration are its header's.
+    /// Builds the summary of a history from its metrics. The seed, scenario and configuration come from the
+    /// history's header.
     #[must_use]
     pub fn new(history: &History, metrics: HistoryMetrics, details: RunDetails) -> Self {
         let header = &history.header;
@@ -332,7 +339,7 @@ impl RunSummary {
         }
     }
 
-    /// The record as indented JSON with a final newline: the content of `summary.json`.
+    /// Serializes the summary as indented JSON with a final newline: the contents of `summary.json`.
     #[must_use]
     pub fn to_json(&self) -> String {
         let mut json = serde_json::to_string_pretty(self).expect("every map of a summary has string keys");

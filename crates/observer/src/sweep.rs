@@ -1,9 +1,13 @@
-//! Sweeps: the same load on simulated clusters that differ in their settings, the cross product of all values given. It says
-//! what a sweep is and what its results mean; where they are kept and how many run at once is the caller's.
+//! Parameter sweeps: runs one workload on simulated clusters, for the cross product of the given settings.
+//! This module defines sweeps and their results; the caller decides where to store the results and how many
+//! simulations to run at once.
 //!
-//! The load: each client reads a key and writes it back, twice a second on average and at random times. There are five keys, all
-//! from the start, chosen as YCSB's `zipfian` does: among so few, nearly alike. Every configuration runs with the same seeds. What a seed decides (when who asks for which key, and
-//! as far as the settings allow the fates of packets and the crashes) is the same for all, so that two configurations are
+//! In the workload, each client reads a key and writes it back, at random times and twice a second on
+//! average. There are five preloaded keys, chosen with YCSB's `zipfian` distribution, which is nearly uniform
+//! for so few keys.
+//!
+//! Every configuration runs with the same seeds. A seed determines which client accesses which key when and,
+//! as far as the settings allow, the packet faults and the crashes. Two configurations can therefore be
 //! compared seed by seed.
 
 mod file;
@@ -27,59 +31,59 @@ pub use statistics::{
 };
 pub(crate) use text::cells;
 
-/// What is to run.
+/// A parameter sweep: the configurations to run, and the number of seeds.
 #[derive(Debug, Clone, PartialEq)]
 pub struct Sweep {
-    /// Every configuration runs with the seeds from 1 to this.
+    /// Every configuration runs with the seeds from 1 to this number.
     pub seeds: u32,
-    /// All that are possible, in the order of the file's values, the last key's changing fastest.
+    /// All valid configurations, in the order of the file's values, with the last key varying fastest.
     pub configurations: Vec<SweepPoint>,
-    /// The settings with several values, in the order of [`KEYS`].
+    /// The settings that have several values, in the order of [`KEYS`].
     pub swept: Vec<&'static str>,
-    /// How many combinations are impossible because a read or a write would wait for more answers than a key has replicas.
+    /// The number of combinations that were skipped because R or W exceeds N.
     pub skipped_for_quorum: usize,
-    /// How many are because a key would have more replicas than there are members.
+    /// The number of combinations that were skipped because N exceeds the number of nodes.
     pub skipped_for_nodes: usize,
 }
 
-/// What a sweep file may set. `level` stands for `r` and `w` at once.
+/// The settings that a sweep file may contain. `level` sets both `r` and `w`.
 pub const KEYS: [&str; 12] =
     ["nodes", "n", "r", "w", "level", "clients", "pattern", "delay", "drop", "down", "up", "gets"];
 
-/// The settings of one simulated cluster and its load.
+/// The settings of one simulated cluster and its workload.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 pub struct SweepPoint {
-    /// Members.
+    /// The number of nodes.
     pub nodes: u16,
-    /// Replicas of each key.
+    /// The replication factor.
     pub n: u8,
-    /// The answers a read waits for.
+    /// The consistency level of reads.
     pub r: ConsistencyLevel,
-    /// The answers a write waits for.
+    /// The consistency level of writes.
     pub w: ConsistencyLevel,
-    /// Sessions, each with its own member to ask.
+    /// The number of sessions. Each sends all its requests to one node.
     pub clients: u32,
-    /// Where the keys live.
+    /// The placement of the keys.
     pub pattern: KeyPattern,
-    /// How long a packet between two members travels.
+    /// The one-way latency of a packet between two nodes.
     pub delay: Latency,
-    /// The chance that one is lost.
+    /// The probability that a packet between two nodes is lost.
     pub drop: f64,
-    /// How many times a minute a member crashes.
+    /// The number of crashes per node and minute.
     pub down: f64,
-    /// How many times a minute one that is down would come back: it is away for `1 / up` minutes on average.
+    /// The recovery rate of a crashed node, per minute: the mean downtime is `1 / up` minutes.
     pub up: f64,
-    /// Reads over all seeds.
+    /// The total number of reads, over all seeds.
     pub gets: u32,
 }
 
-/// Where the keys of a load live.
+/// How the keys of a sweep's workload are placed.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum KeyPattern {
-    /// Each on a preference list of its own, as far as there are so many.
+    /// Each key on a different preference list, as far as there are enough lists.
     Distributed,
-    /// All on the same.
+    /// All keys on the same preference list.
     Clustered,
 }
 
@@ -102,10 +106,10 @@ impl Default for SweepPoint {
 }
 
 impl SweepPoint {
-    /// The value of one of [`KEYS`], as people read it.
+    /// Returns the value of the setting `key`, formatted for display.
     ///
     /// # Panics
-    /// If it is none of them.
+    /// If `key` is not one of [`KEYS`].
     #[must_use]
     pub fn setting(&self, key: &str) -> String {
         match key {

@@ -1,5 +1,5 @@
-//! The summary as plain text for a terminal: one column per consistency level. ASCII only where width matters, so that it
-//! lines up everywhere.
+//! Plain-text rendering of a summary for a terminal, with one column per consistency level. Aligned cells use
+//! only ASCII, so that they line up in every terminal.
 
 use std::collections::BTreeSet;
 
@@ -11,11 +11,11 @@ use crate::steady_state::{SteadyStateTest, SteadyStateVerdict};
 use crate::summary::{QueuePeak, RunSummary};
 use crate::text::{aligned, decimal, interval, milliseconds, percent, threshold_time};
 
-/// How a cell is made of what was measured at a level.
+/// Formats one cell from the metrics of a consistency level.
 type CellFormatter = fn(&LevelMetrics) -> String;
 
-/// A row: its name, indented below its heading, its cells, and the 95 % intervals that a page shows beside them. A heading
-/// may have no cells.
+/// A row of the table: its name, indented if it belongs to a heading; its cell formatter, absent for a plain
+/// heading; and the formatter of the 95 % confidence interval that the HTML report shows next to the cell.
 pub(crate) struct MetricRow {
     pub(crate) name: &'static str,
     pub(crate) cell: Option<CellFormatter>,
@@ -36,10 +36,10 @@ impl MetricRow {
     }
 }
 
-/// The row that gives the interval of the one above it a line of its own.
+/// The name of the row that shows the confidence interval of the row above it.
 pub(crate) const INTERVAL_ROW: &str = "  95 % interval";
 
-/// The rows, top to bottom.
+/// The rows of the table, from top to bottom.
 pub(crate) const ROWS: &[MetricRow] = &[
     MetricRow::new("operations", |level| level.operations.to_string()),
     MetricRow::new("  reads answered", |level| level.reads.to_string()),
@@ -81,7 +81,8 @@ pub(crate) const ROWS: &[MetricRow] = &[
         .within(|level| quantile_interval(&level.latency.all, 0.999)),
 ];
 
-/// The table, each line ended. It ends with what concerns the whole run: convergence and violations.
+/// Formats the summary as a table, followed by the results of the whole run, such as convergence and
+/// violations. Every line ends with a newline.
 #[must_use]
 pub fn table(summary: &RunSummary) -> String {
     let mut lines =
@@ -120,7 +121,7 @@ pub fn table(summary: &RunSummary) -> String {
     text
 }
 
-/// How far replicas were apart, and when they agreed.
+/// Describes the divergence and the convergence of the replicas.
 fn describe_replicas(summary: &RunSummary) -> String {
     let mut text = String::new();
     if summary.model == DataModel::Register {
@@ -150,7 +151,8 @@ fn describe_replicas(summary: &RunSummary) -> String {
     text
 }
 
-/// Where servers are no peers, how stale reads are by the member asked, and by the one that had taken the newest write.
+/// Tabulates staleness by the node that served the read and the node that received the newest write. This
+/// matters for stores whose nodes have different roles.
 fn staleness_by_node(summary: &RunSummary) -> String {
     let mut text = String::new();
     let role = |name: &str| match summary.leader.as_deref() {
@@ -158,7 +160,7 @@ fn staleness_by_node(summary: &RunSummary) -> String {
         _ => name.to_owned(),
     };
     for level in summary.levels.iter().filter(|level| level.stale.rate.count > 0) {
-        // `node2` before `node10`.
+        // Sort by length first, so that `node2` comes before `node10`.
         let names = |of: fn(&NodePairStaleness) -> &String| {
             level.stale_after.iter().map(of).map(|name| (name.len(), name)).collect::<BTreeSet<_>>()
         };
@@ -181,11 +183,12 @@ fn staleness_by_node(summary: &RunSummary) -> String {
     text
 }
 
-/// How well the load kept to its plan: what came of it, whether it was steady, and whose fault it was if it was not made.
+/// Describes how well the workload kept to its schedule: the late operations, whether the measurements were
+/// steady, and whether the load generator was the bottleneck.
 pub(crate) fn load(load: &LoadSummary) -> Vec<String> {
     let LoadSummary { late, measured_from_ms, steadiness, .. } = load;
     let mut lines = vec![format!("{late} operations sent late because their session still waited")];
-    // On a real clock the load begins some microseconds after the history.
+    // On a real clock the workload begins a few microseconds after the history, which is not worth reporting.
     if *measured_from_ms >= 1.0 {
         lines.push(format!("measured from {} on", milliseconds(Some(*measured_from_ms))));
     }
@@ -203,24 +206,25 @@ fn describe_steadiness(
     let scores =
         format!("Mann-Kendall z {} of latency, {} of throughput", score(latency_z), score(throughput_z));
     match verdict {
-        // A run of a few operations is not asked for averages.
+        // The run is too short for a trend test.
         SteadyStateVerdict::TooShort => None,
         SteadyStateVerdict::Steady => Some(format!("what was measured was steady ({scores})")),
         SteadyStateVerdict::NotSteady => Some(format!("what was measured was not steady ({scores})")),
     }
 }
 
-/// How many violations the table spells out; the summary has them all.
+/// The maximum number of violations that the table lists. The summary has all of them.
 const MAX_VIOLATIONS_SHOWN: usize = 10;
 
-/// A latency quantile, marked if operations of unknown outcome reach into it: those took at least so long.
+/// Formats a latency quantile, prefixed with `>=` if it falls among the operations of unknown outcome, whose
+/// latencies are only lower bounds.
 pub(crate) fn format_quantile(latency: &LatencyDistribution, value: Option<f64>, tail: f64) -> String {
     let is_lower_bound = latency.at_least as f64 > tail * latency.n as f64;
     let mark = if is_lower_bound && value.is_some() { ">= " } else { "" };
     format!("{mark}{}", milliseconds(value))
 }
 
-/// The interval of a latency quantile. One that has no upper end is said to have none.
+/// Formats the confidence interval of a latency quantile, which may have no upper bound.
 pub(crate) fn quantile_interval(latency: &LatencyDistribution, quantile: f64) -> String {
     let Some(found) = latency.at(quantile) else { return "-".to_owned() };
     let low = milliseconds(Some(found.low_ms));
@@ -229,12 +233,12 @@ pub(crate) fn quantile_interval(latency: &LatencyDistribution, quantile: f64) ->
         .map_or_else(|| format!("from {low}"), |high| format!("{low} - {}", milliseconds(Some(high))))
 }
 
-/// The interval of a mean.
+/// Formats the confidence interval of a mean.
 fn mean_interval(bounds: Option<(f64, f64)>) -> String {
     bounds.map_or_else(|| "-".to_owned(), |(low, high)| format!("{low:.3} - {high:.3}"))
 }
 
-/// The share of reads that missed more than one write.
+/// Returns the fraction of reads that missed more than one write.
 pub(crate) fn missed_more_than_one(level: &LevelMetrics) -> Option<f64> {
     (level.reads > 0).then(|| level.k_staleness.exceeding.get(1).copied().unwrap_or(0.0))
 }

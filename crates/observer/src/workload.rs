@@ -1,6 +1,6 @@
-//! Plans load: which session sends what, and when. The plan knows nothing of answers: open loop, a slow cluster is asked no
-//! less; closed loop, each session has a plan of its own and no times. It decides from its seed alone and refuses to send
-//! anything.
+//! Workload planning: decides which session sends which operation, and when. A plan depends only on its seed,
+//! never on responses, and this module sends nothing. In an open loop, a slow cluster does not reduce the
+//! offered load. In a closed loop, each session has its own plan, without send times.
 
 use crate::check::SESSIONS_MAX;
 use crate::history::{ConsistencyLevel, OperationKind};
@@ -26,166 +26,176 @@ pub use values::ValueSize;
 pub(crate) use values::{make_value, value_name};
 pub use ycsb::YcsbWorkload;
 
-/// Sizes of values are drawn apart from all else, so that plans that differ in them agree in everything else.
+/// Selects a separate random stream for value sizes, so that plans that differ only in sizes agree in
+/// everything else.
 const SIZES_STREAM: u64 = 0x73_697a_6573;
-/// So are keys, of which some choosers draw several times.
+/// Selects a separate random stream for keys, because some distributions take several draws per key.
 const KEYS_STREAM: u64 = 0x6b65_7973;
 
-/// The most sessions with a guarantee. The checker has room for those that put the records first, too.
+/// The maximum number of sessions with guarantees. It leaves the checker capacity for the preload's sessions.
 const GUARANTEED_MAX: usize = SESSIONS_MAX / 2;
 
-/// What load to plan. Shares and weights are drawn independently for each operation.
+/// The parameters of a workload. Each operation draws from the shares and weights independently.
 #[derive(Debug, Clone)]
 pub struct Workload {
-    /// Sessions, each of which an operation falls to with equal chance; at least 1.
+    /// The number of sessions, at least 1. Each operation is assigned to a uniformly random session.
     pub sessions: u32,
-    /// Operations per second over all sessions: above 0 and finite. A closed loop has no rate of its own.
+    /// The total rate in operations per second, positive and finite. A closed loop ignores it.
     pub rate: f64,
-    /// The spacing of operations.
+    /// The arrival process.
     pub arrivals: ArrivalProcess,
-    /// For so long at first the rate rises, from 0 in a straight line.
+    /// The initial period during which the rate rises linearly from 0.
     pub ramp: Duration,
-    /// For so long after the ramp nothing is measured yet.
+    /// The period after the ramp that is excluded from measurement.
     pub warm_up: Duration,
-    /// Put each key once before all else.
+    /// Whether to write each key once before the workload begins.
     pub preload: bool,
-    /// Which member a session asks.
+    /// How sessions choose the node that they send to.
     pub sessions_at: SessionRouting,
-    /// What each session is promised. The reader of a probe then resumes its writer's session.
+    /// The session guarantees of every session. If set, the read of a probe resumes the session of its write.
     pub guarantees: Option<Guarantees>,
-    /// The share of gets, 0 to 1.
+    /// The fraction of operations that are gets, from 0 to 1.
     pub read_share: f64,
-    /// The share of deletes among writes, 0 to 1.
+    /// The fraction of writes that are deletes, from 0 to 1.
     pub delete_share: f64,
-    /// The share of the other writes that put keys which were not there before, 0 to 1. Only [`WorkloadKeys::records`] have such.
+    /// The fraction of puts that insert a new key, from 0 to 1. Only [`WorkloadKeys::records`] supports
+    /// inserts.
     pub insert_share: f64,
-    /// The share of the remaining puts that supply a context, 0 to 1; the others are blind. Deletes always read first.
+    /// The fraction of the remaining puts that supply a context, from 0 to 1. The others are blind. Deletes
+    /// always read first.
     pub context_share: f64,
-    /// Which context those supply.
+    /// The source of the context for puts that supply one.
     pub update: ContextSource,
     /// The sizes of written values.
     pub value_bytes: ValueSize,
-    /// Consistency levels and the weight each is drawn with: above 0 and finite.
+    /// The consistency levels, each with a positive, finite weight for the random choice.
     pub levels: Vec<(ConsistencyLevel, f64)>,
-    /// The level of all writes; none for the one drawn.
+    /// The consistency level of all writes. If `None`, writes use the level drawn from `levels`.
     pub write_level: Option<ConsistencyLevel>,
-    /// Count the owners of a key only, at every level: no fallback answers in the place of one that cannot be reached.
+    /// Whether only primaries count towards the consistency level, which makes quorums strict instead of
+    /// sloppy.
     pub primaries: bool,
-    /// Plan probes in place of a mix: a put of one session, and so long after its acknowledgement that the times fill this
-    /// span evenly, a get by another. The shares mean nothing then, the rate is of probes, and half of the sessions write.
+    /// If set, plans staleness probes instead of a mix of operations. A probe is a put by one session,
+    /// followed by a get by another at a delay after the acknowledgement. The delays cover this range evenly.
+    /// The shares are then ignored, the rate counts probes, and half of the sessions write.
     pub probe: Option<RangeInclusive<Duration>>,
-    /// The keys and how they are chosen.
+    /// The keys and their distribution.
     pub keys: WorkloadKeys,
-    /// The same seed plans the same operations. Each operation takes the same number of draws, so plans that differ in
-    /// one share or weight agree in everything else.
+    /// The random seed; the same seed plans the same operations. Each operation takes the same number of
+    /// draws, so plans that differ in one share or weight agree in everything else.
     pub seed: u64,
 }
 
-/// The spacing of operations in time.
+/// The arrival process: how operations are spaced in time.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum ArrivalProcess {
-    /// Exponential gaps, as from many independent users.
+    /// Open loop with exponentially distributed gaps, as from many independent users.
     Poisson,
-    /// Equal gaps.
+    /// Open loop with equal gaps.
     Fixed,
-    /// Closed loop: each session sends its next operation so long after the last was answered. A slow cluster is asked
-    /// less, and what it was not asked meanwhile is in no latency.
+    /// Closed loop: each session sends its next operation a fixed time after the response to the previous
+    /// one. A slow cluster receives fewer requests, and the latencies omit the requests that were not sent
+    /// (coordinated omission).
     Closed {
-        /// The time between an answer and the next operation.
+        /// The think time between a response and the next operation.
         think: Duration,
     },
 }
 
-/// Which member a session asks. Each session stands for one client.
+/// How sessions choose the node that they send to. Each session represents one client.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub enum SessionRouting {
-    /// One and the same for the whole run, the sessions in turn.
+    /// Each session uses one node for the whole run. Sessions are assigned to nodes round-robin.
     #[default]
     Pinned,
-    /// Each request another, in turn.
+    /// Each session sends each request to the next node, round-robin.
     Roaming,
-    /// The one with the shortest round trip before the run, measured by asking; of equally near ones, in turn.
+    /// Sessions use the node with the shortest round-trip time, measured before the run. They are assigned
+    /// round-robin to equally near nodes.
     Nearest,
 }
 
-/// A workload that cannot be planned. Nothing was planned; change the named setting.
+/// A setting of a workload is invalid.
 #[derive(Debug, Clone, PartialEq, thiserror::Error)]
 pub enum WorkloadError {
-    /// No sessions.
+    /// The number of sessions is 0.
     #[error("a workload needs at least one session")]
     NoSessions,
-    /// Their histories could not be judged.
+    /// There are too many sessions for the session guarantee checker.
     #[error("a guarantee is checked for {GUARANTEED_MAX} sessions at most")]
     TooManySessions,
-    /// A probe's reader is not its writer.
+    /// Probes were requested with only one session, but their reader must differ from their writer.
     #[error("probes need at least two sessions: one writes, the other reads")]
     NoReader,
-    /// Probes have times of their own.
+    /// Probes were requested in a closed loop, but they need planned send times.
     #[error("probes are sent open loop: how long after its write a read comes is what they are about")]
     ProbesInClosedLoop,
-    /// A closed loop has no one order in which keys could be inserted.
+    /// Inserts were requested in a closed loop, which has no global order for new keys.
     #[error(
         "keys can be inserted open loop only: sessions of a closed loop do not know of each other's keys"
     )]
     InsertsInClosedLoop,
-    /// Inserting needs keys that can grow.
+    /// Inserts were requested, but the key set cannot grow.
     #[error("these keys are all there are: nothing can be inserted")]
     FixedKeySet,
-    /// The rate is no positive number.
+    /// The rate is not a positive, finite number.
     #[error("the rate must be above 0 operations per second, not {0}")]
     Rate(f64),
-    /// A share is outside 0 to 1.
+    /// A share is not between 0 and 1.
     #[error("the {name} must be between 0 and 1, not {share}")]
     Share {
-        /// Which share.
+        /// The name of the share.
         name: &'static str,
-        /// What it is.
+        /// The invalid value.
         share: f64,
     },
-    /// No levels to draw from.
+    /// The list of consistency levels is empty.
     #[error("a workload needs at least one consistency level")]
     NoLevels,
-    /// A level's weight is no positive number.
+    /// A level's weight is not a positive, finite number.
     #[error("the weight of level {level} must be above 0, not {weight}")]
     Weight {
-        /// The level.
+        /// The consistency level.
         level: ConsistencyLevel,
-        /// What its weight is.
+        /// The invalid weight.
         weight: f64,
     },
-    /// The keys cannot be chosen from.
+    /// The key set is invalid.
     #[error(transparent)]
     Keys(#[from] WorkloadKeysError),
 }
 
-/// One operation to send, on a key that is named: in a plan it may be yet to be [chosen](PlannedKey).
+/// One operation to send. `K` is the key's name, or in a plan a [`PlannedKey`] that may still have to be
+/// resolved.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct PlannedOperation<K = String> {
-    /// When to send it, from the run's start. Send it late rather than never. 0 in a closed loop.
+    /// The intended send time, relative to the start of the plan. An operation that misses this time is sent
+    /// late, not dropped. Zero in a closed loop.
     pub intended: Duration,
-    /// The session it falls to.
+    /// The session that sends the operation.
     pub session: u32,
-    /// What to ask.
+    /// The kind of operation.
     pub kind: OperationKind,
     /// The key.
     pub key: K,
-    /// The consistency level of a get, also of one that a write makes first.
+    /// The consistency level of a get, including the get of a read-modify-write.
     pub level: ConsistencyLevel,
     /// The consistency level of a write.
     pub write_level: ConsistencyLevel,
-    /// What a write is to know of its key. A session that knows nothing yet sends a put blind, and a get in place of a
-    /// delete.
+    /// The source of a write's context. If the session has no context for the key, it sends a put blind, and
+    /// sends a get instead of a delete.
     pub basis: ContextSource,
-    /// The name of what a put writes: `s<session>-<n>`, unique in the plan.
+    /// The name of the value that a put writes: `s<session>-<n>`, unique in the plan.
     pub value: Option<String>,
-    /// The size of what a put writes, 0 for that of its name.
+    /// The size of the value that a put writes, in bytes. 0 means the length of its name.
     pub value_bytes: u32,
-    /// The get that is to follow a probe's put.
+    /// For the put of a probe, the get that follows it.
     pub then_read: Option<ProbeRead>,
 }
 
 impl PlannedOperation<PlannedKey> {
-    /// The same on the key it is to be sent on now, and of a new record its number, for [`RecordSet::finish_insert`].
+    /// Resolves the key against the records that exist now. For an insert, also returns the new record's
+    /// number, for [`RecordSet::finish_insert`].
     pub(crate) fn choose_key(self, records: &RecordSet) -> (PlannedOperation, Option<usize>) {
         let Self { intended, session, kind, key, level, write_level, basis, value, value_bytes, then_read } =
             self;
@@ -207,7 +217,7 @@ impl PlannedOperation<PlannedKey> {
 }
 
 impl PlannedOperation {
-    /// The put of record `number` before the load begins, at all its replicas.
+    /// Creates the preload put of record `number`, at level `all`.
     pub(crate) fn preload_put(session: u32, number: u64, key: String, value_bytes: u32) -> Self {
         Self {
             intended: Duration::ZERO,
@@ -224,46 +234,46 @@ impl PlannedOperation {
     }
 }
 
-/// Which context a write supplies.
+/// The source of the causal context that a write supplies.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum ContextSource {
-    /// None: the value becomes a sibling of whatever is there.
+    /// No context: the value becomes a sibling of any existing values.
     Blind,
-    /// The one its session last got for the key, from a get or a write.
+    /// The context that the session last received for the key, from a get or a write.
     Cached,
-    /// That of a get which the session sends first.
+    /// The context of a get that the session sends first (read-modify-write).
     Read,
 }
 
-/// The second half of a probe.
+/// The read of a probe.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct ProbeRead {
-    /// Who reads.
+    /// The session that reads.
     pub session: u32,
-    /// How long after the put's acknowledgement. Without one there is no time to count from, and no read.
+    /// The delay after the put's acknowledgement. If the put is not acknowledged, the read is skipped.
     pub after: Duration,
 }
 
-/// An endless schedule of operations, ascending in time.
+/// An endless iterator of planned operations, in time order.
 #[derive(Debug)]
 pub struct WorkloadPlan {
     workload: Workload,
-    /// The one session it is for, in a closed loop.
+    /// In a closed loop, the session that this plan is for.
     only_session: Option<u32>,
     rng: StdRng,
     key_rng: StdRng,
     size_rng: StdRng,
     planned: u64,
-    /// Where the schedule would be without a ramp, in seconds.
+    /// The time that the schedule would have reached without a ramp, in seconds.
     elapsed: f64,
-    /// Puts planned so far, per session.
+    /// The number of puts planned so far, per session.
     written: Vec<u64>,
     probes: Option<ProbePlanner>,
 }
 
 impl Workload {
-    /// The load that experiments put on a cluster unless told otherwise: 500 operations a second of 64 sessions, three
-    /// reads to two writes, most of which know what they overwrite.
+    /// Creates the default workload: 500 operations per second from 64 sessions, with 60 % reads and 40 %
+    /// writes. Most writes are read-modify-writes.
     #[must_use]
     pub fn new(keys: WorkloadKeys, seed: u64) -> Self {
         Self {
@@ -290,10 +300,10 @@ impl Workload {
         }
     }
 
-    /// Checks the workload and begins its plan.
+    /// Validates the workload and returns its plan.
     ///
     /// # Errors
-    /// The first setting that is out of range.
+    /// For the first invalid setting.
     pub fn plan(self) -> Result<WorkloadPlan, WorkloadError> {
         if self.sessions == 0 {
             return Err(WorkloadError::NoSessions);
@@ -336,7 +346,7 @@ impl Workload {
         Ok(WorkloadPlan::new(self, None, seed))
     }
 
-    /// How long after the plan's start measuring begins.
+    /// Returns the time from the start of the plan until measurement begins: the ramp plus the warm-up.
     #[must_use]
     pub fn measured_after(&self) -> Duration {
         self.ramp + self.warm_up
@@ -350,7 +360,7 @@ fn is_positive(number: f64) -> bool {
 impl Iterator for WorkloadPlan {
     type Item = PlannedOperation<PlannedKey>;
 
-    /// The next operation. There always is one.
+    /// Returns the next operation. Never returns `None`.
     fn next(&mut self) -> Option<Self::Item> {
         let intended = self.next_arrival();
         Some(if self.probes.is_some() { self.probe(intended) } else { self.mixed(intended) })
@@ -358,7 +368,7 @@ impl Iterator for WorkloadPlan {
 }
 
 impl WorkloadPlan {
-    /// `workload` was checked.
+    /// Creates a plan. `workload` must have been validated.
     fn new(workload: Workload, only_session: Option<u32>, seed: u64) -> Self {
         Self {
             only_session,
@@ -376,29 +386,30 @@ impl WorkloadPlan {
         }
     }
 
-    /// What was asked for.
+    /// Returns the workload that this plan was made from.
     pub(crate) fn workload(&self) -> &Workload {
         &self.workload
     }
 
-    /// The plan of one session of a closed loop: what it asks depends on its number and the seed alone.
+    /// Returns the plan of one session of a closed loop, which depends only on the session's number and the
+    /// seed.
     pub(crate) fn for_session(&self, session: u32) -> Self {
-        // One seed for each of 2^32 sessions, far from those of others.
+        // Derive a distinct, well-separated seed for each of the 2^32 possible sessions.
         let seed = self.workload.seed ^ (u64::from(session) + 1).wrapping_mul(0x9e37_79b9_7f4a_7c15);
         Self::new(self.workload.clone(), Some(session), seed)
     }
 
-    /// The keys to put before all else.
+    /// Returns the keys to write before the workload begins.
     pub(crate) fn preload(&self) -> Vec<String> {
         if self.workload.preload { self.workload.keys.all() } else { Vec::new() }
     }
 
-    /// The size of one more value.
+    /// Draws the size of the next value.
     pub(crate) fn value_bytes(&mut self) -> u32 {
         self.workload.value_bytes.choose(&mut self.size_rng)
     }
 
-    /// The records of a run that lasts so long.
+    /// Creates the record set for a run of this duration.
     pub(crate) fn records(&self, duration: Duration) -> RecordSet {
         let Workload { rate, read_share, delete_share, insert_share, ref keys, .. } = self.workload;
         let inserts =
@@ -408,7 +419,7 @@ impl WorkloadPlan {
         RecordSet::new(keys.clone(), inserts)
     }
 
-    /// The keys that may be inserted by then.
+    /// Returns the keys that may have been inserted by `until`.
     pub(crate) fn inserted(&self, until: Duration) -> Vec<String> {
         let Workload { insert_share, ref keys, .. } = self.workload;
         if insert_share == 0.0 {
@@ -459,7 +470,8 @@ impl WorkloadPlan {
         PlannedOperation { then_read: Some(then_read), ..put }
     }
 
-    /// An operation of which all is drawn, `level` as a number from 0 to 1.
+    /// Builds an operation from values that were already drawn. `level` is a random number from 0 to 1 that
+    /// selects the consistency level.
     fn operation(
         &mut self,
         intended: Duration,
@@ -493,7 +505,7 @@ impl WorkloadPlan {
     }
 
     fn next_arrival(&mut self) -> Duration {
-        // Drawn in any case, so that all arrivals plan the same operations.
+        // Always draw, so that all arrival processes plan the same operations.
         let draw: f64 = self.rng.random();
         self.elapsed = match self.workload.arrivals {
             ArrivalProcess::Fixed => self.planned as f64 / self.workload.rate,
@@ -504,8 +516,8 @@ impl WorkloadPlan {
         Duration::try_from_secs_f64(self.ramped(self.elapsed)).unwrap_or(Duration::MAX)
     }
 
-    /// When as many operations are due with the ramp as would be due at `elapsed` without, both in seconds. Until its end
-    /// the ramp lets half as many come.
+    /// Maps a time in the schedule without a ramp to the time at which as many operations are due with the
+    /// ramp, both in seconds. The ramp contains half as many operations as the full rate would.
     fn ramped(&self, elapsed: f64) -> f64 {
         let ramp = self.workload.ramp.as_secs_f64();
         if elapsed < ramp / 2.0 { libm::sqrt(2.0 * ramp * elapsed) } else { elapsed + ramp / 2.0 }
@@ -518,7 +530,7 @@ impl WorkloadPlan {
             left -= weight;
             left < 0.0
         });
-        // Rounding may leave a last sliver undrawn.
+        // Rounding errors may leave the draw just beyond the last level.
         drawn.or_else(|| levels.last()).expect("a plan has at least one level").0
     }
 }

@@ -1,5 +1,5 @@
-//! The cheapest comes first, the number of probes follows from what is asked, and a run tells a choice that will do from one
-//! that will not.
+//! Tests of the advisor: candidate order, the number of probes, and that a run distinguishes sufficient from
+//! insufficient quorums.
 
 use std::time::Duration;
 
@@ -10,7 +10,7 @@ use super::{AdviceQuery, ProbeResults};
 use crate::metrics::Rate;
 use crate::predict::{DelaySamples, LatencyFit};
 
-/// Every packet takes 20 ms.
+/// Returns a query for a network in which every packet takes 20 ms.
 fn query(fresh: f64) -> AdviceQuery {
     let latency = Latency::Fixed(Duration::from_millis(20));
     let links = LinkFaults { latency, ..LinkFaults::default() };
@@ -27,7 +27,7 @@ fn query(fresh: f64) -> AdviceQuery {
 
 #[test]
 fn candidates_are_ordered_by_n_then_quorum_size_then_latency() {
-    // Writes are slow in this fit: waiting for one more of them costs more than for one more read.
+    // Writes are slow in this fit, so raising W costs more than raising R.
     let disks = DelaySamples::from_fit(&LatencyFit::published()[1], 1);
     let candidates = query(0.9).candidates(&disks).unwrap();
     let choices: Vec<[u8; 3]> =

@@ -1,4 +1,4 @@
-//! Beliefs made up by hand: the right ones are told from the wrong ones.
+//! Tests of the failure detector evaluation, on hand-written node runs.
 
 use super::*;
 
@@ -24,7 +24,7 @@ fn node_run(node: &str, from: u64, until: Option<u64>, generation: u64) -> NodeR
     NodeRun { node: node.to_owned(), from, until, generation, changes: Vec::new() }
 }
 
-/// Three members that know each other from the start.
+/// Returns three nodes that know each other from the start.
 fn three_nodes() -> [NodeRun; 3] {
     ["a", "b", "c"].map(|node| {
         let mut run = node_run(node, 0, None, 1);
@@ -55,7 +55,7 @@ fn pairs(stats: &FailureDetectorStats) -> Vec<(&str, &str)> {
 fn partitioned_node_is_not_a_false_positive() {
     let [mut a, mut b, mut c] = three_nodes();
     a.changes.push(change(15, MemberChangeKind::Down, "b", 1));
-    // Just healed.
+    // Within the grace period after the heal.
     b.changes.push(change(22, MemberChangeKind::Down, "a", 1));
     assert_eq!(
         pairs(&FailureDetectorStats::new(&[a.clone(), b.clone(), c.clone()], &scenario(NETWORK_PARTITION))),
@@ -117,7 +117,7 @@ fn restart_is_detected_when_all_peers_see_the_new_generation() {
     let mut restarted = node_run("b", 20, None, 2);
     restarted.changes =
         vec![change(21, MemberChangeKind::Up, "a", 1), change(21, MemberChangeKind::Up, "c", 1)];
-    // Of the former life, too late.
+    // A late update about the previous generation.
     a.changes.push(change(20, MemberChangeKind::Refuted, "b", 1));
     a.changes.push(change(21, MemberChangeKind::Up, "b", 2));
     c.changes.push(change(24, MemberChangeKind::Up, "b", 2));

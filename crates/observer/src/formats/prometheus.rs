@@ -1,11 +1,13 @@
-//! The summary as Prometheus reads it: for a push gateway or a textfile collector, so that runs can be watched like services.
+//! Export of a summary in the Prometheus text format, for a push gateway or a textfile collector, so that
+//! runs can be monitored like services.
 
 use super::{Measurement, Qualifier, Unit, measurements};
 use crate::summary::RunSummary;
 use chinwag_client::metrics::{Metric, MetricKind, MetricSample, prometheus_text};
 
-/// The text exposition of a run: times in seconds, the 95 % interval in metrics named `…_low_…` and `…_high_…`, and how many
-/// each was measured of in `…_n`. What was not measured is left out.
+/// Formats the summary in the Prometheus text exposition format. Times are in seconds. The bounds of the 95 %
+/// confidence interval are in metrics named `…_low_…` and `…_high_…`, and the sample size is in `…_n`. Values
+/// that were not measured are omitted.
 #[must_use]
 pub fn prometheus(summary: &RunSummary) -> String {
     let mut metrics = vec![info_metric(summary)];
@@ -15,7 +17,8 @@ pub fn prometheus(summary: &RunSummary) -> String {
             Unit::Milliseconds => (0.001, "_seconds"),
             Unit::Count => (1.0, ""),
         };
-        // Of the whole run there is one number, of each level another: they are not summed up together.
+        // Metrics of the whole run get a separate name, so that they are not summed with the per-level
+        // metrics.
         let name = if measurement.level.is_empty() {
             format!("run_{}", measurement.name)
         } else {
@@ -52,7 +55,7 @@ pub fn prometheus(summary: &RunSummary) -> String {
     prometheus_text(&metrics)
 }
 
-/// What was run, in labels.
+/// Returns the info metric, whose labels identify the run.
 fn info_metric(summary: &RunSummary) -> Metric<f64> {
     let seed = summary.seed.map(|seed| seed.to_string());
     let labels =
@@ -70,13 +73,14 @@ fn labels(measurement: &Measurement) -> Vec<(String, String)> {
     let level = Some(("level", measurement.level.clone())).filter(|(_, level)| !level.is_empty());
     let qualifier = measurement.qualifier.map(|qualifier| match qualifier {
         Qualifier::Probability(probability) => ("chance", probability.to_string()),
-        // Prometheus keeps the label `quantile` for summaries.
+        // Prometheus reserves the label `quantile` for summaries.
         Qualifier::Quantile(quantile) => ("percentile", (quantile * 100.0).to_string()),
     });
     level.into_iter().chain(qualifier).map(|(name, value)| (name.to_owned(), value)).collect()
 }
 
-/// Adds a sample to its metric: all of a name stand together.
+/// Adds a sample to its metric, creating the metric if needed. The format requires all samples of a metric to
+/// be adjacent.
 fn add_sample(metrics: &mut Vec<Metric<f64>>, name: String, help: String, sample: MetricSample<f64>) {
     match metrics.iter_mut().find(|metric| metric.name == name) {
         Some(metric) => metric.samples.push(sample),

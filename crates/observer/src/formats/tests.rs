@@ -1,4 +1,4 @@
-//! What other programs are given is read back by their rules.
+//! Tests that parse each export format by that format's rules.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -9,7 +9,8 @@ use crate::metrics::{MetricsSettings, measure};
 use crate::summary::tests::small_summary;
 use crate::summary::{RunDetails, RunSummary};
 
-/// A thousand gets at each of two levels that took 1 to 1,000 ms, and half as much.
+/// Returns a summary of 1,000 gets at each of two levels. They take 1 to 1,000 ms at one level and half as
+/// long at the other.
 fn thousand_gets() -> RunSummary {
     let get = |id: u64| {
         let (level, divisor) =
@@ -51,13 +52,13 @@ fn csv_has_a_row_for_each_level_and_metric() {
     let row = text.lines().find(|line| line.starts_with("one,latency_reads_0.99,ms,")).unwrap();
     let numbers: Vec<f64> = row.split(',').skip(3).map(|field| field.parse().unwrap()).collect();
     assert_near(numbers[0], 990.0);
-    // The 990th of 1000, give or take 1.96 * sqrt(1000 * 0.99 * 0.01) = 6.2 ranks.
+    // Rank 990 of 1000, plus or minus 1.96 * sqrt(1000 * 0.99 * 0.01) = 6.2 ranks.
     assert_near(numbers[1], 984.0);
     assert_near(numbers[2], 997.0);
     assert_eq!(numbers[3], 1000.0);
 }
 
-/// The samples of an exposition, by name and labels; panics where it breaks the format's rules.
+/// Parses a text exposition into samples, keyed by name and labels. Panics if the text violates the format.
 fn parse_exposition(text: &str) -> BTreeMap<String, f64> {
     let mut samples = BTreeMap::new();
     let mut families = BTreeSet::new();
@@ -105,7 +106,7 @@ fn prometheus_export_uses_base_units() {
 #[test]
 fn hgrm_export_is_a_valid_percentile_distribution() {
     let text = hgrm(&thousand_gets().latency.all);
-    // Its plotter takes lines of four numbers: the value, and one in how many is above it.
+    // The plotter reads lines of four numbers, of which it uses the value and 1 / (1 - percentile).
     let rows = text.lines().filter(|line| !line.starts_with('#')).filter_map(|line| {
         let numbers: Vec<f64> = line.split_whitespace().map_while(|field| field.parse().ok()).collect();
         <[f64; 4]>::try_from(numbers).ok()
@@ -124,7 +125,7 @@ fn hgrm_export_is_a_valid_percentile_distribution() {
     assert_near(first[0], 0.5);
     assert_near(last[0], 1000.0);
     let median = rows.iter().find(|row| row[1] == 0.5).unwrap();
-    // Half took 1 to 1,000 ms and half 0.5 to 500: within 333.5 ms were 333 and 667 of them.
+    // Half of the gets took 1 to 1,000 ms and half 0.5 to 500 ms, so 333 + 667 of them took at most 333.5 ms.
     assert_near(median[0], 333.5);
     assert!(text.ends_with("#[Max     =     1000.342, Total count    =         2000]\n"), "{text}");
     assert!(!hgrm(&small_summary().latency.writes).contains("NaN"));

@@ -1,5 +1,5 @@
-//! The members of an experiment: starts them, waits until they know each other, crashes and restarts them as the scenario
-//! says.
+//! The cluster of an experiment: starts the nodes, waits until they know each other, and crashes and restarts
+//! them as the scenario directs.
 
 mod supervisor;
 
@@ -31,65 +31,68 @@ use crate::failure_detection::NodeRun;
 use crate::summary::{ExchangeRecord, QueuePeak};
 use supervisor::Supervisor;
 
-/// Members that do not all know each other by then never will.
+/// How long to wait for all nodes to discover each other.
 const JOIN_TIMEOUT: Duration = Duration::from_secs(20);
-/// A change of the ring that is refused is asked of the next member, so often and after such a pause.
+/// The number of attempts for a rejected ring change, and the pause between them. Each attempt goes to the
+/// next node.
 const RING_CHANGE_RETRY: (usize, Duration) = (6, Duration::from_millis(500));
-/// How often a condition is looked at.
+/// How often a condition is polled.
 const POLL_INTERVAL: Duration = Duration::from_millis(20);
 
-/// What cluster to start.
+/// The configuration of the cluster to start.
 #[derive(Debug, Clone)]
 pub struct ClusterPlan {
-    /// Who its members are and where keys live.
+    /// The nodes, and the placement of keys on them.
     pub shape: ClusterShape,
-    /// Mean time between two rounds of anti-entropy of one member; `None` switches them off.
+    /// The mean interval between a node's anti-entropy rounds. `None` disables anti-entropy.
     pub anti_entropy: Option<Duration>,
-    /// Whether reads repair replicas that lag.
+    /// Whether read repair is enabled.
     pub read_repair: bool,
-    /// Whether writes for unreachable replicas are kept for them.
+    /// Whether hinted handoff is enabled.
     pub hinted_handoff: bool,
-    /// What becomes of concurrent writes.
+    /// The kind of the default bucket, which determines how concurrent writes are resolved.
     pub kind: ConflictPolicy,
 }
 
 impl ClusterPlan {
-    /// Mean time between two rounds of one member, unless told otherwise: members of one process need not spare each other.
+    /// The default mean interval between a node's anti-entropy rounds. It is short because nodes in one
+    /// process need not limit the load on each other.
     pub const ANTI_ENTROPY_INTERVAL: Duration = Duration::from_secs(1);
 
-    /// Members that repair themselves in every way and keep concurrent writes side by side.
+    /// Creates a plan with anti-entropy, read repair and hinted handoff enabled, in which concurrent writes
+    /// become siblings.
     pub const fn new(shape: ClusterShape) -> Self {
         let anti_entropy = Some(Self::ANTI_ENTROPY_INTERVAL);
         Self { shape, anti_entropy, read_repair: true, hinted_handoff: true, kind: ConflictPolicy::Siblings }
     }
 
-    /// The table of buckets of its members.
+    /// Returns the nodes' bucket table.
     fn buckets(&self) -> Buckets {
         Buckets::new([Bucket { kind: self.kind, ..Bucket::new(buckets::DEFAULT) }])
             .expect("the bucket has no limits")
     }
 }
 
-/// Who the members are.
+/// The nodes of a cluster, and its ring.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum ClusterShape {
-    /// Those of a preset, with its ring and its keys.
+    /// The nodes, ring and keys of a preset.
     Preset(Preset),
-    /// So many, named `node0` and so on, on an MD5 ring with the default settings.
+    /// This many nodes, named `node0`, `node1` and so on, on an MD5 ring with the default settings.
     Nodes(u16),
-    /// The same with another N, and perhaps other names.
+    /// Numbered nodes on an MD5 ring, with a custom replication factor and name prefix.
     Custom {
-        /// How many members.
+        /// The number of nodes.
         nodes: u16,
-        /// What their names begin with, before their numbers.
+        /// The prefix of the node names, to which a number is appended.
         name_prefix: &'static str,
-        /// How many of them own each key.
+        /// The replication factor.
         n: ReplicationFactor,
     },
 }
 
 impl ClusterShape {
-    /// The members' names.
+    /// Returns the names of the nodes.
     pub fn names(self) -> Vec<Name> {
         match self {
             Self::Preset(preset) => preset.members().into_iter().map(|(name, _)| name).collect(),
@@ -98,7 +101,7 @@ impl ClusterShape {
         }
     }
 
-    /// How many members own each key.
+    /// Returns the replication factor.
     pub(super) fn n(self) -> ReplicationFactor {
         match self {
             Self::Preset(preset) => preset.n(),
@@ -114,7 +117,7 @@ impl ClusterShape {
         }
     }
 
-    /// The keys of each preference list that owns any of `keys`, as the members will place them.
+    /// Groups `keys` by the preference list that the cluster will place them on.
     pub fn by_preference_list(self, keys: &[String]) -> Vec<Vec<String>> {
         let any_address = SocketAddr::from(([127, 0, 0, 1], 0));
         let Some(Config { parameters: founding, initial_members: listed, .. }) =
@@ -156,51 +159,51 @@ fn numbered_names(prefix: &str, count: u16) -> Vec<Name> {
     (0..count).map(name).collect()
 }
 
-/// The cluster could not be started, or a member of it not restarted.
+/// An error in starting the cluster, or in applying a scenario step to one of its nodes.
 #[derive(Debug, thiserror::Error)]
 pub enum ClusterError {
-    /// A member's store could not be opened.
+    /// A node's store could not be opened.
     #[error("cannot open the store of {member}: {source}")]
     Store {
-        /// The member.
+        /// The node's name.
         member: String,
-        /// Why.
+        /// The underlying error.
         source: chinwag_node::storage::EngineOpenError,
     },
-    /// A member could not be started.
+    /// A node could not be started.
     #[error("cannot start {member}: {source}")]
     Start {
-        /// The member.
+        /// The node's name.
         member: String,
-        /// Why.
+        /// The underlying error.
         source: Box<StartError>,
     },
-    /// The files of a node could not be removed or damaged.
+    /// The files of a node could not be removed or corrupted.
     #[error("cannot change the files of {member}: {source}")]
     Disk {
-        /// The member.
+        /// The node's name.
         member: String,
-        /// Why.
+        /// The underlying error.
         source: io::Error,
     },
     /// The temporary directory for simulated disks could not be created.
     #[error("cannot create a directory for the simulated disks: {0}; set TMPDIR to another place")]
     TempDirectory(#[source] io::Error),
-    /// The members did not find each other.
+    /// The nodes did not discover each other in time.
     #[error("the members did not all find each other within {} s; {member} knows only {known:?}", JOIN_TIMEOUT.as_secs())]
     Join {
-        /// The first member that lacks others.
+        /// The first node whose view is incomplete.
         member: String,
-        /// Whom it knows to be alive.
+        /// The nodes that this node considers alive.
         known: Vec<String>,
     },
-    /// A scenario step names a member that is not in the state the step needs.
+    /// A scenario step names a node that is not in the state that the step requires.
     #[error("{0} is not a member that can be {1} now")]
     NoSuchNode(String, &'static str),
     /// The client side could not be set up.
     #[error(transparent)]
     Client(#[from] SetupError),
-    /// The client's credential could not be made.
+    /// The client's credential could not be created.
     #[error(transparent)]
     Credential(#[from] CredentialError),
     /// The client's socket could not be opened.
@@ -217,23 +220,24 @@ pub(super) struct Cluster {
     rng: StdRng,
     nodes: BTreeMap<String, ClusterNode>,
     clients: BTreeMap<String, Client>,
-    /// What members did before they crashed.
+    /// The activity counters of the node runs that ended in a crash, by node.
     crashed_activity: BTreeMap<String, NodeActivity>,
-    /// What members learned of each other before they crashed.
+    /// The node runs that ended in a crash.
     crashed_runs: Vec<CrashedRun>,
-    /// The fullest that queues of members were that crashed, by what they hold.
+    /// The highest high-water mark of each kind of queue on crashed nodes, by queue name.
     queues: BTreeMap<&'static str, QueuePeak>,
-    /// Tasks that outlived a crash, by the member that crashed.
+    /// The number of tasks that outlived a crash, by node.
     leaked_tasks: BTreeMap<String, usize>,
     replicas: ReplicaInspector,
-    /// Those that have left and were started anew: they found nothing.
+    /// The nodes that left the ring and were restarted with an empty disk. They join the cluster instead of
+    /// bootstrapping it.
     rejoining: BTreeSet<String>,
-    /// Changes of the ring that are being asked for. Each task returns a rejection that was not justified, if it got one.
+    /// The ring change requests in flight. Each task returns an unjustified rejection, if it received one.
     ring_changes: JoinSet<Option<String>>,
     supervisor: Supervisor,
 }
 
-/// A life that ended in a crash.
+/// A run of a node that ended in a crash.
 #[derive(Debug)]
 struct CrashedRun {
     node: String,
@@ -243,7 +247,7 @@ struct CrashedRun {
     repaired: Vec<RepairLogEntry>,
 }
 
-/// A member's start.
+/// The time and generation of a node's start.
 #[derive(Debug, Clone, Copy)]
 struct NodeStart {
     at: Instant,
@@ -254,7 +258,8 @@ struct NodeStart {
 struct ClusterNode {
     address: SocketAddr,
     started: NodeStart,
-    /// `None` while it is crashed. Those who look at it hold on to it no longer than a look takes.
+    /// `None` while the node is crashed. Observers hold a strong reference only for the duration of one
+    /// inspection.
     node: Option<Arc<Node>>,
 }
 
@@ -268,10 +273,11 @@ impl ClusterNode {
 }
 
 impl Cluster {
-    /// Starts all members, the first being the gossip seed of the others, and waits until each knows all.
+    /// Starts all nodes, with the first as the gossip seed of the others, and waits until each considers all
+    /// others alive.
     ///
-    /// `seed` decides the secret and all randomness of the members. After an error, members already started end with
-    /// the runtime.
+    /// `seed` determines the cluster secret and all of the nodes' randomness. After an error, the nodes that
+    /// were already started run until the runtime is dropped.
     pub(super) async fn start(plan: ClusterPlan, testbed: Testbed, seed: u64) -> Result<Self, ClusterError> {
         let mut rng = StdRng::seed_from_u64(seed);
         let secret = ClusterSecret::from_bytes(rng.random());
@@ -303,17 +309,18 @@ impl Cluster {
         Ok(cluster)
     }
 
-    /// A client of each member, by its name.
+    /// Returns a client for each node, by node name.
     pub(super) fn clients(&self) -> &BTreeMap<String, Client> {
         &self.clients
     }
 
-    /// What the members hold, for those who look.
+    /// Returns the handle for inspecting the nodes' stored data directly.
     pub(super) fn replicas(&self) -> &ReplicaInspector {
         &self.replicas
     }
 
-    /// What passes between the coordinators of operations and their replicas, for a history that begins at `zero`.
+    /// Returns a resolver for the traces of coordinator-to-replica requests, for a history that begins at
+    /// `zero`.
     pub(super) fn trace_resolver(&self, zero: Instant) -> TraceResolver {
         let names = self.plan.shape.names().into_iter().map(|name| (name.id(), name)).collect();
         let key_space = self.plan.shape.key_space();
@@ -326,7 +333,7 @@ impl Cluster {
         }
     }
 
-    /// What the members have done in all their lives, by name.
+    /// Returns each node's activity counters, summed over all its runs.
     pub(super) fn activity(&self) -> BTreeMap<String, NodeActivity> {
         let mut activity = self.crashed_activity.clone();
         for (name, node) in self.running() {
@@ -335,7 +342,7 @@ impl Cluster {
         activity
     }
 
-    /// The fullest that each kind of queue ever was, over all members and all their lives.
+    /// Returns the highest high-water mark of each kind of queue, over all nodes and all their runs.
     pub(super) fn queues(&self) -> Vec<QueuePeak> {
         let mut queues = self.queues.clone();
         for (name, node) in self.running() {
@@ -344,12 +351,13 @@ impl Cluster {
         queues.into_values().collect()
     }
 
-    /// How many tasks outlived a crash, by the member that crashed: none, unless something is broken.
+    /// Returns the number of tasks that outlived a crash, by node. Any entry indicates a bug.
     pub(super) fn leaked_tasks(&self) -> &BTreeMap<String, usize> {
         &self.leaked_tasks
     }
 
-    /// What the members learned of each other in all their lives; times count from `start`.
+    /// Returns all runs of all nodes with the membership changes they observed. Times are relative to
+    /// `start`.
     pub(super) fn node_runs(&self, start: Instant) -> Vec<NodeRun> {
         let node_run =
             |name: &str, started: NodeStart, until: Option<Instant>, changes: &[(Instant, MemberChange)]| {
@@ -372,7 +380,8 @@ impl Cluster {
         crashed.chain(running).collect()
     }
 
-    /// The exchanges that changed what a member holds, in all their lives and in time order; times count from `start`.
+    /// Returns the anti-entropy exchanges that changed a node's data, over all its runs and in time order.
+    /// Times are relative to `start`.
     pub(super) fn exchanges(&self, start: Instant) -> Vec<ExchangeRecord> {
         let crashed = self.crashed_runs.iter().map(|run| (&run.node, run.repaired.clone()));
         let running = self.running().map(|(name, node)| (name, node.repair_log()));
@@ -389,7 +398,7 @@ impl Cluster {
         exchanges
     }
 
-    /// Members that are believed to be anything but alive by a running one, as (who, of whom).
+    /// Returns the pairs (node, peer) of running nodes in which the node does not consider the peer alive.
     pub(super) fn not_seen_alive(&self) -> Vec<(String, String)> {
         let sees_alive = |node: &Node, name: &String| {
             node.members().iter().any(|member| member.name == *name && member.state == MemberState::Alive)
@@ -403,25 +412,26 @@ impl Cluster {
             .collect()
     }
 
-    /// Hints that members keep though they believe the one they are for alive, by who keeps them.
+    /// Returns the number of undelivered hints whose target is considered alive, by the node that stores
+    /// them.
     pub(super) fn hints_due(&self) -> BTreeMap<String, u64> {
         let due = self.running().map(|(name, node)| (name.clone(), node.deliverable_hints()));
         due.filter(|(_, hints)| *hints > 0).collect()
     }
 
-    /// Waits until no hint is due, and no longer than until `deadline`.
+    /// Waits until all hints for live targets are delivered, or until `deadline`.
     pub(super) async fn wait_for_hints(&self, deadline: Instant) {
         while !self.hints_due().is_empty() && Instant::now() < deadline {
             sleep(POLL_INTERVAL).await;
         }
     }
 
-    /// Deleted keys that members still have a record of, by who has them.
+    /// Returns the number of tombstones on each running node.
     pub(super) fn tombstones(&self) -> BTreeMap<String, u64> {
         self.running().map(|(name, node)| (name.clone(), node.tombstones())).collect()
     }
 
-    /// What is wrong with members' trees, by member, in words.
+    /// Returns a description of the problem for each node whose Merkle trees do not match its records.
     pub(super) fn merkle_mismatches(&self) -> BTreeMap<String, String> {
         let mismatch = |(name, node): (&String, &Node)| {
             let description = match node.partitions_with_wrong_trees() {
@@ -434,26 +444,27 @@ impl Cluster {
         self.running().filter_map(mismatch).collect()
     }
 
-    /// True if the node has left or was removed, and says that its data directory can be deleted.
+    /// Returns true if the node has left or was removed, and reports that its data directory can be deleted.
     pub(super) fn is_decommissioned(&self, name: &str) -> bool {
         let node = self.nodes.get(name).and_then(|entry| entry.node.as_ref());
         node.is_some_and(|node| node.decommissioned().now_or_never().is_some())
     }
 
-    /// The rejections of removals that claimed a loss of data while all remaining copies were complete.
+    /// Returns the errors of node removals that were rejected for data loss although all remaining replicas
+    /// were complete.
     pub(super) fn unjustified_rejections(&mut self) -> Vec<String> {
         std::iter::from_fn(|| self.ring_changes.try_join_next())
             .filter_map(|result| result.ok().flatten())
             .collect()
     }
 
-    /// The hash over everything that crossed a simulated network.
+    /// Returns the hash of all traffic on a simulated network.
     pub(super) fn trace_hash(&self) -> Option<String> {
         self.testbed.trace_hash()
     }
 
-    /// Stops all members gracefully. Returns how many tasks of a simulation run on all the same, by whose they are: none,
-    /// unless something is broken.
+    /// Stops all nodes gracefully. In a simulation, returns the number of tasks that are still running, by
+    /// owner. Any entry indicates a bug.
     pub(super) async fn shutdown(mut self) -> BTreeMap<String, usize> {
         self.ring_changes.shutdown().await;
         for client in self.clients.values() {
@@ -529,12 +540,12 @@ impl Cluster {
     }
 }
 
-/// The member itself, to be stopped.
+/// Takes exclusive ownership of a node, in order to stop it.
 fn into_exclusive(node: Arc<Node>) -> Node {
     Arc::into_inner(node).expect("who looks at a member lets go of it before anything else happens")
 }
 
-/// Keeps the fullest of each kind.
+/// Keeps the highest high-water mark of each kind of queue.
 fn record_queue_peaks(queues: &mut BTreeMap<&'static str, QueuePeak>, node: &str, loads: Vec<QueueLoad>) {
     for load in loads {
         let queue = queues.entry(load.name).or_insert_with(|| QueuePeak::new(load, node));

@@ -1,4 +1,5 @@
-//! Looks at what each replica holds, asking each for itself so that nothing is repaired by looking.
+//! Convergence detection: reads each replica's local state directly, so that the reads trigger no read
+//! repair.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -9,12 +10,13 @@ use super::divergence::ClusterFingerprint;
 use super::target::Target;
 use crate::invariants::{FinalState, not_converged};
 
-/// How often the replicas are looked at.
+/// How often the replicas are polled.
 const POLL_INTERVAL: Duration = Duration::from_millis(50);
-/// How often they are while they differ and seem not to change: one may have changed back since it was seen.
+/// How often the replicas are read while they differ and their fingerprint is unchanged. A replica may have
+/// changed and changed back between two polls.
 const UNCHANGED_POLL_INTERVAL: Duration = Duration::from_secs(1);
 
-/// What every replica holds at about this moment. A member that does not answer is left out.
+/// Reads the local state of every replica, one after another. Nodes that do not respond are omitted.
 pub(super) async fn read_replicas<T: Target>(clients: &BTreeMap<String, T>, keys: &[String]) -> FinalState {
     let mut replicas = BTreeMap::new();
     for (name, client) in clients {
@@ -26,17 +28,18 @@ pub(super) async fn read_replicas<T: Target>(clients: &BTreeMap<String, T>, keys
     FinalState { replicas }
 }
 
-/// Since when owners have held the same, for good.
+/// The times at which replicas converged and stayed converged.
 #[derive(Debug)]
 pub(super) struct ConvergenceTimes {
-    /// All owners of all keys; `None` if they did not at the deadline.
+    /// When all keys had converged; `None` if they had not by the deadline.
     pub(super) all: Option<Instant>,
-    /// Those of each key that they agreed on at the end.
+    /// When each key converged, for the keys that were converged at the end.
     pub(super) keys: Vec<Instant>,
 }
 
-/// Waits until all owners of each key hold the same versions of it and go on doing so until `is_finished`, or `deadline` comes.
-/// Members that agree are not asked again as long as their `fingerprint`, if they have one, stays the same.
+/// Waits until all replicas of each key hold the same versions and `is_finished` returns true, or until
+/// `deadline`. Converged replicas are not read again while their `fingerprint`, if they have one, is
+/// unchanged.
 pub(super) async fn wait_for_convergence<T: Target>(
     clients: &BTreeMap<String, T>,
     owners: impl Fn() -> BTreeMap<String, Vec<String>>,
@@ -54,7 +57,7 @@ pub(super) async fn wait_for_convergence<T: Target>(
         if may_have_changed || is_overdue {
             let owners = owners();
             let state = read_replicas(clients, &all_keys).await;
-            // Seen after the last answer, so the agreement is at least as old as this.
+            // Taken after the last response, so convergence happened no later than this.
             let now = Instant::now();
             let divergent: BTreeSet<String> =
                 not_converged(&state, &owners).into_iter().map(|it| it.key).collect();

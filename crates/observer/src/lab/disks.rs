@@ -24,16 +24,17 @@ pub(super) enum Disks {
 #[derive(Debug)]
 pub(super) struct FaultyDisks {
     disks: BTreeMap<String, SimulatedDisk>,
-    /// The replicated records that were destroyed so far, by node.
+    /// The replicated records that have been corrupted so far, by node.
     corrupted: BTreeMap<String, DamagedRecords>,
     options: DiskOptions,
     rng: StdRng,
-    /// Dropped last, after the engines have ended.
+    /// Dropped last, after the engines have stopped.
     directory: TempDir,
 }
 
 impl Disks {
-    /// Simulated disks with `settings`, whose faults `seed` decides. In-memory engines without settings.
+    /// Creates simulated disks with `settings`, whose faults are determined by `seed`. Without settings, the
+    /// nodes use in-memory engines.
     pub(super) fn new(settings: Option<DiskSettings>, seed: u64) -> io::Result<Self> {
         let Some(settings) = settings else { return Ok(Self::InMemory(BTreeMap::new())) };
         let durability = match settings.durability {
@@ -53,7 +54,8 @@ impl Disks {
         })))
     }
 
-    /// Opens the engine of a node that starts. Its disk work runs on `runtime`, and so pauses with the node.
+    /// Opens the engine of a starting node. The engine's disk work runs on `runtime`, and therefore pauses
+    /// with the node.
     pub(super) fn open(
         &mut self,
         node: &str,
@@ -75,14 +77,14 @@ impl Disks {
         }
     }
 
-    /// The data directory of a node that has a simulated disk.
+    /// Returns the data directory of a node that has a simulated disk.
     #[cfg(test)]
     pub(super) fn data_directory(&mut self, node: &str) -> std::path::PathBuf {
         let Self::Faulty(disks) = self else { panic!("an in-memory engine has no directory") };
         disks.disk(node).data()
     }
 
-    /// Ends a node's engine at once, without writing what is queued.
+    /// Stops a node's engine immediately, without flushing queued writes.
     pub(super) fn kill(&mut self, node: &str) {
         if let Self::Faulty(disks) = self {
             disks.disk(node).kill();
@@ -116,7 +118,8 @@ impl FaultyDisks {
         }
     }
 
-    /// Damages a file. If no such file has a suitable place, a bit is flipped instead, so that the node is always damaged.
+    /// Corrupts a file. If no file of that kind has a suitable location, flips a bit instead, so that the
+    /// node's data is always corrupted.
     fn damage(
         &mut self,
         node: &str,

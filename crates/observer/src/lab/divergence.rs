@@ -1,5 +1,5 @@
-//! Divergence over time: looks at regular moments at what members hold, past the network and past their requests, and
-//! counts the keys whose owners do not hold the same. Refuses to send anything, so a run is the same with it as without.
+//! Divergence over time: periodically inspects the nodes' stores in process, and counts the keys whose
+//! replicas differ. Sampling sends no messages, so it does not affect the run.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, Weak};
@@ -14,13 +14,14 @@ use tokio::time::Instant;
 use super::experiment::KeyPlacement;
 use crate::summary::{Divergence, DivergenceSample};
 
-/// How often the replicas are looked at.
+/// How often the replicas are sampled.
 const SAMPLE_INTERVAL: Duration = Duration::from_secs(1);
 
-/// The members that run, each with the epoch it goes by and a hash of all its records.
+/// The running nodes, each with its configuration epoch and a hash of all its records.
 pub(super) type ClusterFingerprint = Vec<(String, Epoch, u128)>;
 
-/// The replicas of a cluster, shared by who starts and stops them and who looks at them.
+/// In-process access to a cluster's replicas, shared between the code that starts and stops nodes and the
+/// code that inspects them.
 #[derive(Debug, Clone, Default)]
 pub(super) struct ReplicaInspector(Arc<Mutex<InspectorState>>);
 
@@ -28,9 +29,9 @@ pub(super) struct ReplicaInspector(Arc<Mutex<InspectorState>>);
 struct InspectorState {
     placements: BTreeMap<String, KeyPlacement>,
     nodes: BTreeMap<String, ReplicaHandle>,
-    /// All that any member was seen to go by.
+    /// Every configuration that was seen on any node, by epoch.
     configurations: BTreeMap<Epoch, Arc<ClusterConfiguration>>,
-    /// Epochs of which two were seen.
+    /// The epochs for which two different configurations were seen.
     forks: BTreeSet<Epoch>,
     /// The number of times that any node was started.
     starts: u64,
@@ -45,7 +46,7 @@ impl InspectorState {
         self.nodes.iter().filter_map(running).collect()
     }
 
-    /// Notes what the members go by, and has keys live where the newest of it says.
+    /// Records the nodes' current configurations, and updates the key placements from the newest one.
     fn refresh_placements(&mut self) {
         for (_, node) in self.running() {
             let configuration = node.configuration();
@@ -68,16 +69,17 @@ impl InspectorState {
     }
 }
 
-/// What there is to see of a member.
+/// The observable state of a node.
 #[derive(Debug)]
 enum ReplicaHandle {
     Running(Weak<Node>),
-    /// The disk of one that crashed, as it was then.
+    /// A snapshot of a crashed node's versions, taken at the crash.
     Down(BTreeMap<String, BTreeSet<WireDot>>),
 }
 
 impl ReplicaHandle {
-    /// The versions of a key, none if it is deleted. A record that cannot be read is as good as none.
+    /// Returns the dots of a key's live versions; empty if the key is deleted. An unreadable record counts as
+    /// absent.
     fn versions(&self, key: &str) -> BTreeSet<WireDot> {
         let versions = match self {
             Self::Running(node) => node.upgrade().and_then(|node| node.versions(key).ok()),
@@ -88,14 +90,14 @@ impl ReplicaHandle {
 }
 
 impl ReplicaInspector {
-    /// Says which keys are looked at, and who owns them.
+    /// Sets the keys to inspect, and their placements.
     pub(super) fn watch(&self, placements: &BTreeMap<String, KeyPlacement>) {
         let mut state = self.0.lock();
         state.placements.clone_from(placements);
         state.refresh_placements();
     }
 
-    /// Where the keys live by now.
+    /// Returns the current placement of the keys.
     pub(super) fn placements(&self) -> BTreeMap<String, KeyPlacement> {
         let mut state = self.0.lock();
         state.refresh_placements();
@@ -107,12 +109,13 @@ impl ReplicaInspector {
         running.map(|(name, node)| (name, node.configuration().id().epoch(), node.fingerprint())).collect()
     }
 
-    /// The epochs under which members went by different configurations: none, unless something is broken.
+    /// Returns the epochs for which nodes had different configurations. Any entry indicates a bug.
     pub(super) fn forks(&self) -> BTreeSet<Epoch> {
         self.0.lock().forks.clone()
     }
 
-    /// The running members that are behind, have something to fill or to hand over, or wait for others that have.
+    /// Returns the running nodes that have an outdated configuration, have unfinished streaming or ownership
+    /// handoff, or are waiting for other nodes to finish theirs.
     pub(super) fn unsettled(&self) -> Vec<String> {
         let running = self.0.lock().running();
         let newest = running.iter().map(|(_, node)| node.configuration().id().epoch()).max();
@@ -131,8 +134,9 @@ impl ReplicaInspector {
         running.into_iter().filter(|(_, node)| !is_settled(node)).map(|(name, _)| name).collect()
     }
 
-    /// The current epoch and the number of node starts so far, if `removed` is a single node and all other nodes are running
-    /// and settled. Two equal results mean that the ring did not change and that no node restarted between them.
+    /// Returns the current epoch and the number of node starts so far, if `removed` is a single node and all
+    /// other nodes are running and settled. Two equal results mean that the ring did not change and that no
+    /// node restarted between them.
     pub(super) fn settled_without(&self, removed: &[String]) -> Option<(Epoch, u64)> {
         let is_rest_running =
             self.nodes().iter().all(|(name, is_running)| *is_running || removed == [name.clone()]);
@@ -141,14 +145,15 @@ impl ReplicaInspector {
         (removed.len() == 1 && is_rest_running && self.unsettled().is_empty()).then_some((epoch, starts))
     }
 
-    /// A member was started.
+    /// Records that a node was started.
     pub(super) fn record_start(&self, name: &str, node: &Arc<Node>) {
         let mut state = self.0.lock();
         state.starts += 1;
         state.nodes.insert(name.to_owned(), ReplicaHandle::Running(Arc::downgrade(node)));
     }
 
-    /// A member is about to crash: what it holds stays as it is until it is started again.
+    /// Snapshots the versions of a node that is about to crash. The snapshot represents the node until it
+    /// restarts.
     pub(super) fn record_crash(&self, name: &str) {
         let InspectorState { placements, nodes, .. } = &mut *self.0.lock();
         if let Some(replica) = nodes.get_mut(name) {
@@ -158,12 +163,12 @@ impl ReplicaInspector {
         }
     }
 
-    /// A member that is down has lost its disk.
+    /// Records that a crashed node has lost its disk.
     pub(super) fn record_disk_loss(&self, name: &str) {
         self.0.lock().nodes.insert(name.to_owned(), ReplicaHandle::Down(BTreeMap::new()));
     }
 
-    /// All members, and whether each runs.
+    /// Returns all nodes, and whether each is running.
     pub(super) fn nodes(&self) -> Vec<(String, bool)> {
         let nodes = &self.0.lock().nodes;
         nodes
@@ -172,7 +177,7 @@ impl ReplicaInspector {
             .collect()
     }
 
-    /// How many keys are not held alike by all their owners.
+    /// Returns the number of keys whose replicas do not all hold the same versions.
     fn count_divergent_keys(&self) -> u64 {
         let InspectorState { placements, nodes, .. } = &*self.0.lock();
         let differs = |(key, placement): &(&String, &KeyPlacement)| {
@@ -184,7 +189,7 @@ impl ReplicaInspector {
     }
 }
 
-/// Looks at the replicas of a run when it is time to.
+/// Samples the divergence of the replicas at regular intervals.
 #[derive(Debug)]
 pub(super) struct DivergenceSampler {
     pub(super) replicas: ReplicaInspector,
@@ -198,7 +203,7 @@ impl DivergenceSampler {
         Self { replicas, start, next: Duration::ZERO, samples: Vec::new() }
     }
 
-    /// Looks if it is time to. A look that was missed is not made up for.
+    /// Takes a sample if one is due. Missed samples are skipped.
     pub(super) fn tick(&mut self) {
         self.replicas.0.lock().refresh_placements();
         let elapsed = self.start.elapsed();
@@ -210,13 +215,13 @@ impl DivergenceSampler {
         }
     }
 
-    /// How many keys differed when they were last looked at, of how many.
+    /// Returns the number of divergent keys in the last sample, and the total number of keys.
     pub(super) fn last(&self) -> (u64, u64) {
         let differing = self.samples.last().map_or(0, |it| it.differing);
         (differing, self.replicas.0.lock().placements.len() as u64)
     }
 
-    /// Looks once more, and gives all that was seen.
+    /// Takes a final sample and returns all samples.
     pub(super) fn finish(mut self) -> Divergence {
         self.sample();
         let keys = self.replicas.0.lock().placements.len() as u64;

@@ -1,6 +1,6 @@
-//! Has sessions send what is planned, at its time. Each session is sequential, as a person or a process is; the sessions
-//! together are open loop, unless the plan is of a closed one: a slow cluster is asked no less. What could not be sent at
-//! its time is counted, by whose fault it was.
+//! The workload driver: makes sessions send the planned operations at their planned times. Each session is
+//! sequential. Together the sessions form an open loop, so a slow cluster does not reduce the offered load,
+//! unless the plan specifies a closed loop. Operations that could not be sent on time are counted by cause.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -21,40 +21,42 @@ use crate::workload::{
     WorkloadPlan,
 };
 
-/// So many sessions put the records at once before the load begins.
+/// The number of concurrent sessions that preload the records.
 const LOADERS: u32 = 16;
-/// Members whose round trips differ by less than this factor are equally near.
+/// Nodes whose round-trip times differ by less than this factor count as equally near.
 const NEAREST_TOLERANCE: f64 = 1.25;
-/// Operations are handed to their sessions up to so long before their time.
+/// How far ahead of their planned times operations are queued to their sessions.
 const LOOKAHEAD: Duration = Duration::from_secs(1);
-/// A round trip is the shortest of so many.
+/// The number of pings per node; the shortest is taken as the round-trip time.
 const PING_COUNT: usize = 5;
 
-/// How a workload is sent.
+/// The timing and outputs of the workload driver.
 #[derive(Debug, Clone)]
 pub struct DriverConfig {
     /// The history's time zero.
     pub zero: Instant,
-    /// The plan's time zero, not before the history's.
+    /// The plan's time zero, which is not before the history's.
     pub start: Instant,
     /// Operations planned later than this are not sent.
     pub duration: Duration,
-    /// Writes planned later than this are not sent: what is observed then is how the cluster recovers.
+    /// Writes planned later than this are not sent, so that the rest of the run shows how the cluster
+    /// recovers.
     pub writes_until: Duration,
-    /// What a client waits for an answer.
+    /// The clients' request timeout.
     pub timeout: Duration,
     /// Counts finished operations, for the progress display.
     pub finished: Arc<AtomicU64>,
-    /// Takes operations as they end. Operation i of the plan has the id 2i + 1, and the read before a write with context the
-    /// one below. Of probe i the put has the id 2i, and the get 2i + 1. A preload's puts count as the plan's first
-    /// operations; in a closed loop of n sessions, the i-th of session s is number i n + s.
+    /// Receives operations as they finish. Operation i of the plan has the id 2i + 1, and the read that
+    /// precedes a read-modify-write has the id 2i. The put of probe i has the id 2i, and its get 2i + 1. The
+    /// puts of a preload count as the plan's first operations. In a closed loop of n sessions, the i-th
+    /// operation of session s is operation i * n + s.
     pub recorder: Recorder,
 }
 
-/// What was put before the load began.
+/// The records that were written before the workload began.
 #[derive(Debug)]
 pub struct PreloadedRecords<T: Target> {
-    /// How many operations of the plan that took.
+    /// The number of plan operations that the preload used.
     records: u64,
     contexts: Arc<ContextsByKey<T::Context>>,
 }
@@ -65,7 +67,7 @@ impl<T: Target> Default for PreloadedRecords<T> {
     }
 }
 
-/// The members that sessions may sit at: the nearest alone, if that is where they sit.
+/// Returns the nodes that sessions may connect to: only the nearest if `at` asks for that, and otherwise all.
 pub(super) async fn session_clients<T: Target>(
     nodes: &BTreeMap<String, T>,
     at: SessionRouting,
@@ -94,7 +96,7 @@ pub(super) async fn session_clients<T: Target>(
         .collect()
 }
 
-/// Which of these round trips are about as short as the shortest.
+/// Returns, for each round-trip time, whether it is about as short as the shortest.
 fn are_near(round_trips: &[Duration]) -> Vec<bool> {
     let shortest = round_trips.iter().min().copied().unwrap_or_default();
     round_trips
@@ -103,7 +105,7 @@ fn are_near(round_trips: &[Duration]) -> Vec<bool> {
         .collect()
 }
 
-/// Puts what the plan has loaded before all else, at every replica. Plans without preload load nothing.
+/// Writes the plan's initial records to all replicas. Does nothing if the plan has no preload.
 pub async fn preload<T: Target>(
     plan: &mut WorkloadPlan,
     clients: &[NodeClient<T>],
@@ -135,7 +137,7 @@ pub async fn preload<T: Target>(
     PreloadedRecords { records, contexts: Arc::new(contexts) }
 }
 
-/// Sends the plan. `clients` must not be empty.
+/// Sends the plan's operations, and returns how well they kept to the schedule. `clients` must not be empty.
 pub async fn drive<T: Target>(
     plan: WorkloadPlan,
     clients: &[NodeClient<T>],
@@ -165,12 +167,12 @@ pub async fn drive<T: Target>(
     if let ArrivalProcess::Closed { think } = plan.workload().arrivals {
         for number in 0..sessions {
             let ids = (first + u64::from(number)..).step_by(sessions as usize);
-            // During the ramp one session after the other begins.
+            // During the ramp, the sessions start one after another.
             let begin = plan.workload().ramp.mul_f64(f64::from(number) / f64::from(sessions));
             running.spawn(driver(number as usize).run_closed(plan.for_session(number), ids, begin, think));
         }
     } else {
-        // Of the two sessions of a probe the first one sends both.
+        // The task of a probe's writing session also sends the probe's read.
         let step = if plan.workload().probe.is_some() { 2 } else { 1 };
         let mut queues = BTreeMap::new();
         for (index, number) in (0..sessions).step_by(step).enumerate() {
@@ -188,8 +190,8 @@ pub async fn drive<T: Target>(
     pacing
 }
 
-/// Hands each session what it is to send, with the numbers of the operations from `first` on, some time ahead: the whole of
-/// a long plan would fill the memory. What a slow session has not sent yet waits in its queue.
+/// Queues each operation to its session shortly before it is due, numbered from `first`. Queueing the whole
+/// of a long plan would exhaust memory. Operations that a slow session has not sent yet wait in its queue.
 async fn dispatch(
     plan: WorkloadPlan,
     first: u64,
@@ -206,20 +208,21 @@ async fn dispatch(
             sleep_until(until).await;
         }
         let queue = queues.get(&operation.session).expect("every session that sends has a queue");
-        // A session ends only when its queue does.
+        // A session ends only after its queue is closed.
         queue.send((id, operation)).ok();
     }
 }
 
-/// What one session is to send.
+/// The queue of one session's planned operations.
 type SessionQueue = UnboundedSender<(u64, PlannedOperation<PlannedKey>)>;
 
-/// Where the reader of a session's probes sits: with enough sessions, at every other member alike.
+/// Returns the node index for the reader of a session's probes. With enough sessions, readers are spread
+/// evenly over all nodes other than the writer's.
 fn reader_node_index(session: usize, nodes: usize) -> usize {
     session + 1 + (session / nodes) % (nodes - 1).max(1)
 }
 
-/// Has one session do what is planned for it.
+/// Sends the planned operations of one session.
 #[derive(Debug)]
 struct SessionDriver<T: Target> {
     session: ClientSession<T>,
@@ -230,7 +233,7 @@ struct SessionDriver<T: Target> {
 }
 
 impl<T: Target> SessionDriver<T> {
-    /// Sends what is planned at its times; `reader` sends the gets of its probes.
+    /// Sends the queued operations at their planned times. `reader` sends the gets of probes.
     async fn run(
         mut self,
         mut queue: UnboundedReceiver<(u64, PlannedOperation<PlannedKey>)>,
@@ -254,7 +257,8 @@ impl<T: Target> SessionDriver<T> {
         self.pacing
     }
 
-    /// Sends one operation after the other, each so long after the answer to the last, from `begin` on.
+    /// Runs a closed loop: starting at `begin`, sends each operation `think` after the response to the
+    /// previous one.
     async fn run_closed(
         mut self,
         plan: WorkloadPlan,
@@ -270,7 +274,7 @@ impl<T: Target> SessionDriver<T> {
                 if planned.kind == OperationKind::Get || writes_only {
                     break;
                 }
-                // Nothing is written any more; the next read may come at once.
+                // Writes have stopped, so go straight on to the next read.
                 continue;
             }
             self.execute(id, planned, Instant::now()).await;
@@ -283,7 +287,8 @@ impl<T: Target> SessionDriver<T> {
     async fn execute(&mut self, id: u64, planned: PlannedOperation<PlannedKey>, mut due: Instant) {
         let (planned, inserted_record) = planned.choose_key(&self.records);
         if planned.kind != OperationKind::Get && planned.basis == ContextSource::Read {
-            // A read-modify-write reads first: its context is as fresh as the level it reads at gives it.
+            // A read-modify-write reads first, so its context is as fresh as the read's consistency level
+            // allows.
             let read = PlannedOperation { kind: OperationKind::Get, value: None, ..planned.clone() };
             let read = self.session.perform(2 * id, read, due).await;
             self.config.recorder.operation(read);
@@ -300,8 +305,9 @@ impl<T: Target> SessionDriver<T> {
         }
     }
 
-    /// Puts, and has `reader` get once the time since the acknowledgement has come. What it waited for, if it is late, was
-    /// most likely its own last probe: that is no latency of the cluster's, and does not count as such.
+    /// Sends a probe's put, then makes `reader` send the get at the planned delay after the acknowledgement.
+    /// A late put was most likely waiting for the session's previous probe, so its lateness does not count as
+    /// cluster latency.
     async fn probe(
         &mut self,
         reader: &mut ClientSession<T>,

@@ -1,4 +1,5 @@
-//! A scenario's steps as they stand on a history's timeline: in words, and with whether any fault is in force after them.
+//! Converts scenario steps to history events: a description of each step, and whether any fault is active
+//! after it.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -8,27 +9,27 @@ use chinwag_fuzz_net::{ClockOffset, DiskDurability, DiskFault, Scenario, Scenari
 use super::runner::nanos;
 use crate::history::ScenarioEvent;
 
-/// What is in force after the steps so far.
+/// Tracks the faults that are active after the steps played so far.
 #[derive(Debug)]
 pub(super) struct FaultTimeline<'a> {
     scenario: &'a Scenario,
-    /// Who is cut from whom, in words: by the last partition, and by single links.
+    /// A description of the current network partition. `blocks` describes the individually blocked links.
     partition: Option<String>,
     blocks: Vec<String>,
     down: BTreeSet<String>,
     paused_until: Duration,
-    /// How far the clocks that are wrong are off.
+    /// The offsets of the skewed clocks, by node.
     clocks: BTreeMap<String, ClockOffset>,
-    /// What links suffer, in words, if it is other than what the scenario began with.
+    /// A description of the link faults, if they differ from the scenario's initial ones.
     links: Option<String>,
     disks_lost: usize,
     /// The nodes whose disks may have lost acknowledged writes.
     corrupted: BTreeSet<String>,
-    /// True after damage that hits each record on one node at most.
+    /// True after corruption that affects each record on at most one node.
     has_distinct_corruption: bool,
-    /// The disks that misbehave, in words, each with the time until which it does.
+    /// Descriptions of the injected I/O faults, each with its end time.
     disk_faults: Vec<(String, Duration)>,
-    /// Those that were to be removed.
+    /// The nodes whose removal was requested.
     removed: BTreeSet<String>,
     pub(super) phase: String,
 }
@@ -53,7 +54,7 @@ impl<'a> FaultTimeline<'a> {
         }
     }
 
-    /// The event that `step` is.
+    /// Applies `step` and returns its history event.
     pub(super) fn apply(&mut self, step: &ScenarioStep) -> ScenarioEvent {
         if let Some(phase) = step.phase() {
             phase.clone_into(&mut self.phase);
@@ -90,8 +91,9 @@ impl<'a> FaultTimeline<'a> {
         }
     }
 
-    /// The number of copies that each write may have lost. Damaged disks count, and so do the disks of removed nodes,
-    /// unless the nodes came back to hand over. Damage in different records costs each write one copy at most.
+    /// Returns the number of replicas of each write that may have been lost. Lost and corrupted disks count,
+    /// and so do the disks of removed nodes, unless those nodes came back to hand off their data. Corruption
+    /// of distinct records costs each write at most one replica.
     pub(super) fn disks_lost(&self) -> usize {
         let removed =
             self.removed.intersection(&self.down).filter(|node| !self.corrupted.contains(*node)).count();
@@ -112,7 +114,7 @@ impl<'a> FaultTimeline<'a> {
         }
     }
 
-    /// The faults in force at a time after the last step, in words.
+    /// Returns descriptions of the faults that are active at `at`, which must not be before the last step.
     pub(super) fn active_faults(&self, at: Duration) -> Vec<String> {
         let down = self.down.iter().map(|node| format!("{node} is down"));
         let clocks = self.clocks.iter().map(|(node, by)| format!("the clock of {node} is off by {by}"));

@@ -1,5 +1,5 @@
-//! One experiment from start to findings: starts a cluster, plays a scenario while a workload runs, waits until the
-//! replicas agree, and holds everything against the invariants.
+//! One complete experiment: starts a cluster, plays a scenario while a workload runs, waits for the replicas
+//! to converge, and checks the invariants.
 
 use std::collections::BTreeMap;
 use std::io;
@@ -43,66 +43,67 @@ use crate::sessions::SessionResults;
 use crate::summary::{Convergence, Divergence, ExchangeRecord, QueuePeak};
 use crate::workload::{Workload, WorkloadError, WorkloadPlan};
 
-/// Where to run it.
+/// The system that an experiment runs against.
 #[derive(Debug, Clone)]
 pub enum SystemUnderTest {
-    /// On real sockets and disks of this machine.
+    /// An in-process cluster on this machine's real sockets and disks.
     Live {
-        /// Where the members' directories are made, one each.
+        /// The parent of the nodes' data directories.
         directory: PathBuf,
-        /// The machine's clock.
+        /// The machine's wall clock.
         clock: Arc<dyn WallClock>,
     },
-    /// On a simulated network, with the disks that [`Scenario::disk`] asks for; the ambient runtime's clock must be paused. See
-    /// [`Experiment::simulate`].
+    /// An in-process cluster on a simulated network, with the disks that [`Scenario::disk`] specifies. The
+    /// current tokio runtime's clock must be paused. See [`Experiment::simulate`].
     Simulated,
-    /// On another store, with the same load: its members have the names and the number of the cluster's, and the rest of
-    /// the cluster's plan means nothing.
+    /// Another store, under the same workload. The cluster plan supplies only the number and names of the
+    /// nodes.
     ExternalStore {
         /// The store.
         store: StoreSpec,
-        /// Where the directories of members that are started are made, one each.
+        /// The parent of the data directories of the servers that the experiment starts.
         directory: PathBuf,
     },
-    /// On a cluster of chinwag's own that runs already, whoever started it; the plan of the cluster means nothing.
+    /// A chinwag cluster that is already running. The cluster plan is ignored.
     RunningCluster {
-        /// A client of each member, by the member's name.
+        /// A client for each node, by node name.
         clients: BTreeMap<String, Client>,
-        /// Stands before all keys: no other keys of the cluster may begin so.
+        /// The prefix of all of the experiment's keys. No other key in the cluster may have this prefix.
         key_prefix: String,
     },
 }
 
-/// What to run.
+/// The definition of an experiment.
 #[derive(Debug, Clone)]
 pub struct Experiment {
     /// The cluster.
     pub cluster: ClusterPlan,
-    /// What the network and the members suffer, and for how long.
+    /// The network and node faults to inject, and the duration of the run.
     pub scenario: Scenario,
-    /// What the clients ask. Nothing is written after the scenario's last heal, so that what follows is recovery.
+    /// The clients' workload. Writes stop at the scenario's last heal, so that the rest of the run shows the
+    /// recovery.
     pub workload: Workload,
-    /// The keys the workload chooses from at first.
+    /// The initial keys that the workload chooses from.
     pub keys: Vec<String>,
-    /// Decides the members' randomness and the fate of packets.
+    /// Seeds the nodes' randomness and the packet faults.
     pub seed: u64,
-    /// Goes into the history's header.
+    /// Arbitrary settings that are copied into the history's header.
     pub configuration: serde_json::Value,
 }
 
-/// An experiment could not be run to its end. What it measured is lost.
+/// An experiment could not be completed. Its measurements are lost.
 #[derive(Debug, thiserror::Error)]
 pub enum ExperimentError {
     /// The cluster did not start.
     #[error(transparent)]
     Cluster(#[from] ClusterError),
-    /// The other store did not start, or cannot be asked what is planned.
+    /// The external store did not start, or does not support the planned experiment.
     #[error(transparent)]
     Store(#[from] ExternalStoreError),
-    /// A step of the scenario could not be taken.
+    /// A step of the scenario could not be applied.
     #[error(transparent)]
     Play(Box<dyn std::error::Error + Send + Sync>),
-    /// The workload is impossible.
+    /// The workload is invalid.
     #[error(transparent)]
     Workload(#[from] WorkloadError),
     /// The scenario has simulated disks, and the experiment is not a simulation. Nothing was started.
@@ -110,7 +111,7 @@ pub enum ExperimentError {
         "the scenario has disk faults or a [disk] table, which need the simulation: run it without --live or --store"
     )]
     NeedsSimulation,
-    /// The ring could not be asked for.
+    /// The placement of the keys could not be fetched from the cluster.
     #[error("cannot ask a member for the ring: {0}")]
     Ring(#[source] RequestError),
     /// The history could not be written.
@@ -118,26 +119,26 @@ pub enum ExperimentError {
     History(#[source] io::Error),
 }
 
-/// How far an experiment is.
+/// A snapshot of a running experiment's progress.
 #[derive(Debug, Clone)]
 pub struct ExperimentProgress {
-    /// Time since the load began.
+    /// The time since the workload began.
     pub elapsed: Duration,
-    /// How long the load lasts.
+    /// The total duration of the workload.
     pub duration: Duration,
-    /// What the scenario is doing, in a word or two.
+    /// The short label of the scenario's current phase.
     pub phase: String,
-    /// Operations finished.
+    /// The number of finished operations.
     pub operations: u64,
-    /// The faults in force, in words.
+    /// Descriptions of the active faults.
     pub faults: Vec<String>,
-    /// All members, and whether each runs; none of another store.
+    /// All nodes, and whether each is running. Empty for an external store.
     pub nodes: Vec<(String, bool)>,
-    /// Keys whose owners did not hold the same versions when last looked at, about a second ago at most.
+    /// The number of keys whose replicas differed in the last sample, which is at most about a second old.
     pub divergent_keys: u64,
-    /// All keys; none of another store, whose members are not looked into meanwhile.
+    /// The total number of keys. Zero for an external store, whose nodes are not inspected during the run.
     pub keys: u64,
-    /// Where operations go as they end.
+    /// The recorder that receives operations as they finish.
     pub recorder: Recorder,
     /// Nanoseconds since the history began.
     pub now_ns: u64,
@@ -165,56 +166,59 @@ impl ExperimentProgress {
         }
     }
 
-    /// How stale and slow operations are, by level, that have ended since this was first asked.
+    /// Returns the staleness and latency, by consistency level, of the operations that finished since the
+    /// first call.
     #[must_use]
     pub fn levels(&self) -> Vec<LevelStats> {
         self.recorder.live_stats(self.now_ns)
     }
 }
 
-/// What an experiment found.
+/// The results of an experiment.
 #[derive(Debug, Default)]
 pub struct ExperimentResults {
-    /// Every step and every operation; of a long run that was kept in a file, the operations on some of its keys.
+    /// Every scenario step and every operation. If a long run was recorded to a file, this holds only the
+    /// operations on a sample of the keys.
     pub history: History,
-    /// Its operations, as measuring takes them.
+    /// The operations in the compact form that metrics and checks use.
     pub compact_history: CompactHistory,
-    /// The member that decided the order of writes when the load began, on a store that has one.
+    /// The leader when the workload began, for a store that has one.
     pub leader: Option<String>,
-    /// From the last heal to when all replicas agreed; `None` if they did not.
+    /// The time from the last heal until all replicas converged; `None` if they did not.
     pub converged_after: Option<Duration>,
-    /// What broke.
+    /// The invariant violations that were found.
     pub violations: Vec<InvariantViolation>,
-    /// Operations that were not sent because their session was still waiting when the run ended.
+    /// The number of operations that were not sent because their session was still waiting when the run
+    /// ended.
     pub unsent: u64,
-    /// How well the load kept to its plan.
+    /// How well the workload kept to its schedule.
     pub load: LoadSummary,
-    /// What the members did, by name.
+    /// The activity counters of each node, by node name.
     pub activity: BTreeMap<String, NodeActivity>,
-    /// Deleted keys that members still had a record of at the end, by name.
+    /// The number of tombstones at the end, by node name.
     pub tombstones: BTreeMap<String, u64>,
-    /// The exchanges of anti-entropy that changed what a member holds.
+    /// The anti-entropy exchanges that changed a node's data.
     pub exchanges: Vec<ExchangeRecord>,
-    /// How far replicas were apart over time.
+    /// The number of divergent keys over time.
     pub divergence: Divergence,
-    /// How soon after the last heal the owners of each key agreed.
+    /// How soon after the last heal the replicas of each key converged.
     pub convergence: Convergence,
-    /// How full the members' queues ever were, the fullest of each kind.
+    /// The highest high-water mark of each kind of queue, over all nodes.
     pub queues: Vec<QueuePeak>,
-    /// What the members believed of each other.
+    /// The accuracy and speed of the failure detector.
     pub failure_detector: FailureDetectorStats,
-    /// What happened on each link.
+    /// The packet statistics of each link.
     pub links: Vec<LinkReport>,
-    /// Of a simulated run, the hash over every packet's time, ends and bytes.
+    /// For a simulated run, the hash of every packet's time, endpoints and bytes.
     pub trace: Option<String>,
-    /// What a guarantee did for sessions, if they had one.
+    /// The effect of the session guarantees, if the workload used any.
     pub sessions: Option<SessionResults>,
-    /// The checker's verdict, if keys were registers.
+    /// The linearizability checker's verdict, if the keys were registers.
     pub linearizability: Option<LinearizabilityResult>,
 }
 
 impl ExperimentResults {
-    /// What the members themselves found of the staleness of their answers.
+    /// Returns the nodes' own staleness verdicts on their responses, summed over all nodes.
     pub fn verdicts(&self) -> FreshnessCounts {
         let mut sum = FreshnessCounts::default();
         self.activity.values().for_each(|activity| sum += activity.verdicts);
@@ -223,17 +227,18 @@ impl ExperimentResults {
 }
 
 impl Experiment {
-    /// Runs the experiment, telling its progress about ten times a second.
+    /// Runs the experiment, and reports its progress about ten times a second.
     ///
     /// # Errors
-    /// [`ExperimentError`] if it could not be run; what it finds, bad or good, is no error.
+    /// [`ExperimentError`] if the experiment could not be completed. Invariant violations are results, not
+    /// errors.
     pub fn run(
         self,
         system: SystemUnderTest,
         storage: HistoryStorage,
         on_progress: &mut dyn FnMut(ExperimentProgress),
     ) -> LocalBoxFuture<'_, Result<ExperimentResults, ExperimentError>> {
-        // A future without a name is compiled here, once, and not wherever it is awaited.
+        // Boxing compiles the future once, here, instead of at every place that awaits it.
         Box::pin(self.run_in(system, storage, on_progress))
     }
 
@@ -266,7 +271,7 @@ impl Experiment {
         self.run_on(testbed, table, &storage, on_progress).await
     }
 
-    /// Runs it on `testbed`, under the faults of `table`.
+    /// Runs the experiment on `testbed`, with the network faults of `table`.
     pub(super) async fn run_on(
         self,
         testbed: Testbed,
@@ -280,7 +285,7 @@ impl Experiment {
         let header = header(&scenario, seed, configuration, &cluster);
         let recorder = Recorder::new(storage, header).map_err(ExperimentError::History)?;
         keys.extend(plan.inserted(scenario.duration()));
-        // The acceptors of a register need never agree: none is compared.
+        // The acceptors of a register never have to converge, so no keys are compared.
         let compared = if kind == ConflictPolicy::Register { &[] } else { &keys[..] };
         let mut cluster = Cluster::start(cluster, testbed, seed).await?;
         let clients = cluster.clients().clone();
@@ -351,14 +356,15 @@ impl Experiment {
         })
     }
 
-    /// Runs the experiment in a simulation, as fast as the machine can: the same seed gives the same findings, to the
-    /// last byte of the last packet. Tells its progress about ten times a virtual second.
+    /// Runs the experiment in a deterministic simulation, as fast as the machine allows. The same seed gives
+    /// the same results and the same packets, byte for byte. Reports progress about ten times per virtual
+    /// second.
     ///
     /// # Errors
-    /// As [`Experiment::run`].
+    /// See [`Experiment::run`].
     ///
     /// # Panics
-    /// If called from within a tokio runtime, or if no runtime can be made.
+    /// If called from within a tokio runtime, or if no runtime can be created.
     pub fn simulate(
         self,
         on_progress: &mut dyn FnMut(ExperimentProgress),
@@ -366,13 +372,13 @@ impl Experiment {
         self.simulate_into(HistoryStorage::Memory, on_progress)
     }
 
-    /// The same, keeping the history elsewhere than in memory.
+    /// Like [`simulate`](Self::simulate), but stores the history as `storage` specifies.
     ///
     /// # Errors
-    /// As [`Experiment::run`].
+    /// See [`Experiment::run`].
     ///
     /// # Panics
-    /// As [`simulate`](Self::simulate).
+    /// See [`simulate`](Self::simulate).
     pub fn simulate_into(
         self,
         storage: HistoryStorage,
@@ -399,7 +405,8 @@ pub(super) fn header(
     }
 }
 
-/// What only the members can tell, of a history that began at `zero` and a scenario that did at `start`.
+/// Collects the results that only the nodes themselves can report. The history began at `zero` and the
+/// scenario at `start`.
 fn internal_results(
     cluster: &Cluster,
     scenario: &Scenario,
@@ -417,7 +424,7 @@ fn internal_results(
     }
 }
 
-/// Takes the course with the requests that keys of this kind are asked by.
+/// Runs `runner` with the request type that suits the bucket kind.
 async fn run_for_kind(
     runner: Runner<'_, Client>,
     plan: WorkloadPlan,
@@ -436,7 +443,7 @@ async fn run_for_kind(
     runner.run(plan, &node_clients, cluster, on_progress).await
 }
 
-/// A runtime whose clock jumps to the next timer once nothing is left to do.
+/// Creates a runtime whose clock jumps to the next timer whenever all tasks are idle.
 pub(super) fn virtual_time_runtime() -> Runtime {
     tokio::runtime::Builder::new_current_thread()
         .enable_time()
@@ -445,7 +452,8 @@ pub(super) fn virtual_time_runtime() -> Runtime {
         .expect("a runtime without IO needs nothing from the system")
 }
 
-/// Where the sessions of a plan sit, and when the history begins: now. What passes inside the cluster is followed from then on.
+/// Selects the nodes that sessions connect to, and starts tracing requests. Returns the clients and the
+/// history's time zero, which is now.
 pub(super) async fn begin_history(
     cluster: &Cluster,
     plan: &WorkloadPlan,
@@ -460,16 +468,16 @@ pub(super) async fn begin_history(
     (node_clients, zero)
 }
 
-/// Where a key lives.
+/// The placement of a key on the ring.
 #[derive(Debug, Clone)]
 pub(super) struct KeyPlacement {
-    /// Its partition: dots are counted within it.
+    /// The key's partition. Dots are unique only within a partition.
     pub(super) partition: u16,
-    /// The members that own it.
+    /// The names of the key's primaries.
     pub(super) owners: Vec<String>,
 }
 
-/// Everything that must hold at the end and does not.
+/// Checks the history and the final replica state, and returns the invariant violations.
 pub(super) fn data_violations(
     history: &History,
     compact_history: &CompactHistory,
@@ -477,7 +485,7 @@ pub(super) fn data_violations(
     placements: &BTreeMap<String, KeyPlacement>,
     disks_lost: usize,
 ) -> Vec<InvariantViolation> {
-    // Registers are judged by their answers alone.
+    // Registers are checked only by their responses.
     if history.header.compare_and_set {
         return Vec::new();
     }
@@ -487,7 +495,7 @@ pub(super) fn data_violations(
             check_sibling_invariants(compact_history, state, &state.restricted_to(&owners), disks_lost)
         }
         DataModel::Register => lost_to_older_writes(&history.operations, state, disks_lost),
-        // No store that is run here keeps them.
+        // No supported store uses these models.
         DataModel::Set | DataModel::List => Vec::new(),
     };
     violations.extend(unwritten_values(compact_history, state));
@@ -497,7 +505,8 @@ pub(super) fn data_violations(
     violations
 }
 
-/// What members should know or have done by the end and do not or have not.
+/// Checks the nodes' final state: complete membership views, delivered hints, correct Merkle trees and no
+/// leaked tasks.
 fn node_violations(cluster: &Cluster) -> impl Iterator<Item = InvariantViolation> {
     let incomplete_views = cluster.not_seen_alive().into_iter().map(|(node, peer)| {
         violation(Invariant::ViewComplete, format!("{node} does not believe {peer} alive at the end"))
@@ -513,7 +522,7 @@ fn node_violations(cluster: &Cluster) -> impl Iterator<Item = InvariantViolation
     incomplete_views.chain(hints).chain(trees).chain(leaked_tasks)
 }
 
-/// The failures that an operator would have had to deal with.
+/// Returns the failures that an operator would have had to deal with.
 fn operational_violations(cluster: &mut Cluster) -> impl Iterator<Item = InvariantViolation> + use<> {
     let failures =
         cluster.failures().into_iter().map(|description| violation(Invariant::NodesSurvive, description));
@@ -536,8 +545,9 @@ fn ring_violations(cluster: &Cluster) -> impl Iterator<Item = InvariantViolation
         .chain(cluster.replicas().unsettled().into_iter().map(unsettled))
 }
 
-/// When a quorum of some key's copies may first be gone. Each lost disk counts, and so do removals, but for the one
-/// that the cluster would refuse. So does a loss that the node itself cannot notice.
+/// Returns the first time at which a quorum of some key's replicas may have been lost. Each lost disk counts,
+/// and so does each removal, except for a removal that the cluster would reject. A data loss that the node
+/// itself cannot detect ends the period at once.
 fn quorums_intact_until(scenario: &Scenario, quorum: usize) -> Option<Duration> {
     let (mut lost, mut removed) = (0, 0);
     let too_many = scenario.steps().iter().find(|step| {
@@ -568,17 +578,17 @@ fn task_violations(leaked: BTreeMap<String, usize>, when: &str) -> impl Iterator
     })
 }
 
-/// A breach that is about no key.
+/// Creates a violation that concerns no particular key.
 fn violation(invariant: Invariant, description: String) -> InvariantViolation {
     InvariantViolation { invariant, key: String::new(), operations: Vec::new(), what: description }
 }
 
-/// The owners of each key.
+/// Returns the primaries of each key.
 pub(super) fn owners(placements: &BTreeMap<String, KeyPlacement>) -> BTreeMap<String, Vec<String>> {
     placements.iter().map(|(key, placement)| (key.clone(), placement.owners.clone())).collect()
 }
 
-/// Where each key lives, as the members see it.
+/// Fetches the placement of each key from the cluster.
 pub(super) async fn fetch_placements(
     client: &Client,
     keys: &[String],

@@ -1,49 +1,50 @@
-//! A run while it lasts: how stale and how slow the operations were that have ended, so far and lately. It keeps little and
-//! costs an operation next to nothing, as it shares a thread with the cluster; [`metrics`](crate::metrics) judges the whole.
+//! Live statistics of a running experiment: staleness and latency, both cumulative and over the last few
+//! seconds. Memory is bounded and the cost per operation is small, because this code shares a thread with the
+//! cluster. The [`metrics`](crate::metrics) module computes the final numbers.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
 use crate::history::{ConsistencyLevel, Operation, OperationOutcome, RecordedDot};
 use crate::metrics::{Rate, millis, nearest_rank};
 
-/// Nanoseconds; the rate of less than one second says nothing.
+/// One second, the shortest interval over which a rate is meaningful.
 const SECOND_NS: u64 = 1_000_000_000;
-/// How long "lately" is.
+/// The length of the sliding window for recent statistics.
 const WINDOW_NS: u64 = 5 * SECOND_NS;
-/// At most so many operations are kept of them.
+/// The maximum number of operations kept in the sliding window.
 const MAX_RECENT: usize = 20_000;
-/// A read is held against so many of its key's last acknowledged writes.
+/// The number of a key's latest acknowledged writes that a read is checked against.
 const MAX_WRITES_PER_KEY: usize = 16;
-/// The writes of so many keys are kept.
+/// The maximum number of keys whose writes are tracked.
 const MAX_KEYS: usize = 100_000;
 
-/// What is known of one level while a run lasts. Stale reads are those that miss one of the last 16 writes of their key, so a
-/// few fewer than will be measured.
+/// The live statistics of one consistency level. A read counts as stale if it misses one of the last 16
+/// writes of its key, so the final measurement may find slightly more stale reads.
 #[derive(Debug, Clone, PartialEq)]
 pub struct LevelStats {
-    /// The level.
+    /// The consistency level.
     pub level: ConsistencyLevel,
-    /// Stale reads so far.
+    /// The fraction of stale reads so far.
     pub stale: Rate,
-    /// Stale reads of the last five seconds.
+    /// The fraction of stale reads in the last five seconds.
     pub stale_recent: Rate,
-    /// Operations that ended per second, of the last five.
+    /// Completed operations per second, over the last five seconds.
     pub per_second: f64,
-    /// Their median latency, in milliseconds.
+    /// The median latency in the last five seconds, in milliseconds.
     pub p50_ms: Option<f64>,
-    /// 99 % of them took at most this, in milliseconds.
+    /// The 99th percentile latency in the last five seconds, in milliseconds.
     pub p99_ms: Option<f64>,
 }
 
-/// What is kept to tell it.
+/// The state from which live statistics are computed.
 #[derive(Debug, Default)]
 pub(super) struct LiveStats {
-    /// Reads answered and stale ones.
+    /// The numbers of successful reads and of stale reads, by level.
     reads: BTreeMap<ConsistencyLevel, (u64, u64)>,
     recent: VecDeque<FinishedOperation>,
-    /// The last acknowledged writes of each key, and when they were.
+    /// The latest acknowledged writes of each key, with their acknowledgement times in nanoseconds.
     writes: BTreeMap<String, VecDeque<(u64, RecordedDot)>>,
-    /// When the first operation was seen.
+    /// When the first recorded operation finished.
     since_ns: Option<u64>,
 }
 
@@ -52,12 +53,12 @@ struct FinishedOperation {
     done_ns: u64,
     level: ConsistencyLevel,
     latency_ns: u64,
-    /// Of an answered read, whether it was stale.
+    /// For a successful read, whether it was stale.
     is_stale: Option<bool>,
 }
 
 impl LiveStats {
-    /// Takes an operation that has ended. One that was refused is no service.
+    /// Records a finished operation. Rejected operations count towards neither throughput nor latency.
     pub(super) fn record(&mut self, operation: &Operation) {
         let Some(done_ns) = operation.done else { return };
         let is_stale = operation.is_answered_read().then(|| self.misses_write(operation));
@@ -101,7 +102,8 @@ impl LiveStats {
         }
     }
 
-    /// Whether a read neither returned nor covers a write that was acknowledged before it was sent.
+    /// Returns true if `read` neither returned nor superseded some write that was acknowledged before the
+    /// read was sent.
     fn misses_write(&self, read: &Operation) -> bool {
         let has_seen = |dot: RecordedDot| {
             read.returned.iter().any(|version| version.dot == dot)
@@ -111,13 +113,13 @@ impl LiveStats {
         writes.any(|&(done, dot)| done < read.sent && !has_seen(dot))
     }
 
-    /// What there is to say of each level, `now_ns` nanoseconds after the run's start.
+    /// Returns the statistics of each level at `now_ns`, in nanoseconds since the start of the run.
     pub(super) fn levels(&self, now_ns: u64) -> Vec<LevelStats> {
         let mut recent: BTreeMap<ConsistencyLevel, Vec<&FinishedOperation>> = BTreeMap::new();
         for finished in self.recent.iter().filter(|it| it.done_ns + WINDOW_NS >= now_ns) {
             recent.entry(finished.level).or_default().push(finished);
         }
-        // While the list is full, it reaches back less far than it should.
+        // A full queue covers less than the whole window.
         let from = if self.recent.len() < MAX_RECENT {
             self.since_ns
         } else {

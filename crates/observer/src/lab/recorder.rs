@@ -1,5 +1,6 @@
-//! Where operations go as they end: to a file at once, so that a long run needs little memory, or into memory, where the
-//! whole of a short one is wanted. It keeps them packed for measuring either way, and judges nothing.
+//! The history recorder: receives operations as they finish, and either streams them to a file, so that long
+//! runs need little memory, or keeps them all in memory. In both cases it also keeps a compact copy for
+//! computing metrics.
 
 use std::collections::VecDeque;
 use std::fs::File;
@@ -18,23 +19,25 @@ use crate::compact::CompactHistory;
 use crate::history::{History, HistoryHeader, HistoryWriter, Operation, ScenarioEvent};
 use crate::sessions::SessionCounters;
 
-/// Where an experiment's history is kept.
+/// Where an experiment's history is stored.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum HistoryStorage {
-    /// In memory, with every field of every operation: for runs of less than a million or so.
+    /// In memory, with every field of every operation. Suitable for runs of up to about a million operations.
     Memory,
-    /// In a new file at this path, as it happens. Memory holds under 100 bytes of an operation, and 50,000 operations whole.
+    /// Streamed to a new file at this path. Memory holds under 100 bytes per operation, plus a sample of at
+    /// most 50,000 complete operations.
     File(PathBuf),
 }
 
-/// Takes operations from many sessions; its clones are one.
+/// Records the operations of many sessions in one history. Clones share the same history.
 #[derive(Debug, Clone)]
 pub struct Recorder(Arc<Mutex<Recording>>);
 
-/// So long after an operation has ended it is waited for what still passes between its coordinator and replicas.
+/// How long a finished operation is held back, to collect the late messages between its coordinator and
+/// replicas.
 const TRACE_GRACE_PERIOD: Duration = Duration::from_secs(5);
 
-/// At most so many operations of a history in a file stay in memory too.
+/// The maximum number of operations that also stay in memory when the history is written to a file.
 const MAX_SAMPLE: usize = 50_000;
 
 #[derive(Debug)]
@@ -43,17 +46,18 @@ struct Recording {
     file: Option<HistoryFile>,
     compact_history: CompactHistory,
     resolver: Option<TraceResolver>,
-    /// For who watches the run while it lasts, if anybody does.
+    /// Created on first use, so that runs without a live display do not pay for it.
     live_stats: Option<LiveStats>,
-    /// What has ended, and when.
+    /// Finished operations that are waiting for late trace events, each with its finish time.
     waiting: VecDeque<(Instant, Operation)>,
-    /// Of operations in a file, those stay in memory whose keys have so many zeros at the end of their hashes.
+    /// When writing to a file, an operation also stays in memory if the hash of its key has at least this
+    /// many trailing zero bits.
     sample_bits: u32,
     session_counts: SessionCounters,
 }
 
 impl Recording {
-    /// Keeps what has waited long enough since it ended.
+    /// Stores the waiting operations for whose age `is_enough` returns true.
     fn flush_waiting(&mut self, is_enough: impl Fn(Duration) -> bool) {
         while let Some((_, mut operation)) =
             self.waiting.pop_front_if(|(finished_at, _)| is_enough(finished_at.elapsed()))
@@ -66,7 +70,7 @@ impl Recording {
         self.store_cluster_events();
     }
 
-    /// Keeps what has happened inside the cluster since the last call.
+    /// Stores the link changes and repairs since the last call.
     fn store_cluster_events(&mut self) {
         let Some(resolver) = &self.resolver else { return };
         let (changes, mut repairs) = (resolver.link_changes(), resolver.repairs());
@@ -90,7 +94,7 @@ impl Recording {
         if hash_trailing_zeros(&operation.key) >= self.sample_bits {
             operations.push(operation);
         }
-        // Whole keys go, as what was read is told by what was written.
+        // Evict whole keys, because a read can only be explained with all the writes of its key.
         while operations.len() > MAX_SAMPLE {
             self.sample_bits += 1;
             operations.retain(|operation| hash_trailing_zeros(&operation.key) >= self.sample_bits);
@@ -105,7 +109,7 @@ fn hash_trailing_zeros(key: &str) -> u32 {
     hasher.finish().trailing_zeros()
 }
 
-/// A history being written. After an error it stays as it was then.
+/// A history file that is being written. Nothing more is written after the first error.
 #[derive(Debug)]
 struct HistoryFile {
     writer: HistoryWriter<File>,
@@ -125,10 +129,10 @@ impl HistoryFile {
 }
 
 impl Recorder {
-    /// Begins a history.
+    /// Starts a new history.
     ///
     /// # Errors
-    /// If its file cannot be created; one that is there stays as it is.
+    /// If the file cannot be created. An existing file is an error and is left unchanged.
     pub fn new(storage: &HistoryStorage, header: HistoryHeader) -> io::Result<Self> {
         let file = match storage {
             HistoryStorage::Memory => None,
@@ -149,12 +153,12 @@ impl Recorder {
         Ok(Self(Arc::new(Mutex::new(recording))))
     }
 
-    /// Has each operation from now on told what passed inside the cluster.
+    /// Attaches trace data from `resolver` to each operation from now on.
     pub(super) fn enable_tracing(&self, resolver: TraceResolver) {
         self.0.lock().resolver = Some(resolver);
     }
 
-    /// Says when measuring began, in nanoseconds since the run's start.
+    /// Sets the start of the measurement period, in nanoseconds since the start of the run.
     pub fn measure_from(&self, time_ns: u64) {
         let recording = &mut *self.0.lock();
         recording.compact_history.set_measured_from_ns(time_ns);
@@ -164,7 +168,7 @@ impl Recorder {
         }
     }
 
-    /// Takes an operation that has ended.
+    /// Records a finished operation.
     pub fn operation(&self, operation: Operation) {
         let recording = &mut *self.0.lock();
         recording.compact_history.push(&operation);
@@ -176,12 +180,12 @@ impl Recorder {
         recording.flush_waiting(|waited| waited >= wait);
     }
 
-    /// Counts or takes what sessions with a guarantee were told.
+    /// Calls `with` on the counters of session guarantee outcomes.
     pub(super) fn session_counts<T>(&self, with: impl FnOnce(&mut SessionCounters) -> T) -> T {
         with(&mut self.0.lock().session_counts)
     }
 
-    /// Takes a step of the scenario.
+    /// Records a step of the scenario.
     pub fn event(&self, event: ScenarioEvent) {
         let recording = &mut *self.0.lock();
         if let Some(file) = &mut recording.file {
@@ -190,15 +194,17 @@ impl Recorder {
         recording.history.events.push(event);
     }
 
-    /// How stale and slow operations are that have ended since this was first asked, `now_ns` nanoseconds after the run's start.
+    /// Returns the staleness and latency of the operations that finished since the first call. `now_ns` is in
+    /// nanoseconds since the start of the run.
     pub(super) fn live_stats(&self, now_ns: u64) -> Vec<LevelStats> {
         self.0.lock().live_stats.get_or_insert_default().levels(now_ns)
     }
 
-    /// What was recorded: the history, with only some of its keys if it is long and in a file, and all for measuring.
+    /// Returns the history, and the compact form of all its operations. If a long history was written to a
+    /// file, the returned history holds only a sample of the keys.
     ///
     /// # Errors
-    /// If the file could not be written whole.
+    /// If the file could not be written completely.
     pub fn finish(self) -> io::Result<(History, CompactHistory)> {
         let recording = &mut *self.0.lock();
         recording.flush_waiting(|_| true);

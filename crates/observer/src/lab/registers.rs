@@ -1,4 +1,5 @@
-//! A member whose keys are linearizable registers, as sessions ask it: a write with a basis is a compare-and-set.
+//! The workload target for linearizable registers. A write that is based on an earlier operation becomes a
+//! compare-and-set.
 
 use std::time::Duration;
 
@@ -8,7 +9,7 @@ use super::target::{ReplicaDump, SessionHandle, Target, error_outcome};
 use crate::history::{Operation, OperationKind, OperationOutcome, RecordedDot, RecordedVersion};
 use crate::workload::value_name;
 
-/// A client of a bucket of kind `register`. In a history a version is a dot of actor 0.
+/// A client for a bucket of kind `register`. The history records a register version as a dot of actor 0.
 #[derive(Debug, Clone)]
 pub struct RegisterClient(pub Client);
 
@@ -49,7 +50,8 @@ impl Target for RegisterClient {
                     (OperationOutcome::Ok, Some(RecordedDot::from((0, version))));
                 Ok(if deletes { Expectation::Absent } else { Expectation::Version(version) })
             }
-            // It was a read, then. Should its value ever be seen, nobody wrote it.
+            // A failed compare-and-set is recorded as a read. If its value is ever observed, the checker
+            // finds no write for it.
             Err(RegisterError::Mismatch { current }) => {
                 (operation.kind, operation.value, operation.basis) = (OperationKind::Get, None, None);
                 Ok(record_read(operation, current))
@@ -65,13 +67,14 @@ impl Target for RegisterClient {
         self.0.ping().await
     }
 
-    /// What one acceptor holds means nothing by itself.
+    /// The state of a single acceptor is not meaningful by itself.
     async fn dump(&self, _: &[String]) -> Option<ReplicaDump> {
         None
     }
 }
 
-/// Returns what a write is to expect that builds on it: by turns the version and the value.
+/// Records a read's result in `operation`, and returns the precondition for a write based on it: the version
+/// if that is even, and otherwise the value.
 fn record_read(operation: &mut Operation, found: Option<VersionedValue>) -> Expectation {
     let Some(VersionedValue { value, version }) = found else {
         operation.outcome = OperationOutcome::NotFound;

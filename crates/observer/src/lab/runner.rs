@@ -1,5 +1,5 @@
-//! The course of an experiment, on whatever store: plays the scenario, drives the load and waits until the members agree,
-//! all at once. It refuses to start anything, and to judge.
+//! The main loop of an experiment, for any store: concurrently plays the scenario, drives the workload and
+//! waits for the replicas to converge. It does not start the cluster or check invariants.
 
 use std::cell::{Cell, RefCell};
 use std::collections::BTreeMap;
@@ -21,45 +21,46 @@ use crate::pacing::PacingStats;
 use crate::summary::Convergence;
 use crate::workload::WorkloadPlan;
 
-/// What a client waits for an answer.
+/// The clients' request timeout.
 const CLIENT_TIMEOUT: Duration = Duration::from_secs(1);
-/// Replicas that do not agree this long after the last fault never will.
+/// How long to wait for the replicas to converge after the scenario ends.
 const CONVERGENCE_TIMEOUT: Duration = Duration::from_secs(60);
-/// How often progress is told.
+/// How often progress is reported.
 const PROGRESS_INTERVAL: Duration = Duration::from_millis(100);
 
-/// What is there before it begins.
+/// Runs a scenario and a workload against a cluster that has already started.
 #[derive(Debug)]
 pub(super) struct Runner<'a, T: Target> {
     pub(super) scenario: &'a Scenario,
     pub(super) table: &'a FaultTable,
-    /// All members, by name.
+    /// A client for each node, by node name.
     pub(super) nodes: &'a BTreeMap<String, T>,
-    /// Where each key lives.
+    /// The initial placement of each key.
     pub(super) placements: &'a BTreeMap<String, KeyPlacement>,
-    /// The members themselves, if they run in this process: then keys may move.
+    /// Direct access to the nodes, if they run in this process. Only then can the placement of keys change.
     pub(super) replicas: Option<ReplicaInspector>,
-    /// When the history begins.
+    /// Time zero of the history.
     pub(super) zero: Instant,
     pub(super) recorder: Recorder,
 }
 
-/// What came of the scenario and the load.
+/// The outcome of playing the scenario and driving the workload.
 #[derive(Debug)]
 pub(super) struct RunOutcome {
-    /// When scenario and load began: with the history, or once all records were there.
+    /// When the scenario and the workload began: at time zero of the history, or after the preload.
     pub(super) start: Instant,
-    /// Until when members may go on to come to agree.
+    /// The deadline for the replicas to converge.
     pub(super) deadline: Instant,
     pub(super) disks_lost: usize,
     pub(super) pacing: PacingStats,
-    /// From the last heal to when the replicas agreed for good.
+    /// The time from the last heal until the replicas converged and stayed converged.
     pub(super) converged_after: Option<Duration>,
     pub(super) convergence: Convergence,
 }
 
 impl<T: Target> Runner<'_, T> {
-    /// Takes it to its end, telling how far load and scenario are about ten times a second. `host` runs the members.
+    /// Runs the experiment to its end, and reports progress about ten times a second. `host` controls the
+    /// nodes.
     pub(super) async fn run<H: NodeSupervisor<Error: Send + Sync>>(
         self,
         mut plan: WorkloadPlan,
@@ -110,7 +111,8 @@ impl<T: Target> Runner<'_, T> {
     }
 }
 
-/// Puts what is to be there before a load that lasts so long, with writes for so long, and says how that is to be driven.
+/// Preloads the plan's records, and returns the driver configuration for a workload that lasts `duration` and
+/// writes until `writes_until`.
 pub(super) async fn prepare<T: Target>(
     plan: &mut WorkloadPlan,
     clients: &[NodeClient<T>],
@@ -133,12 +135,12 @@ pub(super) async fn prepare<T: Target>(
     (loaded, config)
 }
 
-/// Nanoseconds in the history's form.
+/// Converts a duration to the history's nanoseconds, saturating on overflow.
 pub(super) fn nanos(time: Duration) -> u64 {
     u64::try_from(time.as_nanos()).unwrap_or(u64::MAX)
 }
 
-/// Calls `callback` again and again for as long as it is polled.
+/// Calls `callback` periodically for as long as the future is polled.
 async fn every<T>(interval: Duration, mut callback: impl FnMut()) -> T {
     let mut ticks = tokio::time::interval(interval);
     loop {

@@ -1,4 +1,5 @@
-//! One client: asks one thing at a time and writes down what came back. It refuses to decide what to ask.
+//! A client session: sends one request at a time and records each result. The caller decides which requests
+//! to send.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -11,29 +12,30 @@ use super::target::{NodeClient, SessionHandle, Target};
 use crate::history::{Operation, OperationKind};
 use crate::workload::{ContextSource, PlannedOperation, make_value};
 
-/// A context and the operation that returned it, by key.
+/// The latest context of each key, with the id of the operation that returned it.
 pub(super) type ContextsByKey<C> = BTreeMap<String, (u64, C)>;
 
 /// One sequential client.
 #[derive(Debug, Clone)]
 pub(super) struct ClientSession<T: Target> {
     clients: Arc<[NodeClient<T>]>,
-    /// Where it sits, or will sit next.
+    /// The index of the node that receives the next request, modulo the number of nodes.
     node_index: usize,
     roams: bool,
     /// The history's time zero.
     zero: Instant,
-    /// What it waits for an answer.
+    /// The request timeout.
     timeout: Duration,
-    /// What it got last.
+    /// The contexts that this session received.
     contexts: ContextsByKey<T::Context>,
-    /// What is known to all from before.
+    /// The contexts from the preload, shared by all sessions.
     preloaded: Arc<ContextsByKey<T::Context>>,
     pub(super) handle: Option<SessionHandle>,
 }
 
 impl<T: Target> ClientSession<T> {
-    /// A client of the seat at `node_index`, counted round, or if it `roams` of that one first and of each next request's next.
+    /// Creates a session that sends to the node at index `node_index`, modulo the number of nodes. If `roams`
+    /// is true, each later request goes to the next node.
     pub(super) fn new(
         clients: Arc<[NodeClient<T>]>,
         node_index: usize,
@@ -54,17 +56,18 @@ impl<T: Target> ClientSession<T> {
         }
     }
 
-    /// The contexts it got.
+    /// Returns the contexts that this session received.
     pub(super) fn into_contexts(self) -> ContextsByKey<T::Context> {
         self.contexts
     }
 
-    /// Sends what is planned, now, and waits for what comes of it. It was `due` earlier, or now.
+    /// Sends the planned operation now and waits for its outcome. `due` is the intended send time, which is
+    /// not in the future.
     pub(super) async fn perform(&mut self, id: u64, planned: PlannedOperation, due: Instant) -> Operation {
         let cached = || self.contexts.get(&planned.key).or_else(|| self.preloaded.get(&planned.key));
         let has_basis = planned.kind != OperationKind::Get && planned.basis != ContextSource::Blind;
         let basis = has_basis.then(cached).flatten().cloned();
-        // Without a context there is nothing that a delete could name.
+        // A delete needs a context to name the versions it removes; without one, read instead.
         let kind = if planned.kind == OperationKind::Delete && basis.is_none() {
             OperationKind::Get
         } else {
@@ -92,7 +95,7 @@ impl<T: Target> ClientSession<T> {
         operation
     }
 
-    /// Nanoseconds in the history's form; a run of 500 years would saturate.
+    /// Returns the nanoseconds since the history's time zero. Saturates after more than 500 years.
     fn since_zero(&self, at: Instant) -> u64 {
         nanos(at.saturating_duration_since(self.zero))
     }

@@ -1,5 +1,5 @@
-//! Makes a failing experiment smaller: finds few faults and little load that still break what broke, by running it again and
-//! again with less. Refuses to call anything smaller that was not seen to fail.
+//! Shrinking of a failing experiment: reruns it with fewer faults and less load, to find a small experiment
+//! that still fails. A smaller experiment is accepted only after it was seen to fail.
 
 use std::cell::Cell;
 use std::collections::BTreeSet;
@@ -10,27 +10,27 @@ use super::experiment::{Experiment, ExperimentResults};
 use crate::invariants::Invariant;
 use crate::workload::Workload;
 
-/// One run in so many is for less load, at least.
+/// At least one run in this many is reserved for reducing the load.
 const LOAD_BUDGET_DIVISOR: usize = 3;
-/// Operations per second that are few enough.
+/// The lowest rate to shrink to, in operations per second.
 const MIN_RATE: f64 = 1.0;
 
-/// A failing experiment with fewer faults and less load: it fails as the whole did, with the same seed.
+/// A reduced experiment, with fewer faults and less load, that still fails with the original seed.
 #[derive(Debug, Clone, PartialEq)]
 pub struct ShrunkExperiment {
-    /// The faults that are left, and how long it lasts.
+    /// The scenario with the remaining faults and the reduced duration.
     pub scenario: Scenario,
-    /// The sessions that are left.
+    /// The remaining number of sessions.
     pub sessions: u32,
-    /// Their operations per second.
+    /// The total rate of the sessions, in operations per second.
     pub rate: f64,
-    /// How many runs it took.
+    /// The number of runs that shrinking took.
     pub runs: usize,
 }
 
 impl ExperimentResults {
-    /// The rules that were broken. Replicas that were not seen to agree in time have not converged, though they hold the
-    /// same a moment later.
+    /// Returns the violated invariants. Replicas that were not seen to converge by the deadline violate
+    /// convergence, even if they were equal a moment later.
     #[must_use]
     pub fn violated_invariants(&self) -> BTreeSet<Invariant> {
         let not_converged = self.converged_after.is_none().then_some(Invariant::Converged);
@@ -39,17 +39,21 @@ impl ExperimentResults {
 }
 
 impl Experiment {
-    /// Simulates the experiment with less, at most `budget` times, for as little as still has findings that `fails` is true
-    /// of: first without some of its scenario's faults, then with fewer sessions, fewer operations and less time after the
-    /// last step. That it is true of the whole experiment's is for the caller to know: that one is not run again. A nemesis
-    /// must have been [drawn](Scenario::with_nemesis): the faults it is yet to draw stay.
+    /// Searches for the smallest experiment whose results satisfy `fails`, with at most `budget` simulations.
+    /// First removes faults from the scenario, then reduces the sessions, the rate and the time after the
+    /// last step.
     ///
-    /// `on_run` is told, before each run, how many there were and the smallest experiment so far that fails.
+    /// The caller must already know that the full experiment fails; it is not run again. The faults of a
+    /// nemesis must have been [drawn](Scenario::with_nemesis) beforehand, because undrawn faults cannot be
+    /// removed.
     ///
-    /// A run that could not be brought to its end says nothing about what broke, and counts as one that held.
+    /// Before each run, `on_run` is called with the number of runs so far and the smallest failing experiment
+    /// so far.
+    ///
+    /// A run that ends in an error gives no evidence, and counts as not failing.
     ///
     /// # Panics
-    /// As [`Experiment::simulate`].
+    /// See [`Experiment::simulate`].
     #[must_use]
     pub fn shrink(
         &self,
@@ -87,7 +91,8 @@ impl Experiment {
         ShrunkExperiment { scenario, sessions, rate, runs: runs.get() }
     }
 
-    /// The same with about half of something, what saves most first; none if it is as small as can be.
+    /// Returns variants of this experiment with the sessions, the rate or the idle time about halved, the
+    /// largest reduction first. Empty if nothing can be reduced.
     fn reductions(&self) -> Vec<Self> {
         let with_load = |sessions, rate| {
             let workload = Workload { sessions, rate, ..self.workload.clone() };
@@ -111,11 +116,13 @@ impl Experiment {
     }
 }
 
-/// Which of `steps` can be left out so that what is left `fails` still, asking at most `budget` times. What it returns is
-/// empty, or was seen to fail; if the budget was enough, leaving out any one more does not fail.
+/// Returns a set of `steps` whose removal still satisfies `fails`, which is called at most `budget` times
+/// with the steps to remove. The result is empty or was seen to fail. If the budget sufficed, the result is
+/// 1-minimal: removing any one more step does not fail.
 ///
-/// This is delta debugging (Zeller and Hildebrandt, "Simplifying and Isolating Failure-Inducing Input", 2002) by removal
-/// alone: it tries to leave out all at once, then halves, quarters and so on, and single steps until none can go.
+/// This is delta debugging (Zeller and Hildebrandt, "Simplifying and Isolating Failure-Inducing Input",
+/// 2002), restricted to removal: it tries to remove all steps, then halves, quarters and so on, and finally
+/// single steps until none can be removed.
 pub fn shrink(
     steps: &[usize],
     mut fails: impl FnMut(&BTreeSet<usize>) -> bool,
@@ -127,7 +134,7 @@ pub fn shrink(
     let mut size = kept.len();
     while size > 0 {
         let mut shrank = false;
-        // From the back: what happens late often matters to nothing that came before.
+        // Go from the end, because late steps are often irrelevant to a failure that happened before them.
         let mut end = kept.len();
         while end > 0 {
             if budget == 0 {

@@ -1,5 +1,6 @@
-//! Other stores under the same load and the same faults: which there are, what they can be asked, and an experiment on one
-//! of them. `redis`, `etcd` and `chinwag` know how each is asked, `servers` runs processes. It refuses to measure differently.
+//! Experiments on external stores, with the same workloads, faults and measurements as on chinwag. This
+//! module defines the supported stores and their capabilities. `redis`, `etcd` and `chinwag` implement the
+//! clients, and `servers` manages the server processes.
 
 use std::collections::BTreeMap;
 use std::fmt;
@@ -34,22 +35,26 @@ mod servers;
 
 use servers::ServerProcesses;
 
-/// Before all keys, so that a store that runs keeps what it has.
+/// The prefix of all experiment keys, so that the existing data of a running store is left alone.
 const PREFIX: &str = "chinwag:";
-/// What a member has to answer questions that are no load.
+/// The timeout for requests that are not part of the workload.
 const CONTROL_TIMEOUT: Duration = Duration::from_secs(1);
-/// What a store that runs already is given to delete keys, and its members to agree that they are gone.
+/// The time that a running store is given to delete a key, and that its nodes are given to converge
+/// afterwards.
 const CLEAR_TIMEOUT: Duration = Duration::from_secs(20);
 
-/// Another store: `redis` or `etcd` for one that is started for the experiment and stopped after it, `redis://HOST:PORT,HOST:PORT`
-/// (its primary first) or `etcd://HOST:PORT,HOST:PORT` for one that runs, with `USER:PASSWORD@` before the first if it asks
-/// for that, and `rediss` for Redis over TLS.
+/// Identifies an external store.
+///
+/// - `redis` or `etcd`: a store that is started for the experiment and stopped afterwards.
+/// - `redis://HOST:PORT,HOST:PORT` (primary first) or `etcd://HOST:PORT,HOST:PORT`: a store that is already
+///   running. Put `USER:PASSWORD@` before the first address if the store requires a login. Use `rediss` for
+///   Redis over TLS.
 #[derive(Clone, PartialEq, Eq)]
 pub struct StoreSpec {
     kind: StoreKind,
-    /// The members of one that runs; none of one that is to be started.
+    /// The node addresses of a running store. Empty for a store that the experiment starts.
     addresses: Vec<String>,
-    /// What stood before `@`, as it stood there.
+    /// The text before the `@`, verbatim.
     login: Option<String>,
 }
 
@@ -63,7 +68,7 @@ enum StoreKind {
 impl StoreKind {
     const ALL: [Self; 3] = [Self::Redis, Self::RedisOverTls, Self::Etcd];
 
-    /// As it begins an address.
+    /// Returns the URL scheme.
     fn scheme(self) -> &'static str {
         match self {
             Self::Redis => "redis",
@@ -73,97 +78,97 @@ impl StoreKind {
     }
 }
 
-/// A text that names no store; nothing was done.
+/// An error in parsing the name or URL of an external store.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum ParseStoreError {
-    /// There is no such store.
+    /// The kind of store is not supported.
     #[error(
         "write redis or etcd, or for one that runs chinwag://HOST:PORT, redis://HOST:PORT,HOST:PORT with the primary first, or \
          etcd://HOST:PORT"
     )]
     UnknownKind,
-    /// A member's address has another form.
+    /// A node's address is not of the form `HOST:PORT`.
     #[error("`{0}` is no HOST:PORT")]
     InvalidAddress(String),
 }
 
-/// Another store cannot be measured so.
+/// An external store could not be started, or does not support the experiment.
 #[derive(Debug, thiserror::Error)]
 pub enum ExternalStoreError {
-    /// It cannot be asked at a level. Nothing was done.
+    /// The store does not support a consistency level. Nothing was started.
     #[error("{store} has no {kind} at `{level}`: {instead}")]
     UnsupportedLevel {
-        /// The store.
+        /// The name of the store.
         store: &'static str,
-        /// What was to be asked.
+        /// The kind of operation.
         kind: OperationKind,
-        /// The level.
+        /// The unsupported level.
         level: ConsistencyLevel,
-        /// What there is.
+        /// An explanation of the levels that the store supports.
         instead: &'static str,
     },
-    /// A scenario's fault cannot be played on it. Nothing was done.
+    /// A fault of the scenario cannot be injected into the store. Nothing was started.
     #[error("{0}")]
     UnsupportedFault(&'static str),
-    /// Its program cannot be run.
+    /// The store's server program could not be run.
     #[error("cannot run {program}: {source}; install it, or name a store that runs")]
     Program {
-        /// The program, or those that would do.
+        /// The name of the program, or of its alternatives.
         program: String,
-        /// Why.
+        /// The underlying error.
         source: io::Error,
     },
-    /// A member did not start, or a store that runs does not answer.
+    /// A node did not start, or a running store does not respond.
     #[error("{member} {what}")]
     Node {
-        /// The member.
+        /// The node's name.
         member: String,
-        /// What it did not do.
+        /// A description of the failure.
         what: String,
     },
-    /// A directory or a port was not to be had.
+    /// A node's directory, port or process could not be set up.
     #[error("cannot make room for {member}: {source}")]
     Setup {
-        /// The member.
+        /// The node's name.
         member: String,
-        /// Why.
+        /// The underlying error.
         source: io::Error,
     },
 }
 
-/// A store that is ready to be asked.
+/// An external store that is ready for requests.
 #[derive(Debug)]
 struct ReadyStore<T> {
     nodes: BTreeMap<String, T>,
-    /// Its processes, if they are ours.
+    /// The server processes, if the experiment started them.
     servers: ServerProcesses,
-    /// What its members talk through, for as long as it is held.
+    /// The relays that carry the traffic between the nodes. Dropping them closes the relays.
     relays: Vec<TcpRelay>,
 }
 
 impl<T> ReadyStore<T> {
-    /// One that was not started here.
+    /// Wraps a store that was already running.
     fn running(nodes: BTreeMap<String, T>) -> Self {
         Self { nodes, servers: ServerProcesses::default(), relays: Vec::new() }
     }
 }
 
-/// What an experiment needs of a store's members beside their answers.
+/// The operations that an experiment needs from a store's nodes, in addition to the workload's requests.
 trait StoreNode: Target {
-    /// Whether it must keep what members keep that are started here.
+    /// True if the store is a chinwag cluster, which is checked against chinwag's own invariants.
     const IS_CHINWAG: bool = false;
 
-    /// How the store's values come about.
+    /// Returns the store's data model.
     async fn model(_nodes: &BTreeMap<String, Self>) -> Result<DataModel, ExternalStoreError> {
         Ok(DataModel::Register)
     }
 
-    /// Whether it decides the order of writes now, for all members.
+    /// Returns true if this node is currently the leader, which orders the writes of all nodes.
     async fn is_leader(&self) -> bool {
         false
     }
 
-    /// Where each key lives: at every member, unless the store says otherwise.
+    /// Returns the placement of each key. By default, every node stores every key.
     async fn placements(
         nodes: &BTreeMap<String, Self>,
         keys: &[String],
@@ -172,7 +177,7 @@ trait StoreNode: Target {
         Ok(keys.iter().map(|key| (key.clone(), placement.clone())).collect())
     }
 
-    /// Makes a store that runs already ready for the experiment's keys.
+    /// Prepares an already running store for the experiment's keys.
     async fn prepare(
         nodes: &BTreeMap<String, Self>,
         placements: &BTreeMap<String, KeyPlacement>,
@@ -180,7 +185,7 @@ trait StoreNode: Target {
         Self::clear(nodes, placements).await
     }
 
-    /// Deletes the experiment's keys, and waits until no member holds any.
+    /// Deletes the experiment's keys, and waits until all nodes have converged.
     async fn clear(
         nodes: &BTreeMap<String, Self>,
         placements: &BTreeMap<String, KeyPlacement>,
@@ -206,22 +211,22 @@ trait StoreNode: Target {
     }
 }
 
-/// What a member did not do.
+/// Creates the error for a node that failed as `what` describes.
 fn node_error(member: &str, what: String) -> ExternalStoreError {
     ExternalStoreError::Node { member: member.to_owned(), what }
 }
 
 impl StoreSpec {
-    /// How many members it has, if it runs already.
+    /// Returns the number of nodes, if the store is already running.
     #[must_use]
     pub fn node_count(&self) -> Option<u16> {
         u16::try_from(self.addresses.len()).ok().filter(|&count| count > 0)
     }
 
-    /// Refuses faults that cannot be played on it.
+    /// Checks that all faults of `scenario` can be injected into this store.
     ///
     /// # Errors
-    /// The first thing found.
+    /// Describes the first unsupported fault.
     pub fn check_faults(&self, scenario: &Scenario) -> Result<(), ExternalStoreError> {
         let sets_clock = |action: &ScenarioAction| {
             matches!(action, ScenarioAction::ClockSkew { .. } | ScenarioAction::ClockJump { .. })
@@ -246,7 +251,7 @@ impl StoreSpec {
         if self.node_count().is_some() { require_no_faults(scenario) } else { Ok(()) }
     }
 
-    /// Refuses levels that it does not have.
+    /// Checks that this store supports all consistency levels of `workload`.
     fn check_levels(&self, workload: &Workload, node_count: usize) -> Result<(), ExternalStoreError> {
         let check = |kind, level| match self.kind {
             StoreKind::Redis | StoreKind::RedisOverTls => redis::check_level(kind, level, node_count),
@@ -275,7 +280,7 @@ impl FromStr for StoreSpec {
                 .then_some(Self { kind, addresses: Vec::new(), login: None })
                 .ok_or(ParseStoreError::UnknownKind);
         };
-        // A password may hold anything but an `@`, which is written %40.
+        // A password may contain any character except `@`, which must be written as %40.
         let (login, addresses) =
             nodes.split_once('@').map_or((None, nodes), |(login, rest)| (Some(login.to_owned()), rest));
         let check = |address: &str| {
@@ -289,7 +294,7 @@ impl FromStr for StoreSpec {
     }
 }
 
-/// The password is left out: this is written to summaries and logs.
+/// Omits the password, because the output goes into summaries and logs.
 impl fmt::Display for StoreSpec {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str(self.kind.scheme())?;
@@ -311,7 +316,7 @@ impl fmt::Debug for StoreSpec {
 }
 
 impl Experiment {
-    /// Runs it on another store.
+    /// Runs the experiment on an external store.
     pub(super) async fn run_on_external_store(
         self,
         store: &StoreSpec,
@@ -347,7 +352,7 @@ impl Experiment {
         }
     }
 
-    /// Runs it on a cluster of chinwag's own that runs already, with the members asked by `clients`.
+    /// Runs the experiment on a chinwag cluster that is already running, through `clients`.
     pub(super) async fn run_on_running_cluster(
         self,
         clients: BTreeMap<String, Client>,
@@ -433,7 +438,7 @@ impl Experiment {
     }
 }
 
-/// Everything that must hold at the end of a store that overwrites whatever is there, and does not.
+/// Checks the final state of a store in which every write overwrites the previous value.
 fn overwrite_store_violations(
     compact_history: &CompactHistory,
     state: &FinalState,
@@ -446,10 +451,10 @@ fn overwrite_store_violations(
     violations
 }
 
-/// Refuses the faults of a scenario, for members that run already.
+/// Checks that `scenario` has no faults, because none can be injected into a store that is already running.
 ///
 /// # Errors
-/// If it has any.
+/// If the scenario has steps, a nemesis or link faults.
 pub fn require_no_faults(scenario: &Scenario) -> Result<(), ExternalStoreError> {
     let has_steps = !scenario.steps().is_empty() || scenario.nemesis().is_some();
     if has_steps || *scenario.links() != LinkFaults::default() {

@@ -1,5 +1,6 @@
-//! What a session needs of a store: to get, put and delete at a level, and to be told what came of it. Chinwag's own
-//! client is one; other stores have theirs in `stores`. It refuses to time, retry or record anything.
+//! The interface between workload sessions and a store: get, put and delete at a consistency level. This
+//! module implements it for chinwag's client, and `stores` does for other stores. Implementations do not
+//! time, retry or record operations.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt::Debug;
@@ -13,15 +14,17 @@ use crate::history::{
 };
 use crate::workload::value_name;
 
-/// One member of a store, as clients ask it. Clones share their connections.
+/// A client for one node of a store. Clones share their connections.
 ///
-/// An answer that did not come is told as an [`OperationOutcome`]: refused if nothing happened and nothing will, unknown otherwise.
-/// Only chinwag's own members are asked in a `session`.
+/// A failed request is reported as an [`OperationOutcome`]: rejected if it had no effect and never will, and
+/// unknown otherwise. Only chinwag supports the `session` argument.
 pub trait Target: Clone + Debug + Send + Sync + 'static {
-    /// What an answer has for a write that replaces what the answer told of; `()` where a write replaces whatever is there.
+    /// The causal context of a response, which lets a later write supersede the returned versions. `()` for a
+    /// store in which every write overwrites.
     type Context: Clone + Debug + Send + Sync + 'static;
 
-    /// Gets the operation's key at its level, and notes in it what was returned and how it ended.
+    /// Reads the operation's key at its level, and records the returned versions and the outcome in
+    /// `operation`.
     fn get(
         &self,
         operation: &mut Operation,
@@ -29,8 +32,9 @@ pub trait Target: Clone + Debug + Send + Sync + 'static {
         session: Option<&mut SessionHandle>,
     ) -> impl Future<Output = Result<Self::Context, OperationOutcome>> + Send;
 
-    /// Puts `value` on the operation's key at its level, or deletes without one; `basis` is an earlier operation with what
-    /// its answer had. Notes in the operation what was supplied, what came of it and how it ended.
+    /// Writes `value` to the operation's key at its level, or deletes the key if `value` is `None`. `basis`
+    /// is the id and context of the earlier operation that the write is based on. Records the basis, the
+    /// result and the outcome in `operation`.
     fn write(
         &self,
         operation: &mut Operation,
@@ -40,14 +44,15 @@ pub trait Target: Clone + Debug + Send + Sync + 'static {
         session: Option<&mut SessionHandle>,
     ) -> impl Future<Output = Result<Self::Context, OperationOutcome>> + Send;
 
-    /// Whether this member answers; it asks no other for it.
+    /// Returns true if this node responds. The check involves no other node.
     fn ping(&self) -> impl Future<Output = bool> + Send;
 
-    /// What this member itself holds of `keys`, and perhaps of others; `None` if it does not say.
+    /// Returns this node's local versions of `keys`, and possibly of other keys. Returns `None` if the node
+    /// does not provide them.
     fn dump(&self, keys: &[String]) -> impl Future<Output = Option<ReplicaDump>> + Send;
 }
 
-/// A session with a guarantee, whichever member it asks.
+/// The guarantees and token of a session, independent of the node that it sends to.
 #[derive(Debug, Clone)]
 pub struct SessionHandle {
     guarantees: Guarantees,
@@ -65,15 +70,15 @@ impl SessionHandle {
     }
 }
 
-/// Versions by key.
+/// The versions stored on one replica, by key.
 pub type ReplicaDump = BTreeMap<String, BTreeSet<RecordedVersion>>;
 
-/// A member and the way to it.
+/// A node's name and a client for that node.
 #[derive(Debug, Clone)]
 pub struct NodeClient<T> {
-    /// Its name, for the history.
+    /// The node's name, as recorded in the history.
     pub node: String,
-    /// A client of it alone.
+    /// A client that connects only to this node.
     pub client: T,
 }
 
@@ -135,7 +140,7 @@ impl Target for Client {
     ) -> Result<Context, OperationOutcome> {
         operation.basis = basis.as_ref().map(|(id, _)| *id);
         let key = operation.key.clone();
-        // Where the last writer wins there is none to give.
+        // A last-writer-wins bucket has no context to pass.
         let context = basis.map(|(_, context)| context).filter(|context| !context.is_empty());
         let mut resumed = session.as_ref().map(|handle| handle.resume_on(self));
         let mut request = match (&mut resumed, value) {
@@ -159,7 +164,7 @@ impl Target for Client {
     }
 
     async fn ping(&self) -> bool {
-        // A key's place is known to every member.
+        // Every node can locate a key without contacting a peer.
         self.locate("0").await.is_ok()
     }
 

@@ -1,5 +1,6 @@
-//! Where an experiment's members live: on this machine's sockets and disks behind injected faults, or on a simulated
-//! network with simulated disks. The members' code is the same; what they are handed differs, and only here.
+//! The testbed: the environment that an experiment's nodes run in. It is either this machine's sockets and
+//! disks behind a fault injector, or a simulated network with simulated disks. The nodes run the same code in
+//! both; only their injected environment differs, and only this module builds it.
 
 use std::collections::BTreeMap;
 use std::io;
@@ -24,38 +25,40 @@ use super::cluster::ClusterError;
 use super::disks::Disks;
 use super::tracing::TraceCollector;
 
-/// How often a condition is looked at.
+/// How often a condition is polled.
 const POLL_INTERVAL: Duration = Duration::from_millis(20);
-/// A port that is not free by then was taken by somebody else; the restart says so.
+/// How long to wait for a crashed node's port to become free. If another process has taken the port, the
+/// restart reports the error.
 const RELEASE_TIMEOUT: Duration = Duration::from_secs(10);
-/// Tasks that have not ended this long after all members stopped never will. QUIC remembers a closed connection for three
-/// times its probe timeout, which a pause of half a minute makes several minutes long.
+/// How long to wait for all tasks to end after the nodes have stopped. QUIC keeps a closed connection for
+/// three times its probe timeout, which a pause of half a minute stretches to several minutes.
 const TASK_EXIT_TIMEOUT: Duration = Duration::from_secs(3600);
-/// How often the end of all tasks is looked for.
+/// How often to check whether all tasks have ended.
 const TASK_EXIT_POLL_INTERVAL: Duration = Duration::from_secs(1);
 /// The wall time at which every simulation begins.
 const SIMULATED_START: Duration = Duration::from_secs(1_800_000_000);
-/// Where a simulated member takes clients and members.
+/// The port on which a simulated node accepts clients and peers.
 const SIMULATED_PORT: u16 = 7000;
-/// Where it takes gossip: at the same port in every life, which is the harder case for those who knew the former one.
+/// The gossip port of a simulated node. It stays the same across restarts, which is the harder case for peers
+/// that knew the previous generation.
 const SIMULATED_GOSSIP_PORT: u16 = 7100;
 
-/// Where members live.
+/// The network, disks and clocks that an experiment's nodes run on.
 #[derive(Debug)]
 pub(super) struct Testbed {
     kind: TestbedKind,
     table: FaultTable,
     true_time: Arc<dyn WallClock>,
-    /// The members' own clocks, by name: right unless the scenario sets them wrong.
+    /// Each node's wall clock, by node name. A clock shows the true time unless the scenario skews it.
     clocks: BTreeMap<String, Arc<SkewedClock>>,
-    /// What passes between members, as they tell it.
+    /// Collects the request traces that the nodes report.
     traces: Arc<TraceCollector>,
-    /// Has the last word on what members are handed: tests break a mechanism with it.
+    /// Modifies each node's environment last. Tests use it to break one mechanism on purpose.
     #[cfg(test)]
     pub(super) environment_hook: EnvironmentHook,
 }
 
-/// Changes what the member of a name is handed.
+/// A test hook that modifies the environment of a node, given the node's name.
 #[cfg(test)]
 pub(super) struct EnvironmentHook(pub(super) Box<EnvironmentHookFn>);
 
@@ -85,18 +88,18 @@ enum TestbedKind {
         net: SimNet,
         runtime: SimRuntime,
         disks: Disks,
-        /// Tasks of the ambient runtime that are not the simulation's.
+        /// The number of tasks in the tokio runtime that do not belong to the simulation.
         tasks_before: usize,
     },
 }
 
 impl Testbed {
-    /// On this machine, each member with a directory of its own below `directory`.
+    /// Creates a testbed on this machine. Each node gets a data directory below `directory`.
     pub(super) fn live(table: FaultTable, directory: PathBuf, true_time: Arc<dyn WallClock>) -> Self {
         Self::new(TestbedKind::Live { directory }, table, true_time)
     }
 
-    /// On a simulated network. The ambient runtime's clock must be paused.
+    /// Creates a testbed with a simulated network. The current tokio runtime's clock must be paused.
     pub(super) fn simulated(table: FaultTable) -> Self {
         Self::simulated_with(table, Disks::InMemory(BTreeMap::new()))
     }
@@ -122,7 +125,7 @@ impl Testbed {
         }
     }
 
-    /// Where the member with this number is to listen.
+    /// Returns the listen address for the node with this number.
     pub(super) fn listen_address(&self, number: u16) -> SocketAddr {
         match self.kind {
             TestbedKind::Live { .. } => SocketAddr::from((Ipv4Addr::LOCALHOST, 0)),
@@ -133,7 +136,7 @@ impl Testbed {
         }
     }
 
-    /// Where the member that listens at `listen` is to take gossip.
+    /// Returns the gossip address for the node that listens at `listen`.
     pub(super) fn gossip_address(&self, listen: SocketAddr) -> Option<SocketAddr> {
         match self.kind {
             TestbedKind::Live { .. } => None,
@@ -141,7 +144,7 @@ impl Testbed {
         }
     }
 
-    /// What a member is handed at a start.
+    /// Builds the environment for a starting node.
     pub(super) fn environment(&mut self, node: &str, rng: &mut StdRng) -> Result<Environment, ClusterError> {
         let seed = rng.random();
         let clock = self.clock_of(node);
@@ -180,7 +183,7 @@ impl Testbed {
         Ok(environment)
     }
 
-    /// Clients of the members at `addresses`, by name, on one socket.
+    /// Creates a client for each node in `addresses`, by node name. All clients share one socket.
     pub(super) fn clients<'a>(
         &self,
         secret: &ClusterSecret,
@@ -211,11 +214,11 @@ impl Testbed {
         addresses.map(client).collect()
     }
 
-    /// Makes sure that nothing is left of a member that crashed: no task, no socket.
+    /// Makes sure that a crashed node's tasks and sockets are released.
     pub(super) async fn wait_until_released(&self, node: &str, address: SocketAddr) {
         match &self.kind {
             TestbedKind::Live { .. } => {
-                // QUIC's tasks let go of the socket a moment later; a restart needs the same port.
+                // QUIC's tasks release the socket with a short delay, and a restart needs the same port.
                 let deadline = Instant::now() + RELEASE_TIMEOUT;
                 while std::net::UdpSocket::bind(address).is_err() && Instant::now() < deadline {
                     sleep(POLL_INTERVAL).await;
@@ -228,23 +231,24 @@ impl Testbed {
         }
     }
 
-    /// Stops all that a member does for this long, timers included. On real sockets its packets wait, which the fault table
-    /// sees to, and the member itself goes on: it shares this process with the others.
+    /// Suspends a simulated node, including its timers, for `lasting`. A live node shares this process with
+    /// the others and keeps running; the fault table delays its packets instead.
     pub(super) fn pause(&self, node: &str, lasting: Duration) {
         if let TestbedKind::Simulated { runtime, .. } = &self.kind {
             runtime.pause(node, lasting);
         }
     }
 
-    /// Ends a member's pauses.
+    /// Ends all pauses of a node.
     pub(super) fn resume(&self, node: &str) {
         if let TestbedKind::Simulated { runtime, .. } = &self.kind {
             runtime.resume(node);
         }
     }
 
-    /// Waits until all tasks of a simulation have ended, members and clients having been stopped; after a while gives those
-    /// that go on, by whose they are: the empty name is of those that nobody answers for.
+    /// Waits for all tasks of a simulation to end, after the nodes and clients were stopped. Returns the
+    /// number of tasks still running at the timeout, by node. Tasks that belong to no node are counted under
+    /// the empty name.
     pub(super) async fn leaked_tasks(self) -> BTreeMap<String, usize> {
         let TestbedKind::Simulated { net, runtime, tasks_before, .. } = self.kind else {
             return BTreeMap::new();
@@ -263,7 +267,7 @@ impl Testbed {
         leaked
     }
 
-    /// Removes what a crashed member had stored.
+    /// Deletes everything that a crashed node had stored.
     pub(super) fn lose_disk(&mut self, node: &str) -> Result<(), ClusterError> {
         let wiped = match &mut self.kind {
             TestbedKind::Live { directory } => std::fs::remove_dir_all(directory.join(node)),
@@ -272,7 +276,7 @@ impl Testbed {
         wiped.map_err(|source| ClusterError::Disk { member: node.to_owned(), source })
     }
 
-    /// True if the nodes have simulated disks that can fail.
+    /// Returns true if the nodes have simulated disks that can fail.
     pub(super) const fn has_faulty_disks(&self) -> bool {
         matches!(self.kind, TestbedKind::Simulated { disks: Disks::Faulty(_), .. })
     }
@@ -286,24 +290,24 @@ impl Testbed {
         Ok(true)
     }
 
-    /// Ends the disk work of a simulated node that crashes.
+    /// Stops the disk work of a simulated node that is crashing.
     pub(super) fn kill_engine(&mut self, node: &str) {
         if let TestbedKind::Simulated { disks, .. } = &mut self.kind {
             disks.kill(node);
         }
     }
 
-    /// The faults of all links.
+    /// Returns the fault table of all links.
     pub(super) const fn table(&self) -> &FaultTable {
         &self.table
     }
 
-    /// What has passed between members.
+    /// Returns the collector of request traces.
     pub(super) fn traces(&self) -> Arc<TraceCollector> {
         self.traces.clone()
     }
 
-    /// The table of all links, which remembers from now on what becomes of their packets.
+    /// Starts logging the outcome of every packet, and returns the fault table.
     pub(super) fn table_with_packet_log(&self) -> FaultTable {
         self.table.enable_packet_log();
         self.table.clone()
@@ -313,7 +317,7 @@ impl Testbed {
         self.clock_of(node).offset_nanos.store(offset.as_nanos(), Relaxed);
     }
 
-    /// The hash over everything that crossed a simulated network.
+    /// Returns the hash of all traffic on a simulated network.
     pub(super) fn trace_hash(&self) -> Option<String> {
         match &self.kind {
             TestbedKind::Live { .. } => None,
@@ -328,7 +332,7 @@ impl Testbed {
     }
 }
 
-/// Opens a member's sockets behind the experiment's faults.
+/// Binds a node's real sockets behind the fault injector.
 #[derive(Debug)]
 struct LiveSockets {
     node: String,
@@ -341,7 +345,7 @@ impl SocketFactory for LiveSockets {
     }
 }
 
-/// Opens a member's sockets on the simulated network.
+/// Binds a node's sockets on the simulated network.
 #[derive(Debug)]
 struct SimulatedSockets {
     node: String,
@@ -355,7 +359,7 @@ impl SocketFactory for SimulatedSockets {
     }
 }
 
-/// Wall time that follows the paused clock.
+/// A wall clock that follows tokio's paused clock.
 #[derive(Debug)]
 struct SimulatedTime(Instant);
 
@@ -365,7 +369,7 @@ impl WallClock for SimulatedTime {
     }
 }
 
-/// A member's wall clock, which may be wrong.
+/// A node's wall clock: the true time plus an adjustable offset.
 #[derive(Debug)]
 struct SkewedClock {
     true_time: Arc<dyn WallClock>,

@@ -1,4 +1,5 @@
-//! Experiments whose mechanisms are broken are found out; the same ones, unbroken, are not.
+//! Tests of the experiment runner: an experiment with a broken mechanism reports violations, and the same
+//! experiment without the defect reports none.
 
 mod delays;
 mod disk_faults;
@@ -46,7 +47,7 @@ at = "13s"
 heal = true
 "#;
 
-/// A cluster that is cut in two under load and healed, with or without all that brings replicas together again.
+/// Runs a network partition under load and heals it, with all repair mechanisms enabled or all disabled.
 fn split_in_two(repairs: bool) -> ExperimentResults {
     run(SPLIT_IN_TWO, repairs)
 }
@@ -76,7 +77,7 @@ fn stuck_ring_change_and_disjoint_quorums_are_detected() {
         "{:?}",
         stuck.violations
     );
-    // With stand-ins each side of a cut has quorums of its own.
+    // With fallbacks, each side of a network partition forms its own quorums.
     let sloppy = play(&SPLIT_IN_TWO.replace("\"node3\"", "\"node3\", \"node4\""), false);
     assert!(
         !missed_by_quorums(&sloppy.compact_history, u64::MAX).is_empty()
@@ -146,7 +147,8 @@ fn correct_run_passes_and_forged_histories_are_detected() {
     resurrect_a_deleted_value(&history);
 }
 
-/// Once each half has given the other up, both have a majority of answers. They share a member only if owners alone count.
+/// Once each half has declared the other down, both halves can form a sloppy quorum. Quorums intersect only
+/// if they count primaries alone.
 #[test]
 fn primary_quorums_intersect_across_a_network_partition() {
     let stale = |primaries| {
@@ -161,7 +163,7 @@ fn primary_quorums_intersect_across_a_network_partition() {
     assert!(stale(true).count == 0 && stale(true).n > 50, "{:?}", stale(true));
 }
 
-/// Half a minute of quiet after the trouble: nothing is left of deleted keys, on any member.
+/// After a long quiet period following the faults, all nodes have purged their tombstones.
 #[test]
 fn a_healed_cluster_keeps_no_tombstone() {
     let longer = SPLIT_IN_TWO.replace("duration = \"16s\"", "duration = \"90s\"");
@@ -172,7 +174,8 @@ fn a_healed_cluster_keeps_no_tombstone() {
     assert!(results.tombstones.values().all(|&left| left == 0), "{:?}", results.tombstones);
 }
 
-/// Anti-entropy alone brings the halves together: the owners differ from the cut on, until exchanges after the heal.
+/// With only anti-entropy enabled, the replicas diverge from the start of the network partition until the
+/// exchanges after the heal.
 #[test]
 fn divergence_is_seen_for_as_long_as_it_lasts() {
     let cluster = ClusterPlan {
@@ -201,7 +204,8 @@ fn divergence_is_seen_for_as_long_as_it_lasts() {
     assert_eq!(keys, activity.values().map(|it| it.keys_repaired).sum::<u64>());
 }
 
-/// A member whose clock was a minute ahead is compared with the others as soon as it is right, and not a minute later.
+/// A node whose clock was a minute ahead takes part in anti-entropy as soon as its clock is corrected, not a
+/// minute later.
 #[test]
 fn corrected_clock_does_not_delay_anti_entropy() {
     let skewed = SPLIT_IN_TWO.replace("[[step]]\nat = \"13s\"", "[[step]]\nat = \"2s\"\nclock_jump = { node = \"node0\", by = \"1m\" }\n\n[[step]]\nat = \"12s\"\nclock_skew = { node = \"node0\", by = \"0s\" }\n\n[[step]]\nat = \"13s\"");
@@ -213,7 +217,7 @@ fn corrected_clock_does_not_delay_anti_entropy() {
     assert!(after < Duration::from_secs(30), "{after:?}");
 }
 
-/// All that a clock can do, and a disk lost with it: of two acknowledged writes the later one stays.
+/// Despite clock skew, clock jumps and lost disks, the later of two acknowledged writes survives.
 #[test]
 fn last_writer_wins_despite_clock_skew() {
     const SKEWED_CLOCKS: &str = r#"
@@ -236,7 +240,7 @@ clock_jump = { per_minute = 12, max = "1m" }
     assert_eq!(results.violations, []);
 }
 
-/// A member that is down has what it had, unless its disk is lost.
+/// A crashed node counts as holding the data it had at the crash, unless its disk is lost.
 #[test]
 fn lost_disk_shows_as_divergence_immediately() {
     const CRASH: &str = "name = 'crash'\nduration = '8s'\n[[step]]\nat = '4500ms'\ncrash = 'node0'\n";
@@ -256,8 +260,8 @@ fn lost_disk_shows_as_divergence_immediately() {
     assert!(kept < lost && lost >= 6, "{kept} of 8 keys differ, {lost} with the disk lost");
 }
 
-/// Each put is followed by one get, of another session at another member, as long after its acknowledgement as was
-/// planned; no later put of the key comes between.
+/// Each put is followed by one get, from another session on another node, at the planned delay after the
+/// acknowledgement. No later put of the key comes between the two.
 #[test]
 fn probes_read_from_another_node_after_the_planned_delay() {
     let keys: Vec<String> = (0..16).map(|key| format!("key{key}")).collect();
@@ -296,7 +300,7 @@ fn probes_read_from_another_node_after_the_planned_delay() {
             (OperationKind::Put, OperationKind::Get, get.session)
         );
         assert_eq!(put.key, get.key);
-        // The clock of a simulation has ticks of a millisecond.
+        // The simulated clock has a resolution of one millisecond.
         let waited = Duration::from_nanos(get.sent - put.done.unwrap());
         assert!(waited >= after && waited < after + Duration::from_millis(2), "{waited:?} for {after:?}");
         let later = operations.iter().filter(|op| op.key == put.key && op.is_write() && op.sent > put.sent);
@@ -307,7 +311,7 @@ fn probes_read_from_another_node_after_the_planned_delay() {
     assert_eq!(node_pairs.len(), 6, "every two members: {node_pairs:?}");
 }
 
-/// Five seconds of workload on three members without faults.
+/// Runs `workload` for five seconds on three nodes without faults.
 fn run_without_faults(workload: Workload) -> ExperimentResults {
     let cluster = ClusterPlan {
         shape: ClusterShape::Nodes(3),
@@ -371,8 +375,8 @@ fn inserted_keys_are_read_once_their_inserts_have_ended() {
     assert!(reads().filter(|read| number(read) >= 16).count() > 50, "inserted keys are read");
 }
 
-/// Who was away has missed nothing, and knows at once whom to ask for what it does not own. When clients try again to reach
-/// it is up to them, so it comes back at several times.
+/// A restarted node still has all preloaded keys, and knows at once where to forward reads of keys that it
+/// does not store. The clients' reconnection timing varies, so the test tries several restart times.
 #[test]
 fn restarted_node_never_reports_existing_keys_as_missing() {
     let mut early_reads = 0;
@@ -391,7 +395,7 @@ fn restarted_node_never_reports_existing_keys_as_missing() {
     assert!(early_reads > 10, "{early_reads} reads asked it before it can have heard of anybody");
 }
 
-/// Reads of records that all replicas have, one of which is away until then.
+/// Reads records that all replicas store, while one replica is down until `time`.
 fn run_with_restart_at(time: Duration) -> History {
     let scenario = format!(
         "name = 'back again'\nduration = '11s'\n[links]\nlatency = '20ms'\n\
@@ -445,7 +449,7 @@ fn closed_loop_sends_after_response_and_think_time() {
             history.operations.iter().filter(|op| op.session == session).collect();
         assert!(operations.len() > 100, "{} operations in 5 s of 20 ms and a few each", operations.len());
         let pauses = operations.windows(2).map(|pair| pair[1].sent - pair[0].done.unwrap());
-        // A write that reads first follows its read at once.
+        // The write of a read-modify-write follows its read without think time.
         assert!(
             pauses.into_iter().all(|pause| pause <= 1_000_000 || (20..22).contains(&(pause / 1_000_000)))
         );
@@ -472,7 +476,7 @@ fn roaming_sessions_rotate_through_the_nodes() {
     }
 }
 
-/// A replica on which a delete is undone.
+/// Forges a final state in which a deleted value is resurrected.
 fn resurrect_a_deleted_value(history: &History) {
     let by_id: BTreeMap<u64, &Operation> = history.operations.iter().map(|op| (op.id, op)).collect();
     let deletes =
@@ -488,13 +492,13 @@ fn resurrect_a_deleted_value(history: &History) {
     assert_eq!(violations_of(history, &FinalState::default(), Invariant::OverwrittenStaysGone), []);
 }
 
-/// Those of one invariant, if owners hold `state` at the end.
+/// Returns the violations of `invariant`, if the primaries end in `state`.
 fn violations_of(history: &History, state: &FinalState, invariant: Invariant) -> Vec<InvariantViolation> {
     let all = check_sibling_invariants(&CompactHistory::from_history(history), state, state, 0);
     all.into_iter().filter(|it| it.invariant == invariant).collect()
 }
 
-/// A coordinator that counts from the start again.
+/// Forges a history in which a coordinator reuses a dot.
 fn reuse_a_dot(mut history: History) {
     let duplicate_dots = |history: &History| {
         reused_dots(&CompactHistory::from_history(history), &FinalState::default(), str::to_owned)
@@ -522,7 +526,7 @@ fn invent_a_value(mut history: History) {
     assert_eq!(found.iter().map(|it| &it.operations[..]).collect::<Vec<_>>(), [[id]]);
 }
 
-/// A replica that keeps what a write overwrote.
+/// Forges a history in which a read returns a superseded version next to its successor.
 fn return_a_superseded_version(mut history: History) {
     let by_id: BTreeMap<u64, Operation> = history.operations.iter().map(|op| (op.id, op.clone())).collect();
     let overwritten: BTreeMap<&str, &RecordedVersion> = by_id
@@ -543,7 +547,7 @@ fn return_a_superseded_version(mut history: History) {
     assert!(found.iter().any(|it| it.operations[0] == id), "{found:?}");
 }
 
-/// A replica that forgets one of two siblings, and yet answers with the context of both.
+/// Forges histories in which a read loses one of two siblings, but returns a context that covers both.
 fn drop_a_sibling(history: &History) {
     let reads = history.operations.iter().enumerate().filter(|(_, op)| op.returned.len() > 1);
     let found = reads.filter(|&(at, _)| {

@@ -1,6 +1,6 @@
-//! Follows the messages of operations inside the cluster: when each left, was served and was answered, and what befell the
-//! packets of its link meanwhile. It hears of them from the members, which share its clock, and from the fault table, and
-//! refuses to know what they say.
+//! Request tracing: records when each coordinator-to-replica request was sent, served and answered, and what
+//! happened to the packets on its link in the meantime. The events come from the nodes, which share this
+//! process's clock, and from the fault table. The tracer does not see the contents of requests.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -18,10 +18,11 @@ use crate::history::{
     ReplicaSpan, SpanPacketStats,
 };
 
-/// Of messages that take no longer, and of packets that do not, nothing is told: their times say enough.
+/// Packet statistics are attached only to messages slower than this, and only packet delays above this are
+/// reported.
 const LATE_THRESHOLD: Duration = Duration::from_nanos(history::LATE_THRESHOLD_NS);
 
-/// Everything seen so far.
+/// Collects the trace events that the nodes report.
 #[derive(Debug, Default)]
 pub(super) struct TraceCollector(Mutex<CollectedTraces>);
 
@@ -31,19 +32,20 @@ struct CollectedTraces {
     merges: Vec<MergeEvent>,
 }
 
-/// What is seen, in the words of a history whose time zero is known.
+/// Converts collected trace events to history records, with node names and times relative to the history's
+/// time zero.
 #[derive(Debug)]
 pub(super) struct TraceResolver {
     pub(super) collector: Arc<TraceCollector>,
     pub(super) zero: Instant,
     pub(super) names: BTreeMap<NodeId, Name>,
-    /// How clients spell the keys.
+    /// Converts keys to the text form that clients use.
     pub(super) key_space: KeySpace,
-    /// Knows what became of packets.
+    /// Provides the packet log.
     pub(super) table: FaultTable,
 }
 
-/// One replica's part in one operation.
+/// The timestamps of one operation's request to one replica.
 #[derive(Debug, Clone, Copy)]
 struct RawSpan {
     replica: NodeId,
@@ -52,7 +54,7 @@ struct RawSpan {
     answered_at: Option<Instant>,
 }
 
-/// Versions that a replica took in, and no leg tells of it.
+/// Versions that a replica merged other than through the first delivery of a traced request.
 #[derive(Debug)]
 struct MergeEvent {
     at: Instant,
@@ -63,7 +65,7 @@ struct MergeEvent {
 }
 
 impl TraceResolver {
-    /// Gives an operation its legs, once.
+    /// Moves an operation's collected spans into `operation`. A second call finds none.
     pub(super) fn attach_spans(&self, operation: &mut Operation) {
         let spans = self.collector.0.lock().by_operation.remove(&operation.id).unwrap_or_default();
         let span = |raw: RawSpan| {
@@ -84,7 +86,7 @@ impl TraceResolver {
         }
     }
 
-    /// What came into force on links since the last call.
+    /// Returns the changes of link conditions since the last call.
     pub(super) fn link_changes(&self) -> Vec<LinkChange> {
         let change = |net::LinkFaultChange { at, from, to, condition }| {
             let now = match condition {
@@ -98,7 +100,8 @@ impl TraceResolver {
         self.table.take_link_changes().into_iter().map(change).collect()
     }
 
-    /// What replicas were given since the last call, beside the operations' own messages.
+    /// Returns the repairs since the last call: versions that replicas received other than through an
+    /// operation's own request.
     pub(super) fn repairs(&self) -> Vec<RepairEvent> {
         let merges = std::mem::take(&mut self.collector.0.lock().merges);
         let repair = |MergeEvent { at, replica, key, versions, by }| {
@@ -114,7 +117,8 @@ impl TraceResolver {
         merges.into_iter().filter_map(repair).collect()
     }
 
-    /// What befell the packets of a link while a message was under way, if that is worth a word.
+    /// Returns the packet losses and delays on a link while a message was in flight, if the message was slow
+    /// and there were any.
     fn packet_stats(&self, from: &str, to: &str, sent: u64, arrived: Option<u64>) -> Option<SpanPacketStats> {
         let at = |nanos| self.zero + Duration::from_nanos(nanos);
         let window = at(sent)..arrived.map_or_else(|| at(sent) + Duration::from_nanos(LOST_THRESHOLD_NS), at);
@@ -149,7 +153,7 @@ impl RequestTracer for TraceCollector {
             TraceEvent::ResponseReceived if span.answered_at.is_some() => {}
             TraceEvent::ResponseReceived => {
                 span.answered_at = Some(now);
-                // Those that were heard first stand first, in the order in which they were.
+                // Keep the answered spans first, in the order of their responses.
                 let answered = spans[..index].iter().take_while(|it| it.answered_at.is_some()).count();
                 spans[answered..=index].rotate_right(1);
             }
@@ -161,7 +165,7 @@ impl RequestTracer for TraceCollector {
         let mut collected = self.0.lock();
         let by = match source {
             MergeSource::Request(trace) => {
-                // What a write brings first is what its leg tells of.
+                // The first delivery of a write is already described by its span.
                 let spans = collected.by_operation.get(&trace);
                 let span = spans.and_then(|spans| spans.iter().find(|span| span.replica == replica));
                 if span.is_some_and(|span| span.served_at.is_none()) {

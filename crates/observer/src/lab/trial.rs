@@ -1,5 +1,6 @@
-//! The load of an experiment alone, for those who simulate thousands: what clients saw, and nothing else. Whether replicas
-//! come to agree and what the members did is not looked at, and they end without a goodbye.
+//! A lightweight simulation for callers that run thousands: it plays the scenario and the workload, and
+//! returns only the history. It does not wait for convergence, inspect the nodes or shut them down
+//! gracefully.
 
 use std::cell::RefCell;
 
@@ -15,14 +16,14 @@ use super::testbed::Testbed;
 use crate::history::{History, ScenarioEvent};
 
 impl Experiment {
-    /// Simulates scenario and load, and gives the history. Unlike in [`simulate`](Self::simulate) writes go on to the end:
-    /// no recovery is waited for.
+    /// Simulates the scenario and the workload, and returns the history. Unlike in
+    /// [`simulate`](Self::simulate), writes continue to the end and no recovery is awaited.
     ///
     /// # Errors
-    /// As [`Experiment::run`].
+    /// See [`Experiment::run`].
     ///
     /// # Panics
-    /// If called from within a tokio runtime, or if no runtime can be made.
+    /// If called from within a tokio runtime, or if no runtime can be created.
     pub fn simulate_history(self) -> Result<History, ExperimentError> {
         virtual_time_runtime().block_on(self.run_workload_only())
     }

@@ -1,12 +1,16 @@
-//! A simulated cluster whose delays are what a model of staleness assumes, probed until its curve of t-visibility is
-//! known: what a prediction from its delays is to be held against. It predicts nothing itself.
+//! Validation of the staleness model: a simulated cluster whose delays match the WARS model of PBS (Bailis et
+//! al., "Probabilistically Bounded Staleness for Practical Partial Quorums", 2012), probed to measure its
+//! t-visibility curve. Predictions from its delays are compared with that curve elsewhere.
 //!
-//! Three members own the key. One of them takes the writes, as in this cluster an owner gives a version; so it has each
-//! write at once, and its acknowledgement needs no message. Two members that own nothing of the key take the reads, so that
-//! all three answers cross the network. Thus each of the four delays has links of its own, and every packet of a link draws
-//! its delay anew: a write's way there (`W`) on those from the writer to the other owners, its way back (`A`) on those in
-//! the other direction, a read's way there (`R`) and back (`S`) on those between readers and owners. Nothing repairs. Messages
-//! are sent so seldom that none waits for another, which QUIC's streams and the order they keep would make it do.
+//! The key has three primaries. One of them coordinates the writes, because in chinwag a primary assigns the
+//! version; it therefore has each write at once, and its acknowledgement needs no message. Two nodes that do
+//! not store the key coordinate the reads, so that all three responses cross the network.
+//!
+//! Each of the four delays thus has its own links, on which every packet draws an independent delay: write
+//! requests (`W`) go from the writer to the other primaries, acknowledgements (`A`) in the opposite
+//! direction, and read requests (`R`) and responses (`S`) between the readers and the primaries. All repair
+//! is disabled. Messages are sent rarely enough that none is delayed by head-of-line blocking in a QUIC
+//! stream.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -27,60 +31,61 @@ use super::testbed::Testbed;
 use crate::history::{ConsistencyLevel, History, HistoryHeader, Operation, OperationKind};
 use crate::workload::{ContextSource, PlannedOperation};
 
-/// Members that own the key, and those that read it.
+/// The number of nodes: the key's primaries and the readers.
 const NODES: u16 = 5;
-/// How many members own nothing of the key and read it.
+/// The number of nodes that coordinate reads and do not store the key.
 const READERS: usize = 2;
-/// No read of a write comes later than this after it, in milliseconds.
+/// The longest delay between a write and a read of it, in milliseconds.
 pub const MAX_READ_DELAY_MS: u64 = 200;
-/// From a write's end to the next: the last read has been answered, and the write is everywhere.
+/// The time from one write's acknowledgement to the next write. By then the last read has finished and the
+/// write is on all replicas.
 const ROUND: Duration = Duration::from_millis(320);
-/// What a client waits for an answer.
+/// The clients' request timeout.
 const TIMEOUT: Duration = Duration::from_secs(5);
-/// Every delay is this much longer. Shorter ones would all be as long as a tick of the simulated clock, and come when it
-/// ends, after whatever else the tick brings.
+/// The minimum of every delay. Shorter delays would all be rounded up to one tick of the simulated clock, and
+/// be delivered after the other events of that tick.
 const TICK: Duration = Duration::from_millis(1);
-/// No delay is longer than so many means.
+/// The maximum delay, as a multiple of the mean.
 const MAX_DELAY_IN_MEANS: u32 = 12;
 
-/// What to probe.
+/// The parameters of a run that validates the staleness model.
 #[derive(Debug, Clone)]
 pub struct ModelValidation {
-    /// The mean of a write's way to a replica. Delays are exponential.
+    /// The mean delay of a write request to a replica. All delays are exponentially distributed.
     pub write_mean: Duration,
-    /// The mean of each of the three other ways.
+    /// The mean of each of the three other delays.
     pub other_mean: Duration,
-    /// The level of reads.
+    /// The consistency level of reads.
     pub r: ConsistencyLevel,
-    /// The level of writes.
+    /// The consistency level of writes.
     pub w: ConsistencyLevel,
-    /// How many writes.
+    /// The number of writes.
     pub writes: u64,
-    /// When each reader reads what was written; a third is left out.
+    /// The read schedule of each of the two readers. Further entries are ignored.
     pub reads: Vec<ReadSchedule>,
-    /// Decides everything.
+    /// The seed of all randomness.
     pub seed: u64,
 }
 
-/// Reads at a distance of each other after each write. The first comes at random within one distance, so that each
-/// millisecond has as many.
+/// Evenly spaced reads after each write. The first read comes at a random offset within one interval, so that
+/// every millisecond is sampled equally often.
 #[derive(Debug, Clone, Copy)]
 pub struct ReadSchedule {
-    /// How many milliseconds they are apart, at least 1. A member's streams take turns, so those of one are four times as
-    /// far.
+    /// The interval between reads in milliseconds, at least 1. A node uses its streams in turn, so reads on
+    /// one stream are four times as far apart.
     pub interval_ms: u64,
-    /// They cover the milliseconds from 1 to this, [`MAX_READ_DELAY_MS`] at most.
+    /// The reads cover the delays from 1 ms to this value, which is capped at [`MAX_READ_DELAY_MS`].
     pub until_ms: u64,
 }
 
 impl ModelValidation {
-    /// Probes it in simulated time and gives what clients saw.
+    /// Runs the probes in virtual time and returns the history.
     ///
     /// # Errors
     /// [`ExperimentError`] if the cluster did not start.
     ///
     /// # Panics
-    /// If called from within a tokio runtime, or if no runtime can be made.
+    /// If called from within a tokio runtime, or if no runtime can be created.
     pub fn run(&self) -> Result<History, ExperimentError> {
         virtual_time_runtime().block_on(self.probe())
     }
@@ -167,7 +172,7 @@ impl ModelValidation {
                 readers.push(reader);
                 operations.push(read);
             }
-            // They come back in the order of their answers.
+            // The readers were returned in the order of their responses.
             readers.sort_by_key(|it| (it.number, it.offset_ms));
             sleep_until(done + ROUND).await;
         }
@@ -190,7 +195,7 @@ impl ModelValidation {
     }
 }
 
-/// Who does what.
+/// The key, and the role of each node.
 #[derive(Debug)]
 struct NodeRoles {
     key: String,
@@ -200,7 +205,7 @@ struct NodeRoles {
 }
 
 impl NodeRoles {
-    /// The first members own the key, the last read it.
+    /// Makes the last two nodes the readers, and finds a key whose primaries are the other three.
     async fn assign(cluster: &Cluster) -> Result<Self, RequestError> {
         let mut names = cluster.clients().keys().rev();
         let mut next = || names.next().expect("a cluster of five").clone();
@@ -219,17 +224,17 @@ impl NodeRoles {
     }
 }
 
-/// One of a reader's reads of each write.
+/// One recurring read in a reader's schedule.
 #[derive(Debug)]
 struct ScheduledReader {
     session: ClientSession<Client>,
     number: usize,
-    /// Milliseconds after the reader's first.
+    /// The delay after the reader's first read of each write.
     offset_ms: u64,
 }
 
 impl ScheduledReader {
-    /// Reads once it is due.
+    /// Waits until `due`, and then reads.
     async fn read(mut self, id: u64, planned: PlannedOperation, due: Instant) -> (Self, Operation) {
         sleep_until(due).await;
         let read = self.session.perform(id, planned, due).await;

@@ -1,4 +1,5 @@
-//! A watch and periodic listings that run beside an experiment's load, and the invariants that they must keep.
+//! A watch and periodic listings that run alongside an experiment's workload, and the checks of their
+//! invariants.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -23,10 +24,11 @@ const TIMEOUT: Duration = Duration::from_secs(1);
 /// The time that the watch and the listings have to show the final state.
 const CATCH_UP: Duration = Duration::from_secs(20);
 
-/// The values of each key that has any.
+/// The values of each key that has at least one.
 type BucketContents = BTreeMap<Bytes, BTreeSet<Bytes>>;
 
-/// One watcher of all keys, and one client that lists them again and again. Both move to the next node after an error.
+/// One watcher of all keys, and one client that lists them repeatedly. The watcher moves to the next node
+/// after an error, and each listing goes to the next node.
 #[derive(Debug)]
 pub(super) struct Watchers {
     clients: Vec<Client>,
@@ -37,7 +39,7 @@ pub(super) struct Watchers {
 
 #[derive(Debug, Default)]
 struct WatchObservations {
-    /// The result of applying all answers of the watch in order.
+    /// The result of applying all responses of the watch in order.
     mirror: BucketContents,
     listings: Vec<Listing>,
 }
@@ -51,7 +53,7 @@ struct Listing {
 }
 
 impl Watchers {
-    /// Starts both, on a bucket of `kind`. The history began at `zero`.
+    /// Starts the watch and the listings on a bucket of `kind`. The history began at `zero`.
     pub(super) fn start(clients: &BTreeMap<String, Client>, kind: BucketKind, zero: Instant) -> Self {
         let at_quorum = |client: &Client| client.consistency(Consistency::Quorum).with_timeout(TIMEOUT);
         let clients: Vec<Client> = clients.values().map(at_quorum).collect();
@@ -62,8 +64,9 @@ impl Watchers {
         Self { clients, kind, observed, tasks }
     }
 
-    /// Stops both once the load is over and the replicas agree, and returns the violations. `keys` are all keys of the
-    /// load. Writes count as visible to a quorum in listings that end by `strict_until_ns`.
+    /// Stops the watch and the listings, and returns the violations. Call this after the workload has ended
+    /// and the replicas have converged. `keys` are all keys of the workload. Quorum writes must be visible in
+    /// listings that end by `strict_until_ns`.
     pub(super) async fn check(
         mut self,
         keys: &[String],
@@ -149,7 +152,7 @@ impl Watchers {
 }
 
 impl Listing {
-    /// The violation, if the operations on `key` prove that this listing is wrong about it.
+    /// Returns a violation if the operations on `key` prove that this listing is wrong about the key.
     fn contradiction(
         &self,
         key: &str,
@@ -226,7 +229,7 @@ async fn list_repeatedly(clients: Vec<Client>, observed: Arc<Mutex<WatchObservat
     }
 }
 
-/// All keys, or the reason why a page failed or was incomplete.
+/// Lists all keys, or returns the reason why a page failed or was incomplete.
 async fn list(client: &Client) -> Result<BTreeSet<Bytes>, String> {
     let mut keys = BTreeSet::new();
     let mut next = Some(Bytes::new());

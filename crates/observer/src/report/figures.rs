@@ -1,4 +1,4 @@
-//! The figures of the report that are not over time: which numbers of the summary go where in a plot.
+//! The report's figures other than the timelines: maps the summary's numbers to plots.
 
 use super::plot::{Axis, CHAR_WIDTH, Plot, PlotSize, round_step};
 use crate::metrics::{LatencyDistribution, LevelMetrics, Rate, VisibilityCurve, wilson};
@@ -6,21 +6,21 @@ use crate::predict::FreshnessPoint;
 use crate::summary::RunSummary;
 use crate::text::percent_digits;
 
-/// The colours of the style sheet; levels beyond share the last.
+/// The colour classes of the style sheet. Any further levels share the last.
 const COLOURS: [&str; 5] = ["c0", "c1", "c2", "c3", "c4"];
 
-/// A figure of half a page, drawn once.
+/// The size of a half-page figure, which is drawn in one size only.
 pub(super) const HALF_PAGE: PlotSize = PlotSize { width: 420.0, height: 290.0, top: 14.0 };
 
-/// What stands in place of a figure without data.
+/// The placeholder for a figure without data.
 const NO_DATA: &str = "<p class=\"nothing\">No read to show.</p>\n";
 
-/// The class of a level's colour.
+/// Returns the colour class of the level with this index.
 pub(super) fn colour(index: usize) -> &'static str {
     COLOURS[index.min(COLOURS.len() - 1)]
 }
 
-/// The share of keys agreed on by the time since the last heal.
+/// Plots the fraction of converged keys against the time since the last heal.
 pub(super) fn convergence(summary: &RunSummary) -> String {
     let steps = &summary.convergence.steps;
     let end = steps.last().map_or(0.0, |step| step.after_ms).max(1.0);
@@ -29,7 +29,7 @@ pub(super) fn convergence(summary: &RunSummary) -> String {
     let y =
         Axis { from: 0.0, to: 1.0, logarithmic: false, title: "keys agreed on (%)", label: percent_label };
     let mut plot = Plot::new(HALF_PAGE, x, y);
-    // Each step holds until the next one, and the last to the edge.
+    // Each step extends to the next one, and the last to the edge of the plot.
     let ends = steps.iter().skip(1).map(|next| next.after_ms).chain([end * 1.05]);
     let line = |of: fn(&Rate) -> f64| -> Vec<(f64, f64)> {
         let corners = steps.iter().zip(ends.clone());
@@ -40,7 +40,7 @@ pub(super) fn convergence(summary: &RunSummary) -> String {
     plot.finish("half", "Keys agreed on by the time since the last heal")
 }
 
-/// How soon writes were visible: measured, with the monotone fit.
+/// Plots t-visibility: the measured freshness against the time since the last write, with its monotone fit.
 pub(super) fn visibility(summary: &RunSummary, curve: impl Fn(&LevelMetrics) -> &VisibilityCurve) -> String {
     let bins = || summary.levels.iter().flat_map(|level| &curve(level).bins);
     let fractions = bins().filter_map(|bin| bin.fresh.rate);
@@ -56,7 +56,8 @@ pub(super) fn visibility(summary: &RunSummary, curve: impl Fn(&LevelMetrics) -> 
     plot.finish("half", "Fresh reads by the time since the last write")
 }
 
-/// How soon they were, and how soon they should have been by the delays of messages, without faults or during them.
+/// Plots measured t-visibility next to the prediction from message delays, for the periods with or without
+/// faults.
 pub(super) fn predicted(summary: &RunSummary, faults: bool) -> String {
     let curves = || summary.predictions.reads.iter().filter(move |reads| reads.faults == faults);
     let points = || curves().flat_map(|reads| &reads.curve);
@@ -76,7 +77,8 @@ pub(super) fn predicted(summary: &RunSummary, faults: bool) -> String {
     plot.finish("half", "Fresh reads by the time since the last write, measured and predicted")
 }
 
-/// An empty plot of the share of fresh reads by the time since the last write, as wide and high as they need.
+/// Creates an empty plot of freshness against the time since the last write, with axes that fit the data.
+/// Returns `None` if there is no data.
 fn freshness_plot(
     times: impl Iterator<Item = f64> + Clone,
     fractions: impl Iterator<Item = f64>,
@@ -91,7 +93,7 @@ fn freshness_plot(
     Some(Plot::new(HALF_PAGE, x, y))
 }
 
-/// Measured shares as dots, their intervals as a band.
+/// Draws measured fractions as dots, and their confidence intervals as a band.
 fn draw_measured<'a>(plot: &mut Plot, rates: impl Iterator<Item = (f64, &'a Rate)> + Clone, class: &str) {
     let ends = |of: fn(&Rate) -> f64| rates.clone().map(|(x, rate)| (x, of(rate))).collect::<Vec<_>>();
     plot.band(&ends(|rate| rate.low), &ends(|rate| rate.high), &format!("band {class}"));
@@ -100,9 +102,9 @@ fn draw_measured<'a>(plot: &mut Plot, rates: impl Iterator<Item = (f64, &'a Rate
     }
 }
 
-/// Latency by quantile, each nine taking as much space as the one before.
+/// Plots latency by quantile, on a scale that gives each additional nine the same width.
 pub(super) fn spectrum(summary: &RunSummary, of: impl Fn(&LevelMetrics) -> &LatencyDistribution) -> String {
-    // Reads and writes are drawn apart and on the same scales.
+    // Reads and writes are drawn in separate plots with the same scales.
     let both = || summary.levels.iter().flat_map(|level| [&level.latency.reads, &level.latency.writes]);
     let points = || both().flat_map(|quantiles| &quantiles.spectrum);
     let Some(most) = points().map(|point| 1.0 / (1.0 - point.quantile)).reduce(f64::max) else {
@@ -143,7 +145,8 @@ pub(super) fn siblings(summary: &RunSummary) -> String {
     bars(summary, "values returned", fractions)
 }
 
-/// Groups of bars, one group per number from 0 and one bar per level, each with the interval of its share.
+/// Draws a grouped bar chart with one group per integer from 0 and one bar per level, each with its
+/// confidence interval.
 fn bars(summary: &RunSummary, title: &'static str, fractions: impl Fn(&LevelMetrics) -> Vec<f64>) -> String {
     let fractions: Vec<(Vec<f64>, u64)> =
         summary.levels.iter().map(|level| (fractions(level), level.reads)).collect();
@@ -175,7 +178,7 @@ fn bars(summary: &RunSummary, title: &'static str, fractions: impl Fn(&LevelMetr
     plot.finish("half", "Shares of reads as bars")
 }
 
-/// An axis of shares from nothing to a round one a little above `highest`.
+/// Returns an axis for fractions, from zero to a round value slightly above `highest`.
 pub(super) fn fraction_axis(title: &'static str, highest: f64) -> Axis {
     let highest = (highest * 1.1).clamp(0.01, 1.0);
     let step = round_step(highest / 4.0);
@@ -183,7 +186,7 @@ pub(super) fn fraction_axis(title: &'static str, highest: f64) -> Axis {
     Axis { from: 0.0, to, logarithmic: false, title, label: percent_label }
 }
 
-/// Round ends of a logarithmic axis that holds two positive numbers, and at least a factor of ten.
+/// Returns round bounds for a logarithmic axis that includes both values and spans at least a factor of ten.
 pub(super) fn log_axis_bounds(shortest: f64, longest: f64) -> (f64, f64) {
     let from = if shortest.is_finite() { shortest.max(0.001) } else { 1.0 };
     let power = libm::pow(10.0, libm::floor(libm::log10(from)));
@@ -195,7 +198,7 @@ pub(super) fn percent_label(share: f64) -> String {
     number_label(libm::round(share * 1e8) / 1e6)
 }
 
-/// Milliseconds in the unit that makes them short.
+/// Formats milliseconds in the unit that gives the shortest text.
 pub(super) fn duration_label(ms: f64) -> String {
     match ms {
         ..=0.0 => "0".to_owned(),
@@ -205,17 +208,17 @@ pub(super) fn duration_label(ms: f64) -> String {
     }
 }
 
-/// One in so many left out, as the share that is not.
+/// Formats 1 / (1 - q) as the percentage q.
 fn nines_label(one_in: f64) -> String {
     percent_label(1.0 - 1.0 / one_in)
 }
 
-/// A number as short as it can be written.
+/// Formats a number without trailing zeros.
 pub(super) fn number_label(value: f64) -> String {
     format!("{}", libm::round(value * 1e6) / 1e6)
 }
 
-/// Whole numbers; the places between them stay empty.
+/// Formats integers, and leaves the ticks between them unlabelled.
 fn integer_label(value: f64) -> String {
     if (value - libm::round(value)).abs() < 1e-9 { format!("{value:.0}") } else { String::new() }
 }

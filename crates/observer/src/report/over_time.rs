@@ -1,4 +1,5 @@
-//! What the run did, and when: the scenario's steps, the plots over time, each member's part, and how replicas came together.
+//! The report sections on the course of a run: the scenario's steps, the plots over time, the per-node
+//! results, and the recovery.
 
 use super::page::cards;
 use super::{MAX_LISTED, and_more, escape, figure, figures, group_digits, legend, table, timeline, typeset};
@@ -7,17 +8,18 @@ use crate::metrics::{CoordinatorMetrics, Rate, TimelineBucket};
 use crate::summary::RunSummary;
 use crate::text::{interval, milliseconds, percent};
 
-/// More steps than this are folded away, so that the plots stay in sight.
+/// A longer list of steps is collapsed, so that the plots stay in view.
 const MAX_EXPANDED_STEPS: usize = 12;
 
 /// The height of a plot over time, in pixels.
 const HEIGHT: f64 = 290.0;
 
-/// From which share of stale reads on a slice has which shade; without any it has the first.
+/// The stale read fractions at which each darker shade begins. A time bucket without stale reads has the
+/// lightest shade.
 const STALE_THRESHOLDS: [f64; 5] = [f64::MIN_POSITIVE, 0.01, 0.05, 0.2, 0.5];
 const STALE_SHADES: [&str; 6] = ["0 %", "below 1 %", "1–5 %", "5–20 %", "20–50 %", "50 % or more"];
 
-/// From which latency on, in milliseconds.
+/// The latencies at which each darker shade begins.
 const LATENCY_THRESHOLDS_MS: [f64; 5] = [10.0, 30.0, 100.0, 300.0, 1000.0];
 const LATENCY_SHADES: [&str; 6] =
     ["below 10 ms", "10–30 ms", "30–100 ms", "100–300 ms", "0.3–1 s", "1 s or more"];
@@ -57,7 +59,7 @@ pub(super) fn timeline_section(summary: &RunSummary) -> String {
     )
 }
 
-/// What the scenario did; the plots have its numbers.
+/// Renders the scenario's steps as a numbered list. The plots refer to these numbers.
 fn steps(summary: &RunSummary) -> String {
     if summary.events.is_empty() {
         return "<p>No faults were injected.</p>\n".to_owned();
@@ -79,7 +81,7 @@ fn step(event: &ScenarioEvent) -> String {
     )
 }
 
-/// How far replicas were apart, if that was looked at.
+/// Renders the plot of divergent keys over time, if divergence was sampled.
 fn divergence(summary: &RunSummary) -> String {
     if summary.divergence.samples.is_empty() {
         return String::new();
@@ -102,7 +104,7 @@ fn divergence(summary: &RunSummary) -> String {
     figure(&caption, &legend, &plot)
 }
 
-/// Which members answered stale or slowly, and when.
+/// Renders the stale reads and the latency by coordinator and time.
 pub(super) fn coordinators_section(summary: &RunSummary) -> String {
     if summary.members.is_empty() {
         return String::new();
@@ -144,7 +146,7 @@ fn shades(names: &[&str]) -> String {
     format!("<ul class=\"legend\">{}</ul>\n", names.collect::<String>())
 }
 
-/// How replicas came together, and what members believed of each other.
+/// Renders the section on repair, convergence and failure detection.
 pub(super) fn recovery_section(summary: &RunSummary) -> String {
     let (repairs, detector) = (summary.repairs, &summary.beliefs);
     let if_measured = |time: Option<f64>, what| time.map(|time| (milliseconds(Some(time)), what));
@@ -170,7 +172,7 @@ pub(super) fn recovery_section(summary: &RunSummary) -> String {
     )
 }
 
-/// How soon the owners of keys agreed, if that was looked at.
+/// Renders the plot of converged keys over time, if convergence was measured.
 fn convergence(summary: &RunSummary) -> String {
     let convergence = &summary.convergence;
     let Some(last) = convergence.steps.last() else { return String::new() };

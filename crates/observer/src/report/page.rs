@@ -1,9 +1,10 @@
-//! What all pages share: one HTML document with its style, text made safe for it, figures with their captions. It knows
-//! nothing of what is said.
+//! HTML building blocks that all reports share: the document with its style sheet, escaping, figures and
+//! tables.
 
 const STYLE: &str = include_str!("style.css");
 
-/// A whole page that needs nothing from anywhere. `title`, `facts` and `program` are text, `sections` and `footer` HTML.
+/// Renders a self-contained page. `title`, `facts` and `program` are plain text; `sections` and `footer` are
+/// HTML.
 pub(super) fn page(
     kind: &str,
     title: &str,
@@ -24,12 +25,13 @@ pub(super) fn page(
     )
 }
 
-/// A drawing with its caption above; all three are HTML.
+/// Renders a figure with its caption above it. All three arguments are HTML.
 pub(super) fn figure(caption: &str, legend: &str, svg: &str) -> String {
     format!("<figure>\n<figcaption>{caption}</figcaption>\n{legend}{svg}</figure>\n")
 }
 
-/// A table whose first column names its rows; names and cells are HTML, and `first_header` says what the names are.
+/// Renders a table whose first column names the rows, under the header `first_header`. Names and cells are
+/// HTML.
 pub(super) fn table(
     first_header: &str,
     headers: &[&str],
@@ -47,13 +49,13 @@ pub(super) fn table(
     )
 }
 
-/// Numbers that stand out, each with what it counts; both are HTML.
+/// Renders highlighted numbers, each with a label. Both are HTML.
 pub(super) fn cards(cards: impl Iterator<Item = (String, String)>) -> String {
     let cards = cards.map(|(number, label)| format!("<div><dt>{label}</dt><dd>{number}</dd></div>\n"));
     format!("<dl class=\"cards\">\n{}</dl>\n", cards.collect::<String>())
 }
 
-/// Text for HTML, inside elements and quoted attributes.
+/// Escapes text for use in HTML elements and quoted attributes.
 pub(super) fn escape(text: &str) -> String {
     let mut escaped = String::with_capacity(text.len());
     for character in text.chars() {
@@ -69,7 +71,7 @@ pub(super) fn escape(text: &str) -> String {
     escaped
 }
 
-/// A cell of the plain table with the signs that print allows, and no place to break a line.
+/// Converts a cell of the plain-text table to HTML, with typographic symbols and non-breaking spaces.
 pub(super) fn typeset(cell: &str) -> String {
     match cell.parse() {
         Ok(number) => group_digits(number),
@@ -82,7 +84,7 @@ pub(super) fn typeset(cell: &str) -> String {
     }
 }
 
-/// A number with its thousands apart.
+/// Formats a number with thousands separators.
 pub(super) fn group_digits(number: u64) -> String {
     let digits = number.to_string();
     let mut text = String::new();

@@ -1,13 +1,13 @@
-//! A plot area in SVG: scales, axes, and marks given in data units. It knows nothing of what is plotted; colours come from
-//! the page's style sheet by class.
+//! A minimal SVG plotting library: scales, axes, and marks in data units. Colours come from the page's style
+//! sheet, by class.
 
-/// Space around the area for labels, in pixels: left, right, bottom.
+/// The left, right and bottom margins for labels, in pixels.
 const MARGINS: (f64, f64, f64) = (54.0, 22.0, 44.0);
 
-/// The width of a letter of a label, in pixels, generously.
+/// An upper estimate of the width of one character of a label, in pixels.
 pub(super) const CHAR_WIDTH: f64 = 6.6;
 
-/// The outer size of a plot in pixels, and what it leaves free above its area.
+/// The outer size of a plot and its top margin, in pixels.
 #[derive(Debug, Clone, Copy)]
 pub(super) struct PlotSize {
     pub(super) width: f64,
@@ -15,7 +15,7 @@ pub(super) struct PlotSize {
     pub(super) top: f64,
 }
 
-/// One axis: its range in data units, whether it is logarithmic, and how its values are written.
+/// An axis: its range in data units, its scale, and the format of its labels.
 #[derive(Debug, Clone)]
 pub(super) struct Axis {
     pub(super) from: f64,
@@ -26,7 +26,7 @@ pub(super) struct Axis {
 }
 
 impl Axis {
-    /// Where a value is: 0 at the start, 1 at the end, and never beyond.
+    /// Maps a value to its position along the axis, clamped to the range from 0 to 1.
     fn position(&self, value: f64) -> f64 {
         let position = if self.logarithmic {
             let (from, to) = (libm::log10(self.from), libm::log10(self.to));
@@ -37,7 +37,7 @@ impl Axis {
         position.clamp(0.0, 1.0)
     }
 
-    /// Round values along the axis, at most about `count`.
+    /// Returns at most about `count` round tick values.
     pub(super) fn ticks(&self, count: f64) -> Vec<f64> {
         if self.logarithmic {
             return self.logarithmic_ticks(count);
@@ -60,17 +60,17 @@ impl Axis {
     }
 }
 
-/// No axis has more ticks than this.
+/// The maximum number of ticks on an axis.
 const MAX_TICKS: u32 = 40;
 
-/// The smallest of 1, 2 and 5 times a power of ten that is not below `least`.
+/// Returns the smallest value of the form 1, 2 or 5 times a power of ten that is not below `least`.
 pub(super) fn round_step(least: f64) -> f64 {
     let power = libm::pow(10.0, libm::floor(libm::log10(least)));
     let steps = [1.0, 2.0, 5.0].map(|step| step * power);
     steps.into_iter().find(|step| *step >= least * 0.999_999).unwrap_or(10.0 * power)
 }
 
-/// An SVG being drawn.
+/// An SVG plot under construction.
 #[derive(Debug)]
 pub(super) struct Plot {
     size: PlotSize,
@@ -95,7 +95,7 @@ impl Plot {
         self.size.top + (1.0 - self.y.position(value)) * height
     }
 
-    /// A filled span of the x axis, as high as the area.
+    /// Fills a range of the x axis over the full height of the plot area.
     pub(super) fn span(&mut self, from: f64, to: f64, class: &str) {
         let (left, right) = (self.x(from), self.x(to));
         let (top, bottom) = (self.size.top, self.y(self.y.from));
@@ -106,12 +106,12 @@ impl Plot {
         );
     }
 
-    /// A line across the area at a place of the x axis.
+    /// Draws a vertical line across the plot area.
     pub(super) fn rule(&mut self, at: f64, class: &str) {
         self.line(&[(at, self.y.from), (at, self.y.to)], class);
     }
 
-    /// A filled rectangle between two values of each axis.
+    /// Fills the rectangle between two values on each axis.
     pub(super) fn cell(&mut self, (from, to): (f64, f64), (low, high): (f64, f64), class: &str) {
         let (left, top) = (self.x(from), self.y(high));
         self.marks += &format!(
@@ -121,7 +121,7 @@ impl Plot {
         );
     }
 
-    /// A filled bar from the foot of the area, between two pixels of the x axis.
+    /// Draws a bar from the bottom of the plot area up to `value`, between two x coordinates in pixels.
     pub(super) fn bar(&mut self, (left, right): (f64, f64), value: f64, class: &str) {
         let (top, baseline) = (self.y(value), self.y(self.y.from));
         self.marks += &format!(
@@ -131,19 +131,19 @@ impl Plot {
         );
     }
 
-    /// A line through points in data units.
+    /// Draws a line through points in data units.
     pub(super) fn line(&mut self, points: &[(f64, f64)], class: &str) {
         let path = self.path(points);
         self.marks += &format!("<polyline class=\"{class}\" points=\"{path}\"/>\n");
     }
 
-    /// A filled area with this outline, in data units.
+    /// Fills a polygon given in data units.
     pub(super) fn area(&mut self, outline: &[(f64, f64)], class: &str) {
         let path = self.path(outline);
         self.marks += &format!("<polygon class=\"{class}\" points=\"{path}\"/>\n");
     }
 
-    /// A filled area between two lines through the same places of the x axis.
+    /// Fills the area between two lines with the same x values.
     pub(super) fn band(&mut self, low: &[(f64, f64)], high: &[(f64, f64)], class: &str) {
         let outline: Vec<_> = high.iter().chain(low.iter().rev()).copied().collect();
         self.area(&outline, class);
@@ -154,12 +154,14 @@ impl Plot {
             &format!("<circle class=\"{class}\" cx=\"{:.1}\" cy=\"{:.1}\" r=\"3\"/>\n", self.x(x), self.y(y));
     }
 
-    /// Text at a place in pixels, centred unless the class says otherwise. The text is trusted: escape what is not.
+    /// Draws text at a position in pixels, centred unless `class` says otherwise. The caller must escape
+    /// untrusted text.
     pub(super) fn text(&mut self, (x, y): (f64, f64), class: &str, text: &str) {
         self.marks += &format!("<text class=\"{class}\" x=\"{x:.1}\" y=\"{y:.1}\">{text}</text>\n");
     }
 
-    /// The finished drawing: grid below, marks, axes above. `class` says when the page shows it.
+    /// Returns the finished SVG: the grid at the back, then the marks, then the axes. `class` selects the
+    /// page widths at which it is shown.
     pub(super) fn finish(self, class: &str, description: &str) -> String {
         let PlotSize { width, height, .. } = self.size;
         format!(

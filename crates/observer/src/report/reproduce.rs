@@ -1,11 +1,11 @@
-//! The end of the page: how to run the same again, and what its words mean.
+//! The last sections of the report: how to reproduce the run, and the definitions of its terms.
 
 use super::escape;
 use crate::summary::RunSummary;
 use serde_json::Value;
 
 pub(super) fn command(summary: &RunSummary) -> String {
-    // What is one value is read at a glance; what is more is folded away.
+    // Show scalar settings directly, and collapse nested ones.
     let fields =
         summary.configuration.as_object().into_iter().flatten().filter(|(_, value)| !value.is_null());
     let (nested, flat): (Vec<_>, Vec<_>) = fields.partition(|(_, value)| value.is_object());
@@ -28,7 +28,7 @@ pub(super) fn command(summary: &RunSummary) -> String {
     )
 }
 
-/// A value as a person writes it.
+/// Formats a JSON value for human readers.
 fn display_value(value: &Value) -> String {
     match value {
         Value::String(text) => text.clone(),

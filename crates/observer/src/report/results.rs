@@ -1,5 +1,5 @@
-//! What was measured, level by level: the table, how soon writes were visible beside what was predicted, latency, and how
-//! much reads missed and returned.
+//! The report sections on the results per consistency level: the table, measured and predicted t-visibility,
+//! latency, and the distributions of missed writes and siblings.
 
 use super::{figure, figures, group_digits, legend, table, typeset};
 use crate::metrics::{LatencyDistribution, LevelMetrics, VisibilityCurve};
@@ -8,11 +8,11 @@ use crate::summary::RunSummary;
 use crate::table::{INTERVAL_ROW, MetricRow, ROWS, format_quantile, quantile_interval};
 use crate::text::{interval, milliseconds, percent};
 
-/// The quantiles of latency that are written out, and their names.
+/// The latency quantiles that the table lists, with their column headers.
 const QUANTILES: [(f64, &str); 5] =
     [(0.5, "median"), (0.9, "90 %"), (0.99, "99 %"), (0.999, "99.9 %"), (0.9999, "99.99 %")];
 
-/// The table by level, each number with its interval beside it.
+/// Renders the table of results per level, with a confidence interval next to each number.
 pub(super) fn levels(summary: &RunSummary) -> String {
     let header =
         summary.levels.iter().map(|level| format!("<th scope=\"col\">{}<small></small></th>", level.level));
@@ -34,7 +34,7 @@ pub(super) fn levels(summary: &RunSummary) -> String {
     )
 }
 
-/// The checker's verdict, if keys were registers.
+/// Renders the linearizability verdict, if the keys were registers.
 pub(super) fn registers(summary: &RunSummary) -> String {
     let section = |verdict| {
         format!(
@@ -44,7 +44,7 @@ pub(super) fn registers(summary: &RunSummary) -> String {
     summary.linearizability.map(section).unwrap_or_default()
 }
 
-/// What a guarantee did and cost, if sessions had one.
+/// Renders the effect and cost of the session guarantees, if the workload used any.
 pub(super) fn sessions(summary: &RunSummary) -> String {
     let Some(sessions) = &summary.sessions else { return String::new() };
     let (headers, rows) = sessions.cells();
@@ -73,7 +73,7 @@ pub(super) fn visibility(summary: &RunSummary) -> String {
     )
 }
 
-/// Predicted beside measured, if the delays inside the cluster are known.
+/// Renders predicted next to measured freshness, if the message delays were traced.
 fn predictions(summary: &RunSummary) -> String {
     let predictions = &summary.predictions;
     if predictions.reads.is_empty() {
@@ -117,7 +117,7 @@ fn predictions(summary: &RunSummary) -> String {
     )
 }
 
-/// Latency by quantile, reads and writes apart.
+/// Renders latency by quantile, separately for reads and writes.
 pub(super) fn latency(summary: &RunSummary) -> String {
     let kinds = [("swatch band", "95 % interval")];
     let plot = |caption: &str, of: fn(&LevelMetrics) -> &LatencyDistribution| {
@@ -143,7 +143,7 @@ pub(super) fn latency(summary: &RunSummary) -> String {
     )
 }
 
-/// A quantile above its interval.
+/// Renders a table cell with a quantile above its confidence interval.
 fn quantile_cell(latency: &LatencyDistribution, quantile: f64) -> String {
     let Some(found) = latency.at(quantile) else { return typeset("-") };
     let value = typeset(&format_quantile(latency, Some(found.ms), 1.0 - quantile));

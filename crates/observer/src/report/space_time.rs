@@ -1,5 +1,5 @@
-//! Stale reads as space-time diagrams: a lane for each client and member, time to the right, messages as slanted lines. It
-//! draws what an explanation says and knows no more.
+//! Space-time diagrams of stale reads: one lane for each client and node, time running to the right, and
+//! messages as slanted lines. Each diagram is drawn from one explanation.
 
 use super::figures::number_label;
 use super::page::{escape, figure};
@@ -9,22 +9,23 @@ use crate::history::ReplicaSpan;
 use std::collections::BTreeSet;
 use std::fmt::Write as _;
 
-/// Height of a lane in pixels.
+/// The height of a lane, in pixels.
 const LANE_HEIGHT: f64 = 34.0;
 
-/// Room for the axis below all lanes.
+/// The height of the time axis below the lanes, in pixels.
 const AXIS_HEIGHT: f64 = 44.0;
 
-/// A pause between write and read this many times as long as both together is drawn short.
+/// A gap between the write and the read is compressed if it is more than this many times as long as both
+/// operations together.
 const GAP_THRESHOLD: f64 = 1.5;
 
-/// The section about the worst stale reads; nothing if none was stale.
+/// Renders the section on the worst stale reads. Returns an empty string if no read was stale.
 pub(super) fn worst_reads(reads: &[StaleReadExplanation]) -> String {
     if reads.is_empty() {
         return String::new();
     }
     let render = |read: &StaleReadExplanation| {
-        // Without legs there is nothing to draw.
+        // Without spans there is nothing to draw.
         if read.replicas.iter().all(|replica| replica.write.is_none() && replica.read.is_none()) {
             return figure(&caption(read), "", "");
         }
@@ -60,14 +61,14 @@ fn legend(read: &StaleReadExplanation) -> String {
     )
 }
 
-/// Where moments and members are, in pixels.
+/// A diagram under construction, with the mapping of times and nodes to pixels.
 struct Diagram<'a> {
     read: &'a StaleReadExplanation,
-    /// Replicas and coordinators, a lane each.
+    /// The replicas and coordinators, with one lane each.
     nodes: Vec<&'a str>,
     left: f64,
     right: f64,
-    /// Moments and their places from 0 to 1; straight lines between.
+    /// The points of a piecewise linear mapping from times to positions between 0 and 1.
     scale: Vec<(f64, f64)>,
     svg: String,
 }
@@ -96,7 +97,8 @@ fn draw(read: &StaleReadExplanation, width: f64, class: &str) -> String {
     )
 }
 
-/// From when the write was sent to when the read was answered, and a little longer if the write arrives then.
+/// Builds the time scale: from the write's send to the read's response, extended if the write arrives shortly
+/// afterwards.
 fn scale(read: &StaleReadExplanation) -> Vec<(f64, f64)> {
     let (begin, read_sent, done) = (read.write.sent as f64, read.read.sent as f64, read.read.done as f64);
     let spans = read.replicas.iter().filter_map(|it| it.write.as_ref());
@@ -127,7 +129,8 @@ impl Diagram<'_> {
         self.left + position * (self.right - self.left)
     }
 
-    /// The middle of a member's lane. The writer's is above all, the reader's below.
+    /// Returns the centre of a node's lane. The writing client's lane is at the top, and the reading client's
+    /// at the bottom.
     fn y(&self, node: &str) -> f64 {
         self.lane(self.nodes.iter().position(|it| *it == node).map_or(0, |lane| lane + 1))
     }
@@ -136,7 +139,7 @@ impl Diagram<'_> {
         (lane as f64 + 0.5) * LANE_HEIGHT
     }
 
-    /// Below all lanes.
+    /// Returns the y coordinate below all lanes.
     fn lanes_bottom(&self) -> f64 {
         (self.nodes.len() + 2) as f64 * LANE_HEIGHT
     }
@@ -169,7 +172,7 @@ impl Diagram<'_> {
         }
     }
 
-    /// Ticks count from when the write was sent.
+    /// Draws the time axis, whose zero is the time at which the write was sent.
     fn axis(&mut self) {
         let bottom = self.lanes_bottom();
         let begin = self.read.write.sent;
@@ -197,7 +200,7 @@ impl Diagram<'_> {
         self.text((middle, bottom + 36.0), "title", &title);
     }
 
-    /// What passed between a replica and the two coordinators.
+    /// Draws the messages between a replica and the two coordinators.
     fn messages(&mut self, replica: &ReplicaTimeline) {
         let read = self.read;
         for (span, coordinator, class) in [
@@ -219,8 +222,8 @@ impl Diagram<'_> {
         }
     }
 
-    /// A message on its way to the lane at `towards`. One that never arrives ends short of it, in a cross; one that arrives
-    /// later than is shown breaks off where it began.
+    /// Draws a message to the lane at `towards`. A lost message ends in a cross short of that lane. A message
+    /// that arrives after the end of the diagram is drawn as a short stub.
     fn message(&mut self, from: (u64, f64), to: Option<(u64, f64)>, towards: f64, class: &str) {
         let last = self.scale.last().map_or(0.0, |it| it.0);
         if from.0 as f64 > last {
@@ -243,8 +246,8 @@ impl Diagram<'_> {
         }
     }
 
-    /// The way of both requests between client and member. When the answer left is not known: once the last reply came that
-    /// it needed.
+    /// Draws both requests between client and coordinator. The time at which the coordinator responded is not
+    /// recorded, so the last replica response before the operation finished is used.
     fn clients(&mut self) {
         let read = self.read;
         let bottom = self.lane(self.nodes.len() + 1);

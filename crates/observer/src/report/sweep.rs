@@ -1,5 +1,5 @@
-//! A sweep as one HTML page: what each choice of N, R and W costs, and what each setting does to staleness. It shows what
-//! [`SweepSummary`] say and computes nothing of its own.
+//! The HTML report of a sweep: the cost of each choice of N, R and W, and the effect of each setting on
+//! staleness. It only displays the numbers in [`SweepSummary`].
 
 use super::figures::{HALF_PAGE, fraction_axis, number_label};
 use super::page::{escape, figure, group_digits, page, typeset};
@@ -8,20 +8,20 @@ use super::with_interval;
 use crate::sweep::{QuorumChoice, SettingEffect, SettingValue, Sweep, SweepSummary, cells};
 use crate::text::{milliseconds, percent};
 
-/// What the page says beside the results.
+/// The metadata that a sweep's report shows next to the results.
 #[derive(Debug, Clone, Copy)]
 pub struct SweepInfo<'a> {
     /// The sweep's name.
     pub name: &'a str,
-    /// The command that runs it again.
+    /// The command that reproduces the sweep.
     pub command: &'a str,
-    /// Its file.
+    /// The contents of the sweep's TOML file.
     pub file: &'a str,
-    /// Who writes the page.
+    /// The program that writes the report, with its version.
     pub program: &'a str,
 }
 
-/// The page: the content of a sweep's `report.html`.
+/// Renders a sweep's results as the contents of its `report.html`.
 #[must_use]
 pub fn sweep_report(sweep: &Sweep, summary: &SweepSummary, info: SweepInfo<'_>) -> String {
     let facts = format!(
@@ -102,7 +102,8 @@ fn frontier_plot(choices: &[QuorumChoice]) -> String {
     best.sort_by(|one, other| one.1.mean.total_cmp(&other.1.mean));
     let line: Vec<(f64, f64)> = best.iter().map(|(_, round, rate)| (round.mean, *rate)).collect();
     plot.line(&line, "curve dashed c1");
-    // The lowest name first: each of the others stands above it, however close their points are.
+    // Place the lowest label first, and each further label above it, so that labels of close points do not
+    // overlap.
     let mut label_y = f64::INFINITY;
     for (choice, round, rate) in best.into_iter().rev() {
         label_y = (plot.y(rate) - 8.0).min(label_y - 13.0);
@@ -137,7 +138,7 @@ fn row(value: &SettingValue) -> (String, Vec<String>) {
     (escape(&value.value), [cells(&value.stale).to_vec(), difference.to_vec(), vec![unanswered]].concat())
 }
 
-/// The values stand at equal distances, whatever lies between them.
+/// Plots staleness against a setting's values, which are evenly spaced regardless of their magnitude.
 fn effect_plot(effect: &SettingEffect, title: &'static str) -> String {
     let count = effect.values.len() as f64;
     let highest = effect.values.iter().map(|it| it.stale.high).fold(0.0, f64::max);
@@ -154,7 +155,7 @@ fn effect_plot(effect: &SettingEffect, title: &'static str) -> String {
     plot.finish("half", "Stale reads by the values of one setting; the numbers are in the table")
 }
 
-/// What a setting is called: on its axis, and in a sentence.
+/// Returns the name of a setting, as an axis title and for use in a sentence.
 fn setting_labels(key: &str) -> (&'static str, &'static str) {
     match key {
         "nodes" => ("members", "the number of members"),
@@ -177,7 +178,7 @@ fn capitalized(title: &str) -> String {
     letters.next().map(|first| first.to_uppercase().chain(letters).collect()).unwrap_or_default()
 }
 
-/// A table with a heading for each column. Names are HTML.
+/// Renders a table with a header for each column. Row names are HTML.
 fn table(first: &str, headers: &[&str], rows: impl Iterator<Item = (String, Vec<String>)>) -> String {
     let headers: String = headers.iter().map(|header| format!("<th scope=\"col\">{header}</th>")).collect();
     let row = |(name, cells): (String, Vec<String>)| {

@@ -1,4 +1,4 @@
-//! The page stands alone, is well formed, and lets nothing of the run's text through as markup.
+//! Tests that the report is self-contained and well formed, and that it escapes all text from the run.
 
 use super::{group_digits, report};
 use crate::compact::CompactHistory;
@@ -11,10 +11,10 @@ use crate::metrics::{MetricsSettings, measure};
 use crate::summary::tests::small_summary;
 use crate::summary::{Convergence, Divergence, RunDetails, RunSummary};
 
-/// Elements that have no end, in HTML.
+/// HTML elements that have no end tag.
 const VOID: [&str; 1] = ["meta"];
 
-/// The tags of a page, checked: every start has its end, in order, and every attribute is quoted.
+/// Returns the tag names of a page, after checking that the tags are balanced and all attributes are quoted.
 fn tags(page: &str) -> Vec<String> {
     let (mut open, mut seen) = (Vec::new(), Vec::new());
     let body = page.strip_prefix("<!DOCTYPE html>").expect("a document type");
@@ -46,7 +46,8 @@ fn without_style(page: &str) -> String {
 fn report_is_well_formed_and_complete() {
     let page = without_style(&report(&small_summary()));
     let seen = tags(&page);
-    // Four plots over time and two of members, each in two sizes; visibility, convergence, latencies, missed, siblings.
+    // Four timelines and two node heat maps, each in two sizes; then visibility, convergence, latencies,
+    // missed writes and siblings.
     assert_eq!(seen.iter().filter(|tag| *tag == "svg").count(), 2 * (6 * 2 + 6), "starts and ends");
     let spaced = page.replace('\u{a0}', " ");
     for expected in [
@@ -95,7 +96,8 @@ fn text_from_the_run_is_escaped() {
 #[test]
 fn faults_are_shaded_from_step_to_step() {
     let page = report(&small_summary());
-    // Four plots over time, each in two sizes, one stretch of faults; two steps there and in both of members.
+    // One fault period in each of four timelines, in two sizes. Two steps in each timeline and in both heat
+    // maps.
     assert_eq!(page.matches("<rect class=\"fault\"").count(), 8);
     assert_eq!(page.matches("<polyline class=\"step\"").count(), 24);
     assert!(page.contains("<span class=\"phase\">split</span> split &lt;now&gt; &amp; &quot;here&quot;"));
@@ -111,7 +113,8 @@ fn faults_are_shaded_from_step_to_step() {
 
 #[test]
 fn time_buckets_without_reads_have_no_rate() {
-    // At level one, one slice of four has a read; two have a write only. Each plot is drawn in two sizes.
+    // At level `one`, one of four time buckets has a read, and two have only a write. Each plot is drawn in
+    // two sizes.
     let page = report(&small_summary());
     let stale = page.split("</figure>").next().unwrap();
     assert_eq!(stale.matches("class=\"band c0\"").count(), 2);
@@ -158,14 +161,15 @@ fn digits_are_grouped_by_thousands() {
 #[test]
 fn heat_maps_have_a_row_per_node() {
     let page = report(&small_summary());
-    // In two sizes: a slice whose one read was stale, and one whose one operation was never answered.
+    // In two sizes: a time bucket whose only read was stale, and one whose only operation timed out.
     assert_eq!(page.matches("<rect class=\"shade s5\"").count(), 2 * 2);
     assert_eq!(page.matches(">replica0</text>").count(), 4, "two maps in two sizes");
     let page = report(&RunSummary { members: Vec::new(), ..small_summary() });
     assert!(!page.contains("Who answered"), "a summary of before has none");
 }
 
-/// Put 1, through `a`, reaches `b` and not `c`, which get 2 is answered by.
+/// Returns a history in which put 1, coordinated by `a`, reaches `b` but not `c`, and get 2 is answered by
+/// `c`.
 fn with_a_lost_write() -> History {
     const MS: u64 = 1_000_000;
     let span = |replica: &str, asked: u64, served: Option<u64>, heard: Option<u64>| {
@@ -205,7 +209,7 @@ fn worst_read_diagram_shows_lost_messages() {
         page.contains("<strong>get 2</strong> of key <code>k</code> at <em>one</em> missed put 1, because")
     );
     assert!(page.contains("time since put 1 was sent (ms)") && page.contains("--read 2</code>"));
-    // One way of the write and one question of the read, each a cross of two strokes, in two sizes.
+    // One lost write request and one lost read request, each a cross of two strokes, in two sizes.
     assert_eq!(page.matches("class=\"lost\"").count(), 2 * 2 * 2);
     assert_eq!(page.matches("<circle class=\"alarm\"").count(), 2, "the answer without it");
     assert_eq!(page.matches("class=\"holds c2\"").count(), 2 * 2, "two replicas have it");

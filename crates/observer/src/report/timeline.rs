@@ -1,4 +1,5 @@
-//! The figures over time: all have the same axis, with the faults in the background and the scenario's steps above.
+//! The report's timeline plots. All share one time axis, with fault periods shaded in the background and the
+//! scenario's steps numbered above.
 
 use super::escape;
 use super::figures::{colour, duration_label, fraction_axis, log_axis_bounds, number_label};
@@ -6,19 +7,19 @@ use super::plot::{Axis, CHAR_WIDTH, Plot, PlotSize};
 use crate::metrics::{Rate, TimelineBucket};
 use crate::summary::RunSummary;
 
-/// More steps than this are shaded but not numbered: the numbers would cover each other.
+/// Steps beyond this count are shaded but not numbered, because the numbers would overlap.
 const MAX_NUMBERED_STEPS: usize = 40;
 
-/// What is free above a plot for the numbers of steps, in pixels.
+/// The margin above a plot for the step numbers, in pixels.
 const TOP_MARGIN: f64 = 40.0;
 
-/// Rows of members take this many pixels each, or less if they would be higher together than the other number.
+/// The height of one node's row, and the maximum height of all rows together, in pixels.
 const ROW_HEIGHTS: (f64, f64) = (22.0, 900.0);
 
-/// The letters of a member's name that fit beside its row.
+/// The number of characters of a node name that fit next to its row.
 const MAX_NAME_LENGTH: usize = 8;
 
-/// A figure drawn for a wide page and again for a narrow one, so that its letters are legible on both.
+/// Draws a figure twice, for wide and for narrow pages, so that its text is legible on both.
 pub(super) fn wide_and_narrow(height: f64, description: &str, draw: impl Fn(PlotSize) -> Plot) -> String {
     let sizes = [("wide", 900.0), ("narrow", 380.0)];
     sizes
@@ -26,7 +27,7 @@ pub(super) fn wide_and_narrow(height: f64, description: &str, draw: impl Fn(Plot
         .concat()
 }
 
-/// A share of what was sent in each slice, by level, with its interval.
+/// Plots a rate per time bucket for each level, with its confidence interval.
 pub(super) fn rates(
     summary: &RunSummary,
     size: PlotSize,
@@ -73,7 +74,7 @@ pub(super) fn latency(summary: &RunSummary, size: PlotSize) -> Plot {
     plot
 }
 
-/// The keys whose owners differ, and at the foot a mark where exchanges changed something.
+/// Plots the fraction of divergent keys, with a mark at the bottom for each exchange that changed data.
 pub(super) fn divergence(summary: &RunSummary, size: PlotSize) -> Plot {
     let samples = &summary.divergence.samples;
     let rates: Vec<(f64, Rate)> = samples
@@ -95,13 +96,14 @@ pub(super) fn divergence(summary: &RunSummary, size: PlotSize) -> Plot {
     plot
 }
 
-/// How high a plot with a row for each member is.
+/// Returns the height of a plot with one row per node.
 pub(super) fn heat_map_height(summary: &RunSummary) -> f64 {
     let rows = summary.members.len() as f64;
     TOP_MARGIN + (rows * ROW_HEIGHTS.0).min(ROW_HEIGHTS.1) + 44.0
 }
 
-/// A row for each member, its slices shaded by `shade`: from 0 up, or none where there is nothing to say.
+/// Draws a heat map with one row per node. `shade` returns each time bucket's shade, from 0 up, or `None` to
+/// leave it blank.
 pub(super) fn heat_map(
     summary: &RunSummary,
     size: PlotSize,
@@ -131,7 +133,7 @@ pub(super) fn heat_map(
     plot
 }
 
-/// The end of a name that is too long: there it differs from others.
+/// Shortens a long name to its end, which is where node names differ.
 fn shortened(name: &str) -> String {
     match name.chars().count().checked_sub(MAX_NAME_LENGTH) {
         None | Some(0) => name.to_owned(),
@@ -139,19 +141,19 @@ fn shortened(name: &str) -> String {
     }
 }
 
-/// The time axis: the run, and what it took until the replicas agreed if that was longer.
+/// Returns the time axis, which covers the run and any further time until the replicas converged.
 fn time_axis(summary: &RunSummary) -> Axis {
     let title = "time since the start (s)";
     Axis { from: 0.0, to: axis_end_secs(summary), logarithmic: false, title, label: number_label }
 }
 
-/// In seconds; a run without operations has a little all the same.
+/// Returns the end of the time axis in seconds. It is positive even for a run without operations.
 fn axis_end_secs(summary: &RunSummary) -> f64 {
     let last_sample_ms = summary.divergence.samples.last().map_or(0.0, |it| it.at_ms);
     (summary.duration_ms.max(last_sample_ms) / 1000.0).max(0.001)
 }
 
-/// An empty plot over time, with the run's faults in the background.
+/// Creates an empty timeline plot, with the run's fault periods shaded.
 fn timeline_plot(summary: &RunSummary, size: PlotSize, y: Axis) -> Plot {
     let mut plot = Plot::new(size, time_axis(summary), y);
     for (from, to) in fault_periods(summary) {
@@ -160,7 +162,7 @@ fn timeline_plot(summary: &RunSummary, size: PlotSize, y: Axis) -> Plot {
     plot
 }
 
-/// The stretches of time, in seconds, with faults in force.
+/// Returns the periods with active faults, in seconds.
 fn fault_periods(summary: &RunSummary) -> Vec<(f64, f64)> {
     let mut spans: Vec<(f64, f64)> = Vec::new();
     let end = axis_end_secs(summary);
@@ -175,8 +177,8 @@ fn fault_periods(summary: &RunSummary) -> Vec<(f64, f64)> {
     spans
 }
 
-/// A line for each step of the scenario and its number above, on whichever row is free there; and the names of phases that
-/// last long enough to be written out.
+/// Draws a line for each scenario step with its number above, in the first row that has space. Also labels
+/// the phases that are wide enough for their names.
 fn number_steps(plot: &mut Plot, summary: &RunSummary) {
     const ROWS: [f64; 2] = [10.0, 25.0];
     let end = summary.duration_ms / 1000.0;
@@ -200,17 +202,17 @@ fn number_steps(plot: &mut Plot, summary: &RunSummary) {
     }
 }
 
-/// The longest runs of slices that have something to show.
+/// Returns the maximal runs of consecutive time buckets that have data.
 fn runs(
     buckets: &[TimelineBucket],
     has_data: impl Fn(&TimelineBucket) -> bool + Copy,
 ) -> impl Iterator<Item = &[TimelineBucket]> {
     let parts = buckets.chunk_by(move |left, right| has_data(left) && has_data(right));
-    // A slice with nothing to show is a part of its own.
+    // A bucket without data forms a chunk of its own.
     parts.filter(move |part| part.iter().all(has_data))
 }
 
-/// A value per slice as a line of steps, each as wide as its slice.
+/// Returns the points of a step line with one value per time bucket.
 fn steps(
     run: &[TimelineBucket],
     summary: &RunSummary,

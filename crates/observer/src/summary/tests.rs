@@ -1,4 +1,4 @@
-//! What scripts rely on stays where it is.
+//! Tests that the JSON fields that scripts rely on are stable.
 
 use super::{
     Convergence, Divergence, DivergenceSample, ExchangeRecord, QueuePeak, RepairTotals, RunDetails,
@@ -13,7 +13,7 @@ use crate::metrics::{MetricsSettings, measure};
 use crate::pacing::LoadSummary;
 use std::time::Duration;
 
-/// A small run: one fresh read, one stale read, one put of unknown outcome.
+/// Returns the summary of a small run with one fresh read, one stale read and one put of unknown outcome.
 pub(crate) fn small_summary() -> RunSummary {
     let ms = 1_000_000;
     let operation = |kind, id: u64, level| {

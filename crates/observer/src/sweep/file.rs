@@ -1,5 +1,6 @@
-//! The TOML of a sweep: each key a value or a list of values, and what the cross product of them is. It refuses unknown keys
-//! and values with their line, and leaves out combinations that no cluster can have.
+//! The parser of sweep files. In the TOML, each key has a value or a list of values, and the sweep is their
+//! cross product. Unknown keys and invalid values are reported with their line, and impossible combinations
+//! are skipped.
 
 use std::collections::BTreeMap;
 use std::fmt::Display;
@@ -12,56 +13,57 @@ use toml::{Spanned, Value};
 use super::{KEYS, Sweep, SweepPoint};
 use crate::history::ConsistencyLevel;
 
-/// Beyond so many members a simulation takes longer than anyone waits for thousands.
+/// The largest cluster. Thousands of simulations of a larger one would take too long.
 const MAX_NODES: u16 = 50;
-/// More crashes or returns a minute than this are a member that is never up, or never down.
+/// The highest crash or recovery rate per minute. At higher rates a node is effectively never up, or never
+/// down.
 const MAX_PER_MINUTE: f64 = 60.0;
-/// Seeds unless told otherwise: fewer leave wide intervals of differences.
+/// The default number of seeds. Fewer give wide confidence intervals for differences.
 const DEFAULT_SEEDS: u32 = 10;
 
-/// A sweep file that cannot be used. Nothing was run; correct the line.
+/// An error in a sweep file. Nothing was run.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[error("line {line}: {problem}")]
 pub struct SweepError {
-    /// The line, counted from 1.
+    /// The line number, starting at 1.
     pub line: usize,
-    /// What is wrong there.
+    /// The problem on that line.
     pub problem: SweepErrorKind,
 }
 
-/// What can be wrong with a line.
+/// The kinds of error in a sweep file.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum SweepErrorKind {
-    /// It is no TOML.
+    /// The file is not valid TOML.
     #[error("{0}")]
     Malformed(String),
-    /// A key that no sweep has.
+    /// The key is not a sweep setting.
     #[error("there is no setting {key:?}: there are seeds, {}", KEYS.join(", "))]
     UnknownKey {
         /// The key.
         key: String,
     },
-    /// A value that its key cannot have.
+    /// The value is invalid for its key.
     #[error("{key}: {reason}")]
     InvalidValue {
         /// The key.
         key: &'static str,
-        /// What is wrong with the value, and what it could be.
+        /// Why the value is invalid, and which values are allowed.
         reason: String,
     },
-    /// `level` beside `r` or `w`.
+    /// `level` is set together with `r` or `w`.
     #[error("level is r and w at once: leave out {0}, or level")]
     LevelConflict(&'static str),
-    /// No combination is left.
+    /// Every combination of the values is impossible.
     #[error("no combination is possible: n must be at most nodes, and r and w at most n")]
     NoValidCombination,
 }
 
 impl Sweep {
-    /// Reads a sweep from its TOML.
+    /// Parses a sweep from TOML.
     ///
     /// # Errors
-    /// [`SweepError`] names the first line that is wrong.
+    /// [`SweepError`] with the line of the first problem found.
     pub fn parse(text: &str) -> Result<Self, SweepError> {
         let mut file = SweepParser::read(text)?;
         if file.values.contains_key("level")
@@ -94,10 +96,10 @@ impl Sweep {
     }
 }
 
-/// A sweep file as far as it has been read.
+/// The state of parsing a sweep file.
 struct SweepParser<'a> {
     text: &'a str,
-    /// What is left of it, and where each value begins.
+    /// The keys that have not been consumed yet. `starts` holds the byte offset of each key's value.
     values: BTreeMap<String, Spanned<Value>>,
     starts: BTreeMap<String, usize>,
     configurations: Vec<SweepPoint>,
@@ -114,7 +116,7 @@ impl<'a> SweepParser<'a> {
         Ok(Self { text, values, starts, configurations: vec![SweepPoint::default()], swept: Vec::new() })
     }
 
-    /// The values of a key, none if it is left out.
+    /// Removes a key and returns its parsed values. The result is empty if the key is absent.
     fn take<T: PartialEq>(
         &mut self,
         key: &'static str,
@@ -141,7 +143,7 @@ impl<'a> SweepParser<'a> {
         Ok(values)
     }
 
-    /// Multiplies the configurations by the values of a key.
+    /// Replaces the configurations by their cross product with the values of `key`.
     fn cross<T: Clone + PartialEq>(
         &mut self,
         key: &'static str,
@@ -204,7 +206,7 @@ fn deserialize<T: DeserializeOwned>(value: Value) -> Result<T, String> {
     value.try_into().map_err(|error: toml::de::Error| error.message().to_owned())
 }
 
-/// A name, or a number with or without quotes.
+/// Parses a consistency level: a name, or a number with or without quotes.
 fn level(value: Value) -> Result<ConsistencyLevel, String> {
     let text = value.as_str().map_or_else(|| value.to_string(), str::to_owned);
     text.parse().map_err(|error: crate::history::ParseLevelError| error.to_string())

@@ -1,46 +1,48 @@
-//! Results as text: a line of JSON for each configuration as it ends, and a table of all in CSV. It opens no files.
+//! The text formats of sweep results: one JSON line per finished configuration, and a CSV table of all. The
+//! caller does the file I/O.
 
 use super::{KEYS, PointResult, Sweep};
 use crate::metrics::Rate;
 
-/// Results that a sweep cannot go on from. Nothing was changed.
+/// The saved results cannot be used to resume the sweep. Nothing was changed.
 #[derive(Debug, thiserror::Error)]
 pub enum SweepResultsError {
-    /// A line is no result.
+    /// A line is not a valid result.
     #[error("line {line} is no result of a sweep: {source}")]
     Malformed {
-        /// The line, counted from 1.
+        /// The line number, starting at 1.
         line: usize,
-        /// What is wrong with it.
+        /// The parse error.
         source: serde_json::Error,
     },
-    /// A line is the result of a configuration that the sweep does not have.
+    /// A line belongs to a configuration that is not in the sweep, or has a different number of seeds.
     #[error("line {line} is of a configuration that this sweep does not have, or has with other seeds")]
     NotInSweep {
-        /// The line, counted from 1.
+        /// The line number, starting at 1.
         line: usize,
     },
 }
 
 impl PointResult {
-    /// The result as a line of JSON, ended.
+    /// Serializes the result as one line of JSON, including the newline.
     #[must_use]
     pub fn to_line(&self) -> String {
         let line = serde_json::to_string(self).expect("numbers and names have a form in JSON");
         line + "\n"
     }
 
-    /// Stale reads among all that were answered, with the interval that runs of single seeds allow.
+    /// Returns the fraction of successful reads that were stale, with a confidence interval that accounts for
+    /// the variance between seeds.
     #[must_use]
     pub fn stale(&self) -> Rate {
         super::statistics::stale_rate(&[self])
     }
 }
 
-/// Reads what an earlier run of the sweep has left. All lines must be ended.
+/// Parses the results of an earlier run of the sweep. Every line must be complete.
 ///
 /// # Errors
-/// The first line that is no result of this sweep.
+/// For the first line that is not a result of this sweep.
 pub fn read_results(sweep: &Sweep, lines: &str) -> Result<Vec<PointResult>, SweepResultsError> {
     let mut outcomes: Vec<PointResult> = Vec::new();
     for (line, text) in (1..).zip(lines.lines()) {
@@ -56,7 +58,7 @@ pub fn read_results(sweep: &Sweep, lines: &str) -> Result<Vec<PointResult>, Swee
     Ok(outcomes)
 }
 
-/// A table with a line for each result, under the names of its columns.
+/// Formats the results as CSV: a header, and one row per configuration.
 #[must_use]
 pub fn csv(outcomes: &[PointResult]) -> String {
     let settings = || KEYS.into_iter().filter(|key| *key != "level");
@@ -97,7 +99,7 @@ pub fn csv(outcomes: &[PointResult]) -> String {
     table
 }
 
-/// A cell as RFC 4180 wants it; none of ours has a quotation mark.
+/// Quotes a field as RFC 4180 requires. No field contains a quotation mark, so none is escaped.
 fn quoted(cell: String) -> String {
     if cell.contains(',') { format!("\"{cell}\"") } else { cell }
 }

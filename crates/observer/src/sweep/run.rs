@@ -1,4 +1,4 @@
-//! Runs one configuration: a simulation for each seed, and what its clients saw in numbers.
+//! Runs one configuration of a sweep: one simulation per seed, reduced to staleness and latency figures.
 
 use std::time::Duration;
 
@@ -13,67 +13,69 @@ use crate::lab::{ClusterPlan, ClusterShape, Experiment, ExperimentError};
 use crate::metrics::{StalenessChecker, VisibilityEvidence, WriteOrder, latencies, nearest_rank};
 use crate::workload::{ContextSource, Workload, WorkloadKeys};
 
-/// How many keys the clients share.
+/// The number of keys that the clients share.
 const KEY_COUNT: usize = 5;
-/// Keys are looked for among so many names: on each preference list of fifty members there are some.
+/// The number of candidate key names, which is enough to put some on every preference list of fifty nodes.
 const CANDIDATE_KEYS: usize = 4096;
-/// How often a second a client reads a key and writes it back.
+/// The number of read-modify-writes per client and second.
 const ROUNDS_PER_SECOND: f64 = 2.0;
-/// What an operation without an answer took at least: the time its client waits.
+/// The clients' timeout, which is the latency assumed for an operation without a response.
 const TIMEOUT_NS: u64 = 1_000_000_000;
 
-/// What came of one configuration.
+/// The results of one configuration of a sweep.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 pub struct PointResult {
-    /// Its settings.
+    /// The configuration.
     #[serde(flatten)]
     pub configuration: SweepPoint,
-    /// One for each seed, in their order.
+    /// The results of each seed, in the order of the seeds.
     pub runs: Vec<SweepRun>,
-    /// How long reads took, over all runs.
+    /// The latency of reads, over all runs.
     pub read: LatencyPercentiles,
-    /// How long writes took.
+    /// The latency of writes, over all runs.
     pub write: LatencyPercentiles,
 }
 
-/// What clients saw with one seed.
+/// The results of one configuration with one seed.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 pub struct SweepRun {
     /// The seed.
     pub seed: u32,
-    /// Reads that were answered.
+    /// The number of successful reads.
     pub reads: u64,
-    /// Those that missed an acknowledged write.
+    /// The number of successful reads that missed an acknowledged write.
     pub stale: u64,
-    /// Reads without an answer: refused, as too few replicas could be reached, or given up after a second.
+    /// The number of failed reads: rejected because too few replicas were reachable, or timed out after one
+    /// second.
     pub unanswered: u64,
-    /// A read and the write that follows took so long together on average, in milliseconds, one given up counting as a
-    /// second; absent if all were refused.
+    /// The mean latency of a read plus that of the write that follows it, in milliseconds. A timeout counts
+    /// as one second. `None` if all reads or all writes were rejected.
     pub round_ms: Option<f64>,
 }
 
-/// Latencies in milliseconds, from when an operation was due; absent if all were refused.
+/// Latency percentiles in milliseconds, measured from each operation's intended send time. `None` if all
+/// operations were rejected.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Serialize, Deserialize)]
 pub struct LatencyPercentiles {
     /// The median.
     pub p50_ms: Option<f64>,
-    /// 99 % took at most this.
+    /// The 99th percentile.
     pub p99_ms: Option<f64>,
 }
 
 impl Sweep {
-    /// Simulates one of its configurations, with one seed after the other.
+    /// Simulates one of the sweep's configurations with each seed in turn.
     ///
     /// # Errors
-    /// [`ExperimentError`] if a simulation could not be run to its end.
+    /// [`ExperimentError`] if a simulation could not be completed.
     ///
     /// # Panics
-    /// If called from within a tokio runtime, or if no runtime can be made.
+    /// If called from within a tokio runtime, or if no runtime can be created.
     pub fn run(&self, configuration: &SweepPoint) -> Result<PointResult, ExperimentError> {
         let keys = configuration.keys();
         let (mut runs, mut reads, mut writes) = (Vec::new(), Vec::new(), Vec::new());
         for seed in 1..=self.seeds {
-            // What does not divide evenly falls to the first seeds.
+            // The remainder of the division goes to the first seeds.
             let gets = configuration.gets / self.seeds + u32::from(seed <= configuration.gets % self.seeds);
             let history = configuration.experiment(&keys, gets, seed.into())?.simulate_history()?;
             let measured = RunMeasurements::of(&CompactHistory::from_history(&history));
@@ -100,7 +102,7 @@ impl SweepPoint {
         ClusterShape::Custom { nodes: self.nodes, name_prefix: "node", n }
     }
 
-    /// The keys of its load, on as many preference lists as its pattern wants.
+    /// Returns the workload's keys, on as many preference lists as the pattern requires.
     fn keys(&self) -> Vec<String> {
         let names: Vec<String> = (0..CANDIDATE_KEYS).map(|number| format!("key{number}")).collect();
         let lists = self.shape().by_preference_list(&names);
@@ -109,7 +111,7 @@ impl SweepPoint {
                 let fullest = lists.into_iter().max_by_key(Vec::len).unwrap_or_default();
                 fullest.into_iter().take(KEY_COUNT).collect()
             }
-            // Lists that follow each other have their first owner in common: those chosen are far apart.
+            // Adjacent lists share their first primary, so choose lists that are far apart.
             KeyPattern::Distributed => {
                 let list =
                     |key: usize| if lists.len() < KEY_COUNT { key } else { key * lists.len() / KEY_COUNT };
@@ -137,7 +139,7 @@ impl SweepPoint {
             ..Workload::new(WorkloadKeys::zipfian(keys.to_vec()).expect("every list has a key"), seed)
         };
         let shape = self.shape();
-        // It ends when the first operation is due that is one too many.
+        // The run ends when the first operation beyond `gets` is due.
         let end = workload.clone().plan()?.nth(gets as usize).map_or(Duration::ZERO, |it| it.intended);
         let links = LinkFaults { latency: self.delay.clone(), drop: self.drop, ..LinkFaults::default() };
         let mut scenario = Scenario::steady("sweep", end, links);
@@ -157,12 +159,11 @@ impl SweepPoint {
     }
 }
 
-/// What the clients of one run saw.
+/// The reads and latencies of one run.
 #[derive(Debug, Default)]
 struct RunMeasurements {
     reads: u64,
     stale: u64,
-    /// Milliseconds.
     read_latencies_ms: Vec<f64>,
     write_latencies_ms: Vec<f64>,
 }

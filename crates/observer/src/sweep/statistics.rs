@@ -1,6 +1,6 @@
-//! What a whole sweep says: how stale reads were with each value of each setting, and what each choice of N, R and W costs
-//! in latency. Runs of one seed resemble each other in all configurations, so a seed is one sample, and two values are
-//! compared seed by seed. Pure arithmetic.
+//! The statistics of a whole sweep: the staleness at each value of each setting, and the latency cost of each
+//! choice of N, R and W. Runs with the same seed are correlated across configurations, so each seed counts as
+//! one sample, and two values are compared seed by seed.
 
 use super::{PointResult, Sweep};
 use crate::metrics::Rate;
@@ -8,72 +8,75 @@ use crate::metrics::Rate;
 /// The summary of a sweep.
 #[derive(Debug, Clone, PartialEq)]
 pub struct SweepSummary {
-    /// All reads that were answered.
+    /// The fraction of all successful reads that were stale.
     pub stale: Rate,
-    /// Every choice of members, N, R and W, over all other settings; a single one if none of them has several values.
+    /// Each choice of node count, N, R and W, aggregated over all other settings. There is only one if none
+    /// of these four is swept.
     pub choices: Vec<QuorumChoice>,
-    /// Every setting with several values.
+    /// The effect of each setting that has several values.
     pub effects: Vec<SettingEffect>,
 }
 
-/// What one choice costs.
+/// The staleness and latency of one choice of N, R and W.
 #[derive(Debug, Clone, PartialEq)]
 pub struct QuorumChoice {
-    /// N, R and W, and how many members if that varies.
+    /// A label with N, R and W, and the number of nodes if that is swept.
     pub name: String,
-    /// Its stale reads.
+    /// The fraction of stale reads.
     pub stale: Rate,
-    /// How long a read and the write that follows take together, in milliseconds; none if all were refused.
+    /// The latency of a read plus the write that follows it, in milliseconds. `None` if all operations were
+    /// rejected.
     pub round_ms: Option<MeanEstimate>,
-    /// Whether no other choice is at least as good in both, and better in one.
+    /// True if the choice is Pareto-optimal: no other is at least as good in both staleness and latency, and
+    /// better in one.
     pub is_pareto_optimal: bool,
 }
 
-/// What one setting does.
+/// The effect of one setting on staleness.
 #[derive(Debug, Clone, PartialEq)]
 pub struct SettingEffect {
-    /// The setting.
+    /// The name of the setting.
     pub key: &'static str,
-    /// Its values in the order of the file. All have the same other settings: combinations that are possible with some of its
-    /// values alone are left out here.
+    /// The results for each value, in the order of the file. All values are compared over the same other
+    /// settings: combinations that are valid for only some of the values are excluded.
     pub values: Vec<SettingValue>,
 }
 
-/// Stale reads with one value of a setting.
+/// The staleness at one value of a setting.
 #[derive(Debug, Clone, PartialEq)]
 pub struct SettingValue {
-    /// The value.
+    /// The value, formatted for display.
     pub value: String,
-    /// Its stale reads, over all other settings.
+    /// The fraction of stale reads, over all other settings.
     pub stale: Rate,
-    /// The share of reads that were not answered.
+    /// The fraction of reads that failed.
     pub unanswered: f64,
-    /// How much higher the rate of stale reads is than with the value before.
+    /// The increase in the fraction of stale reads over the previous value.
     pub increase: Option<PairedDifference>,
 }
 
-/// A difference between two values of a setting.
+/// The paired difference in staleness between two values of a setting.
 #[derive(Debug, Clone, Copy, PartialEq)]
 pub struct PairedDifference {
-    /// The mean over seeds, as a share of reads.
+    /// The mean difference over the seeds, as a fraction of reads.
     pub mean: MeanEstimate,
-    /// Pairs of runs that differ in nothing but the setting.
+    /// The number of pairs of runs that differ only in the setting.
     pub pairs: usize,
 }
 
-/// A mean of independent samples with its 95 % interval (Student's).
+/// The mean of independent samples, with its 95 % confidence interval from Student's t-distribution.
 #[derive(Debug, Clone, Copy, PartialEq)]
 pub struct MeanEstimate {
     /// The mean.
     pub mean: f64,
-    /// The interval's lower end.
+    /// The lower bound of the interval.
     pub low: f64,
-    /// The interval's upper end.
+    /// The upper bound of the interval.
     pub high: f64,
 }
 
 impl SweepSummary {
-    /// Sums up the results of all configurations of a sweep, in any order.
+    /// Summarizes the results of all configurations of a sweep, which may be in any order.
     #[must_use]
     pub fn of(sweep: &Sweep, outcomes: &[PointResult]) -> Self {
         let position = |outcome: &&PointResult| {
@@ -86,7 +89,7 @@ impl SweepSummary {
     }
 }
 
-/// Outcomes that agree in something, in the order in which it first appears.
+/// Groups the results by the key that `by` returns, in the order of first appearance.
 fn group_by<'a>(
     outcomes: &[&'a PointResult],
     by: impl Fn(&PointResult) -> String,
@@ -128,7 +131,7 @@ fn choices(swept: &[&str], outcomes: &[&PointResult]) -> Vec<QuorumChoice> {
 }
 
 impl QuorumChoice {
-    /// Staleness and latency; what was never measured is no bargain.
+    /// Returns the staleness and the latency. A missing measurement counts as the worst possible value.
     fn costs(&self) -> (f64, f64) {
         (self.stale.rate.unwrap_or(1.0), self.round_ms.map_or(f64::INFINITY, |it| it.mean))
     }
@@ -164,7 +167,7 @@ impl SettingEffect {
 }
 
 impl PairedDifference {
-    /// How much more is stale in the second of two groups, whose outcomes are pairs in their order.
+    /// Computes how much staler `other` is than `one`. The results of the two groups are paired by position.
     fn of(one: &[&PointResult], other: &[&PointResult]) -> Option<Self> {
         let rate = |outcome: &PointResult, seed: usize| {
             outcome.runs.get(seed).filter(|run| run.reads > 0).map(|run| run.stale as f64 / run.reads as f64)
@@ -181,7 +184,8 @@ impl PairedDifference {
             .collect();
         let mut mean = MeanEstimate::of(&by_seed)?;
         if by_seed.iter().all(|it| *it == 0.0) {
-            // That no seed shows a difference does not show that there is none.
+            // Identical results on all seeds give an interval of zero width, which would overstate the
+            // certainty.
             let (one, other) = (stale_rate(one), stale_rate(other));
             (mean.low, mean.high) = (other.low - one.high, other.high - one.low);
         }
@@ -189,15 +193,16 @@ impl PairedDifference {
     }
 }
 
-/// Stale reads among all that were answered.
+/// Returns the fraction of successful reads that were stale.
 pub(super) fn stale_rate(outcomes: &[&PointResult]) -> Rate {
     pool_over_seeds(&by_seed(outcomes, |runs| {
         Some(Rate::new(runs.iter().map(|run| run.stale).sum(), runs.iter().map(|run| run.reads).sum()))
     }))
 }
 
-/// The share in all of several runs with a seed each. What one run tries resembles itself, so the 95 % interval is the
-/// wider one of two: of independent trials, and of the runs as one sample each (Student's).
+/// Pools the rates of several runs with one seed each. The trials within a run are correlated, so the 95 %
+/// confidence interval is the wider of two: the interval for independent trials, and Student's interval with
+/// each run as one sample.
 #[must_use]
 pub fn pool_over_seeds(runs: &[Rate]) -> Rate {
     let rate = Rate::new(runs.iter().map(|run| run.count).sum(), runs.iter().map(|run| run.n).sum());
@@ -211,21 +216,21 @@ pub fn pool_over_seeds(runs: &[Rate]) -> Rate {
     }
 }
 
-/// The share of reads that were not answered.
+/// Returns the fraction of reads that failed.
 fn unanswered(outcomes: &[&PointResult]) -> f64 {
     let runs = || outcomes.iter().flat_map(|it| &it.runs);
     let unanswered: u64 = runs().map(|run| run.unanswered).sum();
     unanswered as f64 / runs().map(|run| run.reads + run.unanswered).sum::<u64>().max(1) as f64
 }
 
-/// How long a read and the write that follows took together, in milliseconds.
+/// Returns the latency of a read plus the write that follows it, in milliseconds.
 pub(super) fn round_latency(outcomes: &[&PointResult]) -> Option<MeanEstimate> {
     MeanEstimate::of(&by_seed(outcomes, |runs| {
         average(&runs.iter().filter_map(|run| run.round_ms).collect::<Vec<_>>())
     }))
 }
 
-/// One number for each seed, of all its runs.
+/// Computes one value per seed, from all runs with that seed.
 fn by_seed<T>(outcomes: &[&PointResult], of: impl Fn(&[&super::SweepRun]) -> Option<T>) -> Vec<T> {
     let seeds = outcomes.first().map_or(0, |it| it.runs.len());
     let runs = |seed: usize| outcomes.iter().filter_map(|it| it.runs.get(seed)).collect::<Vec<_>>();
@@ -237,7 +242,7 @@ pub(super) fn average(values: &[f64]) -> Option<f64> {
 }
 
 impl MeanEstimate {
-    /// None of fewer than two samples.
+    /// Returns `None` for fewer than two samples.
     pub(super) fn of(samples: &[f64]) -> Option<Self> {
         let mean = average(samples)?;
         let degrees_of_freedom = samples.len() - 1;
@@ -248,8 +253,8 @@ impl MeanEstimate {
     }
 }
 
-/// The quantile of Student's distribution for a two-sided 95 % interval, by degrees of freedom; none without any. Beyond the
-/// table it is right to 0.1 %.
+/// Returns the quantile of Student's t-distribution for a two-sided 95 % interval, or `None` for zero degrees
+/// of freedom. Beyond the table, the approximation is accurate to 0.1 %.
 fn t_quantile(degrees_of_freedom: usize) -> Option<f64> {
     const TABLE: [f64; 30] = [
         12.706, 4.303, 3.182, 2.776, 2.571, 2.447, 2.365, 2.306, 2.262, 2.228, 2.201, 2.179, 2.160, 2.145,

@@ -1,4 +1,4 @@
-//! What a file says is what runs; results are taken up again only by the sweep they are of; and seeds make pairs.
+//! Tests of sweeps: parsing, resuming from saved results, and paired comparisons by seed.
 
 use super::{
     LatencyPercentiles, PointResult, Sweep, SweepErrorKind, SweepPoint, SweepRun, SweepSummary, csv,
@@ -30,7 +30,7 @@ fn each_key_is_a_value_or_a_list_and_every_combination_runs() {
 #[test]
 fn impossible_combinations_are_skipped_and_counted() {
     let sweep = parse("nodes = [2, 5]\nn = [1, 3]\nr = [1, 2, 'quorum']\n");
-    // n = 3 does not fit 2 members, and r = 2 not n = 1; a quorum of 1 is 1.
+    // n = 3 is impossible with 2 nodes, and r = 2 with n = 1. The quorum of n = 1 is 1.
     assert_eq!((sweep.skipped_for_nodes, sweep.skipped_for_quorum, sweep.configurations.len()), (3, 2, 7));
 }
 
@@ -60,7 +60,7 @@ fn errors_report_their_line() {
     assert_eq!(Sweep::parse("n = 1\nr = 2").unwrap_err().problem, SweepErrorKind::NoValidCombination);
 }
 
-/// A result with so many stale reads of a hundred for each seed, and rounds that take so long.
+/// Returns a result with `stale` stale reads out of 100 for each seed, and the given round latency.
 fn outcome(configuration: &SweepPoint, stale: &[u64], round_ms: f64) -> PointResult {
     let run = |(seed, &stale)| SweepRun { seed, reads: 100, stale, unanswered: 0, round_ms: Some(round_ms) };
     let runs = (1..).zip(stale).map(run).collect();
@@ -94,7 +94,8 @@ fn results_resume_the_same_sweep_or_a_superset() {
 #[test]
 fn differences_use_paired_runs() {
     let sweep = parse("seeds = 4\nnodes = 3\nclients = [1, 2]\nr = [1, 2]\nn = [1, 3]\n");
-    // Seeds differ a lot, and each has ten more stale reads with two clients; r = 2 is possible with n = 3 alone.
+    // The seeds differ widely, but each has ten more stale reads with two clients. r = 2 is possible only
+    // with n = 3.
     let results: Vec<PointResult> = sweep
         .configurations
         .iter()
@@ -134,8 +135,8 @@ fn best_choices_are_pareto_optimal() {
     assert_eq!(best.collect::<Vec<_>>(), ["N=3 R=1 W=1", "N=3 R=1 W=2", "N=3 R=3 W=2"]);
 }
 
-/// A small sweep from its file to its page: later packets and more crashes cost what everybody expects, the same operations
-/// are asked of all configurations, and the same sweep gives the same results again.
+/// Runs a small sweep from its file to its report. Longer delays cause more stale reads, crashes cause failed
+/// reads, and repeating a configuration gives the same results.
 #[test]
 fn longer_delays_make_more_reads_stale() {
     let sweep =

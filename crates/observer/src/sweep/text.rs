@@ -1,4 +1,4 @@
-//! The summary of a sweep in plain text. It computes nothing.
+//! Plain-text formatting of a sweep's summary.
 
 use std::fmt;
 
@@ -6,7 +6,7 @@ use super::{PairedDifference, QuorumChoice, SettingEffect, SettingValue, SweepSu
 use crate::metrics::Rate;
 use crate::text::{aligned, interval, milliseconds, percent};
 
-/// Every choice of N, R and W, and every setting.
+/// Formats a table of all choices of N, R and W, and a table for each swept setting.
 impl fmt::Display for SweepSummary {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         writeln!(f, "{} of {} reads were stale", percent(self.stale.rate), self.stale.n)?;
@@ -45,13 +45,13 @@ impl SettingValue {
     }
 }
 
-/// Of how many, the share, and its interval.
+/// Returns the table cells of a rate: the sample size, the percentage and its confidence interval.
 pub(crate) fn cells(rate: &Rate) -> [String; 3] {
     [rate.n.to_string(), percent(rate.rate), interval(rate)]
 }
 
 impl PairedDifference {
-    /// The mean and its interval in percentage points.
+    /// Returns the mean and its confidence interval, in percentage points.
     pub(crate) fn cells(&self) -> [String; 2] {
         let points = |share: f64| format!("{:+.2}", share * 100.0);
         let Self { mean, .. } = self;

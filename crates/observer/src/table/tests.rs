@@ -1,4 +1,4 @@
-//! The table lines up and says what the summary says.
+//! Tests that the table is aligned and matches the summary.
 
 use super::{interval, milliseconds, percent, table};
 use crate::history::DataModel;

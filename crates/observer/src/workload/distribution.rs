@@ -1,54 +1,58 @@
-//! Which of some records is asked for: the choosers of YCSB, and Zipf's law itself. It answers with places; what records are
-//! called, and which of them are there, it is told.
+//! Key distributions: YCSB's request distributions (Cooper et al., "Benchmarking Cloud Serving Systems with
+//! YCSB", 2010), and an exact Zipf distribution. This module chooses record indices; the caller supplies the
+//! record count and the names.
 //!
-//! What is YCSB's does as YCSB's code does (seen at d9faaac), oddities included: loads of the same name are there to be
-//! compared.
+//! The YCSB distributions reproduce YCSB's code (at commit d9faaac), including its quirks, so that workloads
+//! of the same name are comparable.
 
 use rand::RngExt as _;
 use rand::rngs::StdRng;
 use std::sync::Arc;
 
-/// How records are chosen.
+/// The probability distribution with which records are chosen.
 #[derive(Debug, Clone, Copy, PartialEq)]
 pub enum KeyDistribution {
-    /// All alike.
+    /// All records are equally likely.
     Uniform,
-    /// YCSB's: Zipf's law over ten thousand million ranks, each of which falls on one of the records by a hash. So even the
-    /// most popular of a thousand has no more than 3.9 %, and the same ones are popular in every run.
+    /// YCSB's `zipfian`: Zipf's law over ten billion ranks, each of which is hashed to a record. The most
+    /// popular of a thousand records therefore gets only 3.9 % of the draws, and the same records are popular
+    /// in every run.
     Zipfian,
-    /// Zipf's law over the records themselves: the `i`-th most popular has a chance proportional to `i^-theta`, by which the
-    /// most popular of a thousand has 12.9 % at 0.99.
+    /// Zipf's law over the records themselves: the `i`-th most popular has a probability proportional to
+    /// `i^-theta`. With a skew of 0.99, the most popular of a thousand records gets 12.9 % of the draws.
     Zipf {
-        /// The skew, from 0 (uniform) up; 0.99 is customary.
+        /// The skew, at least 0 (uniform). 0.99 is customary.
         theta: f64,
-        /// Decides which record is how popular.
+        /// Seeds the assignment of ranks to records.
         seed: u64,
     },
-    /// YCSB's: about by Zipf's law, the record inserted last being the most popular, the one before it the second and so on.
+    /// YCSB's `latest`: approximately Zipf's law by recency, so that the record inserted last is the most
+    /// popular.
     Latest,
-    /// The first records, 20 % of all and at least one, share 80 % of the draws alike; the others the rest.
+    /// The first 20 % of the records, and at least one, share 80 % of the draws uniformly. The others share
+    /// the rest.
     Hotspot,
-    /// Counted back from the latest, record `i` has a chance proportional to `exp(-i g)`, where `g` is such that 95 % of an
-    /// endless such sequence lie in the first 6/7 of the records there were at first.
+    /// The record `i` places before the latest has a probability proportional to `exp(-i g)`. `g` is chosen
+    /// so that 95 % of the untruncated distribution lies within 6/7 of the initial record count.
     Exponential,
-    /// One after the other, round and round.
+    /// The records in order, round-robin.
     Sequential,
 }
 
 /// The skew of YCSB's `zipfian` and `latest`.
 const THETA: f64 = 0.99;
-/// YCSB's `zipfian` has a rank more than this number, which is its own.
+/// YCSB's constant for the number of ranks. Its `zipfian` actually uses one rank more.
 const RANKS: u64 = 10_000_000_000;
-/// The sum of `i^-0.99` over that many ranks, as YCSB has it.
+/// The sum of `i^-0.99` over that many ranks, as precomputed in YCSB.
 const ZETA: f64 = 26.469_028_201_783_02;
-/// One in so many records is hot.
+/// One record in this many is hot.
 const HOT_KEYS: usize = 5;
-/// The share of draws that the hot records get.
+/// The fraction of draws that go to the hot records.
 const HOT_DRAWS: f64 = 0.8;
 /// YCSB's `exponential.percentile` and `exponential.frac`.
 const EXPONENTIAL: (f64, f64) = (0.95, 0.857_142_857_1);
 
-/// Chooses among records as a [`KeyDistribution`] says.
+/// The sampling state of a [`KeyDistribution`].
 #[derive(Debug, Clone)]
 pub(super) enum KeySampler {
     Uniform {
@@ -58,7 +62,7 @@ pub(super) enum KeySampler {
         ranks: ZipfRanks,
         modulus: u64,
     },
-    /// The sum of the weights of each record and those before it.
+    /// Holds the cumulative weights of the records.
     Zipf {
         sums: Arc<Vec<f64>>,
     },
@@ -78,7 +82,7 @@ pub(super) enum KeySampler {
 }
 
 impl KeySampler {
-    /// Chooses among `initial_count` records, at least one, to which others may come.
+    /// Creates a sampler for `initial_count` initial records, at least one. More may be inserted later.
     pub(super) fn new(distribution: KeyDistribution, initial_count: usize) -> Self {
         match distribution {
             KeyDistribution::Uniform => Self::Uniform { initial_count },
@@ -103,15 +107,15 @@ impl KeySampler {
         }
     }
 
-    /// Says how many records are likely to be inserted. `Zipfian` leaves room for twice as many: so which ones are popular
-    /// does not change as they come.
+    /// Sets the expected number of inserts. `Zipfian` reserves indices for twice as many, so that inserts do
+    /// not change which records are popular.
     pub(super) fn expect_inserts(&mut self, inserts: u64) {
         if let Self::Zipfian { modulus, .. } = self {
             *modulus += 2 * inserts;
         }
     }
 
-    /// The place of one of the first `count` records: all that there were at first, and those inserted since.
+    /// Returns the index of one of the `count` records that exist now, including the inserted ones.
     pub(super) fn choose(&mut self, count: usize, rng: &mut StdRng) -> usize {
         match self {
             Self::Uniform { initial_count } => rng.random_range(0..*initial_count),
@@ -123,7 +127,7 @@ impl KeySampler {
             },
             Self::Zipf { sums } => {
                 let at = rng.random::<f64>() * sums.last().copied().unwrap_or(0.0);
-                // Rounding may leave the last sum a sliver below the total.
+                // Rounding errors may leave the last cumulative weight just below the total.
                 sums.partition_point(|&sum| sum <= at).min(sums.len() - 1)
             }
             Self::Latest { ranks } => {
@@ -137,7 +141,7 @@ impl KeySampler {
                 if is_hot { rng.random_range(0..hot) } else { rng.random_range(hot..*initial_count) }
             }
             Self::Exponential { gamma } => {
-                // What would lie before the first record is never drawn.
+                // Truncate the distribution, so that no draw lies before the first record.
                 let all = libm::expm1(-*gamma * count as f64);
                 let back = truncate(-libm::log1p(rng.random::<f64>() * all) / *gamma);
                 (count - 1).saturating_sub(usize::try_from(back).unwrap_or(usize::MAX))
@@ -151,21 +155,22 @@ impl KeySampler {
     }
 }
 
-/// Draws ranks nearly by Zipf's law without a table (Gray et al., "Quickly Generating Billion-Record Synthetic Databases",
-/// SIGMOD 1994): the first two have their exact shares, the third one too much.
+/// Draws ranks from an approximate Zipf distribution without a table (Gray et al., "Quickly Generating
+/// Billion-Record Synthetic Databases", SIGMOD 1994). The first two ranks have their exact probabilities, and
+/// the third is drawn too often.
 #[derive(Debug, Clone)]
 pub(super) struct ZipfRanks {
     count: u64,
     /// The sum of `i^-0.99` over all ranks.
     zeta: f64,
-    /// How many there were at first.
+    /// The initial number of ranks.
     initial_count: u64,
-    /// Such that the ranks from the third on begin where the first two end. It is YCSB's, which computes it with the number
-    /// there was at first: with k times as many ranks, those from the third to the 2k-th are never drawn.
+    /// Chosen so that the third and later ranks begin where the first two end. As in YCSB, it is computed
+    /// from the initial count: with k times as many ranks, those from the third to the 2k-th are never drawn.
     eta: f64,
 }
 
-/// The weights of the first two ranks.
+/// The sum of the weights of the first two ranks.
 const ZETA_2: f64 = 1.503_477_775_028_359_4;
 
 impl ZipfRanks {
@@ -175,7 +180,8 @@ impl ZipfRanks {
         ranks
     }
 
-    /// As many ranks as there are records before the last one: YCSB's `latest` never asks for the very first.
+    /// Creates one rank fewer than there are records, because YCSB's `latest` never chooses the very first
+    /// record.
     fn for_latest(records: usize) -> Self {
         let mut ranks = Self::new(0, 0.0);
         ranks.grow(records);
@@ -221,7 +227,7 @@ fn truncate(number: f64) -> u64 {
     number as u64
 }
 
-/// YCSB's hash of a rank: FNV-1a with 64 bits, without its sign.
+/// YCSB's hash of a rank: the absolute value of the 64-bit FNV-1a hash.
 fn hash(rank: u64) -> u64 {
     const BASIS: u64 = 0xcbf2_9ce4_8422_2325;
     const PRIME: u64 = 0x0100_0000_01b3;

@@ -1,4 +1,4 @@
-//! Chooses keys: evenly or skewed, over all preference lists or within some of them.
+//! Key selection: uniform or skewed, over all preference lists or confined to some of them.
 
 use super::distribution::{KeyDistribution, KeySampler};
 use rand::rngs::StdRng;
@@ -7,76 +7,80 @@ use rand::{RngExt as _, SeedableRng as _};
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
-/// Keys and how one is chosen. Built by [`uniform`](Self::uniform), [`zipfian`](Self::zipfian), [`records`](Self::records),
-/// [`distributed`](Self::distributed) and [`clustered`](Self::clustered).
+/// The keys of a workload and their distribution. Built by [`uniform`](Self::uniform),
+/// [`zipfian`](Self::zipfian), [`records`](Self::records), [`distributed`](Self::distributed) and
+/// [`clustered`](Self::clustered).
 #[derive(Debug, Clone)]
 pub struct WorkloadKeys {
-    /// One group per preference list in use, or a single one. A group is drawn evenly, then a key within it.
+    /// One group per preference list in use, or a single group. A group is drawn uniformly, and then a key
+    /// within it.
     groups: Vec<KeyGroup>,
-    /// What keys are called that are inserted: this and their number.
+    /// The name prefix of inserted keys, to which their number is appended. `None` if the set cannot grow.
     prefix: Option<String>,
 }
 
-/// Shared by the plans of many sessions, until one inserts.
+/// A group of keys. The plans of many sessions share the list until one of them inserts.
 #[derive(Debug, Clone)]
 struct KeyGroup {
     keys: Arc<Vec<String>>,
     chooser: KeySampler,
 }
 
-/// Keys that cannot be chosen from. Give other keys.
+/// The keys of a workload are invalid.
 #[derive(Debug, Clone, PartialEq, thiserror::Error)]
 pub enum WorkloadKeysError {
-    /// No keys at all, or none on one preference list.
+    /// There are no keys at all, or none on one preference list.
     #[error("there are no keys to choose from in group {group}")]
     NoKeys {
-        /// Which group, from 0.
+        /// The index of the empty group.
         group: usize,
     },
-    /// No groups.
+    /// There are no groups.
     #[error("there are no preference lists to choose keys from")]
     NoGroups,
-    /// A preference list that was chosen and is not there.
+    /// A chosen preference list does not exist.
     #[error("there is no preference list {chosen}; there are {groups}, counted from 0")]
     NoSuchGroup {
-        /// The one chosen.
+        /// The chosen index.
         chosen: usize,
-        /// How many there are.
+        /// The number of preference lists.
         groups: usize,
     },
-    /// A preference list that was chosen twice.
+    /// A preference list was chosen twice.
     #[error("preference list {chosen} is chosen twice")]
     ChosenTwice {
-        /// The one chosen.
+        /// The repeated index.
         chosen: usize,
     },
-    /// The skew is negative or no number.
+    /// The skew is negative or not finite.
     #[error("theta must be 0 or more, not {0}")]
     Theta(f64),
 }
 
 impl WorkloadKeys {
-    /// All keys alike.
+    /// Chooses uniformly among `keys`.
     ///
     /// # Errors
-    /// No keys.
+    /// If `keys` is empty.
     pub fn uniform(keys: Vec<String>) -> Result<Self, WorkloadKeysError> {
         Self::distributed(vec![keys], KeyDistribution::Uniform)
     }
 
-    /// Few keys popular, most not, as with [YCSB](KeyDistribution::Zipfian).
+    /// Chooses among `keys` with [YCSB's Zipfian distribution](KeyDistribution::Zipfian), in which a few keys
+    /// are popular.
     ///
     /// # Errors
-    /// No keys.
+    /// If `keys` is empty.
     pub fn zipfian(keys: Vec<String>) -> Result<Self, WorkloadKeysError> {
         Self::distributed(vec![keys], KeyDistribution::Zipfian)
     }
 
-    /// The keys `prefix0`, `prefix1` and so on, `count` of them, to which more can be inserted. Those are chosen if `distribution` is
-    /// [`Latest`](KeyDistribution::Latest), [`Exponential`](KeyDistribution::Exponential) or [`Zipfian`](KeyDistribution::Zipfian).
+    /// Creates `count` keys named `prefix0`, `prefix1` and so on, and allows more to be inserted. Inserted
+    /// keys are chosen only if `distribution` is [`Latest`](KeyDistribution::Latest),
+    /// [`Exponential`](KeyDistribution::Exponential) or [`Zipfian`](KeyDistribution::Zipfian).
     ///
     /// # Errors
-    /// No keys, or an impossible skew.
+    /// If `count` is 0, or the skew is invalid.
     pub fn records(
         prefix: &str,
         count: usize,
@@ -86,11 +90,11 @@ impl WorkloadKeys {
         Ok(Self { prefix: Some(prefix.to_owned()), ..Self::distributed(vec![keys], distribution)? })
     }
 
-    /// Keys spread over all preference lists: each list gets the same share of operations, however many keys it has. One
-    /// group of keys per list.
+    /// Spreads operations over all preference lists, given one group of keys per list. Each list gets the
+    /// same share of operations, however many keys it has.
     ///
     /// # Errors
-    /// No groups, a group without keys, or an impossible skew.
+    /// If there are no groups, a group is empty, or the skew is invalid.
     pub fn distributed(
         groups: Vec<Vec<String>>,
         distribution: KeyDistribution,
@@ -103,10 +107,11 @@ impl WorkloadKeys {
         Ok(Self { groups: groups.collect::<Result<_, _>>()?, prefix: None })
     }
 
-    /// Keys confined to the chosen preference lists, named by their place among the groups.
+    /// Confines operations to the preference lists whose indices in `groups` are `chosen`.
     ///
     /// # Errors
-    /// A chosen group that is not there or chosen twice, none chosen, or any error of [`distributed`](Self::distributed).
+    /// If `chosen` is empty or has an invalid or repeated index, or for any error of
+    /// [`distributed`](Self::distributed).
     pub fn clustered(
         mut groups: Vec<Vec<String>>,
         chosen: &[usize],
@@ -125,7 +130,7 @@ impl WorkloadKeys {
         Self::distributed(chosen.iter().map(take).collect::<Result<_, _>>()?, distribution)
     }
 
-    /// All keys there are now, one group after the other.
+    /// Returns all current keys, group by group.
     pub(super) fn all(&self) -> Vec<String> {
         self.groups.iter().flat_map(|group| group.keys.iter().cloned()).collect()
     }
@@ -134,28 +139,29 @@ impl WorkloadKeys {
         self.prefix.is_some()
     }
 
-    /// How many keys there are now.
+    /// Returns the current number of keys.
     pub(super) fn count(&self) -> usize {
         self.groups.iter().map(|group| group.keys.len()).sum()
     }
 
-    /// What the inserted key of this number is called. Only for keys that [can grow](Self::can_grow).
+    /// Returns the name of the inserted key with this number. The key set must be one that [can
+    /// grow](Self::can_grow).
     pub(super) fn name(&self, number: usize) -> String {
         format!("{}{number}", self.prefix.as_deref().expect("a plan inserts where it can"))
     }
 
-    /// Says how many keys are likely to be inserted.
+    /// Sets the expected number of inserts.
     pub(super) fn expect_inserts(&mut self, inserts: u64) {
         self.groups.iter_mut().for_each(|group| group.chooser.expect_inserts(inserts));
     }
 
-    /// The next number is there: its key may be chosen from now on.
+    /// Adds the next inserted key, which may be chosen from now on.
     pub(super) fn grow(&mut self) {
         let key = self.name(self.count());
         Arc::make_mut(&mut self.groups[0].keys).push(key);
     }
 
-    /// Chooses one of the keys there are now.
+    /// Chooses one of the current keys.
     pub(super) fn choose(&mut self, rng: &mut StdRng) -> &str {
         let group = rng.random_range(0..self.groups.len());
         let KeyGroup { keys, chooser } = &mut self.groups[group];

@@ -1,5 +1,6 @@
-//! Chooses probes: which pair of sessions takes which key, and how long after the put is acknowledged the get follows. The
-//! times fill their span evenly, so that a curve over it is measured as well at one end as at the other.
+//! Planning of staleness probes: which pair of sessions uses which key, and how long after the put's
+//! acknowledgement the get follows. The delays are sampled by stratum, so that the t-visibility curve is
+//! measured equally well over its whole range.
 
 use super::ProbeRead;
 use rand::rngs::StdRng;
@@ -8,13 +9,15 @@ use rand::{RngExt as _, SeedableRng as _};
 use std::ops::RangeInclusive;
 use std::time::Duration;
 
-/// The span is cut into so many equal strata, each of which is visited once before any is visited again.
+/// The range of delays is divided into this many equal strata. Each is sampled once before any is sampled
+/// again.
 pub(super) const STRATA: u32 = 200;
 
-/// Draws times apart from the plan's other draws, which thus stay what they are with other times.
+/// Selects a separate random stream for the delays, so that changing them leaves the plan's other draws
+/// unchanged.
 const STREAM: u64 = 0x70_726f_6265;
 
-/// What one probe is about.
+/// The writer, key and read of one probe.
 #[derive(Debug)]
 pub(super) struct PlannedProbe {
     pub(super) writer: u32,
@@ -22,8 +25,8 @@ pub(super) struct PlannedProbe {
     pub(super) then_read: ProbeRead,
 }
 
-/// Probes without end. Session `2p` writes and session `2p + 1` reads; the pair has keys that no other pair touches, and
-/// takes them in turn.
+/// An endless sequence of probes. Session `2p` writes and session `2p + 1` reads. Each pair has its own keys,
+/// and uses them round-robin.
 #[derive(Debug)]
 pub(super) struct ProbePlanner {
     delays: RangeInclusive<Duration>,
@@ -31,20 +34,20 @@ pub(super) struct ProbePlanner {
     keys: Vec<String>,
     planned: u64,
     rng: StdRng,
-    /// The strata that are left of this round.
+    /// The strata that have not been sampled in this round.
     remaining_strata: Vec<u32>,
 }
 
 impl ProbePlanner {
-    /// Reads come within `delays` after their puts. Of `sessions`, at least 2, and `keys`, at least 1, there are as many
-    /// pairs as both allow.
+    /// Creates a planner whose reads follow their puts by a delay in `delays`. There are as many pairs as
+    /// both `sessions` (at least 2) and `keys` (at least 1) allow.
     pub(super) fn new(delays: RangeInclusive<Duration>, sessions: u32, keys: Vec<String>, seed: u64) -> Self {
         let pairs = (sessions / 2).min(u32::try_from(keys.len()).unwrap_or(u32::MAX)).max(1);
         let rng = StdRng::seed_from_u64(seed ^ STREAM);
         Self { delays, pairs, keys, planned: 0, rng, remaining_strata: Vec::new() }
     }
 
-    /// The next probe, of the pairs in turn.
+    /// Returns the next probe. The pairs take turns.
     pub(super) fn next(&mut self) -> PlannedProbe {
         let pairs = u64::from(self.pairs);
         let (pair, round) = (self.planned % pairs, self.planned / pairs);

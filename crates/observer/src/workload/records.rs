@@ -1,5 +1,5 @@
-//! Records that are inserted while others are asked for. Which ones are there is known only when an operation is sent, so a
-//! plan leaves the choice until then.
+//! The growing record set of a workload with inserts. Which records exist is known only when an operation is
+//! sent, so a plan defers the choice of key until then.
 
 use std::collections::BTreeSet;
 
@@ -12,37 +12,38 @@ use parking_lot::Mutex;
 /// The key of a planned operation.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum PlannedKey {
-    /// This one.
+    /// The key with this name.
     Named(String),
-    /// One of the records that are there when the operation is sent; the number decides which.
+    /// One of the records that exist when the operation is sent. The number seeds the choice.
     Existing(u64),
-    /// A new record: the next one when the operation is sent.
+    /// A new record, with the next free number at the time the operation is sent.
     New,
 }
 
-/// The records of one run, as YCSB counts them: those before the first whose insert has not ended. What became of an insert
-/// does not matter, or one that failed would hide all that follow.
+/// The records of one run. As in YCSB, a record exists once its insert and all earlier inserts have finished.
+/// Failed inserts count too, because otherwise one failure would hide all later records.
 #[derive(Debug)]
 pub(crate) struct RecordSet(Mutex<RecordSetState>);
 
 #[derive(Debug)]
 struct RecordSetState {
-    /// Those that are there.
+    /// The records that exist.
     keys: WorkloadKeys,
-    /// The number of the next new one.
+    /// The number of the next record to insert.
     next: usize,
-    /// Ended inserts that follow one which has not.
+    /// The finished inserts that follow an unfinished one.
     finished: BTreeSet<usize>,
 }
 
 impl RecordSet {
-    /// The records `keys`, to which about `inserts` will come.
+    /// Creates a set with the records `keys`, expecting about `inserts` more.
     pub(super) fn new(mut keys: WorkloadKeys, inserts: u64) -> Self {
         keys.expect_inserts(inserts);
         Self(Mutex::new(RecordSetState { next: keys.count(), keys, finished: BTreeSet::new() }))
     }
 
-    /// The name of the key to ask for now, and of a new record its number, for [`finish_insert`](Self::finish_insert).
+    /// Resolves a planned key to a name. For an insert, also returns the new record's number, for
+    /// [`finish_insert`](Self::finish_insert).
     pub(super) fn choose(&self, planned: PlannedKey) -> (String, Option<usize>) {
         match planned {
             PlannedKey::Named(key) => (key, None),
@@ -58,7 +59,7 @@ impl RecordSet {
         }
     }
 
-    /// The insert of this number has ended, well or not.
+    /// Records that the insert with this number has finished, whether or not it succeeded.
     pub(crate) fn finish_insert(&self, number: usize) {
         let mut state = self.0.lock();
         state.finished.insert(number);
@@ -78,7 +79,7 @@ mod tests {
         RecordSet::new(WorkloadKeys::records("key", 10, distribution).unwrap(), 100)
     }
 
-    /// What is chosen in a thousand draws, by number.
+    /// Returns the numbers of the records chosen in a thousand draws.
     fn chosen(records: &RecordSet) -> BTreeSet<usize> {
         let number = |key: String| key.trim_start_matches("key").parse().unwrap();
         (0..1000).map(|draw| number(records.choose(PlannedKey::Existing(draw)).0)).collect()

@@ -1,4 +1,4 @@
-//! Plans are what they say: reproducible, at their rate, in their shares, on their keys.
+//! Tests that plans are reproducible, and follow their rate, shares and key distribution.
 
 use super::{
     ArrivalProcess, ContextSource, KeyDistribution, PlannedKey, ValueSize, Workload, WorkloadError,
@@ -41,7 +41,7 @@ fn near(left: f64, right: f64, tolerance: f64) {
     assert!((left - right).abs() <= tolerance, "{left} is not {right} within {tolerance}");
 }
 
-/// The key of a plan that inserts none.
+/// Returns the key of an operation from a plan without inserts.
 fn name(operation: &PlannedOperation) -> &str {
     match &operation.key {
         PlannedKey::Named(name) => name,
@@ -49,7 +49,7 @@ fn name(operation: &PlannedOperation) -> &str {
     }
 }
 
-/// How often each key was drawn, most often first.
+/// Returns how often each key was drawn, most frequent first.
 fn popularity(keys: WorkloadKeys) -> Vec<(usize, String)> {
     let mut drawn: BTreeMap<String, usize> = BTreeMap::new();
     for operation in planned(Workload { keys, ..workload() }) {
@@ -122,7 +122,8 @@ fn zipf_keys_are_skewed_and_scrambled() {
         WorkloadKeys::distributed(vec![numbered(keys)], KeyDistribution::Zipf { theta, seed })
     };
     let drawn = popularity(zipf(1000, 0.99, 1).unwrap());
-    // The harmonic number of 1000 at 0.99 is about 7.73: the first key has 12.9 %, the second half of that.
+    // The generalized harmonic number of 1000 at 0.99 is about 7.73, so the first key gets 12.9 % and the
+    // second half of that.
     near(drawn[0].0 as f64 / PLANNED as f64, 0.129, 0.01);
     near(drawn[1].0 as f64 / PLANNED as f64, 0.065, 0.008);
     let top: Vec<usize> = drawn[..10].iter().map(|(_, key)| key.parse().unwrap()).collect();
@@ -160,7 +161,7 @@ fn clustered_keys_stay_on_the_chosen_preference_lists() {
     assert_eq!(error_of(&[2, 2]), WorkloadKeysError::ChosenTwice { chosen: 2 });
 }
 
-/// A plan of 2000 probes, ten times round the strata, of 8 sessions and 10 keys.
+/// Returns a plan of 2000 probes, which is ten rounds of the strata, for 8 sessions and 10 keys.
 fn probes() -> Vec<PlannedOperation> {
     let probe = Some(Duration::ZERO..=Duration::from_millis(200));
     let keys = WorkloadKeys::uniform(numbered(10)).unwrap();
@@ -202,7 +203,7 @@ fn probe_key_has_one_writer_and_one_reader() {
     assert!(plan[..4].iter().zip(&plan[4..8]).all(|(first, second)| first.key != second.key));
 }
 
-/// The shares of reads, updates, inserts and read-modify-writes.
+/// Returns the fractions of reads, updates, inserts and read-modify-writes.
 fn shares_of(ycsb: YcsbWorkload) -> [f64; 4] {
     let keys = WorkloadKeys::records("key", 100, KeyDistribution::Latest).unwrap();
     let plan = planned(ycsb.apply_to(Workload::new(keys, 3)));
@@ -253,7 +254,7 @@ fn ramp_raises_the_rate_linearly() {
             let within = |op: &&PlannedOperation| op.intended.as_secs() == second;
             plan.iter().filter(within).count() as f64
         };
-        // 1000 a second at the end: in the second from s to s + 1, (s + 1/2) / 8 of that.
+        // The final rate is 1000 per second, so the second from s to s + 1 has (s + 1/2) / 8 of that.
         for second in [0, 3, 7] {
             let wanted = 1000.0 * (second as f64 + 0.5) / 8.0;
             near(due_in(second), wanted, 4.0 * wanted.sqrt());

@@ -1,5 +1,5 @@
-//! How large written values are. A value begins with its name, which is unique in a run and all that a history keeps of it;
-//! a space and letters fill it up.
+//! Generation of written values. A value begins with its name, which is unique in a run and is the only part
+//! that the history records. A space and letters pad it to its size.
 
 use rand::RngExt as _;
 use rand::rngs::StdRng;
@@ -7,17 +7,17 @@ use rand::rngs::StdRng;
 /// The sizes of written values, in bytes. A value is never shorter than its name.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub enum ValueSize {
-    /// As short as names are.
+    /// Each value is just its name.
     #[default]
     Name,
-    /// All alike.
+    /// All values have this size.
     Fixed(u32),
-    /// Any size from the first to the last, each as likely.
+    /// Sizes are uniformly distributed between the two bounds, inclusive.
     Uniform(u32, u32),
 }
 
 impl ValueSize {
-    /// The size of the next value, 0 for that of its name. One draw in any case.
+    /// Draws the size of the next value; 0 means the length of its name. Always consumes exactly one draw.
     pub(super) fn choose(self, rng: &mut StdRng) -> u32 {
         let draw: u32 = rng.random();
         match self {
@@ -32,13 +32,14 @@ impl ValueSize {
     }
 }
 
-/// The value of this name and size. Its letters do not compress well.
+/// Builds the value with this name and size. The padding is pseudo-random, so that it compresses poorly.
 pub(crate) fn make_value(name: &str, bytes: u32) -> Vec<u8> {
     let bytes = usize::try_from(bytes).unwrap_or(usize::MAX);
     let mut value = name.as_bytes().to_vec();
     if value.len() < bytes {
         value.reserve_exact(bytes - value.len());
-        // A generator of Lehmer's kind (Steele and Vigna, "Computationally easy, spectrally good multipliers", 2021).
+        // A Lehmer generator (multiplier from Steele and Vigna, "Computationally easy, spectrally good
+        // multipliers", 2021).
         let mut state =
             value.iter().fold(1u64, |state, &byte| (state << 8) ^ u64::from(byte) ^ (state >> 56)) | 1;
         value.push(b' ');
@@ -50,7 +51,8 @@ pub(crate) fn make_value(name: &str, bytes: u32) -> Vec<u8> {
     value
 }
 
-/// The name of a value that [`make_value`] made, or the whole of another.
+/// Returns the name of a value built by [`make_value`]: the text before the first space, or the whole value
+/// if it has none.
 pub(crate) fn value_name(value: &[u8]) -> String {
     let end = value.iter().position(|&byte| byte == b' ').unwrap_or(value.len());
     String::from_utf8_lossy(&value[..end]).into_owned()

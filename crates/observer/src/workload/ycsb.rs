@@ -1,29 +1,32 @@
 //! YCSB's core workloads (Cooper et al., "Benchmarking Cloud Serving Systems with YCSB", SoCC 2010, and its
-//! `workloads/workload*` files) as settings of a [`Workload`]. E scans ranges of keys, of which chinwag has none.
+//! `workloads/workload*` files) as settings of a [`Workload`]. Workload E, which scans key ranges, is not
+//! supported.
 
 use super::{ContextSource, Workload};
 
-/// A core workload.
+/// A YCSB core workload.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum YcsbWorkload {
-    /// Half reads, half updates.
+    /// 50 % reads, 50 % updates.
     A,
     /// 95 % reads, 5 % updates.
     B,
-    /// Reads alone.
+    /// Only reads.
     C,
-    /// 95 % reads, of what is new most; 5 % inserts.
+    /// 95 % reads, mostly of recent records, and 5 % inserts.
     D,
-    /// Half reads, half read-modify-writes.
+    /// 50 % reads, 50 % read-modify-writes.
     F,
 }
 
 impl YcsbWorkload {
-    /// The workload with the mix of this one, on records that are loaded first. Keys, rate, levels and the rest stay; D is
-    /// meant for [`KeyDistribution::Latest`](super::KeyDistribution::Latest), the others for [`KeyDistribution::Zipfian`](super::KeyDistribution::Zipfian).
+    /// Returns `workload` with this operation mix and with the preload enabled. Keys, rate, levels and all
+    /// other settings are kept. D is meant for [`KeyDistribution::Latest`](super::KeyDistribution::Latest),
+    /// and the others for [`KeyDistribution::Zipfian`](super::KeyDistribution::Zipfian).
     ///
-    /// YCSB's updates overwrite blindly. Blind writes pile up siblings here, so an update supplies the context its session
-    /// got last for the key: one request as there, and nothing is read for it.
+    /// YCSB's updates overwrite blindly. In chinwag blind writes accumulate siblings, so an update instead
+    /// supplies the context that its session last received for the key. As in YCSB, an update is one request
+    /// without a preceding read.
     #[must_use]
     pub fn apply_to(self, workload: Workload) -> Workload {
         let (read_share, insert_share, update) = match self {

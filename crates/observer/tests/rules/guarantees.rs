@@ -1,4 +1,5 @@
-//! The documented guarantees of each consistency level and of watches, with the schedule that shows where each one ends.
+//! Tests of the documented guarantees of each consistency level and of watches, each with a schedule that
+//! shows the guarantee's limit.
 
 use std::time::Duration;
 
@@ -16,7 +17,7 @@ impl ScriptedCluster {
         self.client(coordinator).primaries(false)
     }
 
-    /// Whether a read with fallbacks allowed succeeds and finds no value.
+    /// Returns true if a read with fallbacks allowed succeeds and finds no value.
     async fn sloppy_read_misses(&self, coordinator: char, level: Consistency) -> bool {
         self.sloppy(coordinator).get("key").consistency(level).await.unwrap().siblings.is_empty()
     }
@@ -106,7 +107,7 @@ async fn the_later_write_wins_across_a_network_partition_when_clocks_agree() {
     }
 }
 
-/// Follows `watch` until the key has `count` values, and returns the time.
+/// Polls `watch` until the key has `count` values, and returns that time.
 async fn time_when_values_are(watch: &mut Watch, count: usize) -> Instant {
     loop {
         let changes = watch.poll(Duration::from_secs(600)).await.unwrap();

@@ -1,7 +1,7 @@
-//! For each rule of moving partitions the shortest schedule that goes wrong without it, played with whole members: once with the
-//! rule, and once without.
+//! Tests of the reconfiguration rules. For each rule, the shortest schedule that fails without it is run on
+//! complete nodes, once with the rule and once without.
 
-// Helpers of tests are tests to the lints.
+// This makes the lints treat the helper functions as test code.
 #![cfg(test)]
 
 mod guarantees;
@@ -15,7 +15,7 @@ use chinwag_node::membership::topology::TopologyRule;
 
 use test_cluster::{ALL, ScriptedCluster};
 
-/// `goes_wrong` does without any one of the rules, and not with all of them.
+/// Asserts that `goes_wrong` returns false with all rules enabled, and true with any one of `rules` disabled.
 fn assert_rules_needed(rules: &[TopologyRule], goes_wrong: impl AsyncFn(&mut ScriptedCluster) -> bool) {
     let play = || {
         let runtime =
@@ -30,7 +30,7 @@ fn assert_rules_needed(rules: &[TopologyRule], goes_wrong: impl AsyncFn(&mut Scr
     }
 }
 
-/// Whether `b` forgets a delete that one owner has missed, while `d` takes the place of `a`.
+/// Returns true if `b` purges a tombstone that `owner` has missed, while `d` is replacing `a`.
 async fn is_purged_without(cluster: &ScriptedCluster, owner: &str) -> bool {
     assert!(cluster.put('b', All).await);
     cluster.begin_to_leave("a").await;
@@ -204,7 +204,7 @@ fn hints_for_a_removed_node_are_rerouted() {
     });
 }
 
-/// As when a member is started once before its volume is mounted.
+/// This happens when a node is started once before its volume is mounted.
 #[test]
 fn temporarily_replaced_data_directory_is_streamed_again() {
     assert_rules_needed(&[TopologyRule::CountSyncedOnly], async |cluster| {

@@ -1,5 +1,5 @@
-//! A register while its acceptors change, lose their disks, or get old ones back. The rules of single votes are tested in
-//! `chinwag-consensus`.
+//! Tests of a register whose acceptors change, lose their disks or are rolled back. The rules of a single
+//! Paxos round are tested in `chinwag-consensus`.
 
 use std::time::Duration;
 
@@ -13,10 +13,10 @@ use tokio::time::sleep;
 
 use crate::test_cluster::{ALL, ScriptedCluster};
 
-/// Virtual time in which a deleted register is forgotten.
+/// The virtual time within which a deleted register is garbage-collected.
 const GC_TIME: Duration = Duration::from_secs(120);
 
-/// As [`crate::assert_rules_needed`], with a bucket of registers.
+/// Like [`crate::assert_rules_needed`], but first creates a bucket of registers.
 fn assert_rules_needed(rules: &[TopologyRule], goes_wrong: impl AsyncFn(&mut ScriptedCluster) -> bool) {
     crate::assert_rules_needed(rules, async |cluster| {
         let bucket = BucketSettings {
@@ -42,12 +42,12 @@ impl ScriptedCluster {
         self.client(node).bucket("r")
     }
 
-    /// Whether a read through a member finds a value; `None` if it is refused.
+    /// Returns whether a read through this node finds a value, or `None` if the read fails.
     async fn finds_register(&self, coordinator: char) -> Option<bool> {
         self.registers(coordinator).read("key").await.ok().map(|it| it.is_some())
     }
 
-    /// A write that these members never hear of.
+    /// Makes a write that the nodes in `missing` never receive.
     async fn write_without(&self, missing: &str) {
         self.partition_only("f", missing).await;
         self.registers('f').write("key", "value").await.unwrap();
@@ -60,7 +60,8 @@ impl ScriptedCluster {
         sleep(GC_TIME).await;
     }
 
-    /// Has members leave; `then` happens once reads have turned, before any owner knows.
+    /// Makes nodes leave, and calls `then` once reads have switched to the new replicas, before any owner has
+    /// learned of that.
     async fn leave_and_on_read_switch(&self, nodes: &str, then: impl FnOnce()) {
         let watching = async {
             while self.nodes.values().all(|node| node.configuration().phase() != MovePhase::ReadsSwitched) {
@@ -75,7 +76,8 @@ impl ScriptedCluster {
         nodes.chars().for_each(|node| *self.disks[&node].stalls_at.lock() = Some(suffix));
     }
 
-    /// A write that `a` alone has accepted, and whose client was left in doubt. `a` stays cut off.
+    /// Makes a write that only `a` accepts, and whose outcome the client does not learn. `a` stays
+    /// partitioned.
     async fn write_in_doubt(&self) -> OperationId {
         assert_eq!(self.registers('a').write("key", "first").await.unwrap(), 1);
         self.partition("a", ALL);
@@ -85,7 +87,7 @@ impl ScriptedCluster {
         id
     }
 
-    /// Damages a member's record of a register, counted from the last.
+    /// Corrupts one of a node's register records, indexed from the last.
     fn corrupt(&self, node: char, index: usize) {
         let (disk, mut batch) = (&self.disks[&node], WriteBatch::default());
         batch.put(

@@ -1,4 +1,5 @@
-//! Sessions on the same stage. Where a session is refused, a plain read beside it shows what it was kept from.
+//! Tests of session guarantees. Where a session's read is rejected, a plain read shows the stale result that
+//! the session was protected from.
 
 use std::time::Duration;
 
@@ -9,7 +10,7 @@ use tokio::time::sleep;
 
 use crate::test_cluster::{ALL, ScriptedCluster};
 
-/// What a token has besides floors.
+/// The maximum size of a session token without dependencies.
 const MAX_EMPTY_TOKEN_BYTES: usize = 36;
 
 impl ScriptedCluster {
@@ -21,7 +22,8 @@ impl ScriptedCluster {
         self.plain(node).resume(token.to_string().parse().unwrap())
     }
 
-    /// The token of a new session that has written a key, once its coordinator has given up on whom it cannot reach.
+    /// Writes a key in a new session. Returns the session's token after the coordinator has given up on
+    /// unreachable replicas.
     async fn token_after_write(&self, coordinator: char, key: &'static str) -> SessionToken {
         let mut session = self.plain(coordinator).session(Guarantees::CAUSAL);
         session.put(key, "value").consistency(One).await.unwrap();
@@ -42,7 +44,7 @@ impl ScriptedCluster {
         self.plain(coordinator).get(key).local(true).await.unwrap().siblings.is_empty()
     }
 
-    /// The token after ten more seconds of reading.
+    /// Returns the token after ten more seconds of reads.
     async fn token_after_reads(&self, coordinator: char, token: &SessionToken) -> SessionToken {
         let mut session = self.resume(coordinator, token);
         for _ in 0..10 {
@@ -126,7 +128,7 @@ async fn reader_of_a_comment_sees_the_photo_it_depends_on() {
         .await
         .expect("writes never wait");
     assert!(!cluster.is_stale('b', "comment").await && cluster.is_stale('b', "photo").await);
-    // Both keys are of one partition, so the comment itself is held back.
+    // Both keys are in one partition, so even the read of the comment waits.
     let mut carol = cluster.plain('b').session(Guarantees::CAUSAL);
     assert_not_met(&carol.get("comment").consistency(One).await, &["a: it cannot be reached"]);
     cluster.partition_only("", "").await;

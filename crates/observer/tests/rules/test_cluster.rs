@@ -1,5 +1,6 @@
-//! Whole members on a simulated network, steered step by step. There is one partition, with one key: `a`, `b` and `c` own it, `d`,
-//! `e` and `f` are next in this order, and `1` to `5` vote. Several members are written as one word, `"abc"`.
+//! A test cluster of complete nodes on a simulated network, controlled step by step. It has one partition
+//! with one key. The nodes `a`, `b` and `c` own it, `d`, `e` and `f` follow in ring order, and `1` to `5` are
+//! the voters of the configuration. A set of nodes is written as one string, such as `"abc"`.
 
 use std::collections::BTreeMap;
 use std::io;
@@ -29,7 +30,7 @@ use tokio::time::{Instant, sleep};
 pub(crate) const ALL: &str = "abcdef12345";
 const VOTERS: &str = "12345";
 const START_TIME: Duration = Duration::from_secs(1_800_000_000);
-/// Virtual time in which all happens that can, a member's being found down included.
+/// A virtual time long enough for everything possible to happen, including the detection of a crashed node.
 const SETTLE_TIME: Duration = Duration::from_secs(30);
 
 pub(crate) struct ScriptedCluster {
@@ -57,7 +58,8 @@ fn names(nodes: &str) -> Vec<String> {
 }
 
 impl ScriptedCluster {
-    /// All members, settled. They repair nothing by themselves, so that a write stays where it was put.
+    /// Starts all nodes and lets them settle. Read repair and anti-entropy are disabled, so that a write
+    /// stays on the replicas that received it.
     pub(crate) async fn new(hinted_handoff: bool) -> Self {
         let (table, runtime) = (FaultTable::new(1), SimRuntime::new());
         table.set_links(&NodeSelector::All, &NodeSelector::All, toml::from_str("latency = '2ms'").unwrap());
@@ -118,26 +120,27 @@ impl ScriptedCluster {
         sleep(SETTLE_TIME).await;
     }
 
-    /// Has members come back with an empty disk.
+    /// Crashes nodes and restarts them with empty disks.
     pub(crate) async fn wipe(&mut self, nodes: &str) {
         self.crash(nodes).await;
         self.disks.retain(|node, _| !nodes.contains(*node));
         self.start(nodes).await;
     }
 
-    /// Has the disks of these members, and of no others, take nothing: they learn no configuration, however much they hear.
+    /// Makes the disks of exactly these nodes reject all writes, so that the nodes cannot adopt a new
+    /// configuration.
     pub(crate) fn freeze_disks(&self, nodes: &str) {
         self.disks.iter().for_each(|(node, disk)| disk.rejects_all.store(nodes.contains(*node), Relaxed));
     }
 
-    /// Cuts all links between these and those, besides what is cut already.
+    /// Blocks all links between two sets of nodes, in addition to the links that are already blocked.
     pub(crate) fn partition(&self, left: &str, right: &str) {
         let [left, right] = [left, right].map(|side| NodeSelector::nodes(names(side)));
         self.table.block(&left, &right);
         self.table.block(&right, &left);
     }
 
-    /// Mends all links but those between these and those.
+    /// Heals all links except those between the two sets of nodes, and lets the cluster settle.
     pub(crate) async fn partition_only(&self, left: &str, right: &str) {
         self.table.heal();
         self.partition(left, right);
@@ -156,7 +159,7 @@ impl ScriptedCluster {
         self.client('1').status().await.unwrap()
     }
 
-    /// Has a change decided, and lets it go as far as it can.
+    /// Requests a ring change, and lets it proceed as far as it can.
     pub(crate) async fn change(&self, join: &str, leave: &str, remove: &str) {
         let [join, leave, remove] = [join, leave, remove].map(names);
         self.client('1')
@@ -170,7 +173,8 @@ impl ScriptedCluster {
         self.change("", nodes, "").await;
     }
 
-    /// The same, but the voters are cut from each other before reads can turn.
+    /// Makes nodes leave, but partitions the voters from each other before reads can switch to the new
+    /// replicas.
     pub(crate) async fn begin_to_leave(&self, nodes: &str) {
         let partitioning = async {
             while self.nodes[&'1'].configuration().phase() == MovePhase::Stable {
@@ -181,12 +185,12 @@ impl ScriptedCluster {
         tokio::join!(self.leave(nodes), partitioning);
     }
 
-    /// Whether a put through a member is acknowledged.
+    /// Returns true if a put through this node is acknowledged.
     pub(crate) async fn put(&self, coordinator: char, level: Consistency) -> bool {
         self.client(coordinator).put("key", "value").consistency(level).await.is_ok()
     }
 
-    /// Whether a get through a member finds a value; `None` if it is refused.
+    /// Returns whether a get through this node finds a value, or `None` if the get fails.
     pub(crate) async fn finds(&self, coordinator: char, level: Consistency) -> Option<bool> {
         self.client(coordinator)
             .get("key")
@@ -224,7 +228,8 @@ impl WallClock for SimulatedHost {
 pub(crate) struct TestDisk {
     records: MemoryEngine,
     rejects_all: AtomicBool,
-    /// The sync of a record whose place ends so never returns, nor does anything after it.
+    /// If set, the sync of a record whose raw key has this suffix never completes, and neither does any later
+    /// commit.
     pub(crate) stalls_at: Mutex<Option<&'static str>>,
     is_stalled: AtomicBool,
 }

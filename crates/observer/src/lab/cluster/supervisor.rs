@@ -1,4 +1,4 @@
-//! The supervisor of an experiment's nodes. Like a service manager, it restarts a node that has exited, and does no more.
+//! The supervisor of an experiment's nodes. Like a service manager, it only restarts nodes that have exited.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -16,14 +16,14 @@ const POLL_INTERVAL: Duration = Duration::from_millis(100);
 /// The pause before each attempt to start a node that has exited.
 const RESTART_DELAY: Duration = Duration::from_millis(500);
 
-/// The exits of nodes that no scenario step has crashed.
+/// Tracks the nodes that exited without being crashed by a scenario step.
 #[derive(Debug, Default)]
 pub(super) struct Supervisor {
     /// The nodes that should be running and are not.
     exited: BTreeMap<String, ExitedNode>,
-    /// The nodes whose disks were given a fault that a node may exit on.
+    /// The nodes whose disks were given a fault that may cause an exit.
     allowed_to_exit: BTreeSet<String>,
-    /// The exits that no injected fault explains, in words.
+    /// Descriptions of the exits that no injected fault explains.
     unexpected: Vec<String>,
 }
 
@@ -34,7 +34,7 @@ struct ExitedNode {
 }
 
 impl Supervisor {
-    /// Notes a fault that was injected into a node's disk.
+    /// Records a fault that was injected into a node's disk.
     pub(super) fn record_fault(&mut self, node: &str, fault: DiskFault) {
         let may_exit = match fault {
             DiskFault::Io { problem: IoFaultKind::WriteErrors | IoFaultKind::SyncErrors, .. } => true,
@@ -50,7 +50,7 @@ impl Supervisor {
         self.allowed_to_exit.extend(may_exit.then(|| node.to_owned()));
     }
 
-    /// The reason why a running node cannot continue, if there is one. Each reason is returned once.
+    /// Returns the reason why a running node cannot continue, if there is one. Each reason is returned once.
     pub(super) fn check(&mut self, name: &str, node: &Node) -> Option<String> {
         let failure = node.failure().now_or_never()?;
         let is_expected = match failure {
@@ -62,7 +62,7 @@ impl Supervisor {
         Some(failure.to_string())
     }
 
-    /// Has a node that exited, or did not start, started later.
+    /// Schedules a start of a node that exited or failed to start.
     pub(super) fn schedule_start(&mut self, node: &str, reason: String) {
         tracing::debug!(node, reason, "a node will be restarted");
         self.exited
@@ -76,7 +76,7 @@ impl Supervisor {
 }
 
 impl Cluster {
-    /// Restarts the nodes that exit until `deadline`.
+    /// Restarts nodes as they exit, until `deadline`.
     pub(super) async fn supervise_until(&mut self, deadline: Instant) -> Result<(), ClusterError> {
         while Instant::now() < deadline {
             sleep_until(deadline.min(Instant::now() + POLL_INTERVAL)).await;
@@ -98,7 +98,8 @@ impl Cluster {
         Ok(())
     }
 
-    /// The unexpected exits of the run, and the nodes that should be running and are not, in words.
+    /// Returns descriptions of the run's unexpected exits, and of the nodes that should be running and are
+    /// not.
     pub(in crate::lab) fn failures(&mut self) -> Vec<String> {
         self.failed_nodes();
         let down = self

@@ -1,4 +1,5 @@
-//! Laws of the search on pure predicates, and one small simulated cluster that fails.
+//! Tests of shrinking: properties of the search on pure predicates, and one small simulated cluster that
+//! fails.
 
 use std::collections::BTreeSet;
 
@@ -144,7 +145,7 @@ fn busy() -> Experiment {
     }
 }
 
-/// Stands in for an invariant that a crash breaks: no member may ever be told to stop.
+/// A mock invariant that any crash violates.
 fn any_node_crashed(results: &ExperimentResults) -> bool {
     results.history.events.iter().any(|event| event.what.contains("crash"))
 }
@@ -178,7 +179,7 @@ fn shrunk_scenario_still_fails_after_toml_round_trip() {
     assert_eq!(replayed.trace, run(shrunk.scenario).trace);
 }
 
-/// Stands in for an invariant that only several clients can break.
+/// A mock invariant that only several clients together can violate.
 fn three_sessions_wrote(results: &ExperimentResults) -> bool {
     let writers = results.history.operations.iter().filter(|op| op.is_acknowledged_write());
     writers.map(|op| op.session).collect::<BTreeSet<_>>().len() >= 3

@@ -1,5 +1,5 @@
-//! A cluster of chinwag's own that runs already: each member as clients ask it, with the experiment's keys apart from all
-//! others. It refuses to know how the members were found, or who may ask them.
+//! The client for a chinwag cluster that is already running. A key prefix separates the experiment's keys
+//! from all others. The caller discovers the nodes and supplies the credentials.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -13,17 +13,17 @@ use crate::lab::experiment::{KeyPlacement, fetch_placements};
 use crate::lab::target::{ReplicaDump, SessionHandle, Target};
 use crate::workload::value_name;
 
-/// So many keys are looked at together.
+/// The number of keys that are read or deleted concurrently.
 const CONCURRENCY: usize = 64;
 
-/// One member. What comes before all keys is no part of their names in a history.
+/// A client for one node. The key prefix does not appear in the history.
 #[derive(Debug, Clone)]
 pub(super) struct PrefixedClient {
     client: Client,
     key_prefix: String,
 }
 
-/// The members by name, each asked by a client of its own.
+/// Wraps the client of each node so that it prefixes all keys.
 pub(super) fn attach(
     clients: BTreeMap<String, Client>,
     key_prefix: &str,
@@ -53,7 +53,8 @@ impl PrefixedClient {
 impl StoreNode for PrefixedClient {
     const IS_CHINWAG: bool = true;
 
-    /// Where the last writer wins a read gives no context, not even one of a key that nobody wrote.
+    /// In a last-writer-wins bucket a read returns no context, while other buckets return one even for a key
+    /// that was never written.
     async fn model(nodes: &BTreeMap<String, Self>) -> Result<DataModel, ExternalStoreError> {
         let (name, node) = nodes.iter().next().expect("a store has members");
         let read = node.client.get(node.key("")).consistency(Consistency::One).await;
@@ -71,14 +72,14 @@ impl StoreNode for PrefixedClient {
         let mut found = found.map_err(|error| node_error(name, format!("places no keys: {error}")))?;
         let unprefixed = |(key, prefixed): (&String, &String)| {
             let mut placement = found.remove(prefixed)?;
-            // One that is down says nothing of what it holds.
+            // A node that is down cannot report its data.
             placement.owners.retain(|owner| nodes.contains_key(owner));
             Some((key.clone(), placement))
         };
         Ok(keys.iter().zip(&prefixed_keys).filter_map(unprefixed).collect())
     }
 
-    /// Nothing is there at first: no two experiments have keys that begin alike.
+    /// Nothing needs deleting, because every experiment has a unique key prefix.
     async fn prepare(
         _: &BTreeMap<String, Self>,
         _: &BTreeMap<String, KeyPlacement>,

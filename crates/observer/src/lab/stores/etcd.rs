@@ -1,6 +1,9 @@
-//! etcd: members that agree on one order of writes (Raft). A read at `one` is serializable, what the member its session sits
-//! at holds at that moment; one at `quorum` is linearizable. A write is always a majority's. Spoken to through its JSON
-//! gateway: its clients for gRPC need a compiler of protocol buffers where they are built. It refuses levels that etcd does not have.
+//! The client and launcher for etcd, which orders all writes with Raft. A read at `one` is serializable: it
+//! returns the current state of the session's node. A read at `quorum` is linearizable. A write always needs
+//! a majority, and other levels are rejected.
+//!
+//! Requests go through etcd's JSON gateway, because the gRPC clients need a protocol buffers compiler at
+//! build time.
 
 use std::collections::BTreeMap;
 use std::net::{Ipv4Addr, SocketAddr};
@@ -24,18 +27,18 @@ use crate::history::{
 use crate::lab::target::{ReplicaDump, SessionHandle, Target};
 use crate::workload::value_name;
 
-/// Where members believe each other to be. Nothing is ever sent there: each asks a proxy of its own, and so it is known
-/// which two talk.
+/// The port of the peer addresses that the nodes advertise. Nothing is sent to these addresses directly: each
+/// node connects through its own proxy, which therefore knows both ends of every connection.
 const PEER_PORT: u16 = 2380;
 
-/// One member, as clients ask it.
+/// A client for one etcd node.
 #[derive(Debug, Clone)]
 pub(super) struct EtcdClient {
     address: String,
     client: Client,
 }
 
-/// Refuses what etcd cannot be asked.
+/// Checks that etcd supports `level` for this kind of operation.
 pub(super) fn check_level(kind: OperationKind, level: ConsistencyLevel) -> Result<(), ExternalStoreError> {
     let instead = match kind {
         OperationKind::Get => "a read is serializable (`one`) or linearizable (`quorum`)",
@@ -51,7 +54,7 @@ pub(super) fn check_level(kind: OperationKind, level: ConsistencyLevel) -> Resul
     }
 }
 
-/// Members that run already, asked as the user that `login` names, `USER:PASSWORD`.
+/// Connects to running nodes, and authenticates with `login`, which has the form `USER:PASSWORD`.
 pub(super) async fn attach(
     login: Option<&str>,
     addresses: &[String],
@@ -68,7 +71,7 @@ pub(super) async fn attach(
     Ok(ReadyStore::running(nodes))
 }
 
-/// What requests show once a member has been told who asks.
+/// Authenticates, and returns the token for the `Authorization` header.
 async fn authenticate(node: &EtcdClient, login: &str) -> Result<HeaderValue, String> {
     let (user, password) = login.split_once(':').ok_or("give USER:PASSWORD before the @")?;
     let decode = |text| percent_decode_str(text).decode_utf8_lossy().into_owned();
@@ -81,7 +84,7 @@ async fn authenticate(node: &EtcdClient, login: &str) -> Result<HeaderValue, Str
     Ok(token)
 }
 
-/// Starts a cluster of these members, and waits until it takes requests.
+/// Starts a cluster with the given node names, and waits until it accepts requests.
 pub(super) async fn start(
     names: &[String],
     directory: &Path,
@@ -124,7 +127,7 @@ pub(super) async fn start(
     Ok(ReadyStore { nodes, servers, relays })
 }
 
-/// Waits until every member answers a linearizable read, and so follows a leader.
+/// Waits until every node serves a linearizable read, which shows that it has a leader.
 async fn wait_for_leader(
     nodes: &BTreeMap<String, EtcdClient>,
     timeout: Duration,
@@ -145,9 +148,9 @@ async fn wait_for_leader(
 
 const PROGRAM: &str = "etcd";
 
-/// A client whose every request has these headers.
+/// Creates an HTTP client that sends `headers` with every request.
 fn client(headers: HeaderMap) -> Client {
-    // Whatever proxy the environment names is for addresses elsewhere.
+    // Ignore proxies from the environment, which are meant for other addresses.
     let client = Client::builder().no_proxy().default_headers(headers);
     client.build().expect("a client without TLS needs nothing from the system")
 }
@@ -222,7 +225,7 @@ impl Target for EtcdClient {
     }
 
     async fn dump(&self, _keys: &[String]) -> Option<ReplicaDump> {
-        // All that begins so: up to what comes next in the order of bytes.
+        // A prefix scan: the range ends at the prefix with its last byte incremented.
         let end = PREFIX.replace(':', ";");
         let range = json!({ "key": key(""), "range_end": BASE64_STANDARD.encode(end), "serializable": true });
         let response = self.call("kv/range", range, CONTROL_TIMEOUT).await.ok()?;
@@ -234,7 +237,7 @@ fn key(key: &str) -> String {
     BASE64_STANDARD.encode(format!("{PREFIX}{key}"))
 }
 
-/// The keys and versions of an answer. Its revisions are in the order of writes.
+/// Returns the keys and versions in a range response. Revisions follow the order of writes.
 fn versions(response: &Json) -> impl Iterator<Item = (String, RecordedVersion)> {
     let entries = response["kvs"].as_array().into_iter().flatten();
     entries.filter_map(|entry| {

@@ -1,6 +1,7 @@
-//! Redis, or Valkey: one primary that takes the writes and replicas that follow it. A read at `one` is answered by the member its
-//! session sits at, every other by the primary; a write is acknowledged once as many members have it as its level asks for,
-//! the primary among them (`WAIT`). It refuses levels that Redis does not have.
+//! The client and launcher for Redis or Valkey, with one primary that accepts writes and replicas that follow
+//! it. A read at `one` goes to the session's node, and any other read to the primary. A write uses `WAIT`,
+//! and is acknowledged once as many nodes as its level requires, including the primary, have it. Other levels
+//! are rejected.
 
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
@@ -22,10 +23,10 @@ use crate::history::{
 use crate::lab::target::{ReplicaDump, SessionHandle, Target};
 use crate::workload::value_name;
 
-/// Either will do; they take the same settings.
+/// Either program can be used; both accept the same settings.
 const PROGRAMS: [&str; 2] = ["redis-server", "valkey-server"];
-/// Writes are with the operating system before they are acknowledged, which then writes them out in its own time; replicas
-/// are not kept waiting for others before they are sent what there is.
+/// Writes reach the operating system before they are acknowledged, but are not fsynced. A replica's full
+/// synchronization starts at once, without waiting for other replicas.
 const SETTINGS: [&str; 10] = [
     "--bind",
     "127.0.0.1",
@@ -38,21 +39,21 @@ const SETTINGS: [&str; 10] = [
     "--repl-diskless-sync-delay",
     "0",
 ];
-/// What a started primary's replicas have to catch up.
+/// How long to wait for the replicas of a newly started primary to synchronize.
 const SYNC_TIMEOUT: Duration = Duration::from_secs(20);
-/// How often that is looked at.
+/// How often synchronization is polled.
 const POLL_INTERVAL: Duration = Duration::from_millis(20);
 
-/// One member, as clients ask it.
+/// A client for one Redis node.
 #[derive(Debug, Clone)]
 pub(super) struct RedisClient {
     local: Arc<RedisPool>,
     primary: Arc<RedisPool>,
-    /// How many members there are.
+    /// The number of nodes.
     node_count: usize,
 }
 
-/// Refuses what Redis cannot be asked.
+/// Checks that Redis supports `level` for this kind of operation.
 pub(super) fn check_level(
     kind: OperationKind,
     level: ConsistencyLevel,
@@ -70,7 +71,8 @@ pub(super) fn check_level(
     }
 }
 
-/// Members that run already, the primary first, by addresses of `scheme`; `login` is what Redis' addresses have before `@`.
+/// Connects to running nodes, the primary first, with URLs of `scheme`. `login` is the part of a Redis URL
+/// before the `@`.
 pub(super) fn attach(
     scheme: &str,
     login: Option<&str>,
@@ -82,8 +84,8 @@ pub(super) fn attach(
     Ok(ReadyStore::running(clients(pools)))
 }
 
-/// Starts a primary by the first name and replicas by the others, and waits until these follow it. What they keep survives a
-/// crash of theirs, as an operating system that goes on writes it out.
+/// Starts a primary with the first name and replicas with the others, and waits until the replicas are
+/// connected. The data survives a process crash, because the operating system still writes it out.
 pub(super) async fn start(
     names: &[String],
     directory: &Path,
@@ -116,7 +118,7 @@ pub(super) async fn start(
 async fn wait_for_replicas(primary: &RedisPool, replicas: usize) -> Result<(), ExternalStoreError> {
     let deadline = Instant::now() + SYNC_TIMEOUT;
     loop {
-        // Those that follow, as nothing was written on this connection that they could lack.
+        // Nothing was written on this connection, so `WAIT` simply counts the connected replicas.
         let following = primary.query(pipe().cmd("WAIT").arg(replicas).arg(1), CONTROL_TIMEOUT).await;
         if following == Ok((replicas,)) {
             return Ok(());
@@ -138,8 +140,8 @@ fn clients(pools: Vec<RedisPool>) -> BTreeMap<String, RedisClient> {
     pools.iter().map(entry).collect()
 }
 
-/// The way to one member. Each request has a connection to itself for as long as it takes: `WAIT` holds up whatever comes
-/// after it, and an answer that comes too late is nobody else's.
+/// A pool of connections to one node. Each request has exclusive use of a connection, because `WAIT` blocks
+/// later commands and a late response must not reach another request.
 #[derive(Debug)]
 struct RedisPool {
     name: String,
@@ -180,7 +182,7 @@ impl RedisPool {
                 Ok(response)
             }
             Ok(Err(error)) => {
-                // The others are as old, and will have ended, too.
+                // The idle connections are just as old, and are probably broken too.
                 self.idle().clear();
                 Err(outcome(&error))
             }
@@ -193,7 +195,7 @@ impl RedisPool {
     }
 }
 
-/// A write that Redis answers with an error was not done.
+/// Classifies an error. If Redis responded with the error, the write was not applied.
 fn outcome(error: &RedisError) -> OperationOutcome {
     let reason = error.to_string();
     match error.kind() {
@@ -240,8 +242,9 @@ impl Target for RedisClient {
         match value {
             Some(value) => write.cmd("SET").arg(key(&operation.key)).arg(value).ignore(),
             None => {
-                // `WAIT` is about what this connection wrote, and deleting what is not there writes nothing: replicas that
-                // still hold it would not be waited for. So there is something to delete, which nobody sees.
+                // `WAIT` covers only this connection's writes, and deleting an absent key writes nothing, so
+                // replicas that still have the key would not be waited for. Setting the key first, in the
+                // same transaction, makes the delete a real write that no reader can observe half done.
                 let key = key(&operation.key);
                 write.cmd("MULTI").ignore().cmd("SET").arg(&key).arg("").ignore();
                 write.cmd("DEL").arg(&key).ignore().cmd("EXEC").ignore()
@@ -249,7 +252,7 @@ impl Target for RedisClient {
         };
         let replicas = operation.level.required_responses(self.node_count) - 1;
         if replicas > 0 {
-            // For as long as the client does.
+            // A timeout of 0 waits indefinitely, so only the client's timeout applies.
             write.cmd("WAIT").arg(replicas).arg(0).ignore();
         }
         let () = self.primary.query(&write, timeout).await?;

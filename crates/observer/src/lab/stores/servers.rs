@@ -1,5 +1,6 @@
-//! The processes of a store that is started for an experiment: each on a port and in a directory of its own, crashed,
-//! paused and restarted as the scenario says, and gone when the experiment is, whatever ends it. It refuses to know what they are.
+//! The server processes of an external store that an experiment starts. Each has its own port and directory,
+//! and is crashed, paused and restarted as the scenario directs. All are killed when the experiment ends,
+//! however it ends. This module is independent of the kind of store.
 
 use std::collections::BTreeMap;
 use std::fs::{self, File};
@@ -18,15 +19,16 @@ use tokio::time::{Instant, sleep};
 
 use super::ExternalStoreError;
 
-/// A process that takes no connection by then never will.
+/// How long to wait for a process to accept connections.
 pub(super) const START_TIMEOUT: Duration = Duration::from_secs(20);
-/// How often a condition is looked at.
+/// How often a condition is polled.
 pub(super) const POLL_INTERVAL: Duration = Duration::from_millis(20);
-/// So much of the end of a log is told.
+/// The number of final log lines to include in an error.
 const LOG_LINES: usize = 5;
 
-/// Runs the program it is given and sends it the signals it reads, until there is no more to read: then it kills the
-/// program. So nothing outlives whoever holds the other end of the pipe, however that ends.
+/// A shell script that runs the given program and forwards to it the signal names that it reads from stdin.
+/// At end of input it kills the program, so the program cannot outlive the process that holds the other end
+/// of the pipe.
 const WRAPPER_SCRIPT: &str = r#"
 "$@" < /dev/null &
 while read -r signal; do kill -s "$signal" $!; done
@@ -34,7 +36,7 @@ kill -s KILL $!
 wait
 "#;
 
-/// Processes by the names of their members.
+/// The server processes, by node name.
 #[derive(Debug, Default)]
 pub(super) struct ServerProcesses {
     servers: BTreeMap<String, Server>,
@@ -44,13 +46,13 @@ pub(super) struct ServerProcesses {
 struct Server {
     command: Vec<String>,
     directory: PathBuf,
-    /// `None` while it is crashed.
+    /// `None` while the server is crashed.
     running: Option<RunningServer>,
-    /// The first is where it takes clients.
+    /// The server's ports. The first is the client port.
     ports: Vec<ReservedPort>,
 }
 
-/// The first of these programs that can be run.
+/// Returns the first of `programs` that can be run.
 pub(super) fn find_program(programs: &[&'static str]) -> Result<&'static str, ExternalStoreError> {
     let mut reason = io::Error::from(io::ErrorKind::NotFound);
     for program in programs {
@@ -62,11 +64,12 @@ pub(super) fn find_program(programs: &[&'static str]) -> Result<&'static str, Ex
     Err(ExternalStoreError::Program { program: programs.join(" or "), source: reason })
 }
 
-/// A port of 127.0.0.1 that is kept for a process, whether or not it runs.
+/// A port on 127.0.0.1 that stays reserved for a server, whether or not the server is running.
 #[derive(Debug)]
 pub(super) struct ReservedPort {
     pub(super) address: SocketAddr,
-    /// Bound and never listening: the system gives the port to nobody else, and lets the process listen there.
+    /// Bound but never listening: the operating system does not assign the port to another socket, but the
+    /// server can still listen on it.
     _socket: TcpSocket,
 }
 
@@ -80,7 +83,8 @@ impl ReservedPort {
 }
 
 impl ServerProcesses {
-    /// Starts a member that takes clients at the first of `ports` by its command line, in a directory of its name below `parent`.
+    /// Starts a node with `command`, in a directory named after the node below `parent`. The first of `ports`
+    /// is its client port.
     pub(super) fn start(
         &mut self,
         node: &str,
@@ -92,7 +96,7 @@ impl ServerProcesses {
         self.servers.entry(node.to_owned()).or_insert(server).run(node)
     }
 
-    /// Waits until all take clients.
+    /// Waits until all servers accept client connections.
     pub(super) async fn wait_until_ready(&self) -> Result<(), ExternalStoreError> {
         let deadline = Instant::now() + START_TIMEOUT;
         for (node, server) in &self.servers {
@@ -134,14 +138,14 @@ impl Server {
         let mut wrapper = Command::new("sh");
         wrapper.args(["-c", WRAPPER_SCRIPT, "sh"]).args(&self.command).current_dir(&self.directory);
         wrapper.stdin(Stdio::piped()).stdout(log.try_clone()?).stderr(log);
-        // Ctrl-C is for us to act upon.
+        // Use a separate process group, so that Ctrl-C reaches only this process, which handles it.
         let mut process = wrapper.process_group(0).spawn()?;
         let pipe = process.stdin.take().expect("it was asked for");
         let control = ControlPipe { pipe, paused_until: Instant::now() };
         Ok(RunningServer { process, control: Some(Arc::new(Mutex::new(control))) })
     }
 
-    /// The end of what it wrote.
+    /// Returns the last lines of the server's log.
     fn log_tail(&self) -> String {
         let log = fs::read(self.log_path()).unwrap_or_default();
         let log = String::from_utf8_lossy(&log).into_owned();
@@ -150,11 +154,11 @@ impl Server {
     }
 }
 
-/// A process with its keeper. Dropped, it is killed and waited for.
+/// A running server and its wrapper script. Dropping it kills the server and waits for it to exit.
 #[derive(Debug)]
 struct RunningServer {
     process: Child,
-    /// `None` once it is being killed.
+    /// `None` once the server is being killed.
     control: Option<Arc<Mutex<ControlPipe>>>,
 }
 

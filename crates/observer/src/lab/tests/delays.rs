@@ -1,4 +1,5 @@
-//! What members tell of their messages is how long those took, and predicts what reads see.
+//! Tests that request traces measure the actual message delays, and that these delays predict the observed
+//! staleness.
 
 use std::time::Duration;
 
@@ -41,7 +42,7 @@ fn remote_spans_take_the_link_latency_and_local_spans_none() {
             assert!(spans.is_sorted_by_key(|span| span.heard.unwrap()), "{operation:?}");
             let local = spans.iter().filter(|span| span.heard.unwrap() == span.asked);
             let is_primary = spans.iter().any(|span| span.replica == operation.node);
-            // A write is coordinated by an owner, a read wherever it is sent to.
+            // A write is coordinated by a primary, and a read by whichever node receives it.
             assert_eq!(local.count(), usize::from(is_primary || operation.is_write()), "{operation:?}");
             for span in spans.iter().filter(|span| span.heard.unwrap() > span.asked) {
                 let (served, heard) = (span.served.unwrap(), span.heard.unwrap());
@@ -51,7 +52,7 @@ fn remote_spans_take_the_link_latency_and_local_spans_none() {
             }
             assert!(spans[0].heard <= operation.done, "{operation:?}");
         }
-        // The first message to a member waits for a handshake.
+        // The first message to a peer waits for the handshake.
         assert!(slower * 5 < remote, "{slower} of {remote}");
     }
 }
@@ -62,7 +63,7 @@ fn lost_requests_have_no_response_and_late_responses_are_traced() {
     let lost = operations.iter().flat_map(|it| &it.legs).filter(|span| span.served.is_none());
     assert!(lost.clone().count() > 0);
     assert!(lost.clone().all(|span| span.heard.is_none()));
-    // At level one the client has its answer before the others are heard.
+    // At level `one`, the client has its response before the other replicas respond.
     let late = |operation: &&Operation| operation.legs.iter().any(|span| span.heard > operation.done);
     assert!(operations.iter().filter(late).count() > 50);
 }
@@ -88,7 +89,7 @@ fn measured_staleness_matches_prediction_from_delays() {
     measured.add_history(&history);
     let delays = measured.mean_delays_ms().map(Option::unwrap);
     for (delay, mean) in delays.into_iter().zip([20.0, 5.0, 5.0, 5.0]) {
-        // The clock ticks in milliseconds, and there are 300 of the rarer.
+        // The clock has a resolution of one millisecond, and the write delays have only 300 samples.
         assert!((mean * 0.8..mean * 1.2 + 1.0).contains(&delay), "{delays:?}");
     }
     let bins = TimeBinning::Milliseconds(1..=MAX_READ_DELAY_MS);

@@ -1,4 +1,5 @@
-//! Random disk faults under the real storage engine: a few seeds of the runs that `benches/disk-faults.sh` makes.
+//! Tests with random disk faults under the real storage engine: a few seeds of the runs that
+//! `benches/disk-faults.sh` makes.
 
 use super::*;
 

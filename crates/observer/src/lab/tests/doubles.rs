@@ -1,5 +1,6 @@
-//! Members with one broken part each, in a running cluster: an engine, a seed, a runtime or a socket that lies in place of an honest
-//! one. For every invariant there is one here, and it is the one that fires.
+//! Tests of the invariant checks, with test doubles. Each test gives one node of a running cluster a
+//! defective engine, seed, runtime or socket, and asserts that exactly the corresponding invariants are
+//! violated.
 
 mod engine;
 mod runtime;
@@ -25,8 +26,8 @@ use engine::{
     InventsValues, KeepsSuperseded, LeaksTasks,
 };
 
-/// Written to for four seconds. What is found broken after the restart is what the engine made of the records: until then
-/// the member has them in memory as they should be.
+/// Four seconds of writes, then a restart. An engine's defects show only after the restart, because until
+/// then the node serves the correct records from memory.
 const RESTARTED: &str = r#"
 name = "restarted"
 duration = "6s"
@@ -66,7 +67,7 @@ fn experiment(nodes: u16, scenario: &str) -> Experiment {
     }
 }
 
-/// What a run finds whose members are handed what `hook` makes of their parts.
+/// Simulates `experiment`, with each node's environment passed through `hook`.
 fn simulate(
     experiment: Experiment,
     hook: impl Fn(&str, Environment) -> Environment + Send + Sync + 'static,
@@ -79,7 +80,7 @@ fn simulate(
     })
 }
 
-/// Lets the engine of this member tell `defect`.
+/// Returns a hook that gives the engine of the named node the defect `defect`.
 fn with_defect(
     target: &'static str,
     defect: impl Defect + Clone + 'static,
@@ -93,8 +94,8 @@ fn with_defect(
     }
 }
 
-/// A write that is answered only after the restart stands in the tree as the store wrote it and on the disk as the engine
-/// did: whether one is depends on chance.
+/// Removes Merkle tree violations, which occur by chance: a write that is acknowledged only after the restart
+/// is in the tree as the store wrote it, but on disk as the engine altered it.
 fn without_merkle_violations(mut results: ExperimentResults) -> ExperimentResults {
     results.violations.retain(|it| it.invariant != Invariant::TreesHonest);
     results
@@ -109,7 +110,7 @@ fn assert_violates<const N: usize>(results: &ExperimentResults, invariants: [Inv
     );
 }
 
-/// The same experiments break nothing if nobody lies.
+/// The same experiments violate nothing without a defect.
 #[test]
 fn correct_components_violate_nothing() {
     for (nodes, scenario) in [(1, RESTARTED), (4, NO_FAULTS), (4, socket::MUTE_AFTER_WRITING)] {
@@ -120,7 +121,7 @@ fn correct_components_violate_nothing() {
     }
 }
 
-/// What a dropped write had overwritten is there again, so this breaks two rules at once.
+/// The version that a dropped write had superseded reappears, so two invariants are violated.
 #[test]
 fn dropped_writes_are_detected() {
     let results = simulate(experiment(1, RESTARTED), with_defect("node0", DropsWrites::default()));
@@ -142,7 +143,7 @@ fn retained_superseded_version_is_detected() {
     );
 }
 
-/// A sibling that nobody overwrote is a write that is lost, so this breaks two rules at once.
+/// A dropped sibling that no write superseded is also a lost write, so two invariants are violated.
 #[test]
 fn dropped_sibling_is_detected() {
     let results = simulate(experiment(1, RESTARTED), with_defect("node0", DropsSibling));
@@ -152,8 +153,9 @@ fn dropped_sibling_is_detected() {
     );
 }
 
-/// The same seed at the same time draws the same actor, which counts from one again on an empty disk. (Nobody is there who
-/// could tell it that it did so before; blind puts alone, as a context would tell it too.)
+/// With the same seed and wall time, the node draws the same actor id, whose counter restarts at one on an
+/// empty disk. The test uses a single node and only blind puts, because a peer or a client's context would
+/// reveal the earlier dots.
 #[test]
 fn dot_reuse_is_detected() {
     #[derive(Debug)]
@@ -165,7 +167,7 @@ fn dot_reuse_is_detected() {
     }
     let loses_disk =
         RESTARTED.replace("\"node0\"\n[[step]]", "{ node = \"node0\", lose_disk = true }\n[[step]]");
-    // Writing goes on until the last pause is over.
+    // Add a late pause, because writes continue until the last fault ends.
     let loses_disk = loses_disk + "[[step]]\nat = '5500ms'\npause = { node = 'node0', for = '1ms' }";
     let mut experiment = experiment(1, &loses_disk);
     (experiment.workload.read_share, experiment.workload.context_share) = (0.0, 0.0);

@@ -1,4 +1,5 @@
-//! Simulated runs with one fault planted: explanations name it, and what they say of replicas is what those answered.
+//! Tests of stale read explanations, on simulated runs with one injected fault: the explanation names that
+//! fault, and agrees with the replicas' responses.
 
 use std::time::Duration;
 
@@ -26,7 +27,7 @@ fn simulate(step: &str) -> History {
     results.history
 }
 
-/// The stale reads with something to blame.
+/// Returns the explanations of the stale reads that a fault caused, rather than normal propagation delay.
 fn fault_explanations(history: &History) -> Vec<StaleReadExplanation> {
     let compact_history = CompactHistory::from_history(history);
     let stale = (0..compact_history.key_count()).flat_map(|key| {
@@ -74,7 +75,7 @@ fn explanation_names_one_way_blocked_link() {
     }
 }
 
-/// Of every read that one replica answered it is known from elsewhere what that replica had.
+/// A read that a single replica answered shows independently which writes that replica had.
 #[test]
 fn inferred_replica_state_matches_read_responses() {
     let restart = "\n[[step]]\nat = '8s'\nrestart = 'node1'\n";
@@ -83,7 +84,7 @@ fn inferred_replica_state_matches_read_responses() {
     assert!(history.repairs.iter().any(|it| it.by == RepairMechanism::Hint));
     assert!(history.repairs.iter().any(|it| matches!(it.by, RepairMechanism::Operation(_))));
     let reads = history.operations.iter_mut().filter(|it| it.is_answered_read());
-    // What is to be found out is not told.
+    // Remove the responding replicas from the history, so that the inference cannot use them.
     let responders: Vec<(u64, String)> =
         reads.filter_map(|read| Some((read.id, std::mem::take(&mut read.replicas).pop()?))).collect();
     let (mut with, mut without) = (0, 0);
@@ -100,7 +101,7 @@ fn inferred_replica_state_matches_read_responses() {
                 read.legs.iter().find(|span| span.replica == *replica).and_then(|span| span.served).unwrap();
             for (slot, write) in order.writes().filter(|(_, write)| write.is_acknowledged_write()) {
                 let had = all[slot as usize].get(&**replica).map(|had| had.at);
-                // In the same millisecond either may have come first.
+                // Within the same millisecond the order is unknown.
                 if had == Some(served) {
                     continue;
                 }

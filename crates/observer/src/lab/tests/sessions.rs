@@ -1,4 +1,4 @@
-//! Sessions that move from member to member break each guarantee, unless they have it.
+//! Tests that roaming sessions violate each session guarantee unless they request it.
 
 use chinwag_client::Guarantees;
 

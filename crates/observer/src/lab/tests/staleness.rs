@@ -1,9 +1,10 @@
-//! What members count of their own staleness, beside what their clients saw.
+//! Compares the nodes' own staleness counters with the staleness that clients observed.
 
 use super::*;
 use crate::metrics::measure;
 
-/// The observer's stale reads, and the members' stale and unverified ones.
+/// Returns the number of stale reads that the observer measured, and the numbers of stale and unverified
+/// reads that the nodes counted.
 fn stale_counts(scenario: &str, level: ConsistencyLevel) -> [u64; 3] {
     let results = run_with_workload(ClusterPlan::new(ClusterShape::Nodes(4)), scenario, |workload| {
         (workload.levels, workload.delete_share) = (vec![(level, 1.0)], 0.0)
@@ -20,7 +21,7 @@ fn stale_counts(scenario: &str, level: ConsistencyLevel) -> [u64; 3] {
 fn nodes_count_every_stale_read_as_stale_or_unverified() {
     let slow = "name = 'slow'\nduration = '45s'\nlinks = { latency = '30ms' }";
     let [observed, stale, unverified] = stale_counts(slow, ConsistencyLevel::One);
-    // They also count writes that are under way, for a further trip at most.
+    // The nodes also count writes that are still in flight, for at most one further trip.
     assert!(
         observed > 20 && (observed..3 * observed).contains(&stale) && unverified == 0,
         "{observed} {stale} {unverified}"

@@ -1,8 +1,8 @@
 //! Every operation on a node's data, tested against every kind of state that a node stores.
 //!
-//! Each test runs one [`NodeOperation`] on a cluster with simulated disks, and then checks each [`StoredState`]. Both are matched
-//! exhaustively, and [`state_of`] ties the states to the engine's tables, so a new table or bucket kind does not compile
-//! until it has a check here.
+//! Each test runs one [`NodeOperation`] on a cluster with simulated disks, and then checks each
+//! [`StoredState`]. Both are matched exhaustively, and [`state_of`] maps the engine's column families to the
+//! states, so a new column family or bucket kind does not compile until it has a check here.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::PathBuf;
@@ -27,13 +27,13 @@ use crate::lab::testbed::Testbed;
 
 /// The node that the operation is applied to.
 const SUBJECT: &str = "node1";
-/// A node that misses writes, for which the subject keeps hints.
+/// A node that misses writes, for which the subject stores hints.
 const ABSENT: &str = "node2";
-/// The node that the checks ask.
+/// The node that the checks send their requests to.
 const COORDINATOR: &str = "node0";
 const KEYS: usize = 24;
 const KINDS: [BucketKind; 3] = [BucketKind::Siblings, BucketKind::Lww, BucketKind::Register];
-/// Virtual time after which a condition counts as never coming true.
+/// The virtual time after which waiting for a condition fails.
 const DEADLINE: Duration = Duration::from_secs(120);
 
 #[derive(Debug, Clone, Copy)]
@@ -53,9 +53,9 @@ enum StoredState {
     /// The keys of the bucket kinds `siblings` and `lww`, with their replica clocks and Merkle trees.
     Keys,
     Hints,
-    /// The values of registers, and the right to vote on them.
+    /// The values of registers, and the node's status as their acceptor.
     Registers,
-    /// The configuration, and the right to vote on it.
+    /// The cluster configuration, and the node's status as its acceptor.
     Configuration,
     Index,
     ChangeLog,
@@ -90,12 +90,13 @@ struct Fixture {
     cluster: Cluster,
     /// The subject's data directory.
     data: PathBuf,
-    /// A watch of each bucket that began before the operation, and the values that it has reported.
+    /// For each bucket, a watch that began before the operation, and the values that it has reported.
     watches: Vec<(Watch, BTreeMap<Bytes, Vec<Bytes>>)>,
 }
 
 impl Fixture {
-    /// Five nodes without anti-entropy, so that only the operation itself and hints can restore a copy.
+    /// Starts five nodes without anti-entropy, so that only the operation itself and hints can restore a
+    /// replica.
     async fn new() -> Self {
         let mut disks = Disks::new(Some(DiskSettings::default()), 1).unwrap();
         let data = disks.data_directory(SUBJECT);
@@ -138,7 +139,7 @@ impl Fixture {
         }
     }
 
-    /// Leaves every key with the value "new", which [`ABSENT`] has missed. That node is down.
+    /// Leaves every key with the value "new", which [`ABSENT`] has missed. That node stays down.
     async fn fill(&mut self) {
         for kind in [BucketKind::Lww, BucketKind::Register] {
             self.create_bucket(bucket_of(kind), kind, None).await;
@@ -161,7 +162,7 @@ impl Fixture {
         assert!(self.cluster.disk_fault(SUBJECT, fault).unwrap());
     }
 
-    /// Crashes a node, and waits until the others have noticed.
+    /// Crashes a node, and waits until its peers have detected the crash.
     async fn stop(&mut self, node: &str) {
         self.cluster.crash(node).await.unwrap();
         let is_gone = |state| matches!(state, MemberState::Down | MemberState::Left);
@@ -198,7 +199,7 @@ impl Fixture {
         self.wait_for("the cluster settles", is_settled).await;
     }
 
-    /// The number of hints on one node, or on all.
+    /// Returns the number of hints on one node, or on all.
     async fn hints(&self, node: Option<&str>) -> u64 {
         let members = self.admin().status().await.unwrap().members;
         let members = members.iter().filter(|member| node.is_none_or(|node| node == member.name));
@@ -312,7 +313,7 @@ impl Fixture {
         }
     }
 
-    /// The number of nodes that store the value "new", and no other, for each key.
+    /// Returns, for each key, the number of nodes that store the value "new" and no other.
     async fn replica_counts(&self) -> BTreeMap<(String, Bytes), usize> {
         let mut counts = BTreeMap::new();
         for (node, _) in self.cluster.replicas().nodes().into_iter().filter(|(_, is_running)| *is_running) {
@@ -328,7 +329,7 @@ impl Fixture {
     async fn check(&mut self, state: StoredState, operation: NodeOperation) {
         match state {
             StoredState::Keys => {
-                // A node that dies or loses its WAL takes its hints with it. Anti-entropy delivers those writes.
+                // A node that dies or loses its WAL also loses its hints. Anti-entropy delivers those writes.
                 if matches!(
                     operation,
                     NodeOperation::Salvage(_) | NodeOperation::Rollback | NodeOperation::Removal

@@ -1,4 +1,5 @@
-//! Members that cannot be reached: who asks them learns it once, and does not ask again at the expense of each request.
+//! Tests that a node learns once that a peer is unreachable, and that later requests do not each wait for
+//! that peer.
 
 use chinwag_fuzz_net::Scenario;
 
@@ -10,7 +11,8 @@ use crate::workload::{Workload, WorkloadKeys};
 
 const SECOND: u64 = 1_000_000_000;
 
-/// Quorum requests to four members, of which each key has three, from one second after the faults to their end.
+/// Runs quorum requests against four nodes with N = 3. Returns the operations sent from one second after the
+/// faults begin until one second before they end.
 fn operations(faults: &[&str], ends: &[&str]) -> Vec<Operation> {
     let mut scenario = "name = 'cut off'\nduration = '18s'\n[links]\nlatency = '2ms'\n".to_owned();
     for (at, actions) in [("3s", faults), ("14s", ends)] {
@@ -36,7 +38,8 @@ fn operations(faults: &[&str], ends: &[&str]) -> Vec<Operation> {
     operations
 }
 
-/// Whether it did what was asked without waiting for anybody who is not there: a few round trips of 4 ms.
+/// Returns true if the operation succeeded within a few round trips of 4 ms, and so did not wait for an
+/// unreachable peer.
 fn is_prompt(operation: &Operation) -> bool {
     let latency_ns = operation.done.map(|done| done - operation.sent);
     operation.is_answered() && latency_ns.is_some_and(|latency_ns| latency_ns < SECOND / 20)
@@ -63,7 +66,7 @@ fn one_way_link_failure_delays_requests_only_once() {
     }
 }
 
-/// A member that lost its disk knows others as its seeds alone, and tries to reach them from its start on.
+/// A node that lost its disk knows its peers only as seeds, and keeps dialling them from its start.
 #[test]
 fn node_that_starts_while_being_dialled_is_reached_at_once() {
     for tenth in 1..10 {

@@ -1,5 +1,5 @@
-//! Each chooser against its definition, written down once more, in chi-square tests with fixed seeds; or against what YCSB's
-//! own code drew, in four million draws (seen at d9faaac).
+//! Tests of the key distributions: chi-square tests with fixed seeds against an independent statement of each
+//! definition, or comparisons with four million draws of YCSB's own code (at commit d9faaac).
 
 use std::collections::BTreeMap;
 
@@ -10,7 +10,7 @@ use rand::rngs::StdRng;
 const KEYS: usize = 100;
 const DRAWS: usize = 200_000;
 
-/// How often each key was drawn, by the number in its name.
+/// Returns how often each key was drawn, indexed by the number in its name.
 fn drawn(mut keys: WorkloadKeys) -> Vec<f64> {
     let mut rng = StdRng::seed_from_u64(11);
     let mut counts: BTreeMap<usize, u32> = BTreeMap::new();
@@ -26,7 +26,7 @@ fn records(distribution: KeyDistribution) -> WorkloadKeys {
     WorkloadKeys::records("key", KEYS, distribution).unwrap()
 }
 
-/// The statistic of Pearson's test, for chances that need not add up to 1.
+/// Returns Pearson's chi-square statistic. The weights need not sum to 1.
 fn chi_square(drawn: &[f64], weights: &[f64]) -> f64 {
     assert_eq!(drawn.len(), weights.len());
     let total: f64 = weights.iter().sum();
@@ -38,7 +38,7 @@ fn chi_square(drawn: &[f64], weights: &[f64]) -> f64 {
         .sum()
 }
 
-/// What the statistic exceeds once in a thousand, for 99 degrees of freedom.
+/// The critical value at a significance level of 0.001, for 99 degrees of freedom.
 const CRITICAL_VALUE: f64 = 148.2;
 
 fn assert_fits(drawn: &[f64], weights: &[f64]) {
@@ -46,7 +46,8 @@ fn assert_fits(drawn: &[f64], weights: &[f64]) {
     assert!(found < CRITICAL_VALUE, "{found}: {drawn:?}");
 }
 
-/// Zipf's law: the i-th of n most popular, from 1, has `(1 / i^theta) / sum(1 / j^theta)`.
+/// Returns the weights of Zipf's law: rank i of n, counted from 1, has the probability `(1 / i^theta) / sum(1
+/// / j^theta)`.
 fn zipf(theta: f64, n: usize) -> Vec<f64> {
     (1..=n).map(|i| (i as f64).powf(-theta)).collect()
 }
@@ -66,11 +67,11 @@ fn zipf_keys_follow_zipfs_law_in_shuffled_order() {
         chi_square(&by_key, &zipf(0.99, KEYS)) > 1000.0 * CRITICAL_VALUE,
         "key 0 need not be the most popular"
     );
-    // The test can tell 0.99 from 0.97.
+    // The test is sensitive enough to distinguish 0.99 from 0.97.
     assert!(chi_square(&by_rank, &zipf(0.97, KEYS)) > CRITICAL_VALUE);
 }
 
-/// The percentages of draws that these numbers of keys got.
+/// Returns the percentage of draws that went to the keys with these numbers.
 fn percent(drawn: &[f64], keys: &[usize]) -> f64 {
     keys.iter().map(|&key| drawn[key]).sum::<f64>() * 100.0 / DRAWS as f64
 }
@@ -120,7 +121,8 @@ fn a_fifth_of_the_keys_is_hot() {
     assert_eq!(alone.choose(&mut StdRng::seed_from_u64(1)), "7");
 }
 
-/// YCSB: `-ln(u) / gamma` below the last key, drawn again while it is above all keys; `gamma = -ln(0.05) / (n * 6/7)`.
+/// YCSB draws the key `-ln(u) / gamma` places before the last, and draws again if there is no such key;
+/// `gamma = -ln(0.05) / (n * 6/7)`.
 #[test]
 fn exponential_popularity_decays_from_the_last_key() {
     let gamma = -(0.05f64.ln()) / (KEYS as f64 * 0.857_142_857_1);

@@ -1,4 +1,4 @@
-//! An engine that is honest but for one lie.
+//! A storage engine wrapper that injects one defect.
 
 use std::fmt::Debug;
 use std::sync::Arc;
@@ -12,25 +12,26 @@ use chinwag_node::storage::{
     WriteBatch,
 };
 
-/// What an engine does otherwise than it should; nothing, unless it is said.
+/// A deliberate defect of an engine. The default methods behave correctly.
 pub(super) trait Defect: Debug + Send + Sync {
-    /// The record to write at a key's place in place of `record`; `None` leaves what is there.
+    /// Returns the record to write under a raw key instead of `record`. `None` leaves the stored record
+    /// unchanged.
     fn rewrite(&self, _inner: &dyn Engine, _raw_key: &Bytes, record: &Bytes) -> Option<Bytes> {
         Some(record.clone())
     }
 
-    /// What becomes of the commit of a batch that writes keys.
+    /// Wraps the commit of a batch that writes keys.
     fn commit(&self, commit: Commit) -> Commit {
         commit
     }
 
-    /// Whether the table is scanned as if it were empty.
+    /// Returns true if scans of `_table` should return nothing.
     fn hides(&self, _table: ColumnFamily) -> bool {
         false
     }
 }
 
-/// An engine that tells `defect`.
+/// An engine with one defect.
 #[derive(Debug)]
 pub(super) struct DefectiveEngine<L> {
     pub(super) inner: Arc<dyn Engine>,
@@ -85,7 +86,7 @@ impl<L: Defect> Engine for DefectiveEngine<L> {
     }
 }
 
-/// Every fifth write is acknowledged and not written.
+/// Acknowledges every fifth write without storing it.
 #[derive(Debug, Clone, Default)]
 pub(super) struct DropsWrites(Arc<AtomicU64>);
 
@@ -95,7 +96,7 @@ impl Defect for DropsWrites {
     }
 }
 
-/// Beside what is written stands a value that nobody wrote.
+/// Adds a sibling that no client wrote to every record.
 #[derive(Debug, Clone, Default)]
 pub(super) struct InventsValues(Arc<AtomicU64>);
 
@@ -108,7 +109,7 @@ impl Defect for InventsValues {
     }
 }
 
-/// What a write overwrites stays beside it.
+/// Keeps superseded versions as siblings of the write that superseded them.
 #[derive(Debug, Clone)]
 pub(super) struct KeepsSuperseded;
 
@@ -127,7 +128,7 @@ impl Defect for KeepsSuperseded {
     }
 }
 
-/// Of several siblings the first is gone, and the context covers it as if it had been overwritten.
+/// Drops the first of several siblings, and keeps its dot in the context as if it had been superseded.
 #[derive(Debug, Clone)]
 pub(super) struct DropsSibling;
 
@@ -148,7 +149,7 @@ impl Defect for DropsSibling {
     }
 }
 
-/// The values are right, and what they are said to have overwritten is not: clients see no difference, hashes do.
+/// Stores the correct values with a wrong causal context. Clients see no difference, but the hashes differ.
 #[derive(Debug, Clone)]
 pub(super) struct AltersContext;
 
@@ -156,7 +157,7 @@ impl Defect for AltersContext {
     fn rewrite(&self, _: &dyn Engine, raw_key: &Bytes, record: &Bytes) -> Option<Bytes> {
         let (key, mut state) = decode_record(raw_key, record);
         let [one, other] = [1, 2].map(|actor| Dot::new(Actor(actor), 1));
-        // Either has overwritten the other: together they are a past without a present.
+        // Two versions that supersede each other merge into a context without any siblings.
         let overwriting = |dot: Dot, seen: Dot| {
             let mut context = DotSet::default();
             context.insert(seen);
@@ -171,7 +172,7 @@ impl Defect for AltersContext {
     }
 }
 
-/// Hints are kept, and never found when they are looked for.
+/// Stores hints, but hides them from scans.
 #[derive(Debug, Clone)]
 pub(super) struct HidesHints;
 
@@ -181,7 +182,7 @@ impl Defect for HidesHints {
     }
 }
 
-/// Writes are said to be durable three seconds late.
+/// Reports each commit as durable three seconds late.
 #[derive(Debug, Clone)]
 pub(super) struct CommitsLate;
 
@@ -197,7 +198,7 @@ impl Defect for CommitsLate {
     }
 }
 
-/// Every write leaves a task behind.
+/// Leaks a task with every write.
 #[derive(Debug, Clone)]
 pub(super) struct LeaksTasks;
 
@@ -208,7 +209,7 @@ impl Defect for LeaksTasks {
     }
 }
 
-/// Versions none of which knew another, in order.
+/// Builds a state in which the given versions, in order, are all concurrent.
 fn concurrent_state(siblings: &[StoredSibling]) -> KeyState {
     let mut state = KeyState::default();
     for sibling in siblings {
@@ -217,7 +218,7 @@ fn concurrent_state(siblings: &[StoredSibling]) -> KeyState {
     state
 }
 
-/// What a record at a place in the table of keys says. Stores read and write records, so this asks one.
+/// Decodes a record of the keys column family. Only a store can decode records, so this uses a temporary one.
 fn decode_record(raw_key: &Bytes, record: &Bytes) -> (StoreKey, KeyState) {
     let engine = MemoryEngine::new();
     let mut batch = WriteBatch::default();
@@ -227,7 +228,7 @@ fn decode_record(raw_key: &Bytes, record: &Bytes) -> (StoreKey, KeyState) {
     (key, Arc::unwrap_or_clone(state))
 }
 
-/// The record that says `state` of `key`.
+/// Encodes `state` as the record of `key`.
 fn encode_record(key: &StoreKey, raw_key: &Bytes, state: &KeyState) -> Bytes {
     let engine = Arc::new(MemoryEngine::new());
     store_on(engine.clone()).merge(key, state).unwrap().commit.wait().unwrap();

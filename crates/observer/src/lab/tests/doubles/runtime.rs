@@ -1,4 +1,4 @@
-//! A runtime on which no task ends.
+//! A runtime that leaks every task.
 
 use std::io;
 use std::net::UdpSocket;
@@ -8,7 +8,7 @@ use std::time::Instant;
 
 use quinn::{AsyncTimer, AsyncUdpSocket, Runtime};
 
-/// Runs every task to its end, and then holds on to it.
+/// Runs each task to completion, and then keeps it alive forever.
 #[derive(Debug)]
 pub(super) struct LeakyRuntime(pub(super) Arc<dyn Runtime>);
 

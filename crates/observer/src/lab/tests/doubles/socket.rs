@@ -1,4 +1,4 @@
-//! Sockets whose packets to other members vanish from a moment on, without anybody having asked for it.
+//! Sockets that silently drop all packets to peers after some time, outside the scenario's faults.
 
 use std::fmt;
 use std::io::{self, IoSliceMut};
@@ -13,7 +13,7 @@ use quinn::udp::{RecvMeta, Transmit};
 use quinn::{AsyncUdpSocket, UdpPoller};
 use tokio::time::Instant;
 
-/// Writing ends with the pause; the replicas have long agreed when the sockets fall silent.
+/// Writes end with the pause, so the replicas have converged long before the sockets go silent.
 pub(super) const MUTE_AFTER_WRITING: &str = r#"
 name = "mute"
 duration = "25s"
@@ -24,12 +24,12 @@ at = "3s"
 pause = { node = "node3", for = "10ms" }
 "#;
 
-/// How long after its start a socket falls silent.
+/// How long after being bound a socket goes silent.
 const MUTE_AFTER: Duration = Duration::from_secs(10);
-/// Where the clients of a simulation are.
+/// The address of the clients in a simulation.
 const CLIENT_ADDRESS: Ipv4Addr = Ipv4Addr::new(10, 255, 0, 1);
 
-/// Gives this member sockets that fall silent.
+/// Returns a hook that gives the named node sockets that go silent.
 pub(super) fn mute(target: &'static str) -> impl Fn(&str, Environment) -> Environment + Send + Sync {
     move |node, environment| match node == target {
         true => {
