@@ -1,8 +1,8 @@
-//! Kills a member under load as often as it is told, and says what it cost and how long opening took.
+//! Crash test: repeatedly kills a node under load, and reports the effect on writes and the restart times.
 //!
-//! `cargo bench -p chinwag --bench kills -- --kills 200 --durability buffered` kills one member of one; `--members 3` one
-//! of three at a time. The member has `--keys` keys of 100 bytes from the start. A broken promise ends the run with what
-//! was found and the members' logs.
+//! `cargo bench -p chinwag --bench kills -- --kills 200 --durability buffered` kills the only node of a
+//! cluster; with `--members 3` it kills one of three at a time. The cluster starts with `--keys` keys of 100
+//! bytes. A violated guarantee ends the run, and prints the violation and the nodes' logs.
 
 use std::error::Error;
 use std::io::{self, Write};

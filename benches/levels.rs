@@ -1,6 +1,7 @@
-//! What each level of consistency costs, with real processes: `cargo bench -p chinwag --bench levels`.
+//! Measures the cost of each consistency level, with real processes: `cargo bench -p chinwag --bench levels`.
 //!
-//! All levels are asked side by side in one run, for the same keys, each request at another member. Nothing fails for being slow.
+//! All levels run concurrently on the same keys, and each client rotates through the nodes. The benchmark
+//! only reports: slow results do not fail it.
 
 use std::error::Error;
 use std::io::{self, Write};
@@ -33,11 +34,11 @@ mod load;
 mod process;
 
 const KEYS: usize = 1000;
-/// Clients at each level.
+/// The number of clients per level.
 const CLIENTS: u64 = 8;
-/// Each waits up to so long before its next read.
+/// The maximum think time of a client before its next read.
 const THINK_MAX: Duration = Duration::from_millis(60);
-/// The share of reads that are followed by a write of their key.
+/// The fraction of reads that are followed by a write of the same key.
 const WRITE_SHARE: f64 = 0.4;
 
 type BenchError = Box<dyn Error>;
@@ -67,7 +68,7 @@ struct Arguments {
     bench: bool,
 }
 
-/// What the clients of one level saw.
+/// The measurements of the clients of one level.
 #[derive(Debug, Default, Clone)]
 struct LevelSamples {
     reads: Vec<Duration>,
@@ -109,13 +110,14 @@ async fn main() -> Result<(), BenchError> {
     Ok(())
 }
 
-/// The median and the 99th percentile.
+/// Returns the median and the 99th percentile.
 fn quantiles<T: Ord + Copy + Default>(all: &mut [T]) -> [T; 2] {
     all.sort_unstable();
     [50, 99].map(|percent| all.get(all.len() * percent / 100).copied().unwrap_or_default())
 }
 
-/// Of a session that has seen a million versions of each owner in each partition, none of which all owners have.
+/// Returns the worst-case size of a session token: the session has seen a million versions from each of `n`
+/// replicas in each partition, and none of them is stable.
 fn worst_token_bytes(n: u8) -> usize {
     let mut dependencies = Dependencies::default();
     for (partition, owner) in (0..256).flat_map(|partition| (0..n).map(move |owner| (partition, owner))) {
@@ -131,7 +133,7 @@ fn worst_token_bytes(n: u8) -> usize {
     ContextKey::new([0; 16]).seal_session(&state, Guarantees::CAUSAL.into(), true).len()
 }
 
-/// Runs the clients of all `levels` on a new cluster of `n` members that own all keys.
+/// Runs the clients of all `levels` against a new cluster of `n` nodes, each of which replicates all keys.
 async fn measure(
     n: u8,
     levels: &[LevelCase],
@@ -172,7 +174,7 @@ async fn run_client(
         let (key, mut session) = (load::key(rng.random_range(0..KEYS)), token.map(|it| node.resume(it)));
         let get = session.as_mut().map_or_else(|| node.get(key.clone()), |it| it.get(key.clone()));
         let sent = Instant::now();
-        // What is traced goes to this very member.
+        // A request with a trace id goes to this node, instead of being routed to a replica.
         let result = get.consistency(reads).trace(seed).await?;
         samples.reads.push(sent.elapsed());
         samples.waited += usize::from(result.waited.is_some());

@@ -1,7 +1,8 @@
-//! What moving partitions costs, with real processes: `cargo bench -p chinwag --bench moves`.
+//! Measures the cost of rebalancing, with real processes: `cargo bench -p chinwag --bench moves`.
 //!
-//! First all machines of a small cluster are replaced under load, and latencies are compared. Then a member with many keys is
-//! replaced, and what that sends is compared with the keys and values themselves. Nothing fails for being slow.
+//! First, all nodes of a small cluster are replaced under load, and latencies before and during the moves are
+//! compared. Then a node with many keys is replaced, and the bytes sent are compared with the size of the
+//! keys and values. The benchmark only reports: slow results do not fail it.
 
 use std::error::Error;
 use std::io::{self, Write};
@@ -83,7 +84,7 @@ fn describe_turnover(rounds: usize, results: &TurnoverResults) -> String {
     )
 }
 
-/// Has `d` take the place of `a`, which holds all keys.
+/// Replaces node `a`, which holds all keys, with node `d`.
 async fn replace(keys: usize) -> Result<String, BenchError> {
     let mut cluster = TestCluster::start(&["a", "b", "c"], &[]).await;
     let client = cluster.client(&["b"]);
@@ -119,7 +120,7 @@ async fn replace(keys: usize) -> Result<String, BenchError> {
     ))
 }
 
-/// What all processes of this machine have sent to each other, as Linux counts it.
+/// Returns the bytes sent over the loopback interface by all processes, as counted by Linux.
 fn loopback_bytes() -> Result<u64, BenchError> {
     Ok(std::fs::read_to_string("/sys/class/net/lo/statistics/tx_bytes")?.trim().parse()?)
 }

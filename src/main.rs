@@ -1,4 +1,5 @@
-//! The `chinwag` binary: parses the command line, sets up logging and the runtime, and reports how a command came out.
+//! The `chinwag` binary: parses the command line, sets up logging and the runtime, runs the command, and
+//! reports its outcome.
 
 mod cli;
 
@@ -27,7 +28,7 @@ fn run(command: Command) -> anyhow::Result<Exit> {
         .enable_all()
         .build()
         .context("cannot start the asynchronous runtime")?;
-    // One type for all, or the runtime's loop is compiled for each.
+    // Box the futures, so that the runtime's `block_on` is compiled once rather than for each command.
     let finish = |running: Pin<Box<dyn Future<Output = Result<Exit, CliError>>>>| runtime.block_on(running);
     Ok(match command {
         Command::Secret(command) => command.run()?,
@@ -79,7 +80,7 @@ fn run(command: Command) -> anyhow::Result<Exit> {
     })
 }
 
-/// An error and what caused it, each said once.
+/// Formats an error with its chain of causes, omitting any cause that the text already contains.
 fn with_sources(error: &dyn std::error::Error) -> String {
     let mut text = error.to_string();
     let mut source = error.source();
@@ -94,7 +95,7 @@ fn with_sources(error: &dyn std::error::Error) -> String {
     text
 }
 
-/// Says why the command failed, and gives its exit code.
+/// Prints why the command failed, and returns its exit status.
 fn report(error: &anyhow::Error) -> Exit {
     let Some(failure) = error.downcast_ref::<CliError>() else {
         output::print_error(&format!("{error:#}"), None);

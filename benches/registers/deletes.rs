@@ -1,4 +1,5 @@
-//! What a member's directory holds beside an empty bucket, after many registers were created, and after they were deleted.
+//! Measures a node's disk usage with an empty register bucket, after many registers were created, and after
+//! they were deleted.
 
 use std::io::{Write, stdout};
 use std::path::Path;
@@ -12,7 +13,7 @@ use tokio::time::{Instant, sleep};
 use crate::cluster::TestCluster;
 
 const IN_FLIGHT: usize = 128;
-/// A directory that has not changed by a MiB for so long is at rest.
+/// Disk usage counts as settled once it changes by at most 1 MiB in this time.
 const SETTLE_TIME: Duration = Duration::from_secs(45);
 
 pub(crate) async fn run(keys: u64) -> Result<()> {
@@ -61,7 +62,7 @@ async fn change_all(client: &Client, keys: u64, deletes: bool) -> Result<()> {
     changing.collect::<JoinSet<_>>().join_all().await.into_iter().collect()
 }
 
-/// Files that go while they are counted count nothing.
+/// Returns the size of a file or directory tree in KiB. Files that are deleted during the scan count as zero.
 fn disk_usage_kib(path: &Path) -> u64 {
     match std::fs::read_dir(path) {
         Ok(entries) => entries.flatten().map(|entry| disk_usage_kib(&entry.path())).sum(),

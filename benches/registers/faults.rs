@@ -1,5 +1,8 @@
-//! Five processes in a network of their own, of which one or two at a time are killed, stopped, or cut off from the other members.
-//! Two clients for each register compare-and-set all the time. Half of the registers have three owners, half five.
+//! Tests registers under faults, with five processes in their own network namespace.
+//!
+//! One or two nodes at a time are killed, stopped, or isolated from the other nodes by a network partition.
+//! Two clients per register run compare-and-sets continuously. Half of the registers have three replicas, and
+//! half have five.
 
 use std::collections::BTreeMap;
 use std::io::{Write, stdout};
@@ -29,7 +32,7 @@ const NODES: [&str; 5] = ["a", "b", "c", "d", "e"];
 const KEYS: u32 = 12;
 /// The pause between two operations of a client.
 const THINK_TIME: Duration = Duration::from_millis(50);
-/// Set for the process that has its own network.
+/// The environment variable that marks the process re-executed in its own network namespace.
 const IN_NAMESPACE_VAR: &str = "CHINWAG_BENCH_INSIDE";
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
@@ -39,7 +42,7 @@ enum Fault {
     Cut,
 }
 
-/// A fault with the calm after it; times are nanoseconds.
+/// One fault and the quiet period after it. Times are nanoseconds since the start of the run.
 struct FaultEpisode {
     fault: Fault,
     victims: Vec<&'static str>,
@@ -89,7 +92,8 @@ pub(crate) async fn run(minutes: u64, seed: u64) -> Result<()> {
     Ok(())
 }
 
-/// Each member has an address of its own; clients send from 127.0.0.1, and are never cut off.
+/// Starts the cluster. Each node has its own IP address; clients send from 127.0.0.1, so network partitions
+/// never affect them.
 async fn start() -> TestCluster {
     let (mut cluster, address) =
         (TestCluster::empty().await, |host| SocketAddr::from(([127, 0, 0, host], 7001)));
@@ -168,7 +172,8 @@ async fn inject_fault(cluster: &mut TestCluster, rng: &mut StdRng, run_start: In
     FaultEpisode { fault, victims, began_ns, healed_ns, ended_ns: elapsed_ns(run_start) }
 }
 
-/// For each fault the longest time in which some register took no write although a majority of its owners was well.
+/// Prints, for each kind of fault, the longest time in which some register acknowledged no write although a
+/// majority of its replicas was healthy.
 fn print_pauses(
     operations: &[Operation],
     owners: &BTreeMap<String, Vec<String>>,

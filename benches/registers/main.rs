@@ -1,4 +1,5 @@
-//! Registers on real processes: `cargo bench -p chinwag --bench registers -- faults` and `-- deletes`.
+//! Register benchmarks with real processes: `cargo bench -p chinwag --bench registers -- faults` and `--
+//! deletes`.
 
 mod deletes;
 mod faults;

@@ -1,4 +1,5 @@
-//! Requests at a constant rate, whatever becomes of them, and what became of each. Knows nothing of what is measured.
+//! An open-loop load generator: sends requests at a fixed mean rate, whether or not they are answered, and
+//! records each result.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -12,15 +13,15 @@ use tokio::task::{JoinHandle, JoinSet};
 use tokio::time::{Instant, sleep, sleep_until};
 use tokio_util::sync::CancellationToken;
 
-/// Puts under way while the keys are written.
+/// The number of puts in flight while the keys are loaded.
 const LOADERS: usize = 64;
-/// How often it is looked whether requests are answered.
+/// The interval at which `between` checks for outstanding requests.
 const POLL_INTERVAL: Duration = Duration::from_millis(10);
 
-/// Covers what is held of each key, so that a put replaces it.
+/// The latest causal context of each key, so that a put replaces the key's value.
 type Contexts = Vec<Option<Context>>;
 
-/// Requests that go on until they are stopped.
+/// A background load that runs until it is stopped.
 #[derive(Debug)]
 pub(crate) struct BackgroundLoad {
     stop: CancellationToken,
@@ -31,16 +32,16 @@ pub(crate) struct BackgroundLoad {
 #[derive(Debug, Default)]
 struct RequestLog {
     results: Vec<RequestResult>,
-    /// When requests were due that have no answer yet.
+    /// The scheduled start time of each request in flight.
     in_flight: BTreeMap<u64, Instant>,
     contexts: Contexts,
 }
 
-/// What became of a request.
+/// The result of one request.
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct RequestResult {
     due: Instant,
-    /// From when it was due.
+    /// The latency, measured from the scheduled start time.
     pub(crate) latency: Duration,
     pub(crate) failed: bool,
 }
@@ -49,12 +50,12 @@ pub(crate) fn key(number: usize) -> String {
     format!("key-{number}")
 }
 
-/// Random bytes, which nothing on the way can compress.
+/// Returns 100 random bytes, which cannot be compressed.
 pub(crate) fn value(seed: u64) -> Vec<u8> {
     StdRng::seed_from_u64(seed).random::<[u8; 100]>().into()
 }
 
-/// Writes so many keys at all of their owners.
+/// Writes `keys` keys at consistency level `all`, and returns their contexts.
 pub(crate) async fn preload(client: &Client, keys: usize) -> Result<Contexts, RequestError> {
     let mut writing = JoinSet::new();
     for loader in 0..LOADERS {
@@ -78,7 +79,8 @@ pub(crate) async fn preload(client: &Client, keys: usize) -> Result<Contexts, Re
 }
 
 impl BackgroundLoad {
-    /// Sends gets and puts of keys drawn at random, each to one of `clients`, `rate` a second on average.
+    /// Starts sending gets and puts of random keys, at a mean of `rate` requests per second, round-robin over
+    /// `clients`.
     pub(crate) fn start(clients: Vec<Client>, contexts: Contexts, rate: f64, seed: u64) -> Self {
         let log = Arc::new(Mutex::new(RequestLog { contexts, ..RequestLog::default() }));
         let stop = CancellationToken::new();
@@ -87,7 +89,8 @@ impl BackgroundLoad {
         Self { stop, driver, log }
     }
 
-    /// What became of the requests that were due in this time, once all of them are answered.
+    /// Returns the results of the requests scheduled between `from` and `to`, once all of them have
+    /// completed.
     pub(crate) async fn between(&self, from: Instant, to: Instant) -> Vec<RequestResult> {
         while self.log.lock().in_flight.values().any(|due| *due < to) {
             sleep(POLL_INTERVAL).await;
@@ -95,7 +98,7 @@ impl BackgroundLoad {
         self.log.lock().results.iter().copied().filter(|result| (from..to).contains(&result.due)).collect()
     }
 
-    /// Stops; what is under way is answered first.
+    /// Stops the load, after waiting for the requests in flight.
     pub(crate) async fn end(self) {
         self.stop.cancel();
         self.driver.await.expect("the load does not panic");

@@ -1,9 +1,13 @@
-//! What it costs the clients of other members that one has lost its disk and is filled again by anti-entropy alone.
+//! Measures the latency cost, for clients of the other nodes, of rebuilding a node that lost its disk by
+//! anti-entropy alone.
 //!
-//! `cargo bench -p chinwag --bench repair` starts four processes without read repair and hinted handoff, writes keys of
-//! 100 bytes, and asks three of the members at a constant rate. Then the fourth is stopped, its directory deleted and it
-//! is started again; and, as a control, stopped and started with its directory, for as long as the filling took. Nothing
-//! fails for being slow: it prints ratios. Latency counts from when a request was due.
+//! `cargo bench -p chinwag --bench repair` starts four nodes without read repair and hinted handoff, writes
+//! keys of 100 bytes, and sends requests to three of the nodes at a constant rate. The fourth node is then
+//! stopped, and restarted with its data directory deleted. As a control, it is also restarted with its data
+//! intact, and measured for as long as the rebuild took.
+//!
+//! The benchmark prints ratios; slow results do not fail it. Latency is measured from each request's
+//! scheduled start time.
 
 use std::collections::BTreeSet;
 use std::error::Error;
@@ -34,18 +38,20 @@ mod measure;
 #[expect(dead_code, clippy::panic, reason = "shared with the tests, which use all of it")]
 mod process;
 
-/// Who is asked, and who loses its disk.
+/// The nodes that receive client requests.
 const COORDINATORS: [&str; 3] = ["a", "b", "c"];
+/// The node that loses its disk.
 const WIPED_NODE: &str = "d";
 const NODES: [&str; 4] = ["a", "b", "c", WIPED_NODE];
 const FLAGS: [&str; 6] = ["--read-repair", "off", "--hinted-handoff", "off", "--anti-entropy", "1s"];
-/// Members compare what they held up to ten seconds ago: the keys are to be in it.
+/// The wait after loading the keys. Anti-entropy compares the state of up to ten seconds ago, which must
+/// include them.
 const SETTLE_TIME: Duration = Duration::from_secs(15);
-/// How often the member is asked how far it is.
+/// The interval between two checks of the rebuild's progress.
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
-/// A member that is not whole by then never will be.
+/// The time after which an unfinished rebuild counts as failed.
 const REBUILD_TIMEOUT: Duration = Duration::from_secs(300);
-/// The goal: p99 grows by less while a member is filled.
+/// The goal: p99 latency grows by less than this factor during a rebuild.
 const GOAL: f64 = 1.25;
 
 type BenchError = Box<dyn Error>;
@@ -104,8 +110,8 @@ async fn run(arguments: &Arguments) -> Result<(), BenchError> {
     print_line(&format!("median of each: {}", describe_ratios(&before, &rebuilds, &control)))
 }
 
-/// What filling a member does to latencies. Medians: a machine that has other things to do now and then stops for longer
-/// than any request takes.
+/// Describes the effect of a rebuild on latency. Uses the medians over all rounds, because a busy machine
+/// occasionally stalls for longer than any request takes.
 fn describe_ratios(before: &[PhaseStats], rebuilds: &[PhaseStats], control: &[PhaseStats]) -> String {
     let ratios = |quantile: fn(&PhaseStats) -> f64| {
         let median = |phases: &[PhaseStats]| {
@@ -123,14 +129,14 @@ fn describe_ratios(before: &[PhaseStats], rebuilds: &[PhaseStats], control: &[Ph
     )
 }
 
-/// Measurements are printed as they are made: a run takes minutes.
+/// Prints a line and flushes it at once, because a run takes minutes.
 fn print_line(text: &str) -> Result<(), BenchError> {
     let mut out = io::stdout().lock();
     writeln!(out, "{text}")?;
     Ok(out.flush()?)
 }
 
-/// Waits a little for something that began at `started`, and not for ever.
+/// Sleeps for one poll interval. Fails if the rebuild that began at `started` has timed out.
 async fn sleep_or_time_out(started: Instant) -> Result<(), BenchError> {
     if started.elapsed() > REBUILD_TIMEOUT {
         return Err(format!("{WIPED_NODE} is not whole after {REBUILD_TIMEOUT:?}").into());
@@ -139,22 +145,23 @@ async fn sleep_or_time_out(started: Instant) -> Result<(), BenchError> {
     Ok(())
 }
 
-/// The members, under load.
+/// The cluster and its background load.
 struct RepairBench {
     cluster: TestCluster,
     load: BackgroundLoad,
 }
 
 impl RepairBench {
-    /// Measures while nothing happens.
+    /// Measures a baseline period without faults.
     async fn quiet(&self, length: Duration) -> PhaseStats {
         let window = MeasurementWindow::open(&self.cluster, &NODES);
         sleep(length).await;
         window.close(&self.cluster, &self.load).await
     }
 
-    /// Takes the member's disk away, and measures from its start until it holds as many keys as before; then waits until
-    /// it was found equal to all others again. Says what that took.
+    /// Deletes the node's data, and measures from its restart until it holds as many keys as before. Then
+    /// waits until anti-entropy has found it equal to all its peers again. Returns the measurement and a
+    /// description of the cost.
     async fn rebuild(&mut self) -> Result<(PhaseStats, String), BenchError> {
         let wiped_client = self.cluster.client(&[WIPED_NODE]);
         let (key_count, pairs) = (stored_keys(&wiped_client).await?, equal_pairs(&wiped_client).await?);
@@ -165,7 +172,8 @@ impl RepairBench {
         let window = MeasurementWindow::open(&self.cluster, &COORDINATORS);
         let started = Instant::now();
         self.cluster.restart(&[WIPED_NODE]).await;
-        // One connection for all questions: whoever opens one is busy for longer than a request takes, and so is the load.
+        // Use one connection for all polls: a handshake takes longer than a request, and would delay the load
+        // generator in this process.
         let wiped_client = self.cluster.client(&[WIPED_NODE]);
         while stored_keys(&wiped_client).await? < key_count {
             sleep_or_time_out(started).await?;
@@ -184,7 +192,7 @@ impl RepairBench {
         Ok((phase, description))
     }
 
-    /// Stops the member and measures from its start on the directory it left, for as long as a loss was measured.
+    /// The control: restarts the node with its data intact, and measures for `length` from the restart.
     async fn restart(&mut self, length: Duration) -> PhaseStats {
         self.cluster.interrupt(WIPED_NODE).await;
         let window = MeasurementWindow::open(&self.cluster, &COORDINATORS);
@@ -195,7 +203,7 @@ impl RepairBench {
     }
 }
 
-/// How many keys a member holds.
+/// Returns the number of keys that a node stores.
 async fn stored_keys(node: &Client) -> Result<u64, BenchError> {
     let metrics = node.metrics().await?;
     let metric = metrics.into_iter().find(|it| it.name == "chinwag_storage_keys");
@@ -203,7 +211,7 @@ async fn stored_keys(node: &Client) -> Result<u64, BenchError> {
     value.ok_or_else(|| "a member does not say how many keys it holds".into())
 }
 
-/// The partitions of a member, each with another that it was found equal to since its start.
+/// Returns the (partition, peer) pairs that a node has found equal since it started.
 async fn equal_pairs(node: &Client) -> Result<BTreeSet<(u16, String)>, BenchError> {
     let pairs = node.anti_entropy(None).await?;
     let equal = pairs.into_iter().filter(|it| it.clean_ago_ms.is_some());

@@ -1,5 +1,4 @@
-//! What is measured: latencies of clients, CPU time of processes, and what exchanges with one member moved. Decides
-//! nothing.
+//! Measurement of client latencies, the nodes' CPU time, and the anti-entropy traffic of one node.
 
 use std::fmt;
 use std::time::Duration;
@@ -11,35 +10,36 @@ use super::cluster::TestCluster;
 use super::load::{BackgroundLoad, RequestResult};
 use super::{BenchError, NODES, WIPED_NODE};
 
-/// What Linux counts the CPU time of a process in, for everybody.
+/// The unit in which Linux reports a process's CPU time to user space.
 const CPU_TICK: Duration = Duration::from_millis(10);
 
-/// A stretch of time that is being measured.
+/// A measurement period that is in progress.
 #[derive(Debug)]
 pub(crate) struct MeasurementWindow {
     from: Instant,
     cpu: [Duration; NODES.len()],
 }
 
-/// What was measured in one stretch of time.
+/// The measurements of one completed period.
 #[derive(Debug)]
 pub(crate) struct PhaseStats {
     pub(crate) length: Duration,
-    /// In order.
+    /// The latencies of the successful requests, sorted.
     latencies: Vec<Duration>,
     failed: usize,
     cpu: [Duration; NODES.len()],
 }
 
 impl MeasurementWindow {
-    /// Begins with the `running` members; those that are not among them are yet to be started.
+    /// Starts a period. Nodes that are not in `running` are yet to be started, so their CPU time counts from
+    /// zero.
     pub(crate) fn open(cluster: &TestCluster, running: &[&str]) -> Self {
         let cpu =
             NODES.map(|name| if running.contains(&name) { cpu_time(cluster, name) } else { Duration::ZERO });
         Self { from: Instant::now(), cpu }
     }
 
-    /// Ends, with all members running, and waits for the answers to what was asked.
+    /// Ends the period, and waits for its outstanding requests. All nodes must be running.
     pub(crate) async fn close(self, cluster: &TestCluster, load: &BackgroundLoad) -> PhaseStats {
         let to = Instant::now();
         let mut cpu = NODES.map(|name| cpu_time(cluster, name));
@@ -53,10 +53,10 @@ impl MeasurementWindow {
     }
 }
 
-/// All CPU time of a member's process since its start.
+/// Returns the total CPU time of a node's process.
 fn cpu_time(cluster: &TestCluster, name: &str) -> Duration {
     let stat = std::fs::read_to_string(format!("/proc/{}/stat", cluster.pid(name))).unwrap_or_default();
-    // The name of the program, in parentheses, may hold anything.
+    // The program's name, in parentheses, may contain any characters.
     let fields = stat.rsplit(')').next().unwrap_or_default().split_whitespace();
     let ticks: u32 = fields.skip(11).take(2).filter_map(|it| it.parse::<u32>().ok()).sum();
     CPU_TICK * ticks
@@ -66,12 +66,12 @@ impl PhaseStats {
     pub(crate) const HEADINGS: &str =
         "                 s  requests  failed    p50 ms    p99 ms   ms of CPU a second: a, b, c, d";
 
-    /// Milliseconds.
+    /// Returns the median latency in milliseconds.
     pub(crate) fn p50(&self) -> f64 {
         self.quantile(0.5)
     }
 
-    /// Milliseconds.
+    /// Returns the 99th percentile latency in milliseconds.
     pub(crate) fn p99(&self) -> f64 {
         self.quantile(0.99)
     }
@@ -93,17 +93,18 @@ impl fmt::Display for PhaseStats {
     }
 }
 
-/// What exchanges between one member and the others took, whoever opened them.
+/// The traffic of the anti-entropy exchanges between the wiped node and its peers, whichever side initiated
+/// them.
 #[derive(Debug, Clone, Copy, Default)]
 pub(crate) struct ExchangeTraffic {
     exchanges: u64,
     bytes: u64,
-    /// Key states that went to the member.
+    /// The number of key states sent to the wiped node.
     keys: u64,
 }
 
 impl ExchangeTraffic {
-    /// Since the start of each of the `nodes`.
+    /// Sums the counters of `nodes`, each since that node's start.
     pub(crate) async fn until_now(cluster: &TestCluster, nodes: &[&str]) -> Result<Self, BenchError> {
         let mut moved = Self::default();
         for &node in nodes {

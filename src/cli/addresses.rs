@@ -1,4 +1,5 @@
-//! The addresses that a member had, in a file of its data directory, for a restart that names none. Knows no defaults.
+//! The node's addresses, persisted in its data directory so that a restart without address flags can reuse
+//! them. This module applies no defaults.
 
 use std::io::{self, Write};
 use std::net::SocketAddr;
@@ -6,10 +7,10 @@ use std::path::{Path, PathBuf};
 
 use serde::{Deserialize, Serialize};
 
-/// The file in a data directory.
+/// The file's name within the data directory.
 const ADDRESSES_FILE: &str = "addresses.toml";
 
-/// Addresses by the long names of the flags that give them.
+/// A node's addresses. Each field is named after the flag that sets it.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case", default)]
 pub(crate) struct PersistedAddresses {
@@ -18,7 +19,7 @@ pub(crate) struct PersistedAddresses {
     pub(crate) gossip_listen: Option<SocketAddr>,
 }
 
-/// What a directory says of its member's addresses cannot be used. Nothing was started.
+/// The persisted addresses cannot be read or parsed. The node was not started.
 #[derive(Debug, thiserror::Error)]
 #[error("{} does not say where the member listened: {source}", path.display())]
 pub(crate) struct AddressesError {
@@ -27,7 +28,8 @@ pub(crate) struct AddressesError {
 }
 
 impl PersistedAddresses {
-    /// Those that were noted in a data directory: none in a new one.
+    /// Reads the addresses persisted in a data directory. All are `None` if the directory or the file does
+    /// not exist.
     pub(crate) fn read(directory: &Path) -> Result<Self, AddressesError> {
         let path = directory.join(ADDRESSES_FILE);
         let result = match std::fs::read_to_string(&path) {
@@ -40,7 +42,7 @@ impl PersistedAddresses {
         result.map_err(|source| AddressesError { path, source })
     }
 
-    /// Notes them in a data directory, in place of those before.
+    /// Persists the addresses in a data directory, atomically replacing the previous file.
     pub(crate) fn write(&self, directory: &Path) -> io::Result<()> {
         let text = toml::to_string(self).map_err(io::Error::other)?;
         let mut file = tempfile::NamedTempFile::new_in(directory)?;

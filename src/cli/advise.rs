@@ -1,4 +1,5 @@
-//! `chinwag advise`: the cheapest N, R and W with which reads are fresh enough, predicted and then tried.
+//! `chinwag advise`: finds the cheapest N, R and W that meet a freshness target, by prediction followed by
+//! simulation.
 
 use std::path::PathBuf;
 use std::time::Duration;
@@ -21,7 +22,7 @@ use super::runs::{DEFAULT_RUNS_DIRECTORY, RunFile, locate};
 use super::scenario;
 use super::table::{Align, table};
 
-/// How many members there are if neither the command nor the scenario says it.
+/// The cluster size if neither `--members` nor the scenario sets it.
 const DEFAULT_CLUSTER_SIZE: u16 = 5;
 
 /// Find the cheapest N, R and W with which reads are fresh soon enough after a write
@@ -87,34 +88,34 @@ fn parse_choice(text: &str) -> Result<[u8; 3], String> {
     })
 }
 
-/// A choice that was tried.
+/// The result of simulating one choice of N, R and W.
 #[derive(Debug, Serialize)]
 struct TrialResult {
     #[serde(flatten)]
     candidate: QuorumCandidate,
-    /// The share of reads that were fresh.
+    /// The fraction of reads that were fresh.
     fresh: Option<f64>,
-    /// The ends of its interval.
+    /// The bounds of the 95 % confidence interval of `fresh`.
     low: f64,
     high: f64,
-    /// Reads that were answered; in sessions all.
+    /// The number of reads counted: the answered reads, or all reads when session guarantees are used.
     reads: u64,
     unanswered: u64,
-    /// What 99 % of the answered ones took at most.
+    /// The 99th percentile latency of the answered reads.
     read_p99_ms: Option<f64>,
-    /// What was asked for.
+    /// The target fraction of fresh reads.
     wanted: f64,
-    /// Whether the lower end is at least that.
+    /// Whether `low` is at least `scenario_members`.
     meets: bool,
 }
 
-/// There is nothing to advise on. Nothing was run.
+/// The inputs allow no advice. No candidate was simulated.
 #[derive(Debug, thiserror::Error)]
 enum AdviseError {
-    /// A cluster of so few members cannot have so many copies.
+    /// The replication factor exceeds the cluster size.
     #[error("{members} members cannot hold {copies} copies of a key: raise --members")]
     ReplicationFactorTooHigh { copies: u8, members: u16 },
-    /// A history does not tell what passed between members.
+    /// The history contains no message delays between nodes.
     #[error(
         "this history has no delays to predict from: they are seen where members share a process, as in demo and observe"
     )]
@@ -134,7 +135,8 @@ impl AdviseCommand {
             return Err(AdviseError::ReplicationFactorTooHigh { copies, members }.into());
         }
         if scenario.is_none() {
-            // The command to try it again names the run, not the latest.
+            // Resolve the path now, so that the printed replay command names this run rather than "the latest
+            // run".
             let from = self.from.as_deref().map(|from| locate(from, RunFile::History)).transpose();
             self.from = from.map_err(CheckError::from)?;
         }
@@ -173,7 +175,7 @@ impl AdviseCommand {
         Ok(if command.is_some() { Exit::Success } else { Exit::Violation })
     }
 
-    /// What to find out, and the delays to predict from.
+    /// Returns the advisor's query and the message delays to predict from.
     fn build_query(
         &self,
         scenario: Option<Scenario>,
@@ -194,7 +196,8 @@ impl AdviseCommand {
                 let name_prefix =
                     if check_node_names(&scenario, members, "replica").is_ok() { "replica" } else { "node" };
                 check_node_names(&scenario, members, name_prefix).map_err(ExperimentCommandError::from)?;
-                // Delays are seen where a key has several copies, whatever is considered later.
+                // Measuring delays between nodes requires several replicas per key, whichever N is evaluated
+                // later.
                 let replication_factor = if members == 2 { 2 } else { 3 };
                 let question = question(scenario.clone(), name_prefix);
                 let history = run_outside_runtime(|| question.run([replication_factor, 1, 1], 1))
@@ -212,12 +215,12 @@ impl AdviseCommand {
         Ok((question(scenario, name_prefix), delays))
     }
 
-    /// What is asked for in percent, as it was given.
+    /// Returns the freshness target as a percentage, rounded to remove floating-point noise.
     fn target_percent(&self) -> f64 {
         (self.fresh * 1e8).round() / 1e6
     }
 
-    /// The command that tries a choice again.
+    /// Returns the command line that repeats the simulation of one candidate.
     fn replay_command(&self, members: u16, QuorumCandidate { n, r, w, .. }: &QuorumCandidate) -> String {
         let within = humantime::format_duration(self.within).to_string().replace(' ', "");
         let from = self.from.as_ref().map(|it| format!(" --from {}", it.display())).unwrap_or_default();
@@ -257,7 +260,8 @@ impl AdviseCommand {
     }
 }
 
-/// Whether the scenario's members are those of a cluster of this size whose names begin so.
+/// Checks that the scenario refers only to nodes of a cluster of `members` nodes whose names start with
+/// `name_prefix`.
 fn check_node_names(scenario: &Scenario, members: u16, name_prefix: &str) -> Result<(), ScenarioError> {
     scenario.check_nodes((0..members).map(|number| format!("{name_prefix}{number}")))
 }

@@ -1,4 +1,5 @@
-//! `chinwag anti-entropy status`: when a member's partitions were last equal to those of others, and what repair has cost.
+//! `chinwag anti-entropy status`: shows when a node's partitions were last in sync with each peer, and the
+//! cost of the exchanges.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -98,7 +99,7 @@ fn render_summary(pairs: &[AntiEntropyStatus]) -> String {
             None => drop(members.insert(&pair.member, (1, pair.clone()))),
             Some((count, sum)) => {
                 *count += 1;
-                // Never is longer ago than anything.
+                // `None` means "never equal", which is older than any time.
                 sum.clean_ago_ms = sum.clean_ago_ms.zip(pair.clean_ago_ms).map(|(one, two)| one.max(two));
                 sum.exchanges += pair.exchanges;
                 sum.round_trips += pair.round_trips;

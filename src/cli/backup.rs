@@ -1,4 +1,5 @@
-//! `chinwag backup` and `chinwag restore`: a member's store as one file, and a new directory made of one.
+//! `chinwag backup` and `chinwag restore`: write a node's store to one file, and create a data directory from
+//! such a file.
 
 use std::fs::{self, File};
 use std::io::{self, BufReader, BufWriter};
@@ -19,14 +20,14 @@ use super::request::read_failed;
 use super::store::ScanProgress;
 use super::{output, text};
 
-/// What an operator does with a restored directory, before he thinks of the next.
+/// The hint printed after a restore: repair this node before restoring or stopping the next one.
 const RESTORE_HINT: &str = "\
 hint: it holds nothing that was written since the backup was made. Start its member there, and run `chinwag repair` with
       --connect and its address, before you restore or stop another one";
 
-/// The file in a data directory that says where its member takes clients.
+/// The file in a data directory that holds the node's client address.
 const ADDRESS_FILE: &str = "address";
-/// A member reads a page in milliseconds; its disk may be busy.
+/// The timeout for one backup page. A node normally reads a page in milliseconds, but its disk may be busy.
 const PAGE_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// Write all that a member has stored to one file
@@ -70,41 +71,42 @@ pub(crate) struct RestoreCommand {
     output: OutputArgs,
 }
 
-/// A backup could not be made or restored. Whatever was begun is removed; the data directory was not changed.
+/// A backup or restore failed. Partial output was removed, and the data directory was not changed.
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum BackupCommandError {
-    /// The data directory cannot be read.
+    /// The data directory cannot be opened.
     #[error(transparent)]
     Open(#[from] EngineOpenError),
-    /// Its records cannot be read.
+    /// The stored records cannot be read.
     #[error(transparent)]
     Read(#[from] ReadError),
-    /// The member runs, and does not say where.
+    /// The node is running, but its address file cannot be read.
     #[error("{} is in use by a member that does not say where it listens: {source}", path.display())]
     Address { path: PathBuf, source: io::Error },
-    /// The member answered with something else.
+    /// The node's response is not a valid backup page.
     #[error("the member's answer makes no sense: {0}")]
     Page(#[from] codec::DecodeError),
-    /// There is something of the name already.
+    /// The output path already exists.
     #[error("{} exists already", .0.display())]
     Exists(PathBuf),
     /// A file cannot be read or written.
     #[error("{}: {source}", path.display())]
     File { path: PathBuf, source: io::Error },
-    /// There is no place for what is written on opening.
+    /// No temporary directory is available for the files that opening the store writes.
     #[error("cannot use the temporary directory: {0}")]
     Scratch(#[source] io::Error),
-    /// The backup is not one that can be restored.
+    /// The backup file failed verification.
     #[error("{} cannot be restored: {source}", path.display())]
     Backup { path: PathBuf, source: BackupError },
-    /// The new directory could not be filled.
+    /// Writing the new data directory failed.
     #[error("{} could not be filled: {source}", path.display())]
     Restore { path: PathBuf, source: RestoreError },
 }
 
 impl Diagnostic for BackupCommandError {}
 
-/// Says in a member's directory where it takes clients, for those who find the directory in use.
+/// Writes the node's client address to its data directory, so that `chinwag backup` can contact the node when
+/// the directory is locked.
 pub(crate) fn persist_client_address(data: &Path, address: SocketAddr) {
     if let Err(error) = fs::write(data.join(ADDRESS_FILE), format!("{address}\n")) {
         tracing::warn!(%error, "the address could not be noted: `chinwag backup` will not find this member");
@@ -118,7 +120,8 @@ impl BackupCommand {
         let out = File::create(&partial).map_err(file_error)?;
         let written = self.write(BufWriter::new(out), &partial).await;
         if written.is_err() {
-            // Nothing is left of what did not come to an end; if that fails, the name says what it is.
+            // Remove the incomplete backup. If removal fails, the `.partial` suffix still marks the file as
+            // incomplete.
             fs::remove_file(&partial).ok();
         }
         let summary = written?;
@@ -182,7 +185,8 @@ fn read_from_stopped_node(
 ) -> Result<(), BackupCommandError> {
     let bar = ScanProgress::new(engine.approximate_len().unwrap_or_default() as u64);
     let (mut cursor, mut records) = (None, 0);
-    // A restore drops the replica clocks if anything is counted here. Damage that lost no record is not counted.
+    // A restore drops the replica clocks if the backup counts any loss, so corruption that lost no record is
+    // not counted.
     let losses = engine.take_losses();
     let has_lost_records = losses.ranges.iter().any(|range| is_backed_up(range.family));
     let mut lost = if has_lost_records { losses.corruptions.len().max(1) as u64 } else { 0 };
@@ -220,7 +224,7 @@ impl RestoreCommand {
         {
             return Err(BackupCommandError::Exists(self.data).into());
         }
-        // Filled under another name, so that no member is ever started on half a store.
+        // Restore under a temporary name, so that a node can never start on a partial store.
         let partial = partial_path(&self.data)?;
         let restored = restore_backup(open()?, &partial);
         let summary = restored.map_err(|source| {
@@ -235,13 +239,14 @@ impl RestoreCommand {
     }
 }
 
-/// The name that something has until it is whole. There must be nothing of either name, an empty directory excepted.
+/// Returns the temporary name that `path` has until it is complete. Fails if that name exists, or if `path`
+/// exists and is not a directory.
 fn partial_path(path: &Path) -> Result<PathBuf, BackupCommandError> {
     let mut name = path.as_os_str().to_owned();
     name.push(".partial");
     let partial = PathBuf::from(name);
     for path in [path, &partial] {
-        // Whatever else it is, a device or a link, would be replaced.
+        // The final rename would replace any non-directory, including a device or a symbolic link.
         let found = path.symlink_metadata();
         if found.is_ok_and(|found| path == partial || !found.is_dir()) {
             return Err(BackupCommandError::Exists(path.to_owned()));
@@ -250,7 +255,7 @@ fn partial_path(path: &Path) -> Result<PathBuf, BackupCommandError> {
     Ok(partial)
 }
 
-/// Makes a new name in a directory survive a loss of power.
+/// Fsyncs the parent directory of `path`, so that the new directory entry survives a power loss.
 fn sync_parent_directory(path: &Path) -> Result<(), BackupCommandError> {
     let parent =
         path.parent().filter(|parent| !parent.as_os_str().is_empty()).unwrap_or_else(|| Path::new("."));

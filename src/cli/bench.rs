@@ -1,5 +1,5 @@
-//! `chinwag bench`: how many operations a cluster answers and how long each takes. Refuses to judge what is answered:
-//! `observe` does, and costs the client more for it.
+//! `chinwag bench`: measures a cluster's throughput and latency. It does not check the responses for
+//! staleness; `chinwag observe` does, at a higher cost in the client.
 
 use std::pin::pin;
 use std::sync::Arc;
@@ -137,35 +137,35 @@ impl BenchCommand {
     }
 }
 
-/// A load under way.
+/// The state of a running benchmark, shared by its sessions.
 struct Benchmark {
     load: BenchLoad,
     consistency: Consistency,
     clients: Vec<Client>,
-    /// The context last seen of each key.
+    /// The latest causal context seen for each key.
     contexts: Vec<Mutex<Option<Context>>>,
-    /// Twice as long as a value; each is a part of it.
+    /// Random bytes, twice as long as a value. Each written value is a slice of them.
     random_bytes: Bytes,
     rng: Mutex<StdRng>,
-    /// When measuring began.
+    /// When the measurement phase began.
     started: Mutex<Option<Instant>>,
     is_cancelled: AtomicBool,
     completed: AtomicU64,
-    /// Of gets and of puts.
+    /// The results of gets (index 0) and puts (index 1).
     results: Mutex<[OperationStats; 2]>,
 }
 
-/// What came of operations of one kind.
+/// The latencies and failures of one kind of operation.
 #[derive(Debug, Clone)]
 struct OperationStats {
-    /// Of those that were answered, in microseconds.
+    /// The latencies of successful operations, in microseconds.
     latencies: Histogram<u64>,
     failed: u64,
-    /// What the first of them failed with.
+    /// The error message of the first failed operation.
     error: Option<String>,
 }
 
-/// Latencies keep this many digits.
+/// The number of significant digits that the latency histogram keeps.
 const SIGNIFICANT_DIGITS: u8 = 3;
 
 impl Default for OperationStats {
@@ -180,7 +180,7 @@ impl OperationStats {
         match error {
             None => {
                 let latency = u64::try_from(latency.as_micros()).unwrap_or(u64::MAX);
-                // Memory for a longer one than ever is there.
+                // The histogram resizes automatically, so no latency is out of range.
                 self.latencies.record(latency).expect("the histogram grows");
             }
             Some(error) => {
@@ -200,7 +200,7 @@ impl OperationStats {
         self.latencies.len() as f64 / elapsed.as_secs_f64().max(f64::MIN_POSITIVE)
     }
 
-    /// The latency that this share of operations kept to, in milliseconds.
+    /// Returns the latency at quantile `quantile` (0 to 1), in milliseconds.
     fn latency_ms_at(&self, quantile: f64) -> f64 {
         self.latencies.value_at_quantile(quantile) as f64 / 1000.0
     }
@@ -241,19 +241,21 @@ impl Benchmark {
         self.random_bytes.slice(from..from + length)
     }
 
-    /// Whether the key has one value, of the size that is asked for.
+    /// Reads the key and saves its context. Returns whether the key has exactly one value, of the configured
+    /// size.
     async fn get(&self, client: &Client, key: usize) -> Result<bool, RequestError> {
         let value = client.get(key_name(key)).consistency(self.consistency).await?;
         *self.contexts[key].lock() = Some(value.context);
         Ok(matches!(&value.siblings[..], [only] if only.value.len() == self.random_bytes.len() / 2))
     }
 
-    /// Sessions that put one key at the same time leave siblings. Where these are too much for it, it reconciles, as it is told to.
+    /// Writes the key with its last seen context. Concurrent sessions create siblings; if the put is rejected
+    /// as invalid (too many siblings), reads the key and retries with the new context.
     async fn put(&self, client: &Client, key: usize, value: Bytes) -> Result<(), RequestError> {
         loop {
             let mut put = client.put(key_name(key), value.clone()).consistency(self.consistency);
             let context = self.contexts[key].lock().clone();
-            // Where the last writer wins there is none.
+            // Keys in an LWW bucket have an empty context.
             if let Some(context) = context.clone().filter(|it| !it.is_empty()) {
                 put = put.context(context);
             }
@@ -272,7 +274,8 @@ impl Benchmark {
         }
     }
 
-    /// Puts every key that has no such value yet, and learns the contexts of the others.
+    /// Writes every key that lacks a single value of the configured size, and learns the contexts of the
+    /// other keys.
     async fn preload(&self, session: usize, next: &AtomicUsize) -> Result<(), CliError> {
         let (client, mut rng) = (&self.clients[session % self.clients.len()], self.rng.lock().fork());
         while !self.is_cancelled.load(Relaxed) {
@@ -288,7 +291,7 @@ impl Benchmark {
         Ok(())
     }
 
-    /// One session, until the end.
+    /// Runs one session until `end`, or until the benchmark is cancelled.
     async fn run_session(&self, session: usize, due: &AtomicU64, started: Instant, end: Instant) {
         let (client, mut rng) = (&self.clients[session % self.clients.len()], self.rng.lock().fork());
         let mut results = <[OperationStats; 2]>::default();
@@ -302,7 +305,8 @@ impl Benchmark {
                     break;
                 }
                 sleep_until(due).await;
-                // That a timer is late is not the cluster's fault; that the session was not free is.
+                // Avoid coordinated omission: if the session was still busy when the operation was due, count
+                // the wait as latency. Do not count the lateness of the timer.
                 start = if due < idle_since { due } else { Instant::now() };
             } else if start >= end {
                 break;
@@ -323,7 +327,7 @@ impl Benchmark {
         }
     }
 
-    /// Shows how far it is until `sessions` have ended; what the first of them failed with, if any did.
+    /// Shows progress until all `sessions` have finished, or returns the first error.
     async fn wait_with_progress(
         &self,
         mut sessions: JoinSet<Result<(), CliError>>,

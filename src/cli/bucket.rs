@@ -1,4 +1,4 @@
-//! `chinwag bucket`: makes, changes and lists the buckets of a running cluster.
+//! `chinwag bucket`: creates, changes and lists the buckets of a running cluster.
 
 use std::time::Duration;
 

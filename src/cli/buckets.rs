@@ -1,4 +1,4 @@
-//! The `[buckets.NAME]` tables of a member's configuration file: what can be set of a bucket, and how it is written.
+//! The `[buckets.NAME]` tables of a node's configuration file: their syntax and their conversion to buckets.
 
 use std::collections::BTreeMap;
 
@@ -7,7 +7,7 @@ use chinwag_node::membership::{ReplicationFactor, ReplicationFactorError};
 use chinwag_node::{Bucket, Buckets, BucketsError, ConflictPolicy};
 use serde::Deserialize;
 
-/// What one table can say.
+/// The contents of one `[buckets.NAME]` table.
 #[derive(Debug, Default, Deserialize)]
 #[serde(rename_all = "kebab-case", deny_unknown_fields, default)]
 struct BucketTable {
@@ -18,7 +18,7 @@ struct BucketTable {
     siblings_max: Option<usize>,
 }
 
-/// A table makes no sense. Nothing was started.
+/// A `[buckets.NAME]` table is invalid. The node was not started.
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum BucketTableError {
     #[error("[buckets.{name}]: {reason}")]
@@ -35,7 +35,7 @@ pub(crate) enum BucketTableError {
     Buckets(#[from] BucketsError),
 }
 
-/// The buckets that the tables stand for.
+/// Converts the tables to buckets. `last_write_wins` makes the default bucket an LWW bucket.
 pub(crate) fn parse_buckets(
     tables: &BTreeMap<String, toml::Table>,
     last_write_wins: bool,
@@ -48,7 +48,7 @@ pub(crate) fn parse_buckets(
         }
     }
     let bucket = |(name, table): (&String, &toml::Table)| {
-        // Read one by one, so that an error names its table.
+        // Deserialize each table separately, so that an error can name its table.
         let settings = table.clone().try_into::<BucketTable>();
         let settings = settings.map_err(|error| BucketTableError::Table {
             name: name.clone(),

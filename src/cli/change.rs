@@ -1,4 +1,5 @@
-//! `chinwag join`, `leave`, `remove` and `replace`: four ways to ask for one decision, show what it moves, and wait for that.
+//! `chinwag join`, `leave`, `remove` and `replace`. Each command submits one ring change, prints the
+//! rebalance plan, and waits until the change is complete.
 
 use bytesize::ByteSize;
 use chinwag_client::Client;
@@ -84,7 +85,8 @@ struct RingChangeArgs {
     connection: ConnectionArgs,
 }
 
-/// Whoever answered would leave, and the next one if it were repeated.
+/// `leave` was given no node name, and the `--connect` name resolves to several nodes. Whichever node
+/// answered would leave, and repeating the command would decommission another one.
 #[derive(Debug, thiserror::Error)]
 #[error("{0} stands for several members: name the one that is to leave")]
 struct AmbiguousNodeError(String);

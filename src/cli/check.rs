@@ -1,4 +1,4 @@
-//! `chinwag check`: judges a history, ours or another tool's, by every metric there is.
+//! `chinwag check`: checks a history, from chinwag or another tool, for anomalies and staleness.
 
 use std::fs::File;
 use std::io::{self, BufRead as _};
@@ -69,56 +69,56 @@ enum ModelName {
     Register,
 }
 
-/// A file that cannot be judged. Nothing was printed.
+/// A history cannot be checked. No report was printed.
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum CheckError {
-    /// There is no such run.
+    /// The run does not exist.
     #[error(transparent)]
     Run(#[from] LocateRunError),
-    /// It cannot be opened.
+    /// The file cannot be opened.
     #[error(transparent)]
     Open(#[from] OpenInputError),
-    /// It cannot be read.
+    /// The file cannot be read.
     #[error("cannot read {path}: {source}")]
     Read {
         path: String,
         #[source]
         source: io::Error,
     },
-    /// It is a history of ours with a mistake in it.
+    /// The file is a malformed chinwag history.
     #[error("{path}: {source}")]
     History {
         path: String,
         #[source]
         source: HistoryReadError,
     },
-    /// It is another tool's, with a mistake in it.
+    /// The file is a malformed history of another tool.
     #[error("{path}: {source}")]
     Import {
         path: String,
         #[source]
         source: ImportError,
     },
-    /// The table of reads cannot be written. What was there is as it was.
+    /// The table of reads cannot be written. An existing file is left unchanged.
     #[error("cannot write {path}: {source}")]
     Reads {
         path: String,
         #[source]
         source: io::Error,
     },
-    /// An initial value was given for a history of chinwag.
+    /// `--initial` was given for a chinwag history.
     #[error(
         "{0}: this history was written by chinwag, whose keys start without a value: leave out --initial"
     )]
     Initial(String),
-    /// What was asked for is not said of transactions.
+    /// `--only` or `--reads` was given for a history of transactions, to which they do not apply.
     #[error(
         "{0}: this is a history of transactions, which have anomalies of isolation only: leave out --only and --reads"
     )]
     Transactions(String),
 }
 
-/// What a check found: of operations on one key each, or of transactions.
+/// The result of a check: of single-key operations, or of transactions.
 enum CheckOutcome {
     Report(Box<CheckReport>),
     Isolation(Box<IsolationReport>),
@@ -130,7 +130,7 @@ impl Diagnostic for CheckError {
     }
 }
 
-/// Reads a whole history of ours: a file, or that of a run.
+/// Reads a complete chinwag history from a file or from a run's directory.
 pub(crate) fn read_history(location: &Path) -> Result<History, CheckError> {
     let path = &locate(location, RunFile::History)?;
     let malformed = |source| CheckError::History { path: path.display().to_string(), source };
@@ -203,7 +203,8 @@ impl CheckCommand {
         Ok(CheckOutcome::Report(Box::new(check_imported(&log, &history, &settings))))
     }
 
-    /// Writes the table of reads, if it is wanted: beside its place, and there once it is whole.
+    /// Writes the table of reads if `--reads` was given. Writes to a temporary file and renames it when
+    /// complete.
     fn write_reads(&self, history: &CompactHistory, settings: &CheckSettings) -> Result<(), CheckError> {
         let Some(path) = &self.reads else { return Ok(()) };
         let name = path.display().to_string();
@@ -256,7 +257,8 @@ fn write_parquet(_: &ReadTable<'_>, _: &mut File) -> io::Result<()> {
     ))
 }
 
-/// Whether a file is a history of chinwag's: its lines are objects with one field, which says what they are.
+/// Whether `head` is the start of a chinwag history, whose lines are JSON objects with one field that names
+/// the record type.
 fn is_chinwag_history(head: &[u8]) -> bool {
     const RECORDS: [&str; 6] = ["chinwag_history", "op", "event", "link", "repair", "measured_from"];
     let mut words = head.split(|byte| *byte == b'"');

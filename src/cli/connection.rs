@@ -1,4 +1,5 @@
-//! The flags every client command shares, and the client they make: whom to ask, with which secret, for how long.
+//! The flags shared by all client commands (nodes, secret, timeout, bucket, consistency level), and the
+//! clients built from them.
 
 use std::collections::BTreeSet;
 use std::io;
@@ -49,7 +50,7 @@ pub(crate) struct BucketArgs {
 }
 
 impl BucketArgs {
-    /// A client for the keys of the bucket.
+    /// Scopes `client` to the bucket given by `--bucket`, if any.
     pub(crate) fn apply_to(&self, client: Client) -> Client {
         match &self.bucket {
             Some(name) => client.bucket(name),
@@ -81,15 +82,15 @@ pub(crate) struct ConsistencyArgs {
 /// An address cannot be used. Nothing was sent.
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum AddressError {
-    /// It has no host, or a port that is none.
+    /// The address has no host, or an invalid port.
     #[error("`{0}` is not an address")]
     Malformed(String),
-    /// Its host name has no address now; it may later.
+    /// The host name does not resolve. The failure may be temporary.
     #[error("cannot resolve `{name}`: {source}")]
     Resolve {
-        /// As it was given.
+        /// The address as the user gave it.
         name: String,
-        /// What the resolver said.
+        /// The resolver's error.
         source: io::Error,
     },
 }
@@ -104,12 +105,13 @@ impl Diagnostic for AddressError {
 }
 
 impl ConnectionArgs {
-    /// A client of any of the members.
+    /// Returns a client that may use any of the `--connect` nodes.
     pub(crate) fn client(&self) -> Result<Client, CliError> {
         self.client_for_names(&self.connect)
     }
 
-    /// A client of each member that is alive. Those that are not are named.
+    /// Returns one client for each live member of the cluster. Prints a warning for each member that is not
+    /// alive.
     pub(crate) async fn client_per_live_node(&self) -> Result<Vec<Client>, CliError> {
         let seed_client = self.client()?;
         let members = seed_client.members().await;
@@ -128,7 +130,7 @@ impl ConnectionArgs {
         Ok(clients)
     }
 
-    /// A client of any of the members that were given, and after them of `others`.
+    /// Returns a client that tries the `--connect` nodes first, and then `others`.
     pub(crate) fn client_with_extra_nodes(
         &self,
         others: impl Iterator<Item = SocketAddr>,
@@ -140,32 +142,32 @@ impl ConnectionArgs {
         client_at(&self.secret, addresses, self.timeout)
     }
 
-    /// A client of the first member alone, for what is about one member.
+    /// Returns a client of the first `--connect` node only, for commands that concern one node.
     pub(crate) fn first_node_client(&self) -> Result<Client, CliError> {
         self.client_for_names(self.connect.get(..1).unwrap_or_default())
     }
 
     fn client_for_names(&self, names: &[String]) -> Result<Client, CliError> {
-        // For its warnings and hints.
+        // Resolve the names only to report warnings and errors with hints; the client is given the names.
         resolve_all(names)?;
         let names: Vec<_> = names.iter().filter_map(|name| with_port(name).ok()).collect();
         connect(&names, &self.secret, self.timeout)
     }
 
-    /// Whether the first member is a name that several machines answer to.
+    /// Whether the first `--connect` name resolves to more than one address of the same IP version.
     pub(crate) fn is_first_ambiguous(&self) -> bool {
         let (v4, v6): (BTreeSet<_>, _) =
             resolve(self.first_address()).unwrap_or_default().into_iter().partition(SocketAddr::is_ipv4);
         v4.len().max(v6.len()) > 1
     }
 
-    /// The first member, as it was given.
+    /// Returns the first `--connect` value as the user gave it.
     pub(crate) fn first_address(&self) -> &str {
         self.connect.first().map_or("", String::as_str)
     }
 }
 
-/// A client of the members at `addresses`, with the secret in a file.
+/// Returns a client of the nodes at `addresses`. `secret` is the path of the cluster secret file.
 pub(crate) fn client_at(
     secret: &Path,
     addresses: &[SocketAddr],
@@ -184,7 +186,8 @@ fn connect(nodes: &[String], secret: &Path, timeout: Duration) -> Result<Client,
     }
 }
 
-/// The addresses behind `names`, in order. A name that cannot be resolved is passed over while another can.
+/// Resolves `names` in order. Skips names that do not resolve, warning about the first; fails only if none
+/// resolves.
 pub(crate) fn resolve_all(names: &[String]) -> Result<Vec<SocketAddr>, AddressError> {
     let mut addresses = Vec::new();
     let mut first_error = None;
@@ -213,7 +216,7 @@ fn resolve(name: &str) -> Result<Vec<SocketAddr>, AddressError> {
     }
 }
 
-/// An address as `HOST:DEFAULT_PORT`, with the port where members listen unless they are told otherwise if it has none.
+/// Normalizes an address to `HOST:DEFAULT_PORT`, adding the default port 7001 if it has none.
 pub(crate) fn with_port(address: &str) -> Result<String, AddressError> {
     const DEFAULT_PORT: u16 = 7001;
     let address = address.trim();

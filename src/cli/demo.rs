@@ -1,4 +1,4 @@
-//! `chinwag demo`: a cluster in this process, under load and faults, and what became of it.
+//! `chinwag demo`: runs an in-process cluster under load and faults, and reports the results.
 
 use std::path::{Path, PathBuf};
 
@@ -14,7 +14,7 @@ use super::output;
 use super::scenario;
 use super::threshold::ThresholdArgs;
 
-/// The shipped scenario that is played unless another is given.
+/// The name of the built-in scenario that runs by default.
 const QUICKSTART: &str = "quickstart";
 
 /// Run a cluster of four in this process, with load and faults, and report how stale its reads were
@@ -65,7 +65,7 @@ impl DemoCommand {
         self.load.experiment(scenario::topology(&scenario, None), scenario, seed)
     }
 
-    /// The command that runs the same again.
+    /// Returns the command line that repeats this run.
     fn replay_command(&self) -> String {
         let scenario = Some(&self.scenario).filter(|path| path.as_path() != Path::new(QUICKSTART));
         let scenario = scenario.map(|path| format!(" --scenario {}", path.display()));

@@ -1,4 +1,5 @@
-//! What is shown on standard error while an experiment runs: nothing, a bar or a line per phase, or the live view.
+//! Progress output on standard error while an experiment runs: none, a progress bar, one line per phase, or
+//! the live view.
 
 use std::io::{self, IsTerminal as _};
 use std::time::{Duration, Instant};
@@ -9,10 +10,10 @@ use indicatif::{ProgressBar, ProgressStyle};
 use super::live::{LiveView, phase};
 use super::output;
 
-/// A simulation gets this long before its progress is shown.
+/// How long a simulation runs before its progress bar appears.
 const PROGRESS_DELAY: Duration = Duration::from_secs(2);
 
-/// What a user wants to see meanwhile.
+/// The kind of progress output that the user asked for.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum ProgressMode {
     Nothing,
@@ -20,16 +21,16 @@ pub(crate) enum ProgressMode {
     LiveView,
 }
 
-/// Shows it.
+/// The progress output of one experiment.
 #[derive(Debug)]
 pub(crate) enum ExperimentDisplay {
     Nothing,
-    /// From `visible_from` on there is something worth a bar.
+    /// A progress bar, hidden until `visible_from`.
     Bar {
         bar: ProgressBar,
         visible_from: Instant,
     },
-    /// A line for each phase; this is the last one told.
+    /// One line per phase. `phase` is the phase last printed.
     Lines {
         phase: String,
     },
@@ -37,7 +38,7 @@ pub(crate) enum ExperimentDisplay {
 }
 
 impl ExperimentDisplay {
-    /// Of a run in real time, of this name.
+    /// Creates the display for a real-time run of the scenario `name`.
     pub(crate) fn live(mode: ProgressMode, name: &str) -> Self {
         const STARTING: &str = "starting the members";
         match mode {
@@ -55,8 +56,8 @@ impl ExperimentDisplay {
         }
     }
 
-    /// Of a simulation: it says nothing of what is over within two seconds, and nothing at all where there is no terminal, as
-    /// one that nobody watches is told by its results.
+    /// Creates the display for a simulation. The progress bar appears only after two seconds, and only on a
+    /// terminal: for an unattended simulation, the results are enough.
     pub(crate) fn simulated(mode: ProgressMode, name: &str) -> Self {
         match mode {
             ProgressMode::LiveView => Self::live(mode, name),

@@ -1,4 +1,4 @@
-//! `chinwag dump`: everything one member itself holds, page by page, printed as it comes.
+//! `chinwag dump`: prints all data that one node stores locally, page by page.
 
 use std::io::{self, BufWriter, Write};
 
@@ -58,10 +58,10 @@ async fn print_all(client: &Client, as_json: bool) -> Result<(), CliError> {
     }
 }
 
-// Pages are printed as they come, so the columns have one width for all: keys are rarely longer than theirs.
+// Pages are printed as they arrive, so the column widths are fixed. Keys rarely exceed their column.
 const HEADINGS: &str = "partition  bucket    key                       version               value\n";
 
-/// One line per version.
+/// Formats an entry as one line per version.
 fn render(entry: &DumpEntry) -> String {
     let mut out = String::new();
     for (dot, value) in &entry.versions {

@@ -1,4 +1,4 @@
-//! What commands that run an experiment share: the load, the progress display, the results.
+//! Code shared by the commands that run experiments: workload flags, progress display and result files.
 
 use std::io::{self, Write};
 use std::path::{Path, PathBuf};
@@ -56,7 +56,7 @@ enum BucketKindArg {
     Register,
 }
 
-/// An experiment could not be run to its end.
+/// An experiment could not be set up or completed.
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum ExperimentCommandError {
     #[error(transparent)]
@@ -92,7 +92,7 @@ impl From<ExperimentError> for ExperimentCommandError {
 }
 
 impl ExperimentArgs {
-    /// The experiment that puts this load on a cluster of `topology` while `scenario` is played.
+    /// Builds the experiment that runs this workload and `scenario` against a cluster of `topology`.
     pub(crate) fn experiment(
         &self,
         topology: ClusterShape,
@@ -132,12 +132,12 @@ impl ExperimentArgs {
         Ok(Experiment { cluster, scenario, workload, keys, seed, configuration })
     }
 
-    /// The same with as many sessions and operations a second as a [shrunk](ShrunkExperiment) experiment has.
+    /// Returns a copy with the session count and operation rate of a [shrunk](ShrunkExperiment) experiment.
     pub(crate) fn as_shrunk(&self, shrunk: &ShrunkExperiment) -> Self {
         Self { settings: self.settings.as_shrunk(shrunk), ..self.clone() }
     }
 
-    /// The flags that give this load again.
+    /// Returns the command-line flags that reproduce these settings.
     pub(crate) fn flags(&self) -> String {
         let kind = match self.kind {
             BucketKindArg::Siblings => "",
@@ -147,14 +147,14 @@ impl ExperimentArgs {
         self.settings.flags() + &self.repairs.flags() + kind
     }
 
-    /// Makes a directory for one run's results, named by the time.
+    /// Creates the directory for one run's results, named after the current time.
     pub(crate) fn create_run_directory(&self) -> Result<PathBuf, ExperimentCommandError> {
         let now = SystemTime::UNIX_EPOCH + SystemClock.now();
         let name = humantime::format_rfc3339_seconds(now).to_string().replace(':', "-");
         let write_error =
             |path: &Path, source| ExperimentCommandError::Write { path: path.to_owned(), source };
         std::fs::create_dir_all(&self.out).map_err(|source| write_error(&self.out, source))?;
-        // A second run within the second gets a number.
+        // Further runs that start within the same second get a numeric suffix.
         let names = std::iter::once(name.clone()).chain((2..).map(|number| format!("{name}-{number}")));
         for path in names.map(|name| self.out.join(name)) {
             match std::fs::create_dir(&path) {
@@ -167,17 +167,19 @@ impl ExperimentArgs {
     }
 }
 
-/// A directory for the data of an experiment's members; it is deleted when it is dropped.
+/// Creates a temporary directory for the data of an experiment's nodes. Dropping the result deletes the
+/// directory.
 pub(crate) fn data_directory() -> Result<TempDir, ExperimentCommandError> {
     tempfile::tempdir().map_err(ExperimentCommandError::Data)
 }
 
-/// The real sockets and disks of this machine, with the members' data below `directory`.
+/// Returns a system under test that uses this machine's real sockets and disks, with node data under
+/// `directory`.
 pub(crate) fn local_system(directory: &TempDir) -> SystemUnderTest {
     SystemUnderTest::Live { directory: directory.path().to_owned(), clock: Arc::new(SystemClock) }
 }
 
-/// Runs an experiment in real time until it ends or Ctrl-C.
+/// Runs an experiment in real time until it ends or the user presses Ctrl-C.
 pub(crate) async fn run_live(
     experiment: Experiment,
     system: SystemUnderTest,
@@ -201,8 +203,8 @@ pub(crate) async fn run_live(
     })
 }
 
-/// CPU time this process has used, as the kernel counts it: fields 14 and 15 of proc(5)'s `stat`, in ticks of 10 ms. Not
-/// known where there is no such file.
+/// Returns the CPU time that this process has used: fields 14 and 15 of `stat` in proc(5), in ticks of 10 ms.
+/// Returns `None` on systems without that file.
 fn cpu_time() -> Option<Duration> {
     const TICK: Duration = Duration::from_millis(10);
     let stat = std::fs::read_to_string("/proc/self/stat").ok()?;
@@ -211,7 +213,7 @@ fn cpu_time() -> Option<Duration> {
     Some(TICK * ticks)
 }
 
-/// What the findings amount to; `command` runs the same again.
+/// Builds the summary of a run. `command` is the command line that repeats the run.
 pub(crate) fn summarize(results: &ExperimentResults, command: String) -> RunSummary {
     let about = RunDetails {
         command,
@@ -233,7 +235,8 @@ pub(crate) fn summarize(results: &ExperimentResults, command: String) -> RunSumm
     RunSummary::new(&results.history, measure(&results.compact_history, &MetricsSettings::default()), about)
 }
 
-/// 0 if everything held that must hold, 1 otherwise. Where no operation was answered, nothing could break: that is said, and 4.
+/// Returns the exit status of a run: 0 if all invariants held, 1 if not, and 4 if no operation was answered
+/// or the linearizability check was undecided.
 pub(crate) fn exit_for_summary(summary: &RunSummary) -> Exit {
     let invariants_held = summary.violations.is_empty() && summary.converged_after_ms.is_some();
     let answered = summary.operations.saturating_sub(summary.unknown + summary.errors);
@@ -248,7 +251,8 @@ pub(crate) fn exit_for_summary(summary: &RunSummary) -> Exit {
     }
 }
 
-/// The results for a person: the table, what repaired what, the trace of a simulation, the files.
+/// Formats the results for a terminal: the metrics table, repair counts, a simulation's trace hash, and the
+/// result files.
 pub(crate) fn describe_results(
     results: &ExperimentResults,
     summary: &RunSummary,
@@ -256,7 +260,7 @@ pub(crate) fn describe_results(
 ) -> String {
     let mut text = table(summary);
     let unsent = format!("operations not sent in time: {}\n", results.unsent);
-    // Of another store's members nothing is known but their answers.
+    // For another store only the responses are known, not the nodes' activity.
     if results.activity.is_empty() {
         text.push_str(&format!("\n{unsent}"));
     } else {
@@ -276,7 +280,7 @@ pub(crate) fn describe_results(
     text
 }
 
-/// What repaired what, as the beginning of a line.
+/// Formats the number of repairs by each mechanism, without a trailing newline.
 pub(crate) fn describe_repairs(repairs: RepairTotals) -> String {
     let RepairTotals { by_reads, hints_delivered, keys_by_anti_entropy, rounds } = repairs;
     format!(
@@ -285,7 +289,7 @@ pub(crate) fn describe_repairs(repairs: RepairTotals) -> String {
     )
 }
 
-/// What the members believed of each other, in a line.
+/// Formats the failure detector's statistics as one line.
 pub(crate) fn describe_failure_detection(stats: &FailureDetectorStats) -> String {
     let false_positives = stats.wrongly_down.len();
     let mut text = format!(
@@ -301,7 +305,7 @@ pub(crate) fn describe_failure_detection(stats: &FailureDetectorStats) -> String
     text
 }
 
-/// Where the results of one run go. Dropped before they are whole, it takes away what is there of them.
+/// The directory for one run's results. Dropping it before the results are complete deletes the directory.
 #[derive(Debug)]
 pub(crate) struct RunDirectory {
     directory: PathBuf,
@@ -309,7 +313,7 @@ pub(crate) struct RunDirectory {
 }
 
 impl RunDirectory {
-    /// A new directory in `--out`.
+    /// Creates a new run directory under `--out`.
     pub(crate) fn create(load: &ExperimentArgs) -> Result<Self, ExperimentCommandError> {
         Ok(Self { directory: load.create_run_directory()?, is_complete: false })
     }
@@ -318,19 +322,20 @@ impl RunDirectory {
         &self.directory
     }
 
-    /// Where the history is written as it happens.
+    /// Returns the destination to which the history is streamed during the run.
     pub(crate) fn history(&self) -> HistoryStorage {
         HistoryStorage::File(self.directory.join(RunFile::History.name()))
     }
 
-    /// Writes a history that was kept in memory.
+    /// Writes a history that was recorded in memory.
     pub(crate) fn write_history(&self, history: &History) -> Result<(), ExperimentCommandError> {
         let path = self.directory.join(RunFile::History.name());
         let write = || history.write(std::fs::File::create_new(&path)?)?.flush();
         write().map_err(|source| ExperimentCommandError::Write { path: path.clone(), source })
     }
 
-    /// Writes the rest, and says which files there are.
+    /// Writes the summary and the HTML report, marks the results complete, and returns the paths of all
+    /// result files.
     pub(crate) fn write(&mut self, summary: &RunSummary) -> Result<Vec<PathBuf>, ExperimentCommandError> {
         let files = [RunFile::History.name(), RunFile::Summary.name(), "report.html"];
         let files = files.map(|name| self.directory.join(name));

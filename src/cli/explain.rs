@@ -1,4 +1,4 @@
-//! `chinwag explain`: why reads of a recorded run were stale.
+//! `chinwag explain`: explains why reads in a recorded run were stale.
 
 use std::path::PathBuf;
 

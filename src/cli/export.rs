@@ -1,4 +1,4 @@
-//! `chinwag export`: a history as a Parquet file.
+//! `chinwag export`: converts a history to a Parquet file.
 
 use std::io;
 use std::path::{Path, PathBuf};
@@ -25,26 +25,26 @@ pub(crate) struct ExportCommand {
     file: Option<PathBuf>,
 }
 
-/// A history that was not exported. A file that was there is as it was.
+/// The history was not exported. An existing output file is unchanged.
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum ExportCommandError {
-    /// There is no such run.
+    /// The run does not exist.
     #[error(transparent)]
     Run(#[from] LocateRunError),
-    /// What comes from standard input stands beside nothing.
+    /// The history comes from standard input, so there is no default output path.
     #[error("standard input has no place for the file: name it, as in `chinwag export - history.parquet`")]
     FileMissing,
-    /// It cannot be opened.
+    /// The history cannot be opened.
     #[error(transparent)]
     Open(#[from] OpenInputError),
-    /// It has a mistake, or the file could not be written.
+    /// The history is malformed, or writing the Parquet data failed.
     #[error("{path}: {source}")]
     Export {
         path: String,
         #[source]
         source: ParquetExportError,
     },
-    /// The new file could not be begun or put in place.
+    /// The output file could not be created or renamed into place.
     #[error("cannot write {path}: {source}")]
     Write {
         path: String,

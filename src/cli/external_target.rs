@@ -1,4 +1,4 @@
-//! What `observe --store` names: another store, or a cluster of chinwag's own that runs already.
+//! The target of `observe --store`: another store, or a chinwag cluster that is already running.
 
 use std::collections::BTreeMap;
 use std::fmt;
@@ -17,17 +17,17 @@ use super::failure::CliError;
 use super::output;
 use super::request::read_failed;
 
-/// How a cluster of chinwag's begins.
+/// The URL scheme of a chinwag cluster.
 const CHINWAG_SCHEME: &str = "chinwag://";
-/// What a member has to say who the others are.
+/// The request timeout of the clients of a running cluster.
 const TIMEOUT: Duration = Duration::from_secs(5);
 
-/// Where an experiment runs, if not on members started for it.
+/// The system that an experiment runs against, if not chinwag nodes started for the experiment.
 #[derive(Debug, Clone)]
 pub(crate) enum ExternalTarget {
-    /// Another store.
+    /// A store other than chinwag.
     Store(StoreSpec),
-    /// A cluster that runs, by the addresses of one or more of its members.
+    /// A running chinwag cluster, given by the addresses of one or more of its nodes.
     Cluster(Vec<String>),
 }
 
@@ -52,7 +52,7 @@ impl fmt::Display for ExternalTarget {
 }
 
 impl ExternalTarget {
-    /// Whether it runs already, and so is spared faults.
+    /// Whether the target is already running, in which case no faults can be injected.
     pub(crate) fn is_already_running(&self) -> bool {
         match self {
             Self::Store(store) => store.node_count().is_some(),
@@ -60,7 +60,7 @@ impl ExternalTarget {
         }
     }
 
-    /// How many members it has, if that was said.
+    /// Returns the number of nodes, if the URL determines it.
     pub(crate) fn node_count(&self) -> Option<u16> {
         match self {
             Self::Store(store) => store.node_count(),
@@ -68,7 +68,7 @@ impl ExternalTarget {
         }
     }
 
-    /// Refuses faults that cannot be played on it.
+    /// Returns an error if the scenario has faults that cannot be injected into this target.
     pub(crate) fn check_faults(&self, scenario: &Scenario) -> Result<(), ExternalStoreError> {
         match self {
             Self::Store(store) => store.check_faults(scenario),
@@ -76,8 +76,8 @@ impl ExternalTarget {
         }
     }
 
-    /// What the lab is handed: a cluster's members are asked with its secret, and members of other stores that are started
-    /// have their data below `directory`.
+    /// Builds the system under test. A chinwag cluster is contacted with the secret in the file `secret`.
+    /// Nodes of another store that the experiment starts keep their data under `directory`.
     pub(crate) async fn system_under_test(
         &self,
         secret: &Path,

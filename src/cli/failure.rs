@@ -1,26 +1,27 @@
-//! How a command came out: the exit code a script is told, and for one that failed what the operator is. Refuses to know any
-//! failure: each command's errors explain themselves.
+//! Exit codes and the error type of commands. This module defines no command-specific errors: each command's
+//! error types supply their own message, hint and exit code.
 
 use std::fmt;
 use std::process::ExitCode;
 
-/// How a command that ran to its end came out.
+/// The outcome of a command, which determines the process's exit code. Later variants are more severe.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) enum Exit {
-    /// It did what was asked.
+    /// The command succeeded (exit code 0).
     Success,
-    /// Nothing failed, but what was asked for is not there: an absent key, a repair that could not reach every member.
+    /// Nothing failed, but the requested result is missing, such as an absent key or a repair that could not
+    /// reach every node (exit code 1).
     NotFound,
-    /// Nothing was found wrong, but not everything could be told: a search that was given too few steps, a history without
-    /// answers.
+    /// No problem was found, but the check was inconclusive: for example, the search budget ran out, or the
+    /// history has no responses (exit code 4).
     Undecided,
-    /// Something is broken that must hold: an experiment, or a check of a store or of a history, found it.
+    /// An experiment, or a check of a store or a history, found a violation (exit code 1).
     Violation,
-    /// It failed; a put or delete that failed so has changed nothing.
+    /// The command failed. A put or delete that fails this way has changed nothing (exit code 2).
     Failed,
-    /// A write failed in a way that leaves open whether it was applied.
+    /// A write failed and may or may not have been applied (exit code 3).
     Unknown,
-    /// Another program was run, and ended with this code.
+    /// A child process exited with this code, which is passed on.
     Child(u8),
 }
 
@@ -37,25 +38,26 @@ impl From<Exit> for ExitCode {
     }
 }
 
-/// An error that a command may end with.
+/// An error that can end a command, with its exit code and an optional hint.
 pub(crate) trait Diagnostic: std::error::Error + Send + Sync + 'static {
-    /// What a script is told.
+    /// Returns the outcome that determines the exit code.
     fn exit(&self) -> Exit {
         Exit::Failed
     }
 
-    /// What the operator can try, where that is not plain from the message.
+    /// Returns a remedy for the operator to try, if the message does not make it obvious.
     fn hint(&self) -> Option<String> {
         None
     }
 
-    /// Whether whoever read our output has stopped reading: `chinwag dump | head` is no failure.
+    /// Whether the reader of standard output has closed the pipe. This is not a failure, as in `chinwag dump
+    /// | head`.
     fn is_broken_pipe(&self) -> bool {
         false
     }
 }
 
-/// Why a command failed.
+/// The type-erased error of a failed command.
 #[derive(Debug)]
 pub(crate) struct CliError(Box<dyn Diagnostic>);
 
@@ -85,14 +87,14 @@ impl std::ops::Deref for CliError {
     }
 }
 
-/// There is no randomness for keys. Nothing was sent or written.
+/// The operating system's random number generator failed. Nothing was sent or written.
 #[derive(Debug, thiserror::Error)]
 #[error("the operating system gives no randomness: {0}")]
 pub(crate) struct RandomnessError(pub(crate) getrandom::Error);
 
 impl Diagnostic for RandomnessError {}
 
-/// Ctrl-C cannot be waited for.
+/// The signal handlers cannot be installed.
 #[derive(Debug, thiserror::Error)]
 #[error("cannot wait for signals: {0}")]
 pub(crate) struct SignalError(#[source] pub(crate) std::io::Error);

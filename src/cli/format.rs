@@ -1,4 +1,5 @@
-//! The forms in which an experiment's results are printed for other programs: one document alone on standard output.
+//! Machine-readable formats for an experiment's results. Each prints one document, and nothing else, on
+//! standard output.
 
 use chinwag_observer::formats::{csv, hgrm, prometheus};
 use chinwag_observer::summary::RunSummary;
@@ -49,12 +50,12 @@ pub(crate) struct ResultsOutputArgs {
 }
 
 impl ResultsOutputArgs {
-    /// None for a table, which people read.
+    /// Returns the chosen machine-readable format, or `None` for the human-readable table.
     pub(crate) fn format(&self) -> Option<ResultsFormat> {
         if self.json { Some(ResultsFormat::Json) } else { self.format }
     }
 
-    /// What is shown while the experiment runs.
+    /// Returns the progress output to show while the experiment runs.
     pub(crate) fn progress_mode(&self) -> ProgressMode {
         match self.format() {
             _ if self.live_view => ProgressMode::LiveView,

@@ -1,4 +1,5 @@
-//! `chinwag gateway` and `chinwag token`: HTTP in front of a cluster, and who may use it.
+//! `chinwag gateway` and `chinwag token`: an HTTP front end for a cluster, and the bearer tokens that grant
+//! access to it.
 
 use std::net::SocketAddr;
 use std::path::PathBuf;
@@ -87,7 +88,8 @@ fn parse_lifetime(text: &str) -> Result<Duration, &'static str> {
         .ok_or("give a time from 1s to 100y, such as 30d")
 }
 
-/// The settings of a gateway that is no node, sends all requests through `client`, and goes by this machine's clock.
+/// Returns the settings of a standalone gateway, which sends all requests through `client` and uses this
+/// machine's wall clock.
 pub(crate) fn settings(
     client: Client,
     secret: &ClusterSecret,
@@ -103,7 +105,8 @@ pub(crate) fn settings(
     }
 }
 
-/// Has a gateway show the certificate that is in its files now, and go by a secret that has changed.
+/// Reloads the gateway's TLS certificate from its files. If `secret` is given, also replaces the key that
+/// verifies tokens.
 pub(crate) fn refresh(gateway: &Gateway, secret: Option<&ClusterSecret>) {
     if let Some(secret) = secret {
         gateway.set_tokens(BearerTokenKey::new(secret));

@@ -1,4 +1,4 @@
-//! `chinwag get`: reads a key, and shows its siblings with the context that covers them.
+//! `chinwag get`: reads a key and prints its siblings and their causal context.
 
 use std::ffi::OsString;
 
@@ -57,7 +57,7 @@ pub(crate) struct GetCommand {
     connection: ConnectionArgs,
 }
 
-/// `--raw` of a key with siblings. Nothing was printed.
+/// `--raw` was given for a key with several siblings. Nothing was printed.
 #[derive(Debug, thiserror::Error)]
 #[error("the key has {0} siblings, and --raw prints exactly one value")]
 struct RawSiblingsError(usize);
@@ -102,7 +102,7 @@ impl GetCommand {
     }
 }
 
-/// What a person is shown of a key.
+/// Formats a read's result for a terminal.
 fn render(value: &GetResult) -> String {
     let mut rows = match value.siblings.as_slice() {
         [only] => vec![("value".to_owned(), text::readable(&only.value).into_owned())],
@@ -122,7 +122,7 @@ fn render(value: &GetResult) -> String {
     fields(&rows)
 }
 
-/// One row per sibling, numbered from 1.
+/// Returns one row per sibling, numbered from 1.
 pub(crate) fn numbered_siblings(siblings: &[Sibling]) -> Vec<(String, String)> {
     let row = |(index, sibling): (usize, &Sibling)| {
         (format!("sibling {}", index + 1), text::readable(&sibling.value).into_owned())
@@ -137,7 +137,7 @@ fn format_dots(format_dots: &[WireDot]) -> String {
     }
 }
 
-/// The versions a context covers: a run from 1 per actor, then single ones.
+/// Formats the versions that a context covers: a range from 1 for each actor, followed by individual dots.
 fn format_covered(metadata: &CausalMetadata) -> String {
     let range = |&(actor, seq): &WireDot| match seq {
         1 => text::dot((actor, 1)),

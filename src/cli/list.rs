@@ -1,4 +1,4 @@
-//! `chinwag list`: the keys of a bucket, printed page by page.
+//! `chinwag list`: prints the keys of a bucket, page by page.
 
 use std::ffi::OsString;
 use std::num::NonZeroUsize;

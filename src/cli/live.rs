@@ -1,5 +1,7 @@
-//! What a run looks like while it lasts: a picture drawn in place on a terminal, plain lines elsewhere. It keeps to the
-//! terminal's ordinary screen, hides no cursor and reads no keys, so there is nothing to restore, however the run ends.
+//! The live view of a running experiment: a frame redrawn in place on a terminal, or plain lines otherwise.
+//!
+//! The view does not use the alternate screen, hide the cursor or read keys, so no terminal state needs
+//! restoring, however the run ends.
 
 use std::io;
 use std::time::{Duration, Instant};
@@ -10,26 +12,27 @@ use console::{Term, measure_text_width, truncate_str};
 use super::output;
 use super::table::{Align, table};
 
-/// Time between two pictures.
+/// The interval between two frames.
 const FRAME_INTERVAL: Duration = Duration::from_millis(250);
-/// Time of the run between two lines where there is no terminal: what each tells of lately.
+/// The run time between two lines when there is no terminal. Matches the window of the recent statistics in
+/// each line.
 const LINE_INTERVAL: Duration = Duration::from_secs(5);
-/// Bars of eight heights.
+/// The sparkline characters, from lowest to highest.
 const BARS: [char; 8] = ['▁', '▂', '▃', '▄', '▅', '▆', '▇', '█'];
 
-/// Draws a run on standard error.
+/// Draws the live view on standard error.
 #[derive(Debug)]
 pub(crate) struct LiveView {
     term: Term,
     name: String,
     next_frame: Instant,
     next_line: Duration,
-    /// The widths of the lines that are on the screen.
+    /// The widths of the lines currently on the screen.
     drawn_widths: Vec<usize>,
     series: TimeSeries,
 }
 
-/// What became of the run second by second, as shares.
+/// The fractions of stale reads and of divergent keys, sampled once per second.
 #[derive(Debug, Default)]
 struct TimeSeries {
     stale: Vec<f64>,
@@ -37,7 +40,7 @@ struct TimeSeries {
 }
 
 impl LiveView {
-    /// Of a run of this name.
+    /// Creates the view for a run of the scenario `name`.
     pub(crate) fn new(name: &str) -> Self {
         Self {
             term: Term::buffered_stderr(),
@@ -49,7 +52,8 @@ impl LiveView {
         }
     }
 
-    /// Takes note of how far the run is, and shows it if it is time to. A terminal that is gone is no reason to stop.
+    /// Records the run's progress, and redraws if a frame is due. Terminal errors are ignored, so that they
+    /// do not stop the run.
     pub(crate) fn show(&mut self, progress: &ExperimentProgress) {
         let seconds = progress.elapsed.as_secs();
         if !self.term.is_term() {
@@ -76,7 +80,7 @@ impl LiveView {
         }
     }
 
-    /// Takes the picture away, so that the results stand alone.
+    /// Erases the view, so that only the results remain on the screen.
     pub(crate) fn clear(&mut self) {
         if self.drawn_widths.is_empty() {
             return;
@@ -85,7 +89,8 @@ impl LiveView {
         self.draw(&[], height.into(), width.into()).ok();
     }
 
-    /// Puts lines in place of those before, which take more rows if the terminal has become narrower.
+    /// Replaces the previous frame with `lines`. The old lines may have wrapped if the terminal became
+    /// narrower.
     fn draw(&mut self, lines: &[String], height: usize, width: usize) -> io::Result<()> {
         let rows = self.drawn_widths.iter().map(|drawn| drawn.div_ceil(width.max(1)).max(1)).sum::<usize>();
         self.term.clear_last_lines(rows.min(height.saturating_sub(1)))?;
@@ -108,7 +113,7 @@ impl TimeSeries {
     }
 }
 
-/// The run in lines that fit the width.
+/// Renders one frame as lines that fit `width`.
 fn render_frame(
     name: &str,
     progress: &ExperimentProgress,
@@ -156,7 +161,7 @@ fn render_levels(levels: &[LevelStats]) -> String {
     table(&heads, &levels.iter().map(row).collect::<Vec<_>>())
 }
 
-/// The same in one line, for a file or a pipe.
+/// Renders the run's state as one line, for a file or a pipe.
 fn render_line(progress: &ExperimentProgress, levels: &[LevelStats]) -> String {
     let levels = levels.iter().map(|stats| {
         format!(
@@ -180,12 +185,12 @@ fn render_line(progress: &ExperimentProgress, levels: &[LevelStats]) -> String {
     )
 }
 
-/// What the run is doing. After its end it waits.
+/// Returns the name of the current phase. After the scenario's end, the run waits for convergence.
 pub(crate) fn phase(progress: &ExperimentProgress) -> &str {
     if progress.elapsed < progress.duration { &progress.phase } else { "waiting until the replicas agree" }
 }
 
-/// All members if they fit, or else those that are down.
+/// Lists all nodes if they fit `width`, and otherwise only the nodes that are down.
 fn render_nodes(progress: &ExperimentProgress, width: usize) -> String {
     let all =
         progress.nodes.iter().map(|(name, is_up)| format!("{name} {}", if *is_up { "up" } else { "DOWN" }));
@@ -199,7 +204,7 @@ fn render_nodes(progress: &ExperimentProgress, width: usize) -> String {
     format!("{up} of {} up; down: {}", progress.nodes.len(), or_none(&down.join(", ")))
 }
 
-/// The last shares that fit, as bars of which the highest stands for `max`.
+/// Renders the last `width` values as a sparkline whose highest bar represents `max`.
 fn sparkline(values: &[f64], max: f64, width: usize) -> String {
     let shown = &values[values.len().saturating_sub(width)..];
     let bar = |share: &f64| {

@@ -1,4 +1,4 @@
-//! What is logged, in which form and where to.
+//! Logging setup: the filter, the line format and the destination.
 
 use std::fs::File;
 use std::io::{self, IsTerminal, Write};
@@ -22,18 +22,18 @@ pub(crate) enum LogFormat {
     Json,
 }
 
-/// The log of this process.
+/// A handle to the process's logger, through which the filter and the log file can be changed.
 #[derive(Debug)]
 pub(crate) struct Logger {
     filter: reload::Handle<Targets, Registry>,
     sink: Arc<LogSink>,
 }
 
-/// A file, or else standard error.
+/// The log's destination: a file, or standard error if there is none.
 #[derive(Debug, Default)]
 struct LogSink(Mutex<Option<File>>);
 
-/// The log stays as it was.
+/// The logger could not be configured. The previous setting stays in effect.
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum LogError {
     #[error("`{0}` in CHINWAG_LOG or --log is neither a level nor levels of modules: {1}")]
@@ -45,11 +45,12 @@ pub(crate) enum LogError {
 impl Diagnostic for LogError {}
 
 impl Logger {
-    /// Once in a process. `filter` is a level, or levels of modules with commas between them.
+    /// Installs the global logger. Must be called only once per process. `filter` is a level, or a
+    /// comma-separated list of per-module levels.
     pub(crate) fn start(filter: &str, format: LogFormat, file: Option<&Path>) -> Result<Self, LogError> {
         let (filtering, handle) = reload::Layer::new(Targets::new());
         let log = Self { filter: handle, sink: Arc::default() };
-        // Otherwise a line that cannot be written, as when the terminal is gone, would end the process with a panic.
+        // By default, failing to write a line, for example to a closed terminal, would cause a panic.
         let lines = fmt::layer().with_writer(log.sink.clone()).log_internal_errors(false);
         let lines = match format {
             LogFormat::Text => lines.with_ansi(file.is_none() && io::stderr().is_terminal()).boxed(),
@@ -63,14 +64,15 @@ impl Logger {
 
     pub(crate) fn set_filter(&self, text: &str) -> Result<(), LogError> {
         let filter: Targets = text.parse().map_err(|error| LogError::Filter(text.to_owned(), error))?;
-        // That library may quote headers, tokens among them.
+        // The h2 crate may log HTTP headers, including bearer tokens.
         self.filter
             .reload(filter.with_target("h2", LevelFilter::OFF))
             .expect("the log lasts as long as the process");
         Ok(())
     }
 
-    /// Appends to the file that has this name now: the last one may have been moved away.
+    /// Reopens the log file by name for appending, as needed after log rotation. `None` selects standard
+    /// error.
     pub(crate) fn reopen(&self, file: Option<&Path>) -> Result<(), LogError> {
         let open = |path: &Path| {
             File::options()

@@ -1,4 +1,4 @@
-//! `chinwag completions` and `chinwag man`: the command line, described for shells and for man(1).
+//! `chinwag completions` and `chinwag man`: generate shell completions and man pages.
 
 use std::io;
 use std::path::PathBuf;

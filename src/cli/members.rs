@@ -1,4 +1,4 @@
-//! `chinwag members`: the cluster as one member sees it, once or for as long as one watches.
+//! `chinwag members`: prints one node's membership list, and optionally follows its changes.
 
 use std::time::Duration;
 
@@ -34,9 +34,9 @@ pub(crate) struct MembersCommand {
     connection: ConnectionArgs,
 }
 
-/// A member that has nothing to tell is asked again after this long.
+/// How long one long-poll request waits for a membership change.
 const LONG_POLL_TIMEOUT: Duration = Duration::from_secs(20);
-/// One that cannot be reached, after this long.
+/// The delay before retrying a node that is unreachable.
 const RETRY_DELAY: Duration = Duration::from_secs(1);
 
 impl MembersCommand {
@@ -64,7 +64,8 @@ impl MembersCommand {
     }
 }
 
-/// Prints the members, and then every change, until the output takes no more.
+/// Prints the membership list and then every change, until the output is closed or a request fails
+/// permanently.
 async fn watch_changes(client: &Client, as_json: bool) -> Result<(), CliError> {
     let mut cursor: Option<WatchCursor> = None;
     let mut is_disconnected = false;
@@ -75,7 +76,7 @@ async fn watch_changes(client: &Client, as_json: bool) -> Result<(), CliError> {
                 cursor = Some(next);
                 is_disconnected = false;
             }
-            // Asking again will not help.
+            // These errors are not retryable.
             Err(
                 error @ (RequestError::Invalid(_)
                 | RequestError::Protocol(_)
@@ -92,7 +93,7 @@ async fn watch_changes(client: &Client, as_json: bool) -> Result<(), CliError> {
     }
 }
 
-/// News as they are printed.
+/// Formats a membership update for printing.
 fn render_update(update: &WatchUpdate, as_json: bool) -> String {
     match update {
         WatchUpdate::Snapshot(members) if as_json => format!("{}\n", to_json(members)),
@@ -104,7 +105,7 @@ fn render_update(update: &WatchUpdate, as_json: bool) -> String {
     }
 }
 
-/// When it happened, by the clock of the member that tells it.
+/// Formats the time of a change, which is by the wall clock of the reporting node.
 fn format_time(change: &MemberChange) -> String {
     let at = std::time::UNIX_EPOCH + Duration::from_millis(change.at_ms);
     humantime::format_rfc3339_millis(at).to_string()
@@ -131,7 +132,7 @@ fn change_json(change: &MemberChange) -> Json {
     })
 }
 
-/// One line per member.
+/// Formats the membership list, one line per member.
 pub(crate) fn render(members: &[MemberInfo]) -> String {
     let headings = [
         ("name", Align::Left),

@@ -1,4 +1,4 @@
-//! `chinwag metrics`: what one member counts and measures of itself.
+//! `chinwag metrics`: prints one node's metrics.
 
 use chinwag_client::metrics::{Metric, prometheus_text};
 use serde_json::{Map, Value as Json, json};
@@ -35,7 +35,7 @@ impl MetricsCommand {
     }
 }
 
-/// An object per metric.
+/// Converts the metrics to JSON, one object per metric.
 fn to_json(metrics: &[Metric]) -> Json {
     let object = |metric: &Metric| {
         let sample = |sample: &chinwag_client::metrics::MetricSample| {

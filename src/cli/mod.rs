@@ -1,4 +1,5 @@
-//! The command line: which commands there are. Each has a file of its own with its flags, its work and its words.
+//! The command line: the list of subcommands. Each subcommand has its own module with its flags, logic and
+//! output.
 
 pub(crate) mod addresses;
 pub(crate) mod advise;
@@ -78,13 +79,16 @@ pub(crate) struct Cli {
 }
 
 impl Cli {
-    /// What the command line asks for; ends the process with help, or with what is wrong.
+    /// Parses the process's arguments. Prints help or a usage error and exits if they do not form a command.
     pub(crate) fn parse_or_exit() -> Self {
         Self::try_parse().unwrap_or_else(|error| reject_accidental_help(error, std::env::args_os()).exit())
     }
 }
 
-/// `put key -hidden` is read as `-h`, and would print help and succeed without a write. It is an unknown flag like any other.
+/// Turns a help or version request into an unknown-argument error if a value such as `-hidden` caused it.
+///
+/// clap reads `put key -hidden` as `-h`, so the command would otherwise print help and succeed without
+/// writing.
 fn reject_accidental_help(error: clap::Error, args: impl Iterator<Item = OsString>) -> clap::Error {
     if !matches!(error.kind(), ErrorKind::DisplayHelp | ErrorKind::DisplayVersion) {
         return error;
@@ -175,12 +179,15 @@ pub(crate) enum Command {
 }
 
 impl Command {
+    /// Returns the log filter to use when `CHINWAG_LOG` is not set, or `None` for the servers, which set up
+    /// logging themselves.
     pub(crate) fn default_log_filter(&self) -> Option<&'static str> {
         match self {
             Self::Node(_) | Self::Gateway(_) => None,
-            // Damage is what they are about, and they tell it themselves.
+            // These commands report corruption in their own output.
             Self::Store(_) | Self::Backup(_) | Self::Restore(_) => Some("off"),
-            // Members that crash and rejoin are what they are about, likewise.
+            // Crashes and rejoins are expected in experiments, and these commands report them in their own
+            // output.
             Self::Demo(_) | Self::Observe(_) | Self::Soak(_) | Self::Sweep(_) | Self::Advise(_) => {
                 Some("off")
             }

@@ -1,4 +1,4 @@
-//! `chinwag observe`: plays a scenario on a cluster, in a simulation or on real sockets, once or for many seeds.
+//! `chinwag observe`: runs a scenario against a cluster, simulated or on real sockets, for one seed or many.
 
 use std::ops::RangeInclusive;
 use std::path::{Path, PathBuf};
@@ -138,7 +138,7 @@ impl ObserveCommand {
         self.thresholds.apply(&summary, exit_for_summary(&summary))
     }
 
-    /// Runs it once, where it is wanted.
+    /// Runs the experiment once: simulated, live, or against the `--store` target.
     async fn run_once(
         &self,
         experiment: &Experiment,
@@ -156,7 +156,8 @@ impl ObserveCommand {
         Ok(run_live(experiment.clone(), system, keep, self.output.progress_mode()).await?)
     }
 
-    /// Says how to run again what broke, and makes it smaller if it was a simulation.
+    /// If an invariant was violated, prints the replay command, and shrinks the scenario if the run was
+    /// simulated.
     fn report_violation(
         &self,
         directory: &Path,
@@ -175,7 +176,8 @@ impl ObserveCommand {
         shrunk.map_or(Ok(()), |text| self.print_message(&text))
     }
 
-    /// A document on standard output stays alone there.
+    /// Prints `text` on standard output, or on standard error if standard output is reserved for a
+    /// machine-readable document.
     fn print_message(&self, text: &str) -> Result<(), CliError> {
         if self.output.format().is_some() {
             output::print_stderr(text.trim_end());
@@ -193,7 +195,7 @@ impl ObserveCommand {
         scenario::topology(scenario, self.members.or(running))
     }
 
-    /// Simulates every seed, as many at once as the machine has cores.
+    /// Simulates every seed, with one thread per CPU core.
     fn run_many(&self, scenario: &Scenario, seeds: RangeInclusive<u64>) -> Result<Exit, CliError> {
         let (first, last) = (*seeds.start(), *seeds.end());
         let is_document = self.output.format().is_some();
@@ -226,7 +228,8 @@ impl ObserveCommand {
         })
     }
 
-    /// What became of all seeds, as JSON or as a line for each that broke something and the sum.
+    /// Prints the combined results of all seeds: as JSON, or as a report for each failing seed followed by
+    /// totals.
     fn report_seeds(
         &self,
         outcomes: Vec<(u64, Result<SeedOutcome, ExperimentCommandError>)>,
@@ -279,7 +282,7 @@ impl ObserveCommand {
         Ok(if totals.broken.is_empty() { exit_if_passed } else { Exit::Violation })
     }
 
-    /// The command that runs one seed again.
+    /// Returns the command line that repeats the run of one seed.
     fn replay_command(&self, seed: u64) -> String {
         let mode_flag = match &self.store {
             Some(store) => format!("--store {store}"),
@@ -289,7 +292,8 @@ impl ObserveCommand {
     }
 }
 
-/// Puts another store in the place of what a configuration says of chinwag's own members.
+/// Replaces the chinwag-specific settings in a run's recorded configuration with the name of the external
+/// store.
 fn describe_store(store: &ExternalTarget, configuration: &mut Json) {
     const CHINWAG_SETTINGS: [&str; 7] =
         ["preset", "n", "durability", "read_repair", "hinted_handoff", "anti_entropy_ms", "primaries"];
@@ -302,22 +306,22 @@ fn describe_store(store: &ExternalTarget, configuration: &mut Json) {
     }
 }
 
-/// What came of many seeds.
+/// The combined results of many seeds.
 #[derive(Debug, Serialize)]
 struct MultiSeedSummary {
     runs: usize,
-    /// Stale reads among all that were answered, with each run as one sample.
+    /// The rate of stale reads among answered reads, with each run as one sample.
     stale: Rate,
-    /// What brought replicas together, over all runs.
+    /// The number of repairs by each mechanism, over all runs.
     repairs: RepairTotals,
-    /// What the members believed of each other, over all runs.
+    /// The failure detector's statistics, over all runs.
     beliefs: FailureDetectorStats,
-    /// The seeds that broke something, in their order.
+    /// The seeds that violated an invariant, in ascending order.
     broken: Vec<FailingSeed>,
-    /// What sessions with a guarantee were told, over all runs.
+    /// The outcomes of operations in sessions with a guarantee, over all runs.
     #[serde(skip_serializing_if = "Option::is_none")]
     sessions: Option<SessionCounters>,
-    /// The checker's verdicts on registers, over all runs.
+    /// The linearizability checker's verdicts on registers, over all runs.
     #[serde(skip_serializing_if = "Option::is_none")]
     linearizability: Option<LinearizabilityResult>,
 }
@@ -325,14 +329,14 @@ struct MultiSeedSummary {
 #[derive(Debug, Serialize)]
 struct FailingSeed {
     seed: u64,
-    /// What broke first, in words.
+    /// A description of the first violation.
     breach: String,
-    /// The command that runs it again.
+    /// The command line that repeats the run.
     replay: String,
     violations: Vec<InvariantViolation>,
 }
 
-/// What came of one seed of many.
+/// The results of one seed of a multi-seed run.
 struct SeedOutcome {
     stale: Rate,
     repairs: RepairTotals,
@@ -343,7 +347,7 @@ struct SeedOutcome {
     linearizability: Option<LinearizabilityResult>,
 }
 
-/// Simulates it, and shows how far it is.
+/// Simulates the experiment outside the runtime, and displays its progress.
 fn simulate(
     experiment: &Experiment,
     keep: HistoryStorage,

@@ -1,4 +1,4 @@
-//! Where output goes: answers to standard output, everything said about them to standard error.
+//! Output helpers: results go to standard output, and diagnostics to standard error.
 
 use std::fs::Permissions;
 use std::io::{self, Write};
@@ -10,7 +10,7 @@ use tempfile::NamedTempFile;
 
 use super::failure::{CliError, Diagnostic};
 
-/// What was found could not be printed.
+/// Writing to standard output failed.
 #[derive(Debug, thiserror::Error)]
 #[error("cannot write to standard output: {0}")]
 pub(crate) struct StdoutError(#[source] pub(crate) io::Error);
@@ -21,18 +21,18 @@ impl Diagnostic for StdoutError {
     }
 }
 
-/// Prints `text` as it is.
+/// Prints `text` without adding a newline.
 pub(crate) fn print(text: &str) -> Result<(), CliError> {
     print_bytes(text.as_bytes())
 }
 
-/// Prints bytes as they are.
+/// Prints raw bytes. Ignores a broken pipe.
 pub(crate) fn print_bytes(bytes: &[u8]) -> Result<(), CliError> {
     Ok(try_print(bytes).map_err(StdoutError)?)
 }
 
-/// As [`print_bytes`], for those who have more to say of a failure. Whoever stops reading early, as `head` does, has read
-/// enough: the command goes on, and its exit code says how it came out.
+/// Like [`print_bytes`], but returns the I/O error so that the caller can add context. Ignores a broken pipe,
+/// as when piped into `head`: the command continues, and its exit code reports its own outcome.
 pub(crate) fn try_print(bytes: &[u8]) -> io::Result<()> {
     match write(bytes) {
         Err(error) if error.kind() == io::ErrorKind::BrokenPipe => Ok(()),
@@ -40,7 +40,7 @@ pub(crate) fn try_print(bytes: &[u8]) -> io::Result<()> {
     }
 }
 
-/// Prints a part of what has no end; an error says that nobody reads on.
+/// Prints one chunk of an unbounded stream. Returns an error on a broken pipe, so that the caller stops.
 pub(crate) fn print_chunk(text: &str) -> Result<(), CliError> {
     Ok(write(text.as_bytes()).map_err(StdoutError)?)
 }
@@ -50,24 +50,24 @@ fn write(bytes: &[u8]) -> io::Result<()> {
     stdout.write_all(bytes).and_then(|()| stdout.flush())
 }
 
-/// Prints one JSON document on a line of its own.
+/// Prints one JSON document, followed by a newline.
 pub(crate) fn print_json(document: &Value) -> Result<(), CliError> {
     print(&format!("{document}\n"))
 }
 
-/// A file beside `path`, to take its place once it is whole.
+/// Creates a temporary file in the directory of `path`, to be renamed to `path` once it is complete.
 pub(crate) fn temp_file_beside(path: &Path) -> io::Result<NamedTempFile> {
     let folder = path.parent().filter(|folder| *folder != Path::new("")).unwrap_or_else(|| Path::new("."));
-    // What is written so is no secret, and temporary files are made as if they were.
+    // Temporary files are private by default, but these outputs are not secret.
     tempfile::Builder::new().permissions(Permissions::from_mode(0o644)).tempfile_in(folder)
 }
 
-/// Says something beside the answer. That nobody listens is no failure.
+/// Prints a line on standard error. Ignores write errors.
 pub(crate) fn print_stderr(text: &str) {
     writeln!(io::stderr(), "{text}").ok();
 }
 
-/// Reports a failure the way every command does.
+/// Prints an error and an optional hint on standard error, in the format that all commands use.
 pub(crate) fn print_error(error: &str, hint: Option<&str>) {
     print_stderr(&format!("error: {error}"));
     if let Some(hint) = hint {

@@ -6,7 +6,8 @@ use std::{panic, process, thread};
 /// The exit code after a panic. It is the code with which a Rust program ends when its main thread panics.
 const EXIT_CODE: i32 = 101;
 
-/// Makes a panic in any thread or task log itself and end the process, whether or not the build unwinds.
+/// Installs a hook that logs a panic in any thread or task and exits the process, whether or not the build
+/// unwinds.
 ///
 /// A server that has lost a task would otherwise keep running and report itself healthy. Exiting at once is safe,
 /// because the storage engine recovers from a crash at any point.

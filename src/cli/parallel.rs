@@ -1,17 +1,19 @@
-//! Threads for simulations, which have runtimes of their own and therefore cannot run on the command's.
+//! Threads for simulations. A simulation creates its own tokio runtime, so it cannot run on a thread of the
+//! command's runtime.
 
 use std::ops::RangeInclusive;
 use std::sync::atomic::{AtomicU64, Ordering};
 
 use parking_lot::Mutex;
 
-/// Does something on a thread of its own.
+/// Runs `work` on a new thread, blocks until it finishes, and propagates its panic.
 pub(crate) fn run_outside_runtime<T: Send>(work: impl FnOnce() -> T + Send) -> T {
     let joined = std::thread::scope(|scope| scope.spawn(work).join());
     joined.unwrap_or_else(|panic| std::panic::resume_unwind(panic))
 }
 
-/// Does something for each number, as many at once as the machine has cores. The results are in the order of the numbers.
+/// Calls `work` for each of `numbers`, with one thread per CPU core. Returns the results in the order of
+/// `numbers`.
 pub(crate) fn parallel_map<T: Send>(numbers: RangeInclusive<u64>, work: impl Fn(u64) -> T + Sync) -> Vec<T> {
     let next = AtomicU64::new(*numbers.start());
     let results: Mutex<Vec<(u64, T)>> = Mutex::default();

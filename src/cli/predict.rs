@@ -1,4 +1,5 @@
-//! `chinwag predict`: how stale reads will be, from how long messages take, before anything is run.
+//! `chinwag predict`: predicts read staleness from message delays, without running a cluster. Uses the WARS
+//! model of Bailis et al., "Probabilistically Bounded Staleness for Practical Partial Quorums", 2012.
 
 use std::path::{Path, PathBuf};
 
@@ -52,7 +53,7 @@ pub(crate) struct PredictCommand {
     json: bool,
 }
 
-/// Nothing can be predicted for these numbers.
+/// The parameters do not allow a prediction.
 impl Diagnostic for PredictError {}
 
 impl PredictCommand {

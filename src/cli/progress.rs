@@ -1,4 +1,5 @@
-//! Progress of long searches on standard error: a bar on a terminal, a line now and then elsewhere.
+//! Progress reporting for long-running commands, on standard error: a bar on a terminal, and an occasional
+//! line otherwise.
 
 use std::cell::Cell;
 use std::time::{Duration, Instant};
@@ -7,13 +8,14 @@ use indicatif::{ProgressBar, ProgressStyle};
 
 use super::output;
 
-/// Where nobody watches a bar, progress is a line: the first after this time, and further ones at the interval.
+/// Without a terminal, the first progress line is printed after this delay, and later lines every
+/// `LINE_INTERVAL`.
 const FIRST_LINE_DELAY: Duration = Duration::from_secs(2);
 const LINE_INTERVAL: Duration = Duration::from_secs(30);
-/// How often the bar's clock moves by itself.
+/// How often the bar redraws its elapsed time.
 const TICK: Duration = Duration::from_secs(1);
 
-/// What is told of something that takes minutes.
+/// Reports the progress of an operation that may take minutes.
 pub(crate) struct ProgressReporter {
     bar: ProgressBar,
     started: Instant,
@@ -21,7 +23,7 @@ pub(crate) struct ProgressReporter {
 }
 
 impl ProgressReporter {
-    /// Begins with nothing done of `total`.
+    /// Starts reporting, with 0 of `total` units done.
     pub(crate) fn new(total: u64) -> Self {
         let style = ProgressStyle::with_template("{bar:30} {elapsed} {msg}");
         let bar =
@@ -35,7 +37,7 @@ impl ProgressReporter {
         self.started.elapsed()
     }
 
-    /// Says how much is done, in numbers and in words.
+    /// Updates the number of units done and the status message.
     pub(crate) fn show(&self, done: u64, text: &str) {
         self.bar.set_position(done);
         self.bar.set_message(text.to_owned());
@@ -45,7 +47,7 @@ impl ProgressReporter {
         }
     }
 
-    /// Says something that stays, above the bar.
+    /// Prints a permanent line above the bar.
     pub(crate) fn println(&self, text: &str) {
         self.bar.suspend(|| output::print_stderr(text));
     }

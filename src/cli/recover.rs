@@ -1,4 +1,5 @@
-//! `chinwag recover`: says what it costs, and does it only when told again.
+//! `chinwag recover`: forced recovery after the loss of a majority of voters or of register replicas. Prints
+//! the consequences, and acts only with `--yes`.
 
 use super::connection::ConnectionArgs;
 use super::failure::{CliError, Exit};

@@ -119,7 +119,7 @@ struct RegisterArgs {
     connection: ConnectionArgs,
 }
 
-/// A change is as unknown as it was.
+/// `chinwag resolve` failed, so the outcome of the change is still unknown.
 #[derive(Debug, thiserror::Error)]
 #[error(transparent)]
 struct UnresolvedError(RequestError);
@@ -234,7 +234,7 @@ impl RegisterChangeArgs {
     }
 }
 
-/// Says what came of a change.
+/// Prints the result of a register change, and returns the matching exit status.
 pub(crate) fn print_change(
     key: &[u8],
     result: Result<RegisterVersion, RegisterError>,
@@ -263,7 +263,7 @@ pub(crate) fn print_change(
     }
 }
 
-/// What a register holds, within a line.
+/// Formats a register's value and version for use within a line.
 pub(crate) fn describe_value(current: Option<&VersionedValue>) -> String {
     current.map_or_else(
         || "no value".to_owned(),

@@ -1,4 +1,4 @@
-//! `chinwag repair`: one round of anti-entropy on demand, and what it did.
+//! `chinwag repair`: runs one round of anti-entropy on demand and reports the result.
 
 use std::cell::Cell;
 use std::collections::BTreeSet;
@@ -15,7 +15,8 @@ use super::request::read_failed;
 use super::table::{Align, table};
 use super::{output, text};
 
-/// Partitions repaired by one request: between two of them progress is shown, and Ctrl-C ends it.
+/// The number of partitions that one request repairs. Progress is updated, and Ctrl-C takes effect, between
+/// requests.
 const PARTITIONS_PER_REQUEST: u16 = 16;
 
 const INCOMPLETE_HINT: &str =
@@ -74,7 +75,7 @@ impl RepairCommand {
             None => client.anti_entropy(self.partition).await?.into_iter().map(|pair| pair.member).collect(),
         };
         if peers.is_empty() {
-            // The node says whether that is in order.
+            // Let the node decide whether having no peers to repair with is an error.
             return client.repair_within(RepairScope { with: None, partitions: Some((first, last)) }).await;
         }
         let total = (u64::from(last - first) + 1) * peers.len() as u64;
@@ -103,7 +104,7 @@ struct RepairRun<'a> {
     client: &'a Client,
     first: u16,
     last: u16,
-    /// The number of partitions times the number of peers, and how many of those are finished.
+    /// The total work: the number of partitions times the number of peers. `done` counts the finished part.
     total: u64,
     done: Cell<u64>,
     progress: ProgressReporter,
@@ -140,7 +141,7 @@ impl RepairRun<'_> {
     }
 }
 
-/// Adds what was done for other partitions. Of each member the first reason is kept.
+/// Adds the report for further partitions to `combined`. Keeps the first failure reason of each peer.
 fn merge_report(combined: &mut RepairReport, report: RepairReport) {
     combined.exchanges = combined.exchanges.max(report.exchanges);
     combined.partitions_differed += report.partitions_differed;

@@ -1,4 +1,5 @@
-//! Which ways of repair the members of an experiment have: the flags, what they set, the flags again for a replay.
+//! The flags that enable or disable each repair mechanism in an experiment, and their conversion back to
+//! flags for a replay command.
 
 use std::time::Duration;
 
@@ -26,7 +27,7 @@ pub(crate) struct RepairArgs {
     anti_entropy: AntiEntropyInterval,
 }
 
-/// Mean time between two rounds; none without rounds.
+/// The mean time between two anti-entropy rounds, or `None` if anti-entropy is off.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 struct AntiEntropyInterval(Option<Duration>);
 
@@ -50,7 +51,7 @@ fn parse_interval(text: &str) -> Result<AntiEntropyInterval, String> {
 }
 
 impl RepairArgs {
-    /// A cluster of `topology` that repairs so.
+    /// Returns the plan for a cluster of `topology` with these repair settings.
     pub(crate) fn cluster(&self, topology: ClusterShape) -> ClusterPlan {
         ClusterPlan {
             anti_entropy: self.anti_entropy.0,
@@ -60,7 +61,7 @@ impl RepairArgs {
         }
     }
 
-    /// The settings by name, for the record of a run.
+    /// Returns the settings as name-value pairs, to be recorded with the run.
     pub(crate) fn configuration(&self) -> [(&'static str, Json); 3] {
         [
             ("read_repair", json!(self.read_repair == Switch::On)),
@@ -69,7 +70,8 @@ impl RepairArgs {
         ]
     }
 
-    /// The flags that give these settings again; those that are as they are without are left out.
+    /// Returns the command-line flags that reproduce these settings, omitting those that have their default
+    /// value.
     pub(crate) fn flags(&self) -> String {
         let switch = |name: &str, switch: Switch| match switch {
             Switch::On => String::new(),
@@ -77,7 +79,7 @@ impl RepairArgs {
         };
         let anti_entropy_flag = match self.anti_entropy {
             DEFAULT_INTERVAL => String::new(),
-            // A time may have several parts.
+            // A duration with several units is formatted with spaces between them.
             interval => format!(" --anti-entropy {}", interval.to_string().replace(' ', "")),
         };
         switch("read-repair", self.read_repair)

@@ -1,4 +1,4 @@
-//! `chinwag report`: the results of an experiment that is over, as a page or in any other form.
+//! `chinwag report`: prints the results of a finished experiment, as HTML or in a machine-readable format.
 
 use std::io::{self, Read as _};
 use std::path::PathBuf;
@@ -32,7 +32,7 @@ pub(crate) struct ReportCommand {
     thresholds: ThresholdArgs,
 }
 
-/// A file whose results cannot be shown. Nothing was printed.
+/// The summary file cannot be found, read or parsed. No report was printed.
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum ReportError {
     #[error(transparent)]

@@ -1,24 +1,25 @@
-//! Why a request to a member failed, as a person and a script are told it.
+//! The messages, hints and exit codes for failed client requests.
 
 use chinwag_client::{DialError, HandshakeMismatch, RequestError, SetupError};
 
 use super::failure::{CliError, Diagnostic, Exit};
 
-/// What to do about a write that may have been applied.
+/// The hint for a write that may have been applied.
 pub(crate) const HINT_UNKNOWN: &str =
     "get the key before you repeat this: if it was applied, repeating may leave a sibling";
 
-/// A request that changes nothing failed.
+/// A read-only request failed.
 #[derive(Debug, thiserror::Error)]
 #[error("{}", describe(.0))]
 struct ReadRequestError(RequestError);
 
-/// A write failed; the error says whether it may have been applied.
+/// A write failed. The inner error tells whether the write may have been applied.
 #[derive(Debug, thiserror::Error)]
 #[error(transparent)]
 struct WriteRequestError(RequestError);
 
-/// A decision was asked for in vain; the error says whether it may have been made.
+/// A request to change the cluster's configuration failed. The inner error tells whether the change may have
+/// been decided.
 #[derive(Debug, thiserror::Error)]
 #[error(transparent)]
 struct AdminRequestError(RequestError);
@@ -64,7 +65,7 @@ impl Diagnostic for WriteRequestError {
 /// The client could not be set up. Nothing was sent.
 impl Diagnostic for SetupError {}
 
-/// "Outcome unknown" is for writes; a read that got no answer has none.
+/// Formats a read error without the words "outcome unknown", which only make sense for writes.
 fn describe(error: &RequestError) -> String {
     match error {
         RequestError::Unknown(reason) => reason.clone(),
@@ -72,7 +73,7 @@ fn describe(error: &RequestError) -> String {
     }
 }
 
-/// What can be done about it.
+/// Returns a remedy for `error`, unless its message already contains one.
 pub(crate) fn hint(error: &RequestError) -> Option<String> {
     let hint = match error {
         RequestError::Connect { reason: DialError::Failed(_), .. } => {
@@ -89,7 +90,7 @@ pub(crate) fn hint(error: &RequestError) -> Option<String> {
         RequestError::DependencyLost(_) => {
             "begin a new session, or give these writes up for all sessions: `chinwag get KEY --session FILE --accept-loss`"
         }
-        // They say themselves what can be done.
+        // The messages of these errors need no further hint.
         RequestError::Connect { reason: DialError::Rejected(_, HandshakeMismatch::Clock), .. }
         | RequestError::Unavailable(_)
         | RequestError::Invalid(_)

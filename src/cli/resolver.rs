@@ -1,5 +1,6 @@
-//! The names that a member's seeds and its own address were given by. They are looked up for as long as it runs: what is behind a
-//! name may come late, or move. Refuses to join anybody; that is the member's.
+//! DNS resolution of a node's seeds and advertised address. The names are resolved again for as long as the
+//! node runs, because their records may appear late or change. This module only passes the addresses to the
+//! node, which does the joining.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::convert::Infallible;
@@ -12,27 +13,29 @@ use tokio::net::lookup_host;
 use tokio::task::JoinSet;
 use tokio::time::{sleep, timeout};
 
-/// How long a name may take to be looked up.
+/// The timeout for one DNS lookup.
 const LOOKUP_TIMEOUT: Duration = Duration::from_secs(2);
-/// How often they are looked up again; sooner while one has no address.
+/// The interval between lookups while all seeds resolve.
 const REFRESH_INTERVAL: Duration = Duration::from_secs(5);
+/// The interval between lookups while a seed, or at startup the advertised name, has no address.
 const RETRY_INTERVAL: Duration = Duration::from_secs(1);
 
-/// Names or addresses as `HOST:DEFAULT_PORT`, and what was found behind them.
+/// The seeds and the advertised name, each as `HOST:DEFAULT_PORT`, with the addresses that they resolve to.
 #[derive(Debug)]
 pub(super) struct AddressResolver {
     pub(super) seeds: Vec<String>,
     advertised: Option<String>,
     listen: SocketAddr,
-    /// In order, so that all members find the same one first.
+    /// The addresses of each name. They are sorted, so that all nodes pick the same first address.
     resolved: BTreeMap<String, BTreeSet<SocketAddr>>,
-    /// What the member knows of them.
+    /// The addresses last passed to the node.
     applied_seeds: Option<Vec<Option<SocketAddr>>>,
     applied_advertised: Option<SocketAddr>,
 }
 
 impl AddressResolver {
-    /// Looks names up for a member that listens at `listen`, until its `advertised` has an address.
+    /// Resolves the names for a node that listens at `listen`. Retries until `advertised`, the name to
+    /// advertise, has an address.
     pub(super) async fn resolve(seeds: Vec<String>, advertised: Option<String>, listen: SocketAddr) -> Self {
         let mut resolver = Self {
             seeds,
@@ -50,7 +53,7 @@ impl AddressResolver {
         Self { applied_advertised: resolver.advertised(), ..resolver }
     }
 
-    /// The seeds' addresses, in the order in which they were given; `None` for a name that has none.
+    /// Returns the seeds' addresses in the order given, with `None` for each name that has no address.
     pub(super) fn seeds(&self) -> Vec<Option<SocketAddr>> {
         let mut seeds = Vec::new();
         for found in self.seeds.iter().map(|name| self.resolved.get(name).cloned().unwrap_or_default()) {
@@ -59,11 +62,12 @@ impl AddressResolver {
         seeds
     }
 
-    /// The address that the others are to use.
+    /// Returns the address to advertise to peers.
     pub(super) fn advertised(&self) -> Option<SocketAddr> {
         self.resolved.get(self.advertised.as_ref()?)?.first().copied()
     }
 
+    /// Resolves the names periodically, and passes changed addresses to `node`. Never returns.
     pub(super) async fn run(&mut self, node: &Node) -> Infallible {
         loop {
             let seeds = self.seeds();
@@ -85,7 +89,7 @@ impl AddressResolver {
         }
     }
 
-    /// Looks all names up. One without an address is told of when it begins to have none.
+    /// Resolves all names concurrently. Logs a warning when a name first fails to resolve.
     async fn refresh(&mut self) {
         let (mut lookups, listen) = (JoinSet::new(), self.listen);
         for name in self.seeds.iter().chain(&self.advertised).cloned() {
@@ -104,7 +108,8 @@ impl AddressResolver {
     }
 }
 
-/// Of a name with addresses of both IP versions, those of the one that the member listens with.
+/// Resolves `name`. If it has both IPv4 and IPv6 addresses, returns only those of the same IP version as
+/// `listen`.
 async fn addresses_of(name: &str, listen: SocketAddr) -> io::Result<BTreeSet<SocketAddr>> {
     let (same_version, others): (BTreeSet<_>, _) = timeout(LOOKUP_TIMEOUT, lookup_host(name))
         .await??

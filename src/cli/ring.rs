@@ -1,4 +1,4 @@
-//! `chinwag ring`: who owns what, as partitions, as keys of the integer key space, or for one key.
+//! `chinwag ring`: shows ring ownership by partition, by integer key, or for a single key.
 
 use std::ffi::OsString;
 
@@ -12,7 +12,7 @@ use super::request::read_failed;
 use super::table::{Align, fields, table};
 use super::{output, text};
 
-/// How many keys the integer key space has: one byte each.
+/// The size of the integer key space, in which each key is one byte.
 const INTEGER_KEYS: usize = 256;
 
 /// Show who owns which part of the ring
@@ -39,7 +39,7 @@ pub(crate) struct RingCommand {
     connection: ConnectionArgs,
 }
 
-/// The table of keys was asked of a cluster whose keys are not numbers.
+/// `--keys` was given for a cluster whose keys are not integers.
 #[derive(Debug, thiserror::Error)]
 #[error("this cluster's keys are not the integers 0 to 255: there is no table of all its keys")]
 struct KeysNotIntegersError;
@@ -79,7 +79,7 @@ impl RingCommand {
     }
 }
 
-/// Neighbours on the ring with the same owners.
+/// A range of adjacent partitions or keys that have the same owners.
 #[derive(Debug, Clone, PartialEq, Eq)]
 struct OwnerRange {
     first: usize,
@@ -87,7 +87,7 @@ struct OwnerRange {
     owners: Vec<String>,
 }
 
-/// A summary, then one line per range of partitions.
+/// Formats the ring: a summary, then one line per range of partitions.
 pub(crate) fn render(ring: &RingInfo) -> String {
     let summary = format!(
         "{} on {}, {} per key, placed by {}\n\n",
@@ -103,7 +103,7 @@ pub(crate) fn render(ring: &RingInfo) -> String {
     summary + &table(&[("partitions", Align::Left), ("owners", Align::Left)], &rows)
 }
 
-/// Where one key lives.
+/// Formats one key's partition, ring position, owners and fallbacks.
 pub(crate) fn render_location(location: &LocateResponse) -> String {
     let names = |names: &[String]| if names.is_empty() { "none".to_owned() } else { names.join(", ") };
     fields(&[
@@ -114,7 +114,7 @@ pub(crate) fn render_location(location: &LocateResponse) -> String {
     ])
 }
 
-/// One line per range of keys, one column per replica.
+/// Formats one line per range of keys, with one column per replica.
 fn render_keys(ranges: &[OwnerRange], n: u8) -> String {
     let ordinals = ["first replica", "second", "third", "fourth", "fifth", "sixth", "seventh"];
     let columns = &ordinals[..ordinals.len().min(n.into())];
@@ -137,7 +137,8 @@ fn range_label(range: &OwnerRange) -> String {
     }
 }
 
-/// All integer keys in ranges; `None` if this cluster's keys are others.
+/// Groups all integer keys into ranges by their owners. Returns `None` if the cluster's keys are not
+/// integers.
 fn key_ranges(ring: &RingInfo) -> Option<Vec<OwnerRange>> {
     if !ring.integer_keys {
         return None;
@@ -158,7 +159,8 @@ fn merge_ranges(entries: impl Iterator<Item = (usize, Vec<String>)>) -> Vec<Owne
     ranges
 }
 
-/// Names of a partition's owners. The answer came from the network: an index without a name is shown, not trusted.
+/// Returns the names of a partition's owners. The response is untrusted input, so an index that is out of
+/// range is shown as `?`.
 fn owners_of(ring: &RingInfo, partition: usize) -> Vec<String> {
     let name = |&index: &u16| ring.members.get(usize::from(index)).map_or("?", String::as_str).to_owned();
     ring.owners.get(partition).map(|owners| owners.iter().map(name).collect()).unwrap_or_default()

@@ -1,4 +1,4 @@
-//! The results that runs leave behind: which file of which run a command is about. Refuses to read what is in them.
+//! Locates the result files of past runs from a command-line argument. This module does not read the files.
 
 use std::fs;
 use std::io;
@@ -7,10 +7,10 @@ use std::path::{Path, PathBuf};
 use super::failure::Diagnostic;
 use super::output;
 
-/// Where runs leave their results unless told otherwise. As an argument it stands for the latest of them.
+/// The default directory for the results of runs. As an argument, it means the latest run in that directory.
 pub(crate) const DEFAULT_RUNS_DIRECTORY: &str = "chinwag-out";
 
-/// What commands read of a run.
+/// A result file of a run that commands can read.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum RunFile {
     History,
@@ -26,13 +26,13 @@ impl RunFile {
     }
 }
 
-/// There is no such run. Nothing was read.
+/// The run cannot be located. Nothing was read.
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum LocateRunError {
-    /// No run has ended there.
+    /// The directory contains no completed run.
     #[error("{} has no results of a run", .0.display())]
     Missing(PathBuf),
-    /// The directory cannot be looked through.
+    /// The directory cannot be listed.
     #[error("cannot read {}: {source}", path.display())]
     Read { path: PathBuf, source: io::Error },
 }
@@ -48,8 +48,10 @@ impl Diagnostic for LocateRunError {
     }
 }
 
-/// The `file` that `location` stands for: of a run's directory the one in it, of a directory of runs that of the latest, which
-/// is said; anything else is the file itself.
+/// Resolves the argument `location` to the path of `file`.
+///
+/// For a run's directory, returns the file in it. For a directory of runs, returns the file of the latest
+/// run, and prints which run that is. Returns any other path unchanged.
 pub(crate) fn locate(location: &Path, file: RunFile) -> Result<PathBuf, LocateRunError> {
     if !location.is_dir() && location != Path::new(DEFAULT_RUNS_DIRECTORY) {
         return Ok(location.to_owned());
@@ -63,7 +65,7 @@ pub(crate) fn locate(location: &Path, file: RunFile) -> Result<PathBuf, LocateRu
     Ok(latest.join(file.name()))
 }
 
-/// The run in `directory` that began last, of those that ended: runs are named by the time.
+/// Returns the completed run in `directory` that started last. Runs are named after their start time.
 fn latest_run(directory: &Path) -> Result<Option<PathBuf>, LocateRunError> {
     let read_error = |source| LocateRunError::Read { path: directory.to_owned(), source };
     let entries = match fs::read_dir(directory) {
@@ -75,7 +77,7 @@ fn latest_run(directory: &Path) -> Result<Option<PathBuf>, LocateRunError> {
     for entry in entries {
         let path = entry.map_err(read_error)?.path();
         let started = path.file_name().and_then(|name| parse_run_name(name.to_str()?));
-        // The summary is written when a run is over.
+        // A run is complete once its summary exists.
         if started.is_some() && path.join(RunFile::Summary.name()).is_file() {
             latest = latest.max(Some((started, path)));
         }
@@ -83,7 +85,8 @@ fn latest_run(directory: &Path) -> Result<Option<PathBuf>, LocateRunError> {
     Ok(latest.map(|(_, path)| path))
 }
 
-/// When a run of this name began, and which of that second it is: `2026-12-18T16-40-00Z`, then `…Z-2`.
+/// Parses a run's name into its start time and its sequence number within that second: `2026-12-18T16-40-00Z`
+/// is 1, and `…Z-2` is 2.
 fn parse_run_name(name: &str) -> Option<(String, u32)> {
     let (time, number) = name.split_once('Z')?;
     let is_time =
@@ -115,7 +118,7 @@ mod tests {
         make("2026-12-18T16-40-00Z-9", &complete);
         make("2026-12-18T16-40-00Z-10", &complete);
         make("2026-12-18T16-39-59Z-11", &complete);
-        // A run under way, a sweep, a run that somebody has put aside.
+        // A run in progress, a sweep, and a run that was renamed.
         make("2026-12-18T16-41-00Z", &["history.jsonl"]);
         make("staleness", &["results.jsonl"]);
         make("zebra", &complete);

@@ -1,5 +1,5 @@
-//! Which scenario a command plays: one of a file, or one of those that are shipped, so that the binary has them wherever it is
-//! run.
+//! Loads a command's scenario from a file or from the built-in set. The built-in scenarios are embedded in
+//! the binary, so they are available wherever it runs.
 
 use std::io;
 use std::path::Path;
@@ -10,7 +10,7 @@ use chinwag_observer::lab::ClusterShape;
 
 use super::experiment::ExperimentCommandError;
 
-/// Every scenario in `scenarios/`, by the name of its file.
+/// Every scenario in `scenarios/`, by file stem.
 const BUILT_IN: [(&str, &str); 14] = [
     ("calm", include_str!("../../scenarios/calm.toml")),
     ("churn", include_str!("../../scenarios/churn.toml")),
@@ -28,7 +28,7 @@ const BUILT_IN: [(&str, &str); 14] = [
     ("storm", include_str!("../../scenarios/storm.toml")),
 ];
 
-/// Reads a scenario. A file goes before a shipped one of the same name.
+/// Loads a scenario. A file takes precedence over a built-in scenario of the same name.
 pub(crate) fn load(path_or_name: &Path) -> Result<Scenario, ExperimentCommandError> {
     match Scenario::load(path_or_name) {
         Err(ScenarioLoadError::Read { source, .. }) if source.kind() == io::ErrorKind::NotFound => {
@@ -41,19 +41,20 @@ pub(crate) fn load(path_or_name: &Path) -> Result<Scenario, ExperimentCommandErr
     }
 }
 
-/// Whether this is meant for a scenario, where a history could be given as well.
+/// Whether `path_or_name` names a scenario, for arguments that also accept a history.
 pub(crate) fn is_scenario(path_or_name: &Path) -> bool {
     let is_built_in = || BUILT_IN.iter().any(|(name, _)| Path::new(name) == path_or_name);
     path_or_name.extension().is_some_and(|extension| extension == "toml")
         || (is_built_in() && !path_or_name.exists())
 }
 
-/// The names of those that are shipped, for errors.
+/// Returns the names of the built-in scenarios, for error messages.
 pub(crate) fn built_in_names() -> String {
     BUILT_IN.map(|(name, _)| name).join(", ")
 }
 
-/// The cluster that plays it: of as many members as were asked for, else as it wants, else the preset.
+/// Returns the cluster to run a scenario on: `members` nodes if given, otherwise the scenario's own node
+/// count, otherwise the four-node preset.
 pub(crate) fn topology(scenario: &Scenario, members: Option<u16>) -> ClusterShape {
     members.or_else(|| scenario.members()).map_or(ClusterShape::Preset(Preset::FourNode), ClusterShape::Nodes)
 }

@@ -1,4 +1,5 @@
-//! The file with the cluster secret: makes a new one, and reads it for every command that talks to a cluster.
+//! The cluster secret file: `chinwag secret new` and `chinwag secret rotate`, and reading the file for the
+//! commands that contact a cluster.
 
 use std::fs::{File, OpenOptions};
 use std::io::{self, IsTerminal, Write};
@@ -37,41 +38,41 @@ pub(crate) struct SecretNewCommand {
     out: Option<PathBuf>,
 }
 
-/// A new secret could not be made. No file was changed.
+/// A secret could not be written. No file was changed.
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum SecretWriteError {
-    /// The file exists already: whoever overwrites a secret locks a cluster.
+    /// The file already exists. Overwriting a secret would lock everyone out of its cluster.
     #[error("{0} exists already and is left as it is")]
     Exists(String),
-    /// The file could not be made.
+    /// The file could not be written.
     #[error("cannot write {path}: {source}")]
     Write {
-        /// The file.
+        /// The file's path.
         path: String,
-        /// What the system said.
+        /// The operating system's error.
         source: io::Error,
     },
 }
 
 impl Diagnostic for SecretWriteError {}
 
-/// The cluster secret could not be had.
+/// The cluster secret could not be loaded.
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum SecretFileError {
     /// The file could not be read.
     #[error("cannot read the cluster secret {path}: {source}")]
     Read {
-        /// The file.
+        /// The file's path.
         path: String,
-        /// What the system said.
+        /// The operating system's error.
         source: io::Error,
     },
-    /// The file holds something else.
+    /// The file does not contain a valid secret.
     #[error("{path}: {source}")]
     Content {
-        /// The file.
+        /// The file's path.
         path: String,
-        /// What is wrong with it.
+        /// The parse error.
         source: SecretError,
     },
 }
@@ -113,7 +114,7 @@ impl SecretCommand {
 
 fn rotate(path: &Path, fresh: [u8; ClusterSecret::BYTES]) -> Result<(), CliError> {
     let secret = read(path)?.rotated(fresh);
-    // At once, as members read it all the time, and with the owner and mode that it had.
+    // Replace the file atomically, because nodes reread it periodically, and keep its owner and mode.
     let replace = || {
         let (before, path) = (path.metadata()?, path.canonicalize()?);
         let mut file = tempfile::NamedTempFile::new_in(path.parent().unwrap_or(&path))?;
@@ -137,7 +138,7 @@ fn rotate(path: &Path, fresh: [u8; ClusterSecret::BYTES]) -> Result<(), CliError
     })
 }
 
-/// The secret of a server, which follows its file.
+/// A server's cluster secret, with the file from which it is reloaded.
 #[derive(Debug)]
 pub(crate) struct ReloadableSecret {
     path: PathBuf,
@@ -149,9 +150,10 @@ impl ReloadableSecret {
         Ok(Self { path: path.to_owned(), secret: read(path)? })
     }
 
-    /// Reads the file again; the secret if it is another step of the same cluster's.
+    /// Rereads the file. Returns the secret if it changed to another rotation step of the same cluster's
+    /// secret. Otherwise keeps the current secret, and logs any problem.
     pub(crate) fn reload(&mut self) -> Option<&ClusterSecret> {
-        // A pipe gives its secret once.
+        // A pipe can be read only once.
         if !self.path.is_file() {
             return None;
         }
@@ -174,7 +176,7 @@ impl ReloadableSecret {
     }
 }
 
-/// Reads the secret in `path`, and says so if others can read it too.
+/// Reads the secret in `path`, and warns if the file is world-readable.
 pub(crate) fn read(path: &Path) -> Result<ClusterSecret, SecretFileError> {
     warn_if_world_readable(path);
     read_quietly(path)
@@ -190,7 +192,7 @@ pub(crate) fn warn_if_world_readable(path: &Path) {
 fn read_quietly(path: &Path) -> Result<ClusterSecret, SecretFileError> {
     let text = std::fs::read(path)
         .map_err(|source| SecretFileError::Read { path: path.display().to_string(), source })?;
-    // What is no text is no secret either.
+    // Invalid UTF-8 fails to parse like any other invalid secret.
     String::from_utf8_lossy(&text)
         .parse()
         .map_err(|source| SecretFileError::Content { path: path.display().to_string(), source })
@@ -205,7 +207,7 @@ fn write_new(path: &Path, line: &str) -> Result<(), SecretWriteError> {
         let mut file = options.open(path)?;
         let written = file.write_all(line.as_bytes()).and_then(|()| file.sync_all());
         if written.is_err() {
-            // Half a secret would be in the way of the next attempt.
+            // A partial file would block the next attempt.
             std::fs::remove_file(path).ok();
         }
         written
@@ -216,7 +218,8 @@ fn write_new(path: &Path, line: &str) -> Result<(), SecretWriteError> {
     })
 }
 
-/// The shell made the file that standard output goes to, with whatever mode its umask gives.
+/// Prints a hint about file permissions. If standard output is redirected, the shell created the file with
+/// the mode that its umask gives.
 fn advise_about_stdout() {
     let stdout = io::stdout();
     if stdout.is_terminal() {

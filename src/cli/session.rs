@@ -1,4 +1,4 @@
-//! `--session FILE`: a session that is kept between commands.
+//! `--session FILE`: a session that persists across commands.
 
 use std::fs::{File, TryLockError};
 use std::io::{self, Read, Seek, Write};
@@ -27,30 +27,31 @@ pub(crate) struct SessionArgs {
     guarantee: Option<Guarantees>,
 }
 
-/// A client, and the session in which it asks if there is one.
+/// Sends requests within a session if there is one, and through the plain client otherwise.
 #[derive(Debug)]
 pub(crate) struct Requester {
     pub(crate) client: Client,
     pub(crate) session: Option<Session>,
 }
 
-/// A session's file. It is locked: commands that share it take turns, so that none undoes what another has seen.
+/// The locked file of a session, if there is one. Commands that share the file run one at a time, so that
+/// none overwrites the token that another has advanced.
 #[derive(Debug)]
 pub(crate) struct SessionFile(Option<(PathBuf, File)>);
 
-/// A session's file cannot be used.
+/// The session file cannot be used.
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum SessionFileError {
-    /// Nothing was sent.
+    /// The file cannot be opened, locked or read. Nothing was sent.
     #[error("cannot use {} for a session: {}", .0.display(), .1)]
     Open(PathBuf, #[source] io::Error),
-    /// Nothing was sent, and the file is as it was.
+    /// The file does not contain a session token. Nothing was sent, and the file is unchanged.
     #[error("{} holds something else than a session: name another file", .0.display())]
     InvalidToken(PathBuf, #[source] SessionTokenError),
-    /// Nothing was sent.
+    /// `--guarantee` differs from the guarantees of the stored session. Nothing was sent.
     #[error("the session in {} was begun with {}: leave --guarantee out, or name a new file", .0.display(), .1)]
     GuaranteeMismatch(PathBuf, Guarantees),
-    /// The request was carried out.
+    /// The request was executed, but the updated token could not be written.
     #[error("the request is done, but its session could not be written to {}: {}", .0.display(), .1)]
     Save(PathBuf, #[source] io::Error),
 }
@@ -62,7 +63,7 @@ impl Diagnostic for SessionFileError {
 }
 
 impl SessionArgs {
-    /// Resumes the session, or begins it if its file is new or empty.
+    /// Locks the session file and resumes its session, or starts a new session if the file is new or empty.
     pub(crate) fn open(&self, client: Client) -> Result<(Requester, SessionFile), SessionFileError> {
         let Some(path) = &self.session else {
             return Ok((Requester { client, session: None }, SessionFile(None)));
@@ -94,7 +95,8 @@ impl SessionArgs {
 }
 
 impl SessionFile {
-    /// Writes the session as it is now. The file is never empty in between: that would be a new session.
+    /// Writes the session's current token. Overwrites before truncating, so that the file is never empty,
+    /// which would mean a new session.
     pub(crate) fn save(self, requester: &Requester) -> Result<(), SessionFileError> {
         let Some(((path, mut file), session)) = self.0.zip(requester.session.as_ref()) else { return Ok(()) };
         let line = format!("{}\n", session.token());
@@ -123,7 +125,7 @@ impl Requester {
         }
     }
 
-    /// A write of a register, or without a value its delete.
+    /// Builds a write of a register, or a delete if `value` is `None`.
     pub(crate) fn change_register(&mut self, key: Bytes, value: Option<Bytes>) -> RegisterChange<'_> {
         match (&mut self.session, value) {
             (Some(session), Some(value)) => session.write(key, value),
@@ -133,7 +135,7 @@ impl Requester {
         }
     }
 
-    /// A put, or without a value a delete.
+    /// Builds a put, or a delete if `value` is `None`.
     pub(crate) fn put_or_delete(
         &mut self,
         key: Bytes,

@@ -1,24 +1,28 @@
-//! What asks a command that runs for long to end: Ctrl-C, the polite kill, and the end of the terminal it was started in.
-//! SIGQUIT (Ctrl-\) is left to the system, for who wants the process gone at once, with a core dump. A server takes SIGHUP
-//! from anybody but its terminal as the wish that it read its files again.
+//! Signal handling for long-running commands.
+//!
+//! SIGINT (Ctrl-C), SIGTERM and a hangup of the terminal request a graceful shutdown. SIGQUIT (`Ctrl-\`)
+//! keeps its default action, an immediate exit with a core dump. A server treats a SIGHUP that does not come
+//! from its terminal as a request to reload its files.
 
 use std::io::{self, IsTerminal};
 use std::time::Duration;
 
 use tokio::signal::unix::{Signal, SignalKind, signal};
 
-/// Waits for the first of them. An error says that they cannot be waited for.
+/// Waits for the first shutdown signal. Fails if the signal handlers cannot be installed.
 pub(crate) async fn shutdown_signal() -> io::Result<()> {
     ShutdownSignals::new()?.recv().await;
     Ok(())
 }
 
-/// The signals, from now on: until there is one of these, each of them ends the process at once.
+/// Listens for the shutdown signals. Until a listener is created, each of these signals terminates the
+/// process at once.
 #[derive(Debug)]
 pub(crate) struct ShutdownSignals {
     interrupt: Signal,
     terminate: Signal,
-    /// `None` if whoever started the process had it ignored, as `nohup` does: it is to outlive its terminal.
+    /// `None` if the process inherited SIGHUP as ignored, as under `nohup`, and so is meant to outlive its
+    /// terminal.
     hangup: Option<Signal>,
 }
 
@@ -32,7 +36,7 @@ impl ShutdownSignals {
         })
     }
 
-    /// Waits for the next one.
+    /// Waits for the next shutdown signal.
     pub(crate) async fn recv(&mut self) {
         let Self { interrupt, terminate, hangup } = self;
         let hung_up = async {
@@ -50,17 +54,18 @@ impl ShutdownSignals {
     }
 }
 
-/// What a server is to do.
+/// The action that a signal or the refresh timer asks of a server.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum ServerAction {
     Shutdown,
-    /// Reopen its log and read all its files again.
+    /// Reopen the log and reread all files.
     Reload,
-    /// Read its secret and certificate again. Whatever renews them in a container sends no signal.
+    /// Reread the secret and the certificate. This happens periodically, because the tools that renew them in
+    /// a container send no signal.
     Refresh,
 }
 
-/// Where a server's orders come from.
+/// Turns signals and a refresh timer into a server's actions.
 #[derive(Debug)]
 pub(crate) struct ServerSignals {
     pub(crate) shutdown: ShutdownSignals,
@@ -88,13 +93,13 @@ impl ServerSignals {
     }
 }
 
-/// One that has hung up is none.
+/// Whether any standard stream is a terminal. A terminal that has hung up no longer counts as one.
 fn has_terminal() -> bool {
     io::stdin().is_terminal() || io::stdout().is_terminal() || io::stderr().is_terminal()
 }
 
-/// Whether this process ignores a signal, as the kernel says in the field `SigIgn` of proc(5)'s `status`. Where there is no such
-/// file it is taken to heed it.
+/// Whether this process ignores a signal, according to the `SigIgn` field of `status` in proc(5). Returns
+/// `false` on systems without that file.
 pub(crate) fn is_ignored(kind: SignalKind) -> bool {
     let status = std::fs::read_to_string("/proc/self/status").unwrap_or_default();
     ignores(&status, kind.as_raw_value())

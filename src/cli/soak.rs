@@ -1,4 +1,5 @@
-//! `chinwag soak`: simulates one seed after the other on all cores, until the time is over or a seed breaks an invariant.
+//! `chinwag soak`: simulates consecutive seeds on all cores, until the time is up or a seed violates an
+//! invariant.
 
 use std::path::{Path, PathBuf};
 use std::pin::pin;
@@ -20,7 +21,7 @@ use super::scenario;
 use super::signals::shutdown_signal;
 use super::violation::{describe_seed, describe_violation, replay_command, shrink_into};
 
-/// How many members there are if neither the command nor the scenario says it.
+/// The cluster size if neither `--members` nor the scenario sets it.
 const DEFAULT_CLUSTER_SIZE: u16 = 8;
 
 /// Search for a seed that breaks an invariant: simulate one after the other until the time is over or one does
@@ -59,7 +60,7 @@ fn parse_minutes(text: &str) -> Result<Duration, String> {
     duration.ok_or_else(|| "give a number of minutes above 0, e.g. 10 or 0.5".to_owned())
 }
 
-/// What the threads of a search share.
+/// The state shared by the worker threads of a soak run.
 #[derive(Debug)]
 struct SoakSearch {
     command: SoakCommand,
@@ -70,7 +71,7 @@ struct SoakSearch {
     stop: AtomicBool,
 }
 
-/// What came of one seed.
+/// The result of simulating one seed.
 #[derive(Debug)]
 enum SeedResult {
     Passed {
@@ -78,12 +79,12 @@ enum SeedResult {
         linearizability: Option<LinearizabilityResult>,
     },
     Violated(Box<ExperimentResults>),
-    /// The simulation panicked: the threads' hook has said where.
+    /// The simulation panicked. The panic hook has already printed the location.
     Panicked,
     Failed(ExperimentCommandError),
 }
 
-/// What was tried so far.
+/// Totals over the seeds simulated so far.
 #[derive(Debug, Default)]
 struct SoakTotals {
     seeds: u32,
@@ -92,7 +93,7 @@ struct SoakTotals {
     linearizability: Option<LinearizabilityResult>,
 }
 
-/// How a search ended.
+/// The reason why a soak run ended.
 enum SoakOutcome {
     AllPassed,
     Interrupted,
@@ -138,7 +139,8 @@ impl SoakCommand {
 }
 
 impl SoakSearch {
-    /// Starts the workers and listens to them. Those that are still at work when it returns end with the process.
+    /// Starts the workers and collects their results. Workers that are still running on return end with the
+    /// process.
     async fn run(self: &Arc<Self>, totals: &mut SoakTotals) -> Result<SoakOutcome, CliError> {
         let cores = std::thread::available_parallelism().map_or(1, std::num::NonZero::get);
         let (sender, mut receiver) = mpsc::channel(cores);
@@ -186,11 +188,12 @@ impl SoakSearch {
         self.stop.load(Ordering::Relaxed)
     }
 
-    /// Simulates seed after seed until told to stop, or until nobody listens.
+    /// Simulates one seed after another until the search is stopped or the receiver is dropped.
     fn run_worker(&self, sender: &mpsc::Sender<(u64, SeedResult)>) {
         while !self.is_stopped() {
             let seed = self.first_seed.wrapping_add(self.seeds_started.fetch_add(1, Ordering::Relaxed));
-            // The message of a panic names its thread, also where the process ends with it.
+            // Name the thread after the seed, so that a panic message shows the seed even if the panic aborts
+            // the process.
             let thread = std::thread::Builder::new().name(format!("seed {seed}"));
             let run = std::thread::scope(|scope| {
                 thread
@@ -221,7 +224,7 @@ impl SoakSearch {
         self.command.load.experiment(ClusterShape::Nodes(self.members), self.scenario.clone(), seed)
     }
 
-    /// Keeps the results of a seed that broke something, says how to run it again, and makes it smaller.
+    /// Saves the results of a failing seed, prints its replay command, and shrinks its scenario.
     async fn report_violation(
         self: Arc<Self>,
         seed: u64,
@@ -248,7 +251,7 @@ impl SoakSearch {
                 |file: &Path, load: &ExperimentArgs| replay_command(file, seed, Some(self.members), load);
             let load = &self.command.load;
             let shrunk = shrink_into(&directory, &experiment, &results, load, command);
-            // Nobody listens once the operator has interrupted it.
+            // The receiver is gone if the user interrupted the shrinking.
             sender.send(shrunk).ok();
         });
         let shrunk = tokio::select! {

@@ -1,4 +1,5 @@
-//! Files that are read from beginning to end, with a bar once that takes a while. It knows nothing of what is in them.
+//! Sequential reading of an input file, with a progress bar if reading takes a while. This module does not
+//! parse the contents.
 
 use std::fs::File;
 use std::io::{self, BufReader, Read};
@@ -7,10 +8,10 @@ use std::time::{Duration, Instant};
 
 use indicatif::{ProgressBar, ProgressDrawTarget, ProgressStyle};
 
-/// Reading for less than this shows no bar.
+/// The progress bar appears after reading for this long.
 const BAR_AFTER: Duration = Duration::from_secs(1);
 
-/// A file that cannot be opened. Nothing was printed or written.
+/// An input file cannot be opened. Nothing was printed or written.
 #[derive(Debug, thiserror::Error)]
 #[error("cannot read {path}: {source}")]
 pub(crate) struct OpenInputError {

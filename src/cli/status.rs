@@ -1,4 +1,4 @@
-//! `chinwag status`: one screen for an operator, and waiting until it shows nothing under way.
+//! `chinwag status`: a one-screen overview of the cluster, and waiting until no change is in progress.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -15,9 +15,10 @@ use super::request::read_failed;
 use super::table::{Align, fields, table};
 use super::{output, text};
 
-/// Time between two looks.
+/// The interval between two status requests while waiting.
 const POLL_INTERVAL: Duration = Duration::from_millis(250);
-/// So many looks in a row may fail: the member that was asked may be the one that leaves.
+/// The number of consecutive failed status requests that are tolerated. The queried node may be the one that
+/// is leaving.
 const FAILURES_MAX: u32 = 3;
 
 /// Show who is a member, what moves, and whether the member that is asked may be stopped now
@@ -68,7 +69,7 @@ impl StatusCommand {
     }
 }
 
-/// Waits until nothing is under way as of `epoch` or later.
+/// Waits until the configuration has reached at least `epoch` and no change is in progress.
 pub(super) async fn wait_until_stable(client: &Client, epoch: u64) -> Result<ClusterStatus, RequestError> {
     poll_until(client, |status| {
         (!status.under_way.is_empty() || status.epoch < epoch).then(|| changes_in_progress(status))
@@ -76,7 +77,7 @@ pub(super) async fn wait_until_stable(client: &Client, epoch: u64) -> Result<Clu
     .await
 }
 
-/// Asks until `pending_reasons` names nothing to wait for. Shows progress, and says once what holds it up.
+/// Polls the status until `pending_reasons` returns `None`. Shows progress, and prints each obstacle once.
 async fn poll_until(
     client: &Client,
     pending_reasons: impl Fn(&ClusterStatus) -> Option<Vec<String>>,

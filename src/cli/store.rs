@@ -1,4 +1,4 @@
-//! `chinwag store`: looks into the data directory of a stopped member, and changes nothing in it.
+//! `chinwag store`: read-only inspection of a stopped node's data directory.
 
 use std::io::{self, BufWriter, Write};
 use std::path::{Path, PathBuf};
@@ -19,9 +19,9 @@ use super::output::StdoutError;
 use super::table::{Align, fields, table};
 use super::{output, text};
 
-/// A look that is over by then shows no bar.
+/// The progress bar appears once a scan has taken this long.
 const BAR_AFTER: Duration = Duration::from_secs(2);
-/// The bar moves once for this many records.
+/// The progress bar is updated once per this many records.
 const BAR_STEP: u64 = 1024;
 
 /// Look into the data directory of a stopped member
@@ -53,16 +53,16 @@ pub(crate) struct StoreArgs {
     output: OutputArgs,
 }
 
-/// A directory could not be looked into. Nothing in it was changed.
+/// The data directory could not be inspected. It was not changed.
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum StoreCommandError {
-    /// The member runs, or there is no store.
+    /// The store cannot be opened, for example because the node is running or the directory has no store.
     #[error(transparent)]
     Open(#[from] EngineOpenError),
-    /// The disk does not let it be read.
+    /// Reading from the disk failed.
     #[error(transparent)]
     Read(#[from] ReadError),
-    /// There is no place for what is written on opening.
+    /// No temporary directory is available for the files that opening the store writes.
     #[error("cannot use the temporary directory: {0}")]
     Scratch(#[source] io::Error),
 }
@@ -98,9 +98,9 @@ impl StoreCommand {
     }
 }
 
-/// A stopped member's store, and the copy through which it is read.
+/// A stopped node's store, opened through a temporary copy.
 struct OfflineStore {
-    // Dropped in this order: the copy is closed before it is removed.
+    // Field order matters: the engine must close before its temporary directory is removed.
     engine: DiskEngine,
     _scratch: tempfile::TempDir,
 }
@@ -115,7 +115,7 @@ impl OfflineStore {
         self.visit(|_| ())
     }
 
-    /// Looks through everything; shows how far it is once it takes long.
+    /// Scans all records and calls `visit` for each. Shows a progress bar if the scan takes long.
     fn visit(
         &self,
         mut visit: impl FnMut(&InspectedRecord<'_>),
@@ -133,7 +133,7 @@ impl OfflineStore {
     }
 }
 
-/// How far a look is; hidden while it is young.
+/// A progress bar for a scan of records. It stays hidden for the first `BAR_AFTER`.
 pub(crate) struct ScanProgress(ProgressBar, Instant);
 
 impl ScanProgress {
@@ -213,7 +213,7 @@ fn faults_json(inspection: &Inspection) -> Json {
 /// The remedy for a data directory that cannot be opened.
 pub(super) const START_EMPTY_HINT: &str = "move the directory away, keep it, and start the node on an empty one: other replicas, if there are any, fill it";
 
-/// What a person can do about faults.
+/// Returns the operator's remedy for the faults that were found.
 fn fault_hint(inspection: &Inspection) -> &'static str {
     if inspection.identity.is_none() {
         "the member will not start here: move the directory away and start it on an empty one, the others fill it"
@@ -271,7 +271,7 @@ fn hint_target_name(hint_target_name: u64, metadata: &NodeMetadata) -> String {
     metadata.names.get(&hint_target_name).cloned().unwrap_or_else(|| format!("{hint_target_name:016x}"))
 }
 
-/// How long ago a time in milliseconds of wall time was.
+/// Formats the time elapsed since a wall-clock time, given in milliseconds since the Unix epoch.
 fn format_age(time_ms: u64) -> String {
     humantime::format_duration(Duration::from_secs(age_seconds(time_ms))).to_string()
 }
@@ -308,7 +308,7 @@ fn stats_json(inspection: &Inspection, metadata: &NodeMetadata) -> Json {
 
 fn dump(data: &Path) -> Result<Exit, CliError> {
     let store = OfflineStore::open(data)?;
-    // Keys are spelled as the notes say, so these are read first.
+    // The metadata determines how keys are displayed, so read it in a first pass.
     let (inspection, metadata) = store.scan()?;
     let mut out = BufWriter::new(io::stdout().lock());
     let mut written = Ok(());
@@ -334,7 +334,7 @@ fn dump(data: &Path) -> Result<Exit, CliError> {
     Ok(Exit::Violation)
 }
 
-/// One key, as `chinwag dump --json` prints it.
+/// Converts one key to JSON, in the format of `chinwag dump --json`.
 fn key_to_json(
     metadata: &NodeMetadata,
     key: &StoreKey,

@@ -1,4 +1,5 @@
-//! `chinwag sweep`: simulates all configurations of a sweep on all cores, and goes on where an earlier run was ended.
+//! `chinwag sweep`: simulates all configurations of a parameter sweep on all cores, resuming from the results
+//! of an earlier run.
 
 use std::fs::File;
 use std::io::{self, Write};
@@ -21,7 +22,7 @@ use super::progress::ProgressReporter;
 use super::runs::DEFAULT_RUNS_DIRECTORY;
 use super::signals::shutdown_signal;
 
-/// The sweep that is shipped, and its name: it can be run wherever the binary is.
+/// The name of the built-in sweep, which is embedded in the binary.
 const BUILT_IN_NAME: &str = "staleness";
 const BUILT_IN_SWEEP: &str = include_str!("../../scenarios/sweeps/staleness.toml");
 
@@ -43,7 +44,7 @@ pub(crate) struct SweepCommand {
     output: OutputArgs,
 }
 
-/// A sweep that was not run to its end. Results that were there are kept.
+/// The sweep did not complete. The results so far are kept.
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum SweepCommandError {
     #[error("cannot read {}: {source}", path.display())]
@@ -136,7 +137,7 @@ fn report_skipped(sweep: &Sweep) {
     }
 }
 
-/// The results so far, and the file they are in.
+/// The results so far, and the file to which they are appended.
 struct SweepResultsFile {
     path: PathBuf,
     file: File,
@@ -144,14 +145,14 @@ struct SweepResultsFile {
 }
 
 impl SweepResultsFile {
-    /// Makes the file, or takes up what is in it.
+    /// Creates the results file, or loads the results of an earlier run from it.
     fn open(directory: &Path, sweep: &Sweep) -> Result<Self, SweepCommandError> {
         let path = directory.join("results.jsonl");
         let write_error = |source| SweepCommandError::Write { path: path.clone(), source };
         std::fs::create_dir_all(directory).map_err(write_error)?;
         let mut file = File::options().append(true).create(true).open(&path).map_err(write_error)?;
         let text = std::fs::read_to_string(&path).map_err(write_error)?;
-        // A process that was killed may have left half a line.
+        // A killed process may have left a partial last line.
         let complete_len = text.rfind('\n').map_or(0, |end| end + 1);
         let parse_error = |source| SweepCommandError::Results { path: path.clone(), source };
         let outcomes = read_results(sweep, &text[..complete_len]).map_err(parse_error)?;
@@ -167,8 +168,8 @@ impl SweepResultsFile {
     }
 }
 
-/// Simulates what has no result yet, as many configurations at once as there are cores. After an error those under way end
-/// with the process.
+/// Simulates the configurations that have no result yet, with one thread per CPU core. After an error,
+/// running simulations end with the process.
 async fn simulate_remaining(
     sweep: &Arc<Sweep>,
     results: &mut SweepResultsFile,
@@ -211,7 +212,7 @@ async fn simulate_remaining(
             outcome = receiver.recv() => outcome,
         };
         match outcome {
-            // A thread that panicked sends nothing any more.
+            // The channel closed with results missing, so a worker must have panicked.
             None if done < all => break Err(SweepCommandError::Panicked { done, all }),
             None => break Ok(()),
             Some(outcome) => {
@@ -228,7 +229,7 @@ async fn simulate_remaining(
     result
 }
 
-/// How long the rest takes if it goes on as it did, in whole seconds.
+/// Estimates the remaining time from the rate so far, rounded to whole seconds.
 fn time_left(elapsed: Duration, done: usize, left: usize) -> humantime::FormattedDuration {
     let seconds = elapsed.as_secs_f64() * left as f64 / done.max(1) as f64;
     humantime::format_duration(Duration::from_secs_f64(seconds.round()))

@@ -1,6 +1,6 @@
-//! Aligned columns of plain text. Pure; knows nothing of what stands in them.
+//! Formats plain text in aligned columns. Performs no I/O.
 
-/// Which side of its column a text keeps to.
+/// The alignment of text within its column.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Align {
     Left,
@@ -10,7 +10,7 @@ pub(crate) enum Align {
 /// The space between two columns.
 const GAP: &str = "  ";
 
-/// A table with one line for `headings` and one per row. Every column is as wide as its widest text.
+/// Formats a table with one line for `headings` and one per row. Each column is as wide as its widest cell.
 pub(crate) fn table(headings: &[(&str, Align)], rows: &[Vec<String>]) -> String {
     let header: Vec<String> = headings.iter().map(|(heading, _)| (*heading).to_owned()).collect();
     let lines: Vec<&[String]> =
@@ -19,7 +19,7 @@ pub(crate) fn table(headings: &[(&str, Align)], rows: &[Vec<String>]) -> String 
     align(&aligns, &lines)
 }
 
-/// One line per field: its name, then its text.
+/// Formats name-value pairs in two columns, one pair per line.
 pub(crate) fn fields<N: AsRef<str>>(fields: &[(N, String)]) -> String {
     let lines: Vec<[String; 2]> =
         fields.iter().map(|(name, text)| [name.as_ref().to_owned(), text.clone()]).collect();
@@ -36,7 +36,7 @@ fn align(aligns: &[Align], lines: &[&[String]]) -> String {
     for line in lines {
         let mut cells = Vec::with_capacity(line.len());
         for ((text, align), width) in line.iter().zip(aligns).zip(&widths) {
-            // Not by the width of a format, which has 16 bits.
+            // Pad manually, because the width in a format string is limited to 16 bits.
             let gap = " ".repeat(width - text.chars().count());
             cells.push(match align {
                 Align::Left => format!("{text}{gap}"),

@@ -1,4 +1,4 @@
-//! How bytes, versions and members appear: to a person on a terminal, and in JSON. Pure; prints nothing.
+//! Formatting of bytes, dots and counts, for terminals and for JSON. Performs no I/O.
 
 use std::borrow::Cow;
 
@@ -7,8 +7,8 @@ use base64::engine::general_purpose::STANDARD;
 use chinwag_client::wire::WireDot;
 use serde_json::{Map, Value, json};
 
-/// Bytes for a person: plain text as it is, anything else quoted and escaped, so that a stored value can neither
-/// steer the terminal nor be mistaken for the absence of one.
+/// Formats bytes for a terminal. Plain text is unchanged; anything else is quoted and escaped, so that a
+/// stored value can neither control the terminal nor be mistaken for a missing value.
 pub(crate) fn readable(bytes: &[u8]) -> Cow<'_, str> {
     match std::str::from_utf8(bytes) {
         Ok(text) if is_plain(text) => Cow::Borrowed(text),
@@ -23,21 +23,23 @@ fn is_plain(text: &str) -> bool {
 }
 
 fn affects_terminal(c: char) -> bool {
-    // Besides control characters: the marks that reorder what is displayed (Unicode standard annex 9), and line breaks.
+    // Besides control characters, match the bidirectional formatting marks (Unicode Standard Annex #9) and
+    // the line and paragraph separators.
     c.is_control() || matches!(c, '\u{200e}' | '\u{200f}' | '\u{2028}'..='\u{202e}' | '\u{2066}'..='\u{2069}')
 }
 
-/// A version's identity, `actor:seq`: the same on every replica.
+/// Formats a dot, which identifies a version on every replica, as `actor:seq`.
 pub(crate) fn dot((actor, seq): WireDot) -> String {
     format!("{actor:016x}:{seq}")
 }
 
-/// `1 key`, `2 keys`.
+/// Formats a count with the singular or plural noun: `1 key`, `2 keys`.
 pub(crate) fn counted(count: usize, one: &str, many: &str) -> String {
     format!("{count} {}", if count == 1 { one } else { many })
 }
 
-/// Puts bytes into a JSON object: under `name` if they are text, else in base64 under `name_base64`.
+/// Inserts bytes into a JSON object: under `name` if they are UTF-8, and otherwise in base64 under `name`
+/// with the suffix `_base64`.
 pub(crate) fn insert_bytes(object: &mut Map<String, Value>, name: &str, bytes: &[u8]) {
     match std::str::from_utf8(bytes) {
         Ok(text) => object.insert(name.to_owned(), json!(text)),
@@ -45,7 +47,7 @@ pub(crate) fn insert_bytes(object: &mut Map<String, Value>, name: &str, bytes: &
     };
 }
 
-/// A JSON object that says which key it is about.
+/// Returns a JSON object whose only field holds `key`.
 pub(crate) fn object_with_key(key: &[u8]) -> Map<String, Value> {
     let mut object = Map::new();
     insert_bytes(&mut object, "key", key);

@@ -1,4 +1,5 @@
-//! Conditions on the numbers of a summary, so that a script can fail on them. It knows the shape of JSON and none of its fields.
+//! `--fail-if`: conditions on the numbers in a run's summary, for use in scripts. Conditions address the
+//! summary as generic JSON, so this module names none of its fields.
 
 use std::fmt;
 use std::str::FromStr;
@@ -24,12 +25,12 @@ pub(crate) struct ThresholdArgs {
 }
 
 impl ThresholdArgs {
-    /// Refuses fields that no summary has, before anything is run.
+    /// Rejects conditions on fields that no summary has, before the experiment runs.
     pub(crate) fn validate(&self) -> Result<(), CliError> {
         let metrics = measure(&CompactHistory::default(), &MetricsSettings::default());
         let empty = to_json(&RunSummary::new(&History::default(), metrics, RunDetails::default()));
         for threshold in &self.fail_if {
-            // What a level has is seen once there is one.
+            // An empty summary has no levels, so paths into a level can be checked only after the run.
             if let Err(missing @ ThresholdPathError::Field { known: Some(_), .. }) =
                 threshold.evaluate(&empty)
             {
@@ -39,7 +40,8 @@ impl ThresholdArgs {
         Ok(())
     }
 
-    /// The exit code of an experiment that otherwise had `exit`, once each condition that holds was told.
+    /// Prints each condition that holds for `summary`. Returns `exit`, raised to at least `Exit::Violation`
+    /// if any condition holds.
     pub(crate) fn apply(&self, summary: &RunSummary, exit: Exit) -> Result<Exit, CliError> {
         let summary = to_json(summary);
         let mut exit = exit;
@@ -57,13 +59,13 @@ fn to_json(summary: &RunSummary) -> Value {
     serde_json::to_value(summary).expect("every map of a summary has string keys")
 }
 
-/// `PATH OP NUMBER`, such as `stale.rate > 0.1%`.
+/// A condition of the form `PATH OP NUMBER`, such as `stale.rate > 0.1%`.
 #[derive(Debug, Clone, PartialEq)]
 pub(crate) struct Threshold {
     path: String,
     comparison: Comparison,
     bound: f64,
-    /// The number as it was given.
+    /// The number as the user wrote it.
     text: String,
 }
 
@@ -75,7 +77,7 @@ enum Comparison {
     AtMost,
 }
 
-/// Both of a length come before their beginnings.
+/// The two-character operators come first, so that `>=` is not parsed as `>`.
 const COMPARISONS: [(&str, Comparison); 4] = [
     (">=", Comparison::AtLeast),
     ("<=", Comparison::AtMost),
@@ -83,27 +85,27 @@ const COMPARISONS: [(&str, Comparison); 4] = [
     ("<", Comparison::Below),
 ];
 
-/// What a number may end with, and by how much that multiplies it. Times are in milliseconds in a summary.
+/// The unit suffixes of a number, with their multipliers. A summary holds times in milliseconds.
 const UNITS: [(&str, f64); 4] = [("%", 0.01), ("ms", 1.0), ("us", 0.001), ("s", 1000.0)];
 
-/// A condition that cannot be read.
+/// A condition cannot be parsed.
 #[derive(Debug, PartialEq, Eq, thiserror::Error)]
 pub(crate) enum ThresholdError {
-    /// There is no comparison in it.
+    /// The condition has no comparison operator or no path.
     #[error("`{0}` compares nothing: write PATH > NUMBER, with >, >=, < or <=, such as `stale.rate > 0.1%`")]
     Comparison(String),
-    /// What it compares with is no number.
+    /// The right-hand side is not a finite number.
     #[error("`{0}` is no number: write one such as 0.001, 0.1% or 10ms")]
     Number(String),
 }
 
-/// A number that a condition asks for is not there: it can neither hold nor not.
+/// A condition cannot be evaluated, because its path does not lead to a number in the summary.
 #[derive(Debug, PartialEq, Eq, thiserror::Error)]
 pub(crate) enum ThresholdPathError {
-    /// There is no such field.
+    /// The summary has no such field.
     #[error("the summary has no `{path}`{}", .known.as_ref().map_or(String::new(), |it| format!("; there are {it}")))]
     Field { path: String, known: Option<String> },
-    /// It is there and is no number.
+    /// The field is not a number.
     #[error("`{0}` of the summary is no number")]
     Number(String),
 }
@@ -114,7 +116,7 @@ impl Diagnostic for ThresholdPathError {}
 #[derive(Debug, Clone, PartialEq)]
 pub(crate) struct MetThreshold<'a> {
     threshold: &'a Threshold,
-    /// What the summary has; `None` where nothing was measured.
+    /// The value in the summary, or `None` if it was not measured.
     value: Option<f64>,
 }
 
@@ -141,7 +143,8 @@ impl FromStr for Threshold {
 }
 
 impl Threshold {
-    /// Whether it holds of a summary. A number that was not measured (`null`) might be anything: it holds then too.
+    /// Evaluates the condition against a summary, and returns `Some` if it holds. A number that was not
+    /// measured (`null`) could be anything, so the condition then holds.
     pub(crate) fn evaluate(&self, summary: &Value) -> Result<Option<MetThreshold<'_>>, ThresholdPathError> {
         let value = match self.find(summary)? {
             Value::Null => None,
@@ -157,7 +160,8 @@ impl Threshold {
         Ok(holds.then_some(MetThreshold { threshold: self, value }))
     }
 
-    /// Steps into fields by name, and into lists by number or by the `level` of what is in them.
+    /// Follows the path: into objects by field name, and into arrays by index or by an element's `level`
+    /// field.
     fn find<'a>(&self, summary: &'a Value) -> Result<&'a Value, ThresholdPathError> {
         let mut current = summary;
         for segment in self.path.split('.') {
@@ -179,7 +183,7 @@ impl Threshold {
     }
 }
 
-/// What a path could go on with.
+/// Lists the path segments that are valid below `value`, for error messages.
 fn child_names(value: &Value) -> Option<String> {
     let names: Vec<&str> = match value {
         Value::Object(fields) => fields.keys().map(String::as_str).collect(),

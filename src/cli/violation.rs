@@ -1,5 +1,5 @@
-//! What is said when an experiment broke an invariant: what happened, how to run it again, and the smallest scenario found
-//! that still breaks it.
+//! Reporting of invariant violations in experiments: a description, the command that replays the run, and the
+//! smallest scenario found that still violates the invariant.
 
 use std::path::Path;
 
@@ -11,12 +11,13 @@ use indicatif::{ProgressBar, ProgressStyle};
 use super::experiment::{ExperimentArgs, ExperimentCommandError};
 use super::output;
 
-/// Simulations spent on a smaller experiment.
+/// The maximum number of simulations spent on shrinking an experiment.
 const SHRINK_RUNS_MAX: usize = 60;
-/// The smallest failing scenario, beside the other results.
+/// The file, in the results directory, that holds the smallest failing scenario.
 const SHRUNK_FILE: &str = "shrunk.toml";
 
-/// The command that simulates `scenario` with `seed` and the same cluster and load; a nemesis draws the same again.
+/// Returns the command line that simulates `scenario` with `seed` and the given cluster size and load. With
+/// the same seed, a nemesis injects the same faults.
 pub(crate) fn replay_command(
     scenario: &Path,
     seed: u64,
@@ -26,7 +27,7 @@ pub(crate) fn replay_command(
     observe_command("--sim", scenario, seed, members, load)
 }
 
-/// As [`replay_command`], in either `mode_flag`: `--sim` or `--live`.
+/// Returns a `chinwag observe` command line. `mode_flag` is either `--sim` or `--live`.
 pub(crate) fn observe_command(
     mode_flag: &str,
     scenario: &Path,
@@ -38,12 +39,13 @@ pub(crate) fn observe_command(
     format!("chinwag observe {} {mode_flag} --seed {seed}{members}{}", scenario.display(), load.flags())
 }
 
-/// The lines about a seed that broke something: `violation` is what [`describe_violation`] says, `command` runs it again.
+/// Formats the report for a failing seed. `violation` comes from [`describe_violation`], and `command`
+/// replays the run.
 pub(crate) fn describe_seed(seed: u64, violation: &str, command: &str) -> String {
     format!("seed {seed} broke {violation}\n  replay: {command}\n")
 }
 
-/// The invariant that broke first and what happened, in one line; `None` if all held.
+/// Describes the first violated invariant in one line. Returns `None` if all invariants held.
 pub(crate) fn describe_violation(results: &ExperimentResults) -> Option<String> {
     let invariant = primary_invariant(results)?;
     let violation = results.violations.iter().find(|violation| violation.invariant == invariant);
@@ -53,7 +55,7 @@ pub(crate) fn describe_violation(results: &ExperimentResults) -> Option<String> 
     Some(format!("{}: {description}{key_suffix}", invariant_name(invariant)))
 }
 
-/// The name of an invariant, as it stands in a summary.
+/// Returns the name that an invariant has in a run's summary.
 fn invariant_name(invariant: Invariant) -> String {
     serde_json::to_value(invariant)
         .ok()
@@ -61,7 +63,7 @@ fn invariant_name(invariant: Invariant) -> String {
         .unwrap_or_else(|| format!("{invariant:?}"))
 }
 
-/// The one to look at of all that broke: the first found, or convergence if nothing else did.
+/// Returns the invariant to report: the first one violated, or convergence if there was no other violation.
 fn primary_invariant(results: &ExperimentResults) -> Option<Invariant> {
     results
         .violations
@@ -70,9 +72,12 @@ fn primary_invariant(results: &ExperimentResults) -> Option<Invariant> {
         .or_else(|| results.violated_invariants().first().copied())
 }
 
-/// Simulates `experiment`, whose `results` broke an invariant, with fewer and fewer faults and less and less `load`, and
-/// writes the smallest scenario that breaks the same one into `directory`. Says what came of it, with the command that
-/// `replay` makes of the file and the load; `None` if all held. Takes as long as its simulations, and must not be called from within a runtime.
+/// Shrinks a failing experiment: simulates `experiment` with ever fewer faults and less `load`, and writes
+/// the smallest scenario that violates the same invariant into `directory`.
+///
+/// Returns a report that includes the command that `replay` builds from the file and the load, or `None` if
+/// `results` contains no violation. Blocks until the simulations finish, and must not be called from within a
+/// tokio runtime.
 pub(crate) fn shrink_into(
     directory: &Path,
     experiment: &Experiment,
@@ -86,7 +91,8 @@ pub(crate) fn shrink_into(
     let bar = progress_bar();
     let shrunk = experiment.shrink(
         |smaller| {
-            // Replicas that could not agree in time are less than replicas that were seen to differ.
+            // A convergence timeout is weaker evidence than observed divergence, so it does not reproduce a
+            // recorded violation.
             let has_violation =
                 |it: &ExperimentResults| it.violations.iter().any(|it| it.invariant == invariant);
             if has_violation(results) {
@@ -117,7 +123,7 @@ pub(crate) fn shrink_into(
     )))
 }
 
-/// How much there is to look at in an experiment.
+/// The size of an experiment, in the dimensions that shrinking reduces.
 struct ExperimentSize {
     faults: usize,
     sessions: u32,
@@ -146,7 +152,7 @@ impl ExperimentSize {
     }
 }
 
-/// On a terminal a bar on standard error, elsewhere one line.
+/// Returns a progress bar on standard error. If that is not a terminal, prints one line instead.
 fn progress_bar() -> ProgressBar {
     let style = ProgressStyle::with_template("shrinking {bar:30} run {pos} of {len}  {msg}");
     let bar = ProgressBar::new(SHRINK_RUNS_MAX.try_into().unwrap_or(u64::MAX));
@@ -173,7 +179,8 @@ mod tests {
         load: ExperimentArgs,
     }
 
-    /// A second of light load with two faults, and what its run would find had it broken `invariant`.
+    /// Simulates one second of light load with two faults, and adds a violation of `invariant` to the
+    /// results.
     fn experiment_violating(invariant: Option<Invariant>) -> (ExperimentArgs, Experiment, ExperimentResults) {
         let load = Flags::parse_from(["chinwag", "--rate", "20", "--sessions", "2"]).load;
         let text = r#"

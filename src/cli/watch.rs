@@ -1,4 +1,4 @@
-//! `chinwag watch`: prints what keys hold, and then each change.
+//! `chinwag watch`: prints the current values of keys, and then each change.
 
 use std::ffi::OsString;
 
@@ -63,7 +63,8 @@ impl WatchCommand {
     }
 }
 
-/// Once it has begun it outwaits any outage.
+/// Prints changes as they arrive, and stores the last printed cursor in `printed`. Once there is a cursor,
+/// retryable errors are retried indefinitely.
 async fn print_all(
     mut watch: Watch,
     printed: &mut Option<ChangeCursor>,

@@ -1,4 +1,5 @@
-//! What load an experiment puts on its cluster: the flags, the workload they stand for, the flags again for a replay.
+//! An experiment's workload flags, their conversion to a workload, and their conversion back to flags for a
+//! replay command.
 
 use std::fmt;
 use std::str::FromStr;
@@ -14,13 +15,13 @@ use chinwag_observer::workload::{
 };
 use serde_json::{Value as Json, json};
 
-/// Operations per second, unless told otherwise.
+/// The default number of operations per second.
 const DEFAULT_RATE: f64 = 500.0;
-/// How many keys a workload chooses from at first: as many as the preset has.
+/// The default number of keys, which is also the number of keys in the preset.
 const DEFAULT_RECORDS: u16 = 256;
-/// The share of writes of the usual mix that delete.
+/// The default fraction of writes that are deletes.
 const DEFAULT_DELETE_FRACTION: f64 = 0.03;
-/// The customary skew of Zipf's law.
+/// The customary skew parameter of the Zipf distribution.
 const ZIPF_THETA: f64 = 0.99;
 
 /// What is asked, when, by whom, and of which keys.
@@ -114,7 +115,7 @@ pub(crate) struct WorkloadArgs {
     warm_up: Duration,
 }
 
-/// What is asked.
+/// The mix of operations that `--workload` selects.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum OperationMix {
     Mixed,
@@ -201,18 +202,18 @@ enum KeyPatternArg {
     Clustered,
 }
 
-/// A flag's own word for a value.
+/// Returns the command-line spelling of an enum value.
 fn value_name(value: &impl clap::ValueEnum) -> String {
     value.to_possible_value().map(|it| it.get_name().to_owned()).unwrap_or_default()
 }
 
-/// A time as a flag takes it; it may have several parts.
+/// Formats a duration as a single command-line word, such as `1s500ms`.
 fn duration_flag(duration_flag: Duration) -> String {
     humantime::format_duration(duration_flag).to_string().replace(' ', "")
 }
 
 fn parse_value_bytes(text: &str) -> Result<ValueSize, String> {
-    /// A value of 1 MiB is the largest that members take with what surrounds it.
+    /// The largest value size, 1 MiB, that nodes accept together with the rest of the request.
     const VALUE_BYTES_MAX: u32 = 1 << 20;
     let number =
         |text: &str| text.parse::<u32>().ok().filter(|&bytes| (1..=VALUE_BYTES_MAX).contains(&bytes));
@@ -227,7 +228,7 @@ fn parse_value_bytes(text: &str) -> Result<ValueSize, String> {
         .ok_or_else(|| format!("give a number of bytes from 1 to {VALUE_BYTES_MAX}, or two such as 10..1000"))
 }
 
-/// The load does not fit the cluster or itself; nothing was done.
+/// The workload flags conflict with each other or with the cluster. Nothing was run.
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum WorkloadArgsError {
     #[error(transparent)]
@@ -245,12 +246,13 @@ pub(crate) enum WorkloadArgsError {
 }
 
 impl WorkloadArgs {
-    /// Whether the workload is the one that is made for registers.
+    /// Whether `--workload registers` was chosen.
     pub(crate) fn is_register_workload(&self) -> bool {
         self.workload == OperationMix::Registers
     }
 
-    /// The same for keys that are registers: there is one level.
+    /// Adapts the settings to a register bucket, which has only the quorum level. Fails if another level or a
+    /// session guarantee was requested.
     pub(crate) fn for_registers(&self) -> Result<Self, WorkloadArgsError> {
         let flags = [
             (
@@ -269,7 +271,7 @@ impl WorkloadArgs {
         }
     }
 
-    /// The names of the keys there are at first.
+    /// Returns the names of the initial keys.
     pub(crate) fn initial_keys(&self, topology: ClusterShape) -> Vec<String> {
         match topology {
             ClusterShape::Preset(Preset::FourNode) => (0..self.records).map(|key| key.to_string()).collect(),
@@ -279,7 +281,7 @@ impl WorkloadArgs {
         }
     }
 
-    /// The workload of these settings on a cluster of `topology`.
+    /// Builds the workload for a cluster of `topology`.
     pub(crate) fn workload(&self, topology: ClusterShape, seed: u64) -> Result<Workload, WorkloadArgsError> {
         let is_preset = matches!(topology, ClusterShape::Preset(_));
         if is_preset && self.records > DEFAULT_RECORDS {
@@ -359,7 +361,7 @@ impl WorkloadArgs {
         self.keys.unwrap_or(default)
     }
 
-    /// The settings by name, for the record of a run.
+    /// Returns the settings as name-value pairs, to be recorded with the run.
     pub(crate) fn configuration(&self) -> Vec<(&'static str, Json)> {
         let lists = (self.pattern == Some(KeyPatternArg::Clustered)).then_some(&self.lists);
         vec![
@@ -394,12 +396,13 @@ impl WorkloadArgs {
         ]
     }
 
-    /// The same with as many sessions and operations a second as a [shrunk](ShrunkExperiment) experiment has.
+    /// Returns a copy with the session count and operation rate of a [shrunk](ShrunkExperiment) experiment.
     pub(crate) fn as_shrunk(&self, shrunk: &ShrunkExperiment) -> Self {
         Self { rate: shrunk.rate, sessions: shrunk.sessions, ..self.clone() }
     }
 
-    /// The flags that give these settings again; most are left out where they are as they are without.
+    /// Returns the command-line flags that reproduce these settings. Most flags are omitted if they have
+    /// their default value.
     pub(crate) fn flags(&self) -> String {
         let mut flags = String::new();
         let mut flag = |given: bool, name: &str, value: String| {
@@ -439,7 +442,7 @@ impl WorkloadArgs {
     }
 }
 
-/// Sizes as their flag takes them.
+/// Formats value sizes in the syntax of `--value-bytes`.
 fn value_bytes_flag(bytes: ValueSize) -> String {
     match bytes {
         ValueSize::Name => String::new(),

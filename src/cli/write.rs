@@ -1,4 +1,4 @@
-//! `chinwag put` and `chinwag delete`: writes a version of a key, and shows the context that covers it.
+//! `chinwag put` and `chinwag delete`: write a version of a key, and print the resulting causal context.
 
 use std::ffi::OsString;
 use std::io::{self, Read};
@@ -74,22 +74,22 @@ struct WriteArgs {
     connection: ConnectionArgs,
 }
 
-/// A write was not sent, or its answer could not be shown.
+/// A write was not sent, or its result could not be printed.
 #[derive(Debug, thiserror::Error)]
 enum WriteCommandError {
-    /// A delete without context. Nothing was changed.
+    /// A delete was given no context. Nothing was changed.
     #[error("a delete needs the context of what it deletes")]
     ContextMissing {
-        /// The key as the shell would take it again.
+        /// The key, formatted for the `chinwag get` command in the hint.
         key: String,
     },
     /// The value could not be read. Nothing was sent.
     #[error("cannot read the value from standard input: {0}")]
     Input(#[source] io::Error),
-    /// The value is larger than any request may be. Nothing was sent.
+    /// The value exceeds the maximum size of a request. Nothing was sent.
     #[error("the value on standard input is larger than {0} bytes")]
     InputTooLong(usize),
-    /// The write was done.
+    /// The write succeeded, but its result could not be printed.
     #[error("the write is done, but standard output does not take the answer: {0}")]
     PrintFailed(#[source] io::Error),
 }
@@ -121,7 +121,7 @@ impl DeleteCommand {
 }
 
 impl WriteArgs {
-    /// Puts, or without a value deletes.
+    /// Puts `value`, or deletes the key if `value` is `None`.
     async fn write(
         &self,
         key: Bytes,
@@ -151,12 +151,12 @@ impl WriteArgs {
     }
 }
 
-/// The value that an argument stands for: itself, or standard input for `-`.
+/// Returns the value that an argument denotes: its own bytes, or standard input for `-`.
 pub(crate) fn value_of(argument: OsString) -> Result<Bytes, CliError> {
     Ok(if argument == "-" { read_value(io::stdin().lock())? } else { argument.into_encoded_bytes().into() })
 }
 
-/// Reads all of `input`, but never more than a request can carry.
+/// Reads all of `input`. Fails if it is larger than a request can carry.
 fn read_value(input: impl Read) -> Result<Bytes, WriteCommandError> {
     let mut value = Vec::new();
     let limit = u64::try_from(MESSAGE_BYTES_MAX).unwrap_or(u64::MAX);
@@ -172,7 +172,7 @@ fn print_result(key: &[u8], put_result: &PutResult, format: &OutputArgs) -> Resu
     print_write_result(&text)
 }
 
-/// Prints the answer to a write that is done.
+/// Prints the result of a write that succeeded.
 pub(crate) fn print_write_result(text: &str) -> Result<Exit, CliError> {
     output::try_print(text.as_bytes()).map_err(WriteCommandError::PrintFailed)?;
     Ok(Exit::Success)

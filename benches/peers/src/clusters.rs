@@ -1,4 +1,5 @@
-//! The clusters: each is a few processes in a temporary directory, which end with it.
+//! The clusters under test. Each is a few processes with a temporary directory, and dropping it kills the
+//! processes.
 
 use std::fs::File;
 use std::net::{Ipv4Addr, SocketAddr, TcpListener};
@@ -20,12 +21,12 @@ use tonic::transport::Endpoint;
 use crate::stores::{Connections, encode_command, read_reply};
 
 const CLUSTER_SIZE: usize = 3;
-/// etcd votes before it serves.
+/// How long a cluster may take to start. etcd must elect a leader before it serves.
 const STARTUP_TIMEOUT: Duration = Duration::from_secs(30);
 const POLL_INTERVAL: Duration = Duration::from_millis(50);
 const DEFAULT_BINARY: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/../../target/pgo/chinwag");
 
-/// What is asked, and how.
+/// The store under test, and the protocol through which it is accessed.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum TargetKind {
     Chinwag,
@@ -54,7 +55,7 @@ impl TargetKind {
 pub struct Cluster {
     pub kind: TargetKind,
     pub addresses: Vec<SocketAddr>,
-    /// Where it takes HTTP.
+    /// The nodes' HTTP addresses.
     http_addresses: Vec<SocketAddr>,
     processes: Vec<Child>,
     directory: TempDir,
@@ -63,7 +64,7 @@ pub struct Cluster {
 impl Drop for Cluster {
     fn drop(&mut self) {
         for process in &mut self.processes {
-            // One that has ended already has nothing to say.
+            // Ignore errors: the process may have exited already.
             process.kill().and_then(|()| process.wait()).ok();
         }
     }
@@ -115,13 +116,13 @@ impl Cluster {
         Ok(cluster)
     }
 
-    /// The same, asked in another way.
+    /// Returns the cluster with its access protocol changed to `kind`.
     pub fn with_kind(mut self, kind: TargetKind) -> Self {
         self.kind = kind;
         self
     }
 
-    /// chinwag, asked in a bucket of registers.
+    /// Starts a chinwag cluster that is accessed through a register bucket.
     pub async fn registers() -> Result<Self> {
         let mut cluster = Self::chinwag().await?;
         cluster.kind = TargetKind::Registers;
@@ -184,7 +185,8 @@ impl Cluster {
         Ok(cluster)
     }
 
-    /// New connections, for loads on so many keys. chinwag has so many `clients`, or else one for each member.
+    /// Opens new connections for a workload on `keys` keys. For chinwag, `clients` is the number of clients,
+    /// by default one per node.
     pub async fn connect(&self, keys: usize, clients: Option<usize>) -> Result<Connections> {
         Ok(match self.kind {
             TargetKind::Chinwag => {
@@ -222,7 +224,7 @@ impl Cluster {
             TargetKind::EtcdHttp => Connections::Http(self.addresses.clone(), None),
             TargetKind::Etcd => {
                 let mut channels = Vec::new();
-                // Two for each, as one HTTP/2 connection is a bottleneck.
+                // Open two connections per node, because a single HTTP/2 connection is a bottleneck.
                 for address in self.addresses.iter().chain(&self.addresses) {
                     let endpoint = Endpoint::from_shared(format!("http://{address}"))?.tcp_nodelay(true);
                     channels.push(endpoint.connect().await?);
@@ -233,7 +235,7 @@ impl Cluster {
         })
     }
 
-    /// The CPU time of all its processes (proc(5): fields 14 and 15, in ticks of 10 ms).
+    /// Returns the total CPU time of the cluster's processes (proc(5): fields 14 and 15, in ticks of 10 ms).
     pub fn cpu_time(&self) -> Result<Duration> {
         let mut ticks = 0;
         for process in &self.processes {
@@ -244,7 +246,8 @@ impl Cluster {
         Ok(Duration::from_millis(ticks * 10))
     }
 
-    /// Waits until nothing is left to do in the background, and returns the CPU time that this took.
+    /// Waits until the cluster uses no CPU for one poll interval. Returns the CPU time that it used until
+    /// then.
     pub async fn wait_until_idle(&self) -> Result<Duration> {
         let initial = self.cpu_time()?;
         loop {
@@ -256,7 +259,8 @@ impl Cluster {
         }
     }
 
-    /// The most memory that any of its processes has in MiB: `VmRSS` now, `VmHWM` ever.
+    /// Returns the largest memory use among the cluster's processes, in MiB. `field` is `VmRSS` for the
+    /// current use, or `VmHWM` for the peak.
     pub fn max_memory_mib(&self, field: &str) -> Result<u64> {
         self.processes.iter().try_fold(0, |max, process| {
             let status = std::fs::read_to_string(format!("/proc/{}/status", process.id()))?;
@@ -265,12 +269,12 @@ impl Cluster {
         })
     }
 
-    /// The data directory of a member.
+    /// Returns a node's data directory.
     pub fn data(&self, node: usize) -> std::path::PathBuf {
         self.directory.path().join(node.to_string())
     }
 
-    /// One of which nothing runs yet.
+    /// Allocates ports and a directory for a cluster, without starting any process.
     pub fn new(kind: TargetKind, nodes: usize) -> Result<Self> {
         Ok(Self {
             kind,
@@ -304,7 +308,7 @@ impl Cluster {
         Ok(())
     }
 
-    /// Tries again until it succeeds.
+    /// Retries `ready` until it succeeds. On timeout, prints the processes' logs and fails.
     async fn wait_until(&self, ready: impl AsyncFn() -> Result<()>) -> Result<()> {
         let mut last_error = None;
         let attempts = timeout(STARTUP_TIMEOUT, async {
@@ -324,7 +328,7 @@ impl Cluster {
     }
 }
 
-/// Ports that nobody uses now, for programs that cannot be told to choose their own.
+/// Returns addresses with currently unused ports, for programs that cannot choose a port themselves.
 fn free_ports(count: usize) -> Result<Vec<SocketAddr>> {
     let listeners: Vec<_> =
         (0..count).map(|_| TcpListener::bind((Ipv4Addr::LOCALHOST, 0))).collect::<Result<_, _>>()?;

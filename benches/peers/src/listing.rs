@@ -1,4 +1,4 @@
-//! What a page of 1,000 keys costs in a small bucket and in a large one, each in a cluster of its own.
+//! Compares the cost of listing a page of 1,000 keys in a small and a large bucket, each in its own cluster.
 
 use std::time::{Duration, Instant};
 
@@ -8,7 +8,7 @@ use crate::clusters::Cluster;
 
 const SMALL: usize = 10_000;
 const PAGE: usize = 1000;
-/// A prime: keys are written, and pages asked for, all over the bucket.
+/// A prime stride, which spreads the writes and the requested pages over the whole bucket.
 const STRIDE: usize = 2_147_483_647;
 
 pub async fn run(large: usize, rounds: usize, time: Duration) -> Result<()> {

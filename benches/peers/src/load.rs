@@ -1,4 +1,4 @@
-//! The load: sessions that ask one thing at a time, and what came of it.
+//! The load generator: closed-loop sessions, each with one request in flight, and their measurements.
 
 use std::hash::{BuildHasher, RandomState};
 use std::sync::{Arc, Once};
@@ -12,15 +12,15 @@ use tokio::task::JoinSet;
 use crate::clusters::Cluster;
 use crate::stores::Connections;
 
-/// What is asked.
+/// The parameters of a workload.
 #[derive(Debug, Clone, Copy)]
 pub struct LoadCase {
     pub sessions: usize,
     pub keys: usize,
-    /// How many of a hundred operations are gets.
+    /// The percentage of operations that are gets.
     pub reads: u64,
     pub value_bytes: usize,
-    /// How many clients of chinwag the sessions share, if not one for each member.
+    /// The number of chinwag clients that the sessions share. `None` means one per node.
     pub clients: Option<usize>,
 }
 
@@ -28,7 +28,8 @@ impl LoadCase {
     pub const DEFAULT: Self = Self { sessions: 64, keys: 4_000, reads: 50, value_bytes: 100, clients: None };
 }
 
-/// A cluster that has its keys, with warm connections and the contexts of all.
+/// A cluster that is ready for measurement: its keys are loaded, its connections are warm, and all contexts
+/// are known.
 #[derive(Clone)]
 pub struct PreparedLoad<'a> {
     pub cluster: &'a Cluster,
@@ -36,22 +37,22 @@ pub struct PreparedLoad<'a> {
     store: Arc<Connections>,
 }
 
-/// What came of a load.
+/// The results of one measurement.
 #[derive(Debug, Clone, Copy)]
 pub struct Measurement {
-    /// Operations that were answered.
+    /// The number of successful operations.
     pub count: f64,
-    /// The same per second.
+    /// Successful operations per second.
     pub rate: f64,
     /// The median latency and the 99th percentile, in milliseconds.
     pub gets: [f64; 2],
     pub puts: [f64; 2],
-    /// CPU time of all members, in microseconds per operation.
+    /// The CPU time of all nodes, in microseconds per operation.
     pub cpu: f64,
     pub failed: f64,
 }
 
-/// Puts all keys, as many at a time as there are sessions; an error if any put fails.
+/// Puts all keys, with one loader per session. Fails if any put fails.
 pub async fn preload(cluster: &Cluster, case: LoadCase) -> Result<PreparedLoad<'_>> {
     let LoadCase { sessions, keys, value_bytes, clients, .. } = case;
     let store = Arc::new(cluster.connect(keys, clients).await?);
@@ -62,7 +63,7 @@ pub async fn preload(cluster: &Cluster, case: LoadCase) -> Result<PreparedLoad<'
             let (mut session, mut rng) = (store.session(loader).await?, FastRng(loader as u64));
             let values = rng.random_bytes(2 * value_bytes);
             for key in (loader..keys).step_by(sessions) {
-                // It learns what is there, so that its put takes the place of it.
+                // Read first to learn the context, so that the put replaces any existing value.
                 session.get(key).await.ok();
                 session.put(key, rng.random_slice(&values)).await.context("a key cannot be put")?;
             }
@@ -73,7 +74,7 @@ pub async fn preload(cluster: &Cluster, case: LoadCase) -> Result<PreparedLoad<'
     Ok(PreparedLoad { cluster, case, store })
 }
 
-/// Asks for so long.
+/// Runs the workload for `time`.
 pub async fn measure(
     PreparedLoad { cluster, case, store }: &PreparedLoad<'_>,
     time: Duration,
@@ -83,7 +84,8 @@ pub async fn measure(
     for session in 0..case.sessions {
         ready.push((FastRng(RandomState::new().hash_one(session)), store.session(session).await?));
     }
-    // A context grows with each put until its key is read: no round is to pay for those before it.
+    // A context grows with each put until its key is read. Read all keys, so that this round does not pay for
+    // earlier ones.
     if case.reads == 0 && case.keys <= 10_000 {
         for key in 0..case.keys {
             ready[0].1.get(key).await?;
@@ -93,13 +95,15 @@ pub async fn measure(
     let (cpu, started) = (cluster.cpu_time()?, Instant::now());
     let mut sessions = JoinSet::new();
     for (number, (mut rng, mut session)) in ready.into_iter().enumerate() {
-        // Each has its own keys where a few siblings would be more than a key may hold, and takes them in turn: by chance a session with
-        // many keys would overwrite more of them while they are in memory than one with a single key.
+        // With values so large that a few siblings would exceed a key's size limit, each session has its own
+        // keys. It cycles through them in order: with random choice, a session with many keys would overwrite
+        // more of them while they are still in memory than a session with a single key.
         let mut own_keys =
             (case.value_bytes >= 1 << 20).then(|| (number..case.keys).step_by(case.sessions).cycle());
         let (values, LoadCase { keys, reads, .. }) = (values.clone(), *case);
         sessions.spawn(async move {
-            // Histograms of their own would not fit into the cache, which the load shares with what it measures.
+            // Record raw latencies: a histogram per session would not fit in the CPU cache, which the load
+            // generator shares with the cluster.
             let mut done = [Vec::new(), Vec::new()];
             let mut failed = 0;
             let mut sent = Instant::now();
@@ -139,12 +143,12 @@ pub async fn measure(
     Ok(Measurement { count, rate: count / took, gets, puts, cpu, failed: f64::from(failed) })
 }
 
-/// In microseconds, up to a minute.
+/// Returns an empty histogram for latencies in microseconds, up to one minute.
 fn latencies() -> Histogram<u64> {
     Histogram::new_with_bounds(1, 60_000_000, 2).expect("two digits up to a minute")
 }
 
-/// `SplitMix64`: cheap, and good enough to choose keys and fill values.
+/// The `SplitMix64` generator: cheap, and good enough to choose keys and fill values.
 struct FastRng(u64);
 
 impl FastRng {
@@ -165,7 +169,7 @@ impl FastRng {
         numbers.flatten().take(bytes).collect()
     }
 
-    /// Half of `values`, from anywhere.
+    /// Returns a slice of half of `values`, at a random offset.
     fn random_slice(&mut self, values: &Bytes) -> Bytes {
         let half = values.len() / 2;
         let from = self.below(half as u64) as usize;

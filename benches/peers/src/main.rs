@@ -1,16 +1,20 @@
-//! chinwag beside etcd and Redis, on one machine: three members, three etcd, and Redis with two replicas are asked the same, in
-//! turns, and the medians are printed with their ratios. From the repository's root, with Debian's `etcd-server` and
-//! `redis-server`:
+//! Compares chinwag with etcd and Redis on one machine.
+//!
+//! Three chinwag nodes, three etcd members, and Redis with two replicas take turns under the same workload.
+//! The medians are printed with their ratios. Run from the repository's root, with Debian's `etcd-server` and
+//! `redis-server` installed:
 //!
 //! ```sh
 //! deploy/build.sh && cargo run --release --manifest-path benches/peers/Cargo.toml
 //! ```
 //!
-//! chinwag reads and writes by quorum, `buffered`, each put with the context last seen of its key. etcd reads linearizably, and
-//! syncs. Redis reads from its primary; a put is `SET` and `WAIT 1`. Loops are closed, keys uniform.
+//! chinwag reads and writes at quorum with `buffered` durability, and each put carries the last context seen
+//! for its key. etcd reads linearizably and fsyncs its writes. Redis reads from its primary; a put is `SET`
+//! followed by `WAIT 1`. The load is closed-loop, with uniformly distributed keys.
 //!
-//! With `-- --registers` linearizable registers stand beside etcd: both sync every write on a majority. With `-- --http` the gateway stands
-//! beside QUIC with as many connections, and beside etcd's gateway. `DEFAULT_BINARY` names another binary to measure.
+//! `-- --registers` compares linearizable registers with etcd; both fsync every write on a majority. `--
+//! --http` compares the HTTP gateway with QUIC at the same number of connections, and with etcd's gateway.
+//! The environment variable CHINWAG selects another binary to measure.
 
 mod clusters;
 mod listing;
@@ -28,7 +32,7 @@ use clusters::{Cluster, TargetKind};
 use load::{LoadCase, preload};
 use table::ComparisonTable;
 
-/// The load shares its cores with what it measures.
+/// A fast allocator, because the load generator shares its cores with the cluster under test.
 #[global_allocator]
 static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
 
@@ -86,7 +90,7 @@ async fn main() -> Result<()> {
     } else {
         let keys = keys.unwrap_or(4_000);
         let mut cases = Vec::from([1, 64, 256].map(|sessions| case(sessions, keys, 50, 100)));
-        // Large values would fill the memory with many keys.
+        // Use fewer keys with large values, which would otherwise fill the memory.
         cases.extend([case(64, keys, 100, 100), case(16, keys.min(500), 100, 64 << 10)]);
         (vec![Cluster::chinwag().await?, Cluster::etcd().await?, Cluster::redis().await?], cases)
     };
@@ -102,7 +106,8 @@ async fn main() -> Result<()> {
     Ok(())
 }
 
-/// Each version of HTTP beside QUIC with as many connections: one for each member, or one for each session.
+/// Compares each HTTP version with QUIC at the same number of connections: one per node for HTTP/2, and one
+/// per session for HTTP/1.1.
 async fn over_http(table: ComparisonTable, keys: usize) -> Result<()> {
     let etcd = Cluster::etcd().await?.with_kind(TargetKind::EtcdHttp);
     for (kind, clients) in [(TargetKind::ChinwagHttp2, 3), (TargetKind::ChinwagHttp, 64)] {

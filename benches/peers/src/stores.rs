@@ -1,5 +1,5 @@
-//! How each is asked: chinwag by its client, etcd over gRPC, Redis in plain RESP with a connection for each session, as `WAIT`
-//! holds up a connection.
+//! The clients for each store: chinwag's own client or HTTP, etcd over gRPC or HTTP, and Redis in plain RESP.
+//! Redis gets one connection per session, because `WAIT` blocks a connection.
 
 use std::sync::{Arc, Mutex};
 
@@ -19,23 +19,23 @@ use tonic_prost::ProstCodec;
 
 /// Connections to one of the clusters.
 pub enum Connections {
-    /// One to each member, and the context last seen of each key.
+    /// The clients, and the last context seen for each key.
     Chinwag {
         clients: Vec<Client>,
         contexts: Arc<Vec<Mutex<Option<Context>>>>,
     },
-    /// One that was given each member's address.
+    /// One client for each node's address.
     Registers(Vec<Client>),
     Etcd(Vec<Channel>),
-    /// The addresses; with the context last seen of each key if it is chinwag, and not etcd.
+    /// The HTTP addresses. For chinwag, but not etcd, also the last context seen for each key.
     Http(Vec<std::net::SocketAddr>, Option<Arc<Vec<Mutex<String>>>>),
-    /// One to each member, and the context last seen of each key.
+    /// One connection to each node, and the last context seen for each key.
     Http2(Vec<SendRequest<Bytes>>, Arc<Vec<Mutex<Option<HeaderValue>>>>),
     /// The primary's address.
     Redis(String),
 }
 
-/// Asks one thing at a time.
+/// A client session, with one request in flight at a time.
 pub enum Session {
     Chinwag { client: Client, contexts: Arc<Vec<Mutex<Option<Context>>>> },
     Registers(Client),
@@ -72,7 +72,7 @@ impl Connections {
 }
 
 impl Session {
-    /// An error too if there is no value.
+    /// Reads a key. A missing value counts as an error.
     pub async fn get(&mut self, key: usize) -> Result<()> {
         match self {
             Self::Chinwag { client, contexts } => {
@@ -131,7 +131,7 @@ impl Session {
     }
 }
 
-/// One connection of HTTP/1.1, and what came over it.
+/// One HTTP/1.1 connection and its receive buffer.
 pub struct HttpConnection(TcpStream, BytesMut);
 
 impl HttpConnection {
@@ -163,7 +163,7 @@ impl HttpConnection {
         self.send(format!("POST /v3/kv/{operation} HTTP/1.1\r\n"), body.as_bytes()).await.map(drop)
     }
 
-    /// Returns the head of an answer that is no error.
+    /// Sends a request and returns the response's head. Fails on an error status.
     async fn send(&mut self, head: String, body: &[u8]) -> Result<String> {
         let Self(stream, received) = self;
         stream
@@ -192,7 +192,7 @@ impl HttpConnection {
     }
 }
 
-/// A put of the value, or a get.
+/// Sends a put of `value` over HTTP/2, or a get if `value` is `None`.
 async fn send_http2(
     http: &mut SendRequest<Bytes>,
     key: usize,
@@ -225,7 +225,7 @@ fn key_name(key: usize) -> String {
     format!("key{key:012}")
 }
 
-/// What a get and a put need of etcd's v3 API.
+/// The subset of etcd's v3 API that a get and a put need.
 #[derive(Clone, PartialEq, prost::Message)]
 struct RangeRequest {
     #[prost(bytes = "bytes", tag = "1")]
@@ -260,7 +260,7 @@ where
     Ok(response.into_inner())
 }
 
-/// A command of Redis as it travels.
+/// Encodes a Redis command in RESP.
 pub fn encode_command(words: &[&[u8]]) -> Vec<u8> {
     let mut bytes = format!("*{}\r\n", words.len()).into_bytes();
     for word in words {
@@ -271,7 +271,8 @@ pub fn encode_command(words: &[&[u8]]) -> Vec<u8> {
     bytes
 }
 
-/// The next reply: its number, or how long it is; -1 if there is nothing.
+/// Reads the next RESP reply. Returns an integer reply's value, a bulk string's length (-1 for null), or 0
+/// for a simple string.
 pub async fn read_reply(stream: &mut TcpStream, received: &mut BytesMut) -> Result<i64> {
     let (kind, line) = loop {
         if let Some(end) = received.windows(2).position(|window| window == b"\r\n") {

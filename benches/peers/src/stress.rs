@@ -1,4 +1,4 @@
-//! chinwag beside itself: what is left of its speed when something is too much.
+//! Stress tests: compares chinwag under one kind of overload or fault with chinwag under normal conditions.
 
 use std::process::Command;
 use std::sync::Arc;
@@ -163,12 +163,12 @@ async fn frozen_disk(table: ComparisonTable) -> Result<()> {
         measure(&load, table.time).await
     };
     let printed = table.rows(&["frozen", "thawed"], row).await;
-    // A member that waits for it cannot be killed.
+    // Thaw the disk first: a node that is blocked on it cannot be killed.
     drop(disk);
     printed
 }
 
-/// Where a file system of its own is mounted at `top`.
+/// A temporary directory in which a separate file system is mounted at `top`.
 struct LoopbackDisk(TempDir);
 
 impl LoopbackDisk {

@@ -1,4 +1,5 @@
-//! Measures several things in turns, and prints their medians with the ratios of the first to the others.
+//! Measures several configurations in alternating rounds, and prints their medians with the ratios of the
+//! first to the others.
 
 use std::time::Duration;
 
@@ -9,7 +10,7 @@ use crate::load::{Measurement, PreparedLoad, measure};
 #[derive(Debug, Clone, Copy)]
 pub struct ComparisonTable {
     rounds: usize,
-    /// Of one measurement.
+    /// The duration of one measurement.
     pub time: Duration,
 }
 
@@ -25,7 +26,7 @@ impl ComparisonTable {
         self.rows(&names, async |row| measure(&loads[row].1, self.time).await).await
     }
 
-    /// `measure` is told the number of a name.
+    /// Measures and prints one row per name. `measure` receives the row's index.
     pub async fn rows(
         self,
         names: &[&str],
@@ -54,7 +55,7 @@ pub fn print(names: &[&str], rows: &[Measurement]) {
     println!("  that is {}", ratios.collect::<Vec<_>>().join(", "));
 }
 
-/// Of each number for itself. Failures are added up.
+/// Returns the median of each field separately, except that failures are summed.
 pub fn median(all: &[Measurement]) -> Measurement {
     let of = |number: &dyn Fn(&Measurement) -> f64| {
         let mut numbers: Vec<f64> = all.iter().map(number).collect();
@@ -71,7 +72,7 @@ pub fn median(all: &[Measurement]) -> Measurement {
     }
 }
 
-/// Rate and CPU time over all operations; the latencies are medians still.
+/// Returns the mean rate and CPU time over all operations. The latencies remain medians.
 pub fn mean(all: &[Measurement]) -> Measurement {
     let sum = |number: fn(&Measurement) -> f64| all.iter().map(number).sum::<f64>();
     let count = sum(|it| it.count);

@@ -1,4 +1,4 @@
-//! The console's commands: what can be typed, what it means, and the help about it. Pure.
+//! The console's commands: parsing, help texts and tab completion. Performs no I/O.
 
 use bytes::Bytes;
 use chinwag_client::wire::ConsistencyError;
@@ -7,7 +7,7 @@ use chinwag_client::{Consistency, Expectation, Guarantees, GuaranteesError};
 use super::words::{self, Word, WordError};
 use crate::cli::table::fields;
 
-/// One line, understood.
+/// A parsed console line.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(super) enum PromptCommand {
     Get { key: Bytes, local: bool },
@@ -27,7 +27,7 @@ pub(super) enum PromptCommand {
 }
 
 impl PromptCommand {
-    /// Whether breaking it off leaves open what it did.
+    /// Whether the command writes, so that interrupting it leaves its outcome unknown.
     pub(super) fn is_write(&self) -> bool {
         match self {
             Self::Put { .. } | Self::Delete { .. } | Self::Resolve { .. } | Self::Write { .. } => true,
@@ -45,50 +45,50 @@ impl PromptCommand {
     }
 }
 
-/// What a key's siblings are resolved to.
+/// The value to which `resolve` reduces a key's siblings.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(super) enum Resolution {
     /// The sibling with this number, counted from 1.
     Sibling(usize),
-    /// Another value.
+    /// A value that the user typed.
     Value(Bytes),
 }
 
-/// The line is no command. Nothing was done.
+/// The line is not a valid command. Nothing was executed.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub(super) enum CommandParseError {
-    /// It does not fall into words.
+    /// The line cannot be split into words.
     #[error(transparent)]
     Words(#[from] WordError),
-    /// Its first word is no command.
+    /// The first word is not a command.
     #[error("there is no command `{0}`: `help` lists them")]
     NoSuchCommand(String),
-    /// Something is missing or too much.
+    /// An argument is missing, unexpected or invalid.
     #[error("usage: {}", .0.usage)]
     Usage(&'static HelpEntry),
     /// More words than expected: most likely a value with spaces.
     #[error("usage: {}; a value with spaces needs quotes", .0.usage)]
     Quotes(&'static HelpEntry),
-    /// Not a consistency level.
+    /// The argument is not a consistency level.
     #[error(transparent)]
     Consistency(#[from] ConsistencyError),
-    /// Not a guarantee.
+    /// The argument is not a session guarantee.
     #[error(transparent)]
     Guarantee(#[from] GuaranteesError),
 }
 
-/// What `help` says of one command.
+/// The help text of one command.
 #[derive(Debug, PartialEq, Eq)]
 pub(super) struct HelpEntry {
-    /// The word it is called by.
+    /// The command's name.
     pub(super) name: &'static str,
     pub(super) usage: &'static str,
     pub(super) summary: &'static str,
-    /// More, for `help COMMAND`.
+    /// The longer text that `help COMMAND` shows.
     pub(super) detail: &'static str,
 }
 
-/// Every command, in the order of the help.
+/// All commands, in the order in which `help` lists them.
 pub(super) const HELP_ENTRIES: &[HelpEntry] = &[
     HelpEntry {
         name: "get",
@@ -173,7 +173,7 @@ pub(super) const HELP_ENTRIES: &[HelpEntry] = &[
     HelpEntry { name: "quit", usage: "quit", summary: "leave; so does Ctrl-D", detail: "" },
 ];
 
-/// What `line` asks for; `None` if it is empty or a comment (`# ...`).
+/// Parses `line`. Returns `None` if it is empty or a comment (`# ...`).
 pub(super) fn parse(line: &str) -> Result<Option<PromptCommand>, CommandParseError> {
     if line.trim_start().starts_with('#') {
         return Ok(None);
@@ -253,13 +253,13 @@ fn find_entry(name: &str) -> Option<&'static HelpEntry> {
     HELP_ENTRIES.iter().find(|entry| entry.name == name)
 }
 
-/// The answer to `help`.
+/// Returns the output of `help`.
 pub(super) fn help() -> String {
     let rows: Vec<_> = HELP_ENTRIES.iter().map(|entry| (entry.usage, entry.summary.to_owned())).collect();
     fields(&rows)
 }
 
-/// The answer to `help COMMAND`.
+/// Returns the output of `help COMMAND`.
 pub(super) fn help_about(entry: &HelpEntry) -> String {
     let HelpEntry { usage, summary, detail, .. } = entry;
     if detail.is_empty() {
@@ -269,7 +269,7 @@ pub(super) fn help_about(entry: &HelpEntry) -> String {
     }
 }
 
-/// What the last word before the cursor can become: where it begins, and the candidates.
+/// Completes the last word before the cursor. Returns the word's byte offset and the candidates.
 pub(super) fn completions(before_cursor: &str) -> (usize, Vec<&'static str>) {
     let start = before_cursor
         .rfind(char::is_whitespace)

@@ -1,4 +1,5 @@
-//! What the console knows of the keys it has worked on: the context and the siblings of the last answer. Pure.
+//! The console's cache of causal contexts: for each key used, the context and siblings of the last response.
+//! Performs no I/O.
 
 use std::collections::BTreeMap;
 use std::time::Instant;
@@ -6,27 +7,28 @@ use std::time::Instant;
 use bytes::Bytes;
 use chinwag_client::{Context, GetResult, PutResult, Sibling};
 
-/// Most keys remembered; beyond it the one not touched for longest is forgotten.
+/// The maximum number of cached keys. Beyond it, the least recently updated key is evicted.
 const KEYS_MAX: usize = 1_000;
 
-/// The last answer about each key.
+/// The last response for each key.
 #[derive(Debug, Default)]
 pub(super) struct ContextCache {
     keys: BTreeMap<Bytes, CachedResponse>,
 }
 
-/// The last answer about one key.
+/// The last response for one key.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(super) struct CachedResponse {
-    /// Covers what was seen. A context never goes bad: what it has not seen, it does not replace.
+    /// The response's causal context. A context never expires: a write replaces only the versions that its
+    /// context covers.
     pub(super) context: Context,
-    /// What was read, or nothing after a write.
+    /// The siblings that were read; empty after a write.
     pub(super) siblings: Vec<Sibling>,
     pub(super) source: ResponseSource,
     pub(super) at: Instant,
 }
 
-/// What kind of request the last answer was to.
+/// The kind of request that produced a cached response.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum ResponseSource {
     Read,
@@ -34,20 +36,20 @@ pub(super) enum ResponseSource {
 }
 
 impl CachedResponse {
-    /// What a write says it has seen; `None` in a bucket in which no write says that.
+    /// Returns the context to send with a write, or `None` if the bucket does not use contexts (LWW).
     pub(super) fn context(&self) -> Option<Context> {
         Some(&self.context).filter(|context| !context.is_empty()).cloned()
     }
 }
 
 impl ContextCache {
-    /// Takes note of a read.
+    /// Caches the result of a read.
     pub(super) fn record_read(&mut self, key: Bytes, value: &GetResult, now: Instant) {
         let (context, siblings) = (value.context.clone(), value.siblings.clone());
         self.insert(key, CachedResponse { context, siblings, source: ResponseSource::Read, at: now });
     }
 
-    /// Takes note of a write; what it has replaced is no longer there to choose from.
+    /// Caches the result of a write. The siblings that the write replaced can no longer be chosen.
     pub(super) fn record_write(&mut self, key: Bytes, result: &PutResult, now: Instant) {
         let context = result.context.clone();
         self.insert(
@@ -64,7 +66,7 @@ impl ContextCache {
         self.keys.insert(key, cached);
     }
 
-    /// What is known of `key`.
+    /// Returns the last response for `key`, if it is cached.
     pub(super) fn get(&self, key: &Bytes) -> Option<&CachedResponse> {
         self.keys.get(key)
     }

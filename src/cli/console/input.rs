@@ -1,4 +1,4 @@
-//! Where the console's lines come from: a terminal with editing, history and completion, or a pipe.
+//! Console input: a terminal with line editing, history and completion, or a pipe.
 
 use std::io::{self, BufRead, IsTerminal, Read};
 use std::path::PathBuf;
@@ -16,24 +16,24 @@ use super::command::completions;
 use crate::cli::failure::{CliError, Diagnostic};
 use crate::cli::output;
 
-/// Most lines kept in the history file.
+/// The maximum number of lines in the history file.
 const HISTORY_LINES_MAX: usize = 1_000;
-/// Longest line taken from a pipe, in bytes: more than any request can carry, escapes included.
+/// The maximum length of a line read from a pipe, in bytes. Exceeds the largest request, escapes included.
 const LINE_BYTES_MAX: usize = 4 * MESSAGE_BYTES_MAX;
 
-/// Where lines come from.
+/// The source of the console's lines.
 pub(super) enum ConsoleInput {
-    /// A person.
+    /// An interactive terminal.
     Terminal(Box<LineEditor>),
     /// A script, or a file of commands.
     Pipe,
 }
 
-/// What came from there.
+/// The result of reading one line.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(super) enum InputLine {
     Text(String),
-    /// Ctrl-C: the line does not count.
+    /// The user pressed Ctrl-C; the line is discarded.
     Cancelled,
     End,
 }
@@ -43,7 +43,7 @@ pub(super) struct LineEditor {
     history: Option<PathBuf>,
 }
 
-/// The console's prompt does not work.
+/// Reading from the terminal or the pipe failed.
 #[derive(Debug, thiserror::Error)]
 #[error("cannot read a line: {0}")]
 struct PromptError(#[source] ReadlineError);
@@ -51,7 +51,8 @@ struct PromptError(#[source] ReadlineError);
 impl Diagnostic for PromptError {}
 
 impl ConsoleInput {
-    /// Standard input, with history unless told otherwise.
+    /// Opens standard input, with line editing if both standard input and output are terminals.
+    /// `with_history` enables the history file.
     pub(super) fn open(with_history: bool) -> Result<Self, CliError> {
         if !(io::stdin().is_terminal() && io::stdout().is_terminal()) {
             return Ok(Self::Pipe);
@@ -73,7 +74,7 @@ impl ConsoleInput {
         Ok(read.map_err(PromptError)?)
     }
 
-    /// Keeps the history for the next session.
+    /// Saves the history for the next session.
     pub(super) fn close(self) {
         if let Self::Terminal(terminal) = self {
             terminal.close();
@@ -102,7 +103,8 @@ impl LineEditor {
         let mut editor = Editor::with_config(config)?;
         editor.set_helper(Some(WordCompleter));
         if let Some(path) = &history {
-            // The first session has none yet, and an unreadable one only means that there is nothing to look back on.
+            // The history file does not exist before the first session, and an unreadable one only costs the
+            // history.
             if let Err(error) = editor.load_history(path)
                 && path.exists()
             {
@@ -118,7 +120,7 @@ impl LineEditor {
                 Ok(line) => Ok(InputLine::Text(line)),
                 Err(ReadlineError::Interrupted) => Ok(InputLine::Cancelled),
                 Err(ReadlineError::Eof) => Ok(InputLine::End),
-                // The window changed its size.
+                // The terminal window was resized.
                 Err(ReadlineError::Signal(_)) => continue,
                 Err(error) => Err(error),
             };
@@ -135,7 +137,8 @@ impl LineEditor {
     }
 }
 
-/// `$XDG_STATE_HOME/chinwag/history`, by default under `~/.local/state` (XDG base directory specification).
+/// Returns `$XDG_STATE_HOME/chinwag/history`, by default under `~/.local/state` (XDG base directory
+/// specification).
 fn history_path() -> Option<PathBuf> {
     let absolute = |name| std::env::var_os(name).map(PathBuf::from).filter(|path| path.is_absolute());
     let state =
@@ -143,7 +146,7 @@ fn history_path() -> Option<PathBuf> {
     Some(state.join("chinwag").join("history"))
 }
 
-/// Completes command words.
+/// The tab completer for command names and arguments.
 struct WordCompleter;
 
 impl Completer for WordCompleter {

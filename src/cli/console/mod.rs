@@ -1,4 +1,5 @@
-//! `chinwag console`: a prompt on a cluster. Owns the loop; lines, words, commands and answers have files of their own.
+//! `chinwag console`: an interactive prompt. This module has the read-eval-print loop; its submodules handle
+//! input, tokenizing, parsing and execution.
 
 mod command;
 mod context_cache;
@@ -60,7 +61,7 @@ impl ConsoleCommand {
     }
 }
 
-/// Reads and carries out commands until there are no more.
+/// Reads and executes commands until `quit` or the end of input.
 async fn run_repl(session: &mut ConsoleSession, mut input: ConsoleInput) -> Result<Exit, CliError> {
     let is_terminal = input.is_terminal();
     let mut worst = Exit::Success;
@@ -88,11 +89,11 @@ async fn run_repl(session: &mut ConsoleSession, mut input: ConsoleInput) -> Resu
         }
     }
     input.close();
-    // A person has read of every failure; a script has not.
+    // An interactive user has already seen every error; a script needs the exit code.
     Ok(if is_terminal { Exit::Success } else { worst })
 }
 
-/// Waits for a line on a thread of its own, so that meanwhile the connection is kept alive here.
+/// Reads a line on a blocking thread, so that the runtime can keep the connection alive meanwhile.
 async fn next_line(mut input: ConsoleInput, prompt: String) -> Result<(InputLine, ConsoleInput), CliError> {
     let reading = tokio::task::spawn_blocking(move || input.read_line(&prompt).map(|line| (line, input)));
     reading.await.expect("reading a line does not panic and is not aborted")

@@ -1,4 +1,4 @@
-//! One console session: carries out commands on the coordinator, and words the answers.
+//! A console session: executes commands through the coordinator and formats the responses.
 
 use std::time::{Duration, Instant};
 
@@ -15,7 +15,7 @@ use crate::cli::table::{Align, fields, table};
 use crate::cli::text::{self, readable};
 use crate::cli::{members, register, ring};
 
-/// The coordinator, and what this session knows.
+/// The console's state: its client, its consistency level and the cached contexts.
 #[derive(Debug)]
 pub(super) struct ConsoleSession {
     requester: Requester,
@@ -23,35 +23,36 @@ pub(super) struct ConsoleSession {
     contexts: ContextCache,
 }
 
-/// A line was not carried out; the session goes on.
+/// A command failed. The session continues.
 #[derive(Debug, thiserror::Error)]
 pub(super) enum ConsoleError {
-    /// The line is no command. Nothing was sent.
+    /// The line is not a valid command. Nothing was sent.
     #[error(transparent)]
     Parse(#[from] CommandParseError),
-    /// The coordinator did not do it.
+    /// The request failed.
     #[error(transparent)]
     Request(#[from] CliError),
-    /// A delete or resolve of a key that was not read yet. Nothing was sent.
+    /// `delete` or `resolve` was used on a key with no cached context. Nothing was sent.
     #[error("nothing is known of {0} yet: get it first")]
     NoContext(String),
-    /// A sibling's number after the key was written: what was read is no longer there. Nothing was sent.
+    /// A sibling number was used after the key was written, so the siblings last read are obsolete. Nothing
+    /// was sent.
     #[error("{0} was written since you read it: get it first")]
     WrittenSinceRead(String),
-    /// The number is none of the siblings last read. Nothing was sent.
+    /// No sibling of the last read has this number. Nothing was sent.
     #[error("{key} had {} when last read, and number {number} is none of them", text::counted(*.siblings, "value", "values"))]
     NoSuchSibling {
-        /// The key, as it is shown.
+        /// The key, formatted for display.
         key: String,
-        /// How many there were.
+        /// The number of siblings last read.
         siblings: usize,
-        /// The number that was asked for.
+        /// The requested sibling number.
         number: usize,
     },
-    /// The operator broke it off.
+    /// The user pressed Ctrl-C.
     #[error("interrupted{}", if *.is_write { ": the write may or may not have been applied" } else { "" })]
     Interrupted {
-        /// Whether it may have changed something.
+        /// Whether the command may have changed data.
         is_write: bool,
     },
 }
@@ -89,12 +90,12 @@ impl ConsoleSession {
         Self { requester: Requester { client, session }, consistency, contexts: ContextCache::default() }
     }
 
-    /// The consistency level of the requests to come.
+    /// Returns the consistency level for subsequent requests.
     pub(super) fn consistency(&self) -> Consistency {
         self.consistency
     }
 
-    /// Carries out one command, and gives what to print.
+    /// Executes one command and returns the text to print.
     pub(super) async fn run(&mut self, command: PromptCommand) -> Result<String, ConsoleError> {
         match command {
             PromptCommand::Get { key, local } => {
@@ -234,7 +235,7 @@ impl ConsoleSession {
     }
 }
 
-/// The value that `choice` stands for, among the siblings last `cached`.
+/// Returns the value that `choice` selects: a typed value, or one of the siblings in `cached`.
 fn resolve_choice(key: &[u8], cached: &CachedResponse, choice: Resolution) -> Result<Bytes, ConsoleError> {
     let key = || readable(key).into_owned();
     match choice {
@@ -271,7 +272,8 @@ fn render_siblings(key: &[u8], value: &GetResult) -> String {
     table(&[("#", Align::Right), ("version", Align::Left), ("value", Align::Left)], &rows)
 }
 
-/// `verb` says what happened to what was `cached`: by which kind of request, and how long ago.
+/// Formats the result of a write. `verb` is "replaced" or "deleted"; `cached` gives the source and age of the
+/// context that was sent.
 fn render_put_result(
     verb: &str,
     put_result: &PutResult,

@@ -1,7 +1,7 @@
-//! How a line of the console falls into words. Pure.
+//! The console's tokenizer: splits a line into words. Performs no I/O.
 //!
-//! A word is bare, or quoted: `'...'` takes everything as it is, `"..."` and `b"..."` know the escapes that answers are
-//! shown with, so that whatever the console shows in quotes can be typed back.
+//! A word is bare or quoted. `'...'` is literal. `"..."` and `b"..."` accept the escapes that the console
+//! prints, so that any quoted output can be typed back in.
 
 use std::iter::Peekable;
 use std::str::Chars;
@@ -9,34 +9,34 @@ use std::str::Chars;
 /// One word of a line.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(super) struct Word {
-    /// What it stands for.
+    /// The word's bytes, with quotes removed and escapes decoded.
     pub(super) bytes: Vec<u8>,
-    /// A quoted word is never an option or a number, always itself.
+    /// Whether the word was quoted. A quoted word is never interpreted as an option or a number.
     pub(super) quoted: bool,
 }
 
 impl Word {
-    /// The text of a bare word.
+    /// Returns the word's text, or `None` if it was quoted.
     pub(super) fn bare(&self) -> Option<&str> {
         if self.quoted { None } else { std::str::from_utf8(&self.bytes).ok() }
     }
 }
 
-/// The line is not a sequence of words. Nothing was done.
+/// The line cannot be split into words. Nothing was executed.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub(super) enum WordError {
     /// A quote is not closed.
     #[error("the quote {0} is not closed")]
     UnclosedQuote(char),
-    /// Something follows a closing quote.
+    /// A closing quote is not followed by whitespace.
     #[error("a quoted word ends with its quote: leave a space behind {0}")]
     TextAfterQuote(char),
-    /// A backslash and something unknown.
+    /// An escape sequence is unknown or malformed.
     #[error(r#"unknown escape \{0}: there are \n \r \t \0 \\ \" \' \xff \u{{1f375}}"#)]
     InvalidEscape(String),
 }
 
-/// The words of `line`.
+/// Splits `line` into words.
 pub(super) fn split(line: &str) -> Result<Vec<Word>, WordError> {
     let mut words = Vec::new();
     let mut rest = line.trim_start();
@@ -48,7 +48,7 @@ pub(super) fn split(line: &str) -> Result<Vec<Word>, WordError> {
     Ok(words)
 }
 
-/// The first word of `text`, which begins with one, and what follows it.
+/// Returns the first word of `text`, which must start with a word, and the remaining text.
 fn next_word(text: &str) -> Result<(Word, &str), WordError> {
     let quoted = |bytes| Word { bytes, quoted: true };
     if let Some(inner) = text.strip_prefix('\'') {
@@ -72,7 +72,7 @@ fn require_separator(remainder: &str, quote: char) -> Result<&str, WordError> {
     }
 }
 
-/// What stands before the closing double quote, and what follows it.
+/// Decodes a double-quoted word up to its closing quote. Returns its bytes and the remaining text.
 fn parse_double_quoted(inner: &str) -> Result<(Vec<u8>, &str), WordError> {
     let mut bytes = Vec::new();
     let mut chars = inner.chars().peekable();
@@ -89,7 +89,7 @@ fn parse_double_quoted(inner: &str) -> Result<(Vec<u8>, &str), WordError> {
     Err(WordError::UnclosedQuote('"'))
 }
 
-/// Reads what follows a backslash.
+/// Decodes the escape sequence after a backslash and appends it to `bytes`.
 fn parse_escape(chars: &mut Peekable<Chars<'_>>, bytes: &mut Vec<u8>) -> Result<(), WordError> {
     match chars.next() {
         Some('n') => bytes.push(b'\n'),

@@ -1,4 +1,4 @@
-//! The picture fits its terminal and says what there is to say.
+//! Tests of the live view's layout and contents.
 
 use chinwag_observer::history::{ConsistencyLevel, HistoryHeader};
 use chinwag_observer::lab::{HistoryStorage, Recorder};

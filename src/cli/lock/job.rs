@@ -20,9 +20,9 @@ use super::processes::{self, ProcessTable};
 use super::supervisor::{KILL_INTERVAL, supervised};
 use crate::cli::failure::Exit;
 
-/// A terminal sends these to the whole process group, so the command has them already.
+/// A terminal sends these signals to the whole process group, so the command has already received them.
 const FROM_TERMINAL: [Signal; 3] = [Signal::INT, Signal::QUIT, Signal::WINCH];
-/// These stop a process.
+/// The job-control signals that stop a process.
 const STOPPING: [Signal; 3] = [Signal::TSTP, Signal::TTIN, Signal::TTOU];
 
 /// A running command. The signals of this process are forwarded to it.
@@ -32,10 +32,11 @@ pub(super) struct Job {
     forwarding: Handle,
 }
 
-/// Tells which processes belong to a job.
+/// Identifies the processes that belong to a job.
 struct JobProcesses {
     child: Pid,
-    /// The children that this process had before. A shell leaves them behind when it runs `exec chinwag lock`.
+    /// The children that this process had before the job started. It inherits them from a shell that runs
+    /// `exec chinwag lock`.
     unrelated: Vec<Pid>,
 }
 
@@ -59,7 +60,8 @@ impl Job {
     pub(super) async fn wait(&mut self) -> io::Result<Exit> {
         let status = self.child.wait().await?;
         self.forwarding.close();
-        // A supervisor that exits has outlived all processes. One that is killed leaves them to this process.
+        // A supervisor that exits normally has outlived all of the job's processes. A killed supervisor
+        // leaves them to this process.
         if status.signal().is_some() {
             self.kill().await;
         }
@@ -94,7 +96,7 @@ impl JobProcesses {
     fn forward(&self, origin: &Origin) {
         let Some(signal) = processes::signal_of(origin.signal) else { return };
         if STOPPING.contains(&signal) {
-            // A stopped `lock` does not renew its lease, so the job must not run on.
+            // A stopped `chinwag lock` does not renew its lease, so the job must stop too.
             let mut stopped = self.running();
             stopped.push(self.child);
             processes::send(&stopped, Signal::STOP);

@@ -1,7 +1,8 @@
-//! `chinwag lock`: runs a command under a lease, which is a register that its holder keeps writing.
+//! `chinwag lock`: runs a command under a lease, which is a register that the lock holder keeps rewriting.
 //!
-//! No two clocks are compared. The holder counts its time from before it sent a write; a rival counts as long from after it saw
-//! that write, and takes over only if there was no other since.
+//! The protocol never compares two clocks. The holder measures its lease from before it sent a write. A
+//! contender measures the same duration from after it saw that write, and takes over only if no other write
+//! happened since.
 
 mod job;
 mod processes;
@@ -27,9 +28,10 @@ use super::text::readable;
 use job::Job;
 
 const DEFAULT_BUCKET: &str = "locks";
-/// How often one who waits looks at the lock.
+/// How often a waiting contender reads the lock.
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
-/// A rival waits longer by this factor: its clock may run faster than the holder's.
+/// The factor by which a contender extends the lease duration, because its clock may run faster than the
+/// holder's.
 const CLOCK_DRIFT_FACTOR: f64 = 1.02;
 
 /// Run a command while holding a lock
@@ -65,13 +67,13 @@ pub(crate) struct LockCommand {
     connection: ConnectionArgs,
 }
 
-/// What the register holds, as JSON.
+/// The value of a lock's register, stored as JSON.
 #[derive(Debug, Serialize, Deserialize)]
 struct LockClaim {
-    /// Host and process, for a person.
+    /// The holder's host and process id, for display.
     holder: String,
     lease_ms: u32,
-    /// Drawn at random, so that no two claims are alike.
+    /// A random id that makes each claim unique.
     id: String,
 }
 
@@ -137,7 +139,7 @@ impl LockCommand {
         exit
     }
 
-    /// Runs the command for as long as the lease is renewed.
+    /// Runs the command for as long as the lease can be renewed.
     async fn supervise(
         &self,
         lease: &Lease,
@@ -159,7 +161,8 @@ impl LockCommand {
     }
 }
 
-/// The exit code that a shell reports for a process that exited with `code` or died of `signal`.
+/// Returns the exit code that a shell reports for a process that exited with `code` or was killed by
+/// `signal`.
 fn exit_of(code: Option<i32>, signal: Option<i32>) -> Exit {
     let code = code.or_else(|| Some(128 + signal?));
     code.and_then(|code| code.try_into().ok()).map_or(Exit::Failed, Exit::Child)
@@ -179,7 +182,7 @@ async fn ensure_default_bucket(client: &Client) -> Result<(), CliError> {
 }
 
 impl Lease {
-    /// Waits for the lock; returns the fencing token, and since when the lease runs.
+    /// Waits for the lock. Returns the fencing token and the start time of the lease.
     async fn acquire(&self, wait: Option<Duration>) -> Result<(RegisterVersion, Instant), CliError> {
         let (start, mut watched, mut last_reason) = (Instant::now(), None, String::new());
         loop {
@@ -212,7 +215,8 @@ impl Lease {
         }
     }
 
-    /// What to expect in taking the lock now, or who holds it. `watched` is the last version seen, and since when.
+    /// Returns the CAS precondition with which the lock can be acquired now, or the holder's name if the lock
+    /// is held. `watched` tracks the last version seen and when it was first seen.
     fn acquire_precondition(
         &self,
         current: Option<VersionedValue>,
@@ -227,7 +231,8 @@ impl Lease {
         Ok(if is_expired || value == self.claim { Ok(Expectation::Version(version)) } else { Err(holder) })
     }
 
-    /// Renews the lease until that fails with a fifth of it left; returns why, and when it ends.
+    /// Renews the lease until another process takes the lock, or until only a fifth of the lease is left
+    /// without a successful renewal. Returns the reason and the time at which the lease ends.
     async fn renew_until_lost(&self, mut since: Instant) -> (String, Instant) {
         loop {
             sleep_until((since + self.duration / 4).max(Instant::now() + POLL_INTERVAL)).await;

@@ -1,5 +1,5 @@
-//! The process tree below a lock, and the signals that are passed down it. Processes are found through `/proc` (proc(5)), so
-//! on other systems than Linux no descendant is known.
+//! The process tree of a locked command, and the signals that are forwarded to it. Processes are found
+//! through `/proc` (proc(5)), so descendants are known only on Linux.
 
 use std::collections::BTreeMap;
 use std::ffi::c_int;
@@ -10,10 +10,10 @@ use tokio::signal::unix::SignalKind;
 
 use crate::cli::signals::is_ignored;
 
-/// Signals that cannot be caught, or that report a fault or a child of this very process.
+/// Signals that cannot be caught, or that report a fault or a child of this process itself.
 const NOT_FORWARDED: [Signal; 7] =
     [Signal::KILL, Signal::STOP, Signal::CHILD, Signal::ILL, Signal::FPE, Signal::SEGV, Signal::BUS];
-/// No system has a higher signal number.
+/// An upper bound on signal numbers on all systems.
 const SIGNAL_MAX: c_int = 127;
 
 /// The numbers of all signals that are forwarded. A signal that this process ignores, as under `nohup`, is left out, so that the
@@ -23,19 +23,20 @@ pub(super) fn forwarded_signals() -> Vec<c_int> {
     signals.map(Signal::as_raw).filter(|&number| !is_ignored(SignalKind::from_raw(number))).collect()
 }
 
-/// The signal with this number, including real-time signals.
+/// Returns the signal with this number, including real-time signals.
 #[cfg(target_os = "linux")]
 pub(super) fn signal_of(number: c_int) -> Option<Signal> {
     rustix_libc_wrappers::process::SignalExt::from_raw(number)
 }
 
-/// The signal with this number.
+/// Returns the signal with this number.
 #[cfg(not(target_os = "linux"))]
 pub(super) fn signal_of(number: c_int) -> Option<Signal> {
     Signal::from_named_raw(number)
 }
 
-/// Sends `signal` to each process. A process may have ended already, or belong to another user.
+/// Sends `signal` to each process. Ignores errors: a process may have exited already, or belong to another
+/// user.
 pub(super) fn send(processes: &[Pid], signal: Signal) {
     for &process in processes {
         kill_process(process, signal).ok();
@@ -64,7 +65,7 @@ impl ProcessTable {
         self.children.get(&parent.as_raw_pid()).map_or(&[], Vec::as_slice)
     }
 
-    /// `roots` and all their descendants.
+    /// Returns `roots` and all their descendants.
     pub(super) fn with_descendants(mut self, mut roots: Vec<Pid>) -> Vec<Pid> {
         let mut visited = 0;
         while let Some(parent) = roots.get(visited) {
@@ -75,7 +76,8 @@ impl ProcessTable {
     }
 }
 
-/// The parent's pid in the text of `/proc/PID/stat`. Returns `None` for a zombie whose threads have all ended.
+/// Parses the parent's pid from the contents of `/proc/PID/stat`. Returns `None` for a zombie whose threads
+/// have all exited.
 fn parent_if_running(stat: &[u8]) -> Option<i32> {
     // The program's name comes first, in parentheses, and may contain any bytes.
     let after_name = stat.rsplit(|&byte| byte == b')').next()?;
@@ -84,14 +86,14 @@ fn parent_if_running(stat: &[u8]) -> Option<i32> {
     parent.parse().ok().filter(|_| state != "Z" || threads != "1")
 }
 
-/// Makes this process the parent of every descendant that loses its own (`PR_SET_CHILD_SUBREAPER`).
+/// Makes this process the parent of every orphaned descendant (`PR_SET_CHILD_SUBREAPER`).
 pub(super) fn adopt_orphans() -> rustix::io::Result<()> {
     #[cfg(target_os = "linux")]
     rustix::process::set_child_subreaper(Some(rustix::process::getpid()))?;
     Ok(())
 }
 
-/// Has the kernel send `signal` to this process when its parent ends (`PR_SET_PDEATHSIG`).
+/// Asks the kernel to send `signal` to this process when its parent exits (`PR_SET_PDEATHSIG`).
 pub(super) fn signal_on_parent_death(signal: Signal) -> rustix::io::Result<()> {
     #[cfg(target_os = "linux")]
     rustix::process::set_parent_process_death_signal(Some(signal))?;

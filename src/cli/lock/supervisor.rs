@@ -4,8 +4,9 @@
 //! chinwag lock ─► chinwag lock-helper supervise ─► chinwag lock-helper exec, which becomes the command
 //! ```
 //!
-//! The supervisor exists because a killed `lock` cannot end anything. It adopts the command's orphans, exits only after the last
-//! of them, and kills them all if `lock` dies. The second stage makes the command die if the supervisor is killed too.
+//! The supervisor exists because a killed `chinwag lock` cannot clean up. It adopts the command's orphans,
+//! exits only after the last of them, and kills them all if `chinwag lock` dies. The second stage makes the
+//! command die if the supervisor is killed too.
 
 use std::ffi::OsString;
 use std::io;
@@ -27,7 +28,8 @@ use crate::cli::output;
 const GRACE_PERIOD: Duration = Duration::from_secs(5);
 /// The pause between two attempts to kill all descendants, which may have forked meanwhile.
 pub(super) const KILL_INTERVAL: Duration = Duration::from_millis(10);
-/// Requests to end. They go to all descendants, as they would from a terminal. Other signals go to the command alone.
+/// Termination requests. These signals go to all descendants, as they would from a terminal; other signals go
+/// only to the command.
 const TERMINATING: [Signal; 4] = [Signal::HUP, Signal::INT, Signal::QUIT, Signal::TERM];
 
 /// A helper process of `chinwag lock`
@@ -46,7 +48,7 @@ enum HelperStage {
     Exec,
 }
 
-/// A command that runs `command` under a supervisor, or directly on other systems than Linux.
+/// Returns a process builder that runs `command` under a supervisor on Linux, and directly on other systems.
 pub(super) fn supervised(command: &[OsString]) -> Command {
     if cfg!(target_os = "linux") { helper("supervise", command) } else { direct(command) }
 }
@@ -97,7 +99,8 @@ impl LockHelperCommand {
             is_interrupted: false,
             is_ending: false,
         };
-        // The command stays in the process group of `lock`, with its terminal. The supervisor must survive a kill of that group.
+        // The command stays in the process group of `chinwag lock`, with its terminal. The supervisor must
+        // survive a kill of that group.
         setpgid(None, None).ok();
         loop {
             for signal in signals.wait().filter_map(processes::signal_of) {
@@ -117,11 +120,11 @@ impl LockHelperCommand {
 /// The command and its descendants.
 struct ProcessTree {
     command: Pid,
-    /// How the command ended, once it has.
+    /// The command's exit status, once it has exited.
     status: Option<WaitStatus>,
-    /// Whether the command was asked to end, or died of a signal.
+    /// Whether the command was asked to terminate, or was killed by a signal.
     is_interrupted: bool,
-    /// Whether the remaining processes were told to end.
+    /// Whether the remaining processes have been sent SIGTERM.
     is_ending: bool,
 }
 
@@ -133,7 +136,7 @@ impl ProcessTree {
         processes::send(&if is_for_all { descendants() } else { vec![self.command] }, signal);
     }
 
-    /// Collects the children that have ended. Returns the command's status once no descendant is left.
+    /// Reaps the children that have exited. Returns the command's status once no descendant is left.
     fn reap(&mut self) -> Option<WaitStatus> {
         let was_running = self.status.is_none();
         loop {

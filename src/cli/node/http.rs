@@ -18,7 +18,7 @@ pub(super) struct NodeGateway {
 }
 
 impl NodeGateway {
-    /// Starts to serve for `node`, which listens for clients at `address`.
+    /// Starts serving HTTP for `node`, which listens for clients at `address`.
     pub(super) fn start(
         listener: GatewayListener,
         node: &Node,

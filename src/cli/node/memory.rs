@@ -1,5 +1,8 @@
-//! Holds a member to its `--memory`. Caches and queues have their shares of it, but nobody counts what merges, connections and the
-//! allocator add to them. So the system is asked what the process takes, and the cache of keys makes way for the rest.
+//! Enforces a node's `--memory` limit.
+//!
+//! Caches and queues have fixed shares of the limit, but the memory of compaction, connections and the
+//! allocator is not accounted for. This module therefore polls the process's resident set size, and shrinks
+//! the key cache to compensate.
 
 use std::convert::Infallible;
 use std::time::Duration;
@@ -8,22 +11,24 @@ use bytesize::ByteSize;
 use chinwag_node::Node;
 use tokio::time::sleep;
 
-/// A member is looked at before it can have reached its limit at this pace.
+/// The assumed maximum growth rate of memory. The poll interval is chosen so that growth at this rate cannot
+/// reach the limit between two polls.
 const GROWTH_BYTES_PER_MS: u64 = 1 << 20;
 const POLL_INTERVAL_MS_MIN: u64 = 20;
 const POLL_INTERVAL_MS_MAX: u64 = 1000;
-/// So far below the limit memory is short: there is room for what comes until the next look.
+/// The distance below the limit at which memory is reclaimed. It leaves space for growth until the next poll.
 const HEADROOM_BYTES: u64 = 32 << 20;
-/// A cache grows back slowly, as what it made way for comes in bursts: by all that is to spare in so many milliseconds.
+/// The time in which the cache would grow by all the spare memory. Regrowth is slow because memory pressure
+/// comes in bursts.
 const REGROWTH_MS: u64 = 10_000;
 
-/// A process whose memory can be told and lessened, in bytes.
+/// A process whose memory use can be measured and reduced. All sizes are in bytes.
 pub(super) trait MemoryControl {
-    /// Its resident set; `None` if the system does not say.
+    /// Returns the resident set size, or `None` if the operating system does not report it.
     fn resident_bytes(&self) -> Option<u64>;
-    /// Returns to the system what the allocator has kept of what was freed.
+    /// Returns the allocator's free memory to the operating system.
     fn release_memory(&self);
-    /// False if the cache has nothing to give up.
+    /// Shrinks the cache by `bytes`. Returns `false` if the cache cannot shrink further.
     fn shrink_cache(&self, bytes: u64) -> bool;
     fn grow_cache(&self, bytes: u64);
 }
@@ -48,12 +53,12 @@ impl MemoryControl for Node {
     }
 }
 
-/// What a process may take, in bytes.
+/// Keeps a process within a memory limit.
 pub(super) struct MemoryGovernor {
     limit_bytes: u64,
-    /// Above this it gives back.
+    /// The resident set size, in bytes, above which memory is reclaimed.
     high_watermark: u64,
-    /// Down to this its cache shrinks then, and up to this it grows again.
+    /// The resident set size, in bytes, down to which the cache then shrinks, and up to which it grows again.
     low_watermark: u64,
     has_warned: bool,
 }
@@ -64,14 +69,15 @@ impl MemoryGovernor {
         Self { limit_bytes: bytes, high_watermark: high, low_watermark: high - bytes / 32, has_warned: false }
     }
 
-    /// Holds `process` to it. Cancel-safe.
+    /// Enforces the limit on `process` until the future is dropped. Cancel-safe.
     pub(super) async fn enforce(&mut self, process: &impl MemoryControl) -> Infallible {
         loop {
             sleep(Duration::from_millis(self.poll_once(process).unwrap_or(POLL_INTERVAL_MS_MAX))).await;
         }
     }
 
-    /// Does what is due, and returns the milliseconds until the next look; `None` if nothing can be seen.
+    /// Measures the process once, and reclaims memory or grows the cache. Returns the milliseconds until the
+    /// next poll, or `None` if the resident set size is unavailable.
     fn poll_once(&mut self, process: &impl MemoryControl) -> Option<u64> {
         let mut resident = process.resident_bytes()?;
         if resident > self.high_watermark {
@@ -108,7 +114,7 @@ mod tests {
 
     const MIB: u64 = 1 << 20;
 
-    /// Its cache is always full.
+    /// A fake process whose cache is always full.
     struct FakeProcess {
         cache: Cell<u64>,
         freed: Cell<u64>,

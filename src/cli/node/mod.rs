@@ -1,4 +1,5 @@
-//! `chinwag node`: starts a member. `settings` is what it is told, `running` what happens until it stops.
+//! `chinwag node`: starts a node. Submodules handle its settings, its threads, its memory limit, its HTTP
+//! gateway and its run loop.
 
 mod http;
 mod memory;
@@ -54,7 +55,7 @@ pub(crate) struct NodeCommand {
     settings: NodeSettings,
 }
 
-/// A member did not start, or could not go on.
+/// The node failed to start, or failed while running.
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum NodeCommandError {
     #[error("cannot read {}: {source}", path.display())]
@@ -123,7 +124,7 @@ impl Diagnostic for NodeCommandError {
     }
 }
 
-/// What can be done about an address that the system does not give.
+/// Returns a hint for a failure to bind the address that `flag` sets.
 fn bind_error_hint(flag: &str, error: &io::Error) -> Option<String> {
     match error.kind() {
         io::ErrorKind::AddrInUse => Some(format!("another process listens there: {flag} names another port")),
@@ -137,7 +138,7 @@ fn bind_error_hint(flag: &str, error: &io::Error) -> Option<String> {
     }
 }
 
-/// The machine's clock. The only place where a member's wall time comes from.
+/// The operating system's wall clock: the only source of wall time for a real node.
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct SystemClock;
 
@@ -193,7 +194,7 @@ impl NodeCommand {
             config = settings.config()?;
         }
         let resolver = settings.resolve_addresses(&mut config).await?;
-        // Before the directory is made.
+        // Validate before the data directory is created.
         config.validate().map_err(NodeCommandError::from)?;
         let listener = settings.listener().await?;
         let is_new = !directory.exists();
@@ -216,7 +217,8 @@ impl NodeCommand {
         let startup_config = config.clone();
         let node =
             Node::start(config, &secret_file.secret, environment).await.map_err(NodeCommandError::from)?;
-        // Before anybody is told: who reads that the member serves may stop it at once, and it is to stop cleanly.
+        // Install the signal handlers before announcing the node: a script that reads the announcement may
+        // stop the node at once, and the shutdown must be clean.
         let signals = ServerSignals::new().map_err(NodeCommandError::Signal)?;
         persist_client_address(&directory, node.address());
         persist_addresses(&directory, &startup_config, settings.advertise, &node);
@@ -242,12 +244,13 @@ impl NodeCommand {
     }
 }
 
-/// The address on which the node listens for clients and peers. The system may have chosen the port.
+/// Returns the address on which the node listens for clients and peers. The operating system may have chosen
+/// the port.
 fn listen_address(config: &Config, node: &Node) -> SocketAddr {
     if config.advertise.is_none() { node.address() } else { config.listen }
 }
 
-/// Says in a member's directory which addresses it has, for a restart that is told none.
+/// Persists the node's addresses in its data directory, for a restart without address flags.
 fn persist_addresses(directory: &Path, config: &Config, advertise: Option<String>, node: &Node) {
     let addresses = PersistedAddresses {
         listen: Some(listen_address(config, node)),
@@ -259,7 +262,8 @@ fn persist_addresses(directory: &Path, config: &Config, advertise: Option<String
     }
 }
 
-/// A member that was to join others and was not told where they are looks like any other, but for the keys it lacks.
+/// Logs a hint if the node is alone in a cluster of its own. A node started without `--seed` by mistake would
+/// otherwise look healthy while lacking the intended cluster's data.
 fn log_if_alone(config: &Config, node: &Node) {
     let address = node.address();
     if !config.more_seeds && node.members().len() == 1 && config.seeds.iter().all(|&seed| seed == address) {
@@ -270,8 +274,8 @@ fn log_if_alone(config: &Config, node: &Node) {
     }
 }
 
-/// Says on standard output that the member takes requests, for people and for scripts that wait for it. Who started it with
-/// another directory than before sees that it is new.
+/// Prints that the node accepts requests, for operators and for scripts that wait for it. The line marks a
+/// newly created data directory, which exposes a mistyped path.
 fn announce(name: &Name, node: &Node, http: Option<&GatewayListener>, directory: &Path, is_new: bool) {
     let line = format!(
         "member {name} listens on {} (gossip on {}){}, data in {}{}",
@@ -282,7 +286,7 @@ fn announce(name: &Name, node: &Node, http: Option<&GatewayListener>, directory:
         if is_new { " (new)" } else { "" }
     );
     let mut out = io::stdout().lock();
-    // A closed standard output is no reason not to serve.
+    // A closed standard output must not stop the node from serving.
     writeln!(out, "{line}").and_then(|()| out.flush()).ok();
 }
 

@@ -1,5 +1,7 @@
-//! Tasks that go first. tokio knows no priorities, but it polls the future of `block_on` after every few dozen tasks, however many
-//! others wait: these are run as part of that future.
+//! High-priority tasks, used for gossip.
+//!
+//! tokio has no task priorities, but it polls the future passed to `block_on` after every few dozen tasks,
+//! however many are queued. High-priority tasks run as part of that future.
 
 use std::future::poll_fn;
 use std::io;
@@ -19,11 +21,12 @@ use tokio::sync::mpsc::{UnboundedReceiver, UnboundedSender, unbounded_channel};
 
 type Task = BoxFuture<'static, ()>;
 
-/// Spawns them.
+/// A handle that spawns high-priority tasks.
 #[derive(Debug)]
 pub(super) struct PrioritySpawner(UnboundedSender<Task>);
 
-/// A runtime, and the tasks that go before its own. One that panics ends alone, as those do.
+/// A tokio runtime plus the high-priority tasks that run ahead of its own. As in tokio, a panic ends only the
+/// task that panicked.
 pub(super) struct PriorityExecutor {
     pub(super) runtime: Runtime,
     spawned: UnboundedReceiver<Task>,
@@ -51,7 +54,7 @@ impl PriorityExecutor {
 
 impl quinn::Runtime for PrioritySpawner {
     fn spawn(&self, task: Task) {
-        // Without an executor the process is ending.
+        // Sending fails only if the executor is gone, which means that the process is exiting.
         self.0.send(task).ok();
     }
 

@@ -1,4 +1,5 @@
-//! A member between its start and its end: follows its names and files, and tells systemd how it stands.
+//! The run loop of a started node: handles signals, tracks DNS names and files, and reports the node's state
+//! to systemd.
 
 use chinwag_node::{Node, NodeFailure};
 use sd_notify::NotifyState;
@@ -15,7 +16,7 @@ use crate::cli::signals::{ServerAction, ServerSignals};
 
 pub(super) struct NodeProcess {
     pub(super) command: NodeCommand,
-    /// The settings at the start, with the log's file as it is now.
+    /// The settings at startup, except that the log file is the current one.
     pub(super) initial_settings: NodeSettings,
     pub(super) log: Logger,
     pub(super) secret_file: secret::ReloadableSecret,
@@ -26,14 +27,16 @@ pub(super) struct NodeProcess {
 }
 
 impl NodeProcess {
-    /// Runs the member until a signal or a failure, then stops it. A second signal does not wait for the stop.
+    /// Runs the node until a signal or a failure, then shuts it down. A second signal abandons the graceful
+    /// shutdown.
     pub(super) async fn serve(mut self, mut signals: ServerSignals) -> Result<Exit, NodeCommandError> {
         notify(NotifyState::Ready);
         let failure = self.run_until_stopped(&mut signals).await;
         notify(NotifyState::Stopping);
         match &failure {
             None => tracing::info!("stopping; a second signal stops at once"),
-            // Said before the stop, which a disk that hangs may hold up; and nothing but this.
+            // Log the failure now, because a stalled disk may block the shutdown. It is not reported again
+            // afterwards.
             Some(failure @ (NodeFailure::Store(_) | NodeFailure::Panicked(_))) => {
                 tracing::error!("{failure}; stopping")
             }
@@ -103,7 +106,8 @@ impl NodeProcess {
         }
     }
 
-    /// Takes all of the settings that can change, or none. Returns whether others have changed too.
+    /// Rereads the settings and applies all reloadable ones, or none on error. Returns whether any setting
+    /// that needs a restart has changed.
     fn reload_settings(&mut self) -> Result<bool, CliError> {
         let settings = self.command.settings()?;
         let mut config = settings.config()?;
@@ -117,7 +121,7 @@ impl NodeProcess {
     }
 }
 
-/// Does nothing unless systemd has asked for it.
+/// Reports `state` to systemd. Does nothing unless systemd asked for notifications.
 fn notify(state: NotifyState<'_>) {
     if let Err(error) = sd_notify::notify(&[state]) {
         tracing::warn!(%error, "systemd was not told how the member stands");

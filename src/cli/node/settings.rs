@@ -1,4 +1,5 @@
-//! A member's settings as flags, variables and its file give them, and the [`Config`] that they make.
+//! A node's settings from flags, environment variables and the configuration file, and their conversion to a
+//! [`Config`].
 
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
@@ -131,7 +132,7 @@ pub(super) struct NodeSettings {
     buckets: BTreeMap<String, toml::Table>,
 }
 
-/// An address to listen on: names may stand for several, and so are none.
+/// Parses an address to listen on. Host names are rejected, because a name may resolve to several addresses.
 fn parse_listen_address(text: &str) -> Result<SocketAddr, String> {
     text.parse().map_err(|_malformed| "an address is IP:PORT, such as 127.0.0.1:7001".to_owned())
 }
@@ -155,7 +156,7 @@ pub(crate) enum Switch {
 }
 
 impl NodeSettings {
-    /// These settings where they are given, `file`'s otherwise.
+    /// Merges two layers of settings: those set in `self` override those in `file`.
     pub(super) fn with_fallback(self, file: Self) -> Self {
         Self {
             name: self.name.or(file.name),
@@ -197,13 +198,14 @@ impl NodeSettings {
         }
     }
 
-    /// Without those that can change while the member runs.
+    /// Returns a copy without the settings that can be reloaded while the node runs.
     pub(super) fn without_reloadable(&self) -> Self {
         Self { log: None, log_file: None, seed: Vec::new(), repair_bandwidth: None, ..self.clone() }
     }
 
     pub(super) fn log_filter(&self) -> &str {
-        // The database's own lines are for its authors; what comes of them the store says in its words.
+        // The lsm-tree crate's log lines are meant for its developers; the store logs their consequences
+        // itself.
         self.log.as_deref().unwrap_or("info,lsm_tree=off")
     }
 
@@ -269,20 +271,21 @@ impl NodeSettings {
         Ok(config)
     }
 
-    /// Has a member that is told no address take those it had.
+    /// Reuses the addresses of the previous run, for a node that was given no `--listen`.
     pub(super) fn reuse_addresses(&mut self, previous: PersistedAddresses) {
         self.listen = previous.listen;
         self.advertise = self.advertise.take().or(previous.advertise);
         self.gossip_listen = self.gossip_listen.or(previous.gossip_listen);
     }
 
-    /// Those that were named, and then those of the file of replicas, as `HOST:DEFAULT_PORT`.
+    /// Returns the seeds as `HOST:DEFAULT_PORT`: first those of `--seed`, then those of the `--replicas`
+    /// file.
     pub(super) fn seeds(&self, config: &Config) -> Result<Vec<String>, NodeCommandError> {
         let listed = config.seeds.iter().map(|it| Ok(it.to_string()));
         Ok(self.seed.iter().map(|seed| with_port(seed)).chain(listed).collect::<Result<_, _>>()?)
     }
 
-    /// Gives `config` the addresses behind the seeds' names, and behind its own.
+    /// Resolves the seeds and the advertised name, and stores their addresses in `config`.
     pub(super) async fn resolve_addresses(
         &self,
         config: &mut Config,
@@ -337,7 +340,7 @@ pub(super) fn read_config(path: &Path) -> Result<NodeSettings, NodeCommandError>
         .map_err(|source| NodeCommandError::ConfigFile { path: path.to_owned(), source })
 }
 
-/// Finds the member's own line in the file of replicas, and takes the others as seeds.
+/// Reads the `--replicas` file: takes the listen address from this node's line, and the other nodes as seeds.
 fn apply_replicas_file(
     config: &mut Config,
     path: &Path,

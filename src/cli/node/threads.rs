@@ -1,7 +1,8 @@
-//! The thread of a member, and its stand-in.
+//! The node's thread and its watchdog thread.
 //!
-//! The member's thread runs tasks until none is ready, leaves the runtime, appends what they have written to the log, and comes
-//! back. If the disk holds it up, the stand-in runs the tasks meanwhile: gossip and reads go on.
+//! The node's thread runs tasks until none is ready, leaves the runtime, appends their writes to the
+//! write-ahead log (WAL), and re-enters the runtime. If the disk stalls the append, the watchdog runs the
+//! tasks meanwhile, so that gossip and reads continue.
 
 use std::io;
 use std::panic::resume_unwind;
@@ -17,10 +18,10 @@ use parking_lot::Mutex;
 
 use super::priority::PriorityExecutor;
 
-/// The stand-in takes over once an append has taken this long, or twice as long at most.
+/// The watchdog takes over once an append has taken between one and two times this long.
 const STALL_THRESHOLD: Duration = Duration::from_millis(10);
 
-/// What has to be done between tasks, and may block.
+/// Work that must run between batches of tasks, and that may block.
 pub(super) trait BlockingStep: Send + 'static {
     async fn due(&self);
     fn run(&mut self);
@@ -36,7 +37,8 @@ impl BlockingStep for WalAppender {
     }
 }
 
-/// Runs `node_task` to its end, with the calling thread as the stand-in. The other thread ends with the process: it may hang.
+/// Runs `node_task` to completion on a new thread, with the calling thread as the watchdog. The new thread is
+/// never joined, because it may be stuck; it ends with the process.
 pub(super) fn run<T: Send + 'static>(
     executor: PriorityExecutor,
     mut blocking_step: impl BlockingStep,
@@ -44,7 +46,8 @@ pub(super) fn run<T: Send + 'static>(
 ) -> io::Result<T> {
     let (mut node_task, waker) =
         (executor.runtime.spawn(node_task), Waker::from(Arc::new(UnparkWaker(thread::current()))));
-    // How often the member's thread has left the runtime or come back: odd while it is away.
+    // The counter tracks how often the node's thread has left or re-entered the runtime. It is odd while the
+    // thread is outside.
     let shared = Arc::new((Mutex::new(executor), AtomicU64::new(0)));
     let (thread_shared, watchdog) = (shared.clone(), thread::current());
     thread::Builder::new().name("chinwag-member".to_owned()).spawn(move || {
@@ -91,7 +94,7 @@ mod tests {
 
     use super::*;
 
-    /// Says when it begins, and blocks until it is released.
+    /// A blocking step that signals when it starts, and blocks until it is released.
     struct StuckStep(UnboundedSender<()>, mpsc::Receiver<()>);
 
     impl BlockingStep for StuckStep {

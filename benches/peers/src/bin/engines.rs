@@ -1,5 +1,8 @@
-//! chinwag's disk engine beside what it could have been: a log with its whole index in memory, as Bitcask, and fjall. Each is written
-//! from the calling thread, sixteen records at a time, and read by another process. The Bitcask never merges, and has no checksums.
+//! Compares chinwag's storage engine with two alternatives: a Bitcask-style log with its whole index in
+//! memory, and fjall.
+//!
+//! Each engine is written from the calling thread in batches of sixteen records, and then read by a new
+//! process. The Bitcask variant has no compaction and no checksums.
 
 use std::collections::HashMap;
 use std::fs::{self, File};
@@ -17,11 +20,11 @@ use chinwag_storage::{
 const BATCH_SIZE: u64 = 16;
 const WRITES_MIN: u64 = 1_000_000;
 const READS: u64 = 100_000;
-/// As those of a key of 15 bytes with a value of 100.
+/// The stored sizes of a 15-byte key with a 100-byte value.
 const KEY_BYTES: usize = 35;
 const RECORD_BYTES: usize = 150;
 
-/// A key, and its record.
+/// A key followed by its record.
 type Entry = [u8; KEY_BYTES + RECORD_BYTES];
 
 enum EngineUnderTest {
@@ -58,7 +61,7 @@ fn main() -> Result<()> {
     Ok(())
 }
 
-/// Prints the CPU of all threads, and how long a group was held up at most.
+/// Writes the keys, and prints the CPU time per write (all threads) and the latency of the slowest batch.
 fn write(mut engine: EngineUnderTest, keys: u64) -> Result<()> {
     let (writes, mut longest) = (keys.max(WRITES_MIN), Duration::ZERO);
     for batch in 0..writes / BATCH_SIZE {
@@ -159,7 +162,7 @@ fn index_entry(index: &mut HashMap<Box<[u8]>, u64>, end: &mut u64, entry: &Entry
     *end += entry.len() as u64;
 }
 
-/// Noise that follows from its number.
+/// Returns pseudo-random bytes determined by `number`.
 fn entry(number: u64) -> Entry {
     let mut entry = [0; _];
     for (word, bytes) in (number << 8..).zip(entry.as_chunks_mut().0) {
@@ -172,7 +175,7 @@ fn mix(number: u64) -> u64 {
     (0..2).fold(number, |state, _| state.wrapping_mul(0x9e37_79b9_7f4a_7c15).rotate_left(29))
 }
 
-/// Of this process (proc(5): fields 14 and 15, in ticks of 10 ms).
+/// Returns this process's CPU time in microseconds (proc(5): fields 14 and 15, in ticks of 10 ms).
 fn cpu_micros() -> Result<f64> {
     let stat = fs::read_to_string("/proc/self/stat")?;
     stat.split_whitespace().skip(13).take(2).map(|ticks| Ok(ticks.parse::<f64>()? * 1e4)).sum()
