@@ -1,4 +1,7 @@
-"""Three real nodes, from `cargo build` or else from the PATH, reached directly and through each proxy."""
+"""Fixtures for a cluster of three real nodes, reached directly and through each proxy.
+
+The binary comes from `cargo build`, or else from the PATH.
+"""
 
 import os
 import re
@@ -32,7 +35,7 @@ def urls(route: str, nodes: list[str], tmp_path_factory: pytest.TempPathFactory)
 
 @pytest.fixture(scope="session")
 def nodes(route: str, tmp_path_factory: pytest.TempPathFactory) -> Iterator[list[str]]:
-    """A new cluster for each route."""
+    """Starts a new cluster for each route, and yields the URLs of its gateways."""
     folder, urls = tmp_path_factory.mktemp("cluster"), []
     env = {
         "PATH": os.environ["PATH"],
@@ -44,10 +47,10 @@ def nodes(route: str, tmp_path_factory: pytest.TempPathFactory) -> Iterator[list
     def run(line: str) -> None:
         subprocess.run(["chinwag", *line.split()], cwd=folder, env=env, check=True, timeout=60)
 
-    with ExitStack() as members:
+    with ExitStack() as processes:
         run("secret new --out cluster.secret")
         for name in "abc":
-            member = members.enter_context(
+            node = processes.enter_context(
                 subprocess.Popen(
                     ["chinwag", "node", "--name", name],
                     cwd=folder,
@@ -56,9 +59,9 @@ def nodes(route: str, tmp_path_factory: pytest.TempPathFactory) -> Iterator[list
                     text=True,
                 )
             )
-            members.callback(member.kill)
-            assert member.stdout
-            address, _gossip, http = re.findall(r"127.0.0.1:\d+", member.stdout.readline())
+            processes.callback(node.kill)
+            assert node.stdout
+            address, _gossip, http = re.findall(r"127.0.0.1:\d+", node.stdout.readline())
             env["CHINWAG_CONNECT"] = env.setdefault("CHINWAG_SEED", address)
             urls.append(f"http://{http}")
         run("status --until-safe")

@@ -1,6 +1,6 @@
-"""Python's part in the rolling restart of tests/it/rolling.rs, which checks what is stored afterwards.
+"""The Python load for the rolling restart in tests/it/rolling.rs, which checks the stored data afterwards.
 
-A writer for each URL goes on until the key `stop` has a value. Any error ends the program.
+One writer for each URL runs until the key `stop` has a value. Any error ends the program.
 """
 
 import sys
@@ -17,7 +17,7 @@ def write(writer: int) -> int:
         while not client.get("stop").values:
             client.put(f"put/python{writer}/{rounds}", "v")
             client.update(f"counter{rounds // 50}", Counter.changing(Counter.add))
-            client.bucket("register").update(f"python{writer}", lambda held: b"".join(held) + b"|")
+            client.bucket("register").update(f"python{writer}", lambda values: b"".join(values) + b"|")
             rounds += 1
         return rounds
 

@@ -1,7 +1,7 @@
-"""Runs the shipped proxy configurations on a port that the system chooses.
+"""Runs the bundled proxy configurations on a port that the operating system chooses.
 
-As a program, for tests/it/http.rs: `proxies.py NAME URL...` prints the proxy's URL, and runs until its
-standard input ends.
+tests/it/http.rs runs this file as a program: `proxies.py NAME URL...` prints the proxy's URL, and runs until
+its standard input is closed.
 """
 
 import os
@@ -17,7 +17,7 @@ from itertools import cycle
 from pathlib import Path
 from unittest import SkipTest
 
-SHIPPED = Path(__file__).parents[3] / "deploy/proxies"
+PROXY_CONFIGS = Path(__file__).parents[3] / "deploy/proxies"
 # The part of Debian's nginx.conf around conf.d, with a cache that would keep every response if it could.
 NGINX_MAIN = """
 daemon off; pid nginx.pid; error_log stderr;
@@ -41,15 +41,15 @@ def proxy(name: str, nodes: list[str], folder: Path) -> Iterator[str]:
     with socket.create_server(("127.0.0.1", 0), backlog=1024) as listener:
         listener.setblocking(False)
         address, fd = f"127.0.0.1:{listener.getsockname()[1]}", listener.fileno()
-        shipped = (SHIPPED / ("nginx.conf" if name == "nginx" else "haproxy.cfg")).read_text()
+        config = (PROXY_CONFIGS / ("nginx.conf" if name == "nginx" else "haproxy.cfg")).read_text()
         upstreams = cycle(url.removeprefix("http://") for url in nodes)
-        shipped = shipped.replace("127.0.0.1:8080", "LISTENER")
-        shipped = re.sub(r"127\.0\.0\.1:800\d", lambda _: next(upstreams), shipped)
+        config = config.replace("127.0.0.1:8080", "LISTENER")
+        config = re.sub(r"127\.0\.0\.1:800\d", lambda _: next(upstreams), config)
         if len(nodes) == 1:
             # The caller wants this node's response even while the node is not ready.
-            shipped = shipped.replace("check inter 1s ", "")
+            config = config.replace("check inter 1s ", "")
         (folder / "shipped.conf").write_text(
-            shipped.replace("LISTENER", address if name == "nginx" else f"fd@{fd}")
+            config.replace("LISTENER", address if name == "nginx" else f"fd@{fd}")
         )
         # The workers of an nginx that root starts would otherwise have no access to the folder.
         (folder / "nginx.conf").write_text(("user root;" if os.geteuid() == 0 else "") + NGINX_MAIN)

@@ -1,4 +1,4 @@
-"""Both clients against real members."""
+"""Tests of both clients against real nodes."""
 
 import asyncio
 import doctest
@@ -21,36 +21,42 @@ from chinwag import (
     UnknownOutcome,
 )
 
-HERE = Path(__file__).parents[1]
+PROJECT_ROOT = Path(__file__).parents[1]
 INCREMENT = Counter.changing(Counter.add)
 
 
-def test_the_readme_runs_as_it_is_written(urls: list[str]) -> None:
-    ran = doctest.testfile(str(HERE / "README.md"), module_relative=False, globs={"URLS": ",".join(urls)})
-    assert ran.attempted and not ran.failed
+def test_readme_examples_run(urls: list[str]) -> None:
+    results = doctest.testfile(
+        str(PROJECT_ROOT / "README.md"), module_relative=False, globs={"URLS": ",".join(urls)}
+    )
+    assert results.attempted and not results.failed
 
 
 @pytest.mark.parametrize("bucket", ["default", "lww", "register"])
 @pytest.mark.parametrize("key", [b"..", b"a b+c/?&=%41#", b"\xff\x00", b"https://a//b/../c"])
-def test_any_key_is_read_listed_and_watched_at_any_member(
+def test_any_key_can_be_read_listed_and_watched_on_any_node(
     client: Client, urls: list[str], bucket: str, key: bytes
 ) -> None:
     client = client.bucket(bucket)
     written = client.put(key, key)
     assert (client.get(key).value, list(client.keys(key))) == (key, [key])
     first = client.poll(key)
-    assert first.reset and [(it.value, it.version) for it in first.entries] == [(key, written.version)]
+    assert first.reset and [(entry.value, entry.version) for entry in first.entries] == [
+        (key, written.version)
+    ]
     client.delete(key, written.context)
-    with Client(urls[2]).bucket(bucket) as elsewhere:
-        then = next(elsewhere.watch(key, cursor=first.cursor))
-    assert not then.reset and [(it.key, it.value) for it in then.entries] == [(key, None)]
+    with Client(urls[2]).bucket(bucket) as other_client:
+        changes = next(other_client.watch(key, cursor=first.cursor))
+    assert not changes.reset and [(entry.key, entry.value) for entry in changes.entries] == [(key, None)]
     assert list(client.keys(key)) == []
 
 
-def test_batches_of_any_size_tell_of_each_key(client: Client) -> None:
-    values = {b"many/%04d" % at: bytes(900_000 if at < 7 else 1) for at in range(1100)}
-    assert [type(it) for it in client.put_many([("", ""), *values.items()])] == [Refused] + [Receipt] * 1100
-    assert {it.key: it.value for it in client.get_many(values) if isinstance(it, Entry)} == values
+def test_large_batches_return_a_result_for_each_key(client: Client) -> None:
+    values = {b"many/%04d" % index: bytes(900_000 if index < 7 else 1) for index in range(1100)}
+    assert [type(result) for result in client.put_many([("", ""), *values.items()])] == [Refused] + [
+        Receipt
+    ] * 1100
+    assert {entry.key: entry.value for entry in client.get_many(values) if isinstance(entry, Entry)} == values
     assert list(client.keys("many/")) == list(values)
     assert isinstance(client.session().get_many(["many/0009"])[0], Refused)
 
@@ -66,14 +72,14 @@ def test_no_increment_is_lost(urls: list[str], bucket: str, writers: int) -> Non
     asyncio.run(count())
 
 
-def test_a_write_whose_answer_is_lost_is_repeated_only_if_it_counts_once(client: Client) -> None:
+def test_write_with_lost_response_is_retried_only_if_idempotent(client: Client) -> None:
     losses = [True, True]
 
-    def lose(answer: httpx.Response) -> None:
-        if answer.request.method == "PUT" and losses and losses.pop():
+    def drop_response(response: httpx.Response) -> None:
+        if response.request.method == "PUT" and losses and losses.pop():
             raise httpx.ReadError("lost")
 
-    client._pools.get().http.event_hooks["response"].append(lose)
+    client._pools.get().http.event_hooks["response"].append(drop_response)
     with pytest.raises(UnknownOutcome):
         client.put("lost/put", "v")
     client.update("lost/update", INCREMENT)
@@ -82,14 +88,14 @@ def test_a_write_whose_answer_is_lost_is_repeated_only_if_it_counts_once(client:
 
 
 @pytest.mark.parametrize("bucket", ["default", "lww", "register"])
-def test_the_largest_keys_and_values_pass(client: Client, bucket: str) -> None:
+def test_largest_keys_and_values_round_trip(client: Client, bucket: str) -> None:
     key, value = b"\xfe" * 4096, bytes(2**20)
     written = client.bucket(bucket).put(key, value)
     read = client.bucket(bucket).get(key)
     assert (read.value, read.version) == (value, written.version)
 
 
-def test_a_resent_change_of_a_register_gets_the_first_result(client: Client, urls: list[str]) -> None:
+def test_resent_register_change_gets_the_first_result(client: Client, urls: list[str]) -> None:
     statuses = []
 
     def resend(request: httpx.Request) -> None:
@@ -104,26 +110,26 @@ def test_a_resent_change_of_a_register_gets_the_first_result(client: Client, url
     client._pools.get().http.event_hooks["request"].append(resend)
     registers = client.bucket("register")
     first = registers.cas("resent", None, "1")
-    registers.update("resent", lambda held: held[0] + b"2")
+    registers.update("resent", lambda values: values[0] + b"2")
     assert first.version and registers.put("resent", "3").version == first.version + 2
     with pytest.raises(Mismatch):
         registers.cas("resent", first.version, "4")
     assert statuses == [204] * 6 + [412] * 2
 
 
-def test_a_change_of_a_register_whose_response_is_lost_is_retried(client: Client) -> None:
+def test_register_change_with_lost_response_is_retried(client: Client) -> None:
     losses = [True]
 
-    def lose(answer: httpx.Response) -> None:
+    def drop_response(response: httpx.Response) -> None:
         if losses and losses.pop():
             raise httpx.ReadError("lost")
 
-    client._pools.get().http.event_hooks["response"].append(lose)
+    client._pools.get().http.event_hooks["response"].append(drop_response)
     written = client.bucket("register").cas("retried", None, "v")
     assert not losses and client.bucket("register").get("retried").version == written.version
 
 
-def test_events_are_not_held_back(client: Client, urls: list[str]) -> None:
+def test_server_sent_events_are_not_buffered(client: Client, urls: list[str]) -> None:
     target, accept = f"{urls[0]}/v1/buckets/default/watch?key=events", {"Accept": "text/event-stream"}
     with httpx.stream("GET", target, headers=accept, timeout=20) as stream:
         events = (line for line in stream.iter_lines() if line.startswith("data:"))
@@ -132,23 +138,23 @@ def test_events_are_not_held_back(client: Client, urls: list[str]) -> None:
         assert "hello" in next(events)
 
 
-def test_errors_say_what_happened(client: Client, urls: list[str]) -> None:
+def test_failures_raise_the_matching_exception(client: Client, urls: list[str]) -> None:
     with pytest.raises(Mismatch):
         client.bucket("register").cas("absent", 7, "v")
     with pytest.raises(Refused, match="another kind"):
         client.bucket("lww").update("absent", INCREMENT)
     with pytest.raises(Refused, match="the limit is"):
         client.update("absent", lambda _: bytes(2**20 + 1))
-    with pytest.raises(Refused, match="no token"), Client(urls, token="wrong") as stranger:
-        stranger.get("absent")
-    with pytest.raises(Unavailable), Client("http://127.0.0.1:1", timeout=0.01) as lonely:
-        lonely.put("absent", "v")
-    with Client(["http://127.0.0.1:1", urls[1]]) as second:
-        assert second.get("absent").value is None
+    with pytest.raises(Refused, match="no token"), Client(urls, token="wrong") as unauthorized:
+        unauthorized.get("absent")
+    with pytest.raises(Unavailable), Client("http://127.0.0.1:1", timeout=0.01) as unreachable:
+        unreachable.put("absent", "v")
+    with Client(["http://127.0.0.1:1", urls[1]]) as with_failover:
+        assert with_failover.get("absent").value is None
 
 
-def test_the_notebook_draws_a_run(tmp_path: Path) -> None:
-    notebook = nbformat.read(HERE / "staleness.ipynb", as_version=4)  # type: ignore[no-untyped-call]
+def test_notebook_runs_and_draws_its_plots(tmp_path: Path) -> None:
+    notebook = nbformat.read(PROJECT_ROOT / "staleness.ipynb", as_version=4)  # type: ignore[no-untyped-call]
     nbclient.execute(notebook, cwd=str(tmp_path))
-    outputs = [it for cell in notebook.cells for it in cell.get("outputs", [])]
-    assert sum("image/png" in it.get("data", {}) for it in outputs) == 2
+    outputs = [output for cell in notebook.cells for output in cell.get("outputs", [])]
+    assert sum("image/png" in output.get("data", {}) for output in outputs) == 2

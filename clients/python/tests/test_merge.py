@@ -1,4 +1,4 @@
-"""The laws of sets, maps and counters."""
+"""Tests of the CRDT laws for sets, maps and counters."""
 
 from typing import Any
 
@@ -25,23 +25,23 @@ def change(value: Set | Map | Counter, name: str, text: str | None) -> None:
 @pytest.mark.parametrize("kind", [Set, Map, Counter])
 @settings(deadline=None)
 @given(lists(tuples(integers(0, 2), integers(0, 2), sampled_from("ab"), sampled_from([None, "", "x"]))))
-def test_merges_are_joins(kind: type[Set | Map | Counter], steps: list[Any]) -> None:
+def test_merge_is_a_semilattice_join(kind: type[Set | Map | Counter], steps: list[Any]) -> None:
     def join(*siblings: bytes) -> bytes:
         return bytes(kind.of(siblings))
 
     replicas = [join()] * 3
-    for at, other, name, text in steps:
-        seen = join(replicas[at], replicas[other])
+    for target, source, name, text in steps:
+        seen = join(replicas[target], replicas[source])
         change(value := kind.of([seen]), name, text)
-        replicas[at] = bytes(value)
-        assert join(replicas[at], seen) == replicas[at]
+        replicas[target] = bytes(value)
+        assert join(replicas[target], seen) == replicas[target]
         a, b, c = replicas
         assert join(a, b) == join(b, a)
         assert join(join(a, b), c) == join(a, join(b, c))
         assert join(a, a) == join(a, join()) == a
 
 
-def test_the_stored_form_is_that_of_the_rust_client_and_of_no_other_type() -> None:
+def test_json_format_matches_rust_client_and_rejects_other_types() -> None:
     assert Set.of([b'{"set":{"a":1,"b":2}}']) | {"c"} == {"a", "c"}
     assert dict(Map.of([b'{"map":{"a":[1,""]}}', b'{"map":{"a":[1,null]}}'])) == {"a": ""}
     with pytest.raises(ValueError, match="counter"):

@@ -1,4 +1,4 @@
-"""A client stays correct whatever its caller's processes, threads and tasks do."""
+"""Tests that a client stays correct across forks, threads, event loops and cancelled tasks."""
 
 import asyncio
 import functools
@@ -33,11 +33,11 @@ def test_cancelled_tasks_leave_the_client_usable(urls: list[str]) -> None:
     async def cancel_and_read() -> None:
         async with AsyncClient(urls, timeout=30) as client:
             await client.put("cancelled", "v")
-            steps = random.Random(1)
+            rng = random.Random(1)
             for _ in range(40):
                 tasks = [asyncio.create_task(client.get("cancelled")) for _ in range(20)]
                 for task in tasks:
-                    for _ in range(steps.randrange(3)):
+                    for _ in range(rng.randrange(3)):
                         await asyncio.sleep(0)
                     task.cancel()
                 await asyncio.gather(*tasks, return_exceptions=True)
@@ -53,12 +53,12 @@ def test_a_client_outlives_its_event_loop(urls: list[str]) -> None:
     assert asyncio.run(client.get("loops")).value == b"v"
 
 
-def test_more_watches_than_connections_all_hear_of_a_write(urls: list[str]) -> None:
+def test_all_watches_see_a_write_when_they_outnumber_connections(urls: list[str]) -> None:
     async def watch_and_write() -> None:
         async with AsyncClient(urls[0], timeout=30) as client:
             cursor = (await client.poll("crowd")).cursor
             watches = [asyncio.create_task(client.poll("crowd", cursor=cursor, wait=60)) for _ in range(300)]
-            # This request queues behind the first one of every watch.
+            # This request queues behind the first request of every watch.
             await asyncio.create_task(client.get("crowd"))
             await client.put("crowd", "v")
             assert {changes.entries[0].value for changes in await asyncio.gather(*watches)} == {b"v"}
@@ -66,7 +66,7 @@ def test_more_watches_than_connections_all_hear_of_a_write(urls: list[str]) -> N
     asyncio.run(watch_and_write())
 
 
-def test_threads_that_share_a_session_take_turns(client: Client) -> None:
+def test_operations_of_a_shared_session_are_serialized(client: Client) -> None:
     session = client.session()
     tokens = []
     hooks = client._pools.get().http.event_hooks

@@ -1,7 +1,7 @@
-"""A client of a chinwag cluster, over HTTP.
+"""The Python client for chinwag. It talks to the cluster's HTTP gateways.
 
-`_operations` says what to send and what an answer means, without doing either; `_clients` carries that out,
-blocking or with asyncio, on the connections of `_pools`.
+`_operations` builds requests and interprets responses, without doing any I/O. `_clients` runs these
+operations, blocking or with asyncio, on the connection pools in `_pools`.
 """
 
 from ._clients import AsyncClient, Client

@@ -1,4 +1,4 @@
-"""Carries operations out: blocking, or with asyncio."""
+"""The blocking client and the asyncio client: the drivers that do the I/O for `_operations`."""
 
 import asyncio
 import functools
@@ -10,61 +10,64 @@ from typing import Any, Concatenate, ParamSpec, Self, cast
 import httpx
 
 from . import _operations as operations
-from ._operations import Base, Changes, Data, LongPoll, Operation, T
-from ._pools import AsyncPool, BlockingPool, Pools
+from ._operations import BaseClient, Changes, Data, LongPoll, Operation, T
+from ._pools import AsyncPool, BlockingPool, PoolRegistry
 
 P = ParamSpec("P")
-_URL = "http://127.0.0.1:8001"
-# Seconds that one request of `watch` waits. A gateway that hangs is noticed only after that time.
+_DEFAULT_URL = "http://127.0.0.1:8001"
+# The seconds that each long poll of `watch` waits. A hung gateway is detected only after that time.
 _WATCH_WAIT = 5.0
 
 
 def _blocking(
-    operation: Callable[Concatenate[Base, P], Operation[T]],
+    operation: Callable[Concatenate[BaseClient, P], Operation[T]],
 ) -> Callable[Concatenate["Client", P], T]:
     @functools.wraps(operation)
     def method(self: "Client", /, *args: P.args, **kwargs: P.kwargs) -> T:
         pool = self._pools.get()
-        steps = operation(self, *args, **kwargs)
+        generator = operation(self, *args, **kwargs)
         outcome: object = None
-        with pool.turn_of(self._session):
+        with pool.session_lock(self._session):
             while True:
                 try:
-                    step = steps.send(outcome)
-                except StopIteration as end:
-                    return cast(T, end.value)
+                    action = generator.send(outcome)
+                except StopIteration as stop:
+                    return cast(T, stop.value)
                 try:
-                    if isinstance(step, httpx.Request):
-                        outcome = pool.send(step)
-                    elif isinstance(step, LongPoll):
-                        outcome = pool.long_poll(step.request)
+                    if isinstance(action, httpx.Request):
+                        outcome = pool.send(action)
+                    elif isinstance(action, LongPoll):
+                        outcome = pool.long_poll(action.request)
                     else:
-                        time.sleep(step)
+                        time.sleep(action)
                 except httpx.RequestError as error:
                     outcome = error
 
     return method
 
 
-class Client(Base):
-    """A client of the cluster behind `urls`: one or more gateways, of which the next is asked when one fails.
+class Client(BaseClient):
+    """A blocking client of the cluster behind `urls`.
 
-    `token` is from `chinwag token new`. `timeout` is how many seconds the cluster may take, and for how many
-    more what has failed is tried again. `verify` names the authorities of https.
+    `urls` lists one or more gateways (by default http://127.0.0.1:8001); when one fails, the client tries the
+    next. `token` is a bearer token from `chinwag token new`. `timeout` (by default 5) is the number of
+    seconds that the cluster may take for a request, and also for how long the client retries after the first
+    failure. `verify` configures the verification of https certificates, as in httpx.
 
-    Threads may share a client. After a fork, or after pickling, the client opens connections of its own.
+    A new client uses the bucket `default` and quorum consistency. Threads may share a client. After a fork,
+    or after pickling, the client opens its own connections.
     """
 
     def __init__(
         self,
-        urls: str | Iterable[str] = _URL,
+        urls: str | Iterable[str] = _DEFAULT_URL,
         *,
         token: str | None = None,
         timeout: float = 5,
         verify: ssl.SSLContext | bool = True,
     ) -> None:
         super().__init__(urls, token, timeout)
-        self._pools = Pools(BlockingPool, verify)
+        self._pools = PoolRegistry(BlockingPool, verify)
 
     get = _blocking(operations.get)
     put = _blocking(operations.put)
@@ -78,7 +81,10 @@ class Client(Base):
     _complete_page = _blocking(operations.complete_page)
 
     def keys(self, prefix: Data = "") -> Iterator[bytes]:
-        """All keys that begin with `prefix`, in order. Raises `Incomplete` rather than leave any out."""
+        """Yields all keys that begin with `prefix`, in byte order.
+
+        Raises `Incomplete` instead of omitting keys if too few replicas respond.
+        """
         after: bytes | None = b""
         while after is not None:
             page = self._complete_page(prefix, after)
@@ -88,10 +94,11 @@ class Client(Base):
     def watch(
         self, key: Data | None = None, *, prefix: Data | None = None, cursor: str | None = None
     ) -> Iterator[Changes]:
-        """What a key holds, or all keys with a prefix, and then whenever that changes.
+        """Yields the current values of `key`, or of all keys with `prefix`, and then every change.
 
-        No change is missed, but of several quick writes the last alone may be told, and that twice. After
-        an error, or in another process, go on with the last `cursor`.
+        No change is missed, but of several quick writes only the last may be reported, and a key may be
+        reported twice. A batch may be empty. To resume after an error or in another process, pass the
+        `cursor` of the last batch.
         """
         while True:
             changes = self.poll(key, prefix=prefix, cursor=cursor, wait=_WATCH_WAIT)
@@ -99,7 +106,7 @@ class Client(Base):
             cursor = changes.cursor
 
     def close(self) -> None:
-        """Ends the connections, also of the clients that were made from this one."""
+        """Closes the connections, which are shared with the clients that were derived from this one."""
         if pool := self._pools.remove():
             pool.http.close()
 
@@ -111,45 +118,48 @@ class Client(Base):
 
 
 def _awaitable(
-    operation: Callable[Concatenate[Base, P], Operation[T]],
+    operation: Callable[Concatenate[BaseClient, P], Operation[T]],
 ) -> Callable[Concatenate["AsyncClient", P], Coroutine[Any, Any, T]]:
     @functools.wraps(operation)
     async def method(self: "AsyncClient", /, *args: P.args, **kwargs: P.kwargs) -> T:
         pool = self._pools.get(asyncio.get_running_loop())
-        steps = operation(self, *args, **kwargs)
+        generator = operation(self, *args, **kwargs)
         outcome: object = None
-        async with pool.turn_of(self._session):
+        async with pool.session_lock(self._session):
             while True:
                 try:
-                    step = steps.send(outcome)
-                except StopIteration as end:
-                    return cast(T, end.value)
+                    action = generator.send(outcome)
+                except StopIteration as stop:
+                    return cast(T, stop.value)
                 try:
-                    if isinstance(step, httpx.Request):
-                        outcome = await pool.send(step)
-                    elif isinstance(step, LongPoll):
-                        outcome = await pool.long_poll(step.request)
+                    if isinstance(action, httpx.Request):
+                        outcome = await pool.send(action)
+                    elif isinstance(action, LongPoll):
+                        outcome = await pool.long_poll(action.request)
                     else:
-                        await asyncio.sleep(step)
+                        await asyncio.sleep(action)
                 except httpx.RequestError as error:
                     outcome = error
 
     return method
 
 
-class AsyncClient(Base):
-    """As `Client`, for asyncio. Any operation may be cancelled; a cancelled write may still be applied."""
+class AsyncClient(BaseClient):
+    """An asyncio client, with the arguments, defaults and operations of `Client`.
+
+    Any operation may be cancelled. A cancelled write may still be applied.
+    """
 
     def __init__(
         self,
-        urls: str | Iterable[str] = _URL,
+        urls: str | Iterable[str] = _DEFAULT_URL,
         *,
         token: str | None = None,
         timeout: float = 5,
         verify: ssl.SSLContext | bool = True,
     ) -> None:
         super().__init__(urls, token, timeout)
-        self._pools = Pools(AsyncPool, verify)
+        self._pools = PoolRegistry(AsyncPool, verify)
 
     get = _awaitable(operations.get)
     put = _awaitable(operations.put)
@@ -163,7 +173,10 @@ class AsyncClient(Base):
     _complete_page = _awaitable(operations.complete_page)
 
     async def keys(self, prefix: Data = "") -> AsyncIterator[bytes]:
-        """As `Client.keys`."""
+        """Yields all keys that begin with `prefix`, in byte order.
+
+        Raises `Incomplete` instead of omitting keys if too few replicas respond.
+        """
         after: bytes | None = b""
         while after is not None:
             page = await self._complete_page(prefix, after)
@@ -174,14 +187,19 @@ class AsyncClient(Base):
     async def watch(
         self, key: Data | None = None, *, prefix: Data | None = None, cursor: str | None = None
     ) -> AsyncIterator[Changes]:
-        """As `Client.watch`."""
+        """Yields the current values of `key`, or of all keys with `prefix`, and then every change.
+
+        No change is missed, but of several quick writes only the last may be reported, and a key may be
+        reported twice. A batch may be empty. To resume after an error or in another process, pass the
+        `cursor` of the last batch.
+        """
         while True:
             changes = await self.poll(key, prefix=prefix, cursor=cursor, wait=_WATCH_WAIT)
             yield changes
             cursor = changes.cursor
 
     async def close(self) -> None:
-        """Ends the connections, also of the clients that were made from this one."""
+        """Closes the connections of the running event loop, which are shared with derived clients."""
         if pool := self._pools.remove(asyncio.get_running_loop()):
             await pool.close()
 

@@ -1,41 +1,41 @@
-"""Why a request failed. After all of them but `UnknownOutcome` nothing was changed."""
+"""The client's exceptions. After any of them except `UnknownOutcome`, nothing was changed."""
 
 from typing import Any
 
 
 class Error(Exception):
-    """A request was not answered with what it asked for."""
+    """The base class of all request errors."""
 
     code: str | None = None
-    """The gateway's word for it, such as `no-bucket`; None if no gateway answered."""
+    """The gateway's error code, such as `no-bucket`; None if the error did not come from a gateway."""
 
 
 class Refused(Error):
-    """The request is wrong, or not allowed. Repeating it gives the same answer."""
+    """The request is invalid or not authorized. A retry fails in the same way."""
 
 
 class Mismatch(Error):
-    """The register has another version than was expected."""
+    """A compare-and-set failed, because the register does not have the expected version."""
 
 
 class Unavailable(Error):
-    """Too few members could be reached until the timeout. It is safe to try again."""
+    """Too few nodes were reachable before the timeout. A retry is safe."""
 
 
 class Incomplete(Unavailable):
-    """Too few members answered to be sure of a listing."""
+    """Too few replicas responded to guarantee a complete listing."""
 
 
 class UnknownOutcome(Error):
-    """A write may have been applied, or may be yet. Get the key before you repeat it."""
+    """A write may have been applied, or may still be. Read the key before you retry the write."""
 
     operation: str | None = None
-    """Of a register's change, for `chinwag resolve`."""
+    """The operation id of a register change, for `chinwag resolve`."""
 
 
-def of_problem(problem: dict[str, Any]) -> Error:
-    kinds = {412: Mismatch, 408: Unavailable, 429: Unavailable, 503: Unavailable, 504: UnknownOutcome}
-    error = kinds.get(problem["status"], Refused)(f"{problem['detail']}. {problem['hint']}")
+def error_from_problem(problem: dict[str, Any]) -> Error:
+    error_types = {412: Mismatch, 408: Unavailable, 429: Unavailable, 503: Unavailable, 504: UnknownOutcome}
+    error = error_types.get(problem["status"], Refused)(f"{problem['detail']}. {problem['hint']}")
     error.code = problem["code"]
     if isinstance(error, UnknownOutcome):
         error.operation = problem.get("operation")

@@ -1,7 +1,7 @@
-"""Values whose siblings merge by themselves (state-based CRDTs), in the same JSON as the Rust client's.
+"""State-based CRDTs whose siblings merge automatically, in the same JSON format as the Rust client's.
 
-Each is a table in which the greater of two entries stays. No entry ever goes: a value grows with all that it
-has held, until its key is deleted.
+Each type is a map that merges by keeping the greater of two entries. Entries are never dropped, so a value
+grows with everything it has ever contained until its key is deleted.
 """
 
 import json
@@ -11,32 +11,34 @@ from collections.abc import Callable, Iterable, Iterator, MutableMapping, Mutabl
 from typing import Any, ClassVar, Self
 
 
-class _Table:
-    _name: ClassVar[str]
+class _Crdt:
+    _type_name: ClassVar[str]
 
     def __init__(self) -> None:
         self._entries: dict[str, Any] = {}
 
     @staticmethod
-    def _rank(entry: Any) -> Any:
+    def _sort_key(entry: Any) -> Any:
         return entry
 
     @classmethod
     def of(cls, siblings: Iterable[bytes]) -> Self:
-        """The one value that these siblings make. Raises ValueError if one is of another type."""
+        """Decodes and merges `siblings`. Raises ValueError if one of them is of another type."""
         merged = cls()
         for sibling in siblings:
             match json.loads(sibling):
-                case {cls._name: dict(entries), **rest} if not rest:
+                case {cls._type_name: dict(entries), **rest} if not rest:
                     for name, entry in entries.items():
-                        merged._entries[name] = max(entry, merged._entries.get(name, entry), key=cls._rank)
+                        merged._entries[name] = max(
+                            entry, merged._entries.get(name, entry), key=cls._sort_key
+                        )
                 case _:
-                    raise ValueError(f"the key holds something else than a {cls._name}")
+                    raise ValueError(f"the key holds something else than a {cls._type_name}")
         return merged
 
     @classmethod
     def changing(cls, change: Callable[[Self], object]) -> Callable[[Sequence[bytes]], bytes]:
-        """For `update`: merges the siblings, and applies `change` to the result."""
+        """Returns a function for `update` that merges the siblings and applies `change` to the result."""
 
         def merge(siblings: Sequence[bytes]) -> bytes:
             value = cls.of(siblings)
@@ -47,25 +49,28 @@ class _Table:
 
     def __bytes__(self) -> bytes:
         return json.dumps(
-            {self._name: self._entries}, ensure_ascii=False, separators=(",", ":"), sort_keys=True
+            {self._type_name: self._entries}, ensure_ascii=False, separators=(",", ":"), sort_keys=True
         ).encode()
 
 
-def _text(text: object) -> str:
-    # JSON would take a number too, and other clients could no longer read the key.
+def _require_str(text: object) -> str:
+    # JSON would also accept a number, but other clients could then no longer read the key.
     if not isinstance(text, str):
         raise TypeError(f"sets and maps hold str, not {type(text).__name__}")
     return text
 
 
-class Set(_Table, MutableSet[str]):
-    """A set of texts. Of concurrent changes to one item, that which has seen more changes to it wins."""
+class Set(_Crdt, MutableSet[str]):
+    """A set of strings: the causal-length set of Yu and Rostad (PaPoC 2020).
 
-    _name = "set"
+    Among concurrent changes to one item, the one that has seen the most changes to that item wins.
+    """
+
+    _type_name = "set"
     _from_iterable = set
 
     def add(self, value: str) -> None:
-        self._entries[value] = self._entries.get(_text(value), 0) | 1
+        self._entries[value] = self._entries.get(_require_str(value), 0) | 1
 
     def discard(self, value: str) -> None:
         if value in self:
@@ -84,16 +89,19 @@ class Set(_Table, MutableSet[str]):
         return f"Set({list(self)})"
 
 
-class Map(_Table, MutableMapping[str, str]):
-    """Texts by name. Of concurrent changes to one name, that which has seen more changes to it wins, and then
-    the greater text; a removal is the least."""
+class Map(_Crdt, MutableMapping[str, str]):
+    """A map from strings to strings.
 
-    _name = "map"
+    Among concurrent changes to one name, the one that has seen the most changes to that name wins. Ties go to
+    the greater string, and a removal loses every tie.
+    """
+
+    _type_name = "map"
 
     @staticmethod
-    def _rank(entry: Any) -> Any:
-        changes, text = entry
-        return changes, text is not None, text or ""
+    def _sort_key(entry: Any) -> Any:
+        change_count, text = entry
+        return change_count, text is not None, text or ""
 
     def __getitem__(self, name: str) -> str:
         text: str | None = self._entries[name][1]
@@ -102,7 +110,7 @@ class Map(_Table, MutableMapping[str, str]):
         return text
 
     def __setitem__(self, name: str, text: str) -> None:
-        self._entries[name] = [self._entries.get(_text(name), [0])[0] + 1, _text(text)]
+        self._entries[name] = [self._entries.get(_require_str(name), [0])[0] + 1, _require_str(text)]
 
     def __delitem__(self, name: str) -> None:
         if name not in self:
@@ -119,14 +127,17 @@ class Map(_Table, MutableMapping[str, str]):
         return f"Map({dict(self)})"
 
 
-class Counter(_Table):
-    """A counter kept as the set of its increments, so that each counts once. Each takes 17 bytes or more: for
-    more than some thousands, keep a number in a register."""
+class Counter(_Crdt):
+    """A counter that is stored as the set of its increments, so that each counts exactly once.
 
-    _name = "counter"
+    Each increment takes at least 17 bytes. For more than a few thousand increments, keep a number in a
+    register instead.
+    """
+
+    _type_name = "counter"
 
     def add(self, amount: int = 1) -> None:
-        """Adds an amount, which may be negative and must fit 64 bits."""
+        """Adds `amount`, which may be negative. Raises OverflowError unless it fits a signed 64-bit int."""
         if not -(2**63) <= amount < 2**63:
             raise OverflowError("an increment must fit 64 bits")
         self._entries[secrets.token_urlsafe(9)] = operator.index(amount)

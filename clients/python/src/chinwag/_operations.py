@@ -1,5 +1,8 @@
-"""Every operation, once for both clients: a generator that yields a request or a pause in seconds, and is
-sent what came of it."""
+"""The operations of both clients, as sans-IO generators.
+
+An operation yields a request, a long poll or a delay in seconds. The driver performs that action, and sends
+the response or the transport error back into the generator.
+"""
 
 import base64
 import copy
@@ -14,24 +17,25 @@ from urllib.parse import quote, urlencode
 
 import httpx
 
-from ._errors import Error, Incomplete, Mismatch, Refused, Unavailable, UnknownOutcome, of_problem
+from ._errors import Error, Incomplete, Mismatch, Refused, Unavailable, UnknownOutcome, error_from_problem
 
 T = TypeVar("T")
 Data = str | bytes
 Consistency = Literal["one", "quorum", "all"] | int
 
-# What a gateway takes in one batch.
-_BATCH_KEYS, _BATCH_BYTES = 1000, 2 << 20
-# Seconds for a connection, and for an answer beyond the cluster's own timeout.
-_GRACE = 1.0
-_NOT_SENT = (httpx.ConnectError, httpx.ConnectTimeout, httpx.PoolTimeout)
+# A gateway's limits on one batch.
+_BATCH_KEYS_MAX = 1000
+_BATCH_BYTES_MAX = 2 << 20
+# The connect timeout in seconds, and the time allowed for a response beyond the cluster's own timeout.
+_GRACE_SECONDS = 1.0
+_NOT_SENT_ERRORS = (httpx.ConnectError, httpx.ConnectTimeout, httpx.PoolTimeout)
 # Seconds between two short polls, which take the place of a long poll when too many are open.
 _SHORT_POLL_INTERVAL = 0.5
 
 
 @dataclass(frozen=True)
 class LongPoll:
-    """A request that may stay open for long. Its outcome is None if no connection was free for it."""
+    """A request that may stay open for a long time. Its result is None if no connection was free for it."""
 
     request: httpx.Request
 
@@ -39,25 +43,25 @@ class LongPoll:
 Operation = Generator[httpx.Request | LongPoll | float, Any, T]
 
 
-class _NoConnection(Exception):
+class _LongPollLimitReached(Exception):
     """Too many long polls are open."""
 
 
 @dataclass(frozen=True)
 class Entry:
-    """A key, and what it holds."""
+    """A key and its values."""
 
     key: bytes
     values: Sequence[bytes]
-    """None of them if it is absent, several if it has siblings."""
+    """The values: none if the key is absent, several if it has siblings."""
     context: str | None = None
-    """In a bucket of siblings: a put or delete with it replaces the values."""
+    """The causal context, in a siblings bucket. A put or delete with this context replaces the values."""
     version: int | None = None
-    """Of a register that has a value."""
+    """The version, if the key is a register that has a value."""
 
     @property
     def value(self) -> bytes | None:
-        """The one value, or None. Raises ValueError if there are siblings."""
+        """The only value, or None if the key is absent. Raises ValueError if there are siblings."""
         if len(self.values) > 1:
             raise ValueError(f"the key has {len(self.values)} siblings: merge `values`")
         return next(iter(self.values), None)
@@ -65,7 +69,7 @@ class Entry:
 
 @dataclass(frozen=True)
 class Receipt:
-    """What a write left behind, as in `Entry`."""
+    """The result of a write: the new causal context in a siblings bucket, or a register's new version."""
 
     context: str | None = None
     version: int | None = None
@@ -73,26 +77,26 @@ class Receipt:
 
 @dataclass(frozen=True)
 class Page:
-    """Keys that have a value, in the order of their bytes."""
+    """One page of a listing: keys that have a value, in byte order."""
 
     keys: Sequence[bytes]
     next: bytes | None
-    """The next page's `after`; None at the end, and only then."""
+    """The `after` argument for the next page. It is None on the last page, and only there."""
     incomplete: str | None
-    """Why keys may be missing; None if enough owners of every partition answered."""
+    """The reason why keys may be missing; None if enough replicas of every partition responded."""
 
 
 @dataclass(frozen=True)
 class Changes:
-    """What a watcher does not know yet."""
+    """A batch of changes that a watch reports."""
 
     reset: bool
-    """Forget all that was told before: every key that has a value is told anew."""
+    """If true, discard all earlier state: every key that has a value is reported again."""
     listing: bool
-    """Whether more keys are to come of the last reset."""
+    """Whether the listing that follows the last reset has more keys to come."""
     entries: Sequence[Entry]
     cursor: str
-    """Where to go on once these are applied."""
+    """The position from which to resume once these changes are applied."""
 
 
 @dataclass
@@ -106,12 +110,12 @@ class _Session:
     token: str
 
 
-class Base:
-    """Whom a client asks, and how."""
+class BaseClient:
+    """The settings that both clients share: gateways, token, timeout, bucket, consistency and session."""
 
     def __init__(self, urls: str | Iterable[str], token: str | None, timeout: float) -> None:
-        urls = [it.strip().rstrip("/") for it in (urls.split(",") if isinstance(urls, str) else urls)]
-        if not urls or not all(it.startswith(("http://", "https://")) for it in urls):
+        urls = [url.strip().rstrip("/") for url in (urls.split(",") if isinstance(urls, str) else urls)]
+        if not urls or not all(url.startswith(("http://", "https://")) for url in urls):
             raise ValueError("give the addresses of `chinwag node --http`, such as http://127.0.0.1:8001")
         self._gateways = _Gateways(urls)
         self._token = token
@@ -124,224 +128,259 @@ class Base:
         self._register_buckets: set[str] = set()
 
     def bucket(self, name: str) -> Self:
-        """The same client, on the same connections and in the same session, for the keys of a bucket."""
-        other = copy.copy(self)
-        other._bucket = name
-        return other
+        """Returns a client for the bucket `name` that shares this client's connections and session."""
+        derived = copy.copy(self)
+        derived._bucket = name
+        return derived
 
     def consistency(self, level: Consistency, *, primaries: bool = False) -> Self:
-        """Likewise one that waits for so many replicas; with `primaries` nobody may stand in for one."""
-        other = copy.copy(self)
-        other._consistency, other._primaries = level, primaries
-        return other
+        """Returns a client with this consistency level that shares this client's connections and session.
+
+        The default level is "quorum". With `primaries`, only primaries count toward the quorum, and no
+        fallback is used in place of an unreachable one.
+        """
+        derived = copy.copy(self)
+        derived._consistency, derived._primaries = level, primaries
+        return derived
 
     def session(self, guarantee_or_token: str = "causal") -> Self:
-        """Likewise one that never sees less than it has seen or written, whichever member it asks.
+        """Returns a client with session guarantees, which hold whichever node serves each request.
 
-        Its operations run one at a time, so give each thread or task its own.
+        Pass the name of a guarantee to start a session, or a `session_token` to resume one. A session's
+        operations run one at a time, so give each thread or task its own.
         """
-        other = copy.copy(self)
-        other._session = _Session(guarantee_or_token)
-        return other
+        derived = copy.copy(self)
+        derived._session = _Session(guarantee_or_token)
+        return derived
 
     @property
     def session_token(self) -> str:
-        """The session as it is now, for `session` in this process or another."""
+        """The session's current state. Pass it to `session` to resume, in this process or another."""
         if self._session is None:
             raise AttributeError("this client is no session: make one with `session()`")
         return self._session.token
 
 
-class _Retries:
-    """Each gateway is tried at once, and then with pauses until the client's timeout is over."""
+class _Backoff:
+    """The retry policy: try each gateway without delay, then back off with jitter until the timeout."""
 
-    def __init__(self, client: Base) -> None:
+    def __init__(self, client: BaseClient) -> None:
         self._timeout = client._timeout
         self._deadline: float | None = None
-        self._at_once = len(client._gateways.urls) - 1
-        self._longest = 0.01
+        self._immediate_retries = len(client._gateways.urls) - 1
+        self._max_delay = 0.01
 
-    def after(self, error: Error) -> float:
-        """The pause before the next attempt; raises the error if there is to be none."""
+    def next_delay(self, error: Error) -> float:
+        """Returns the delay before the next attempt in seconds. Raises `error` if no time is left."""
         self._deadline = self._deadline or time.monotonic() + self._timeout
-        self._at_once -= 1
-        if self._at_once >= 0:
+        self._immediate_retries -= 1
+        if self._immediate_retries >= 0:
             return 0.0
         if time.monotonic() >= self._deadline:
             raise error
-        self._longest = min(2 * self._longest, 0.32)
-        return random.uniform(0, self._longest)
+        self._max_delay = min(2 * self._max_delay, 0.32)
+        return random.uniform(0, self._max_delay)
 
 
-def _ask(
-    client: Base,
+def _send(
+    client: BaseClient,
     method: str,
     path: str,
     *,
     query: Mapping[str, Data | int | None] = {},
     headers: Mapping[str, str | None] = {},
     body: bytes | None = None,
-    repeats: int = 0,
+    resends: int = 0,
     wait: float = 0,
     is_long_poll: bool = False,
 ) -> Operation[httpx.Response]:
-    """Asks one gateway after the other. A write that may have been applied is sent again only `repeats`
-    times, unless it changes a register, which recognises its Idempotency-Key."""
-    query = {**query, "consistency": client._consistency, "timeout": _milliseconds(client._timeout)}
+    """Sends a request, and fails over from one gateway to the next.
+
+    A write that may have been applied is resent at most `resends` times. A register change is exempt from
+    that limit, because the register recognises its Idempotency-Key.
+    """
+    query = {**query, "consistency": client._consistency, "timeout": _format_duration(client._timeout)}
     if client._primaries and path not in ("keys", "watch"):
         query["primaries"] = "true"
-    target = f"/v1/buckets/{_segment(client._bucket)}/{path}?{urlencode(_given(query), quote_via=quote)}"
-    sent = _given({**headers, "Authorization": client._token and f"Bearer {client._token.strip()}"})
+    query_string = urlencode(_without_none(query), quote_via=quote)
+    target = f"/v1/buckets/{_path_segment(client._bucket)}/{path}?{query_string}"
+    request_headers = _without_none(
+        {**headers, "Authorization": client._token and f"Bearer {client._token.strip()}"}
+    )
     if client._session:
-        sent["Chinwag-Session"] = client._session.token
-    timeouts = httpx.Timeout(wait + client._timeout + _GRACE, connect=_GRACE).as_dict()
-    gateways, retries, doubt = client._gateways, _Retries(client), None
-    began = time.monotonic()
+        request_headers["Chinwag-Session"] = client._session.token
+    timeouts = httpx.Timeout(wait + client._timeout + _GRACE_SECONDS, connect=_GRACE_SECONDS).as_dict()
+    gateways = client._gateways
+    backoff = _Backoff(client)
+    unknown_outcome = None
+    started_at = time.monotonic()
     while True:
-        asked = gateways.current
-        url = gateways.urls[asked]
-        if doubt:
-            sent["Chinwag-Retry-Age"] = str(round(1000 * (time.monotonic() - began)))
+        gateway_index = gateways.current
+        url = gateways.urls[gateway_index]
+        if unknown_outcome:
+            request_headers["Chinwag-Retry-Age"] = str(round(1000 * (time.monotonic() - started_at)))
         request = httpx.Request(
-            method, url + target, headers=sent, content=body, extensions={"timeout": timeouts}
+            method, url + target, headers=request_headers, content=body, extensions={"timeout": timeouts}
         )
-        answer = yield LongPoll(request) if is_long_poll else request
-        if answer is None:
-            raise _NoConnection
-        if isinstance(answer, httpx.Response):
+        response = yield LongPoll(request) if is_long_poll else request
+        if response is None:
+            raise _LongPollLimitReached
+        if isinstance(response, httpx.Response):
             if client._session:
-                client._session.token = answer.headers.get("Chinwag-Session", client._session.token)
-            if "ETag" in answer.headers:
+                client._session.token = response.headers.get("Chinwag-Session", client._session.token)
+            if "ETag" in response.headers:
                 client._register_buckets.add(client._bucket)
-            if (error := _failure(answer)) is None:
-                return answer
+            if (error := _error_from_response(response)) is None:
+                return response
         else:
-            error = (Unavailable if isinstance(answer, _NOT_SENT) else UnknownOutcome)(f"{url}: {answer!r}")
+            error = (Unavailable if isinstance(response, _NOT_SENT_ERRORS) else UnknownOutcome)(
+                f"{url}: {response!r}"
+            )
         if isinstance(error, Mismatch):
             raise error
         if isinstance(error, Refused):
-            raise doubt or error
-        gateways.current = (asked + 1) % len(gateways.urls)
+            raise unknown_outcome or error
+        gateways.current = (gateway_index + 1) % len(gateways.urls)
         if method == "GET" or path == "batch/get":
             error = error if isinstance(error, Unavailable) else Unavailable(*error.args)
         elif isinstance(error, UnknownOutcome):
-            repeats -= 1
-            if repeats < 0 and not _is_register_change(client, sent, error):
+            resends -= 1
+            if resends < 0 and not _is_register_change(client, request_headers, error):
                 raise error
-            doubt = error
-        yield retries.after(doubt or error)
+            unknown_outcome = error
+        yield backoff.next_delay(unknown_outcome or error)
 
 
-def _is_register_change(client: Base, headers: Mapping[str, str], error: UnknownOutcome) -> bool:
+def _is_register_change(client: BaseClient, headers: Mapping[str, str], error: UnknownOutcome) -> bool:
     is_conditional = "If-Match" in headers or "If-None-Match" in headers
     is_register = is_conditional or error.operation is not None or client._bucket in client._register_buckets
     return is_register and "Idempotency-Key" in headers
 
 
-def _failure(answer: httpx.Response) -> Error | None:
-    if answer.headers.get("Content-Type") == "application/problem+json":
-        error = of_problem(answer.json())
+def _error_from_response(response: httpx.Response) -> Error | None:
+    if response.headers.get("Content-Type") == "application/problem+json":
+        error = error_from_problem(response.json())
         return None if error.code == "no-value" else error
-    if answer.status_code in (200, 204, 300):
+    if response.status_code in (200, 204, 300):
         return None
-    # From a proxy, or for a request that could not be read.
-    message = f"{answer.url.host}: {answer.status_code} {answer.reason_phrase}"
-    if answer.is_server_error:
+    # The response comes from a proxy, or the gateway could not parse the request.
+    message = f"{response.url.host}: {response.status_code} {response.reason_phrase}"
+    if response.is_server_error:
         return UnknownOutcome(message)
-    return Unavailable(message) if answer.status_code in (408, 429) else Refused(message)
+    return Unavailable(message) if response.status_code in (408, 429) else Refused(message)
 
 
-def get(self: Base, key: Data) -> Operation[Entry]:
-    """Reads a key, or a register."""
-    answer = yield from _ask(self, "GET", "key", query={"key": key})
-    values = [answer.content] if answer.status_code == 200 else []
-    if answer.status_code == 300:
+def get(self: BaseClient, key: Data) -> Operation[Entry]:
+    """Reads a key of any kind of bucket. An absent key yields an entry without values."""
+    response = yield from _send(self, "GET", "key", query={"key": key})
+    values = [response.content] if response.status_code == 200 else []
+    if response.status_code == 300:
         values = [
-            it["value"].encode() if "value" in it else base64.b64decode(it["value_base64"])
-            for it in answer.json()["siblings"]
+            sibling["value"].encode() if "value" in sibling else base64.b64decode(sibling["value_base64"])
+            for sibling in response.json()["siblings"]
         ]
-    receipt = _receipt(answer)
-    return Entry(_bytes(key), values, receipt.context, receipt.version)
+    receipt = _parse_receipt(response)
+    return Entry(_to_bytes(key), values, receipt.context, receipt.version)
 
 
-def put(self: Base, key: Data, value: Data, context: str | None = None) -> Operation[Receipt]:
-    """Writes a key, or a register. Among siblings it replaces only those that `context` has seen."""
-    return _write(self, key, _bytes(value), {"Chinwag-Context": context})
+def put(self: BaseClient, key: Data, value: Data, context: str | None = None) -> Operation[Receipt]:
+    """Writes a key of any kind of bucket.
+
+    In a siblings bucket, the value replaces only the siblings that `context` covers. Raises `UnknownOutcome`
+    if the write may or may not have been applied.
+    """
+    return _write(self, key, _to_bytes(value), {"Chinwag-Context": context})
 
 
-def delete(self: Base, key: Data, context: str | None = None) -> Operation[Receipt]:
-    """Deletes a key, or a register. Among siblings it needs the `context` of those that are to go."""
+def delete(self: BaseClient, key: Data, context: str | None = None) -> Operation[Receipt]:
+    """Deletes a key of any kind of bucket.
+
+    In a siblings bucket, `context` is required, and only the siblings that it covers are deleted. Raises
+    `UnknownOutcome` if the delete may or may not have been applied.
+    """
     return _write(self, key, None, {"Chinwag-Context": context})
 
 
-def cas(self: Base, key: Data, version: int | None, value: Data | None) -> Operation[Receipt]:
-    """Compare-and-set: writes a register if it has this version, or is absent where that is None.
+def cas(self: BaseClient, key: Data, version: int | None, value: Data | None) -> Operation[Receipt]:
+    """Compare-and-set: writes a register if it has `version`, or if it is absent and `version` is None.
 
-    A value of None deletes it. Raises `Mismatch` if it is otherwise.
+    A `value` of None deletes the register. Raises `Mismatch` if the condition does not hold.
     """
     condition = {"If-None-Match": "*"} if version is None else {"If-Match": f'"{version}"'}
-    return _write(self, key, None if value is None else _bytes(value), condition)
+    return _write(self, key, None if value is None else _to_bytes(value), condition)
 
 
 def _write(
-    client: Base, key: Data, value: bytes | None, headers: Mapping[str, str | None], repeats: int = 0
+    client: BaseClient, key: Data, value: bytes | None, headers: Mapping[str, str | None], resends: int = 0
 ) -> Operation[Receipt]:
     method = "DELETE" if value is None else "PUT"
     # A proxy may send the first attempt twice.
     headers = {**headers, "Idempotency-Key": f'"{uuid.uuid4()}"'}
-    answer = yield from _ask(
-        client, method, "key", query={"key": key}, headers=headers, body=value, repeats=repeats
+    response = yield from _send(
+        client, method, "key", query={"key": key}, headers=headers, body=value, resends=resends
     )
-    return _receipt(answer)
+    return _parse_receipt(response)
 
 
-def update(self: Base, key: Data, merge: Callable[[Sequence[bytes]], Data]) -> Operation[bytes]:
-    """Reads a key, has `merge` make one value of its siblings, puts that in their place and returns it.
+def update(self: BaseClient, key: Data, merge: Callable[[Sequence[bytes]], Data]) -> Operation[bytes]:
+    """Reads a key, passes its siblings to `merge`, writes the result in their place, and returns it.
 
-    No concurrent update is lost: it stays as a sibling, for the next to merge. `merge` may be called again,
-    but only one of its values is ever written; that one may be there as a few equal siblings. A register is
-    updated by compare-and-set. A bucket in which the last writer wins is refused.
+    No concurrent update is lost: it remains as a sibling, which the next update merges. `merge` may be called
+    more than once, but only one of its results is ever written. Retries may store that result as a few equal
+    siblings. A register is updated by compare-and-set. In a last-writer-wins bucket, raises `Refused`.
     """
-    retries, held = _Retries(self), (yield from get(self, key))
+    backoff = _Backoff(self)
+    current = yield from get(self, key)
     while True:
-        value = _bytes(merge(held.values))
+        value = _to_bytes(merge(current.values))
         try:
-            if held.context:
-                yield from _write(self, key, value, {"Chinwag-Context": held.context}, repeats=2)
+            if current.context:
+                yield from _write(self, key, value, {"Chinwag-Context": current.context}, resends=2)
             else:
-                yield from cas(self, key, held.version, value)
+                yield from cas(self, key, current.version, value)
             return value
         except (Mismatch, Refused) as error:
-            yield retries.after(error)
-            before, held = held, (yield from get(self, key))
-            # A put is refused if it would leave too many siblings. That passes, unless the key is as it was.
-            if isinstance(error, Refused) and (error.code != "refused" or held.values == before.values):
+            yield backoff.next_delay(error)
+            previous, current = current, (yield from get(self, key))
+            # A put is rejected if it would leave too many siblings. Retry only if the key has changed.
+            if isinstance(error, Refused) and (error.code != "refused" or current.values == previous.values):
                 raise
 
 
-def get_many(self: Base, keys: Iterable[Data]) -> Operation[list[Entry | Error]]:
-    """Gets keys side by side. Each succeeds or fails for itself; the results are in the order of the keys."""
-    return _batch(self, "batch/get", [_encode(key) for key in keys], _entry)
+def get_many(self: BaseClient, keys: Iterable[Data]) -> Operation[list[Entry | Error]]:
+    """Reads keys concurrently. Returns an `Entry` or an `Error` for each, in the order of `keys`."""
+    return _batch(self, "batch/get", [_encode(key) for key in keys], _parse_entry)
 
 
 def put_many(
-    self: Base, puts: Iterable[tuple[Data, Data] | tuple[Data, Data, str | None]]
+    self: BaseClient, puts: Iterable[tuple[Data, Data] | tuple[Data, Data, str | None]]
 ) -> Operation[list[Receipt | Error]]:
-    """Puts values side by side, each given as for `put`. Each succeeds or fails for itself."""
+    """Writes values concurrently. Returns a `Receipt` or an `Error` for each, in the order of `puts`.
+
+    Each item is a tuple of the arguments of `put`. The batch is not atomic.
+    """
     items = [
-        _given({"key": _encode(it[0]), "value": _encode(it[1]), "context": it[2] if len(it) == 3 else None})
-        for it in puts
+        _without_none(
+            {
+                "key": _encode(item[0]),
+                "value": _encode(item[1]),
+                "context": item[2] if len(item) == 3 else None,
+            }
+        )
+        for item in puts
     ]
-    return _batch(self, "batch/put", items, lambda it: Receipt(it["context"]))
+    return _batch(self, "batch/put", items, lambda item: Receipt(item["context"]))
 
 
-def _batch(client: Base, path: str, items: list[Any], done: Callable[[Any], T]) -> Operation[list[T | Error]]:
-    waiting = {at: json.dumps(item, ensure_ascii=False).encode() for at, item in enumerate(items)}
+def _batch(
+    client: BaseClient, path: str, items: list[Any], parse_item: Callable[[Any], T]
+) -> Operation[list[T | Error]]:
+    pending = {index: json.dumps(item, ensure_ascii=False).encode() for index, item in enumerate(items)}
     results: dict[int, T | Error] = {}
-    while some := list(_fitting(waiting)):
-        body = b"[%s]" % b",".join(waiting[at] for at in some)
+    while batch := list(_next_batch(pending)):
+        body = b"[%s]" % b",".join(pending[index] for index in batch)
         try:
-            answer = yield from _ask(
+            response = yield from _send(
                 client,
                 "POST",
                 path,
@@ -349,59 +388,70 @@ def _batch(client: Base, path: str, items: list[Any], done: Callable[[Any], T]) 
                 body=body,
                 wait=client._timeout,
             )
-            found = [of_problem(it["error"]) if "error" in it else done(it) for it in answer.json()]
+            outcomes = [
+                error_from_problem(item["error"]) if "error" in item else parse_item(item)
+                for item in response.json()
+            ]
         except Error as error:
-            found = [error] * len(some)
-        for at, result in zip(some, found, strict=True):
-            # What did not fit the answer is asked for again. The first always fits.
-            if not (isinstance(result, Error) and result.code == "too-much" and result is not found[0]):
-                results[at] = result
-                del waiting[at]
-    return [results[at] for at in range(len(items))]
+            outcomes = [error] * len(batch)
+        for index, result in zip(batch, outcomes, strict=True):
+            # Keys that did not fit in the response are requested again. The first key always fits.
+            if not (isinstance(result, Error) and result.code == "too-much" and result is not outcomes[0]):
+                results[index] = result
+                del pending[index]
+    return [results[index] for index in range(len(items))]
 
 
-def _fitting(waiting: dict[int, bytes]) -> Iterator[int]:
-    """The first items that fit one request, one at least."""
+def _next_batch(pending: dict[int, bytes]) -> Iterator[int]:
+    """Yields the indices of as many leading items as fit in one request, and at least one."""
     size = 1
-    for count, (at, item) in enumerate(waiting.items()):
+    for count, (index, item) in enumerate(pending.items()):
         size += len(item) + 1
-        if count == _BATCH_KEYS or (count and size > _BATCH_BYTES):
+        if count == _BATCH_KEYS_MAX or (count and size > _BATCH_BYTES_MAX):
             return
-        yield at
+        yield index
 
 
-def page(self: Base, prefix: Data = "", *, after: Data = "", limit: int = 1000) -> Operation[Page]:
-    """Up to `limit` (1 to 1,000) keys that begin with `prefix`, and whether that is sure to be all."""
-    found = (
-        yield from _ask(self, "GET", "keys", query={"prefix": prefix, "after": after, "limit": limit})
+def page(self: BaseClient, prefix: Data = "", *, after: Data = "", limit: int = 1000) -> Operation[Page]:
+    """Lists up to `limit` (1 to 1,000) keys that begin with `prefix` and sort after `after`.
+
+    If too few replicas respond, the page is still returned, with `incomplete` set.
+    """
+    payload = (
+        yield from _send(self, "GET", "keys", query={"prefix": prefix, "after": after, "limit": limit})
     ).json()
     return Page(
-        [_decode(it) for it in found["keys"]], found["next"] and _decode(found["next"]), found.get("detail")
+        [_decode(key) for key in payload["keys"]],
+        payload["next"] and _decode(payload["next"]),
+        payload.get("detail"),
     )
 
 
-def complete_page(client: Base, prefix: Data, after: Data) -> Operation[Page]:
-    retries = _Retries(client)
-    while (found := (yield from page(client, prefix, after=after))).incomplete:
+def complete_page(client: BaseClient, prefix: Data, after: Data) -> Operation[Page]:
+    backoff = _Backoff(client)
+    while (result := (yield from page(client, prefix, after=after))).incomplete:
         client._gateways.current = (client._gateways.current + 1) % len(client._gateways.urls)
-        yield retries.after(Incomplete(found.incomplete))
-    return found
+        yield backoff.next_delay(Incomplete(result.incomplete))
+    return result
 
 
 def poll(
-    self: Base,
+    self: BaseClient,
     key: Data | None = None,
     *,
     prefix: Data | None = None,
     cursor: str | None = None,
     wait: float = 30,
 ) -> Operation[Changes]:
-    """One step of `watch`. After `wait` seconds, a minute at most, it answers that nothing has changed."""
+    """Waits for one batch of changes, as `watch` does repeatedly.
+
+    Returns an empty batch if nothing changes within `wait` seconds, which is capped at 60.
+    """
     deadline = time.monotonic() + min(wait, 60)
     while True:
         try:
             return (yield from _poll_once(self, key, prefix, cursor, max(0, deadline - time.monotonic())))
-        except _NoConnection:
+        except _LongPollLimitReached:
             changes = yield from _poll_once(self, key, prefix, cursor, 0)
         if changes.reset or changes.listing or changes.entries or time.monotonic() >= deadline:
             return changes
@@ -410,48 +460,56 @@ def poll(
 
 
 def _poll_once(
-    client: Base, key: Data | None, prefix: Data | None, cursor: str | None, wait: float
+    client: BaseClient, key: Data | None, prefix: Data | None, cursor: str | None, wait: float
 ) -> Operation[Changes]:
-    query = {"key": key, "prefix": prefix, "cursor": cursor, "wait": _milliseconds(wait)}
-    answer = yield from _ask(
+    query = {"key": key, "prefix": prefix, "cursor": cursor, "wait": _format_duration(wait)}
+    response = yield from _send(
         client, "GET", "watch", query=query, wait=wait + client._timeout, is_long_poll=wait > 0
     )
-    found = answer.json()
-    return Changes(found["reset"], found["listing"], [_entry(it) for it in found["entries"]], found["cursor"])
+    payload = response.json()
+    return Changes(
+        payload["reset"],
+        payload["listing"],
+        [_parse_entry(item) for item in payload["entries"]],
+        payload["cursor"],
+    )
 
 
-def _given(fields: Mapping[str, T | None]) -> dict[str, T]:
+def _without_none(fields: Mapping[str, T | None]) -> dict[str, T]:
     return {name: value for name, value in fields.items() if value is not None}
 
 
-def _milliseconds(seconds: float) -> str:
+def _format_duration(seconds: float) -> str:
     return f"{max(1, round(1000 * min(seconds, 60)))}ms"
 
 
-def _bytes(data: Data) -> bytes:
+def _to_bytes(data: Data) -> bytes:
     return data.encode() if isinstance(data, str) else bytes(memoryview(data))
 
 
-def _segment(data: Data) -> str:
-    # Otherwise `.` and `..` would be taken out of the path.
+def _path_segment(data: Data) -> str:
+    # Escape dots, because URL normalization would remove the segments `.` and `..`.
     return quote(data, safe="").replace(".", "%2E")
 
 
 def _encode(data: Data) -> object:
-    return {"base64": base64.b64encode(_bytes(data)).decode()}
+    return {"base64": base64.b64encode(_to_bytes(data)).decode()}
 
 
 def _decode(data: str | dict[str, str]) -> bytes:
     return data.encode() if isinstance(data, str) else base64.b64decode(data["base64"])
 
 
-def _entry(it: dict[str, Any]) -> Entry:
+def _parse_entry(fields: dict[str, Any]) -> Entry:
     return Entry(
-        _decode(it["key"]), [_decode(value) for value in it["values"]], it.get("context"), it.get("version")
+        _decode(fields["key"]),
+        [_decode(value) for value in fields["values"]],
+        fields.get("context"),
+        fields.get("version"),
     )
 
 
-def _receipt(answer: httpx.Response) -> Receipt:
+def _parse_receipt(response: httpx.Response) -> Receipt:
     # A proxy that compresses the response marks the tag as weak.
-    tag = answer.headers.get("ETag")
-    return Receipt(answer.headers.get("Chinwag-Context"), tag and int(tag.removeprefix("W/").strip('"')))
+    tag = response.headers.get("ETag")
+    return Receipt(response.headers.get("Chinwag-Context"), tag and int(tag.removeprefix("W/").strip('"')))

@@ -15,7 +15,7 @@ import httpx
 # never delay other requests.
 _REQUESTS_MAX = 64
 _LONG_POLLS_MAX = 64
-# The limits are enforced here. A request that waits for a connection inside httpx fails after a timeout.
+# The pools enforce these limits themselves, because a request that queues inside httpx can time out.
 _LIMITS = httpx.Limits(max_connections=None, max_keepalive_connections=32)
 
 Verify = ssl.SSLContext | bool
@@ -35,7 +35,7 @@ class BlockingPool:
             return self.http.send(request)
 
     def long_poll(self, request: httpx.Request) -> httpx.Response | None:
-        """Sends a request that may stay open for long. Returns None if too many are open."""
+        """Sends a long poll. Returns None, without sending it, if too many are open."""
         if not self._long_polls.acquire(blocking=False):
             return None
         try:
@@ -43,8 +43,8 @@ class BlockingPool:
         finally:
             self._long_polls.release()
 
-    def turn_of(self, session: object | None) -> contextlib.AbstractContextManager[object]:
-        """A lock under which the operations of `session` run one at a time."""
+    def session_lock(self, session: object | None) -> contextlib.AbstractContextManager[object]:
+        """Returns the lock that serializes the operations of `session`."""
         if session is None:
             return contextlib.nullcontext()
         return self._session_locks.setdefault(session, threading.RLock())
@@ -69,7 +69,7 @@ class AsyncPool:
         return await self._send_shielded(request, self._requests.release)
 
     async def long_poll(self, request: httpx.Request) -> httpx.Response | None:
-        """Sends a request that may stay open for long. Returns None if too many are open."""
+        """Sends a long poll. Returns None, without sending it, if too many are open."""
         if not self._long_polls.acquire(blocking=False):
             return None
         return await self._send_shielded(request, self._long_polls.release)
@@ -90,8 +90,8 @@ class AsyncPool:
             raise httpx.ReadError("the request was cancelled, or the client was closed")
         return task.result()
 
-    def turn_of(self, session: object | None) -> contextlib.AbstractAsyncContextManager[object]:
-        """A lock under which the operations of `session` run one at a time."""
+    def session_lock(self, session: object | None) -> contextlib.AbstractAsyncContextManager[object]:
+        """Returns the lock that serializes the operations of `session`."""
         if session is None:
             return contextlib.nullcontext()
         return self._session_locks.setdefault(session, asyncio.Lock())
@@ -107,7 +107,7 @@ P = TypeVar("P", BlockingPool, AsyncPool)
 _Loop = asyncio.AbstractEventLoop | None
 
 
-class Pools(Generic[P]):
+class PoolRegistry(Generic[P]):
     """One pool for each process and event loop, created on first use.
 
     A forked child inherits its parent's sockets. If both used them, each would read the other's responses.
@@ -119,17 +119,17 @@ class Pools(Generic[P]):
         self._pools: dict[tuple[int, _Loop], P] = {}
 
     def get(self, loop: _Loop = None) -> P:
-        owner = (os.getpid(), loop)
-        if (pool := self._pools.get(owner)) is not None:
+        pool_key = (os.getpid(), loop)
+        if (pool := self._pools.get(pool_key)) is not None:
             return pool
         for pid, other_loop in list(self._pools):
-            if pid != owner[0] or (other_loop is not None and other_loop.is_closed()):
+            if pid != pool_key[0] or (other_loop is not None and other_loop.is_closed()):
                 self._pools.pop((pid, other_loop), None)
-        return self._pools.setdefault(owner, self._create(self._verify))
+        return self._pools.setdefault(pool_key, self._create(self._verify))
 
     def remove(self, loop: _Loop = None) -> P | None:
         """Removes the pool of this process and `loop`, for the caller to close."""
         return self._pools.pop((os.getpid(), loop), None)
 
     def __reduce__(self) -> tuple[Any, ...]:
-        return Pools, (self._create, self._verify)
+        return PoolRegistry, (self._create, self._verify)

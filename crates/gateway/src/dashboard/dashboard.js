@@ -1,4 +1,5 @@
-// Asks the gateway that served it, like any client. What comes back is only ever set as text.
+// The dashboard: an ordinary HTTP client of the gateway that served it. Response data is inserted only as
+// text, never as HTML.
 
 const REFRESH_MS = 2000;
 const WINDOW_MS = 60_000;
@@ -27,7 +28,7 @@ const count = (number) => number?.toLocaleString("en") ?? "?";
 const time = (ms) => (ms < 1000 ? `${+ms.toPrecision(3)} ms` : `${+(ms / 1000).toFixed(1)} s`);
 const colour = (index) => `hsl(${(210 + index * 137.5) % 360} 58% 52%)`;
 
-/** Throws what a problem says, but for a key without a value. */
+/** Fetches `path` with the stored token. Throws on any error response except `no-value`. */
 async function ask(path, { headers = {}, ...options } = {}) {
   if (sessionStorage.token) headers = { ...headers, Authorization: `Bearer ${sessionStorage.token}` };
   const response = await fetch(path, { headers, signal: AbortSignal.timeout(10_000), ...options });
@@ -45,7 +46,7 @@ function showRing(ring, states) {
   ring.owners.forEach((owners, partition) => owners.forEach((owner, rank) => {
     const radius = 98 - (rank + 0.5) * width;
     const point = (at) => [Math.sin, (x) => -Math.cos(x)].map((f) => (radius * f(2 * Math.PI * at / partitions)).toFixed(2));
-    // In two halves, as one arc cannot be a whole circle.
+    // Draw each partition as two arcs, because a single SVG arc cannot form a full circle.
     arcs[owner] += `M${point(partition)}` + [0.5, 1].map((part) => `A${radius},${radius} 0 0 1 ${point(partition + part)}`).join("");
   }));
   const paths = ring.members.map((name, index) => shape(
@@ -76,7 +77,7 @@ function showStatus(status, ring, states) {
   }), "no reads yet");
 }
 
-/** The histograms of the last minute, each as a map from a kind of request to its buckets. */
+/** Snapshots of the latency histograms over the last minute. Each maps a request type to its buckets. */
 const past = [];
 
 function showLatency(metrics) {
@@ -121,7 +122,7 @@ async function refresh() {
   document.body.classList.toggle("outdated", !$("trouble").hidden);
 }
 
-/** Each value with its clock and its bytes. */
+/** Returns the values in the response to a get, each with its bytes and a label for its dot or version. */
 async function valuesOf(response) {
   if (response.status === 404) return [];
   if (response.status === 200) {
@@ -135,7 +136,7 @@ async function valuesOf(response) {
   }));
 }
 
-/** Null if the bytes are no text. */
+/** Decodes `bytes` as UTF-8. Returns null if they are not valid UTF-8. */
 function textOf(bytes) {
   try {
     return new TextDecoder("utf-8", { fatal: true, ignoreBOM: true }).decode(bytes);
@@ -144,7 +145,7 @@ function textOf(bytes) {
   }
 }
 
-/** A handler that says on the page what went wrong. */
+/** Wraps the async function `work` in an event handler that shows any error on the page. */
 const attempt = (work) => (event) => {
   event.preventDefault();
   work().catch((error) => $("found").replaceChildren(marked(true, error.message)));
@@ -156,10 +157,10 @@ async function inspect(bucket, key) {
   const path = `v1/buckets/${encodeURIComponent(bucket)}/keys/${encodeURIComponent(key)}`;
   const response = await ask(`${path}?staleness`);
   const [context, tag, staleness] = ["Chinwag-Context", "ETag", "Chinwag-Staleness"].map((it) => response.headers.get(it));
-  // A put replaces what is shown here, and nothing that was written since.
+  // These headers make a put replace only the values shown here, and no later write.
   let headers = context ? { "Chinwag-Context": context } : {};
   if (tag) headers = { "If-Match": tag };
-  else if (!context && !staleness) headers = { "If-None-Match": "*" }; // a register without a value
+  else if (!context && !staleness) headers = { "If-None-Match": "*" }; // The key is a register without a value.
   const put = async (body) => {
     await ask(path, { method: "PUT", headers, body });
     await inspect(bucket, key);
@@ -188,7 +189,7 @@ $("login").onsubmit = attempt(() => {
 });
 
 for (;;) {
-  // A status asks every member: not for a page that nobody sees.
+  // A status request queries every node, so skip the refresh while the page is hidden.
   if (!document.hidden) await refresh();
   await new Promise((resolve) => setTimeout(resolve, REFRESH_MS));
 }
