@@ -77,9 +77,9 @@ const NODE_MODULE_DEPENDENCIES: &[(&str, &[&str])] = &[
     ("transport", &[]),
     ("replica", &[]),
     ("cluster", &["transport"]),
-    ("requests", &["cluster", "replica"]),
+    ("coordinator", &["cluster", "replica"]),
     ("repair", &["cluster", "replica"]),
-    ("service", &["cluster", "replica", "requests", "repair", "transport"]),
+    ("service", &["cluster", "replica", "coordinator", "repair", "transport"]),
 ];
 
 #[test]
