@@ -79,7 +79,8 @@ struct LevelSamples {
 
 #[tokio::main(flavor = "current_thread")]
 async fn main() -> Result<(), BenchError> {
-    let (time, mut out) = (Duration::from_secs(Arguments::parse().seconds), io::stdout());
+    let time = Duration::from_secs(Arguments::parse().seconds);
+    let mut out = io::stdout();
     for writes in [One, Quorum] {
         let mut samples = measure(3, &LEVELS, writes, time).await?;
         let ms = |times: &mut [Duration]| quantiles(times).map(|it| it.as_secs_f64() * 1000.0);
@@ -90,9 +91,12 @@ async fn main() -> Result<(), BenchError> {
             format!("writes at {writes}")
         )?;
         for ((name, ..), level) in LEVELS.iter().zip(&mut samples) {
-            let ([p50, p99], [write, _], reads) =
-                (ms(&mut level.reads), ms(&mut level.writes), level.reads.len());
-            let (times_p50, times_p99, waited) = (p50 / plain[0], p99 / plain[1], level.waited);
+            let [p50, p99] = ms(&mut level.reads);
+            let [write, _] = ms(&mut level.writes);
+            let reads = level.reads.len();
+            let times_p50 = p50 / plain[0];
+            let times_p99 = p99 / plain[1];
+            let waited = level.waited;
             writeln!(
                 out,
                 "{name:<24} {reads:>6}  {p50:>6.3} {times_p50:>5.2} x  {p99:>6.3} {times_p99:>5.2} x  {waited:>6}  {write:>12.3}"
@@ -144,14 +148,16 @@ async fn measure(
     let cluster = TestCluster::start(names, &["--n", &n.to_string()]).await;
     let nodes: Vec<Client> = names.iter().map(|name| cluster.client(&[name])).collect();
     load::preload(&nodes[0], KEYS).await?;
-    let (mut clients, until) = (JoinSet::new(), Instant::now() + time);
+    let mut clients = JoinSet::new();
+    let until = Instant::now() + time;
     for (seed, (index, &level)) in (0..).zip((0..CLIENTS).flat_map(|_| levels.iter().enumerate())) {
         let nodes = nodes.clone();
         clients.spawn(async move { (index, run_client(&nodes, level, writes, seed, until).await) });
     }
     let mut all = vec![LevelSamples::default(); levels.len()];
     for (index, samples) in clients.join_all().await {
-        let (all, samples) = (&mut all[index], samples?);
+        let all = &mut all[index];
+        let samples = samples?;
         all.reads.extend(samples.reads);
         all.writes.extend(samples.writes);
         all.token_sizes.extend(samples.token_sizes);
@@ -167,11 +173,13 @@ async fn run_client(
     seed: u64,
     until: Instant,
 ) -> Result<LevelSamples, RequestError> {
-    let (mut samples, mut rng) = (LevelSamples::default(), StdRng::seed_from_u64(seed));
+    let mut samples = LevelSamples::default();
+    let mut rng = StdRng::seed_from_u64(seed);
     let mut token = guarantees.map(|guarantees| nodes[0].session(guarantees).token());
     for node in nodes.iter().cycle().take_while(|_| Instant::now() < until) {
         tokio::time::sleep(THINK_MAX.mul_f64(rng.random())).await;
-        let (key, mut session) = (load::key(rng.random_range(0..KEYS)), token.map(|it| node.resume(it)));
+        let key = load::key(rng.random_range(0..KEYS));
+        let mut session = token.map(|it| node.resume(it));
         let get = session.as_mut().map_or_else(|| node.get(key.clone()), |it| it.get(key.clone()));
         let sent = Instant::now();
         // A request with a trace id goes to this node, instead of being routed to a replica.

@@ -72,7 +72,8 @@ fn describe_turnover(rounds: usize, results: &TurnoverResults) -> String {
         took.sort_unstable();
         (took.get(took.len() * 99 / 100).map_or(f64::NAN, |it| it.as_secs_f64() * 1000.0), took.len())
     };
-    let ((before, quiet), (during, moving)) = (p99(&results.quiet), p99(&results.moving));
+    let (before, quiet) = p99(&results.quiet);
+    let (during, moving) = p99(&results.moving);
     format!(
         "{rounds} machines replaced, {KEYS} keys, {} requests at one and quorum: {} missing, {} refused, {} without an answer\n\
          p99 {before:.2} ms before ({quiet} requests), {during:.2} ms while partitions move ({moving}): {:.2} x (goal 1.25)",
@@ -91,7 +92,9 @@ async fn replace(keys: usize) -> Result<String, BenchError> {
     load::preload(&client, keys).await?;
     cluster.add("d", &["--seed", &cluster.address("b").to_string(), "--join", "manual"]).await;
     cluster.wait_until_all_alive().await;
-    let (start, before, mut streamed_after) = (Instant::now(), loopback_bytes()?, None);
+    let start = Instant::now();
+    let before = loopback_bytes()?;
+    let mut streamed_after = None;
     client
         .change_ring(RingChange { join: vec!["d".into()], leave: vec!["a".into()], ..RingChange::default() })
         .await?;

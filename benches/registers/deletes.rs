@@ -19,7 +19,9 @@ const SETTLE_TIME: Duration = Duration::from_secs(45);
 pub(crate) async fn run(keys: u64) -> Result<()> {
     let mut cluster = TestCluster::start(&["a", "b", "c"], &[]).await;
     cluster.run("a", &["bucket", "create", "r", "--kind", "register"]).await.text();
-    let (client, data, start) = (cluster.client(&["a"]).bucket("r"), cluster.data_dir("a"), Instant::now());
+    let client = cluster.client(&["a"]).bucket("r");
+    let data = cluster.data_dir("a");
+    let start = Instant::now();
     let print_usage = |label: &str| {
         writeln!(
             stdout(),

@@ -62,16 +62,20 @@ pub(crate) async fn run(minutes: u64, seed: u64) -> Result<()> {
     }
     shell("ip link set lo up && nft 'add table ip bench; add chain ip bench cuts { type filter hook input priority 0; }'").await;
     let mut cluster = start().await;
-    let (run_start, duration, mut owners, mut sessions) =
-        (Instant::now(), Duration::from_mins(minutes), BTreeMap::new(), JoinSet::new());
+    let run_start = Instant::now();
+    let duration = Duration::from_mins(minutes);
+    let mut owners = BTreeMap::new();
+    let mut sessions = JoinSet::new();
     for session in 0..2 * KEYS {
-        let (key, mut contacts) = (format!("key{}", session % KEYS), NODES);
+        let key = format!("key{}", session % KEYS);
+        let mut contacts = NODES;
         contacts.rotate_left(session as usize % NODES.len());
         let client = cluster.client(&contacts).bucket(if session % 2 == 0 { "3" } else { "5" });
         owners.insert(key.clone(), client.locate(key.clone()).await?.owners);
         sessions.spawn(run_client(RegisterClient(client), session, key, run_start, duration));
     }
-    let (rng, mut episodes) = (&mut StdRng::seed_from_u64(seed), Vec::new());
+    let rng = &mut StdRng::seed_from_u64(seed);
+    let mut episodes = Vec::new();
     while run_start.elapsed() + Duration::from_secs(20) < duration {
         episodes.push(inject_fault(&mut cluster, rng, run_start).await);
         if episodes.len() % 20 == 0 {
@@ -95,8 +99,8 @@ pub(crate) async fn run(minutes: u64, seed: u64) -> Result<()> {
 /// Starts the cluster. Each node has its own IP address; clients send from 127.0.0.1, so network partitions
 /// never affect them.
 async fn start() -> TestCluster {
-    let (mut cluster, address) =
-        (TestCluster::empty().await, |host| SocketAddr::from(([127, 0, 0, host], 7001)));
+    let mut cluster = TestCluster::empty().await;
+    let address = |host| SocketAddr::from(([127, 0, 0, host], 7001));
     for (host, name) in (2..).zip(NODES) {
         cluster.add_at(name, address(host), &["--seed", &address(2).to_string()]).await;
     }
@@ -114,7 +118,8 @@ async fn run_client(
     run_start: Instant,
     duration: Duration,
 ) -> Vec<Operation> {
-    let (mut operations, mut basis) = (Vec::new(), None);
+    let mut operations = Vec::new();
+    let mut basis = None;
     while run_start.elapsed() < duration {
         let id = u64::from(session) << u32::BITS | operations.len() as u64;
         let mut operation = Operation {
@@ -138,8 +143,8 @@ async fn run_client(
 }
 
 async fn inject_fault(cluster: &mut TestCluster, rng: &mut StdRng, run_start: Instant) -> FaultEpisode {
-    let (fault, count) =
-        ([Fault::Kill, Fault::Stop, Fault::Cut][rng.random_range(0..3)], rng.random_range(1..=2));
+    let fault = [Fault::Kill, Fault::Stop, Fault::Cut][rng.random_range(0..3)];
+    let count = rng.random_range(1..=2);
     let (victims, began_ns): (Vec<_>, _) =
         (NODES.sample(rng, count).copied().collect(), elapsed_ns(run_start));
     let pids = victims.iter().map(|victim| cluster.pid(victim).to_string()).collect::<Vec<_>>().join(" ");

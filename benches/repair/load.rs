@@ -122,9 +122,11 @@ async fn drive(
             () = stop.cancelled() => break,
             () = sleep_until(due) => {}
         }
-        let (number, is_put) = (rng.random_range(0..keys), rng.random::<bool>());
+        let number = rng.random_range(0..keys);
+        let is_put = rng.random::<bool>();
         log.lock().in_flight.insert(id, due);
-        let (client, log) = (client.clone(), log.clone());
+        let client = client.clone();
+        let log = log.clone();
         requests.spawn(async move {
             let failed = send_request(&client, &log, number, is_put.then(|| value(id))).await.is_err();
             let mut log = log.lock();

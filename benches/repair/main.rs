@@ -94,7 +94,9 @@ async fn run(arguments: &Arguments) -> Result<(), BenchError> {
     sleep(SETTLE_TIME).await;
     print_line(&format!("{keys} keys of 100 bytes; {rate} requests a second, half of them puts"))?;
     print_line(PhaseStats::HEADINGS)?;
-    let (mut before, mut rebuilds, mut control) = (Vec::new(), Vec::new(), Vec::new());
+    let mut before = Vec::new();
+    let mut rebuilds = Vec::new();
+    let mut control = Vec::new();
     for _ in 0..rounds.get() {
         let quiet = bench.quiet(Duration::from_secs(seconds)).await;
         let (rebuild, description) = bench.rebuild().await?;
@@ -122,7 +124,8 @@ fn describe_ratios(before: &[PhaseStats], rebuilds: &[PhaseStats], control: &[Ph
         };
         [before, control].map(|other| median(rebuilds) / median(other))
     };
-    let ([p50, p50_restart], [p99, p99_restart]) = (ratios(PhaseStats::p50), ratios(PhaseStats::p99));
+    let [p50, p50_restart] = ratios(PhaseStats::p50);
+    let [p99, p99_restart] = ratios(PhaseStats::p99);
     format!(
         "while refilled p50 is {p50:.2} and p99 {p99:.2} of before (goal: p99 below {GOAL}), \
          {p50_restart:.2} and {p99_restart:.2} of a restart that lost nothing"
@@ -164,7 +167,8 @@ impl RepairBench {
     /// description of the cost.
     async fn rebuild(&mut self) -> Result<(PhaseStats, String), BenchError> {
         let wiped_client = self.cluster.client(&[WIPED_NODE]);
-        let (key_count, pairs) = (stored_keys(&wiped_client).await?, equal_pairs(&wiped_client).await?);
+        let key_count = stored_keys(&wiped_client).await?;
+        let pairs = equal_pairs(&wiped_client).await?;
         wiped_client.close().await;
         let before = ExchangeTraffic::until_now(&self.cluster, &COORDINATORS).await?;
         self.cluster.interrupt(WIPED_NODE).await;
@@ -185,7 +189,8 @@ impl RepairBench {
         }
         wiped_client.close().await;
         let equal = ExchangeTraffic::until_now(&self.cluster, &NODES).await?.since(&before);
-        let (after, total) = (phase.length.as_secs_f64(), started.elapsed().as_secs_f64());
+        let after = phase.length.as_secs_f64();
+        let total = started.elapsed().as_secs_f64();
         let description = format!(
             "  {key_count} keys again after {after:.1} s ({filled}), found equal to the others after {total:.1} s ({equal})"
         );

@@ -86,8 +86,10 @@ impl PhaseStats {
 impl fmt::Display for PhaseStats {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let seconds = self.length.as_secs_f64();
-        let (answered, failed) = (self.latencies.len(), self.failed);
-        let (p50, p99) = (self.p50(), self.p99());
+        let answered = self.latencies.len();
+        let failed = self.failed;
+        let p50 = self.p50();
+        let p99 = self.p99();
         write!(f, "{seconds:>6.1}  {answered:>8}  {failed:>6}  {p50:>8.2}  {p99:>8.2}  ")?;
         self.cpu.iter().try_for_each(|cpu| write!(f, "{:>6.0}", cpu.as_secs_f64() * 1000.0 / seconds))
     }

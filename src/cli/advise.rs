@@ -145,7 +145,8 @@ impl AdviseCommand {
         if let Some(only) = self.only {
             candidates.retain(|candidate| [candidate.n, candidate.r, candidate.w] == only);
         }
-        let (probes, runs) = (question.probes(), question.runs());
+        let probes = question.probes();
+        let runs = question.runs();
         let progress = ProgressReporter::new(candidates.len() as u64);
         let mut trials: Vec<TrialResult> = Vec::new();
         for candidate in candidates {

@@ -162,7 +162,8 @@ impl BackupCommand {
     ) -> Result<(), CliError> {
         let client = client_at(&self.secret, &[read_address(&self.data)?], PAGE_TIMEOUT)?;
         let bar = ScanProgress::new(0);
-        let (mut after, mut records) = (None, 0);
+        let mut after = None;
+        let mut records = 0;
         loop {
             let (page, next) = client.backup(after).await.map_err(read_failed)?;
             let page: BackupPage = codec::decode(&page).map_err(BackupCommandError::from)?;
@@ -184,7 +185,8 @@ fn read_from_stopped_node(
     mut add: impl FnMut(BackupPage) -> Result<(), BackupCommandError>,
 ) -> Result<(), BackupCommandError> {
     let bar = ScanProgress::new(engine.approximate_len().unwrap_or_default() as u64);
-    let (mut cursor, mut records) = (None, 0);
+    let mut cursor = None;
+    let mut records = 0;
     // A restore drops the replica clocks if the backup counts any loss, so corruption that lost no record is
     // not counted.
     let losses = engine.take_losses();

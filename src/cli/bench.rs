@@ -237,7 +237,8 @@ impl Benchmark {
     }
 
     fn random_value(&self, rng: &mut StdRng) -> Bytes {
-        let (from, length) = (rng.random_range(..=self.random_bytes.len() / 2), self.random_bytes.len() / 2);
+        let from = rng.random_range(..=self.random_bytes.len() / 2);
+        let length = self.random_bytes.len() / 2;
         self.random_bytes.slice(from..from + length)
     }
 
@@ -277,7 +278,8 @@ impl Benchmark {
     /// Writes every key that lacks a single value of the configured size, and learns the contexts of the
     /// other keys.
     async fn preload(&self, session: usize, next: &AtomicUsize) -> Result<(), CliError> {
-        let (client, mut rng) = (&self.clients[session % self.clients.len()], self.rng.lock().fork());
+        let client = &self.clients[session % self.clients.len()];
+        let mut rng = self.rng.lock().fork();
         while !self.is_cancelled.load(Relaxed) {
             let key = next.fetch_add(1, Relaxed);
             if key >= self.contexts.len() {
@@ -293,7 +295,8 @@ impl Benchmark {
 
     /// Runs one session until `end`, or until the benchmark is cancelled.
     async fn run_session(&self, session: usize, due: &AtomicU64, started: Instant, end: Instant) {
-        let (client, mut rng) = (&self.clients[session % self.clients.len()], self.rng.lock().fork());
+        let client = &self.clients[session % self.clients.len()];
+        let mut rng = self.rng.lock().fork();
         let mut results = <[OperationStats; 2]>::default();
         let mut idle_since = started;
         while !self.is_cancelled.load(Relaxed) {
@@ -358,9 +361,11 @@ impl Benchmark {
 
 async fn measure(bench: &Arc<Benchmark>, duration: Duration) -> Result<(), CliError> {
     let session_ids = || 0..bench.load.sessions as usize;
-    let (next, mut sessions) = (Arc::new(AtomicUsize::new(0)), JoinSet::new());
+    let next = Arc::new(AtomicUsize::new(0));
+    let mut sessions = JoinSet::new();
     for session in session_ids() {
-        let (bench, next) = (bench.clone(), next.clone());
+        let bench = bench.clone();
+        let next = next.clone();
         sessions.spawn(async move { bench.preload(session, &next).await });
     }
     let records = u64::from(bench.load.records);
@@ -369,11 +374,13 @@ async fn measure(bench: &Arc<Benchmark>, duration: Duration) -> Result<(), CliEr
         .await?;
     bench.completed.store(0, Relaxed);
 
-    let (due, started) = (Arc::new(AtomicU64::new(0)), Instant::now());
+    let due = Arc::new(AtomicU64::new(0));
+    let started = Instant::now();
     *bench.started.lock() = Some(started);
     let mut sessions = JoinSet::new();
     for session in session_ids() {
-        let (bench, due) = (bench.clone(), due.clone());
+        let bench = bench.clone();
+        let due = due.clone();
         sessions.spawn(async move {
             bench.run_session(session, &due, started, started + duration).await;
             Ok(())

@@ -117,14 +117,16 @@ impl LeaveCommand {
 
 impl RemoveCommand {
     pub(crate) async fn run(self) -> Result<Exit, CliError> {
-        let (client, data_is_lost) = (self.how.connection.client()?, self.consent.data_is_lost);
+        let client = self.how.connection.client()?;
+        let data_is_lost = self.consent.data_is_lost;
         self.how.run(client, RingChange { remove: self.names, data_is_lost, ..RingChange::default() }).await
     }
 }
 
 impl ReplaceCommand {
     pub(crate) async fn run(self) -> Result<Exit, CliError> {
-        let (client, data_is_lost) = (self.how.connection.client()?, self.consent.data_is_lost);
+        let client = self.how.connection.client()?;
+        let data_is_lost = self.consent.data_is_lost;
         let ClusterStatus { members, .. } = client.status().await.map_err(read_failed)?;
         let is_running = members.iter().any(|member| member.name == self.old && member.holds.is_some());
         let mut change = RingChange { join: vec![self.new], data_is_lost, ..RingChange::default() };

@@ -197,8 +197,8 @@ impl CheckCommand {
                 return Ok(CheckOutcome::Isolation(Box::new(check_transactions(&log))));
             }
         };
-        let (history, settings) =
-            (CompactHistory::from_history(&log.history()), log.settings(&self.settings(log.model)));
+        let history = CompactHistory::from_history(&log.history());
+        let settings = log.settings(&self.settings(log.model));
         self.write_reads(&history, &settings)?;
         Ok(CheckOutcome::Report(Box::new(check_imported(&log, &history, &settings))))
     }

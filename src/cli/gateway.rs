@@ -127,8 +127,9 @@ impl GatewayCommand {
         let mut secret_file = secret::ReloadableSecret::read(&self.connection.secret)?;
         let listener =
             GatewayListener::bind(self.http, self.http_cert.as_deref().zip(self.http_key.as_deref())).await?;
-        let (client, url, mut signals) =
-            (self.connection.client()?, listener.url(), ServerSignals::new().map_err(SignalError)?);
+        let client = self.connection.client()?;
+        let url = listener.url();
+        let mut signals = ServerSignals::new().map_err(SignalError)?;
         let gateway = listener.serve(settings(client.clone(), &secret_file.secret, self.http_allow_host));
         output::print(&format!("gateway serves {url}\n"))?;
         if let Err(error) = client.ready().await {

@@ -57,8 +57,9 @@ impl ListCommand {
     async fn print_all(self, client: &Client) -> Result<Exit, CliError> {
         let [prefix, after] = [self.prefix.or(self.prefix_flag), self.after]
             .map(|argument| Bytes::from(argument.unwrap_or_default().into_encoded_bytes()));
-        let (mut next, mut remaining, mut incomplete) =
-            (Some(after), self.limit.map_or(usize::MAX, NonZeroUsize::get), None);
+        let mut next = Some(after);
+        let mut remaining = self.limit.map_or(usize::MAX, NonZeroUsize::get);
+        let mut incomplete = None;
         let line = |key: &Bytes| {
             if self.output.json {
                 format!("{}\n", Json::Object(text::object_with_key(key)))

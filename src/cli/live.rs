@@ -63,8 +63,8 @@ impl LiveView {
             }
             return;
         }
-        let (is_sample_due, is_frame_due) =
-            (seconds >= self.series.stale.len() as u64, Instant::now() >= self.next_frame);
+        let is_sample_due = seconds >= self.series.stale.len() as u64;
+        let is_frame_due = Instant::now() >= self.next_frame;
         if !is_sample_due && !is_frame_due {
             return;
         }
@@ -107,7 +107,8 @@ impl LiveView {
 impl TimeSeries {
     fn record(&mut self, progress: &ExperimentProgress, levels: &[LevelStats]) {
         let sum = |field: fn(&LevelStats) -> u64| levels.iter().map(field).sum::<u64>();
-        let (stale, reads) = (sum(|it| it.stale_recent.count), sum(|it| it.stale_recent.n));
+        let stale = sum(|it| it.stale_recent.count);
+        let reads = sum(|it| it.stale_recent.n);
         self.stale.push(stale as f64 / reads.max(1) as f64);
         self.differing.push(progress.divergent_keys as f64 / progress.keys.max(1) as f64);
     }
@@ -122,7 +123,8 @@ fn render_frame(
     width: usize,
 ) -> Vec<String> {
     let ExperimentProgress { elapsed, duration, operations, divergent_keys: differing, keys, .. } = progress;
-    let (elapsed, duration) = (elapsed.min(duration).as_secs_f64(), duration.as_secs_f64());
+    let elapsed = elapsed.min(duration).as_secs_f64();
+    let duration = duration.as_secs_f64();
     let time = format!("{name}  {elapsed:.1} of {duration:.0} s  ");
     let bar_width = width.saturating_sub(measure_text_width(&time) + 2);
     let done = (0..bar_width)

@@ -123,7 +123,8 @@ impl ObserveCommand {
         let mut results = self.run_once(&experiment, run_directory.history()).await?;
         if let Some((sessions, guarantees)) = results.sessions.as_mut().zip(experiment.workload.guarantees) {
             output::print_stderr("the same once more, without the guarantee");
-            let (mut baseline, scratch) = (experiment.clone(), data_directory()?);
+            let mut baseline = experiment.clone();
+            let scratch = data_directory()?;
             baseline.workload.guarantees = None;
             let baseline =
                 self.run_once(&baseline, HistoryStorage::File(scratch.path().join("history"))).await?;
@@ -197,7 +198,8 @@ impl ObserveCommand {
 
     /// Simulates every seed, with one thread per CPU core.
     fn run_many(&self, scenario: &Scenario, seeds: RangeInclusive<u64>) -> Result<Exit, CliError> {
-        let (first, last) = (*seeds.start(), *seeds.end());
+        let first = *seeds.start();
+        let last = *seeds.end();
         let is_document = self.output.format().is_some();
         let bar = if is_document { ProgressBar::hidden() } else { ProgressBar::new(last - first + 1) };
         let outcomes = parallel_map(seeds, |seed| {

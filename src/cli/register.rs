@@ -168,8 +168,8 @@ impl RegisterArgs {
 
 impl ReadCommand {
     pub(crate) async fn run(self) -> Result<Exit, CliError> {
-        let ((mut requester, session_file), key) =
-            (self.session.open(self.register.client()?)?, self.register.key());
+        let (mut requester, session_file) = self.session.open(self.register.client()?)?;
+        let key = self.register.key();
         let found = requester.read(key.clone()).await;
         requester.client.close().await;
         let found = found.map_err(read_failed)?;
@@ -200,7 +200,9 @@ impl CasCommand {
 
 impl ResolveCommand {
     pub(crate) async fn run(self) -> Result<Exit, CliError> {
-        let (id, client, key) = (self.operation.parse()?, self.register.client()?, self.register.key());
+        let id = self.operation.parse()?;
+        let client = self.register.client()?;
+        let key = self.register.key();
         let resolved = client.resolve(key.clone(), id).await;
         client.close().await;
         match resolved.map_err(UnresolvedError)? {
@@ -216,7 +218,8 @@ impl ResolveCommand {
 
 impl RegisterChangeArgs {
     async fn change(self, expect: Option<Expectation>, value: Option<OsString>) -> Result<Exit, CliError> {
-        let (key, value) = (self.register.key(), value.map(value_of).transpose()?);
+        let key = self.register.key();
+        let value = value.map(value_of).transpose()?;
         let (mut requester, session_file) = self.session.open(self.register.client()?)?;
         let mut change = requester.change_register(key.clone(), value);
         if let Some(expect) = expect {

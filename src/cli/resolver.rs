@@ -91,7 +91,8 @@ impl AddressResolver {
 
     /// Resolves all names concurrently. Logs a warning when a name first fails to resolve.
     async fn refresh(&mut self) {
-        let (mut lookups, listen) = (JoinSet::new(), self.listen);
+        let mut lookups = JoinSet::new();
+        let listen = self.listen;
         for name in self.seeds.iter().chain(&self.advertised).cloned() {
             lookups.spawn(async move { (addresses_of(&name, listen).await, name) });
         }

@@ -116,7 +116,8 @@ fn rotate(path: &Path, fresh: [u8; ClusterSecret::BYTES]) -> Result<(), CliError
     let secret = read(path)?.rotated(fresh);
     // Replace the file atomically, because nodes reread it periodically, and keep its owner and mode.
     let replace = || {
-        let (before, path) = (path.metadata()?, path.canonicalize()?);
+        let before = path.metadata()?;
+        let path = path.canonicalize()?;
         let mut file = tempfile::NamedTempFile::new_in(path.parent().unwrap_or(&path))?;
         fchown(&file, Some(before.uid()), Some(before.gid()))?;
         file.as_file().set_permissions(before.permissions())?;

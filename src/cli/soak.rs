@@ -109,7 +109,8 @@ impl SoakCommand {
             Some(seed) => seed,
             None => getrandom::u64().map_err(RandomnessError)?,
         };
-        let (seeds_started, stop) = (AtomicU64::new(0), AtomicBool::new(false));
+        let seeds_started = AtomicU64::new(0);
+        let stop = AtomicBool::new(false);
         let search =
             Arc::new(SoakSearch { command: self, scenario, members, first_seed, seeds_started, stop });
         let mut totals = SoakTotals::default();
@@ -145,7 +146,8 @@ impl SoakSearch {
         let cores = std::thread::available_parallelism().map_or(1, std::num::NonZero::get);
         let (sender, mut receiver) = mpsc::channel(cores);
         for _ in 0..cores {
-            let (search, sender) = (self.clone(), sender.clone());
+            let search = self.clone();
+            let sender = sender.clone();
             std::thread::spawn(move || search.run_worker(&sender));
         }
         drop(sender);

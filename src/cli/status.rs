@@ -82,7 +82,9 @@ async fn poll_until(
     client: &Client,
     pending_reasons: impl Fn(&ClusterStatus) -> Option<Vec<String>>,
 ) -> Result<ClusterStatus, RequestError> {
-    let (progress, mut reported, mut failures) = (ProgressReporter::new(100), BTreeSet::new(), 0);
+    let progress = ProgressReporter::new(100);
+    let mut reported = BTreeSet::new();
+    let mut failures = 0;
     let outcome = loop {
         match client.status().await {
             Ok(status) => {
@@ -128,7 +130,8 @@ pub(super) fn render(status: &ClusterStatus) -> String {
         ("hints owed", Right),
     ];
     let members = table(&headings, &status.members.iter().map(row).collect::<Vec<_>>());
-    let (mut lines, stop) = (Vec::new(), format!("safe to stop {}", status.member));
+    let mut lines = Vec::new();
+    let stop = format!("safe to stop {}", status.member);
     let mut list = |name: &str, items: Vec<String>, otherwise: Option<&str>| {
         let otherwise = otherwise.filter(|_| items.is_empty()).map(str::to_owned);
         let names = std::iter::once(name).chain(std::iter::repeat("")).map(str::to_owned);

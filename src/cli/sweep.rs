@@ -179,7 +179,8 @@ async fn simulate_remaining(
     };
     let remaining: Arc<Vec<SweepPoint>> =
         Arc::new(sweep.configurations.iter().filter(|it| !is_done(it)).cloned().collect());
-    let (before, all) = (results.outcomes.len(), sweep.configurations.len());
+    let before = results.outcomes.len();
+    let all = sweep.configurations.len();
     if before > 0 && !remaining.is_empty() {
         output::print_stderr(&format!("{before} of {all} configurations are there from before"));
     }
@@ -187,8 +188,10 @@ async fn simulate_remaining(
     let (sender, mut receiver) = mpsc::channel(cores);
     let next = Arc::new(AtomicUsize::new(0));
     for _ in 0..cores.min(remaining.len()) {
-        let (sweep, remaining, next, sender) =
-            (sweep.clone(), remaining.clone(), next.clone(), sender.clone());
+        let sweep = sweep.clone();
+        let remaining = remaining.clone();
+        let next = next.clone();
+        let sender = sender.clone();
         std::thread::spawn(move || {
             while let Some(configuration) = remaining.get(next.fetch_add(1, Ordering::Relaxed)) {
                 let outcome = sweep.run(configuration).map_err(|source| SweepCommandError::Simulation {

@@ -133,7 +133,8 @@ struct ExperimentSize {
 
 impl ExperimentSize {
     fn new(scenario: &Scenario, sessions: u32, rate: f64) -> Self {
-        let (faults, seconds) = (scenario.fault_steps().len(), scenario.duration().as_secs_f64());
+        let faults = scenario.fault_steps().len();
+        let seconds = scenario.duration().as_secs_f64();
         Self { faults, sessions, rate, seconds }
     }
 

@@ -106,7 +106,8 @@ async fn offline_inspection_does_not_modify_the_data_directory() {
 #[tokio::test]
 async fn node_restored_from_online_backup_catches_up() {
     let mut cluster = cluster_with_keys(&["--anti-entropy", "500ms"]).await;
-    let (file, data) = (cluster.path("a.backup"), cluster.data_dir("a"));
+    let file = cluster.path("a.backup");
+    let data = cluster.data_dir("a");
     let created =
         run_with_secret(&cluster, &["backup", "--data", path_str(&data), "--out", path_str(&file)]).await;
     assert!(created.text().contains(" records in "), "{created:?}");
@@ -202,7 +203,8 @@ async fn wal_corruption_is_reported_and_lost_data_is_recovered_from_peers() {
     };
     let before = values(&cluster, "a").await;
     cluster.kill("a");
-    let (data, file) = (cluster.data_dir("a"), cluster.path("a.backup"));
+    let data = cluster.data_dir("a");
+    let file = cluster.path("a.backup");
     let wal = data.join("log").join("1.log");
     let mut bytes = std::fs::read(&wal).unwrap();
     let middle = bytes.len() / 2;
@@ -239,7 +241,9 @@ async fn wal_corruption_is_reported_and_lost_data_is_recovered_from_peers() {
 async fn offline_backup_reads_the_data_directory() {
     let mut cluster = cluster_with_keys(&[]).await;
     cluster.terminate_all().await;
-    let (file, data, new) = (cluster.path("b.backup"), cluster.data_dir("b"), cluster.path("new.data"));
+    let file = cluster.path("b.backup");
+    let data = cluster.data_dir("b");
+    let new = cluster.path("new.data");
     let before = snapshot_files(&data);
     let created =
         run_with_secret(&cluster, &["backup", "--data", path_str(&data), "--out", path_str(&file), "--json"])

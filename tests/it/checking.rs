@@ -175,7 +175,8 @@ async fn predict_is_deterministic_and_accepts_flags_or_a_history() {
         let flags = ["predict", "--fit", "lnkd-ssd", "--r", "1", "--w", "1", "--trials", "20000", "--json"];
         CommandOutput::run(chinwag().args(flags), b"").await
     };
-    let (first, second) = (predict().await, predict().await);
+    let first = predict().await;
+    let second = predict().await;
     assert_eq!((first.code, &first.stdout), (Some(0), &second.stdout));
     let document: Value = serde_json::from_slice(&first.stdout).unwrap();
     let fresh = document[0]["predictions"][0]["fresh_at_once"].as_f64().unwrap();

@@ -55,7 +55,8 @@ async fn node_shuts_down_gracefully_when_its_terminal_closes() {
     if !crate::process::is_installed("script") {
         return;
     }
-    let (cluster, mut terminal) = (TestCluster::start(&["a"], &[]).await, Command::new("script"));
+    let cluster = TestCluster::start(&["a"], &[]).await;
+    let mut terminal = Command::new("script");
     // Reset SIGHUP to its default: a node keeps running if it starts with the signal ignored, as under nohup.
     let line = format!(
         "exec env --default-signal=HUP {:?} node --name b --listen 127.0.0.1:0 --seed {}",

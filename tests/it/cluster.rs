@@ -232,7 +232,8 @@ impl TestCluster {
     /// Returns everything that one node stores locally: its records and its hints.
     pub(crate) async fn dump(&self, node: &str) -> Vec<DumpEntry> {
         let client = self.client(&[node]);
-        let (mut entries, mut after) = (Vec::new(), None);
+        let mut entries = Vec::new();
+        let mut after = None;
         loop {
             let page = client.dump(after).await.expect("a member shows what it holds");
             entries.extend(page.entries);

@@ -68,7 +68,8 @@ fn command_lines(text: &str) -> Vec<String> {
 #[test]
 fn documented_commands_parse() {
     let directory = tempfile::tempdir().unwrap();
-    let (mut checked, mut wrong) = (0, Vec::new());
+    let mut checked = 0;
+    let mut wrong = Vec::new();
     for (document, text) in documents(&files(Path::new(env!("CARGO_MANIFEST_DIR")))) {
         let is_built_in = |line: &String| cfg!(feature = "parquet") || !line.starts_with("export");
         for line in command_lines(&text).into_iter().filter(is_built_in) {

@@ -85,7 +85,8 @@ fn mutated(seeds: &[Bytes], rng: &mut StdRng) -> Vec<u8> {
     const LARGEST: [u8; 10] = [255, 255, 255, 255, 255, 255, 255, 255, 255, 1];
     let mut bytes = seeds.choose(rng).unwrap().to_vec();
     for _ in 0..[1, 1, 2, 4][rng.random_range(0..4)] {
-        let (offset, other) = (rng.random_range(0..bytes.len().max(1)), seeds.choose(rng).unwrap());
+        let offset = rng.random_range(0..bytes.len().max(1));
+        let other = seeds.choose(rng).unwrap();
         let (length, replacement) = match rng.random_range(0..8) {
             0 | 1 => (1, vec![rng.random()]),
             2 | 3 => (1, vec![rng.random_range(0..24)]),
@@ -107,8 +108,8 @@ async fn client_seeds(connection: &mut FuzzConnection) -> Vec<Bytes> {
         trace: None,
         staleness: true,
     };
-    let (key, session) =
-        (Bytes::from("k"), |sealed| Some(WireSessionToken { guarantees: Guarantees::CAUSAL, sealed }));
+    let key = Bytes::from("k");
+    let session = |sealed| Some(WireSessionToken { guarantees: Guarantees::CAUSAL, sealed });
     let put = |context, sealed| Request::Put {
         bucket: None,
         key: key.clone(),
@@ -168,16 +169,15 @@ async fn client_seeds(connection: &mut FuzzConnection) -> Vec<Bytes> {
 /// Returns seed messages for peer requests. Their type is private, so each is encoded as a variant index and
 /// its fields.
 async fn peer_seeds(connection: &mut FuzzConnection) -> Vec<Bytes> {
-    let (caller, none) = (connection.caller().await, None::<u8>);
+    let caller = connection.caller().await;
+    let none = None::<u8>;
     let response = caller.call(&encode(&(7_u8, ConfigurationId::default(), none))).await.unwrap();
     let (_, member, report, configuration): (u8, NodeId, NodeReport, Option<ClusterConfiguration>) =
         codec::decode(&response).unwrap();
-    let (group, epoch_tag) = (
-        TreeId { partition: 0, n: 1 },
-        configuration.unwrap().epoch_tag(ReplicaGroup { partition: 0, n: 1 }),
-    );
-    let (key, mut state) =
-        (StoreKey::new(BucketId::DEFAULT, Partitioner::Md5.position(b"m").0, "m"), KeyState::default());
+    let group = TreeId { partition: 0, n: 1 };
+    let epoch_tag = configuration.unwrap().epoch_tag(ReplicaGroup { partition: 0, n: 1 });
+    let key = StoreKey::new(BucketId::DEFAULT, Partitioner::Md5.position(b"m").0, "m");
+    let mut state = KeyState::default();
     state.put(&DotSet::default(), Dot { actor: Actor(1), seq: 1 }, Content::Value("v".into()), 1);
     let mut seeds = vec![
         encode(&(0_u8, &key, epoch_tag, [true; 3], none, none)),
@@ -214,7 +214,8 @@ async fn peer_seeds(connection: &mut FuzzConnection) -> Vec<Bytes> {
 
 async fn http_seeds(cluster: &TestCluster) -> Vec<Bytes> {
     let mut session = cluster.client(&["a"]).session(Guarantees::CAUSAL);
-    let (context, session) = (session.put("h", "v").await.unwrap().context, session.token());
+    let context = session.put("h", "v").await.unwrap().context;
+    let session = session.token();
     let token = cluster.run("a", &["token", "new", "--bucket", "default"]).await;
     let cursor = cluster.client(&["a"]).watch(KeySelector::One("h".into())).next().await.unwrap().cursor;
     let id = OperationId { created_at_us: 1 << 50, client: 1 };
@@ -263,8 +264,9 @@ fn as_http2(request: &[u8]) -> Vec<u8> {
         .chain(head.lines().filter_map(|it| it.split_once(": ")))
         .flat_map(|(name, value)| [vec![0], literal(&name.to_lowercase()), literal(value)].concat())
         .collect();
-    let (settings, head, data) =
-        (frame(4, 0, 0, &[]), frame(1, 4, 1, &block), frame(0, 1, 1, body.as_bytes()));
+    let settings = frame(4, 0, 0, &[]);
+    let head = frame(1, 4, 1, &block);
+    let data = frame(0, 1, 1, body.as_bytes());
     [&b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n"[..], &settings, &head, &data].concat()
 }
 
@@ -294,23 +296,24 @@ async fn fuzzed_input_causes_no_panic_leak_or_failure_of_other_clients() {
         .map_or(Duration::ZERO, |text| humantime::parse_duration(&text).unwrap());
     let mut cluster =
         single_node_with_http(&["--memory", &format!("{MEMORY_MIB}MiB"), "--partitions", "4"]).await;
-    let (data, gossip) = (cluster.address("a"), cluster.announced_after("a", "gossip on ").parse().unwrap());
+    let data = cluster.address("a");
+    let gossip = cluster.announced_after("a", "gossip on ").parse().unwrap();
     let secret = std::fs::read_to_string(cluster.secret_path()).unwrap().parse().unwrap();
     let credential =
         |role| Credential::mint(&secret, role, [1; 32], SystemTime::UNIX_EPOCH.elapsed().unwrap()).unwrap();
     let [mut clients, mut peers] =
         [Role::Client, Role::Member].map(|role| FuzzConnection::new(data, &credential(role)));
-    let (gossiper, raw_socket) = (
-        FuzzConnection::new(gossip, &credential(Role::Member).for_gossip()),
-        UdpSocket::bind("127.0.0.1:0").unwrap(),
-    );
+    let gossiper = FuzzConnection::new(gossip, &credential(Role::Member).for_gossip());
+    let raw_socket = UdpSocket::bind("127.0.0.1:0").unwrap();
     let seeds = [client_seeds(&mut clients).await, peer_seeds(&mut peers).await, http_seeds(&cluster).await];
     let [packet, datagram] =
         [&[0xc0, 0, 0, 0, 1, 8][..], &[4]].map(|first| [Bytes::from([first, &[1; 1200]].concat())]);
-    let (honest, before, started_at) =
-        (cluster.client(&["a"]).bucket("lww"), resource_usage(cluster.pid("a")), Instant::now());
-    let (rng, mut answered, mut gossiping) =
-        (&mut StdRng::seed_from_u64(1), [0; 4], gossiper.connect().await);
+    let honest = cluster.client(&["a"]).bucket("lww");
+    let before = resource_usage(cluster.pid("a"));
+    let started_at = Instant::now();
+    let rng = &mut StdRng::seed_from_u64(1);
+    let mut answered = [0; 4];
+    let mut gossiping = gossiper.connect().await;
     for round in (1..).take_while(|&it| it <= ROUNDS_MIN || started_at.elapsed() < duration) {
         let [request, peer_request, http] = seeds.each_ref().map(|corpus| mutated(corpus, rng));
         // Skip valid administrative changes, which legitimately affect other clients.

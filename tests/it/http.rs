@@ -26,10 +26,8 @@ pub(crate) async fn single_node_with_http(flags: &[&str]) -> TestCluster {
 
 /// Writes a certificate that expires on 1 January of `year`, and its key. Returns their paths.
 pub(crate) fn write_certificate(cluster: &TestCluster, year: i32) -> [String; 2] {
-    let (mut params, key) = (
-        rcgen::CertificateParams::new(["127.0.0.1".to_owned()]).unwrap(),
-        rcgen::KeyPair::generate().unwrap(),
-    );
+    let mut params = rcgen::CertificateParams::new(["127.0.0.1".to_owned()]).unwrap();
+    let key = rcgen::KeyPair::generate().unwrap();
     params.not_after = rcgen::date_time_ymd(year, 1, 1);
     [("CERTIFICATE", params.self_signed(&key).unwrap().der().to_vec()), ("PRIVATE KEY", key.serialize_der())]
         .map(|(label, der)| {
@@ -192,10 +190,8 @@ async fn metrics_are_valid_and_bundled_alerts_and_panels_use_existing_names() {
             .contains("chinwag_reads_total{bucket=\"default\",level=\"one\",verdict=\"stale\"} 1\n")
     );
 
-    let (alerts, grafana) = (
-        include_str!("../../deploy/prometheus/alerts.yml"),
-        include_str!("../../deploy/grafana/chinwag.json"),
-    );
+    let alerts = include_str!("../../deploy/prometheus/alerts.yml");
+    let grafana = include_str!("../../deploy/grafana/chinwag.json");
     let words =
         [alerts, grafana].into_iter().flat_map(|file| file.split(|c: char| !c.is_alphanumeric() && c != '_'));
     for name in words.filter(|it| it.starts_with("chinwag_")) {
@@ -225,7 +221,8 @@ async fn metrics_are_valid_and_bundled_alerts_and_panels_use_existing_names() {
 #[tokio::test]
 async fn schemathesis_finds_nothing() {
     if is_installed("schemathesis") {
-        let (cluster, mut command) = (single_node_with_http(&[]).await, Command::new("schemathesis"));
+        let cluster = single_node_with_http(&[]).await;
+        let mut command = Command::new("schemathesis");
         // Schemathesis sends back the cursors that it gets, and would wait out each long poll. On writes it would also expect
         // an unknown header to be rejected, which RFC 9110, section 5.1, advises against.
         let settings = "parameters = { 'query.wait' = '10ms' }

@@ -67,7 +67,8 @@ async fn write_while_a_node_is_killed(cluster: &mut TestCluster) -> Acknowledged
     // No coordinator waits for the victim any longer, so each request succeeds on its first attempt.
     let clients = SURVIVORS.map(|name| cluster.client(&[name]));
     for index in 0..KEYS_PER_PHASE {
-        let (key, client) = (format!("after-{index}"), &clients[index % clients.len()]);
+        let key = format!("after-{index}");
+        let client = &clients[index % clients.len()];
         let result = client.put(key.clone(), "v").await.expect("a quorum is alive");
         acknowledged.insert(key, result.dot);
     }
@@ -87,7 +88,8 @@ fn write_all(clients: &[Client; 3], phase: &'static str) -> WriteStream {
     const SESSIONS: usize = 8;
     let (sender, acknowledged) = mpsc::channel(1);
     for session in 0..SESSIONS {
-        let (client, sender) = (clients[session % clients.len()].clone(), sender.clone());
+        let client = clients[session % clients.len()].clone();
+        let sender = sender.clone();
         tokio::spawn(async move {
             for index in (session..KEYS_PER_PHASE).step_by(SESSIONS) {
                 let key = format!("{phase}-{index}");
@@ -210,7 +212,8 @@ async fn no_request_hangs_when_a_node_is_killed() {
     // detected the failure.
     for wave in 0..2 {
         for index in 0..REQUESTS {
-            let (client, sender) = (clients[index % clients.len()].clone(), sender.clone());
+            let client = clients[index % clients.len()].clone();
+            let sender = sender.clone();
             let key = format!("{wave}-{index}");
             tokio::spawn(async move {
                 let request = async {

@@ -117,7 +117,8 @@ pub(crate) async fn run(plan: &CrashTestPlan) -> CrashTestStats {
     let mut rng = StdRng::seed_from_u64(plan.seed);
     for _ in 0..plan.kills {
         let victim = names[rng.random_range(0..names.len())];
-        let (stop, shared) = (CancellationToken::new(), Arc::new(Mutex::new(model)));
+        let stop = CancellationToken::new();
+        let shared = Arc::new(Mutex::new(model));
         let mut load = JoinSet::new();
         for session in 0..SESSIONS {
             let client = cluster.client(names).with_timeout(TIMEOUT);

@@ -70,7 +70,8 @@ async fn listing_is_correct_with_a_stale_replica_and_reports_when_incomplete() {
 #[tokio::test]
 async fn watch_resumes_on_another_node_after_crashes_and_resets_after_disk_loss() {
     const ALL: [&str; 3] = ["a", "b", "c"];
-    let (mut cluster, keys) = (TestCluster::start(&ALL, &[]).await, KeySelector::Prefix("k/".into()));
+    let mut cluster = TestCluster::start(&ALL, &[]).await;
+    let keys = KeySelector::Prefix("k/".into());
     let client = cluster.client(&["a"]).consistency(Consistency::All).with_timeout(WAIT_TIMEOUT);
     let context_to_delete = client.put("k/gone", "v").await.unwrap().context;
     let first = client.watch(keys.clone()).next().await.unwrap();
@@ -112,7 +113,8 @@ async fn watch_resumes_on_another_node_after_crashes_and_resets_after_disk_loss(
 #[tokio::test]
 async fn watch_drops_keys_lost_with_a_removed_node() {
     let mut cluster = TestCluster::start(&["a", "b", "c"], &["--n", "1"]).await;
-    let (client, mut mirror) = (cluster.client(&["a"]).with_timeout(WAIT_TIMEOUT), WatchMirror::default());
+    let client = cluster.client(&["a"]).with_timeout(WAIT_TIMEOUT);
+    let mut mirror = WatchMirror::default();
     client.put_many((0..30).map(|index| (index.to_string(), "v", None))).await;
     let mut watch = client.watch(KeySelector::Prefix(Bytes::new()));
     mirror.follow(&mut watch, |mirror| mirror.keys.len() == 30).await;

@@ -70,7 +70,8 @@ async fn descendants_are_killed_when_the_command_dies_of_a_signal() {
 async fn the_lock_is_held_until_background_processes_end() {
     let cluster = single_node().await;
     let mut holder = lock(&cluster, &format!("{DAEMON}; echo $$ > command; exit 5"));
-    let (daemon, command) = (take_line(&cluster, "daemon").await, take_line(&cluster, "command").await);
+    let daemon = take_line(&cluster, "daemon").await;
+    let command = take_line(&cluster, "command").await;
     wait_until("the command ends", async || satisfied(process_state(&command).is_none(), &command)).await;
     cluster.run("a", &["lock", "job", "--wait", "0s", "--", "true"]).await.assert_failed(1, &["held by"]);
     kill("TERM", &daemon).await;
@@ -83,7 +84,8 @@ async fn the_command_dies_with_a_killed_lock_or_supervisor() {
         let cluster = single_node().await;
         let daemon = if kills_lock && kills_supervisor { "echo $$ > daemon" } else { DAEMON };
         let holder = lock(&cluster, &format!("{daemon}; echo $$ $PPID > pids; exec tail -f /dev/null"));
-        let (daemon, pids) = (take_line(&cluster, "daemon").await, take_line(&cluster, "pids").await);
+        let daemon = take_line(&cluster, "daemon").await;
+        let pids = take_line(&cluster, "pids").await;
         let (command, supervisor) = pids.split_once(' ').unwrap();
         let targets =
             [kills_supervisor.then(|| supervisor.to_owned()), kills_lock.then(|| holder.id().to_string())];

@@ -6,7 +6,8 @@ use crate::process::{resident_mib, satisfied, wait_until};
 #[tokio::test]
 async fn node_stays_within_its_memory_limit_with_more_data_than_memory() {
     let cluster = TestCluster::start(&["a"], &["--n", "1", "--memory", "192MiB"]).await;
-    let (client, value) = (cluster.client(&["a"]), |key: u8| vec![key; 1 << 20]);
+    let client = cluster.client(&["a"]);
+    let value = |key: u8| vec![key; 1 << 20];
     for key in 0..250 {
         // The node rejects writes while memtable flushes are behind, so retry.
         let put =

@@ -17,7 +17,8 @@ struct MembersWatch {
 
 impl MembersWatch {
     fn start(cluster: &TestCluster, node: &str) -> Self {
-        let (stdout_path, stderr_path) = (cluster.path("watch.out"), cluster.path("watch.said"));
+        let stdout_path = cluster.path("watch.out");
+        let stderr_path = cluster.path("watch.said");
         let mut command = chinwag();
         command.args(["members", "--watch", "--json", "--secret"]).arg(cluster.secret_path());
         command.args(["--connect", &cluster.address(node).to_string()]);

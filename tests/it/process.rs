@@ -57,7 +57,8 @@ impl Process {
     /// that line.
     pub(crate) async fn spawn_until_output(command: &mut Command, marker: &str) -> (Self, String) {
         let stdout = tempfile::NamedTempFile::new().expect("a temporary file can be made");
-        let (process, mut rest) = (Self::spawn(command.stdout(stdout.reopen().expect("it is there"))), None);
+        let process = Self::spawn(command.stdout(stdout.reopen().expect("it is there")));
+        let mut rest = None;
         wait_until(marker, async || {
             let text = std::fs::read_to_string(&stdout).unwrap_or_default();
             rest = text.split_once(marker).and_then(|(_, tail)| Some(tail.split_once('\n')?.0.to_owned()));
@@ -122,12 +123,15 @@ impl CommandOutput {
         // Unlike pipes, files never block the writer, and reach their end without being closed.
         let file = || tempfile::tempfile().expect("a temporary file can be made");
         let duplicate = |file: &File| file.try_clone().expect("a file can be duplicated");
-        let (mut stdin, mut stdout, mut stderr) = (file(), file(), file());
+        let mut stdin = file();
+        let mut stdout = file();
+        let mut stderr = file();
         stdin.write_all(input).expect("a temporary file can be written");
         stdin.rewind().expect("a file can be rewound");
         command.stdin(stdin).stdout(duplicate(&stdout)).stderr(duplicate(&stderr));
         let status = Process::spawn(command).wait(WAIT_TIMEOUT).await;
-        let (stdout, stderr) = (contents(&mut stdout), contents(&mut stderr));
+        let stdout = contents(&mut stdout);
+        let stderr = contents(&mut stderr);
         Self { code: status.code(), stdout, stderr: String::from_utf8_lossy(&stderr).into_owned() }
     }
 

@@ -24,7 +24,8 @@ async fn put_all(client: &Client, keys: impl Iterator<Item = String>, level: Con
         let puts: Vec<_> = batch
             .iter()
             .map(|key| {
-                let (client, key) = (client.clone(), key.clone());
+                let client = client.clone();
+                let key = key.clone();
                 tokio::spawn(async move { client.put(key.clone(), key).consistency(level).await })
             })
             .collect();
@@ -66,7 +67,8 @@ async fn one_repair_round_syncs_two_replicas_in_both_directions() {
     report.text();
     let report = report.json();
     assert_eq!((&report["keys_sent"], &report["keys_received"]), (&EACH.into(), &EACH.into()));
-    let (a, b) = (cluster.dump("a").await, cluster.dump("b").await);
+    let a = cluster.dump("a").await;
+    let b = cluster.dump("b").await;
     assert_eq!(a.len(), 2 * EACH);
     assert_eq!(versions(&a), versions(&b));
     assert_eq!(cluster.run("a", &["dump", "--json"]).await.json_lines().len(), 2 * EACH, "page by page");

@@ -77,7 +77,8 @@ async fn nodes_are_tried_in_order_until_one_responds() {
         command
     };
     // Run both concurrently, because the client waits several seconds for an unresponsive address.
-    let (mut first_silent, mut all_silent) = (command(&both), command(&silent));
+    let mut first_silent = command(&both);
+    let mut all_silent = command(&silent);
     let (put, unreachable) =
         tokio::join!(CommandOutput::run(&mut first_silent, b""), CommandOutput::run(&mut all_silent, b""));
     put.text();

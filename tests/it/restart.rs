@@ -126,7 +126,8 @@ async fn node_restarted_without_flags_reuses_its_address_and_peers() {
     assert!(!cluster.log("b").contains(ALONE), "{}", cluster.log("b"));
 
     cluster.interrupt("a").await;
-    let (stdout, log) = (cluster.path("a.said"), cluster.path("a.second.log"));
+    let stdout = cluster.path("a.said");
+    let log = cluster.path("a.second.log");
     let mut command = cluster.node_command("a");
     command.arg("--data").arg(cluster.data_dir("a"));
     command.stdout(File::create(&stdout).unwrap()).stderr(File::create(&log).unwrap());

@@ -16,7 +16,8 @@ const NODES: [&str; 4] = ["a", "b", "c", "d"];
 /// Writes in rounds until the key `stop` exists. Returns the writer's name and its number of acknowledged
 /// rounds. The Python client's load script does the same.
 async fn run_writer(client: Client, name: String) -> Vec<(String, usize)> {
-    let (registers, mut rounds) = (client.bucket("register"), 0);
+    let registers = client.bucket("register");
+    let mut rounds = 0;
     while client.get("stop").await.unwrap().siblings.is_empty() {
         client.put(format!("put/{name}/{rounds}"), "v").await.unwrap();
         client
@@ -50,8 +51,9 @@ async fn write_in_python(urls: [String; 4]) -> Vec<(String, usize)> {
 
 #[tokio::test]
 async fn no_operation_fails_and_no_write_is_lost() {
-    let (mut cluster, mut writers, mut count) =
-        (TestCluster::start(&NODES, &HTTP).await, JoinSet::new(), NODES.len());
+    let mut cluster = TestCluster::start(&NODES, &HTTP).await;
+    let mut writers = JoinSet::new();
+    let mut count = NODES.len();
     cluster.run("a", &["bucket", "create", "register", "--kind", "register"]).await.text();
     cluster.wait_until_stable().await;
     for first in 0..NODES.len() {
@@ -69,8 +71,9 @@ async fn no_operation_fails_and_no_write_is_lost() {
         skipped("Python 3.11 with httpx is not installed: only Rust clients write");
     }
     let client = cluster.client(&NODES).with_timeout(WAIT_TIMEOUT);
-    let (registers, mut watch, mut mirror) =
-        (client.bucket("register"), client.watch(KeySelector::Prefix("put/".into())), WatchMirror::default());
+    let registers = client.bucket("register");
+    let mut watch = client.watch(KeySelector::Prefix("put/".into()));
+    let mut mirror = WatchMirror::default();
     mirror.follow(&mut watch, |mirror| mirror.resets == 1).await;
     let watching = tokio::spawn(async move {
         mirror.follow(&mut watch, |it| it.keys.contains_key(&b"put/last"[..])).await;
@@ -92,8 +95,8 @@ async fn no_operation_fails_and_no_write_is_lost() {
     let written = writers.join_all().await.concat();
     client.put("put/last", "v").await.unwrap();
 
-    let (total_rounds, (mut mirror, mut watch)) =
-        (written.iter().map(|(_, rounds)| rounds).sum::<usize>(), watching.await.unwrap());
+    let total_rounds = written.iter().map(|(_, rounds)| rounds).sum::<usize>();
+    let (mut mirror, mut watch) = watching.await.unwrap();
     println!("{total_rounds} rounds of a get, a put and two updates: {written:?}");
     mirror.follow(&mut watch, |mirror| mirror.keys.len() == total_rounds + 1).await;
     assert!(mirror.resets == 1 && mirror.keys.values().all(|values| *values == ["v"]));

@@ -22,9 +22,10 @@ async fn wait_for_log(cluster: &TestCluster, name: &str, expected_text: &str) {
 
 #[tokio::test]
 async fn node_notifies_systemd_and_reloads_files_on_sighup() {
-    let (cluster, mut command) = (TestCluster::empty().await, chinwag());
-    let ([chain, key], systemd) =
-        (write_certificate(&cluster, 2049), UnixDatagram::bind(cluster.path("notify")).unwrap());
+    let cluster = TestCluster::empty().await;
+    let mut command = chinwag();
+    let [chain, key] = write_certificate(&cluster, 2049);
+    let systemd = UnixDatagram::bind(cluster.path("notify")).unwrap();
     let configure = |more| {
         fs::write(cluster.path("a.toml"), format!("name = 'file'\nlog-file = 'a.log'\n{more}")).unwrap()
     };
@@ -79,8 +80,8 @@ async fn node_notifies_systemd_and_reloads_files_on_sighup() {
 async fn secret_rotates_while_nodes_and_clients_run() {
     let mut cluster = TestCluster::start(&["a", "b"], &[&HTTP[..], &["--n", "2"]].concat()).await;
     let client = cluster.client(&["a"]).consistency(Consistency::All);
-    let (mut context, token) =
-        (client.put("k", "v").await.unwrap().context, cluster.run("a", &["token", "new"]).await);
+    let mut context = client.put("k", "v").await.unwrap().context;
+    let token = cluster.run("a", &["token", "new"]).await;
     let old = cluster.path("old.secret").display().to_string();
     fs::copy(cluster.secret_path(), &old).unwrap();
     for (step, accepts_old_token) in [(1, true), (2, true), (3, false)] {
@@ -107,7 +108,8 @@ async fn secret_rotates_while_nodes_and_clients_run() {
 
 #[tokio::test]
 async fn shell_completions_and_man_pages_are_generated() {
-    let (folder, mut bash) = (tempfile::tempdir().unwrap(), Command::new("bash"));
+    let folder = tempfile::tempdir().unwrap();
+    let mut bash = Command::new("bash");
     let script = r#"eval "$("$0" completions bash)"; COMP_WORDS=(chinwag wat) COMP_CWORD=1; _chinwag chinwag wat; echo $COMPREPLY"#;
     assert_eq!(
         CommandOutput::run(bash.args(["-c", script]).arg(chinwag().get_program()), b"").await.text(),

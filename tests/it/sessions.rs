@@ -52,8 +52,8 @@ async fn put_that_would_overflow_the_token_fails_without_writing() {
     let mut cluster = TestCluster::start(&["a", "b"], &["--n", "2", "--partitions", "4096"]).await;
     cluster.interrupt("b").await;
     let client = cluster.client(&["a"]);
-    let (mut session, mut key) =
-        (client.session(Guarantees::READ_YOUR_WRITES | Guarantees::MONOTONIC_WRITES), 0);
+    let mut session = client.session(Guarantees::READ_YOUR_WRITES | Guarantees::MONOTONIC_WRITES);
+    let mut key = 0;
     let error = loop {
         match session.put(key.to_string(), "value").consistency(Consistency::One).await {
             Ok(_) => key += 1,

@@ -128,7 +128,8 @@ fn same_seed_gives_the_same_run_in_two_processes() {
             let history = results.expect("a directory").path().join("history.jsonl");
             (trace.expect("a simulation prints its trace"), std::fs::read(history).expect("a history"))
         };
-        let (one, two) = (run("one"), run("two"));
+        let one = run("one");
+        let two = run("two");
         assert_eq!(one.0, two.0, "seed {seed}");
         assert!(one.1 == two.1, "seed {seed}: the histories differ");
         assert!(!one.1.is_empty());

@@ -96,7 +96,8 @@ async fn rejected_start_leaves_the_data_directory_usable() {
     let mut cluster = TestCluster::start(&["a", "b"], &["--n", "2"]).await;
     cluster.run("a", &["put", "k", "v", "--consistency", "all"]).await.text();
     cluster.interrupt("b").await;
-    let (seed, data) = (cluster.address("a").to_string(), cluster.data_dir("b"));
+    let seed = cluster.address("a").to_string();
+    let data = cluster.data_dir("b");
     std::fs::write(cluster.path("more.toml"), "[buckets.default]\nkind = \"lww\"\n").unwrap();
     let mut command = cluster.node_command("b");
     command.args(["--n", "2", "--listen", "127.0.0.1:0", "--seed", &seed, "--config"]);
@@ -106,7 +107,9 @@ async fn rejected_start_leaves_the_data_directory_usable() {
 
     // Neither the data directory nor a restored copy of it keeps the rejected bucket settings.
     let path = |name: &str| cluster.path(name).to_str().unwrap().to_owned();
-    let (data, backup, copy) = (data.to_str().unwrap().to_owned(), path("b.backup"), path("copy"));
+    let data = data.to_str().unwrap().to_owned();
+    let backup = path("b.backup");
+    let copy = path("copy");
     cluster.run("a", &["backup", "--data", &data, "--out", &backup]).await.text();
     cluster.run("a", &["restore", "--from", &backup, "--data", &copy]).await.text();
     cluster.restart(&["b"]).await;

@@ -39,8 +39,9 @@ pub(crate) async fn replace_all_nodes(rounds: usize) -> TurnoverResults {
     for key in 0..KEYS {
         first.put(format!("key{key}"), "value").consistency(Consistency::All).await.unwrap();
     }
-    let (client, results, is_over) =
-        (RefCell::new(first), RefCell::new(TurnoverResults::default()), Cell::new(false));
+    let client = RefCell::new(first);
+    let results = RefCell::new(TurnoverResults::default());
+    let is_over = Cell::new(false);
     let operating = async {
         for round in 0..rounds {
             let [oldest, staying, new] = [0, 2, 3].map(|offset| format!("m{}", round + offset));
@@ -89,7 +90,8 @@ async fn run_session(
     results: &RefCell<TurnoverResults>,
     is_over: &Cell<bool>,
 ) {
-    let (mut ticks, mut is_last) = (interval(REQUEST_INTERVAL), false);
+    let mut ticks = interval(REQUEST_INTERVAL);
+    let mut is_last = false;
     ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
     while !is_last {
         is_last = is_over.get();

@@ -172,7 +172,8 @@ impl Cluster {
         }
         cluster
             .wait_until(async || {
-                let (mut stream, mut received) = (TcpStream::connect(first).await?, BytesMut::new());
+                let mut stream = TcpStream::connect(first).await?;
+                let mut received = BytesMut::new();
                 tokio::io::AsyncWriteExt::write_all(&mut stream, &encode_command(&[b"SET", b"ready?", b""]))
                     .await?;
                 tokio::io::AsyncWriteExt::write_all(&mut stream, &encode_command(&[b"WAIT", b"2", b"100"]))

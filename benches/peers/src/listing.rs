@@ -12,7 +12,8 @@ const PAGE: usize = 1000;
 const STRIDE: usize = 2_147_483_647;
 
 pub async fn run(large: usize, rounds: usize, time: Duration) -> Result<()> {
-    let (name, mut filled) = (|key| format!("key{key:012}"), Vec::new());
+    let name = |key| format!("key{key:012}");
+    let mut filled = Vec::new();
     for keys in [SMALL, large.max(SMALL)] {
         println!("putting {keys} keys");
         let cluster = Cluster::chinwag().await?;
@@ -27,7 +28,9 @@ pub async fn run(large: usize, rounds: usize, time: Duration) -> Result<()> {
     for round in 0..rounds {
         let mut costs = Vec::new();
         for (keys, cluster, client) in &filled {
-            let (cpu, start, mut pages) = (cluster.cpu_time()?, Instant::now(), 0_u32);
+            let cpu = cluster.cpu_time()?;
+            let start = Instant::now();
+            let mut pages = 0_u32;
             while start.elapsed() < time {
                 let after = (pages as usize * rounds + round) * STRIDE % (keys - PAGE);
                 let page = client.list("key").after(name(after)).await?;
@@ -37,7 +40,8 @@ pub async fn run(large: usize, rounds: usize, time: Duration) -> Result<()> {
                 );
                 pages += 1;
             }
-            let (took, cpu) = (start.elapsed() / pages, (cluster.cpu_time()? - cpu) / pages);
+            let took = start.elapsed() / pages;
+            let cpu = (cluster.cpu_time()? - cpu) / pages;
             print!("{keys} keys: {took:.2?} a page, {cpu:.2?} of server CPU; ");
             costs.push(cpu);
         }

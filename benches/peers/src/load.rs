@@ -60,7 +60,8 @@ pub async fn preload(cluster: &Cluster, case: LoadCase) -> Result<PreparedLoad<'
     for loader in 0..sessions {
         let store = store.clone();
         loaders.spawn(async move {
-            let (mut session, mut rng) = (store.session(loader).await?, FastRng(loader as u64));
+            let mut session = store.session(loader).await?;
+            let mut rng = FastRng(loader as u64);
             let values = rng.random_bytes(2 * value_bytes);
             for key in (loader..keys).step_by(sessions) {
                 // Read first to learn the context, so that the put replaces any existing value.
@@ -92,7 +93,8 @@ pub async fn measure(
         }
     }
     let values = FastRng(0).random_bytes(2 * case.value_bytes);
-    let (cpu, started) = (cluster.cpu_time()?, Instant::now());
+    let cpu = cluster.cpu_time()?;
+    let started = Instant::now();
     let mut sessions = JoinSet::new();
     for (number, (mut rng, mut session)) in ready.into_iter().enumerate() {
         // With values so large that a few siblings would exceed a key's size limit, each session has its own
@@ -100,7 +102,8 @@ pub async fn measure(
         // more of them while they are still in memory than a session with a single key.
         let mut own_keys =
             (case.value_bytes >= 1 << 20).then(|| (number..case.keys).step_by(case.sessions).cycle());
-        let (values, LoadCase { keys, reads, .. }) = (values.clone(), *case);
+        let values = values.clone();
+        let LoadCase { keys, reads, .. } = *case;
         sessions.spawn(async move {
             // Record raw latencies: a histogram per session would not fit in the CPU cache, which the load
             // generator shares with the cluster.
@@ -128,8 +131,10 @@ pub async fn measure(
             (done, failed)
         });
     }
-    let (mut all, mut failed) = ([latencies(), latencies()], 0);
-    let (results, took) = (sessions.join_all().await, started.elapsed().as_secs_f64());
+    let mut all = [latencies(), latencies()];
+    let mut failed = 0;
+    let results = sessions.join_all().await;
+    let took = started.elapsed().as_secs_f64();
     for (done, failures) in results {
         for (all, done) in all.iter_mut().zip(done) {
             done.into_iter().for_each(|micros| all.saturating_record(micros.into()));

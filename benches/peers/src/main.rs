@@ -111,7 +111,8 @@ async fn main() -> Result<()> {
 async fn over_http(table: ComparisonTable, keys: usize) -> Result<()> {
     let etcd = Cluster::etcd().await?.with_kind(TargetKind::EtcdHttp);
     for (kind, clients) in [(TargetKind::ChinwagHttp2, 3), (TargetKind::ChinwagHttp, 64)] {
-        let (http, quic) = (Cluster::chinwag().await?.with_kind(kind), Cluster::chinwag().await?);
+        let http = Cluster::chinwag().await?.with_kind(kind);
+        let quic = Cluster::chinwag().await?;
         for reads in [100, 0] {
             println!("64 in flight on {clients} connections, {reads} % gets");
             let case = LoadCase { keys, reads, clients: Some(clients), ..LoadCase::DEFAULT };

@@ -50,7 +50,8 @@ impl StressTest {
 }
 
 async fn many_keys(table: ComparisonTable, keys: usize) -> Result<()> {
-    let (full, small) = (Cluster::chinwag().await?, Cluster::chinwag().await?);
+    let full = Cluster::chinwag().await?;
+    let small = Cluster::chinwag().await?;
     eprintln!("loading {keys} keys");
     let mut loads = [
         ("many keys", preload(&full, LoadCase { keys, sessions: 256, ..LoadCase::DEFAULT }).await?),
@@ -64,7 +65,8 @@ async fn many_keys(table: ComparisonTable, keys: usize) -> Result<()> {
         "64 in flight, puts, {keys} keys: as many rounds as put every key twice, each until all is quiet"
     );
     loads.iter_mut().for_each(|(_, load)| load.case.reads = 0);
-    let (mut rounds, mut puts) = ([Vec::new(), Vec::new()], 0.0);
+    let mut rounds = [Vec::new(), Vec::new()];
+    let mut puts = 0.0;
     while puts < 2.0 * keys as f64 {
         for ((_, load), rounds) in loads.iter().zip(&mut rounds) {
             load.cluster.wait_until_idle().await?;
@@ -82,8 +84,8 @@ async fn many_keys(table: ComparisonTable, keys: usize) -> Result<()> {
 }
 
 async fn six_members(table: ComparisonTable) -> Result<()> {
-    let (six, three) =
-        (Cluster::new(TargetKind::Chinwag, 6)?.start_chinwag().await?, Cluster::chinwag().await?);
+    let six = Cluster::new(TargetKind::Chinwag, 6)?.start_chinwag().await?;
+    let three = Cluster::chinwag().await?;
     for sessions in [1, 64, 1024] {
         println!("{sessions} in flight, gets");
         let case = LoadCase { sessions, reads: 100, clients: Some(3), ..LoadCase::DEFAULT };
@@ -152,7 +154,8 @@ async fn connections(table: ComparisonTable) -> Result<()> {
 
 async fn frozen_disk(table: ComparisonTable) -> Result<()> {
     println!("64 in flight, from two seconds after one disk has stopped");
-    let (cluster, disk) = (Cluster::new(TargetKind::Chinwag, 3)?, LoopbackDisk(tempfile::tempdir()?));
+    let cluster = Cluster::new(TargetKind::Chinwag, 3)?;
+    let disk = LoopbackDisk(tempfile::tempdir()?);
     disk.run("truncate -s 2G image && mkfs.ext4 -q image && mkdir top && mount -o loop image top && mkdir top/data")?;
     std::os::unix::fs::symlink(disk.0.path().join("top/data"), cluster.data(2))?;
     let cluster = cluster.start_chinwag().await?;

@@ -18,7 +18,9 @@ enum Message {
 /// least one value is chosen.
 fn chosen(schedule: Vec<(u8, Index)>, choose: fn(Option<Value>, u64) -> Value) -> Vec<Value> {
     let mut acceptors = [(); 3].map(|()| AcceptorState::default());
-    let (mut proposals, mut network, mut chosen) = (Vec::new(), Vec::new(), Vec::new());
+    let mut proposals = Vec::new();
+    let mut network = Vec::new();
+    let mut chosen = Vec::new();
     let to_all = |proposer: usize, request: PaxosRequest<Value>| {
         (0..3_u8).map(move |to| (proposer, to, Message::Request(request.clone())))
     };

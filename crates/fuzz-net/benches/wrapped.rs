@@ -68,7 +68,8 @@ async fn throughput(kind: SocketKind, mib: usize) -> Result<f64> {
         let harmless = LinkFaults { mtu: Some(1 << 16), ..LinkFaults::default() };
         table.set_links(&NodeSelector::All, &NodeSelector::All, harmless);
     }
-    let (sender, receiver) = (endpoint(kind, &table, 0)?, endpoint(kind, &table, 1)?);
+    let sender = endpoint(kind, &table, 0)?;
+    let receiver = endpoint(kind, &table, 1)?;
     let (from, to) = tokio::try_join!(biased; dial(&sender, &receiver), accept(&receiver))?;
     let before = cpu_seconds()?;
     tokio::try_join!(biased; send(&from, mib), receive(&to, mib))?;

@@ -275,7 +275,8 @@ fn some_time<'de, D: Deserializer<'de>>(deserializer: D) -> Result<Duration, D::
     if allowed.contains(&time) {
         Ok(time)
     } else {
-        let (min, max) = (human(*allowed.start()), human(*allowed.end()));
+        let min = human(*allowed.start());
+        let max = human(*allowed.end());
         Err(D::Error::custom(format!("{} is not between {min} and {max}", human(time))))
     }
 }

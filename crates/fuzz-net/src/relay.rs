@@ -83,7 +83,8 @@ impl TcpRelay {
         let listener = TcpListener::bind((Ipv4Addr::LOCALHOST, 0)).await?;
         let address = listener.local_addr()?;
         let from = table.attach(from).0;
-        let (table, routing) = (table.clone(), Arc::new(routing));
+        let table = table.clone();
+        let routing = Arc::new(routing);
         let accept_task = tokio::spawn(async move {
             let mut connections = JoinSet::new();
             while let Ok((downstream, _)) = listener.accept().await {
@@ -148,8 +149,8 @@ async fn relay(mut downstream: TcpStream, routing: Arc<RelayRouting>, table: Fau
         for stream in [&downstream, &upstream] {
             stream.set_nodelay(true)?;
         }
-        let ((downstream_in, downstream_out), (upstream_in, upstream_out)) =
-            (downstream.into_split(), upstream.into_split());
+        let (downstream_in, downstream_out) = downstream.into_split();
+        let (upstream_in, upstream_out) = upstream.into_split();
         let [outbound, inbound] = links;
         tokio::try_join!(
             forward(&table, outbound, downstream_in, upstream_out),
@@ -281,7 +282,8 @@ mod tests {
         table.set_links(&NodeSelector::All, &NodeSelector::All, lossy);
         let (_relay, mut downstream, mut upstream) = connect(&table).await;
         let sent: Vec<u8> = (0..40_000u32).flat_map(u32::to_le_bytes).collect();
-        let (to_send, expected) = (sent.clone(), sent.clone());
+        let to_send = sent.clone();
+        let expected = sent.clone();
         let writing = async {
             downstream.write_all(&to_send).await.unwrap();
             downstream.shutdown().await.unwrap();

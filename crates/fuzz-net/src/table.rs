@@ -406,7 +406,8 @@ impl TableState {
     fn apply_plan(&mut self, now_ns: u64) {
         let Self { plan, nodes, links, packet_log, .. } = self;
         for (&ends, link) in links.iter_mut() {
-            let (from, to) = (&nodes[ends.0.0].name, &nodes[ends.1.0].name);
+            let from = &nodes[ends.0.0].name;
+            let to = &nodes[ends.1.0].name;
             link.set_faults(plan.faults(from, to));
             link.set_blocked(plan.is_blocked(from, to));
             if let Some(packet_log) = packet_log {

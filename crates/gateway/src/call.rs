@@ -137,7 +137,8 @@ impl ApiCall {
         // Copy each chunk as it arrives, because a reference to it would keep the connection's whole buffer
         // alive.
         let reading = async {
-            let (mut body, mut buffer) = (Limited::new(body, bytes), Vec::new());
+            let mut body = Limited::new(body, bytes);
+            let mut buffer = Vec::new();
             while let Some(frame) = body.frame().await {
                 buffer.extend_from_slice(&frame?.into_data().unwrap_or_default());
             }

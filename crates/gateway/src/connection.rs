@@ -96,8 +96,9 @@ pub(crate) async fn serve(gateway: Arc<GatewayState>, client_ip: ClientIp, strea
 impl PendingResponse {
     /// The future is kept small, as it is moved several times.
     fn respond(mut self, request: Request<Incoming>) -> impl Future<Output = Result<Response, Infallible>> {
-        let (version, is_head, started_at) =
-            (request.version(), request.method() == Method::HEAD, Instant::now());
+        let version = request.version();
+        let is_head = request.method() == Method::HEAD;
+        let started_at = Instant::now();
         let (route, handler_future): (_, HandlerFuture) =
             if self.connection.activity.lock().cancelled < CANCELLED_MAX {
                 routes::dispatch(&self.connection.gateway, self.connection.client_ip, request.map(Body::new))
@@ -123,7 +124,8 @@ impl PendingResponse {
 impl HttpConnection {
     /// Applies the handling that all responses share: `HEAD`, memory accounting and common headers.
     fn finish(self: &Arc<Self>, mut response: Response, version: Version, is_head: bool) -> Response {
-        let (is_multiplexed, length) = (version == Version::HTTP_2, response.body().size_hint().exact());
+        let is_multiplexed = version == Version::HTTP_2;
+        let length = response.body().size_hint().exact();
         if is_head {
             let length = length.filter(|_| response.status() != StatusCode::NOT_MODIFIED);
             response.headers_mut().extend(length.map(|length| (CONTENT_LENGTH, length.into())));

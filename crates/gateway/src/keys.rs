@@ -131,7 +131,8 @@ impl BucketClient {
 }
 
 pub(crate) async fn get(call: &ApiCall) -> HandlerResult {
-    let (local, staleness) = (call.flag("local")?, call.flag("staleness")?);
+    let local = call.flag("local")?;
+    let staleness = call.flag("staleness")?;
     let mut bucket_client = BucketClient::from_call(call).await?;
     if bucket_client.is_register {
         return Box::pin(read_register(call, bucket_client)).await;
@@ -363,7 +364,8 @@ fn prefers_multipart(call: &ApiCall) -> bool {
 /// Returns the siblings as a multipart response. The boundary is a hash of the values, so that none of them
 /// can contain it.
 fn multipart(result: &GetResult) -> Response {
-    let (mut hash, mut body) = (digest::Context::new(&digest::SHA256), Vec::new());
+    let mut hash = digest::Context::new(&digest::SHA256);
+    let mut body = Vec::new();
     result.siblings.iter().for_each(|sibling| hash.update(&sibling.value));
     let boundary = URL_SAFE_NO_PAD.encode(hash.finish());
     for sibling in &result.siblings {

@@ -193,9 +193,11 @@ pub(crate) async fn list(call: ApiCall) -> HandlerResult {
 }
 
 pub(crate) async fn get(call: ApiCall) -> HandlerResult {
-    let (keys, client) = (parse_batch(&call)?, sessionless_client(&call).await?);
+    let keys = parse_batch(&call)?;
+    let client = sessionless_client(&call).await?;
     let keys = keys.into_iter().map(Data::into_bytes).collect::<Result<Vec<_>, _>>()?;
-    let (mut items, mut bytes) = (Vec::new(), 0);
+    let mut items = Vec::new();
+    let mut bytes = 0;
     for chunk in keys.chunks(BATCH_GET_CONCURRENCY) {
         let values = if bytes < BATCH_GET_BYTES { client.get_many(chunk.to_vec()).await } else { break };
         for (key, value) in chunk.iter().zip(values) {
@@ -216,7 +218,8 @@ pub(crate) async fn get(call: ApiCall) -> HandlerResult {
 }
 
 pub(crate) async fn put(call: ApiCall) -> HandlerResult {
-    let (puts, client) = (parse_batch(&call)?, sessionless_client(&call).await?);
+    let puts = parse_batch(&call)?;
+    let client = sessionless_client(&call).await?;
     let decode = |Put { key, value, context }| {
         let context = context
             .map(|it| it.parse())

@@ -17,7 +17,8 @@ pub(crate) static DOCUMENT: LazyLock<Json> = LazyLock::new(|| {
     let settings = SchemaSettings::draft2020_12()
         .for_serialize()
         .with(|settings| settings.definitions_path = "/components/schemas".into());
-    let (mut schemas, mut paths) = (settings.into_generator(), json!({}));
+    let mut schemas = settings.into_generator();
+    let mut paths = json!({});
     for route in ROUTES {
         paths[route.path.replace('*', "")][route.method.to_lowercase()] = operation(route, &mut schemas);
     }

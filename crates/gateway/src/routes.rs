@@ -512,14 +512,16 @@ pub(crate) fn dispatch(
     client_ip: ClientIp,
     request: Request,
 ) -> (Option<usize>, HandlerFuture) {
-    let (path, method) = (request.uri().path(), request.method());
+    let path = request.uri().path();
+    let method = request.method();
     let method = if method == Method::HEAD { "GET" } else { method.as_str() };
     let Some(index) =
         ROUTES.iter().position(|route| route.method == method && path_matches(route.path, path))
     else {
         return (None, Box::pin(ready(handle_unrouted(method, path))));
     };
-    let (route, (head, body)) = (&ROUTES[index], request.into_parts());
+    let route = &ROUTES[index];
+    let (head, body) = request.into_parts();
     let handler_future: HandlerFuture = match ApiCall::admit(gateway.clone(), route, head) {
         Err(problem) => Box::pin(ready(Err(problem))),
         Ok(call) if route.body.is_none() => (route.handler)(call),

@@ -146,8 +146,8 @@ impl GatewayListener {
                 continue;
             };
             stream.set_nodelay(true).ok();
-            let (this, tls) =
-                (gateway.clone(), gateway.certificate.lock().as_ref().map(|it| it.config.clone()));
+            let this = gateway.clone();
+            let tls = gateway.certificate.lock().as_ref().map(|it| it.config.clone());
             gateway.tasks.spawn(async move {
                 let stream: Box<dyn ByteStream> = match tls.map(TlsAcceptor::from) {
                     None => Box::new(stream),

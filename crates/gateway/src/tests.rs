@@ -85,7 +85,8 @@ fn gateway(needs_token: bool) -> Arc<GatewayState> {
 
 /// Opens a connection from `host` and writes `sent`. Returns the client's stream and the task that serves it.
 async fn connect(gateway: &Arc<GatewayState>, host: u8, sent: &str) -> (DuplexStream, JoinHandle<()>) {
-    let ((mut client_end, server_end), gateway) = (duplex(1024), gateway.clone());
+    let (mut client_end, server_end) = duplex(1024);
+    let gateway = gateway.clone();
     let server_task =
         tokio::spawn(serve(gateway, IpAddr::from([10, 0, 0, host]).into(), Box::new(server_end)));
     client_end.write_all(sent.as_bytes()).await.ok();
@@ -99,8 +100,8 @@ async fn request_from(
     header: &str,
     body: &str,
 ) -> (u16, String) {
-    let (request, mut response) =
-        (format!("{line} HTTP/1.1\r\nConnection: close\r\n{header}\r\n\r\n{body}"), String::new());
+    let request = format!("{line} HTTP/1.1\r\nConnection: close\r\n{header}\r\n\r\n{body}");
+    let mut response = String::new();
     connect(gateway, host, &request).await.0.read_to_string(&mut response).await.unwrap();
     (response[9..12].parse().unwrap(), response)
 }
@@ -208,8 +209,8 @@ async fn slow_client_is_disconnected() {
         ("PUT /v1/buckets/b/keys/k HTTP/1.1\r\nContent-Length: 1000\r\n\r\n", TRANSFER_TIMEOUT),
         ("GET /v1/openapi.json HTTP/1.1\r\n\r\n", TRANSFER_TIMEOUT),
     ] {
-        let ((mut stream, server_task), started_at) =
-            (connect(&gateway(false), 1, sent).await, Instant::now());
+        let (mut stream, server_task) = connect(&gateway(false), 1, sent).await;
+        let started_at = Instant::now();
         tokio::spawn(async move {
             while stream.write_u8(b'a').await.is_ok() {
                 timeout(Duration::ZERO, stream.read_u8()).await.ok();
@@ -223,7 +224,9 @@ async fn slow_client_is_disconnected() {
 
 #[tokio::test(start_paused = true)]
 async fn one_client_gets_at_most_half_of_the_body_memory() {
-    let (gateway, put, mut connections) = (gateway(false), "PUT /v1/buckets/b/keys/k", Vec::new());
+    let gateway = gateway(false);
+    let put = "PUT /v1/buckets/b/keys/k";
+    let mut connections = Vec::new();
     for _ in 0..100 {
         connections.push(
             connect(&gateway, 1, &format!("{put} HTTP/1.1\r\nContent-Length: {BODY_BYTES_MAX}\r\n\r\n"))
@@ -253,7 +256,9 @@ fn get(requests: &mut SendRequest<Bytes>, key: &str) -> ResponseFuture {
 
 #[tokio::test(start_paused = true)]
 async fn unread_http2_responses_count_against_quota_until_disconnect() {
-    let (gateway, started_at, mut unread) = (gateway(false), Instant::now(), Vec::new());
+    let gateway = gateway(false);
+    let started_at = Instant::now();
+    let mut unread = Vec::new();
     let (mut requests, server_task) = connect_http2(&gateway, 1).await;
     for _ in 0..STREAMS_MAX / 2 {
         unread.push(get(&mut requests, "large").await.unwrap());

@@ -68,7 +68,8 @@ mod tests {
         fn token_verifies_only_unaltered_and_with_its_key(expires: u64, bucket: String, at: prop::sample::Index, text in ".{0,2}") {
             let [key, other] = [1, 2].map(|it| BearerTokenKey::new(&ClusterSecret::from_bytes([it; 32])));
             let grant = TokenGrant { expires_secs: expires, is_read_only: true, buckets: vec![bucket] };
-            let (token, mut altered) = (key.sign(&grant), key.sign(&grant));
+            let token = key.sign(&grant);
+            let mut altered = key.sign(&grant);
             altered.replace_range(at.index(token.len())..=at.index(token.len()), &text);
             prop_assert_eq!((key.verify(&token), other.verify(&token)), (Some(grant), None));
             prop_assert_eq!(key.verify(&altered).is_some(), altered == token);

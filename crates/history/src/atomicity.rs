@@ -123,7 +123,9 @@ impl KeyClusters {
         let mut unwritten_read = None;
         for call in calls {
             let RegisterAction::Write(value) = call.action else { continue };
-            let (id, start, end) = (Some(call.id), call.start, call.end);
+            let id = Some(call.id);
+            let start = call.start;
+            let end = call.end;
             let cluster = ValueCluster {
                 write: id,
                 start,

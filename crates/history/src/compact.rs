@@ -212,7 +212,8 @@ impl CompactHistory {
             replicas: vec![String::new(); usize::from(entry.replicas)],
             ..Operation::new(entry.id, 0, "", entry.kind(), entry.level, "")
         };
-        let (first, second) = (entry.written_or_returned, entry.dot_or_context);
+        let first = entry.written_or_returned;
+        let second = entry.dot_or_context;
         if entry.is_write() {
             operation.value = (first != NONE).then(|| self.value(first));
             operation.dot = (second != NONE).then(|| VarintReader(self.dots.get(second)).dot()).flatten();
@@ -319,7 +320,8 @@ impl CompactHistory {
     /// Records the line on which a value was written. Returns an error if the value was written before.
     fn record_written_value(&mut self, operation: &Operation, line: usize) -> Result<(), HistoryReadError> {
         let Some(value) = &operation.value else { return Ok(()) };
-        let (at, id) = (self.values.intern(value.as_bytes()) as usize, operation.id);
+        let at = self.values.intern(value.as_bytes()) as usize;
+        let id = operation.id;
         if self.written_on.len() <= at {
             self.written_on.resize(at + 1, NONE);
         }

@@ -202,7 +202,8 @@ pub fn measure(history: &CompactHistory, settings: &MetricsSettings) -> HistoryM
         let verdicts = checker.verdicts().into_iter().zip(&checker.reads);
         for (verdict, &at) in verdicts.filter(|(verdict, _)| verdict.sent_ns >= from_ns) {
             let block = BootstrapBlock::new(key, verdict.sent_ns, end_ns);
-            let (bucket_index, is_stale) = (verdict.sent_ns / bucket_ns, verdict.acknowledged.missing > 0);
+            let bucket_index = verdict.sent_ns / bucket_ns;
+            let is_stale = verdict.acknowledged.missing > 0;
             stale.add(block, is_stale);
             let node_of = |at: usize| history.node(history.entry_indexes(key)[at]);
             nodes.add_read(node_of(at), bucket_index, is_stale);

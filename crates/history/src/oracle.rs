@@ -71,7 +71,8 @@ impl SelfTestReport {
                 counts.map_or_else(
                     || "-".to_owned(),
                     |counts| {
-                        let (alarms, missed) = (counts.false_positives(), counts.false_negatives());
+                        let alarms = counts.false_positives();
+                        let missed = counts.false_negatives();
                         format!("{} / {} of {}", percent(alarms.rate), percent(missed.rate), counts.broken)
                     },
                 )

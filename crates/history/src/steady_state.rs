@@ -64,7 +64,8 @@ impl SteadyStateTest {
             return Self::default();
         }
         let medians: Vec<f64> = windows.iter_mut().map(|window| median(window)).collect();
-        let (latency, throughput) = (mann_kendall(&medians), mann_kendall(&answered));
+        let latency = mann_kendall(&medians);
+        let throughput = mann_kendall(&answered);
         let is_steady = latency.abs() <= Z_MAX && throughput.abs() <= Z_MAX;
         let verdict = if is_steady { SteadyStateVerdict::Steady } else { SteadyStateVerdict::NotSteady };
         Self { verdict, latency_z: Some(latency), throughput_z: Some(throughput) }

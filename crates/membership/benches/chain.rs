@@ -32,12 +32,13 @@ fn main() -> Result<(), Box<dyn Error>> {
         let (configuration, report) = join_configuration(members)?;
         let mut runs: Vec<_> = (0..RUNS).map(|seed| disseminate(members, seed)).collect();
         runs.sort_unstable();
-        let ((median, messages), (most, _)) = (runs[runs.len() / 2], runs[runs.len() - 1]);
+        let (median, messages) = runs[runs.len() / 2];
+        let (most, _) = runs[runs.len() - 1];
         let size = postcard::to_stdvec(&configuration)?.len();
         let message_size = postcard::to_stdvec(&(configuration.id(), report))?.len();
         let all = (members - 1 + configuration.voters().count()) * size + messages * message_size;
-        let (partitions, goal) =
-            (configuration.parameters().partitions, members.next_power_of_two().ilog2() + 4);
+        let partitions = configuration.parameters().partitions;
+        let goal = members.next_power_of_two().ilog2() + 4;
         let [size, all, each] = [size, all, all / members].map(|bytes| bytes as f64 / 1e3);
         writeln!(
             out,
@@ -71,12 +72,16 @@ fn join_configuration(members: usize) -> Result<(ClusterConfiguration, NodeRepor
 /// Simulates the dissemination of a configuration from one node. Returns the number of rounds until all nodes
 /// know it, and the number of messages until the last rumor ends.
 fn disseminate(members: usize, seed: u64) -> (u32, usize) {
-    let (mut rng, nodes) = (StdRng::seed_from_u64(seed), Vec::from_iter(0..members));
+    let mut rng = StdRng::seed_from_u64(seed);
+    let nodes = Vec::from_iter(0..members);
     let mut rumors = vec![RumorSchedule::default(); members];
     let mut due: Vec<Duration> =
         rumors.iter_mut().map(|rumor| rumor.next_round(&nodes, &mut rng).1.mul_f64(rng.random())).collect();
-    let (mut knows, mut learners, mut round, mut last, mut messages) =
-        (vec![false; members], vec![0], 0, 0, 0);
+    let mut knows = vec![false; members];
+    let mut learners = vec![0];
+    let mut round = 0;
+    let mut last = 0;
+    let mut messages = 0;
     while knows.contains(&false) || round < last + 4 {
         for learner in learners.drain(..) {
             rumors[learner].activate();

@@ -67,7 +67,8 @@ impl<I: Iterator<Item = TreeEntry>> Iterator for ValidatedEntries<I> {
 
     fn next(&mut self) -> Option<Self::Item> {
         let entry = self.entries.next()?;
-        let (position, previous) = (entry.position, self.previous);
+        let position = entry.position;
+        let previous = self.previous;
         if !self.interval.contains(position) {
             return Some(Err(InvalidScanError::Outside { position, interval: self.interval }));
         }

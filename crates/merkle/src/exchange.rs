@@ -290,7 +290,8 @@ impl MerkleExchange {
     /// does not repeat the suggestion.
     fn suggest_bulk(&self) -> Vec<MerkleAction> {
         let leaf_index = self.scan_cache.leaf_index();
-        let (local_count, peer_count) = (leaf_index.total().count, self.params.peer_count);
+        let local_count = leaf_index.total().count;
+        let peer_count = self.params.peer_count;
         if self.params.start > leaf_index.interval().first() || local_count.max(peer_count) < BULK_KEYS_MIN {
             Vec::new()
         } else if local_count / 2 > peer_count {

@@ -208,7 +208,8 @@ impl LeafIndex {
         if leaf.flags.has(flags) {
             return None;
         }
-        let (interval, flags) = (leaf.interval(), leaf.flags.with(flags));
+        let interval = leaf.interval();
+        let flags = leaf.flags.with(flags);
         self.chunks[location.chunk].set_flags(location.leaf, flags);
         Some(interval)
     }

@@ -171,7 +171,8 @@ mod tests {
 
     #[test]
     fn different_key_scheme_or_version_is_rejected() {
-        let (own, other) = (TreeKey::new([1; 16]).id(), TreeKey::new([2; 16]).id());
+        let own = TreeKey::new([1; 16]).id();
+        let other = TreeKey::new([2; 16]).id();
         let roots = RootHashes::new(other, CUTOFF, 99, [(tree(1), Digest::EMPTY)]);
         assert_eq!(roots.differing(own, |_| None), Err(TreeMismatchError::Key { own, other }));
 

@@ -24,7 +24,8 @@ const SESSIONS: usize = 64;
 const OPERATIONS_EACH: usize = 1000;
 
 fn main() {
-    let (node_runtime, directory) = (runtime(), tempfile::tempdir().unwrap());
+    let node_runtime = runtime();
+    let directory = tempfile::tempdir().unwrap();
     let mut nodes = Vec::new();
     for name in ["a", "b", "c"] {
         let engine = DiskEngine::open(directory.path().join(name), DiskOptions::default()).unwrap();
@@ -51,7 +52,8 @@ fn main() {
 async fn run_clients(nodes: &[Node], request: &str) {
     let clients: Vec<_> = nodes.iter().map(client).collect();
     let session = async |number: usize| {
-        let (client, key) = (&clients[number % clients.len()], format!("key{number:012}"));
+        let client = &clients[number % clients.len()];
+        let key = format!("key{number:012}");
         let mut context = client.get(key.clone()).await.unwrap().context;
         for _ in 0..OPERATIONS_EACH {
             context = match request {

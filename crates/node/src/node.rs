@@ -308,7 +308,9 @@ fn run(
     let new_tasks = || TaskGroup::new(environment.runtime.clone(), failure_sender.clone());
     let context =
         NodeContext::new(new_tasks(), environment.clock.clone(), cluster_time, StdRng::from_rng(rng));
-    let (config, context, store) = (Arc::new(config), Arc::new(context), Arc::new(store));
+    let config = Arc::new(config);
+    let context = Arc::new(context);
+    let store = Arc::new(store);
     let (inputs, input_receiver) = mpsc::channel(gossip::INPUTS_MAX);
     let (datagrams, datagram_receiver) = mpsc::channel(gossip::DATAGRAMS_MAX);
     let [data, gossip] = endpoints.clone();
@@ -382,7 +384,8 @@ fn start_tasks(
     let tasks = &service.context.tasks;
     tasks.with_runtime(environment.gossip_runtime.clone()).spawn(gossip_task.instrument(span.clone()));
     tasks.spawn(serve(service.clone(), data).instrument(span.clone()));
-    let (coordinator, replica) = (service.coordinator.clone(), service.replica.clone());
+    let coordinator = service.coordinator.clone();
+    let replica = service.replica.clone();
     tasks.spawn(async move { coordinator.run().await }.instrument(span.clone()));
     tasks.spawn(async move { replica.run_commit_queue().await }.instrument(span.clone()));
     tasks.spawn(time_sync::run(service.cluster.clone()).instrument(span.clone()));
@@ -425,7 +428,8 @@ fn renew_certificates(
 }
 
 async fn serve(service: Arc<NodeService>, endpoint: Endpoint) {
-    let (tasks, closing) = (service.context.tasks.clone(), service.listeners.closing.clone());
+    let tasks = service.context.tasks.clone();
+    let closing = service.listeners.closing.clone();
     let server_context = ServerContext {
         tasks: tasks.clone(),
         request_tasks: service.listeners.request_tasks.clone(),

@@ -74,7 +74,9 @@ fn load() -> Workload {
 }
 
 fn run(name: &str, address: SocketAddr, load: Workload) {
-    let (rate, sessions, arrivals) = (load.rate, load.sessions, load.arrivals);
+    let rate = load.rate;
+    let sessions = load.sessions;
+    let arrivals = load.arrivals;
     let recorder = Recorder::new(&HistoryStorage::Memory, HistoryHeader::default()).unwrap();
     let (pacing, cpu_secs, elapsed_secs) =
         generate_load(address, load, Duration::from_secs(SECONDS), &recorder);
@@ -124,7 +126,8 @@ fn generate_load(
         client.get("0").await.unwrap();
         let clients = [NodeClient { node: "null".to_owned(), client }];
         let plan = load.plan().unwrap();
-        let (before, start) = (cpu_seconds(), Instant::now());
+        let before = cpu_seconds();
+        let start = Instant::now();
         let config = DriverConfig {
             zero: start,
             start,

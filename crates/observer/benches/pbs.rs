@@ -128,7 +128,8 @@ fn simulate_all(chunks: &[(RunKey, ModelValidation)]) -> BTreeMap<RunKey, Measur
 
 /// Calls `work` for all items on all cores, and prints the progress.
 fn in_parallel<T: Sync>(label: &str, items: &[T], work: impl Fn(&T) + Sync) {
-    let (next, finished) = (AtomicUsize::new(0), AtomicUsize::new(0));
+    let next = AtomicUsize::new(0);
+    let finished = AtomicUsize::new(0);
     let worker = || {
         while let Some(item) = items.get(next.fetch_add(1, Ordering::Relaxed)) {
             work(item);

@@ -61,10 +61,8 @@ pub fn csv(summary: &RunSummary) -> String {
             Unit::Milliseconds => "ms",
             Unit::Count => "count",
         };
-        let (low, high) = (
-            measurement.interval.map(|interval| interval.0),
-            measurement.interval.and_then(|interval| interval.1),
-        );
+        let low = measurement.interval.map(|interval| interval.0);
+        let high = measurement.interval.and_then(|interval| interval.1);
         let [value, low, high] = [measurement.value, low, high].map(field);
         let n = measurement.n.map_or_else(String::new, |n| n.to_string());
         // Writing to a string cannot fail.

@@ -118,7 +118,8 @@ fn headline(summary: &RunSummary) -> String {
 
 /// Formats a count of reads and the confidence interval of its fraction.
 fn with_interval(rate: &Rate) -> String {
-    let (count, n) = (group_digits(rate.count), group_digits(rate.n));
+    let count = group_digits(rate.count);
+    let n = group_digits(rate.n);
     format!("{count} of {n} answered reads, 95 % interval {}", typeset(&interval(rate)))
 }
 

@@ -122,7 +122,8 @@ impl GuaranteeOutcome {
     fn with_anomalies(history: &CompactHistory, anomalies: &AnomalyReport) -> Self {
         let metrics = measure(history, &MetricsSettings::default());
         let levels = metrics.levels.iter().map(|level| {
-            let (reads, writes) = (&level.latency.reads, &level.latency.writes);
+            let reads = &level.latency.reads;
+            let writes = &level.latency.writes;
             (level.level, [reads.p50_ms, reads.p99_ms, writes.p50_ms, writes.p99_ms])
         });
         Self {
@@ -142,8 +143,8 @@ impl SessionResults {
         violations: &mut Vec<InvariantViolation>,
     ) -> Self {
         let anomalies = anomalies(history, guarantees);
-        let (with, [wait_p50_ms, wait_p99_ms]) =
-            (GuaranteeOutcome::with_anomalies(history, &anomalies), counters.waits_ms());
+        let with = GuaranteeOutcome::with_anomalies(history, &anomalies);
+        let [wait_p50_ms, wait_p99_ms] = counters.waits_ms();
         violations.extend(anomalies.listed.into_iter().map(|anomaly| InvariantViolation {
             invariant: Invariant::SessionGuarantees,
             key: anomaly.key,

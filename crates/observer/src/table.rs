@@ -129,7 +129,8 @@ fn describe_replicas(summary: &RunSummary) -> String {
         text.push_str(&staleness_by_node(summary));
     }
     if let Some((mean, max)) = summary.divergence.mean_and_max() {
-        let (mean, max) = (percent(Some(mean)), percent(Some(max)));
+        let mean = percent(Some(mean));
+        let max = percent(Some(max));
         text.push_str(&format!("owners differed in {mean} of keys on average, {max} at most\n"));
     }
     let predicted = summary.predictions.summary_table();
@@ -164,7 +165,8 @@ fn staleness_by_node(summary: &RunSummary) -> String {
         let names = |of: fn(&NodePairStaleness) -> &String| {
             level.stale_after.iter().map(of).map(|name| (name.len(), name)).collect::<BTreeSet<_>>()
         };
-        let (readers, writers) = (names(|it| &it.member), names(|it| &it.writer));
+        let readers = names(|it| &it.member);
+        let writers = names(|it| &it.writer);
         text.push_str(&format!(
             "stale at {}, by the member asked, and that through which the newest write had gone\n",
             level.level

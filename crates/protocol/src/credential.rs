@@ -146,8 +146,8 @@ impl Credential {
         let key = ed25519(key_seed)?;
         let certificate = params.signed_by(&key, &authorities[0])?.der().clone();
         let key = PrivateKeyDer::Pkcs8(PrivatePkcs8KeyDer::from(key.serialize_der()));
-        let (tls, authorities) =
-            (TlsEnvironment::default(), authorities.iter().map(|it| it.der().clone()).collect());
+        let tls = TlsEnvironment::default();
+        let authorities = authorities.iter().map(|it| it.der().clone()).collect();
         Ok(Self { tls, role, protocol: ALPN_REQUESTS, authorities, certificate, key })
     }
 

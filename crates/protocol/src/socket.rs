@@ -122,7 +122,8 @@ mod tests {
         let buffer_size = |config: &quinn::EndpointConfig, socket: &dyn AsyncUdpSocket| {
             config.get_max_udp_payload_size() * socket.max_receive_segments() as u64
         };
-        let (before, has_gro) = (buffer_size(&config, &*plain), plain.max_receive_segments() > 1);
+        let before = buffer_size(&config, &*plain);
+        let has_gro = plain.max_receive_segments() > 1;
         let socket = accept_jumbo_datagrams(&mut config, plain);
         let fitting =
             if has_gro { u16::MAX.into()..=before } else { JUMBO_BYTES.into()..=JUMBO_BYTES.into() };

@@ -43,7 +43,8 @@ fn main() -> Result<()> {
         out,
         "{keys} keys, records of {RECORD_BYTES} bytes, {WRITES} overwrites at random: CPU us a write"
     )?;
-    let (mut plain, mut with_tree) = (f64::MAX, f64::MAX);
+    let mut plain = f64::MAX;
+    let mut with_tree = f64::MAX;
     for round in 1..=ROUNDS {
         let without = Round::new(keys, None)?.run(round)?;
         let with = Round::new(keys, Some(initial_tree(keys)?))?.run(round)?;
@@ -174,7 +175,8 @@ impl Round {
             if number.is_multiple_of(5_000) {
                 tree.set_horizon(Cutoff::at(now_ms, 20_000));
             }
-            let (old, new) = (entry_hash_of(&raw_key, &old), entry_hash_of(&raw_key, &record));
+            let old = entry_hash_of(&raw_key, &old);
+            let new = entry_hash_of(&raw_key, &record);
             if let Some(leaf) = tree.mark(position(index)) {
                 self.marks += 1;
                 batch.put(ColumnFamily::DirtyLeaves, dirty_leaf_key(leaf), Bytes::from_static(&[0; 9]));

@@ -330,7 +330,8 @@ impl<R: Read> BackupReader<R> {
     }
 
     fn read(&mut self) -> Result<Chunk, BackupError> {
-        let (mut length, mut stored_checksum) = ([0; 4], [0; 8]);
+        let mut length = [0; 4];
+        let mut stored_checksum = [0; 8];
         read_exact(&mut self.input, &mut length)?;
         read_exact(&mut self.input, &mut stored_checksum)?;
         let length = usize::try_from(u32::from_be_bytes(length)).unwrap_or(usize::MAX);

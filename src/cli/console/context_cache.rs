@@ -45,7 +45,8 @@ impl CachedResponse {
 impl ContextCache {
     /// Caches the result of a read.
     pub(super) fn record_read(&mut self, key: Bytes, value: &GetResult, now: Instant) {
-        let (context, siblings) = (value.context.clone(), value.siblings.clone());
+        let context = value.context.clone();
+        let siblings = value.siblings.clone();
         self.insert(key, CachedResponse { context, siblings, source: ResponseSource::Read, at: now });
     }
 
@@ -95,7 +96,8 @@ mod tests {
 
     #[test]
     fn latest_response_replaces_cached_one() {
-        let (mut cache, now) = (ContextCache::default(), Instant::now());
+        let mut cache = ContextCache::default();
+        let now = Instant::now();
         let key = Bytes::from_static(b"cart");
         assert_eq!(cache.get(&key), None);
         cache.record_read(key.clone(), &get_result("YQ"), now);
@@ -109,7 +111,8 @@ mod tests {
 
     #[test]
     fn least_recently_used_key_is_evicted() {
-        let (mut cache, start) = (ContextCache::default(), Instant::now());
+        let mut cache = ContextCache::default();
+        let start = Instant::now();
         let key = |i: usize| Bytes::from(i.to_string());
         for i in 0..KEYS_MAX {
             cache.record_read(key(i), &get_result("YQ"), start + Duration::from_millis(i as u64));

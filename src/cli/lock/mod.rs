@@ -184,7 +184,9 @@ async fn ensure_default_bucket(client: &Client) -> Result<(), CliError> {
 impl Lease {
     /// Waits for the lock. Returns the fencing token and the start time of the lease.
     async fn acquire(&self, wait: Option<Duration>) -> Result<(RegisterVersion, Instant), CliError> {
-        let (start, mut watched, mut last_reason) = (Instant::now(), None, String::new());
+        let start = Instant::now();
+        let mut watched = None;
+        let mut last_reason = String::new();
         loop {
             let reason = match self.client.read(self.key.clone()).await {
                 Err(error @ (RequestError::Invalid(_) | RequestError::WrongKind(_))) => {
@@ -236,7 +238,8 @@ impl Lease {
     async fn renew_until_lost(&self, mut since: Instant) -> (String, Instant) {
         loop {
             sleep_until((since + self.duration / 4).max(Instant::now() + POLL_INTERVAL)).await;
-            let (sent, deadline) = (Instant::now(), since + self.duration * 4 / 5);
+            let sent = Instant::now();
+            let deadline = since + self.duration * 4 / 5;
             let renewal =
                 self.client.cas(self.key.clone(), Expectation::Value(self.claim.clone()), self.claim.clone());
             match timeout_at(deadline, renewal).await {

@@ -82,7 +82,9 @@ fn parent_if_running(stat: &[u8]) -> Option<i32> {
     // The program's name comes first, in parentheses, and may contain any bytes.
     let after_name = stat.rsplit(|&byte| byte == b')').next()?;
     let fields: Vec<_> = str::from_utf8(after_name).ok()?.split_whitespace().collect();
-    let (state, parent, threads) = (*fields.first()?, fields.get(1)?, *fields.get(17)?);
+    let state = *fields.first()?;
+    let parent = fields.get(1)?;
+    let threads = *fields.get(17)?;
     parent.parse().ok().filter(|_| state != "Z" || threads != "1")
 }
 

@@ -98,7 +98,8 @@ impl MemoryGovernor {
 
     fn warn(&mut self, resident: u64) {
         if !std::mem::replace(&mut self.has_warned, true) {
-            let (resident, limit) = (ByteSize(resident), ByteSize(self.limit_bytes));
+            let resident = ByteSize(resident);
+            let limit = ByteSize(self.limit_bytes);
             tracing::warn!(
                 "this member takes {resident} and can give nothing back: --memory {limit} is too little for its load"
             );
@@ -161,15 +162,16 @@ mod tests {
             ([256, 100, 174], [256, 0, 174], 50),
             ([256, 100, 264], [200, 56, 264], POLL_INTERVAL_MS_MIN),
         ] {
-            let (model, mut limit) =
-                (FakeProcess::in_mib(before[0], before[1], before[2]), MemoryGovernor::new(512 * MIB));
+            let model = FakeProcess::in_mib(before[0], before[1], before[2]);
+            let mut limit = MemoryGovernor::new(512 * MIB);
             assert_eq!((limit.poll_once(&model), model.mib(), limit.has_warned), (Some(pause), after, false));
         }
     }
 
     #[test]
     fn unattainable_limit_warns_and_cache_regrows_slowly() {
-        let (model, mut limit) = (FakeProcess::in_mib(256, 0, 600), MemoryGovernor::new(512 * MIB));
+        let model = FakeProcess::in_mib(256, 0, 600);
+        let mut limit = MemoryGovernor::new(512 * MIB);
         limit.poll_once(&model);
         assert!(!limit.has_warned, "the cache had something to give");
         limit.poll_once(&model);

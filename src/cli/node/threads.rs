@@ -44,12 +44,13 @@ pub(super) fn run<T: Send + 'static>(
     mut blocking_step: impl BlockingStep,
     node_task: impl Future<Output = T> + Send + 'static,
 ) -> io::Result<T> {
-    let (mut node_task, waker) =
-        (executor.runtime.spawn(node_task), Waker::from(Arc::new(UnparkWaker(thread::current()))));
+    let mut node_task = executor.runtime.spawn(node_task);
+    let waker = Waker::from(Arc::new(UnparkWaker(thread::current())));
     // The counter tracks how often the node's thread has left or re-entered the runtime. It is odd while the
     // thread is outside.
     let shared = Arc::new((Mutex::new(executor), AtomicU64::new(0)));
-    let (thread_shared, watchdog) = (shared.clone(), thread::current());
+    let thread_shared = shared.clone();
+    let watchdog = thread::current();
     thread::Builder::new().name("chinwag-member".to_owned()).spawn(move || {
         let (executor, transitions) = &*thread_shared;
         loop {
@@ -112,7 +113,8 @@ mod tests {
 
     #[test]
     fn watchdog_runs_tasks_while_node_thread_is_blocked() {
-        let ((started_tx, mut started_rx), (release, released)) = (unbounded_channel(), mpsc::channel());
+        let (started_tx, mut started_rx) = unbounded_channel();
+        let (release, released) = mpsc::channel();
         let _held_to_the_end = release.clone();
         let node_task = async move {
             started_rx.recv().await;

@@ -63,7 +63,8 @@ fn main() -> Result<()> {
 
 /// Writes the keys, and prints the CPU time per write (all threads) and the latency of the slowest batch.
 fn write(mut engine: EngineUnderTest, keys: u64) -> Result<()> {
-    let (writes, mut longest) = (keys.max(WRITES_MIN), Duration::ZERO);
+    let writes = keys.max(WRITES_MIN);
+    let mut longest = Duration::ZERO;
     for batch in 0..writes / BATCH_SIZE {
         let entries: Vec<_> =
             (0..BATCH_SIZE).map(|offset| entry((batch * BATCH_SIZE + offset) % keys)).collect();
@@ -110,8 +111,10 @@ impl EngineUnderTest {
             }
             _ => {
                 let log = File::options().read(true).append(true).create(true).open(path.join("log"))?;
-                let (mut reader, mut entry, mut index, mut end) =
-                    (BufReader::new(&log), entry(0), HashMap::new(), 0);
+                let mut reader = BufReader::new(&log);
+                let mut entry = entry(0);
+                let mut index = HashMap::new();
+                let mut end = 0;
                 while reader.read_exact(&mut entry).is_ok() {
                     index_entry(&mut index, &mut end, &entry);
                 }

@@ -251,7 +251,8 @@ impl<'a> RegisterChange<'a> {
     }
 
     async fn send(self) -> Result<RegisterVersion, RegisterError> {
-        let (mut attempts, mut after_us) = (RegisterAttempts::new(self.client, self.key, self.session), 0);
+        let mut attempts = RegisterAttempts::new(self.client, self.key, self.session);
+        let mut after_us = 0;
         loop {
             let (id, completed_before_us, issued) =
                 attempts.identify(self.identity, after_us).await.map_err(RegisterError::NotApplied)?;
@@ -367,11 +368,14 @@ impl<'a> RegisterAttempts<'a> {
     }
 
     async fn execute(&mut self, operation: RegisterOperation) -> Result<RegisterOutcome, RequestError> {
-        let (bucket, key, session) =
-            (&self.client.bucket, self.key.clone(), self.session.as_deref().cloned());
+        let bucket = &self.client.bucket;
+        let key = self.key.clone();
+        let session = self.session.as_deref().cloned();
         let request = |timeout_ms| {
-            let (bucket, key, operation, session) =
-                (bucket.clone(), key.clone(), operation.clone(), session.clone());
+            let bucket = bucket.clone();
+            let key = key.clone();
+            let operation = operation.clone();
+            let session = session.clone();
             Request::Register(RegisterRequest { bucket, key, operation, timeout_ms, session })
         };
         match self.send_with_retries(request).await? {
@@ -394,7 +398,8 @@ impl<'a> RegisterAttempts<'a> {
         &mut self,
         request: impl Fn(u32) -> Request,
     ) -> Result<Response, RequestError> {
-        let (client, mut attempt) = (self.client, 0);
+        let client = self.client;
+        let mut attempt = 0;
         let connections = match &client.transport {
             Transport::Quic(connections) => connections,
             Transport::InProcess(node) => {

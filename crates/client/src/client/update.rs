@@ -97,7 +97,8 @@ impl Client {
         merge: &mut MergeFn<'_>,
         mut session: Option<&mut WireSessionToken>,
     ) -> Result<Bytes, UpdateError> {
-        let (mut backoff, mut rejected) = (Backoff::new(self), None);
+        let mut backoff = Backoff::new(self);
+        let mut rejected = None;
         loop {
             let KeyEntry { values, context, .. } =
                 match self.get(key.clone()).in_session(session.as_deref_mut()).await {
@@ -118,7 +119,8 @@ impl Client {
             {
                 return Err(UpdateError::NotApplied(error));
             }
-            let (value, mut unknown_outcomes) = (merge(&values).map_err(UpdateError::Merge)?, 0);
+            let value = merge(&values).map_err(UpdateError::Merge)?;
+            let mut unknown_outcomes = 0;
             let error = loop {
                 let put = self.put(key.clone(), value.clone()).context(context.clone());
                 let Err(error) = put.in_session(session.as_deref_mut()).await else { return Ok(value) };

@@ -134,7 +134,8 @@ impl Watch {
     /// # Errors
     /// The errors of [`next`](Self::next).
     pub async fn poll(&mut self, timeout: Duration) -> Result<ChangeBatch, RequestError> {
-        let (started_at, mut backoff) = (Instant::now(), None);
+        let started_at = Instant::now();
+        let mut backoff = None;
         loop {
             match self.fetch_changes(timeout.saturating_sub(started_at.elapsed())).await {
                 Ok(changes) => {
@@ -213,8 +214,9 @@ impl Watch {
 
     /// Reads as many of the leading keys as fit in a batch, and at least one.
     async fn read_batch(&self, keys: Vec<Bytes>, are_registers: bool) -> Result<Vec<KeyEntry>, RequestError> {
-        let (mut reads, mut entries, mut bytes) =
-            (self.client.read_entries(keys, are_registers), Vec::new(), 0);
+        let mut reads = self.client.read_entries(keys, are_registers);
+        let mut entries = Vec::new();
+        let mut bytes = 0;
         while bytes < BATCH_BYTES
             && let Some(entry) = reads.next().await.transpose()?
         {

@@ -261,8 +261,8 @@ impl<K: Ord + Clone + AsRef<[u8]>, A> Proposer<K, A> {
     /// Sends an accept request directly if a prepared ballot is cached, and a prepare request otherwise.
     fn begin_ballot(&mut self, register: &mut ActiveRegister<K, A>, driver: &mut impl ProposerDriver<K, A>) {
         let AcceptorSet { epoch, count } = driver.acceptors(&register.key);
-        let (acceptors, epoch) =
-            ((0..count.into()).collect(), if PaxosRule::EpochBallot.is_disabled() { 0 } else { epoch });
+        let acceptors = (0..count.into()).collect();
+        let epoch = if PaxosRule::EpochBallot.is_disabled() { 0 } else { epoch };
         let (proposal, request) = match self.prepared.take(&register.key) {
             Some(PreparedBallot { ballot, mut state })
                 if ballot.epoch == epoch || PaxosRule::PreparedInSameEpoch.is_disabled() =>

@@ -115,7 +115,8 @@ impl RegisterState {
             self.version = self.version.saturating_add(1);
             (self.value, self.dependencies) = (apply_change.value.clone(), apply_change.dependencies.clone());
         }
-        let (id, applied) = (apply_change.id, condition_holds.then_some(self.version));
+        let id = apply_change.id;
+        let applied = condition_holds.then_some(self.version);
         if condition_holds || !PaxosRule::RecordMismatch.is_disabled() {
             let acked_before_us = if is_keyed {
                 RegisterUpdate::KEYED

@@ -103,7 +103,8 @@ fn drop_stops_the_thread_and_discards_queued_items() {
 #[test]
 fn shared_line_lives_until_its_last_user_drops_it() {
     let shared = SharedDelayLine::<NumberedItem>::new();
-    let (a, b) = (shared.get_or_start().unwrap(), shared.get_or_start().unwrap());
+    let a = shared.get_or_start().unwrap();
+    let b = shared.get_or_start().unwrap();
     assert!(Arc::ptr_eq(&a, &b));
     let queue = Arc::downgrade(&a.shared);
     drop(a);

@@ -99,7 +99,8 @@ fn a_fifo_link_keeps_order_and_never_shortens_a_latency() {
     let mut overtaken = 0;
     for now_ms in 0..1000 {
         let now = MS(now_ms);
-        let (a, b) = (ordered.evaluate(nanos(now), 100), unordered.evaluate(nanos(now), 100));
+        let a = ordered.evaluate(nanos(now), 100);
+        let b = unordered.evaluate(nanos(now), 100);
         let (Some(a), Some(b)) = (delay(a), delay(b)) else { continue };
         assert!(a >= b);
         assert!(now + a >= last_due);
@@ -169,7 +170,8 @@ fn packets_within_a_burst_may_survive_and_bursts_end_when_switched_off() {
 fn burst_loss_states_converge_given_the_same_draws() {
     let burst_loss = Some(GilbertElliott { enter: 0.05, leave: 0.1, drop: 1.0 });
     let bursty = LinkFaults { burst_loss, ..LinkFaults::default() };
-    let (mut a, mut b) = (link(bursty.clone()), link(bursty));
+    let mut a = link(bursty.clone());
+    let mut b = link(bursty);
     (a.in_burst, b.in_burst) = (true, false);
     verdicts(&mut a, 200);
     verdicts(&mut b, 200);
@@ -279,7 +281,8 @@ proptest! {
             for _ in 0..i % 7 {
                 busy.evaluate(i, 100);
             }
-            let (expected, verdict) = (plain.evaluate(i, 100), changed.evaluate(i, 100));
+            let expected = plain.evaluate(i, 100);
+            let verdict = changed.evaluate(i, 100);
             if during && blocked {
                 prop_assert_eq!(verdict, PacketVerdict::Blocked);
             } else if !during {
@@ -291,7 +294,8 @@ proptest! {
     /// A burst consumes as many random values as its packets would if sent one by one.
     #[test]
     fn bursts_and_single_packets_consume_the_same_draws(lens in prop::collection::vec(1..1500usize, 1..64)) {
-        let (mut burst, mut single) = (link(noisy()), link(noisy()));
+        let mut burst = link(noisy());
+        let mut single = link(noisy());
         burst.evaluate_burst(0, lens.iter().copied());
         for &len in &lens {
             single.evaluate(0, len);

@@ -189,7 +189,9 @@ impl<'a> DrawContext<'a> {
         down: &AffectedNodes<'a>,
         removable: Option<&[&str]>,
     ) -> Vec<TimedAction> {
-        let (mut inside, mut outside, mut actions) = (self.nodes.to_vec(), Vec::new(), Vec::new());
+        let mut inside = self.nodes.to_vec();
+        let mut outside = Vec::new();
+        let mut actions = Vec::new();
         for mut episode in self.episodes("ring", nemesis.ring.map(RingChangeSettings::rate)) {
             let mut change = RingAction::default();
             if !outside.is_empty() && episode.random.unit() < 0.6 {
@@ -253,7 +255,9 @@ impl<'a> DrawContext<'a> {
 
     /// Picks random links: all links, all links from one node, all links to one node, or a single link.
     fn pick_links(&self, random: &mut RandomStream) -> (NodeSelector, NodeSelector) {
-        let (shape, first, second) = (random_index(4, random), random.unit(), random.unit());
+        let shape = random_index(4, random);
+        let first = random.unit();
+        let second = random.unit();
         let count = self.nodes.len();
         if count < 2 {
             return (NodeSelector::All, NodeSelector::All);
@@ -273,7 +277,8 @@ impl<'a> DrawContext<'a> {
     /// nodes.
     fn pick_groups(&self, random: &mut RandomStream) -> Option<Vec<Vec<String>>> {
         let mut groups = vec![Vec::new(), Vec::new()];
-        let (first, second) = (random.unit(), random.unit());
+        let first = random.unit();
+        let second = random.unit();
         let sides: Vec<f64> = self.nodes.iter().map(|_| random.unit()).collect();
         let count = self.nodes.len();
         if count < 2 {

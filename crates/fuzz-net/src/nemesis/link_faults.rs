@@ -12,11 +12,14 @@ const FAULTS_MAX: u64 = 3;
 /// connections.
 pub(super) fn add_random_faults(mut faults: LinkFaults, random: &mut RandomStream) -> LinkFaults {
     for _ in 0..=below(FAULTS_MAX, random.unit()) {
-        let (kind, severity, detail) = (below(8, random.unit()), random.unit(), random.unit());
+        let kind = below(8, random.unit());
+        let severity = random.unit();
+        let detail = random.unit();
         match kind {
             0 => faults.drop = permille(5.0, 300.0, severity),
             1 => {
-                let (enter, leave) = (permille(1.0, 20.0, severity), permille(50.0, 500.0, detail));
+                let enter = permille(1.0, 20.0, severity);
+                let leave = permille(50.0, 500.0, detail);
                 faults.burst_loss = Some(GilbertElliott { enter, leave, drop: 1.0 });
             }
             2 => {

@@ -144,7 +144,9 @@ fn nemesis_settings_round_trip_through_toml() {
 
 /// Returns the maximum number of nodes that are down at once, and the number of disks lost.
 fn max_down_and_disks_lost(scenario: &Scenario) -> (usize, usize) {
-    let (mut down, mut downs, mut disks) = (0, 0, 0);
+    let mut down = 0;
+    let mut downs = 0;
+    let mut disks = 0;
     for step in scenario.steps() {
         match step.action() {
             ScenarioAction::Crash { lose_disk, .. } => {
@@ -162,7 +164,8 @@ fn max_down_and_disks_lost(scenario: &Scenario) -> (usize, usize) {
 /// Returns the numbers of link rules and clocks that end in a faulty state, and whether all blocks, crashes
 /// and pauses end by the quiet period.
 fn remaining_faults(scenario: &Scenario) -> (usize, usize, bool) {
-    let (mut links, mut clocks) = (BTreeMap::new(), BTreeMap::new());
+    let mut links = BTreeMap::new();
+    let mut clocks = BTreeMap::new();
     for step in scenario.steps() {
         match step.action() {
             ScenarioAction::Links { from, to, faults } => {

@@ -244,7 +244,8 @@ struct ParsedAction {
 
 impl StepWire {
     fn into_step(self, lines: &LineIndex<'_>, duration: Duration) -> Result<ScenarioStep, ScenarioError> {
-        let (at, at_offset) = (self.at.get_ref().0, self.at.span().start);
+        let at = self.at.get_ref().0;
+        let at_offset = self.at.span().start;
         if at > duration {
             return Err(lines.error(at_offset, ScenarioProblem::AfterEnd { at, duration }));
         }

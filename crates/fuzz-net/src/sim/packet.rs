@@ -80,7 +80,8 @@ impl SimPacket {
 /// duplicates.
 pub(super) fn deliveries(transmit: &Transmit<'_>, verdicts: &[PacketVerdict]) -> Vec<(Duration, Bytes)> {
     let mut unread = Bytes::copy_from_slice(transmit.contents);
-    let (mut originals, mut duplicates) = (Vec::with_capacity(verdicts.len()), Vec::new());
+    let mut originals = Vec::with_capacity(verdicts.len());
+    let mut duplicates = Vec::new();
     for (segment, verdict) in segments(transmit).zip(verdicts) {
         let mut contents = unread.split_to(segment.len());
         let PacketVerdict::Deliver { after, again_after, corruption } = *verdict else { continue };

@@ -135,7 +135,8 @@ mod tests {
     #[tokio::test]
     async fn kill_aborts_only_that_nodes_tasks() {
         let runtime = SimRuntime::new();
-        let (a, b) = (runtime.for_node("a"), runtime.for_node("b"));
+        let a = runtime.for_node("a");
+        let b = runtime.for_node("b");
         for _ in 0..3 {
             a.spawn(Box::pin(pending()));
         }
@@ -169,8 +170,10 @@ mod tests {
     #[tokio::test(start_paused = true)]
     async fn paused_node_runs_overdue_work_after_the_pause() {
         let runtime = SimRuntime::new();
-        let (a, b) = (runtime.for_node("a"), runtime.for_node("b"));
-        let (paused, other) = (tick(&a), tick(&b));
+        let a = runtime.for_node("a");
+        let b = runtime.for_node("b");
+        let paused = tick(&a);
+        let other = tick(&b);
         sleep_until(Instant::now() + Duration::from_millis(150)).await;
         runtime.pause("a", Duration::from_millis(250));
         runtime.pause("a", Duration::from_millis(100));

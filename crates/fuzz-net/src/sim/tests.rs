@@ -26,7 +26,8 @@ impl NetFixture {
         let table = FaultTable::new(1);
         let net = SimNet::new(table.clone());
         let bind = |ip, node| net.bind(address(ip, 4433), node).unwrap();
-        let (a, b) = (bind(1, "a"), bind(2, "b"));
+        let a = bind(1, "a");
+        let b = bind(2, "b");
         let client = net.bind_client(address(9, 0)).unwrap();
         Self { table, net, a, b, client }
     }
@@ -53,7 +54,8 @@ fn send(from: &dyn AsyncUdpSocket, to: &SimSocket, contents: &[u8]) {
 
 /// Waits for packets, and returns one batch of them.
 async fn receive_many(socket: &SimSocket) -> Vec<(SocketAddr, Vec<u8>)> {
-    let (mut buffers, mut meta) = (vec![[0; 1500]; 16], vec![RecvMeta::default(); 16]);
+    let mut buffers = vec![[0; 1500]; 16];
+    let mut meta = vec![RecvMeta::default(); 16];
     let mut bufs: Vec<_> = buffers.iter_mut().map(|buffer| IoSliceMut::new(buffer)).collect();
     let count = poll_fn(|cx| socket.poll_recv(cx, &mut bufs, &mut meta)).await.unwrap();
     (0..count).map(|i| (meta[i].addr, bufs[i][..meta[i].len].to_vec())).collect()
@@ -349,13 +351,15 @@ async fn faulty_socket_and_simulated_socket_deliver_the_same_packets() {
     let simulated = NetFixture::new();
     simulated.set_faults(faults_without_delay());
     // Model the same nodes with a `FaultySocket` around a fault-free client socket.
-    let (wire, table) = (NetFixture::new(), FaultTable::new(1));
+    let wire = NetFixture::new();
+    let table = FaultTable::new(1);
     let inner = wire.net.bind_client(address(7, 1)).unwrap();
     let wrapped = FaultySocket::wrap(inner, &table, "a").unwrap();
     table.register(wire.client.address(), "b");
     table.set_links(&NodeSelector::All, &NodeSelector::All, faults_without_delay());
 
-    let (mut touched, mut untouched) = (0, 0);
+    let mut touched = 0;
+    let mut untouched = 0;
     for round in 0..200_u8 {
         let contents: Vec<u8> = (0..round % 40).collect();
         let segment_size = (round % 3 == 0).then_some(7);
@@ -391,7 +395,8 @@ async fn faulty_socket_and_simulated_socket_have_equal_stats_with_delays() {
     };
     let simulated = NetFixture::new();
     simulated.set_faults(hours.clone());
-    let (wire, table) = (NetFixture::new(), FaultTable::new(1));
+    let wire = NetFixture::new();
+    let table = FaultTable::new(1);
     let inner = wire.net.bind_client(address(7, 1)).unwrap();
     let wrapped = FaultySocket::wrap(inner, &table, "a").unwrap();
     table.register(wire.client.address(), "b");

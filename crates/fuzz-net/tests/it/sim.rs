@@ -132,7 +132,9 @@ fn replay(scenario: &Scenario) -> SimOutcome {
 impl EchoCluster {
     fn start(seed: u64, table: &FaultTable) -> Self {
         let net = SimNet::new(table.clone());
-        let (runtime, nodes, counters) = (SimRuntime::new(), BTreeMap::new(), Arc::default());
+        let runtime = SimRuntime::new();
+        let nodes = BTreeMap::new();
+        let counters = Arc::default();
         let mut cluster = Self { seed, net, runtime, nodes, starts: 0, counters };
         (0..NODES).for_each(|node| cluster.start_node(node));
         cluster
@@ -233,7 +235,8 @@ async fn send_requests(endpoint: Endpoint, node: u64, mut random: SplitMix, coun
     let mut connections = BTreeMap::<u64, Connection>::new();
     loop {
         sleep(MS(random.next() % 30)).await;
-        let (peer, len) = (random.next() % NODES, usize::try_from(random.next() % 20_000).unwrap());
+        let peer = random.next() % NODES;
+        let len = usize::try_from(random.next() % 20_000).unwrap();
         if peer == node {
             continue;
         }

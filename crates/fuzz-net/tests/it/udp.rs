@@ -137,7 +137,8 @@ async fn unplugged_node_drops_even_client_traffic() {
     let table = FaultTable::new(1);
     let (a, a_address) = faulty_socket(&table, "a");
     let socket = std::net::UdpSocket::bind("127.0.0.1:0").unwrap();
-    let (b_address, kernel_queue) = (socket.local_addr().unwrap(), socket.try_clone().unwrap());
+    let b_address = socket.local_addr().unwrap();
+    let kernel_queue = socket.try_clone().unwrap();
     let b = FaultySocket::wrap(TokioRuntime.wrap_udp_socket(socket).unwrap(), &table, "b").unwrap();
     let (client, client_address) = bare_socket();
     table.unplug("b");

@@ -191,7 +191,8 @@ impl SearchState {
 
         let events: Vec<CallEvent> =
             times.iter().map(|&(_, is_end, call)| CallEvent { call, is_end }).collect();
-        let (mut begins, mut ends) = (vec![0; calls.len()], vec![None; calls.len()]);
+        let mut begins = vec![0; calls.len()];
+        let mut ends = vec![None; calls.len()];
         let mut bit_of = vec![(0, 0); calls.len()];
         let mut counts = [0usize, 0];
         for (event_index, event) in events.iter().enumerate() {
@@ -288,14 +289,16 @@ impl SearchState {
     }
 
     fn unlink(&mut self, event_index: usize) {
-        let (before, after) = (self.previous[event_index], self.next[event_index]);
+        let before = self.previous[event_index];
+        let after = self.next[event_index];
         self.next[before] = after;
         self.previous[after] = before;
     }
 
     /// Reinserts the most recently unlinked event.
     fn link(&mut self, event_index: usize) {
-        let (before, after) = (self.previous[event_index], self.next[event_index]);
+        let before = self.previous[event_index];
+        let after = self.next[event_index];
         self.next[before] = event_index;
         self.previous[after] = event_index;
     }

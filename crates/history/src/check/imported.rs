@@ -147,7 +147,8 @@ impl Concatenate for ValueTable {
             self.text(second).to_owned()
         } else {
             // Both strings are quoted, so drop the inner quotes.
-            let (first, second) = (self.text(first), self.text(second));
+            let first = self.text(first);
+            let second = self.text(second);
             format!(
                 "{}{}",
                 first.strip_suffix('"').unwrap_or(first),

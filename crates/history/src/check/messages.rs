@@ -23,7 +23,8 @@ pub(super) fn describe(
     is_timed: bool,
 ) -> Anomaly {
     let entry = |entry_index: u32| &history.entries()[entry_index as usize];
-    let (read, write) = (entry(read), entry(write));
+    let read = entry(read);
+    let write = entry(write);
     let through = through.map(|entry_index| (entry(entry_index).kind(), entry(entry_index).id));
     let missed = format_operation(write.kind(), write.id);
     let before = millis(read.sent_ns.saturating_sub(write.done_ns));

@@ -77,7 +77,10 @@ impl<'a> ReadTable<'a> {
             value.map_or_else(String::new, |value| value.to_string())
         }
         for ReadRow { id, sent_ms, level, key, stale, writes_missed, age_ms } in self.rows() {
-            let (sent, level, key, stale) = (text(sent_ms), text(level), csv_field(key), text(stale));
+            let sent = text(sent_ms);
+            let level = text(level);
+            let key = csv_field(key);
+            let stale = text(stale);
             writeln!(out, "{id},{sent},{level},{key},{stale},{},{}", text(writes_missed), text(age_ms))?;
         }
         out.flush()

@@ -200,7 +200,8 @@ impl<'a> CheckRun<'a> {
         let elements = key.elements.stable + key.elements.lost;
         self.lost.1 += if elements > 0 { elements } else { key.checker.acknowledged.len() as u64 };
         for &write_index in &key.lost {
-            let (write, read) = (key.order.write(write_index), key.last_read);
+            let write = key.order.write(write_index);
+            let read = key.last_read;
             let read = read.map(|read| self.history.entries()[read as usize].id);
             self.report.anomalies.add(CheckMetric::LostUpdate, || Anomaly {
                 name: CheckMetric::LostUpdate,

@@ -176,7 +176,8 @@ impl<'a> SessionChecker<'a> {
             |entry| entry.sent_ns,
         );
         let ends = sorted_by_time(&|_, entry| entry.is_answered_read(), |entry| entry.done_ns);
-        let (mut begins, mut ends) = (begins.into_iter().peekable(), ends.into_iter().peekable());
+        let mut begins = begins.into_iter().peekable();
+        let mut ends = ends.into_iter().peekable();
         let history = self.history;
         std::iter::from_fn(move || {
             let begin = begins.peek().map(|&index| history.entries()[index as usize].sent_ns);

@@ -229,7 +229,8 @@ fn edn_values_equal_only_themselves() {
     let values =
         ["\"\"", "nil", "[1 2]", "#{2 1}", "{:a \"b\"}", ":k", "1.5", "\\a", "\"1\"", "1", "#inst \"2020\""];
     for (at, value) in values.iter().enumerate() {
-        let (write, read) = (format!("0 write {value}"), format!("1 read {value}"));
+        let write = format!("0 write {value}");
+        let read = format!("1 read {value}");
         let report = check_log(&register_log(&["0 write first", &write, &read]), &settings);
         assert_eq!(report.verdict, CheckVerdict::NoAnomaly, "{value}: {}", render(&report));
         // The value must not compare equal to a different one.
@@ -310,7 +311,8 @@ fn requested_metric_that_cannot_be_computed_is_reported() {
 fn reads_with_ambiguous_writes_have_no_verdict() {
     let text = register_log(&["0 append \"x\"", "0 append \"x\"", "0 get \"xx\""]);
     let ImportedFile::Operations(log) = read(text.as_bytes()).unwrap() else { panic!("{text}") };
-    let (compact, mut table) = (CompactHistory::from_history(&log.history()), Vec::new());
+    let compact = CompactHistory::from_history(&log.history());
+    let mut table = Vec::new();
     ReadTable::new(&compact, &log.settings(&CheckSettings::new(DataModel::Register)))
         .write_csv(&mut table)
         .unwrap();
@@ -352,7 +354,8 @@ fn list_with_duplicate_append_is_undecided() {
 #[test]
 fn keys_deleted_by_lease_revocation_are_not_lost() {
     let request = |at: u64, input: &str, output: &str| {
-        let (call, end) = (at * 1000, at * 1000 + 500);
+        let call = at * 1000;
+        let end = at * 1000 + 500;
         format!(
             "{{\"ClientId\":1,\"Input\":{{{input}}},\"Call\":{call},\"Output\":{{{output}}},\"Return\":{end}}}\n"
         )

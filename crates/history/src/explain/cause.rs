@@ -112,7 +112,8 @@ impl StalenessCause {
 
     /// Returns the cause for a write that was not traced.
     pub(super) fn not_traced(write: &Operation) -> Self {
-        let (kind, id) = (write.kind, write.id);
+        let kind = write.kind;
+        let id = write.id;
         let text = format!("this history does not tell how {kind} {id} went from replica to replica");
         Self { why: CauseKind::NotFollowed, replica: String::new(), link: None, text, arrival: String::new() }
     }
@@ -154,7 +155,8 @@ fn diagnose_in_flight(
     link: &(String, String),
     read_served_ns: u64,
 ) -> (CauseKind, String) {
-    let (link, sent) = (format_link(link), format_time(replica_span.asked));
+    let link = format_link(link);
+    let sent = format_time(replica_span.asked);
     let SpanPacketStats { lost, cut, slowest } = replica_span.there.unwrap_or_default();
     let took = replica_span.served.map(|served| served - replica_span.asked);
     let lasting = took.map_or_else(
@@ -199,7 +201,8 @@ fn describe_not_sent(from: &str, replica: &ReplicaTimeline) -> String {
 }
 
 fn describe_gone(served: u64, replica: &ReplicaTimeline) -> String {
-    let (name, since) = (&replica.name, format_time(served));
+    let name = &replica.name;
+    let since = format_time(served);
     format!(
         "{name} had it from {since} on and no longer: it lost its disk, or had kept it for another and handed it over"
     )
@@ -222,7 +225,8 @@ fn describe_arrival(replica: &ReplicaTimeline, write: u64, read_served_ns: u64) 
     match replica.had {
         Some(delivery) if delivery.at < read_served_ns => String::new(),
         Some(delivery) => {
-            let (name, late) = (&replica.name, format_duration(delivery.at.saturating_sub(read_served_ns)));
+            let name = &replica.name;
+            let late = format_duration(delivery.at.saturating_sub(read_served_ns));
             format!("{name} had it {late} after it had answered, {}", delivery.describe(write))
         }
         None => format!("{} did not get it while the run lasted", replica.name),

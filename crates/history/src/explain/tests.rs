@@ -166,7 +166,9 @@ fn link_cut_before_or_during_send_is_reported() {
     let mut history = history_with(there);
     let cause = explained(&history).cause;
     assert_eq!((cause.why, cause.link), (CauseKind::Cut, a_to_c()));
-    let (from, to, now) = ("a".to_owned(), "c".to_owned(), RecordedLinkState::Down("c".to_owned()));
+    let from = "a".to_owned();
+    let to = "c".to_owned();
+    let now = RecordedLinkState::Down("c".to_owned());
     history.links = vec![LinkChange { at: 101 * MS, from, to, now }];
     assert_eq!(
         explained(&history).cause.why,

@@ -77,7 +77,8 @@ fn replica_table(replicas: &[ReplicaTimeline], write: &OperationSummary, read: &
     let head = ["", "had the write", "answered the read"].map(str::to_owned);
     let rows: Vec<[String; 3]> = std::iter::once(head).chain(rows).collect();
     let width = |column: usize| rows.iter().map(|row| row[column].chars().count()).max().unwrap_or(0);
-    let (first, second) = (width(0), width(1));
+    let first = width(0);
+    let second = width(1);
     let line = |[name, had, answered]: &[String; 3]| format!("\n{name:first$}  {had:second$}  {answered}");
     format!("{}\n", rows.iter().map(line).collect::<String>())
 }

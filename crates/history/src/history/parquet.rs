@@ -103,7 +103,10 @@ pub fn export(source: impl BufRead, sink: impl Write + Send) -> Result<u64, Parq
     let schema = Arc::new(parse_message_type(SCHEMA)?);
     let properties = WriterProperties::builder().set_compression(Compression::SNAPPY).build();
     let mut file = SerializedFileWriter::new(sink, schema, Arc::new(properties))?;
-    let (mut rows, mut events, mut count, mut measured_from) = (RowGroup::default(), Vec::new(), 0, 0);
+    let mut rows = RowGroup::default();
+    let mut events = Vec::new();
+    let mut count = 0;
+    let mut measured_from = 0;
     while let Some(record) = reader.next().transpose()? {
         match record {
             HistoryRecord::Event(event) => events.push(event),

@@ -36,7 +36,8 @@ fn parse_event(line: usize, text: &str) -> Result<Option<JepsenEvent>, ImportErr
         rest = after;
         word
     };
-    let (process, kind) = (word(), word());
+    let process = word();
+    let kind = word();
     if !matches!(kind, ":invoke" | ":ok" | ":fail" | ":info") {
         return Ok(None);
     }

@@ -11,7 +11,8 @@ pub(super) fn read(
     text: &str,
     mut on_value: impl FnMut(usize, Value) -> Result<(), ImportError>,
 ) -> Result<(), ImportError> {
-    let (mut rest, mut line) = (text, 1);
+    let mut rest = text;
+    let mut line = 1;
     let mut advance = |rest: &mut &str, bytes: usize| {
         let (skipped, after) = rest.split_at(bytes);
         line += skipped.matches('\n').count();

@@ -78,7 +78,8 @@ fn operations_on_shared_lines_are_identified_by_index() {
     let ids = |text: &str| import_operations(text).calls.iter().map(|call| call.id).collect::<Vec<_>>();
     let edn = |index: [&str; 4]| {
         let of = |position: usize| {
-            let (process, kind) = (position / 2, ["invoke", "ok"][position % 2]);
+            let process = position / 2;
+            let kind = ["invoke", "ok"][position % 2];
             format!("{{:process {process} :type :{kind} :f :read {}}}", index[position])
         };
         format!("[{}]", [0, 1, 2, 3].map(of).join(" "))
@@ -119,7 +120,8 @@ fn keys_are_read_from_key_field_or_value_pair() {
         {:process 0 :type :ok :f :cas :value [k [1 2]]} ; done\n\
         {:process 0 :type :invoke :f :write :value [k [3 4]]}",
     );
-    let (cas, pair) = (CallAction::CompareAndSet(some("1"), some("2")), CallAction::Write(some("[3 4]")));
+    let cas = CallAction::CompareAndSet(some("1"), some("2"));
+    let pair = CallAction::Write(some("[3 4]"));
     assert_eq!(actions(&with), [("k", &cas), ("k", &pair)]);
     assert_eq!(actions(&import_operations("{:process 0 :type :invoke :f :cas :value [1 2]}")), [("", &cas)]);
 }

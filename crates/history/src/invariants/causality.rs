@@ -47,7 +47,8 @@ fn ordered_siblings(
     let ordered = pairs.filter(|&(old, new)| old != new && order.visible_to_write(new).contains(old));
     ordered
         .map(|(old, new)| {
-            let (old, new) = (order.write(old), order.write(new));
+            let old = order.write(old);
+            let new = order.write(new);
             let what = format!(
                 "a get returned {} beside {}, whose writer knew it",
                 format_value(old.value.as_deref()),
@@ -85,8 +86,10 @@ pub(super) fn resurrected_on(
     });
     let resurrected = resurrected.filter(|&(old, new)| order.visible_to_write(new).contains(old));
     let to_violation = |(old, new): (WriteIndex, WriteIndex)| {
-        let (old, new) = (order.write(old), order.write(new));
-        let (value, by) = (format_value(old.value.as_deref()), format_value(new.value.as_deref()));
+        let old = order.write(old);
+        let new = order.write(new);
+        let value = format_value(old.value.as_deref());
+        let by = format_value(new.value.as_deref());
         let what = format!("{value} is held, although the writer of {by}, which was acknowledged, knew it");
         violation(Invariant::OverwrittenStaysGone, key, [old.id, new.id], what)
     };

@@ -149,7 +149,8 @@ mod tests {
 
     #[test]
     fn ten_identical_reads_have_design_effect_of_ten() {
-        let (independent, correlated) = (effect(false), effect(true));
+        let independent = effect(false);
+        let correlated = effect(true);
         assert!((0.7..1.4).contains(&independent), "{independent}");
         assert!((8.0..12.5).contains(&correlated), "{correlated}");
     }

@@ -69,7 +69,8 @@ mod tests {
 
         #[test]
         fn difference_matches_set_difference(first in ranges(), second in ranges()) {
-            let (first, second) = (WriteSet::union(first), WriteSet::union(second));
+            let first = WriteSet::union(first);
+            let second = WriteSet::union(second);
             let expected = (0..70).filter(|&write_index| first.contains(write_index) && !second.contains(write_index));
             assert_eq!(first.difference(&second).collect::<Vec<_>>(), expected.collect::<Vec<_>>());
         }

@@ -100,7 +100,8 @@ pub(crate) fn least_delta(calls: &[RegisterCall]) -> TimeNs {
 /// Finds the smallest amount that satisfies a monotone predicate, by binary search. Returns `None` if even
 /// 64, which exceeds the length of any history from [`random_calls`], does not.
 fn smallest_sufficient(is_enough: impl Fn(TimeNs) -> bool) -> Option<TimeNs> {
-    let (mut low, mut high) = (0, 64);
+    let mut low = 0;
+    let mut high = 64;
     if !is_enough(high) {
         return None;
     }

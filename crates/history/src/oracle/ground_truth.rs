@@ -174,7 +174,8 @@ fn atomic_calls(rng: &mut StdRng, count: u64) -> Vec<RegisterCall> {
     let mut calls = Vec::new();
     for id in 1..=count {
         let at = TimeNs::try_from(id * 10).unwrap_or(0);
-        let (start, end) = (at - rng.random_range(0..25), at + rng.random_range(0..25));
+        let start = at - rng.random_range(0..25);
+        let end = at + rng.random_range(0..25);
         let action = if rng.random_bool(0.4) {
             value += 1;
             RegisterAction::Write(value)
@@ -202,7 +203,8 @@ fn corrupt_read(rng: &mut StdRng, calls: &mut [RegisterCall]) -> u64 {
         )
         .collect();
     // Count writes that certainly followed each other and preceded the read.
-    let (mut last_end, mut chain) = (TimeNs::MIN, 0);
+    let mut last_end = TimeNs::MIN;
+    let mut chain = 0;
     for (_, write) in &writes {
         if write.start > last_end && write.end < calls[read].start {
             (last_end, chain) = (write.end, chain + 1);

@@ -163,7 +163,8 @@ impl SimulatedStore {
     }
 
     fn sync_random_pair(&mut self) {
-        let (from, to) = (self.rng.random_range(0..REPLICAS), self.rng.random_range(0..REPLICAS));
+        let from = self.rng.random_range(0..REPLICAS);
+        let to = self.rng.random_range(0..REPLICAS);
         let key = KEYS[self.rng.random_range(0..KEYS.len())];
         let state = self.replicas[from].get(key).cloned().unwrap_or_default();
         self.replicas[to].entry(key).or_default().merge(&state);
@@ -207,7 +208,8 @@ impl SimulatedStore {
     fn maybe_inject_anomaly(&mut self, at: usize) {
         let Some(inject) = self.config.inject.filter(|_| self.rng.random_bool(0.1)) else { return };
         let operation = &self.operations[at];
-        let (is_write, is_read) = (operation.is_acknowledged_write(), operation.is_answered_read());
+        let is_write = operation.is_acknowledged_write();
+        let is_read = operation.is_answered_read();
         match inject {
             CheckMetric::LostUpdate if is_write && operation.kind == OperationKind::Put => {
                 self.inject_lost_update(at)
@@ -242,7 +244,8 @@ impl SimulatedStore {
         else {
             return;
         };
-        let (id, version) = (put.id, RecordedVersion { value: put.value.clone(), dot: self.dots[&put.id] });
+        let id = put.id;
+        let version = RecordedVersion { value: put.value.clone(), dot: self.dots[&put.id] };
         self.operations[at].returned.push(version);
         self.injected.insert(at as u64, id);
     }
@@ -266,7 +269,8 @@ impl SimulatedStore {
     /// Injects a lost update: removes a write from every replica, unless some replica has already superseded
     /// it.
     fn inject_lost_update(&mut self, at: usize) {
-        let (id, key) = (self.operations[at].id, self.operations[at].key.clone());
+        let id = self.operations[at].id;
+        let key = self.operations[at].key.clone();
         let dot = self.dots[&id];
         let states = || self.replicas.iter().filter_map(|keys| keys.get(key.as_str()));
         let is_stored = |state: &ModelKeyState| state.siblings.iter().any(|version| version.dot == dot);

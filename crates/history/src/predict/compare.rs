@@ -156,7 +156,8 @@ impl MeasuredDelays {
         let mut fresh_from = Vec::with_capacity(each * measured.len());
         for read in measured {
             for _ in 0..each {
-                let (write, read) = (self.resample(read.write, rng), self.resample(read.read, rng));
+                let write = self.resample(read.write, rng);
+                let read = self.resample(read.read, rng);
                 fresh_from.push(fresh_from_ns(write, read));
             }
         }
@@ -228,8 +229,8 @@ impl FreshnessCdf {
     /// Returns the probability that a read sent `t` nanoseconds after the write is fresh. If the write and
     /// the read reach a replica in the same clock tick, either may be first, so ties count as one half.
     fn at(&self, t: i64) -> f64 {
-        let (before, with) =
-            (self.0.partition_point(|sample| *sample < t), self.0.partition_point(|sample| *sample <= t));
+        let before = self.0.partition_point(|sample| *sample < t);
+        let with = self.0.partition_point(|sample| *sample <= t);
         (before + with) as f64 / (2 * self.0.len()) as f64
     }
 }
@@ -276,7 +277,8 @@ fn compare_freshness(
     let mut missed = [(0u64, 0.0); MISSED_MAX];
     for read in measured {
         let Some(since) = read.since_writes_ns[0] else { continue };
-        let (fresh, predicted) = (read.missing == 0, curve.at(since));
+        let fresh = read.missing == 0;
+        let predicted = curve.at(since);
         all.add(since, fresh, predicted);
         if let Some(at) = bins.bin_of(&edges, since) {
             filled[at].add(since, fresh, predicted);

@@ -95,7 +95,8 @@ impl DelaySamples {
 
 /// Returns the request delay and the response delay of a span, if the response arrived.
 fn one_way_delays(span: &ReplicaSpan) -> Option<(f64, f64)> {
-    let (served, heard) = (span.served?, span.heard?);
+    let served = span.served?;
+    let heard = span.heard?;
     let millis = |from: u64, to: u64| crate::metrics::millis(to.saturating_sub(from));
     Some((millis(span.asked, served), millis(served, heard)))
 }

@@ -115,7 +115,8 @@ impl MeasuredDelays {
     /// Adds the operations of a history. Operations sent before the start of the measurement are not scored,
     /// but can be drawn as samples.
     pub fn add_history(&mut self, history: &History) {
-        let (faults, from_ns) = (FaultIntervals::from_events(&history.events), history.measured_from_ns);
+        let faults = FaultIntervals::from_events(&history.events);
+        let from_ns = history.measured_from_ns;
         let mut locations = BTreeMap::new();
         for operation in
             history.operations.iter().filter(|operation| operation.is_answered() && operation.done.is_some())

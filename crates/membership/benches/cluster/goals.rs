@@ -82,7 +82,9 @@ impl Goals {
         let verdict = goal.verdict(row, ours);
         let line = || {
             let BenchmarkCase { members, loss, .. } = cell;
-            let (label, reached, wanted) = (row.label(), number(ours.value), number(goal.value()));
+            let label = row.label();
+            let reached = number(ours.value);
+            let wanted = number(goal.value());
             format!("N = {members}, loss {} %, {label}: {reached} for {wanted}", loss * 100.0)
         };
         match verdict {
@@ -99,7 +101,9 @@ impl Goals {
 
     /// Returns the counts of verdicts, followed by one line for each goal that was not met.
     pub(crate) fn summary(&self) -> String {
-        let (met, even, missed) = (self.met, self.even.len(), self.missed.len());
+        let met = self.met;
+        let even = self.even.len();
+        let missed = self.missed.len();
         let mut lines = vec![format!("{met} goals met, {even} even, {missed} missed")];
         lines.extend(self.even.iter().map(|line| format!("even: {line}")));
         lines.extend(self.missed.iter().map(|line| format!("MISSED: {line}")));

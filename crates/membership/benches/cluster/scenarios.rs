@@ -53,7 +53,10 @@ impl BenchmarkCase {
 
 /// One node of a converged cluster crashes.
 pub(crate) fn crash<S: Subject>(setup: &S::Setup, case: BenchmarkCase, trials: u32) -> Measurements {
-    let (mut suspected, mut first, mut last, mut not_all) = (vec![], vec![], vec![], 0);
+    let mut suspected = vec![];
+    let mut first = vec![];
+    let mut last = vec![];
+    let mut not_all = 0;
     for trial in 0..trials {
         let mut cluster = case.cluster::<S>(setup, trial);
         cluster.start_converged(case.members);
@@ -108,7 +111,8 @@ pub(crate) fn multiple_crashes<S: Subject>(
 
 /// A new node joins a converged cluster through one random member.
 pub(crate) fn join<S: Subject>(setup: &S::Setup, case: BenchmarkCase, trials: u32) -> Measurements {
-    let (mut known, mut knows) = (vec![], vec![]);
+    let mut known = vec![];
+    let mut knows = vec![];
     let others = case.members - 1;
     for trial in 0..trials {
         let mut cluster = case.cluster::<S>(setup, trial);
@@ -193,7 +197,8 @@ pub(crate) fn leave<S: Subject>(setup: &S::Setup, case: BenchmarkCase, trials: u
 pub(crate) fn steady<S: Subject>(setup: &S::Setup, case: BenchmarkCase, node_hours: u32) -> Measurements {
     let mut cluster = case.cluster::<S>(setup, 0);
     let span = run_steadily(&mut cluster, case, node_hours);
-    let (traffic, member_seconds) = (cluster.traffic(), case.members as f64 * span);
+    let traffic = cluster.traffic();
+    let member_seconds = case.members as f64 * span;
     let hours = member_seconds / 3_600.0;
     measurements([
         (Metric::Suspicions, Some(Estimate::rate(cluster.healthy.suspicions, hours, HOURS))),
@@ -227,7 +232,9 @@ pub(crate) fn hold<S: Subject>(
     metrics: [Metric; 2],
 ) -> Measurements {
     let bursts = Bursts { fault: BurstFault::Hold, length, cycle: 60 * SECOND };
-    let (mut deaths, mut removals, mut healthy_hours) = (0, 0, 0.0);
+    let mut deaths = 0;
+    let mut removals = 0;
+    let mut healthy_hours = 0.0;
     let cycles = span(case, node_hours) / bursts.cycle;
     let seeds = (1..=HOLD_SEEDS_MAX).rev().find(|seeds| cycles / u64::from(*seeds) >= 3).unwrap_or(1);
     for trial in 0..seeds {

@@ -400,7 +400,8 @@ impl<'a, S: Subject> Cluster<'a, S> {
         let (ViewChange::Up(subject) | ViewChange::Gone { subject, .. } | ViewChange::Suspected(subject)) =
             *report;
         let about = &self.nodes[index(subject)];
-        let (is_running, slow) = (about.subject.is_some(), about.phase.is_some());
+        let is_running = about.subject.is_some();
+        let slow = about.phase.is_some();
         let false_positives = if slow { &mut self.slow } else { &mut self.healthy };
         let node = &mut self.nodes[index(observer)];
         let tracked = self.tracked.as_mut().filter(|tracked| tracked.subject == subject);

@@ -29,7 +29,8 @@ pub(crate) fn print(
     writeln!(out, "{:<42} {:>23} {:>23} {:>16} {:>6}", "", "chinwag", "foca 2.0", "lifeguard*", "goal")?;
     let rows: BTreeSet<Metric> = ours.keys().chain(theirs.keys()).copied().collect();
     for metric in rows {
-        let (reached, foca) = (ours.get(&metric), theirs.get(&metric));
+        let reached = ours.get(&metric);
+        let foca = theirs.get(&metric);
         let recorded = metrics::foca(members, loss, metric);
         let lifeguard = metrics::lifeguard(members, loss, metric);
         let foca_baseline = foca.map(|it| Baseline { value: it.value, sample_size: it.n }).or(recorded);

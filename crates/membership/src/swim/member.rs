@@ -63,7 +63,8 @@ pub struct MemberIncarnation {
 
 impl Member {
     pub(super) fn new(now: MonotonicTime, record: Arc<MemberRecord>, claim: ClaimedState) -> Self {
-        let (subject, record_version) = (record.id(), record.record_version());
+        let subject = record.id();
+        let record_version = record.record_version();
         let update = Update { subject, record_version, incarnation: Incarnation::default(), claim };
         Self { record, update, suspicion: None, changed_at: now }
     }

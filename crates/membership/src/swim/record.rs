@@ -248,7 +248,8 @@ impl MemberRecord {
             Some(revision) => (self.generation, revision),
             None => (self.generation.next(), 0),
         };
-        let (name, directory_id) = (self.name.clone(), self.directory_id);
+        let name = self.name.clone();
+        let directory_id = self.directory_id;
         Self { name, directory_id, generation, revision, address, gossip, tokens, version }
     }
 }

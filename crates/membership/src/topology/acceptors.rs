@@ -76,8 +76,8 @@ impl AcceptorStatuses {
         }
         let is_same_lineage = current.id == before.id || current.id.descends_from(&before.id);
         let next_status = |(group, placement): (ReplicaGroup, &Placement)| {
-            let (previous, is_read_replica) =
-                (self.0.get(&group).copied(), placement.read_replicas().contains(&me));
+            let previous = self.0.get(&group).copied();
+            let is_read_replica = placement.read_replicas().contains(&me);
             let status = if !is_read_replica && !placement.old_replicas().contains(&me) {
                 previous
                     .filter(|_| TopologyRule::StatusEndsWithOwnership.is_disabled())
@@ -208,7 +208,8 @@ impl ClusterConfiguration {
         };
         // Half of the acceptors, rounded up, intersect every majority.
         let placement = self.placement(group);
-        let (acceptors, old_acceptors) = (placement.read_replicas(), placement.old_replicas());
+        let acceptors = placement.read_replicas();
+        let old_acceptors = placement.old_replicas();
         match own_status {
             AcceptorStatus::Voting | AcceptorStatus::NoState => {
                 pick(acceptors, AcceptorStatus::Voting, acceptors.len().div_ceil(2))

@@ -72,7 +72,8 @@ impl<'a> Balancer<'a> {
         n: u8,
         current_replicas: &'a [&'a [NodeId]],
     ) -> Self {
-        let (mut zones, mut members) = (Vec::new(), Vec::new());
+        let mut zones = Vec::new();
+        let mut members = Vec::new();
         for (id, member) in configuration.active_members() {
             let zone = zones.iter().position(|(name, _)| *name == &member.zone).unwrap_or_else(|| {
                 zones.push((&member.zone, 0));
@@ -89,8 +90,8 @@ impl<'a> Balancer<'a> {
         let replica_count = members.len().min(n.into());
         let placed = |each: usize| zones.iter().map(|(_, size)| each.min(*size)).sum::<usize>();
         let per_zone = (0..=replica_count).rfind(|&each| placed(each) <= replica_count).unwrap_or(0);
-        let (zones_with_extra, total_weight) =
-            (replica_count - placed(per_zone), members.iter().map(|it| it.weight).sum());
+        let zones_with_extra = replica_count - placed(per_zone);
+        let total_weight = members.iter().map(|it| it.weight).sum();
         Self {
             ring,
             current_replicas,

@@ -306,8 +306,8 @@ impl ClusterConfiguration {
         before: &Self,
         change: &ConfigurationChange,
     ) -> Result<(), ChangeError> {
-        let (n, remaining) =
-            (self.placements.0.keys().copied().max().unwrap_or(1), self.active_members().count());
+        let n = self.placements.0.keys().copied().max().unwrap_or(1);
+        let remaining = self.active_members().count();
         let lacking = before.active_members().count().min(n.into()).saturating_sub(remaining);
         let leaving = self.members.values_mut().filter(|member| member.status == RingStatus::Leaving);
         leaving.take(lacking).for_each(|member| member.status = RingStatus::Active);
@@ -350,7 +350,8 @@ impl ClusterConfiguration {
     }
 
     fn set_bucket(&mut self, bucket: &Bucket) -> Result<(), ChangeError> {
-        let (n, members) = (self.parameters.n, self.active_members().count());
+        let n = self.parameters.n;
+        let members = self.active_members().count();
         let bucket_n = bucket.replication_factor(n).get();
         match self.buckets.iter_mut().find(|existing| existing.name == bucket.name) {
             Some(known) if known.immutable_settings(n) != bucket.immutable_settings(n) => {

@@ -10,7 +10,8 @@ fn name(number: usize) -> Name {
 }
 
 fn parameters(partitions: u32, n: u8) -> ClusterParameters {
-    let (partitions, n) = (Partitions::new(partitions).unwrap(), ReplicationFactor::new(n).unwrap());
+    let partitions = Partitions::new(partitions).unwrap();
+    let n = ReplicationFactor::new(n).unwrap();
     ClusterParameters { partitions, partitioner: Partitioner::Md5, key_space: KeySpace::Bytes, n }
 }
 
@@ -47,7 +48,8 @@ impl TestCluster {
 
     /// Starts a node, and returns the change that adds it to the ring.
     fn start(&mut self, number: usize, (zone, weight): (usize, u16)) -> ConfigurationChange {
-        let (zone, weight) = (Some(name(zone)), NonZeroU16::new(weight));
+        let zone = Some(name(zone));
+        let weight = NonZeroU16::new(weight);
         self.running.insert(
             name(number).id(),
             NodeReport { storage_id: number as u64, zone, weight, ..NodeReport::default() },
@@ -153,7 +155,8 @@ fn preset_placement_follows_tokens() {
 fn dead_joining_node_blocks_move_and_its_removal_cancels_move() {
     for leave in [vec![], vec![name(0)]] {
         let mut cluster = TestCluster::uniform(3);
-        let (before, join) = (cluster.owners(), cluster.start(3, (0, 1)));
+        let before = cluster.owners();
+        let join = cluster.start(3, (0, 1));
         cluster.decide(&ConfigurationChange { leave, ..join }).unwrap();
         let remove = cluster.stop(&[3]);
         assert_eq!(cluster.decide(&ConfigurationChange::default()), Ok(false));
@@ -222,7 +225,9 @@ fn single_node_cluster_yields_to_larger_cluster_and_ties_are_broken() {
             7 + number as u64,
         )
     };
-    let (a, b, three) = (single_node(0), single_node(1), TestCluster::uniform(3).configuration);
+    let a = single_node(0);
+    let b = single_node(1);
+    let three = TestCluster::uniform(3).configuration;
     assert_ne!(a.supersedes(&b, name(1).id()), b.supersedes(&a, name(0).id()));
     assert!(three.supersedes(&a, name(0).id()) && !a.supersedes(&three, name(1).id()));
 }

@@ -33,7 +33,8 @@ const TOKENS: u64 = 200;
 fn main() -> io::Result<()> {
     let requested: Vec<usize> = std::env::args().filter_map(|argument| argument.parse().ok()).collect();
     let sizes = if requested.is_empty() { vec![100_000, 1_000_000] } else { requested };
-    let (mut out, mut goals) = (io::stdout().lock(), Goals::default());
+    let mut out = io::stdout().lock();
+    let mut goals = Goals::default();
     for size in sizes {
         progress(&format!("{size} keys"))?;
         for layout in [KeyLayout::Uniform, KeyLayout::Clustered, KeyLayout::Ascii] {
@@ -130,7 +131,8 @@ fn exchange_row(
     layout: KeyLayout,
 ) -> io::Result<(ExchangeRow, usize)> {
     let mut row = ExchangeRow::default();
-    let (mut seconds, mut last) = (0.0, None);
+    let mut seconds = 0.0;
+    let mut last = None;
     let exchanges = if differ >= 10_000 { EXCHANGES / 4 } else { EXCHANGES };
     for seed in 0..exchanges {
         let pair = ReplicaPair::new(base, differ, layout, seed);
@@ -225,11 +227,15 @@ fn maintenance(out: &mut impl Write, goals: &mut Goals, size: usize) -> io::Resu
 fn misses(out: &mut impl Write, goals: &mut Goals) -> io::Result<()> {
     progress("misses")?;
     let base = keys(100_000, KeyLayout::Uniform);
-    let (mut differing, mut missed, mut missed_twice, mut false_positives) = (0, 0, 0, 0);
+    let mut differing = 0;
+    let mut missed = 0;
+    let mut missed_twice = 0;
+    let mut false_positives = 0;
     for seed in 0..MISSES_PAIRS {
         let pair =
             ReplicaPair::new(&base, if seed % 2 == 0 { 10_000 } else { 1_000 }, KeyLayout::Uniform, seed);
-        let (first, second) = (run(&pair, 2 * seed), run(&pair, 2 * seed + 1));
+        let first = run(&pair, 2 * seed);
+        let second = run(&pair, 2 * seed + 1);
         let truth = &pair.only[0] | &pair.only[1];
         let miss = |outcome: &PairOutcome| {
             let sides = [&outcome.initiator, &outcome.responder];
@@ -240,7 +246,8 @@ fn misses(out: &mut impl Write, goals: &mut Goals) -> io::Result<()> {
             };
             unknown(0).chain(unknown(1)).copied().collect::<std::collections::BTreeSet<u128>>()
         };
-        let (one, other) = (miss(&first), miss(&second));
+        let one = miss(&first);
+        let other = miss(&second);
         differing += 2 * pair.differing;
         missed += one.len() + other.len();
         missed_twice += (&one & &other).len();

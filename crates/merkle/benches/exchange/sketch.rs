@@ -49,7 +49,8 @@ pub(crate) fn cells_needed(pair: &ReplicaPair) -> usize {
         pair.replicas[side].entries.iter().filter(differs).map(SketchRecord::from_entry).collect::<Vec<_>>()
     };
     let sides = [only(0), only(1)];
-    let (mut too_few, mut enough) = (0, 4 * pair.differing_entries().max(8));
+    let mut too_few = 0;
+    let mut enough = 4 * pair.differing_entries().max(8);
     while enough - too_few > 1 {
         let cells = usize::midpoint(enough, too_few);
         *(if decodes(&sides, cells) { &mut enough } else { &mut too_few }) = cells;
@@ -83,7 +84,8 @@ fn decodes(sides: &[Vec<SketchRecord>; 2], cells: usize) -> bool {
         if !coded[index].is_peelable() {
             continue;
         }
-        let (record, count) = (SketchRecord::decode_from_bytes(&coded[index].sum), coded[index].count);
+        let record = SketchRecord::decode_from_bytes(&coded[index].sum);
+        let count = coded[index].count;
         for index in within(&record) {
             toggle(&mut coded[index], &record, -count);
             pending.insert(index);

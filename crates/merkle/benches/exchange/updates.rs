@@ -96,7 +96,8 @@ pub(crate) fn grow(entries: &[TreeEntry]) -> GrowthCost {
     let mut random = SplitMix(2);
     order.sort_by_cached_key(|_| random.next());
     let mut store = std::collections::BTreeMap::new();
-    let (mut leaf_index, mut keys_read) = (LeafIndex::new(PrefixInterval::WHOLE), 0);
+    let mut leaf_index = LeafIndex::new(PrefixInterval::WHOLE);
+    let mut keys_read = 0;
     for index in order {
         let TreeEntry { position, entry_hash } = entries[index];
         store.insert(position, entry_hash);
@@ -135,7 +136,8 @@ pub(crate) fn recovery_seconds(replica: &SortedReplica) -> f64 {
 /// Returns the maximum numbers of leaves scanned to split the index at a token and to rejoin it, over
 /// `tokens` random tokens.
 pub(crate) fn leaves_scanned_at_tokens(replica: &SortedReplica, tokens: u64) -> (u64, u64) {
-    let (mut split, mut joined) = (0, 0);
+    let mut split = 0;
+    let mut joined = 0;
     let mut random = SplitMix(3);
     for _ in 0..tokens {
         let token = random.position();

@@ -106,7 +106,8 @@ impl<'a> BitReader<'a> {
 
     /// Reads `bits` bits, 128 at most.
     pub(super) fn read_bits(&mut self, bits: u32) -> Result<u128, MalformedBits> {
-        let (mut value, mut filled) = (0, 0);
+        let mut value = 0;
+        let mut filled = 0;
         while filled < bits {
             let (byte, rest) = self.bytes.split_first().ok_or(MalformedBits)?;
             let piece = (8 - self.bit_offset).min(bits - filled);

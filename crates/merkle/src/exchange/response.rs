@@ -228,7 +228,9 @@ impl ResponseWriter<'_> {
     /// are not read.
     fn items_up_to_limit(&mut self, cell: PrefixInterval, listed: usize) -> Option<Vec<PositionDigest>> {
         let budget = (self.params.limits.differences - self.differences + listed) as u64;
-        let (mut items, mut local_count, mut complete) = (Vec::new(), 0_u64, true);
+        let mut items = Vec::new();
+        let mut local_count = 0_u64;
+        let mut complete = true;
         let leaves = self.scan_cache.leaves_of(cell);
         for leaf in leaves.iter().filter(|leaf| leaf.interval.last() >= self.params.start) {
             if local_count >= budget || self.leaves.count > self.params.limits.turn_leaves {
@@ -316,7 +318,8 @@ impl ResponseWriter<'_> {
                 HashWidth::choose(local_count, self.params.peer_count)
             };
             self.bits.put_bit(width == HashWidth::Wide);
-            let (salt, bits) = (self.params.salt, width.bits(items.len()));
+            let salt = self.params.salt;
+            let bits = width.bits(items.len());
             items.iter().for_each(|item| self.bits.put(short_hash(item, salt, bits).into(), bits));
         }
         let positions = items.iter().map(|item| item.position).collect();

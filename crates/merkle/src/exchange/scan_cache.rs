@@ -77,7 +77,8 @@ impl ScanCache {
 
     /// Returns all items in a cell, or `None` if a scan is needed.
     pub(super) fn items_of(&mut self, cell: PrefixInterval) -> Option<Vec<PositionDigest>> {
-        let (mut items, mut complete) = (Vec::new(), true);
+        let mut items = Vec::new();
+        let mut complete = true;
         for leaf in self.leaves_of(cell) {
             match self.items_of_leaf(&leaf, cell) {
                 Some(more) => items.extend_from_slice(more),

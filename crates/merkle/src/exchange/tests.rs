@@ -119,7 +119,8 @@ fn turn_with_too_many_offers_is_rejected() {
 #[test]
 fn cursor_without_progress_is_malformed() {
     let entry = TreeEntry { position: 1 << 100, entry_hash: EntryHash(1) };
-    let (tree, key_id) = (TreeId { partition: 0, n: 1 }, TreeKey::new([0; 16]).id());
+    let tree = TreeId { partition: 0, n: 1 };
+    let key_id = TreeKey::new([0; 16]).id();
     let end_at = |end: u128| {
         let (mut initiator, _) = MerkleExchange::initiate(tree, snapshot(&[entry]), key_id, 9, Some(7));
         let mut bits = BitWriter::default();
@@ -248,13 +249,15 @@ fn run_with(
     salt: u64,
     start: Option<u128>,
 ) -> RunResult {
-    let (tree, key_id) = (TreeId { partition: 0, n: 1 }, TreeKey::new([0; 16]).id());
+    let tree = TreeId { partition: 0, n: 1 };
+    let key_id = TreeKey::new([0; 16]).id();
     let (local, first) = MerkleExchange::initiate(tree, initiator, key_id, salt, start);
     let remote = MerkleExchange::respond(tree, responder, key_id);
     let mut sides = [local, remote];
     sides.iter_mut().for_each(set_up);
 
-    let (mut found, mut end) = ([Vec::new(), Vec::new()], None);
+    let mut found = [Vec::new(), Vec::new()];
+    let mut end = None;
     let mut pending: Vec<(usize, MerkleAction)> = first.into_iter().map(|action| (0, action)).collect();
     while let Some((by, action)) = pending.pop() {
         let (to, input) = match action {
@@ -310,7 +313,8 @@ proptest! {
         let only = |side: usize| entries_of(side).difference(&entries_of(1 - side)).map(|entry| entry.position).collect::<BTreeSet<u128>>();
 
         let limits = ExchangeLimits { differences, turn_bytes, turn_leaves };
-        let (mut found, mut start) = ([BTreeSet::new(), BTreeSet::new()], None);
+        let mut found = [BTreeSet::new(), BTreeSet::new()];
+        let mut start = None;
         for salt in 0.. {
             let slices = [&stores[0][..], &stores[1][..]];
             let (positions, done) = run(slices, slices.map(snapshot), limits, salt, start);
@@ -342,7 +346,8 @@ proptest! {
         differences in 1usize..200,
     ) {
         let store: Vec<TreeEntry> = (0..4000_u128).map(|key| TreeEntry { position: key.wrapping_mul(0x9E37_79B9_7F4A_7C15_F39C_C060_5CED_C835), entry_hash: EntryHash(key) }).collect::<BTreeSet<_>>().into_iter().collect();
-        let (tree, key_id) = (TreeId { partition: 0, n: 1 }, TreeKey::new([0; 16]).id());
+        let tree = TreeId { partition: 0, n: 1 };
+        let key_id = TreeKey::new([0; 16]).id();
         let (mut side, _) = MerkleExchange::initiate(tree, snapshot(&store), key_id, 9, None);
         let limits = ExchangeLimits { differences, turn_bytes: 2_000, turn_leaves };
         side.params.limits = limits;
@@ -366,7 +371,8 @@ proptest! {
         let body = MessageBody::Turn(TurnPayload { count: 4000, packed: bits.into_bytes() });
         let message = MerkleMessage { version: VERSION, tree, salt: 9, turn: 1, body };
 
-        let (mut scanned, mut sent) = (0, None);
+        let mut scanned = 0;
+        let mut sent = None;
         let mut pending = side.handle_event(MerkleEvent::Message(message)).unwrap();
         while let Some(action) = pending.pop() {
             match action {

@@ -40,7 +40,8 @@ impl LeafFlags {
     /// Returns the flags of a leaf joined from two siblings. It is changed, marked if both are, dirty if
     /// either is, and checkpointed if the lower one is.
     const fn joined(self, upper: Self) -> Self {
-        let (both, any) = (self.0 & upper.0, self.0 | upper.0);
+        let both = self.0 & upper.0;
+        let any = self.0 | upper.0;
         Self(both & Self::MARKED.0 | any & Self::DIRTY.0 | self.0 & Self::CHECKPOINTED.0).with(Self::CHANGED)
     }
 }
@@ -58,8 +59,9 @@ pub(super) struct PackedLeaf {
 
 impl PackedLeaf {
     pub(super) fn new(leaf: MerkleLeaf, flags: LeafFlags) -> Self {
-        let (first, sum, count) =
-            (halves(leaf.interval.first()), halves(leaf.digest.sum), narrow(leaf.digest.count));
+        let first = halves(leaf.interval.first());
+        let sum = halves(leaf.digest.sum);
+        let count = narrow(leaf.digest.count);
         Self { first, sum, count, depth: leaf.interval.depth(), flags }
     }
 

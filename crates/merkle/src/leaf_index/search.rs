@@ -21,7 +21,8 @@ pub(super) fn strided_search<T>(intervals: &[T], first: impl Fn(&T) -> u128, pos
 pub(super) fn interpolation_search(firsts: &[u128], fraction: u64, position: u128) -> usize {
     let [guess, _] = halves(u128::from(fraction) * firsts.len() as u128);
     let guess = usize::try_from(guess).unwrap_or(firsts.len());
-    let (from, to) = (guess.saturating_sub(WINDOW), guess + WINDOW);
+    let from = guess.saturating_sub(WINDOW);
+    let to = guess + WINDOW;
     let is_within = firsts.get(from).is_some_and(|first| *first <= position)
         && firsts.get(to).is_some_and(|first| *first > position);
     let (from, to) = if is_within { (from, to) } else { (0, firsts.len()) };
@@ -37,12 +38,14 @@ pub(super) fn halves(number: u128) -> [u64; 2] {
 /// Returns the index of the last interval that starts at or below `position`, or 0, by branchless binary
 /// search.
 fn binary_search(firsts: &[u128], position: u128) -> usize {
-    let (mut index, mut rest) = (0, firsts.len());
+    let mut index = 0;
+    let mut rest = firsts.len();
     while rest > 1 {
         let half = rest / 2;
         // A branch would be mispredicted half of the time. A single `u128` comparison compiles to a branch,
         // so compare the halves.
-        let ([high, low], [high_sought, low_sought]) = (halves(firsts[index + half]), halves(position));
+        let [high, low] = halves(firsts[index + half]);
+        let [high_sought, low_sought] = halves(position);
         let is_below = (high < high_sought) | ((high == high_sought) & (low <= low_sought));
         index = select_unpredictable(is_below, index + half, index);
         rest -= half;

@@ -78,7 +78,8 @@ impl LeafIndex {
     /// if no scan is needed, as after a split.
     #[must_use]
     pub fn scan_to_join(&self, token: u128, upper: &Self) -> Option<RangeInclusive<u128>> {
-        let (lower_last, upper_first) = (self.last_nonempty()?, upper.first_nonempty()?);
+        let lower_last = self.last_nonempty()?;
+        let upper_first = upper.first_nonempty()?;
         if lower_last.interval == upper_first.interval {
             None
         } else if lower_last.interval.covers(&upper_first.interval) {
@@ -127,8 +128,8 @@ impl LeafIndex {
             }
             leaves.extend(above(coarser.last()));
         } else {
-            let (after, before) =
-                (lower_last.interval.last().checked_add(1), upper_first.interval.first().checked_sub(1));
+            let after = lower_last.interval.last().checked_add(1);
+            let before = upper_first.interval.first().checked_sub(1);
             leaves = below(upper_first.interval.first())
                 .take_while(|leaf| leaf.interval <= lower_last.interval)
                 .collect();

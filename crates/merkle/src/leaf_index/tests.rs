@@ -89,7 +89,8 @@ proptest! {
         depth in prop_oneof![Just(0u8), Just(8)],
     ) {
         let interval = PrefixInterval::new(0, depth).unwrap();
-        let (mut leaf_index, mut store) = (LeafIndex::new(interval), ModelStore::new());
+        let mut leaf_index = LeafIndex::new(interval);
+        let mut store = ModelStore::new();
         for run in &runs {
             let neighbours = |from: &Index, keys: usize| -> Vec<(u128, u16)> {
                 let skip = from.index(store.len().max(1));
@@ -150,7 +151,8 @@ fn entry(position: u128, entry_hash: u128) -> TreeEntry {
 
 #[test]
 fn splitting_stops_at_a_single_position() {
-    let (mut leaf_index, mut store) = (LeafIndex::new(PrefixInterval::WHOLE), ModelStore::new());
+    let mut leaf_index = LeafIndex::new(PrefixInterval::WHOLE);
+    let mut store = ModelStore::new();
     (0..500).for_each(|key| put(&mut leaf_index, &mut store, (77, key), Some(EntryHash(key.into()))));
     assert_matches_store(&leaf_index, &store);
     assert_eq!(
@@ -206,7 +208,8 @@ fn invalid_scan_changes_nothing() {
     assert_eq!(refine(&mut leaf_index, half, &[]), Err(RefineError::NotALeaf(half)));
     let outside = InvalidScanError::Outside { position: 0, interval: leaf };
     assert_eq!(refine(&mut leaf_index, leaf, &[entry(0, 1)]), Err(outside.into()));
-    let (low, high) = (leaf.first(), leaf.first() + 1);
+    let low = leaf.first();
+    let high = leaf.first() + 1;
     let unordered = InvalidScanError::Unordered { position: low, previous: high };
     assert_eq!(refine(&mut leaf_index, leaf, &[entry(high, 1), entry(low, 1)]), Err(unordered.into()));
     assert!(leaf_index.leaves().eq(before.leaves()) && leaf_index.total() == before.total());
@@ -231,7 +234,8 @@ proptest! {
     ) {
         let below = u128::MAX.checked_shr(depth.into()).unwrap_or(0);
         let position_of = |number: u128, key: u16| 0x5A5A << 100 & !below | scatter(number, key) & below;
-        let (mut leaf_index, mut store) = (LeafIndex::new(PrefixInterval::WHOLE), ModelStore::new());
+        let mut leaf_index = LeafIndex::new(PrefixInterval::WHOLE);
+        let mut store = ModelStore::new();
         for key in 0..keys {
             put(&mut leaf_index, &mut store, (position_of(seed, key), key), Some(EntryHash(scatter(!seed, key))));
         }

@@ -61,7 +61,8 @@ fn tiled(
     interval: PrefixInterval,
     checkpointed: impl IntoIterator<Item = MerkleLeaf>,
 ) -> (Vec<(MerkleLeaf, LeafFlags)>, BTreeSet<u128>) {
-    let (mut leaves, mut invalid) = (Vec::<(MerkleLeaf, LeafFlags)>::new(), BTreeSet::new());
+    let mut leaves = Vec::<(MerkleLeaf, LeafFlags)>::new();
+    let mut invalid = BTreeSet::new();
     let fill = |leaves: &mut Vec<_>, from: u128, to: u128| {
         let gaps =
             PrefixInterval::tile(from, to).map(|interval| MerkleLeaf { interval, digest: Digest::EMPTY });

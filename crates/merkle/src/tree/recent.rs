@@ -241,7 +241,8 @@ fn find_history(
 impl KeyHistory {
     /// Records a new current version.
     fn advance(&mut self, new: Option<EntryHash>, timestamp_ms: u64) {
-        let (old, superseded_ms) = (self.current, self.timestamp_ms);
+        let old = self.current;
+        let superseded_ms = self.timestamp_ms;
         (self.current, self.timestamp_ms) = (new, timestamp_ms.max(superseded_ms));
         if timestamp_ms / CUTOFF_PERIOD_MS > superseded_ms / CUTOFF_PERIOD_MS {
             self.insert_superseded(superseded_ms, old);

@@ -82,7 +82,8 @@ impl CrashingReplica {
 
     /// Runs inserts, overwrites or deletes in one region, so that leaves are split and joined.
     fn write_some(&mut self) {
-        let (kind, depth) = (self.below(3), self.below(3) * 40);
+        let kind = self.below(3);
+        let depth = self.below(3) * 40;
         let interval = self.tree.leaf_index().interval();
         let below =
             (interval.last() ^ interval.first()).checked_shr(u32::try_from(depth).unwrap()).unwrap_or(0);
@@ -122,8 +123,8 @@ impl CrashingReplica {
         self.unsynced.clear();
         self.visible = self.durable.clone();
         let interval = self.tree.leaf_index().interval();
-        let (checkpointed, marks) =
-            (self.visible.checkpointed.values().copied(), self.visible.marks.iter().copied());
+        let checkpointed = self.visible.checkpointed.values().copied();
+        let marks = self.visible.marks.iter().copied();
         self.tree = MerkleTree::restore(interval, checkpointed, marks);
 
         let leaves: Vec<MerkleLeaf> = self.tree.leaf_index().leaves().collect();
@@ -164,7 +165,9 @@ impl CrashingReplica {
 
 #[test]
 fn trees_equal_a_rebuild_after_a_thousand_crashes() {
-    let (mut crashes, mut dirty, mut rescanned_all) = (0, 0, 0);
+    let mut crashes = 0;
+    let mut dirty = 0;
+    let mut rescanned_all = 0;
     for seed in 0..40_u128 {
         let interval =
             if seed % 2 == 0 { PrefixInterval::WHOLE } else { PrefixInterval::new(0x77 << 120, 8).unwrap() };
@@ -235,7 +238,8 @@ fn invalid_checkpointed_leaves_are_rescanned_and_removed() {
 
 #[test]
 fn no_bookkeeping_without_checkpoints_or_horizon() {
-    let (mut tree, mut store) = (MerkleTree::new(PrefixInterval::WHOLE), ModelStore::new());
+    let mut tree = MerkleTree::new(PrefixInterval::WHOLE);
+    let mut store = ModelStore::new();
     let mut write = |tree: &mut MerkleTree, key: u16, new: Option<EntryHash>| {
         let at = (scatter(1, key), key);
         let old = match new {
@@ -356,7 +360,8 @@ proptest! {
         let horizon = Cutoff::at(start, 0);
         let mut shuffled = versions.clone();
         shuffled.sort_by_key(|(key, timestamp_ms, _)| scatter(order ^ u128::from(*timestamp_ms), *key));
-        let (mut one, mut other) = (LwwReplica::new(horizon), LwwReplica::new(horizon));
+        let mut one = LwwReplica::new(horizon);
+        let mut other = LwwReplica::new(horizon);
         versions.iter().for_each(|version| one.apply(*version));
         shuffled.iter().for_each(|version| other.apply(*version));
 
@@ -380,13 +385,15 @@ proptest! {
         writes in proptest::collection::vec((0u16..60, 0..3 * CUTOFF_PERIOD_MS), 0..200),
     ) {
         let horizon = 50 * CUTOFF_PERIOD_MS;
-        let (mut tree, mut keys) = (MerkleTree::new(PrefixInterval::WHOLE), BTreeMap::new());
+        let mut tree = MerkleTree::new(PrefixInterval::WHOLE);
+        let mut keys = BTreeMap::new();
         tree.set_horizon(Cutoff::at(horizon, 0));
         for (number, (key, after)) in (0..).zip(writes) {
             // Time advances, and clocks differ by up to three cutoff periods, so some early versions are
             // below the horizon.
             let timestamp_ms = horizon - CUTOFF_PERIOD_MS + 100 * number + after;
-            let ((position, _), new) = (at(key), Some(EntryHash(number.into())));
+            let (position, _) = at(key);
+            let new = Some(EntryHash(number.into()));
             let (current, latest) = keys.entry(key).or_insert((None, 0));
             assert_eq!(tree.apply(position, std::mem::replace(current, new), new, timestamp_ms), None);
             *latest = timestamp_ms.max(*latest);
@@ -399,8 +406,10 @@ proptest! {
 #[test]
 fn deletes_and_inserts_are_rewound_to_the_cutoff() {
     let start = 50 * CUTOFF_PERIOD_MS;
-    let (old, now) = (Cutoff::at(start, 0), Cutoff::at(start + 3 * CUTOFF_PERIOD_MS, 0));
-    let (first, second) = (EntryHash(7), EntryHash(8));
+    let old = Cutoff::at(start, 0);
+    let now = Cutoff::at(start + 3 * CUTOFF_PERIOD_MS, 0);
+    let first = EntryHash(7);
+    let second = EntryHash(8);
     let mut tree =
         MerkleTree::from_entries(PrefixInterval::WHOLE, [TreeEntry { position: 5, entry_hash: first }])
             .unwrap();
@@ -428,7 +437,8 @@ fn deletes_and_inserts_are_rewound_to_the_cutoff() {
 
 #[test]
 fn horizon_moves_back_when_a_fast_clock_is_corrected() {
-    let (now, ahead) = (50 * CUTOFF_PERIOD_MS, 90 * CUTOFF_PERIOD_MS);
+    let now = 50 * CUTOFF_PERIOD_MS;
+    let ahead = 90 * CUTOFF_PERIOD_MS;
     let mut tree = MerkleTree::new(PrefixInterval::WHOLE);
     tree.set_horizon(Cutoff::at(ahead, 0));
     assert_eq!(tree.apply(1, None, Some(EntryHash(1)), now), None);

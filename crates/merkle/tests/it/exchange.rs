@@ -62,7 +62,8 @@ fn replicas(
         (0..n as u64).map(|key| (within(layout.position(&mut random)), key, random.next())).collect();
     let differ: BTreeSet<usize> = (0..d).map(|_| below(&mut random, n)).collect();
 
-    let (mut initiator, mut responder) = (Vec::new(), MemoryReplica::new(interval));
+    let mut initiator = Vec::new();
+    let mut responder = MemoryReplica::new(interval);
     for (index, record) in records.into_iter().enumerate() {
         let (position, key, value) = record;
         write(&mut responder, position, key, Some(value));
@@ -181,7 +182,8 @@ proptest! {
         prop_assert_eq!(check(&initiator, &responder, &outcome), 0);
         prop_assert_eq!(outcome.initiator.done.resume, None);
 
-        let (again, other_way) = (exchange(&initiator, &responder, !seed, None), exchange(&responder, &initiator, seed, None));
+        let again = exchange(&initiator, &responder, !seed, None);
+        let other_way = exchange(&responder, &initiator, seed, None);
         prop_assert_eq!(check(&initiator, &responder, &again), 0);
         prop_assert_eq!(check(&responder, &initiator, &other_way), 0);
     }
@@ -248,7 +250,9 @@ fn cursors_page_through_differences_beyond_the_limit() {
     for (initiator, responder) in
         [(&full, &empty), (&empty, &full), (&full, &sparse), (&sparse, &full), (&full, &changed)]
     {
-        let (mut found, mut start, mut exchanges) = (BTreeSet::new(), None, 0);
+        let mut found = BTreeSet::new();
+        let mut start = None;
+        let mut exchanges = 0;
         loop {
             let outcome = exchange(initiator, responder, 8 + exchanges, start);
             exchanges += 1;
@@ -310,7 +314,9 @@ fn differences_missed_with_one_salt_are_found_with_another() {
     let responder =
         MemoryReplica::load(PrefixInterval::WHOLE, (0..keys).map(|key| record(key, key % 40 == 0)));
     let truth = initiator.differing(&responder);
-    let (mut missed, mut false_positives, mut differences) = (0, 0, 0);
+    let mut missed = 0;
+    let mut false_positives = 0;
+    let mut differences = 0;
     for salt in 0..40 {
         let outcome = exchange(&initiator, &responder, salt, None);
         differences += truth.len();

@@ -296,7 +296,8 @@ impl GossipTask {
             GossipInput::Leave { failed, done } => {
                 self.feed(if failed { SwimInput::Fail } else { SwimInput::Leave });
                 self.execute_outputs(GossipTrigger::Input);
-                let (gossip, context) = (self.gossip.clone(), self.cluster.context.clone());
+                let gossip = self.gossip.clone();
+                let context = self.cluster.context.clone();
                 let announce = async move {
                     context.run_until_cancelled(gossip.flush()).await;
                     drop(done);

@@ -79,7 +79,9 @@ impl Cluster {
 }
 
 async fn run_round(cluster: &Cluster) {
-    let (view, cluster_time, me) = (cluster.view(), &cluster.context.cluster_time, cluster.me);
+    let view = cluster.view();
+    let cluster_time = &cluster.context.cluster_time;
+    let me = cluster.me;
     let others = cluster.current_peers(&view);
     let began = Instant::now();
     let requests = cluster.time_sources(&view, &others).into_iter().map(|address| async move {
@@ -93,7 +95,8 @@ async fn run_round(cluster: &Cluster) {
     cluster_time.finish_round(began, &responses, peer_count + 1);
     cluster_time.retain_peers(&others);
     for (member, ahead_ms) in cluster_time.newly_skewed(me) {
-        let (member, by) = (view.name(member), Duration::from_millis(ahead_ms.unsigned_abs()));
+        let member = view.name(member);
+        let by = Duration::from_millis(ahead_ms.unsigned_abs());
         let way = if ahead_ms > 0 { "ahead of" } else { "behind" };
         if cluster_time.agreed_ms().is_some() {
             tracing::warn!(%member, "its clock is {by:?} {way} the cluster's time: set it");

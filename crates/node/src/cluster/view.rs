@@ -110,7 +110,8 @@ pub(crate) fn buckets_of(configuration: &ClusterConfiguration) -> Buckets {
 impl ClusterView {
     /// Creates the view of a node that has just started and knows no members.
     pub(crate) fn new(configuration: Arc<ClusterConfiguration>) -> Self {
-        let (buckets, ring) = (buckets_of(&configuration), Arc::new(configuration.ring()));
+        let buckets = buckets_of(&configuration);
+        let ring = Arc::new(configuration.ring());
         Self {
             members: BTreeMap::new(),
             configuration,
@@ -133,7 +134,8 @@ impl ClusterView {
 
     /// Returns a copy of this view with the current member list of the membership state machine.
     pub(crate) fn with_membership(&self, membership: &Membership) -> Self {
-        let (mut members, mut live_at) = (BTreeMap::new(), BTreeMap::<_, usize>::new());
+        let mut members = BTreeMap::new();
+        let mut live_at = BTreeMap::<_, usize>::new();
         for member in membership.members().filter(|it| it.is_live()) {
             *live_at.entry(member.record().address).or_default() += 1;
         }

@@ -122,7 +122,8 @@ impl Coordinator {
         view: &ClusterView,
         location: &KeyLocation,
     ) -> Result<ReplicaTarget, ErrorResponse> {
-        let (me, primaries) = (self.cluster.me, view.placement(location.group).read_replicas());
+        let me = self.cluster.me;
+        let primaries = view.placement(location.group).read_replicas();
         if primaries.contains(&me) && view.is_primary(location.group, me) {
             return Ok(ReplicaTarget { replica: me, hint_for: None });
         }

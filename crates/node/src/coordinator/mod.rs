@@ -267,7 +267,8 @@ impl Coordinator {
     fn catch_up(&self, tag: u64, replica: NodeId) {
         let Some(this) = self.this.upgrade() else { return };
         self.context.tasks.spawn(async move {
-            let (agree, view) = (this.cluster.catch_up(replica).await, this.cluster.view());
+            let agree = this.cluster.catch_up(replica).await;
+            let view = this.cluster.view();
             this.handle_event(|pending, context, actions| {
                 pending.handle_catch_up(tag, &view, agree, context, actions)
             });
@@ -296,7 +297,8 @@ impl Coordinator {
             self.record_response(tag, result);
         }
         if !others.is_empty() {
-            let (key, epoch_tag) = (location.key.clone(), view.epoch_tag(location.group));
+            let key = location.key.clone();
+            let epoch_tag = view.epoch_tag(location.group);
             let request = codec::encode(&PeerRequest::Read { key, epoch_tag, options, known_hash, trace });
             others
                 .into_iter()
@@ -343,7 +345,8 @@ impl Coordinator {
         others: PerReplica<(u64, ReplicaTarget)>,
     ) {
         let &ReplicaRequest { ref location, trace, .. } = replica_request;
-        let (key, epoch_tag) = (&location.key, replica_request.view.epoch_tag(location.group));
+        let key = &location.key;
+        let epoch_tag = replica_request.view.epoch_tag(location.group);
         let full_write = |hint_for| PeerRequest::Write {
             key: key.clone(),
             epoch_tag,

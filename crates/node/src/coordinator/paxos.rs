@@ -145,7 +145,8 @@ impl PaxosDriver {
 
     /// Handles an acceptor's response. `None` means that the request failed.
     pub(super) fn handle_response(self: &Arc<Self>, tag: u64, response: Option<PeerResponse>) {
-        let (call, [from, ..]) = ((tag & !PAXOS_TAG_BIT) >> u8::BITS, tag.to_le_bytes());
+        let call = (tag & !PAXOS_TAG_BIT) >> u8::BITS;
+        let [from, ..] = tag.to_le_bytes();
         let vote = match response {
             // Check the index, because another acceptor may have taken over the address.
             Some(PeerResponse::Register { acceptor, response: vote }) if acceptor == from => Some(vote),
@@ -179,7 +180,9 @@ impl PaxosDriver {
     ) {
         let mut locked = self.proposer.lock();
         let Some(proposer) = locked.as_mut() else { return };
-        let (view, now, deadline) = (self.cluster.view(), self.origin.elapsed(), proposer.deadline());
+        let view = self.cluster.view();
+        let now = self.origin.elapsed();
+        let deadline = proposer.deadline();
         let mut step = ProposerContext {
             context: &self.context,
             view,

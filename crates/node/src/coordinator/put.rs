@@ -149,7 +149,8 @@ impl Coordinator {
         put: &mut ForwardedPut,
         mut last_error: Option<ErrorResponse>,
     ) -> Option<Result<PutResponse, ErrorResponse>> {
-        let (cluster, deadline) = (&self.cluster, deadline(put.options.timeout_ms));
+        let cluster = &self.cluster;
+        let deadline = deadline(put.options.timeout_ms);
         let remaining_ms = || {
             u32::try_from(deadline.saturating_duration_since(Instant::now()).as_millis()).unwrap_or(u32::MAX)
         };
@@ -309,7 +310,8 @@ impl Coordinator {
         put: ForwardedPut,
         responder: Responder,
     ) {
-        let (me, options) = (self.cluster.me, put.options);
+        let me = self.cluster.me;
+        let options = put.options;
         let started = self.plan_write(&view, &location, options).and_then(|(write_quorum, targets)| {
             // The configuration may have changed while the put waited for cluster time.
             if !view.is_primary(location.group, me) {

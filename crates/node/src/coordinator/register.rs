@@ -87,8 +87,8 @@ impl Coordinator {
     /// Rejects a request early if no majority of acceptors is reachable. Its outcome is then certain, and the
     /// client can safely retry on another node.
     fn check_majority(&self, view: &ClusterView, location: &KeyLocation) -> Result<(), ErrorResponse> {
-        let (acceptors, needed) =
-            (view.placement(location.group).read_replicas(), usize::from(location.group.n / 2 + 1));
+        let acceptors = view.placement(location.group).read_replicas();
+        let needed = usize::from(location.group.n / 2 + 1);
         let unreachable: Vec<_> = acceptors
             .iter()
             .copied()

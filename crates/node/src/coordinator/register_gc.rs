@@ -56,7 +56,8 @@ pub(crate) async fn run(paxos: Arc<PaxosDriver>) {
 /// Collects the registers of `group` whose grace period has passed. Returns true if the group has nothing to
 /// collect, now or later.
 async fn collect_group(paxos: &Arc<PaxosDriver>, group: TreeId) -> Result<bool, ReadError> {
-    let (mut after, mut is_clean) = (None, true);
+    let mut after = None;
+    let mut is_clean = true;
     loop {
         let view = paxos.cluster.view();
         let acceptors = view.placement(group).read_replicas();

@@ -123,7 +123,8 @@ impl SessionTokens {
 
     /// Returns the dots that all primaries have seen of the actors in `dependencies`.
     async fn query_stable(&self, dependencies: &Dependencies) -> ReplicaClocks {
-        let (view, mut requests) = (self.cluster.view(), BTreeMap::<NodeId, Vec<_>>::new());
+        let view = self.cluster.view();
+        let mut requests = BTreeMap::<NodeId, Vec<_>>::new();
         for (group, actor) in dependencies
             .actors()
             .filter(|(group, _)| view.primaries(*group).all(|primary| view.is_reachable(primary)))
@@ -205,7 +206,8 @@ impl SessionTokens {
 
     /// Stops all sessions from waiting for `versions`, and for any configuration up to `epoch`.
     pub(crate) fn abandon(&self, versions: ReplicaClocks, epoch: Epoch) {
-        let (lost, mut abandoned) = (MissingDependencies { versions, epoch }, self.abandoned.lock());
+        let lost = MissingDependencies { versions, epoch };
+        let mut abandoned = self.abandoned.lock();
         tracing::warn!(lost = %lost.describe(), "a loss was accepted: sessions no longer wait for it");
         self.stable_versions.add(&lost.versions);
         let abandoned = Arc::make_mut(&mut abandoned);

@@ -45,7 +45,8 @@ impl Coordinator {
         let CoordinatedRequest { location, view, deadline, kind, .. } = &mut request;
         let RequestKind::Get { client, read_quorum, session: Some(read), .. } = kind else { return };
         let Some((_, missing)) = &read.waiting else { return };
-        let (partition, unresponsive) = (location.group.partition, read_quorum.missed(view, location.group));
+        let partition = location.group.partition;
+        let unresponsive = read_quorum.missed(view, location.group);
         let pause = PAUSE_MAX.min(PAUSE_FIRST.saturating_mul(2u32.saturating_pow(read.attempts)));
         read.attempts += 1;
         read.wait_permit =

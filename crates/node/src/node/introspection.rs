@@ -61,7 +61,8 @@ impl Node {
     /// Returns true if this node knows of no rebalance in progress, stores exactly the partitions that it
     /// owns, and can serve any read.
     pub fn is_stable(&self) -> bool {
-        let (cluster, report) = (&self.service.cluster, self.service.cluster.own_report());
+        let cluster = &self.service.cluster;
+        let report = self.service.cluster.own_report();
         self.configuration().phase() == MovePhase::Stable
             && cluster.is_confirmed()
             && report.incoming.is_empty()

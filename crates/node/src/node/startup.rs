@@ -163,7 +163,8 @@ fn first_configuration(
     storage_id: StorageId,
     knows_no_peers: bool,
 ) -> Option<ClusterConfiguration> {
-    let (parameters, buckets) = (config.parameters.clone(), config.buckets.to_vec());
+    let parameters = config.parameters.clone();
+    let buckets = config.buckets.to_vec();
     if known.id().epoch() > 0 {
         None
     } else if !config.initial_members.is_empty() {

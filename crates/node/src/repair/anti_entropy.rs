@@ -52,7 +52,8 @@ pub(crate) async fn run(repair: Arc<RepairService>) {
     loop {
         let pause = context.with_rng(|rng| interval.mul_f64(rng.random_range(0.5..1.5)));
         let Some(()) = context.run_until_cancelled(sleep(pause)).await else { return };
-        let (mut peers, view) = (repair_peers(&repair), repair.cluster.view());
+        let mut peers = repair_peers(&repair);
+        let view = repair.cluster.view();
         peers.retain(|&peer| !repair.cluster.is_connection_failing(&view, peer));
         let behind = repair.replica.first_with_missed_writes(&peers);
         let peer = behind.or_else(|| context.with_rng(|rng| peers.choose(rng).copied()));
@@ -123,7 +124,8 @@ pub(crate) async fn repair(
         };
         if let Err(reason) = compared {
             let partitions: BTreeSet<u16> = groups.iter().map(|group| group.partition).collect();
-            let (member, partitions) = (repair.cluster.view().name(other), partitions.len() as u64);
+            let member = repair.cluster.view().name(other);
+            let partitions = partitions.len() as u64;
             report.failed.push(RepairFailure { member, partitions, reason });
         }
     }
@@ -166,7 +168,8 @@ pub(crate) async fn handle_compare_roots(
     {
         return PeerResponse::EpochMismatch;
     }
-    let (cutoff, latest) = (roots.cutoff(), background_cutoff(repair));
+    let cutoff = roots.cutoff();
+    let latest = background_cutoff(repair);
     if cutoff != Cutoff::NONE && latest < cutoff {
         return PeerResponse::EarlierCutoff(latest);
     }
@@ -179,7 +182,8 @@ pub(crate) async fn handle_compare_roots(
     }
     let mut compared_clocks = ComparedClocks::new(repair);
     let view = repair.cluster.view();
-    let (mut known, mut unknown) = (Vec::new(), Vec::new());
+    let mut known = Vec::new();
+    let mut unknown = Vec::new();
     let compared = roots.differing(repair.exchanges.tree_key.id(), |group| {
         let root = if view.is_primary(group, repair.cluster.me) {
             repair.root(group, cutoff, &mut compared_clocks)
@@ -437,7 +441,8 @@ impl RepairService {
     /// them is unknown or this node is not a primary.
     fn other_primary_generations(&self, group: TreeId) -> Option<Vec<NodeGeneration>> {
         let view = self.cluster.view();
-        let (me, placement) = (self.cluster.me, view.placement(group));
+        let me = self.cluster.me;
+        let placement = view.placement(group);
         let is_awaited = |node: &NodeId| {
             let is_new = placement.replicas().contains(node)
                 && (placement.old_replicas().is_empty() || !TopologyRule::PurgeNew.is_disabled());

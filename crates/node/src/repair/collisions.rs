@@ -59,7 +59,8 @@ impl ExchangeSession<'_> {
     ) -> Result<Vec<StoreKey>, ExchangeError> {
         self.stream.send(&ExchangeFrame::Collision(position)).await?;
         let collisions = self.shared.read_collisions(self.peer_and_group.1, position).await?;
-        let (salt, key_id) = (self.shared.context.with_rng(|rng| rng.random()), self.shared.tree_key.id());
+        let salt = self.shared.context.with_rng(|rng| rng.random());
+        let key_id = self.shared.tree_key.id();
         let (exchange, first) =
             MerkleExchange::initiate(self.peer_and_group.1, collisions.snapshot(), key_id, salt, None);
         let mut comparison = TreeComparison::new(ComparisonScope::Collisions(&collisions), false, first);
@@ -94,7 +95,8 @@ impl ExchangeSession<'_> {
 
 impl ExchangeContext {
     async fn read_collisions(&self, group: TreeId, position: u128) -> Result<CollisionSet, ExchangeError> {
-        let (mut collisions, mut after) = (CollisionSet::default(), None);
+        let mut collisions = CollisionSet::default();
+        let mut after = None;
         loop {
             let began = Instant::now();
             let page = self.store.states_at(group, &[position], after.as_ref(), KEYS_PER_STEP)?;

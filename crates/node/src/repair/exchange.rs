@@ -156,7 +156,8 @@ impl PreparedExchange {
     /// Encodes the opening frame.
     pub(super) fn opening_frame(&self, epoch_tag: EpochTag) -> Bytes {
         let &Self { from, group, cutoff, ref snapshot } = self;
-        let (clock, recent_dots) = (snapshot.clock.clone(), snapshot.recent_dots.clone());
+        let clock = snapshot.clock.clone();
+        let recent_dots = snapshot.recent_dots.clone();
         codec::encode(&ExchangeFrame::Open { from, group, epoch_tag, cutoff, clock, recent_dots })
     }
 }
@@ -171,8 +172,8 @@ impl ExchangeContext {
         tree_key: TreeKey,
         bytes_per_second: u64,
     ) -> Self {
-        let (log, throttle) =
-            (RepairLog::default(), RepairThrottle::new(bytes_per_second, context.foreground_load.clone()));
+        let log = RepairLog::default();
+        let throttle = RepairThrottle::new(bytes_per_second, context.foreground_load.clone());
         let serving_permits = Semaphore::new(CONCURRENT_EXCHANGES_MAX);
         Self {
             tree_key,
@@ -454,7 +455,8 @@ impl<'a> ExchangeSession<'a> {
         stream: ExchangeStream<'a>,
         state_exchange: StateExchange,
     ) -> Self {
-        let (outcome, log_position) = (ExchangeOutcome::default(), log::RepairLogPosition::default());
+        let outcome = ExchangeOutcome::default();
+        let log_position = log::RepairLogPosition::default();
         Self {
             shared,
             peer_and_group,
@@ -581,7 +583,8 @@ impl<'a> ExchangeSession<'a> {
 
     /// Merges a page of the peer's states. Returns the number of local keys that changed.
     async fn merge_page(&mut self, states: &[u8]) -> Result<u64, ExchangeError> {
-        let (began, mut changed) = (Instant::now(), 0);
+        let began = Instant::now();
+        let mut changed = 0;
         for (key, state) in page::unpack(states)? {
             // The key belongs to a bucket that this node has not learned of yet.
             if self.shared.store.group_of(&key) != self.peer_and_group.1 {

@@ -93,7 +93,8 @@ impl OwnershipHandoff<'_> {
             return Ok(());
         }
         scrubber::rebuild_dirty_leaves(self.repair).await?;
-        let (mut keys, mut bytes) = (0, 0);
+        let mut keys = 0;
+        let mut bytes = 0;
         for batch in groups.chunks(BATCH_GROUPS_MIN.max(groups.len() / BATCHES)) {
             if cluster.view().configuration.id() != view.configuration.id() {
                 break;
@@ -129,7 +130,8 @@ impl OwnershipHandoff<'_> {
         }
         for (peer, groups) in peers {
             self.repair.exchanges.throttle.yield_to_requests().await;
-            let (mut completed, mut report) = (Vec::new(), RepairReport::default());
+            let mut completed = Vec::new();
+            let mut report = RepairReport::default();
             let cutoff = if TopologyRule::SyncWithoutCutoff.is_disabled() {
                 background_cutoff(self.repair)
             } else {
@@ -174,7 +176,9 @@ impl OwnershipHandoff<'_> {
     /// Deletes the local data of `group`, and stops if the group's epoch tag is no longer `epoch_tag`.
     /// Returns the number of keys and bytes deleted.
     async fn drop_group(&self, group: TreeId, epoch_tag: EpochTag) -> Result<(u64, u64), WriteError> {
-        let (mut keys, mut bytes, mut after) = (0, 0, None);
+        let mut keys = 0;
+        let mut bytes = 0;
+        let mut after = None;
         while self.repair.cluster.view().epoch_tag(group) == epoch_tag {
             let began = Instant::now();
             let dropped = self.repair.store.drop_page(group, after.as_ref(), 4 * KEYS_PER_STEP)?;

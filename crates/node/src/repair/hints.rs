@@ -38,7 +38,8 @@ pub(crate) async fn run(repair: Arc<RepairService>) {
     // For each unavailable target, the configuration under which its hints were last checked for keys that it
     // no longer owns.
     let mut rerouted = BTreeMap::new();
-    let (context, cluster) = (&repair.context, &repair.cluster);
+    let context = &repair.context;
+    let cluster = &repair.cluster;
     loop {
         let pause = context.with_rng(|rng| RETRY.mul_f64(rng.random_range(0.5..1.5)));
         tokio::select! {
@@ -157,7 +158,8 @@ impl HintDelivery<'_> {
     /// Delivers one hint and deletes it. Returns `Some(true)` on success, `Some(false)` if the delivery
     /// failed, and `None` if the hint must wait for its target to come back.
     async fn deliver(&self, key: &StoreKey, state: &Arc<KeyState>) -> Result<Option<bool>, String> {
-        let (cluster, group) = (&self.repair.cluster, self.repair.store.group_of(key));
+        let cluster = &self.repair.cluster;
+        let group = self.repair.store.group_of(key);
         let view = cluster.view();
         let primaries = match view.is_primary(group, self.target) || TopologyRule::RerouteHints.is_disabled()
         {

@@ -93,7 +93,8 @@ mod tests {
     #[tokio::test(start_paused = true)]
     async fn each_exchange_has_one_entry_for_all_its_changes() {
         let log = RepairLog::default();
-        let (mut one, mut other) = (RepairLogPosition::default(), RepairLogPosition::default());
+        let mut one = RepairLogPosition::default();
+        let mut other = RepairLogPosition::default();
         log.record_change(&mut one, PEER, group(1));
         log.record_change(&mut other, PEER, group(2));
         log.record_change(&mut one, PEER, group(1));

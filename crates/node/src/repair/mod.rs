@@ -98,7 +98,8 @@ impl RepairService {
             tree_key,
             config.limits.repair_bandwidth,
         );
-        let (exchange_status, round_permit) = (ExchangeStatus::default(), Semaphore::new(1));
+        let exchange_status = ExchangeStatus::default();
+        let round_permit = Semaphore::new(1);
         Self {
             counters,
             exchange_status,
@@ -131,7 +132,8 @@ impl RepairService {
         cutoff: Cutoff,
         start: Option<u128>,
     ) -> Result<ExchangeOutcome, ExchangeError> {
-        let (_initial_copy, epoch_tag) = (self.exchanges.admit(group)?, self.cluster.view().epoch_tag(group));
+        let _initial_copy = self.exchanges.admit(group)?;
+        let epoch_tag = self.cluster.view().epoch_tag(group);
         let opening = self.exchanges.prepare(group, cutoff).await?;
         let (reader, writer) = self.cluster.open_exchange(peer, opening.opening_frame(epoch_tag)).await?;
         let on_clock = |clock: &DotSet| self.record_peer_clock(group, peer, clock);

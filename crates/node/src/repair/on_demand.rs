@@ -25,7 +25,8 @@ pub(crate) async fn run(repair: Arc<RepairService>) {
 }
 
 async fn serve(repair: &RepairService) {
-    let (mut repairs, mut in_flight) = (FuturesUnordered::new(), BTreeSet::<(TreeId, NodeId)>::new());
+    let mut repairs = FuturesUnordered::new();
+    let mut in_flight = BTreeSet::<(TreeId, NodeId)>::new();
     loop {
         let groups = tokio::select! {
             biased;
@@ -35,7 +36,8 @@ async fn serve(repair: &RepairService) {
             }
             groups = repair.replica.next_repair_requests() => groups,
         };
-        let (view, me) = (repair.cluster.view(), repair.cluster.me);
+        let view = repair.cluster.view();
+        let me = repair.cluster.me;
         for group in groups {
             for primary in view.reachable_primaries(group).into_iter().filter(|&it| it != me) {
                 // If this request is skipped, the waiting read repeats it.

@@ -80,9 +80,12 @@ impl TransferFailures {
 pub(crate) async fn run(repair: Arc<RepairService>) {
     let cluster = &repair.cluster;
     let working = async {
-        let (mut pause, mut cleaned_up, mut failed) = (PAUSE_FIRST, None, TransferFailures::default());
+        let mut pause = PAUSE_FIRST;
+        let mut cleaned_up = None;
+        let mut failed = TransferFailures::default();
         loop {
-            let (pending, version) = (cluster.pending_acceptors(), cluster.view().configuration.id().clone());
+            let pending = cluster.pending_acceptors();
+            let version = cluster.view().configuration.id().clone();
             if pending.is_empty() {
                 if cleaned_up.as_ref() != Some(&version) {
                     cleaned_up = (drop_unowned(&repair).await == Ok(true)).then_some(version);
@@ -119,7 +122,8 @@ async fn transfer_pending(
     mut pending: Vec<PendingAcceptor>,
     failed: &mut TransferFailures,
 ) {
-    let (cluster, view) = (&repair.cluster, repair.cluster.view());
+    let cluster = &repair.cluster;
+    let view = repair.cluster.view();
     let needs_epoch = pending.extract_if(.., |it| it.needs_epoch).count() > 0;
     pending.retain(|it| !failed.is_backing_off(it));
     let reports = cluster
@@ -255,7 +259,8 @@ fn to_response(
 
 /// Drops the registers that other nodes now own. Returns false if some must be kept for now.
 async fn drop_unowned(repair: &RepairService) -> Result<bool, WriteError> {
-    let (cluster, registers) = (&repair.cluster, &repair.replica.registers);
+    let cluster = &repair.cluster;
+    let registers = &repair.replica.registers;
     let groups = registers.tables.groups()?;
     // The cluster did not wait for a removed node, so that node may hold the last copy. It first checks that
     // the primaries have theirs.

@@ -190,7 +190,9 @@ impl Replica {
             Ok(Ok(commit)) => self.on_durable(commit, on_done),
             Ok(Err(reason)) => on_done(Err(reason)),
             Err(WriteError::TimeUnconfirmed) => {
-                let (this, key, state) = (self.clone(), key.clone(), state.clone());
+                let this = self.clone();
+                let key = key.clone();
+                let state = state.clone();
                 let writing = async move { on_done(this.write(&key, &state, hint_for, trace).await) };
                 self.context.tasks.spawn(writing.in_current_span());
             }

@@ -46,7 +46,8 @@ impl RegisterAcceptor {
         request: AcceptorRequest,
         now_ms: u64,
     ) -> Result<(AcceptorResponse, Commit), WriteError> {
-        let (mut record, mut gc_watermark) = (self.tables.get(key)?, self.gc_watermark(key.group())?);
+        let mut record = self.tables.get(key)?;
+        let mut gc_watermark = self.gc_watermark(key.group())?;
         let before = record.clone();
         let effect = register::handle_request(&mut record, &mut gc_watermark, request);
         let mut stored = None;

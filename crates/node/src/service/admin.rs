@@ -27,7 +27,8 @@ impl NodeService {
         let mut planned = None;
         let mut proposal_fn = |view: &ClusterView, reports: &NodeReports| {
             view.check_has_cluster()?;
-            let (newest, change) = (&view.configuration, to_configuration_change(view, request)?);
+            let newest = &view.configuration;
+            let change = to_configuration_change(view, request)?;
             let next = newest.next(&change, reports).map_err(invalid)?;
             let endangered = newest.partitions_at_risk(&change.remove, reports).into_iter().collect();
             planned = Some((next.as_ref().unwrap_or(newest).clone(), endangered, reports.clone()));

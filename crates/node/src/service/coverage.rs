@@ -170,8 +170,8 @@ impl NodeService {
         let incomplete = placements(view, bucket).filter(|(group, placement)| {
             placement.read_replicas().contains(&self.cluster.me) && !is_complete(*group)
         });
-        let (incomplete, id) =
-            (incomplete.map(|(group, _)| group.partition).collect(), BucketId::of(&bucket.name));
+        let incomplete = incomplete.map(|(group, _)| group.partition).collect();
+        let id = BucketId::of(&bucket.name);
         let scanned = match scan {
             ScanRequest::Index { prefix, after, limit } => {
                 let page =

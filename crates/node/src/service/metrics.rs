@@ -432,7 +432,8 @@ impl NodeService {
             high_water: high_water.value(),
             bound: bound as u64,
         };
-        let (queues, frames) = (&self.context.queues, chinwag_protocol::frame::QUEUE_MAX);
+        let queues = &self.context.queues;
+        let frames = chinwag_protocol::frame::QUEUE_MAX;
         let (hints, hints_bound) = self.store.hint_bytes();
         vec![
             load("gossip inputs", &queues.gossip_inputs, gossip::INPUTS_MAX),

@@ -176,7 +176,8 @@ impl NodeService {
                         &PeerResponse::Failed("it is no member, and may end at any time".to_owned()),
                     );
                 }
-                let (cluster, epoch_tag) = (self.cluster.clone(), view.epoch_tag(group));
+                let cluster = self.cluster.clone();
+                let epoch_tag = view.epoch_tag(group);
                 self.replica.write_with_callback(&key, &state, hint_for, trace, move |stored| {
                     let response = match stored {
                         // The write may have waited for cluster time, and so may have been stored after a new
@@ -235,7 +236,8 @@ impl NodeService {
         known_hash: Option<EntryHash>,
         trace: Option<u64>,
     ) -> PeerResponse {
-        let (view, as_primary) = (self.cluster.view(), options.is_strict || options.is_session_read);
+        let view = self.cluster.view();
+        let as_primary = options.is_strict || options.is_session_read;
         let Some(group) = view.group_if_epoch_matches(key, epoch_tag, as_primary.then_some(self.cluster.me))
         else {
             return PeerResponse::EpochMismatch;
@@ -430,7 +432,8 @@ impl NodeService {
             Request::Backup { after } => self.backup(after).await,
             Request::Repair(scope) => anti_entropy::repair(&self.repair, &scope).await.map(Response::Repair),
             Request::AntiEntropy { partition } => {
-                let (view, owned) = (self.cluster.view(), anti_entropy::owned_pairs(&self.repair));
+                let view = self.cluster.view();
+                let owned = anti_entropy::owned_pairs(&self.repair);
                 let status = self.repair.exchange_status.status(owned, partition, |member| view.name(member));
                 Ok(Response::AntiEntropy(status))
             }
@@ -457,7 +460,8 @@ impl NodeService {
 
     /// Returns the read replicas of every partition of a bucket.
     fn ring_info(&self, bucket: Option<&str>) -> Result<RingInfo, ErrorResponse> {
-        let (view, parameters) = (self.cluster.view(), &self.config.parameters);
+        let view = self.cluster.view();
+        let parameters = &self.config.parameters;
         let bucket = view.buckets()?.bucket(bucket)?;
         let n = bucket.replication_factor(parameters.n).get();
         let nodes: Vec<_> = view.configuration.current_members().collect();

@@ -62,7 +62,8 @@ impl NodeService {
     }
 
     fn entry(&self, key: &StoreKey, state: &KeyState, hint_for: Option<String>) -> DumpEntry {
-        let (parameters, now_ms) = (&self.config.parameters, self.context.now_ms());
+        let parameters = &self.config.parameters;
+        let now_ms = self.context.now_ms();
         DumpEntry {
             bucket: self.cluster.view().bucket_name(key),
             key: parameters.key_space.display(&key.key).into(),

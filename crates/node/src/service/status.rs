@@ -110,7 +110,8 @@ impl StatusSnapshot<'_> {
         let mut members: Vec<MemberStatus> =
             all.into_iter().map(|node| self.member(node, joining.contains(&node))).collect();
         members.sort_unstable_by(|a, b| a.name.cmp(&b.name));
-        let (mut moving, mut moved) = (0, 0);
+        let mut moving = 0;
+        let mut moved = 0;
         for (group, placement) in self.newest.placements().filter(|(_, it)| it.phase() != MovePhase::Stable) {
             for new_replica in placement.replicas().iter().filter(|it| !placement.old_replicas().contains(it))
             {
@@ -138,8 +139,8 @@ impl StatusSnapshot<'_> {
     }
 
     fn member(&self, id: NodeId, is_joining: bool) -> MemberStatus {
-        let (report, member) =
-            (self.reports.get(&id), self.newest.members().get(&id).filter(|it| !it.has_departed()));
+        let report = self.reports.get(&id);
+        let member = self.newest.members().get(&id).filter(|it| !it.has_departed());
         let n = self.newest.parameters().n.get();
         let partitions =
             self.partitions(|group, placement| group.n == n && placement.replicas().contains(&id));

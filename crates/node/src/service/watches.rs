@@ -97,7 +97,8 @@ impl WatchRegistry {
                 has_more: false,
             });
         };
-        let (mut entries, mut bytes) = (Vec::new(), 0);
+        let mut entries = Vec::new();
+        let mut bytes = 0;
         for (offset, key) in read {
             end = offset;
             if keys.contains(&key) {
@@ -188,7 +189,8 @@ impl NodeService {
         let deadline = Instant::now() + WAIT_MAX.min(Duration::from_millis(request.wait_ms.into()));
         let bucket =
             BucketId::of(&self.cluster.view().buckets()?.bucket(request.coverage.bucket.as_deref())?.name);
-        let (waiting, mut linger) = (self.watches.waiting.lock().entry(bucket).or_default().clone(), LINGER);
+        let waiting = self.watches.waiting.lock().entry(bucket).or_default().clone();
+        let mut linger = LINGER;
         loop {
             // Register before reading, so that no later notification is missed.
             let notified = waiting.notified();

@@ -169,7 +169,8 @@ impl ConnectionPool {
             self.queues.request_frames.record(queued);
             return;
         }
-        let (pool, body) = (self.clone(), body.clone());
+        let pool = self.clone();
+        let body = body.clone();
         let sending = async move {
             let sent = match pool.open(address).await {
                 Ok((connection, caller)) => {

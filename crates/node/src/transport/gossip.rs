@@ -81,7 +81,8 @@ impl GossipTransport {
         context: Arc<NodeContext>,
         received: mpsc::Sender<ReceivedDatagram>,
     ) -> Self {
-        let (peers, datagrams) = (Arc::default(), Arc::default());
+        let peers = Arc::default();
+        let datagrams = Arc::default();
         let gossip = Self { endpoint, me, dial_timeout, context, received, peers, datagrams };
         let accepting = gossip.clone();
         let accept = accept_loop(

@@ -90,7 +90,8 @@ pub(crate) async fn accept_loop<F, H>(
             continue;
         }
         let remote = incoming.remote_address();
-        let (handle, rejections) = (handle.clone(), endpoint.rejections.clone());
+        let handle = handle.clone();
+        let rejections = endpoint.rejections.clone();
         let task = async move {
             let connection = match timeout(HANDSHAKE_TIMEOUT, incoming.into_future()).await {
                 Ok(Ok(connection)) => connection,
@@ -141,7 +142,9 @@ pub(crate) async fn serve_connection<S: StreamService>(
     while let Ok((send, recv)) = connection.accept_bi().await {
         let (writer, writing) = frame_writer(send);
         let reader = FrameReader::new(recv);
-        let (service, context, connection) = (service.clone(), context.clone(), connection.clone());
+        let service = service.clone();
+        let context = context.clone();
+        let connection = connection.clone();
         let tasks = context.tasks.clone();
         let stream = serve_stream(service, role, connection, reader, writer, context);
         tasks.spawn(stream.in_current_span());
@@ -159,8 +162,9 @@ async fn serve_stream<S: StreamService>(
     context: ServerContext,
 ) {
     let permits = Arc::new(Semaphore::new(REQUESTS_PER_STREAM_MAX));
-    let (queues, rejections, _open) =
-        (context.queues.clone(), context.rejections.clone(), context.streams.token());
+    let queues = context.queues.clone();
+    let rejections = context.rejections.clone();
+    let _open = context.streams.token();
     let last_response_bytes = AtomicUsize::new(0);
     let stream =
         Arc::new(ResponseStream { connection, frames: writer, queues, rejections, last_response_bytes });

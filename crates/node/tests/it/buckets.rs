@@ -48,7 +48,9 @@ fn at_least(count: u8) -> Consistency {
 }
 
 async fn dump(node: &Node) -> Vec<DumpEntry> {
-    let (client, mut entries, mut after) = (client(node), Vec::new(), None);
+    let client = client(node);
+    let mut entries = Vec::new();
+    let mut after = None;
     loop {
         let page = client.dump(after).await.unwrap();
         entries.extend(page.entries);
@@ -326,7 +328,9 @@ async fn requests_that_violate_bucket_rules_are_rejected_with_a_reason() {
     let small = Bucket { value_bytes_max: Some(3), siblings_max: Some(2), ..Bucket::new("small") };
     let config = with_buckets(&bucket_table([lww(), small]), quiet_config("a", 1, &[]));
     let a = start(config, memory()).await;
-    let (default, seen, small) = (client(&a), client(&a).bucket("seen"), client(&a).bucket("small"));
+    let default = client(&a);
+    let seen = client(&a).bucket("seen");
+    let small = client(&a).bucket("small");
 
     let nowhere = client(&a).bucket("sene").get("k").await.unwrap_err();
     assert_eq!(nowhere.to_string(), "there is no bucket \"sene\": there are default, seen, small");

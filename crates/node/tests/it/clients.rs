@@ -55,7 +55,8 @@ struct RepairCost {
 /// Starts two nodes whose data differs only in the keys that one of them lacks, and measures the round that
 /// reconciles them.
 async fn measure_repair(keys: impl Iterator<Item = (Vec<u8>, MissingOn)>) -> RepairCost {
-    let ((one, one_engine), (two, two_engine)) = (store(1), store(2));
+    let (one, one_engine) = store(1);
+    let (two, two_engine) = store(2);
     for (key, lacks) in keys {
         let key = StoreKey::new(BucketId::DEFAULT, Partitioner::ByteOrdered.position(&key).0, key);
         let (writer, other) = if lacks == MissingOn::First { (&two, &one) } else { (&one, &two) };

@@ -92,7 +92,8 @@ async fn deleted_keys_are_purged_and_never_resurrected() {
     // One node is restored from an old copy that has the deleted values. Another gets a new disk that holds
     // hints, from before the deletes, for a third node.
     let hints = MemoryEngine::new();
-    let (store, from) = (open(&hints), open(&copy(&old)));
+    let store = open(&hints);
+    let from = open(&copy(&old));
     let target = NodeId::of(&Name::new("c").unwrap()).0;
     for number in 0..KEYS {
         if let Some(state) = from.get(&store_key(&key(number))).unwrap() {
@@ -136,7 +137,8 @@ async fn hints_are_delivered_to_the_current_primaries() {
     let b = start(two_node_config("b", 1, &[&a]), Arc::new(disk.reopen())).await;
     until_converged(&[&a, &b]).await;
     until("no hint is left", || b.activity().hints_delivered == KEYS as u64).await;
-    let (of_a, of_b) = (dump_all(&client(&a)).await, dump_all(&client(&b)).await);
+    let of_a = dump_all(&client(&a)).await;
+    let of_b = dump_all(&client(&b)).await;
     assert!(of_a.len() > 1 && of_b.len() > 1, "{} and {}", of_a.len(), of_b.len());
     for (node, entries) in [("a", &of_a), ("b", &of_b)] {
         for (key, entry) in entries {
@@ -149,7 +151,8 @@ async fn hints_are_delivered_to_the_current_primaries() {
 
 #[tokio::test]
 async fn tombstone_is_kept_while_a_primary_cannot_compute_its_root() {
-    let (clock, disk) = (ManualClock::off_by(0), MemoryEngine::new());
+    let clock = ManualClock::off_by(0);
+    let disk = MemoryEngine::new();
     let config = |name, seeds: &[&Node]| {
         let mut config = quiet_config(name, 2, seeds);
         config.repair.hinted_handoff = false;

@@ -128,7 +128,8 @@ fn write_rejection(nodes: &[Node], observer: usize, about: usize) -> Option<Stri
 async fn writes_skip_a_full_node_which_catches_up_once_it_has_space() {
     let (nodes, disks) = cluster().await;
     let located = client(&nodes[0]).locate("k").await.unwrap();
-    let (first, second) = (index(&located.owners[0]), index(&located.owners[1]));
+    let first = index(&located.owners[0]);
+    let second = index(&located.owners[1]);
     client(&nodes[first]).put("k", "before").consistency(Consistency::All).await.unwrap();
     disks[second].set(FULL);
 

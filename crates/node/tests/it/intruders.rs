@@ -142,7 +142,8 @@ async fn handshake_with_wrong_secret_is_rejected() {
     let at_a = client(&a);
     let wrong_secret = ClusterSecret::from_bytes([6; 32]);
     for role in [Role::Member, Role::Client] {
-        let (data, gossip) = (data_endpoint(&wrong_secret, role), gossip_endpoint(&wrong_secret, role));
+        let data = data_endpoint(&wrong_secret, role);
+        let gossip = gossip_endpoint(&wrong_secret, role);
         for (intruder, address) in [(data, a.address()), (gossip, a.gossip_address())] {
             let connecting = intruder.connect(address, Role::Member.server_name()).unwrap();
             // The intruder also rejects the node's certificate, so the node's counters are what this test
@@ -251,10 +252,8 @@ async fn large_responses_are_subject_to_backpressure() {
     let a = start(quiet_config("a", 1, &[]), Arc::new(MemoryEngine::new())).await;
     client(&a).put("key", vec![7; 1 << 20]).await.unwrap();
     let LocateResponse { position, partition, .. } = client(&a).locate("key").await.unwrap();
-    let (key, epoch_tag) = (
-        StoreKey::new(BucketId::DEFAULT, position, "key"),
-        a.configuration().epoch_tag(ReplicaGroup { partition, n: 1 }),
-    );
+    let key = StoreKey::new(BucketId::DEFAULT, position, "key");
+    let epoch_tag = a.configuration().epoch_tag(ReplicaGroup { partition, n: 1 });
     let read = codec::encode(&(READ, key, epoch_tag, [false; 3], None::<()>, None::<()>));
     let get = codec::encode(&Request::Get {
         bucket: None,
@@ -274,7 +273,8 @@ async fn large_responses_are_subject_to_backpressure() {
     for (role, request) in [(Role::Member, read), (Role::Client, get)] {
         let connection = connect(&data_endpoint(&secret(), role), a.address()).await;
         let (send, recv) = connection.open_bi().await.unwrap();
-        let ((requests, writing), mut responses) = (frame_writer(send), FrameReader::new(recv));
+        let (requests, writing) = frame_writer(send);
+        let mut responses = FrameReader::new(recv);
         for call in 1..=CALLS {
             requests.push_bytes(call, &request).unwrap();
         }

@@ -63,13 +63,15 @@ async fn one_anti_entropy_round_reconciles_a_thousand_differing_keys() {
     let a = start(two_node_config("a", 2, &[]), one).await;
     let b = start(two_node_config("b", 2, &[&a]), two).await;
     until_converged(&[&a, &b]).await;
-    let (at_a, at_b) = (client(&a), client(&b));
+    let at_a = client(&a);
+    let at_b = client(&b);
     assert_eq!((dump_all(&at_a).await.len(), dump_all(&at_b).await.len()), (650, 650));
 
     let report = at_a.repair().await.unwrap();
 
     assert_eq!(report.failed, []);
-    let (of_a, of_b) = (dump_all(&at_a).await, dump_all(&at_b).await);
+    let of_a = dump_all(&at_a).await;
+    let of_b = dump_all(&at_b).await;
     assert_eq!(of_a.len(), 1000);
     assert!(of_a == of_b, "both directions were repaired");
     assert_eq!((report.keys_sent, report.keys_received), (650, 650));
@@ -151,7 +153,8 @@ async fn delta_write_falls_back_to_full_state_if_replica_lacks_siblings() {
     let a = start(two_node_config("a", 2, &[]), engine_with(1, many)).await;
     let b = start(two_node_config("b", 2, &[&a]), engine_with(2, std::iter::empty())).await;
     until_converged(&[&a, &b]).await;
-    let (at_a, at_b) = (client(&a).consistency(Consistency::All), client(&b));
+    let at_a = client(&a).consistency(Consistency::All);
+    let at_b = client(&b);
     assert!(b.versions("hot").unwrap().is_empty());
     for _ in 0..3 {
         at_a.put("hot", "more").await.unwrap();

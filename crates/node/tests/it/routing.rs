@@ -52,7 +52,8 @@ fn has_left(node: &Node, name: &str) -> bool {
 
 /// Reads all keys repeatedly until every request goes directly to a primary.
 async fn warm_up(client: &Client, clients: &[Client]) {
-    let (mut before, mut now) = (None, hops(clients).await);
+    let mut before = None;
+    let mut now = hops(clients).await;
     while before != Some(now) {
         for key in keys() {
             client.get(key).await.unwrap();

@@ -71,10 +71,8 @@ fn run_distinguishes_sufficient_from_insufficient_quorums() {
 
 #[test]
 fn session_guarantee_makes_r1_fresh_at_the_cost_of_read_latency() {
-    let (query, mut results) = (
-        AdviceQuery { guarantees: Some(Guarantees::READ_YOUR_WRITES), ..query(0.9) },
-        ProbeResults::default(),
-    );
+    let query = AdviceQuery { guarantees: Some(Guarantees::READ_YOUR_WRITES), ..query(0.9) };
+    let mut results = ProbeResults::default();
     results.add(&query.run([3, 1, 1], 1).unwrap(), true);
     assert_eq!(results.fresh().rate, Some(1.0));
     assert!(results.read_p99_ms() >= Some(40.0), "{results:?}");

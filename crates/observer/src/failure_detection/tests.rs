@@ -20,7 +20,8 @@ fn change(at: u64, kind: MemberChangeKind, name: &str, generation: u64) -> (Dura
 }
 
 fn node_run(node: &str, from: u64, until: Option<u64>, generation: u64) -> NodeRun {
-    let (from, until) = (seconds(from), until.map(seconds));
+    let from = seconds(from);
+    let until = until.map(seconds);
     NodeRun { node: node.to_owned(), from, until, generation, changes: Vec::new() }
 }
 

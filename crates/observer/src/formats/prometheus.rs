@@ -24,10 +24,8 @@ pub fn prometheus(summary: &RunSummary) -> String {
         } else {
             measurement.name.to_owned()
         };
-        let (low, high) = (
-            measurement.interval.map(|interval| interval.0),
-            measurement.interval.and_then(|interval| interval.1),
-        );
+        let low = measurement.interval.map(|interval| interval.0);
+        let high = measurement.interval.and_then(|interval| interval.1);
         let values = [
             (unit.to_owned(), measurement.help.to_owned(), measurement.value.map(|value| value * scale)),
             (

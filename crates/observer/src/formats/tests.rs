@@ -120,7 +120,8 @@ fn hgrm_export_is_a_valid_percentile_distribution() {
         assert!((one_in - 1.0 / (1.0 - percentile)).abs() < 0.006, "{text}");
         assert!(*count >= percentile * 2000.0 - 1e-6 && *count <= 2000.0, "{text}");
     }
-    let (first, last) = (rows[0], rows[rows.len() - 1]);
+    let first = rows[0];
+    let last = rows[rows.len() - 1];
     assert_eq!((first[1], last[2]), (0.0, 2000.0), "{text}");
     assert_near(first[0], 0.5);
     assert_near(last[0], 1000.0);

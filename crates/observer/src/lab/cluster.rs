@@ -567,7 +567,9 @@ impl NodeSupervisor for Cluster {
         let (started, running) =
             running.ok_or_else(|| ClusterError::NoSuchNode(node.to_owned(), "crashed"))?;
         let address = running.address();
-        let (until, changes, repaired) = (Instant::now(), running.membership_changes(), running.repair_log());
+        let until = Instant::now();
+        let changes = running.membership_changes();
+        let repaired = running.repair_log();
         self.crashed_runs.push(CrashedRun { node: node.to_owned(), started, until, changes, repaired });
         self.supervisor.check(node, &running);
         self.replicas.record_crash(node);

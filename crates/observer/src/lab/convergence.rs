@@ -48,10 +48,13 @@ pub(super) async fn wait_for_convergence<T: Target>(
     deadline: Instant,
 ) -> ConvergenceTimes {
     let all_keys: Vec<String> = owners().into_keys().collect();
-    let (mut converged_since, mut last_fingerprint, mut last_read_at) = (None, None, Instant::now());
+    let mut converged_since = None;
+    let mut last_fingerprint = None;
+    let mut last_read_at = Instant::now();
     let mut keys: BTreeMap<String, Instant> = BTreeMap::new();
     loop {
-        let (was_finished, current_fingerprint) = (is_finished(), fingerprint());
+        let was_finished = is_finished();
+        let current_fingerprint = fingerprint();
         let may_have_changed = current_fingerprint.is_none() || current_fingerprint != last_fingerprint;
         let is_overdue = converged_since.is_none() && last_read_at.elapsed() >= UNCHANGED_POLL_INTERVAL;
         if may_have_changed || is_overdue {

@@ -50,7 +50,8 @@ impl InspectorState {
     fn refresh_placements(&mut self) {
         for (_, node) in self.running() {
             let configuration = node.configuration();
-            let (epoch, n) = (configuration.id().epoch(), configuration.parameters().n.get());
+            let epoch = configuration.id().epoch();
+            let n = configuration.parameters().n.get();
             if self.configurations.last_key_value().is_some_and(|(newest, _)| *newest < epoch) {
                 for placement in self.placements.values_mut() {
                     let owners = configuration

@@ -280,8 +280,11 @@ impl Experiment {
         on_progress: &mut dyn FnMut(ExperimentProgress),
     ) -> Result<ExperimentResults, ExperimentError> {
         let Self { cluster, scenario, workload, mut keys, seed, configuration } = self;
-        let (primaries, quorum) = (workload.primaries, usize::from(cluster.shape.n().get() / 2 + 1));
-        let (guarantees, plan, kind) = (workload.guarantees, workload.plan()?, cluster.kind);
+        let primaries = workload.primaries;
+        let quorum = usize::from(cluster.shape.n().get() / 2 + 1);
+        let guarantees = workload.guarantees;
+        let plan = workload.plan()?;
+        let kind = cluster.kind;
         let header = header(&scenario, seed, configuration, &cluster);
         let recorder = Recorder::new(storage, header).map_err(ExperimentError::History)?;
         keys.extend(plan.inserted(scenario.duration()));
@@ -549,7 +552,8 @@ fn ring_violations(cluster: &Cluster) -> impl Iterator<Item = InvariantViolation
 /// and so does each removal, except for a removal that the cluster would reject. A data loss that the node
 /// itself cannot detect ends the period at once.
 fn quorums_intact_until(scenario: &Scenario, quorum: usize) -> Option<Duration> {
-    let (mut lost, mut removed) = (0, 0);
+    let mut lost = 0;
+    let mut removed = 0;
     let too_many = scenario.steps().iter().find(|step| {
         match step.action() {
             ScenarioAction::Crash { lose_disk: true, .. } => lost += 1,

@@ -73,7 +73,8 @@ impl Recording {
     /// Stores the link changes and repairs since the last call.
     fn store_cluster_events(&mut self) {
         let Some(resolver) = &self.resolver else { return };
-        let (changes, mut repairs) = (resolver.link_changes(), resolver.repairs());
+        let changes = resolver.link_changes();
+        let mut repairs = resolver.repairs();
         if let Some(file) = &mut self.file {
             for change in &changes {
                 file.write(|writer| writer.link(change));
@@ -138,7 +139,8 @@ impl Recorder {
             HistoryStorage::Memory => None,
             HistoryStorage::File(path) => Some(HistoryFile::create(path, &header)?),
         };
-        let (compact_history, waiting) = (CompactHistory::with_header(&header), VecDeque::new());
+        let compact_history = CompactHistory::with_header(&header);
+        let waiting = VecDeque::new();
         let history = History { header, ..History::default() };
         let recording = Recording {
             history,
@@ -208,8 +210,8 @@ impl Recorder {
     pub fn finish(self) -> io::Result<(History, CompactHistory)> {
         let recording = &mut *self.0.lock();
         recording.flush_waiting(|_| true);
-        let (mut history, mut compact_history) =
-            (std::mem::take(&mut recording.history), std::mem::take(&mut recording.compact_history));
+        let mut history = std::mem::take(&mut recording.history);
+        let mut compact_history = std::mem::take(&mut recording.compact_history);
         if let Some(HistoryFile { writer, written }) = recording.file.take() {
             written?;
             writer.finish()?;

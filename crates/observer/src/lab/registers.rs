@@ -35,8 +35,9 @@ impl Target for RegisterClient {
         timeout: Duration,
         _: Option<&mut SessionHandle>,
     ) -> Result<Expectation, OperationOutcome> {
-        let (client, key, deletes) =
-            (self.0.clone().with_timeout(timeout), operation.key.clone(), value.is_none());
+        let client = self.0.clone().with_timeout(timeout);
+        let key = operation.key.clone();
+        let deletes = value.is_none();
         let mut change = match value {
             Some(value) => client.write(key, value),
             None => client.delete_register(key),

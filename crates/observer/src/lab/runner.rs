@@ -72,7 +72,8 @@ impl<T: Target> Runner<'_, T> {
         let duration = scenario.duration();
         let last_heal = scenario.last_heal().unwrap_or(duration);
         let (loaded, config) = prepare(&mut plan, clients, &recorder, zero, (duration, last_heal)).await;
-        let (start, progress_config) = (config.start, config.clone());
+        let start = config.start;
+        let progress_config = config.clone();
         let is_load_done = Cell::new(false);
         let driving = async {
             let pacing = drive(plan, clients, loaded, config).await;

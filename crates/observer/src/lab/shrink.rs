@@ -99,7 +99,8 @@ impl Experiment {
             Self { workload, ..self.clone() }
         };
         let Workload { sessions, rate, .. } = self.workload;
-        let (fewer, slower) = (sessions / 2, (rate / 2.0).max(MIN_RATE));
+        let fewer = sessions / 2;
+        let slower = (rate / 2.0).max(MIN_RATE);
         let mut reductions = Vec::new();
         if fewer > 0 && slower < rate {
             reductions.push(with_load(fewer, slower));

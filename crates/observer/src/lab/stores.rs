@@ -425,7 +425,9 @@ impl Experiment {
         };
         let converged_after =
             agreed.filter(|_| violations.iter().all(|violation| violation.invariant != Invariant::Converged));
-        let (load, unsent, links) = (pacing.summary(&compact_history), pacing.unsent, table.stats());
+        let load = pacing.summary(&compact_history);
+        let unsent = pacing.unsent;
+        let links = table.stats();
         let results = ExperimentResults {
             history,
             compact_history,

@@ -91,8 +91,8 @@ impl Target for Client {
         timeout: Duration,
         session: Option<&mut SessionHandle>,
     ) -> Result<Context, OperationOutcome> {
-        let (key, mut resumed) =
-            (operation.key.clone(), session.as_ref().map(|handle| handle.resume_on(self)));
+        let key = operation.key.clone();
+        let mut resumed = session.as_ref().map(|handle| handle.resume_on(self));
         let request = match &mut resumed {
             Some(resumed) => resumed.get(key),
             None => Self::get(self, key),

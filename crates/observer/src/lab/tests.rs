@@ -256,7 +256,8 @@ fn lost_disk_shows_as_divergence_immediately() {
         let ExperimentResults { divergence, .. } = run_on(plan, scenario);
         divergence.samples.iter().find(|it| it.at_ms > 4_500.0).map_or(0, |it| it.differing)
     };
-    let (kept, lost) = (after_crash(CRASH), after_crash(&loses_disk));
+    let kept = after_crash(CRASH);
+    let lost = after_crash(&loses_disk);
     assert!(kept < lost && lost >= 6, "{kept} of 8 keys differ, {lost} with the disk lost");
 }
 

@@ -191,7 +191,8 @@ mod tests {
     async fn spans_are_ordered_by_response_and_omit_lost_messages() {
         let names = ["a", "b", "c", "d"].map(|name| Name::new(name).unwrap());
         let [a, b, c, d] = [0, 1, 2, 3].map(|at: usize| names[at].id());
-        let (start, collector) = (Instant::now(), TraceCollector::default());
+        let start = Instant::now();
+        let collector = TraceCollector::default();
         let events = [
             (a, TraceEvent::RequestSent),
             (b, TraceEvent::RequestSent),
@@ -241,10 +242,13 @@ mod tests {
     #[tokio::test(start_paused = true)]
     async fn repair_formats_its_key_like_operations() {
         let name = Name::new("a").unwrap();
-        let (collector, replica) = (TraceCollector::default(), name.id());
+        let collector = TraceCollector::default();
+        let replica = name.id();
         collector.on_merge(replica, b"U", vec![(7, 1)], MergeSource::Hint);
         let names = [(replica, name)].into_iter().collect();
-        let (zero, key_space, table) = (Instant::now(), KeySpace::Integers, FaultTable::new(1));
+        let zero = Instant::now();
+        let key_space = KeySpace::Integers;
+        let table = FaultTable::new(1);
         let resolver = TraceResolver { collector: Arc::new(collector), zero, names, key_space, table };
         let keys: Vec<String> = resolver.repairs().into_iter().map(|it| it.key).collect();
         assert_eq!(keys, ["85"]);

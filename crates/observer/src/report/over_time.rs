@@ -148,7 +148,8 @@ fn shades(names: &[&str]) -> String {
 
 /// Renders the section on repair, convergence and failure detection.
 pub(super) fn recovery_section(summary: &RunSummary) -> String {
-    let (repairs, detector) = (summary.repairs, &summary.beliefs);
+    let repairs = summary.repairs;
+    let detector = &summary.beliefs;
     let if_measured = |time: Option<f64>, what| time.map(|time| (milliseconds(Some(time)), what));
     let facts = [
         Some((group_digits(repairs.by_reads), "states given to replicas that a read found lagging")),

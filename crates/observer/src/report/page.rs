@@ -13,7 +13,9 @@ pub(super) fn page(
     program: &str,
     footer: &str,
 ) -> String {
-    let (title, facts, program) = (escape(title), escape(facts), escape(program));
+    let title = escape(title);
+    let facts = escape(facts);
+    let program = escape(program);
     format!(
         "<!DOCTYPE html>\n<html lang=\"en\">\n<head>\n<meta charset=\"utf-8\"/>\n\
          <meta name=\"viewport\" content=\"width=device-width, initial-scale=1\"/>\n\

@@ -29,7 +29,8 @@ impl Axis {
     /// Maps a value to its position along the axis, clamped to the range from 0 to 1.
     fn position(&self, value: f64) -> f64 {
         let position = if self.logarithmic {
-            let (from, to) = (libm::log10(self.from), libm::log10(self.to));
+            let from = libm::log10(self.from);
+            let to = libm::log10(self.to);
             (libm::log10(value.max(self.from)) - from) / (to - from)
         } else {
             (value - self.from) / (self.to - self.from)
@@ -97,8 +98,10 @@ impl Plot {
 
     /// Fills a range of the x axis over the full height of the plot area.
     pub(super) fn span(&mut self, from: f64, to: f64, class: &str) {
-        let (left, right) = (self.x(from), self.x(to));
-        let (top, bottom) = (self.size.top, self.y(self.y.from));
+        let left = self.x(from);
+        let right = self.x(to);
+        let top = self.size.top;
+        let bottom = self.y(self.y.from);
         self.marks += &format!(
             "<rect class=\"{class}\" x=\"{left:.1}\" y=\"{top:.1}\" width=\"{:.1}\" height=\"{:.1}\"/>\n",
             right - left,
@@ -113,7 +116,8 @@ impl Plot {
 
     /// Fills the rectangle between two values on each axis.
     pub(super) fn cell(&mut self, (from, to): (f64, f64), (low, high): (f64, f64), class: &str) {
-        let (left, top) = (self.x(from), self.y(high));
+        let left = self.x(from);
+        let top = self.y(high);
         self.marks += &format!(
             "<rect class=\"{class}\" x=\"{left:.1}\" y=\"{top:.1}\" width=\"{:.1}\" height=\"{:.1}\"/>\n",
             self.x(to) - left,
@@ -123,7 +127,8 @@ impl Plot {
 
     /// Draws a bar from the bottom of the plot area up to `value`, between two x coordinates in pixels.
     pub(super) fn bar(&mut self, (left, right): (f64, f64), value: f64, class: &str) {
-        let (top, baseline) = (self.y(value), self.y(self.y.from));
+        let top = self.y(value);
+        let baseline = self.y(self.y.from);
         self.marks += &format!(
             "<rect class=\"{class}\" x=\"{left:.1}\" y=\"{top:.1}\" width=\"{:.1}\" height=\"{:.1}\"/>\n",
             right - left,
@@ -180,10 +185,13 @@ impl Plot {
 
     fn grid(&self) -> String {
         let mut grid = String::new();
-        let (left, right) = (self.x(self.x.from), self.x(self.x.to));
-        let (top, baseline) = (self.size.top, self.y(self.y.from));
+        let left = self.x(self.x.from);
+        let right = self.x(self.x.to);
+        let top = self.size.top;
+        let baseline = self.y(self.y.from);
         for tick in self.y.ticks((baseline - top) / 38.0) {
-            let (y, label) = (self.y(tick), (self.y.label)(tick));
+            let y = self.y(tick);
+            let label = (self.y.label)(tick);
             if label.is_empty() {
                 continue;
             }
@@ -195,7 +203,8 @@ impl Plot {
             );
         }
         for tick in self.x.ticks((right - left) / 62.0) {
-            let (x, label) = (self.x(tick), (self.x.label)(tick));
+            let x = self.x(tick);
+            let label = (self.x.label)(tick);
             grid += &format!("<path class=\"axis\" d=\"M{x:.1} {baseline:.1}v4\"/>\n");
             grid +=
                 &format!("<text class=\"tick\" x=\"{x:.1}\" y=\"{:.1}\">{label}</text>\n", baseline + 17.0);
@@ -204,8 +213,10 @@ impl Plot {
     }
 
     fn titles(&self) -> String {
-        let (left, right) = (self.x(self.x.from), self.x(self.x.to));
-        let (top, baseline) = (self.size.top, self.y(self.y.from));
+        let left = self.x(self.x.from);
+        let right = self.x(self.x.to);
+        let top = self.size.top;
+        let baseline = self.y(self.y.from);
         let middle = f64::midpoint(top, baseline);
         format!(
             "<path class=\"axis\" d=\"M{left:.1} {baseline:.1}H{right:.1}\"/>\n\

@@ -17,7 +17,8 @@ pub(super) fn command(summary: &RunSummary) -> String {
         )
     });
     let nested = nested.into_iter().map(|(name, value)| {
-        let (name, value) = (escape(name), escape(&format!("{value:#}")));
+        let name = escape(name);
+        let value = escape(&format!("{value:#}"));
         format!("<details>\n<summary>The {name}, as it was played</summary>\n<pre><code>{value}</code></pre>\n</details>\n")
     });
     format!(

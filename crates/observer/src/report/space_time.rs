@@ -40,7 +40,8 @@ fn caption(read: &StaleReadExplanation) -> String {
         0 => String::new(),
         more => format!(" and {more} later"),
     };
-    let (id, missed) = (read.read.id, read.write.id);
+    let id = read.read.id;
+    let missed = read.write.id;
     format!(
         "<strong>get {id}</strong> of key <code>{}</code> at <em>{}</em> missed {} {missed}{more}, because {}. \
          <code>chinwag explain history.jsonl --read {id}</code> says more.",
@@ -52,7 +53,8 @@ fn caption(read: &StaleReadExplanation) -> String {
 }
 
 fn legend(read: &StaleReadExplanation) -> String {
-    let (write, get) = (format!("{} {}", read.write.kind, read.write.id), read.read.id);
+    let write = format!("{} {}", read.write.kind, read.write.id);
+    let get = read.read.id;
     format!(
         "<ul class=\"legend\"><li><i class=\"line c0\"></i>{write} and its answers</li>\
          <li><i class=\"line dashed c1\"></i>get {get} and its answers</li>\
@@ -100,7 +102,9 @@ fn draw(read: &StaleReadExplanation, width: f64, class: &str) -> String {
 /// Builds the time scale: from the write's send to the read's response, extended if the write arrives shortly
 /// afterwards.
 fn scale(read: &StaleReadExplanation) -> Vec<(f64, f64)> {
-    let (begin, read_sent, done) = (read.write.sent as f64, read.read.sent as f64, read.read.done as f64);
+    let begin = read.write.sent as f64;
+    let read_sent = read.read.sent as f64;
+    let done = read.read.done as f64;
     let spans = read.replicas.iter().filter_map(|it| it.write.as_ref());
     let arrivals: Vec<f64> =
         spans.filter_map(|span| span.heard.or(span.served)).map(|at| at as f64).collect();
@@ -145,7 +149,8 @@ impl Diagram<'_> {
     }
 
     fn line(&mut self, from: (f64, f64), to: (f64, f64), class: &str) {
-        let ((x1, y1), (x2, y2)) = (from, to);
+        let (x1, y1) = from;
+        let (x2, y2) = to;
         writeln!(self.svg, "<path class=\"{class}\" d=\"M{x1:.1} {y1:.1}L{x2:.1} {y2:.1}\"/>").ok();
     }
 
@@ -208,7 +213,8 @@ impl Diagram<'_> {
             (&replica.read, &read.read.coordinator, "curve dashed c1"),
         ] {
             let Some(span) = span.as_ref().filter(|_| replica.name != *coordinator) else { continue };
-            let (coordinator_y, replica_y) = (self.y(coordinator), self.y(&replica.name));
+            let coordinator_y = self.y(coordinator);
+            let replica_y = self.y(&replica.name);
             let ReplicaSpan { asked, served, heard, .. } = *span;
             self.message((asked, coordinator_y), served.map(|at| (at, replica_y)), replica_y, class);
             if let Some(served) = served {
@@ -217,7 +223,8 @@ impl Diagram<'_> {
         }
         if replica.cause.is_some() {
             let at = replica.read.as_ref().and_then(|span| span.served).unwrap_or(read.read.done);
-            let (x, y) = (self.x(at), self.y(&replica.name));
+            let x = self.x(at);
+            let y = self.y(&replica.name);
             writeln!(self.svg, "<circle class=\"alarm\" cx=\"{x:.1}\" cy=\"{y:.1}\" r=\"5\"/>").ok();
         }
     }

@@ -16,7 +16,8 @@ const VOID: [&str; 1] = ["meta"];
 
 /// Returns the tag names of a page, after checking that the tags are balanced and all attributes are quoted.
 fn tags(page: &str) -> Vec<String> {
-    let (mut open, mut seen) = (Vec::new(), Vec::new());
+    let mut open = Vec::new();
+    let mut seen = Vec::new();
     let body = page.strip_prefix("<!DOCTYPE html>").expect("a document type");
     for part in body.split('<').skip(1) {
         let (tag, text) = part.split_once('>').unwrap_or_else(|| panic!("an open tag: {part}"));

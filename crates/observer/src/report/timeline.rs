@@ -115,7 +115,8 @@ pub(super) fn heat_map(
     let row_height = plot.y(0.0) - plot.y(1.0);
     let mut next_label_y = f64::NEG_INFINITY;
     for (node, row) in summary.members.iter().zip((0..rows).rev()) {
-        let (low, high) = (row as f64, row as f64 + 1.0);
+        let low = row as f64;
+        let high = row as f64 + 1.0;
         for run in node.timeline.chunk_by(|one, next| shade(one) == shade(next)) {
             let (Some(first), Some(last)) = (run.first(), run.last()) else { continue };
             let Some(shade) = shade(first) else { continue };
@@ -193,7 +194,8 @@ fn number_steps(plot: &mut Plot, summary: &RunSummary) {
         plot.text((x, ROWS[row] + 4.0), "number", &number);
         let begins = index == 0 || summary.events[index - 1].phase != event.phase;
         let next = summary.events[index + 1..].first().map_or(end, |next| next.at as f64 / 1e9);
-        let (text, available) = (escape(&event.phase), plot.x(next) - x);
+        let text = escape(&event.phase);
+        let available = plot.x(next) - x;
         let width = event.phase.chars().count() as f64 * CHAR_WIDTH;
         if begins && row == 0 && width + 30.0 < available {
             plot.text((x + 9.0, ROWS[0] + 4.0), "phase start", &text);
@@ -219,7 +221,8 @@ fn steps(
     value: impl Fn(&TimelineBucket) -> f64,
 ) -> Vec<(f64, f64)> {
     let corners = run.iter().flat_map(|bucket| {
-        let (from, to) = (bucket.at_ms / 1000.0, (bucket.at_ms + summary.bucket_ms) / 1000.0);
+        let from = bucket.at_ms / 1000.0;
+        let to = (bucket.at_ms + summary.bucket_ms) / 1000.0;
         [(from, value(bucket)), (to, value(bucket))]
     });
     corners.collect()

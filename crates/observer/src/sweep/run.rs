@@ -73,7 +73,9 @@ impl Sweep {
     /// If called from within a tokio runtime, or if no runtime can be created.
     pub fn run(&self, configuration: &SweepPoint) -> Result<PointResult, ExperimentError> {
         let keys = configuration.keys();
-        let (mut runs, mut reads, mut writes) = (Vec::new(), Vec::new(), Vec::new());
+        let mut runs = Vec::new();
+        let mut reads = Vec::new();
+        let mut writes = Vec::new();
         for seed in 1..=self.seeds {
             // The remainder of the division goes to the first seeds.
             let gets = configuration.gets / self.seeds + u32::from(seed <= configuration.gets % self.seeds);
@@ -91,7 +93,8 @@ impl Sweep {
             reads.extend(measured.read_latencies_ms);
             writes.extend(measured.write_latencies_ms);
         }
-        let (read, write) = (LatencyPercentiles::of(reads), LatencyPercentiles::of(writes));
+        let read = LatencyPercentiles::of(reads);
+        let write = LatencyPercentiles::of(writes);
         Ok(PointResult { configuration: configuration.clone(), runs, read, write })
     }
 }
@@ -170,7 +173,8 @@ struct RunMeasurements {
 
 impl RunMeasurements {
     fn of(history: &CompactHistory) -> Self {
-        let (mut measured, from) = (Self::default(), history.measured_from_ns());
+        let mut measured = Self::default();
+        let from = history.measured_from_ns();
         for key in 0..history.key_count() {
             let operations = history.operations(key);
             let order = WriteOrder::new(operations.iter().collect(), VisibilityEvidence::ReturnedOrCovered);

@@ -186,7 +186,8 @@ impl PairedDifference {
         if by_seed.iter().all(|it| *it == 0.0) {
             // Identical results on all seeds give an interval of zero width, which would overstate the
             // certainty.
-            let (one, other) = (stale_rate(one), stale_rate(other));
+            let one = stale_rate(one);
+            let other = stale_rate(other);
             (mean.low, mean.high) = (other.low - one.high, other.high - one.low);
         }
         Some(Self { mean, pairs })

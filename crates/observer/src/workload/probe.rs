@@ -50,7 +50,8 @@ impl ProbePlanner {
     /// Returns the next probe. The pairs take turns.
     pub(super) fn next(&mut self) -> PlannedProbe {
         let pairs = u64::from(self.pairs);
-        let (pair, round) = (self.planned % pairs, self.planned / pairs);
+        let pair = self.planned % pairs;
+        let round = self.planned / pairs;
         self.planned += 1;
         let keys_each = self.keys.len() as u64 / pairs;
         let key =
@@ -67,7 +68,8 @@ impl ProbePlanner {
         }
         let stratum = self.remaining_strata.pop().expect("a round has strata");
         let within: f64 = self.rng.random();
-        let (first, last) = (*self.delays.start(), *self.delays.end());
+        let first = *self.delays.start();
+        let last = *self.delays.end();
         first + last.saturating_sub(first).mul_f64((f64::from(stratum) + within) / f64::from(STRATA))
     }
 }

@@ -89,7 +89,8 @@ impl ScriptedCluster {
 
     /// Corrupts one of a node's register records, indexed from the last.
     fn corrupt(&self, node: char, index: usize) {
-        let (disk, mut batch) = (&self.disks[&node], WriteBatch::default());
+        let disk = &self.disks[&node];
+        let mut batch = WriteBatch::default();
         batch.put(
             ColumnFamily::Registers,
             disk.all(ColumnFamily::Registers).into_iter().nth_back(index).unwrap().0,
@@ -281,7 +282,8 @@ fn recovery_raises_versions_above_those_that_the_surviving_copy_has_missed() {
 #[test]
 fn retried_write_of_unknown_outcome_is_applied_once() {
     play(async |cluster| {
-        let (id, b) = (cluster.write_in_doubt().await, cluster.registers('b'));
+        let id = cluster.write_in_doubt().await;
+        let b = cluster.registers('b');
         assert!(matches!(
             cluster.registers('a').write("key", "hopeless").await,
             Err(RegisterError::NotApplied(_))
@@ -301,7 +303,8 @@ fn retried_write_of_unknown_outcome_is_applied_once() {
 #[test]
 fn write_resolved_as_not_applied_is_never_applied() {
     play(async |cluster| {
-        let (id, a) = (cluster.write_in_doubt().await, cluster.registers('a'));
+        let id = cluster.write_in_doubt().await;
+        let a = cluster.registers('a');
         assert_eq!(cluster.registers('b').resolve("key", id).await.unwrap(), None);
         cluster.partition_only("", "").await;
         assert!(matches!(a.write("key", "second").repeating(id).await, Err(RegisterError::NotApplied(_))));

@@ -220,7 +220,8 @@ async fn tombstone_is_kept_until_its_dependencies_are_stable() {
     let settings = BucketSettings { name: "two".to_owned(), n: Some(2), ..BucketSettings::default() };
     cluster.client('1').create_bucket(settings).await.unwrap();
     cluster.partition_only("c", "ab").await;
-    let (two, token) = (cluster.plain('a').bucket("two"), cluster.token_after_write('a', "photo").await);
+    let two = cluster.plain('a').bucket("two");
+    let token = cluster.token_after_write('a', "photo").await;
     let context = two.put("hidden", "yes").await.unwrap().context;
     two.resume(token).delete("hidden", context).await.unwrap();
     let tombstones = async || {
@@ -242,8 +243,9 @@ async fn tombstone_is_kept_until_its_dependencies_are_stable() {
 async fn waiting_reads_do_not_starve_writes() {
     let cluster = ScriptedCluster::new(false).await;
     cluster.partition_only("a", ALL).await;
-    let (token, b, mut reads) =
-        (cluster.token_after_write('a', "key").await, cluster.plain('b'), tokio::task::JoinSet::new());
+    let token = cluster.token_after_write('a', "key").await;
+    let b = cluster.plain('b');
+    let mut reads = tokio::task::JoinSet::new();
     for mut session in std::iter::repeat_with(|| b.resume(token.clone())).take(600) {
         reads.spawn(async move { session.get("key").timeout(Duration::from_secs(60)).await });
     }

@@ -61,15 +61,19 @@ impl ScriptedCluster {
     /// Starts all nodes and lets them settle. Read repair and anti-entropy are disabled, so that a write
     /// stays on the replicas that received it.
     pub(crate) async fn new(hinted_handoff: bool) -> Self {
-        let (table, runtime) = (FaultTable::new(1), SimRuntime::new());
+        let table = FaultTable::new(1);
+        let runtime = SimRuntime::new();
         table.set_links(&NodeSelector::All, &NodeSelector::All, toml::from_str("latency = '2ms'").unwrap());
         let net = SimNet::new(table.clone());
-        let (config, socket) = (quinn::EndpointConfig::default(), net.bind_client(address('z')).unwrap());
+        let config = quinn::EndpointConfig::default();
+        let socket = net.bind_client(address('z')).unwrap();
         let endpoint =
             quinn::Endpoint::new_with_abstract_socket(config, None, socket, runtime.for_node("clients"))
                 .unwrap();
-        let (began, rng, disks, nodes) =
-            (Instant::now(), StdRng::seed_from_u64(1), BTreeMap::new(), BTreeMap::new());
+        let began = Instant::now();
+        let rng = StdRng::seed_from_u64(1);
+        let disks = BTreeMap::new();
+        let nodes = BTreeMap::new();
         let mut cluster = Self { table, net, runtime, began, rng, hinted_handoff, disks, endpoint, nodes };
         cluster.start(ALL).await;
         let voters: String =
@@ -249,7 +253,8 @@ impl TestDisk {
     }
 
     pub(crate) fn snapshot(&self) -> Arc<Self> {
-        let (copy, mut batch) = (Self::new(MemoryEngine::new()), WriteBatch::default());
+        let copy = Self::new(MemoryEngine::new());
+        let mut batch = WriteBatch::default();
         for table in ColumnFamily::ALL {
             self.all(table).into_iter().for_each(|(raw_key, record)| batch.put(table, raw_key, record));
         }

@@ -292,7 +292,8 @@ async fn detect_silence(
             silent_checks = 0;
             calls.busy.notified().await;
         }
-        let (before, last_call) = (datagrams_received(), calls.pending.lock().last_call);
+        let before = datagrams_received();
+        let last_call = calls.pending.lock().last_call;
         let due = Instant::now() + LIVENESS_CHECK_INTERVAL + 4 * connection.rtt().min(ROUND_TRIP_MAX);
         sleep_until(due).await;
         let is_late = due.elapsed() > CHECK_DELAY_MAX;

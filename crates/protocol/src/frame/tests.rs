@@ -46,12 +46,15 @@ fn reader_releases_allocation_of_large_frame() {
 fn large_frame_is_not_reallocated_for_next_frame() {
     let bytes = framed(7, &vec![0; 1 << 20]).repeat(3);
     for chunk_max in [1200, PACKET_BYTES, usize::MAX] {
-        let (mut rest, mut buffer, mut frames) = (&bytes[..], BytesMut::new(), 0);
+        let mut rest = &bytes[..];
+        let mut buffer = BytesMut::new();
+        let mut frames = 0;
         while let Some(chunk) = rest
             .split_off(..next_read_size(&buffer).min(chunk_max).min(rest.len()))
             .filter(|it| !it.is_empty())
         {
-            let (held, capacity) = (buffer.len(), buffer.capacity());
+            let held = buffer.len();
+            let capacity = buffer.capacity();
             append(&mut buffer, chunk);
             assert!(held <= 2 * PACKET_BYTES || buffer.capacity() == capacity, "{held} bytes were moved");
             frames += std::iter::from_fn(|| split_frame(&mut buffer).unwrap()).count();
@@ -103,7 +106,9 @@ proptest! {
             Poll::Ready(piece) => piece,
             Poll::Pending => None,
         };
-        let (mut expected, mut pieces, mut shared) = (Vec::new(), Vec::new(), Vec::new());
+        let mut expected = Vec::new();
+        let mut pieces = Vec::new();
+        let mut shared = Vec::new();
         for (call, (length, [is_shared, is_taken])) in (1_u8..).zip(steps) {
             let body = Bytes::from(vec![call; length]);
             expected.extend(framed(call.into(), &body));

@@ -168,7 +168,8 @@ impl Memtable {
         to: Option<&[u8]>,
     ) -> impl Iterator<Item = (&'a RawKey, Option<Bytes>)> + use<'a> {
         let FamilyEntries { records, runs } = &self.families[family.index()];
-        let (mut rest, mut within) = (&runs[..], Vec::new());
+        let mut rest = &runs[..];
+        let mut within = Vec::new();
         while !rest.is_empty() {
             let (earlier, run) = rest.split_at(before_last_run(rest.len()));
             let below =
@@ -293,7 +294,8 @@ mod tests {
     proptest! {
         #[test]
         fn buffered_changes_are_bounded_counted_and_readable(steps in vec((key(), record()), 0..150)) {
-            let (mut active, mut unbuffered) = (ActiveMemtable::default(), Memtable::default());
+            let mut active = ActiveMemtable::default();
+            let mut unbuffered = Memtable::default();
             for (key, record) in steps {
                 let mut batch = WriteBatch::default();
                 match record.clone() {
@@ -311,7 +313,8 @@ mod tests {
 
         #[test]
         fn memtable_behaves_like_an_ordered_map(steps in vec((key(), record(), [key(), key()]), 0..150)) {
-            let (mut memtable, mut model) = (Memtable::default(), BTreeMap::new());
+            let mut memtable = Memtable::default();
+            let mut model = BTreeMap::new();
             for (key, record, mut ends) in steps {
                 let record = record.map(Bytes::from);
                 memtable.set(ColumnFamily::Keys, key[..].into(), record.clone());

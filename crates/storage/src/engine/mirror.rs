@@ -24,7 +24,8 @@ fn mirror(database: &Path, copy: &Path) -> io::Result<()> {
     fs::create_dir(copy)?;
     for entry in fs::read_dir(database)? {
         let entry = entry?;
-        let (from, to) = (entry.path(), copy.join(entry.file_name()));
+        let from = entry.path();
+        let to = copy.join(entry.file_name());
         if entry.file_type()?.is_dir() {
             mirror(&from, &to)?;
         } else if database.ends_with(TABLES_FOLDER) {

@@ -260,7 +260,9 @@ pub(super) struct WalBuffer {
 
 impl WalBuffer {
     pub(super) fn append(&mut self, number: u64, batch: &WriteBatch) {
-        let (start, first_long, before) = (self.bytes.len(), self.long_records.len(), self.len());
+        let start = self.bytes.len();
+        let first_long = self.long_records.len();
+        let before = self.len();
         self.bytes.extend([0; HEADER_BYTES]);
         self.bytes.extend(number.to_le_bytes());
         self.last_batch = number;

@@ -95,7 +95,8 @@ impl KeyCache {
     /// Lowers the capacity to `bytes` below the current size, if the cached states are large. Returns false
     /// if the cache did not shrink.
     pub(super) fn shrink_by(&mut self, bytes: u64) -> bool {
-        let (weight, least) = (self.states.weight(), self.bytes_max / MIN_CAPACITY_DIVISOR);
+        let weight = self.states.weight();
+        let least = self.bytes_max / MIN_CAPACITY_DIVISOR;
         let is_worthwhile = weight > least && weight >= RETURNED_BYTES_MIN * self.states.len() as u64;
         if is_worthwhile {
             self.resize(weight.saturating_sub(bytes).max(least));
@@ -279,7 +280,8 @@ mod tests {
     #[test]
     fn repeated_resizing_does_not_change_the_hit_rate() {
         let hits = |resizes| {
-            let (mut cache, mut rng) = (KeyCache::new(1 << 20, 1), StdRng::seed_from_u64(1));
+            let mut cache = KeyCache::new(1 << 20, 1);
+            let mut rng = StdRng::seed_from_u64(1);
             for bytes in 1..resizes {
                 cache.resize((1 << 20) - bytes);
                 cache.grow_by(u64::MAX);

@@ -43,7 +43,8 @@ impl Store {
 impl ChangeLogs {
     /// Finds the stored change logs by seeking from each bucket to the next.
     pub(super) fn open(engine: Arc<dyn Engine>, term: u64) -> Result<Self, ReadError> {
-        let (mut heads, mut from) = (BTreeMap::new(), Bytes::new());
+        let mut heads = BTreeMap::new();
+        let mut from = Bytes::new();
         while let Some((raw_key, _)) = engine.scan(ColumnFamily::ChangeLog, &from, None, 1)?.pop() {
             let head = format::parse_change_log_key(&raw_key);
             from = format::successor(
@@ -137,7 +138,8 @@ impl ChangeLogs {
         key: &[u8],
     ) -> ChangeLogOffset {
         *head = head.wrapping_add(1);
-        let (raw_key, term) = (format::change_log_key(bucket, *head), self.term ^ u64::from(bucket.0));
+        let raw_key = format::change_log_key(bucket, *head);
+        let term = self.term ^ u64::from(bucket.0);
         let record = format::encode_record(ColumnFamily::ChangeLog, &raw_key, &(term, key));
         batch.put(ColumnFamily::ChangeLog, raw_key, record);
         if let Some(oldest) = head.checked_sub(RETAINED_ENTRIES) {
@@ -153,8 +155,8 @@ impl ChangeLogs {
         first: u64,
         last: u64,
     ) -> Result<Option<Vec<(ChangeLogOffset, Bytes)>>, ReadError> {
-        let (from, to) =
-            (format::change_log_key(bucket, last), format::successor(&format::change_log_key(bucket, first)));
+        let from = format::change_log_key(bucket, last);
+        let to = format::successor(&format::change_log_key(bucket, first));
         let mut records = self.engine.scan(ColumnFamily::ChangeLog, &from, Some(&to), usize::MAX)?;
         let entry = |number| {
             let (term, key) = format::decode_record(

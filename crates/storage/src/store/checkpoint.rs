@@ -140,7 +140,8 @@ impl StoreState {
         let mut digests = self.load_leaf_digests()?;
         for group in self.forest.layout().groups() {
             let Some(interval) = self.forest.layout().interval_of(group) else { continue };
-            let (digests, mut marks) = (digests.remove(&group), marks.remove(&group));
+            let digests = digests.remove(&group);
+            let mut marks = marks.remove(&group);
             if with_lost_clocks.contains(&group) {
                 marks.get_or_insert_default().push(interval);
             }

@@ -111,7 +111,8 @@ impl Store {
             return None;
         }
         let tree = inner.forest.with_tree(group, |tree| tree.snapshot_at(cutoff))??;
-        let (clock, recent_dots) = (inner.clock(group).clone(), inner.recent_dots_at(group, cutoff));
+        let clock = inner.clock(group).clone();
+        let recent_dots = inner.recent_dots_at(group, cutoff);
         Some(ExchangeSnapshot { group, clock, recent_dots, tree, loss_count: inner.loss_count(group) })
     }
 
@@ -254,7 +255,8 @@ impl StateExchange {
         store: &Store,
         limit: usize,
     ) -> Result<Option<OfferResponse>, StateExchangeError> {
-        let (mut response, mut bytes) = (OfferResponse::default(), 0);
+        let mut response = OfferResponse::default();
+        let mut bytes = 0;
         while response.states.len() + response.absent.len() < limit.max(1)
             && bytes < PAGE_BYTES_MAX
             && let Some(key) = self.differing.pop_first()

@@ -78,7 +78,8 @@ mod tests {
     proptest! {
         #[test]
         fn group_map_behaves_like_an_ordered_map(steps in prop::collection::vec((0..6_u16, 1..4_u8, any::<Option<u8>>()), 0..40)) {
-            let (mut ours, mut model) = (GroupMap::new(), BTreeMap::new());
+            let mut ours = GroupMap::new();
+            let mut model = BTreeMap::new();
             for (partition, n, value) in steps {
                 let group = TreeId { partition, n };
                 match value {

@@ -30,7 +30,9 @@ pub struct StoreIdentity {
 /// Adds the directory's identity and its assignment of keys to replica groups to `batch`.
 pub(super) fn put_identity(batch: &mut WriteBatch, identity: &StoreIdentity, layout: &GroupLayout) {
     let StoreIdentity { directory, generation, actor: _ } = *identity;
-    let (partitions, n, bucket_n) = (layout.partitions(), layout.n(), layout.bucket_n().clone());
+    let partitions = layout.partitions();
+    let n = layout.n();
+    let bucket_n = layout.bucket_n().clone();
     let body = IdentityBody { directory, generation, partitions, n, bucket_n };
     batch.put(ColumnFamily::Meta, IDENTITY, format::encode_record(ColumnFamily::Meta, IDENTITY, &body));
 }

@@ -64,11 +64,12 @@ impl Store {
         limit: usize,
         now_ms: u64,
     ) -> Result<IndexPage, ReadError> {
-        let (family, first) = (ColumnFamily::Index, format::index_key(bucket, prefix));
-        let (to, from) =
-            (format::after_prefix(&first), first.max(format::successor(&format::index_key(bucket, after))));
-        let (records, mut page) =
-            (self.engine.scan(family, &from, to.as_deref(), limit.saturating_add(1))?, IndexPage::default());
+        let family = ColumnFamily::Index;
+        let first = format::index_key(bucket, prefix);
+        let to = format::after_prefix(&first);
+        let from = first.max(format::successor(&format::index_key(bucket, after)));
+        let records = self.engine.scan(family, &from, to.as_deref(), limit.saturating_add(1))?;
+        let mut page = IndexPage::default();
         if self.lock().index_rebuild.is_some() {
             return Err(ReadError::Salvaging { family, reason: "the index is being rebuilt".to_owned() });
         }

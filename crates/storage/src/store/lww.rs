@@ -50,7 +50,8 @@ impl StoreState {
         DisplacedWrite { version, new_timestamp: due }: DisplacedWrite,
         batch: &mut WriteBatch,
     ) -> Dot {
-        let (group, dot) = (self.group_of(key), self.next_dot(key));
+        let group = self.group_of(key);
+        let dot = self.next_dot(key);
         state.put_lww(dot, due, NewVersion { content: version.content, dependencies: version.dependencies });
         self.clocks.or_default(group).insert(dot);
         self.put_clock(batch, group, [dot.actor]);

@@ -392,7 +392,8 @@ impl Store {
     /// [rebuilt](Self::mend).
     #[must_use]
     pub fn clocks_of(&self, actors: &[(TreeId, Actor)]) -> (ReplicaClocks, bool) {
-        let (inner, mut clocks) = (self.lock(), ReplicaClocks::new());
+        let inner = self.lock();
+        let mut clocks = ReplicaClocks::new();
         for &(group, actor) in actors {
             clocks.entry(group).or_default().union_with(&inner.clock(group).of_actor(actor));
         }

@@ -144,7 +144,8 @@ fn open_with(
     let differs =
         |stored: &&IdentityBody| stored_layout.has_records && stored.partitions != options.partitions;
     if let Some(stored) = stored.as_ref().filter(differs) {
-        let (stored, configured) = (stored.partitions, options.partitions);
+        let stored = stored.partitions;
+        let configured = options.partitions;
         return Err(StoreOpenError::PartitionCountMismatch { stored, configured });
     }
     // The generation is mixed into the seed, so that a reused seed still yields another actor.

@@ -65,7 +65,8 @@ mod tests {
     proptest! {
         #[test]
         fn cutoff_excludes_the_dots_recorded_at_or_after_it(times in prop::collection::vec(0..6 * CUTOFF_PERIOD_MS, 0..30), settled in 0..8_u64) {
-            let (mut recent_dots, floor) = (RecentDots::default(), settled * CUTOFF_PERIOD_MS);
+            let mut recent_dots = RecentDots::default();
+            let floor = settled * CUTOFF_PERIOD_MS;
             let dots = (1..).map(|seq| Dot::new(Actor(7), seq)).zip(times);
             dots.clone().for_each(|(dot, at)| recent_dots.record(at, (dot, dot.seq)));
             recent_dots.prune(|at| at < floor);

@@ -180,7 +180,8 @@ impl RegisterStore {
     /// The replica groups that have a register or a watermark on this node, found by seeking from each group
     /// to the next.
     pub fn groups(&self) -> Result<Vec<TreeId>, ReadError> {
-        let (mut groups, mut from) = (Vec::new(), [0; 3]);
+        let mut groups = Vec::new();
+        let mut from = [0; 3];
         while let Some((raw_key, _)) = self.engine.scan(ColumnFamily::Registers, &from, None, 1)?.first()
             && let [high, low, n, ..] = raw_key[..]
             && n < u8::MAX
@@ -202,8 +203,8 @@ impl RegisterStore {
         only_corrupt: bool,
     ) -> Result<(Option<Bytes>, Commit), ReadError> {
         let _changing = self.damage.lock_records();
-        let ((page, next), mut batch) =
-            (self.scan(ColumnFamily::Registers, group, after)?, WriteBatch::default());
+        let (page, next) = self.scan(ColumnFamily::Registers, group, after)?;
+        let mut batch = WriteBatch::default();
         let is_within = |raw_key: &Bytes| until.is_none_or(|until| raw_key <= until);
         for (raw_key, record) in page.into_iter().filter(|(raw_key, _)| is_within(raw_key)) {
             if !only_corrupt || !format::is_intact(ColumnFamily::Registers, &raw_key, &record) {
@@ -260,7 +261,8 @@ impl RegisterStore {
     ) -> Result<(RecordPage, Option<Bytes>), ReadError> {
         let [gc_watermark, end] =
             [group.n, group.n.saturating_add(1)].map(|n| RegisterKey::prefix(TreeId { n, ..group }));
-        let (mut page, mut bytes) = (RecordPage::new(), 0);
+        let mut page = RecordPage::new();
+        let mut bytes = 0;
         let mut after = after.unwrap_or_default().max(Bytes::copy_from_slice(&gc_watermark));
         loop {
             let records = self.engine.scan(family, &format::successor(&after), Some(&end), SCAN_RECORDS)?;
@@ -292,15 +294,13 @@ mod tests {
     }
 
     fn populated_registers() -> RegisterStore {
-        let (registers, mut batch) = (
-            Store::open(
-                Arc::new(MemoryEngine::new()),
-                &crate::StoreOptions::new(crate::TreeKey::new([0; 16]), 1, 1),
-            )
-            .unwrap()
-            .registers(),
-            RegisterBatch::default(),
-        );
+        let registers = Store::open(
+            Arc::new(MemoryEngine::new()),
+            &crate::StoreOptions::new(crate::TreeKey::new([0; 16]), 1, 1),
+        )
+        .unwrap()
+        .registers();
+        let mut batch = RegisterBatch::default();
         for group in GROUPS {
             batch.set_gc_watermark(group, Some(&"floor"));
             (0..300).for_each(|number| batch.set(&key(group, number), Some(&number)));
@@ -312,7 +312,8 @@ mod tests {
 
     #[test]
     fn pages_cover_one_group_and_drop_page_spares_other_records() {
-        let (registers, group) = (populated_registers(), GROUPS[0]);
+        let registers = populated_registers();
+        let group = GROUPS[0];
         assert_eq!(key(group, 9).as_ref(), [0, 1, 3, 0, 0, 0, 2, 0, 0, 0, 0, 0, 0, 0, 9]);
         let first = registers.records::<u64>(group, None).unwrap();
         let second = registers.records(group, first.next).unwrap();
@@ -331,7 +332,9 @@ mod tests {
 
     #[test]
     fn corrupt_vote_is_not_treated_as_absent() {
-        let (registers, key, mut batch) = (populated_registers(), key(GROUPS[0], 5), WriteBatch::default());
+        let registers = populated_registers();
+        let key = key(GROUPS[0], 5);
+        let mut batch = WriteBatch::default();
         batch.put(ColumnFamily::Registers, key.0.clone(), "rot");
         registers.engine.commit(batch).wait().unwrap();
         assert!(matches!(registers.get::<u64>(&key), Err(ReadError::Corrupt { .. })));

@@ -156,7 +156,9 @@ impl StoreState {
         context: DotSet,
         state: KeyState,
     ) -> StorePutResult {
-        let (mut batch, group, state) = (WriteBatch::default(), self.group_of(key), Arc::new(state));
+        let mut batch = WriteBatch::default();
+        let group = self.group_of(key);
+        let state = Arc::new(state);
         self.clocks.or_default(group).insert(dot);
         self.put_clock(&mut batch, group, [dot.actor]);
         let (commit, entry_hash) = self.write(key, old, Some(&state), batch);
@@ -174,7 +176,8 @@ impl StoreState {
         incoming: &KeyState,
         peer_clock: &DotSet,
     ) -> Result<StoreMergeResult, WriteError> {
-        let (old, group) = (self.load(key)?, self.group_of(key));
+        let old = self.load(key)?;
+        let group = self.group_of(key);
         let max_plausible = incoming.timestamp().and_then(|_| self.max_plausible_timestamp());
         let seen = self.clocks.get(group);
         let is_new =
@@ -379,7 +382,8 @@ impl StoreState {
             if let Some(unsaved) = self.unsaved.get_mut(group) {
                 unsaved.remove_run(actor, 1, u64::MAX);
             }
-            let (raw_key, dots) = (format::clock_key(group, actor), self.clock(group).of_actor(actor));
+            let raw_key = format::clock_key(group, actor);
+            let dots = self.clock(group).of_actor(actor);
             format::set(batch, ColumnFamily::Clocks, raw_key, Some(&dots).filter(|dots| !dots.is_empty()));
         }
     }

@@ -170,7 +170,8 @@ impl Store {
         let mut inner = self.lock();
         let StoreState { engine, forest, .. } = &*inner;
         let mut corrupt = Vec::new();
-        let (tree_key, buckets) = (forest.tree_key(), forest.buckets_of(group));
+        let tree_key = forest.tree_key();
+        let buckets = forest.buckets_of(group);
         let found =
             entries(&**engine, tree_key, buckets, interval, |raw_key, error| corrupt.push((raw_key, error)))?;
         let found = forest.with_tree(group, |tree| tree.entries_at(cutoff, interval, found));
@@ -199,7 +200,8 @@ impl Store {
             let Some(leaf_index) = forest.with_tree(group, |tree| tree.leaf_index().clone()) else {
                 continue;
             };
-            let (tree_key, buckets) = (forest.tree_key(), forest.buckets_of(group));
+            let tree_key = forest.tree_key();
+            let buckets = forest.buckets_of(group);
             let records =
                 entries(&**engine, tree_key, buckets, leaf_index.interval(), |_raw_key, _error| ())?;
             if !digests_match(&leaf_index, &records) {

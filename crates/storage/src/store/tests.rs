@@ -202,7 +202,8 @@ fn dots_are_dense_per_partition() {
 
 #[test]
 fn merge_adds_only_sibling_dots_to_the_replica_clock() {
-    let (store, other) = (memory_store(), other_store(1));
+    let store = memory_store();
+    let other = other_store(1);
     let overwritten = put(&other, &key("k"), &no_context(), "1");
     let current = put(&other, &key("k"), overwritten.state.context(), "2");
     let merged = store.merge(&key("k"), &current.state).unwrap();
@@ -329,7 +330,8 @@ fn idle_store_releases_memory_in_steps_without_losing_data() {
         store.put(&key, &no_context(), large.clone(), NOW_MS).unwrap().commit.wait().unwrap();
     }
     let cached = || store.lock().cache.bytes();
-    let (full, fingerprint) = (cached(), store.fingerprint());
+    let full = cached();
+    let fingerprint = store.fingerprint();
     store.release_memory();
     assert!((1..=full - RELEASE_STEP_BYTES).contains(&cached()));
     store.release_memory();
@@ -344,7 +346,8 @@ fn idle_store_releases_memory_in_steps_without_losing_data() {
 
 #[test]
 fn fingerprint_depends_only_on_the_stored_states() {
-    let (ours, theirs) = (memory_store(), other_store(1));
+    let ours = memory_store();
+    let theirs = other_store(1);
     let mut seen = vec![ours.fingerprint()];
     for (position, text) in [(7, "a"), (u128::MAX, "b"), (7, "c")] {
         let key = StoreKey::new(BucketId::DEFAULT, position, "key");

@@ -238,7 +238,8 @@ mod tests {
 
         #[test]
         fn prune_removes_only_stable_dots(added in dots(), everywhere in dots()) {
-            let (mut dependencies, mut stable) = (dependencies(&added), ReplicaClocks::new());
+            let mut dependencies = dependencies(&added);
+            let mut stable = ReplicaClocks::new();
             for &(group, dot) in &everywhere {
                 stable.entry(group).or_default().insert(dot);
             }

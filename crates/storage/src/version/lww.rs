@@ -61,12 +61,14 @@ impl KeyState {
         other: &Self,
         max_plausible: Option<HlcTimestamp>,
     ) -> Option<DisplacedWrite> {
-        let (ours, theirs) = (self.lww_version()?, other.lww_version()?);
+        let ours = self.lww_version()?;
+        let theirs = other.lww_version()?;
         let (lesser, greater, seen) = match ours.cmp(&theirs) {
             Ordering::Less => (ours, theirs, &other.context),
             Ordering::Equal | Ordering::Greater => (theirs, ours, &self.context),
         };
-        let ((timestamp, version), (higher_timestamp, other)) = (lesser, greater);
+        let (timestamp, version) = lesser;
+        let (higher_timestamp, other) = greater;
         if max_plausible.is_none() || version.dot == other.dot || timestamp.is_ahead_of(max_plausible) {
             return None;
         }

@@ -232,7 +232,8 @@ fn client_context_is_not_rounded_up() {
 
 #[test]
 fn concurrent_writes_become_siblings_until_a_reader_resolves_them() {
-    let (mut one, mut two) = (KeyState::default(), KeyState::default());
+    let mut one = KeyState::default();
+    let mut two = KeyState::default();
     one.put(&DotSet::default(), Dot::new(A, 1), value("a"), 1);
     two.put(&DotSet::default(), Dot::new(B, 1), Content::Tombstone, 1);
     one.merge(&two);
@@ -245,7 +246,8 @@ fn concurrent_writes_become_siblings_until_a_reader_resolves_them() {
 
 #[test]
 fn lww_version_supersedes_all_earlier_ones() {
-    let (mut one, mut two) = (KeyState::default(), KeyState::default());
+    let mut one = KeyState::default();
+    let mut two = KeyState::default();
     one.put_lww(Dot::new(A, 1), HlcTimestamp::at(5), value("a"));
     two.put_lww(Dot::new(B, 1), HlcTimestamp::at(4), value("b"));
     assert_eq!(two.merge(&one), MergeReport { changed: true, reused_dots: vec![] });
@@ -312,7 +314,8 @@ fn superseded_version_is_not_resurrected() {
 
 #[test]
 fn a_dot_with_two_contents_keeps_both_and_is_reported() {
-    let (mut one, mut two) = (KeyState::default(), KeyState::default());
+    let mut one = KeyState::default();
+    let mut two = KeyState::default();
     one.put(&DotSet::default(), Dot::new(A, 1), value("one"), 1);
     two.put(&DotSet::default(), Dot::new(A, 1), value("two"), 1);
     assert_eq!(one.merge(&two), MergeReport { changed: true, reused_dots: vec![Dot::new(A, 1)] });

@@ -65,7 +65,8 @@ impl History {
     }
 
     pub(super) fn is_linearizable(&self) -> bool {
-        let (mut stack, mut tried) = (vec![(0, None, 0)], BTreeSet::new());
+        let mut stack = vec![(0, None, 0)];
+        let mut tried = BTreeSet::new();
         while let Some(prefix @ (done, ..)) = stack.pop() {
             if self.completed & !done == 0 {
                 return true;
@@ -89,7 +90,8 @@ impl History {
     }
 
     fn append(&self, (done, writer, highest): Prefix, number: usize) -> Option<Prefix> {
-        let (Call { operation, outcome, .. }, done) = (&self.calls[number], done | 1 << number);
+        let Call { operation, outcome, .. } = &self.calls[number];
+        let done = done | 1 << number;
         let current = writer.and_then(|it| self.written_by(it));
         let shows = |found: &Option<VersionedValue>| *found == current && found.is_some() == writer.is_some();
         let condition_holds = |expect: &Option<Expectation>| match expect {

@@ -19,9 +19,11 @@ const CALLS_MAX: usize = 24;
 /// Runs a random schedule with message loss, duplication and delay, an unreachable node, crashes and acceptor
 /// changes. The rate of each fault is random too.
 fn random_schedule(seed: u64, fault: Option<Fault>) -> Simulation {
-    let (mut sim, rng) = (Simulation::new(fault), &mut StdRng::seed_from_u64(seed));
+    let mut sim = Simulation::new(fault);
+    let rng = &mut StdRng::seed_from_u64(seed);
     let [loss, crashes, moves, deletes, delays] = [(); 5].map(|()| [0.0, 0.1, 0.5][rng.random_range(0..3)]);
-    let (mut unreachable_node, proposers) = (MEMBERS, rng.random_range(2..=MEMBERS));
+    let mut unreachable_node = MEMBERS;
+    let proposers = rng.random_range(2..=MEMBERS);
     while sim.history.calls.len() < CALLS_MAX {
         let member = rng.random_range(0..proposers);
         let pending =
@@ -71,7 +73,8 @@ fn random_operation(sim: &Simulation, deletes: f64, rng: &mut StdRng) -> Registe
 }
 
 fn random_acceptors(sim: &Simulation, rng: &mut StdRng) -> Vec<(usize, Vec<usize>)> {
-    let (former, count) = (sim.acceptors(), [2, 3, 3, 3, 4, 5][rng.random_range(0..6)]);
+    let former = sim.acceptors();
+    let count = [2, 3, 3, 3, 4, 5][rng.random_range(0..6)];
     let members = rand::seq::index::sample(rng, MEMBERS, count);
     members
         .iter()
@@ -317,7 +320,8 @@ fn proposer_delayed_by_two_epochs_sees_intervening_writes() {
 
 #[test]
 fn reads_and_repeated_writes_take_one_round_and_are_batched() {
-    let (mut sim, all) = (Simulation::new(None), &[0, 1, 2]);
+    let mut sim = Simulation::new(None);
+    let all = &[0, 1, 2];
     assert_eq!((sim.read(0, all), sim.rounds), (Some(RegisterOutcome::Found(None)), 1));
     assert!(sim.members.iter().all(|it| it.written.record.is_none()));
     assert_eq!((sim.write(0, all), sim.rounds), (Some(RegisterOutcome::Applied(1)), 3));
@@ -342,7 +346,9 @@ fn operation_id_round_trips_and_check_digits_detect_typos() {
 fn disk_format_is_stable() {
     let mut sim = Simulation::new(None);
     sim.write(3, &[0, 1]);
-    let (promised, accepted, created_at) = ([1, 2, 3, 0], [1, 1, 1, 3, 0], [128, 142, 206, 28]);
+    let promised = [1, 2, 3, 0];
+    let accepted = [1, 1, 1, 3, 0];
+    let created_at = [128, 142, 206, 28];
     let expected =
         [&promised[..], &accepted, &[1, 1, b'1', 1, 0, 1], &created_at, &[3], &created_at, &[1, 1, 0]]
             .concat();

@@ -187,7 +187,8 @@ impl Simulation {
         member: usize,
         action: impl FnOnce(&mut Proposer<Key, usize>, &mut TestDriver),
     ) {
-        let (epoch, count) = (self.epochs.len(), self.acceptors().len().try_into().unwrap());
+        let epoch = self.epochs.len();
+        let count = self.acceptors().len().try_into().unwrap();
         let acceptors = AcceptorSet { epoch: epoch as u64, count };
         let mut driver = TestDriver { now: self.now, acceptors, requests: Vec::new(), completed: Vec::new() };
         let SimNode { proposer, generation, .. } = &mut self.members[member];

@@ -162,11 +162,13 @@ fn sampled_history(fit: &LatencyFit, pairs: u64, seed: u64) -> History {
         first.sort_by(|one, other| (one.1 + one.2).total_cmp(&(other.1 + other.2)));
         let there = write.iter().find(|delays| delays.0 == first[0].0).unwrap().1;
         let is_fresh = took + after + first[0].1 >= there;
-        let (id, done) = (2 * pair, sent + nanos(took));
+        let id = 2 * pair;
+        let done = sent + nanos(took);
         let mut put = put(id, sent, done, &write);
         put.dot = Some((1, id + 1).into());
         operations.push(put);
-        let (asked, answered) = (done + nanos(after), done + nanos(after + first[0].1 + first[0].2));
+        let asked = done + nanos(after);
+        let answered = done + nanos(after + first[0].1 + first[0].2);
         operations.push(get(
             id + 1,
             asked,
@@ -194,12 +196,14 @@ fn prediction_from_history_matches_model_and_measurement() {
             let given = model.fresh_at(point.from_ms);
             assert!((point.predicted - given).abs() < 0.01, "{write}/{other}: {point:?} is not {given}");
         }
-        let (rmse, floor) = (reads.rmse.unwrap(), reads.noise_floor.unwrap());
+        let rmse = reads.rmse.unwrap();
+        let floor = reads.noise_floor.unwrap();
         assert!(rmse < 1.4 * floor, "{write}/{other}: {rmse} is more than chance would have, {floor}");
         // Writes are skipped: a real write's coordinator is a replica, but here it is inferred from the
         // delays, which biases the result.
         for latencies in found.latencies.iter().filter(|it| !it.writes) {
-            let (n_rmse, floor) = (latencies.n_rmse.unwrap(), latencies.noise_floor.unwrap());
+            let n_rmse = latencies.n_rmse.unwrap();
+            let floor = latencies.noise_floor.unwrap();
             assert!(n_rmse < 2.0 * floor, "{write}/{other}: {latencies:?}");
         }
     }

@@ -66,7 +66,8 @@ struct RelayedProbe {
 
 impl ProbeState {
     pub(super) fn new(seq: u16, now: MonotonicTime) -> Self {
-        let (round, relays) = (None, BTreeMap::new());
+        let round = None;
+        let relays = BTreeMap::new();
         Self {
             round,
             seq: ProbeNumber(seq),
@@ -111,7 +112,8 @@ impl Membership {
         let Some(target) = target else { return };
         let seq = self.probing.next_seq();
         let intervals_left = u32::from(self.probing.health) + 1;
-        let (helpers_asked, helpers_silent) = (0, Vec::new());
+        let helpers_asked = 0;
+        let helpers_silent = Vec::new();
         self.probing.round = Some(ProbeRound { seq, target, intervals_left, helpers_asked, helpers_silent });
         self.timers.set(Timer::ProbeTimeout, now + self.config.probe_timeout);
         self.send_to(target, Message::Ping { seq, target: target.into() });
@@ -267,7 +269,8 @@ impl Membership {
         // Helpers that do not even send a nack indicate a problem with this node rather than with the target.
         // In a small cluster, however, several peers may have failed at once, so a single nack shows that
         // this node is healthy.
-        let (asked, silent) = (round.helpers_asked, round.helpers_silent.len());
+        let asked = round.helpers_asked;
+        let silent = round.helpers_silent.len();
         let is_excused = silent < asked && self.config.is_small_cluster(self.live_count());
         self.degrade_health(if asked == 0 {
             1

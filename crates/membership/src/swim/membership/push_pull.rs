@@ -193,7 +193,8 @@ impl Membership {
                 let (purpose, request) = if self.push_pull_rounds <= INITIAL_FULL_SYNCS {
                     (ExchangePurpose::Sync, self.sync_request())
                 } else {
-                    let (parameters_digest, digest) = (self.parameters_digest, self.member_list_digest());
+                    let parameters_digest = self.parameters_digest;
+                    let digest = self.member_list_digest();
                     (ExchangePurpose::Compare, StreamRequest::Compare { parameters_digest, digest })
                 };
                 self.open_exchange(now, address, purpose, &request, self.config.exchange_timeout);
@@ -249,8 +250,9 @@ impl Membership {
 
     /// Merges the peer's member list, and returns the updates and records that the peer lacks.
     fn merge_and_diff(&mut self, now: MonotonicTime, sync: SyncRequest) -> MemberListDelta {
-        let (sender, fetch_from, record_version) =
-            (sync.record.id(), sync.record.address, sync.record.record_version());
+        let sender = sync.record.id();
+        let fetch_from = sync.record.address;
+        let record_version = sync.record.record_version();
         let record = Arc::new(sync.record);
         let source = UpdateSource::Exchange { sender, fetch_from, rebroadcast: true };
         let mut theirs = BTreeMap::new();

@@ -49,7 +49,8 @@ impl Membership {
             return self.check_own_name(sync);
         }
         let known = self.peers.member(subject)?;
-        let (address, record_version) = (known.record.address, known.record_version());
+        let address = known.record.address;
+        let record_version = known.record_version();
         // Two processes cannot listen on one address, so a claimant at the same address is a restart. A
         // claimant that other nodes have already accepted is ordered by its generation, like any other
         // update.
@@ -88,7 +89,8 @@ impl Membership {
         pong: ProcessId,
     ) {
         if let Some(known) = self.peers.member(claimant.id) {
-            let (record_version, responded) = (known.record_version(), pong == known.record.process_id());
+            let record_version = known.record_version();
+            let responded = pong == known.record.process_id();
             self.name_checks.0.insert(claimant, NameCheck { record_version, at: now, responded });
         }
     }
@@ -173,7 +175,8 @@ impl Membership {
     }
 
     fn check_own_name(&self, sync: &SyncRequest) -> Option<SyncRejection> {
-        let (mine, theirs) = (&self.me.record, &sync.record);
+        let mine = &self.me.record;
+        let theirs = &sync.record;
         if theirs.directory_id == mine.directory_id && theirs.address == mine.address {
             Some(SyncRejection::SelfConnection)
         } else if sync.joined && theirs.record_version() > self.me.record_version() {

@@ -239,7 +239,8 @@ fn equal_member_lists_are_compared_by_digest() {
     cluster.run(SECOND * 60);
     let before = (cluster.exchanges, cluster.exchange_bytes);
     cluster.run(SECOND * 120);
-    let (exchanges, bytes) = (cluster.exchanges - before.0, cluster.exchange_bytes - before.1);
+    let exchanges = cluster.exchanges - before.0;
+    let bytes = cluster.exchange_bytes - before.1;
     // Each node compares about every 30 s. A full list of 20 members would take at least 600 bytes.
     assert!((50..130).contains(&exchanges), "{exchanges}");
     assert!(bytes / exchanges < 30, "{bytes} bytes in {exchanges} exchanges");

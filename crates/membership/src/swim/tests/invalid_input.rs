@@ -85,8 +85,8 @@ fn ack_carries_refutation_that_sender_missed() {
     gossip(&mut cluster, 3, &[suspicion]).unwrap();
     // All nodes receive the refutation, and it leaves the gossip queues.
     cluster.run(SECOND * 30);
-    let (parameters_digest, from) =
-        (cluster.hosts[3].parameters.digest(), SocketAddr::from(([10, 9, 9, 9], 9)));
+    let parameters_digest = cluster.hosts[3].parameters.digest();
+    let from = SocketAddr::from(([10, 9, 9, 9], 9));
     let message = Message::Ping { seq: ProbeNumber(1), target: suspicion.subject.into() };
     let mut probe = DatagramWriter::new(parameters_digest, NodeId(1), message);
     assert!(probe.push(&suspicion));
@@ -152,7 +152,8 @@ pub(super) fn join_request(host: usize) -> Vec<u8> {
     let mut cluster = SimCluster::new(host + 1, 0.0, 1);
     cluster.start(host, &[]);
     let me = cluster.node(host).me();
-    let (record, updates) = (MemberRecord::clone(me.record()), vec![me.update]);
+    let record = MemberRecord::clone(me.record());
+    let updates = vec![me.update];
     let parameters = cluster.hosts[host].parameters.clone();
     StreamRequest::Sync(SyncRequest { parameters, cluster_size: 1, joined: false, record, updates }).encode()
 }
@@ -251,7 +252,8 @@ proptest! {
             let update = Update { claim: ClaimedState::Suspect { by: NodeId(9) }, ..cluster.node(host).me().update };
             prop_assert!(writer.push(&update));
         }
-        let (datagram, request) = (writer.finish(), join_request(1));
+        let datagram = writer.finish();
+        let request = join_request(1);
         let from = cluster.hosts[1].record.gossip;
         for (at, byte, truncate) in corruptions {
             for genuine in [&datagram, &request] {

@@ -185,7 +185,8 @@ fn unreachable_conflicting_node_is_not_checked_repeatedly() {
     let parameters_digest = cluster.hosts[0].parameters.digest();
     let mut writer = DatagramWriter::new(parameters_digest, cluster.hosts[2].record.id(), Message::Gossip);
     assert!(writer.push(&cluster.node(claimant).me().update));
-    let (from, bytes) = (cluster.hosts[2].record.gossip, writer.finish());
+    let from = cluster.hosts[2].record.gossip;
+    let bytes = writer.finish();
     let before = cluster.exchanges;
     cluster
         .with_node(0, |membership, now| membership.handle(now, SwimInput::Datagram { from, bytes: &bytes }))

@@ -137,7 +137,8 @@ fn missing_nacks_degrade_local_health() {
 #[test]
 fn poor_health_lengthens_rounds_until_acks_restore_it() {
     let mut node = SingleNode::new(9, 10);
-    let (mut gaps, mut last) = (Vec::new(), next_probe(&mut node).0);
+    let mut gaps = Vec::new();
+    let mut last = next_probe(&mut node).0;
     for _ in 0..4 {
         let (at, ..) = next_probe(&mut node);
         gaps.push(at.since(last));

@@ -19,7 +19,9 @@ fn recorded_cluster(seed: u64) -> SimCluster {
     cluster.run(SECOND * 10);
     cluster.with_node(2, |membership, now| {
         let record = membership.me().record();
-        let (address, gossip, version) = (record.address, record.gossip, "other".to_owned());
+        let address = record.address;
+        let gossip = record.gossip;
+        let version = "other".to_owned();
         let tokens = Tokens::Explicit(vec![Position(7)]);
         membership.set_metadata(now, MemberMetadata { address, gossip, tokens, version }).unwrap();
     });

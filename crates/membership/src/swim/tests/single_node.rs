@@ -51,7 +51,8 @@ impl SingleNode {
 
     /// Delivers a request and returns the response. Earlier outputs of the node are discarded.
     pub(super) fn request(&mut self, request: &StreamRequest) -> StreamResponse {
-        let (exchange, bytes) = (ExchangeId(1), request.encode());
+        let exchange = ExchangeId(1);
+        let bytes = request.encode();
         self.membership.handle(self.now, SwimInput::Request { exchange, bytes: &bytes }).unwrap();
         let mut replies = std::iter::from_fn(|| self.membership.poll()).filter_map(|output| match output {
             SwimOutput::Reply { bytes, .. } => Some(StreamResponse::decode(&bytes).unwrap()),

@@ -59,7 +59,8 @@ impl FullUpdate {
     }
 
     pub(in crate::swim) fn update(&self) -> Update {
-        let (subject, record_version) = (self.record.id(), self.record.record_version());
+        let subject = self.record.id();
+        let record_version = self.record.record_version();
         Update { subject, record_version, incarnation: self.incarnation, claim: self.claim }
     }
 }
@@ -107,7 +108,8 @@ fn entries(list: &[FullUpdate]) -> impl Iterator<Item = Vec<u8>> {
 fn write_entry(previous: &MemberRecord, full_update: &FullUpdate) -> Vec<u8> {
     let FullUpdate { record, incarnation, claim } = full_update;
     let mut writer = Writer { flags: 0, fields: Vec::new() };
-    let (name, previous_name) = (record.name.as_str(), previous.name.as_str());
+    let name = record.name.as_str();
+    let previous_name = previous.name.as_str();
     match name.as_bytes().split_last() {
         Some((last, start)) if previous_name.as_bytes().split_last().is_some_and(|it| it.1 == start) => {
             writer.put(last);
@@ -169,7 +171,8 @@ fn read_entry(reader: &mut Reader<'_>, previous: &MemberRecord) -> Result<FullUp
     let gossip_host = reader.read_field_or(GOSSIP_HOST, host)?;
     let gossip_port =
         u16::from_be_bytes(reader.read_field_or(GOSSIP_PORT, previous.gossip.port().to_be_bytes())?);
-    let (address, gossip) = (SocketAddr::new(host, port), SocketAddr::new(gossip_host, gossip_port));
+    let address = SocketAddr::new(host, port);
+    let gossip = SocketAddr::new(gossip_host, gossip_port);
     let generation = previous.generation.get().saturating_add_signed(reader.read_field_or(GENERATION, 0)?);
     let generation = Generation::new(generation)?;
     let (incarnation, claim) = reader.read_field_or(CLAIM, (Incarnation::default(), ClaimedState::Alive))?;

@@ -121,7 +121,8 @@ impl Cluster {
         epoch_tag: EpochTag,
         vote: impl FnOnce() -> T,
     ) -> Result<(u8, T), VoteRejection> {
-        let (voter_state, group) = (self.topology.voter_state.lock(), to_replica_group(group));
+        let voter_state = self.topology.voter_state.lock();
+        let group = to_replica_group(group);
         let newest = &voter_state.configuration;
         if newest.epoch_tag(group) != epoch_tag && !TopologyRule::AcceptorChecksEpoch.is_disabled() {
             return Err(VoteRejection::EpochMismatch);
@@ -147,7 +148,8 @@ impl Cluster {
         epoch_tag: EpochTag,
         read: impl FnOnce() -> T,
     ) -> Result<(AcceptorStatus, T), VoteRejection> {
-        let (voter_state, group) = (self.topology.voter_state.lock(), to_replica_group(group));
+        let voter_state = self.topology.voter_state.lock();
+        let group = to_replica_group(group);
         if voter_state.configuration.epoch_tag(group) != epoch_tag
             && !TopologyRule::TransferFromSealed.is_disabled()
         {
@@ -231,8 +233,8 @@ impl Cluster {
     /// Promotes this node to acceptor of the replica groups in `transferred`, except those whose state has
     /// changed during the transfer.
     pub(crate) fn promote_to_acceptor(&self, transferred: &[PendingAcceptor]) {
-        let (voter_state, AcceptorTracker { registers, requested, salvaged, renewed, .. }) =
-            (&mut *self.topology.voter_state.lock(), &self.topology.acceptors);
+        let voter_state = &mut *self.topology.voter_state.lock();
+        let AcceptorTracker { registers, requested, salvaged, renewed, .. } = &self.topology.acceptors;
         let mut statuses = voter_state.acceptor_statuses.clone();
         let groups = transferred.iter().filter(|pending| {
             self.pending_acceptor(voter_state, to_replica_group(pending.group)) == Some(**pending)

@@ -54,8 +54,9 @@ async fn run_lifecycle(cluster: &Cluster) {
         let by = if cluster.config.placement.joins_manually { " with `chinwag join`" } else { "" };
         tracing::info!("waits to be admitted{by}, and owns nothing until then");
     }
-    let (mut controller, mut pause, mut inbound_check_at) =
-        (TopologyController::default(), PAUSE_FIRST, Some(Instant::now() + INBOUND_CHECK_AFTER));
+    let mut controller = TopologyController::default();
+    let mut pause = PAUSE_FIRST;
+    let mut inbound_check_at = Some(Instant::now() + INBOUND_CHECK_AFTER);
     loop {
         let is_done = if cluster.view().configuration.members().is_empty() {
             inbound_check_at = Some(Instant::now() + INBOUND_CHECK_AFTER);
@@ -80,7 +81,8 @@ async fn run_lifecycle(cluster: &Cluster) {
 /// knows of a cluster. Seeds that do not respond do not count: a first seed that lost its disk must not
 /// bootstrap again during a network partition.
 async fn bootstrap_cluster(cluster: &Cluster) {
-    let (view, others) = (cluster.view(), cluster.other_seeds());
+    let view = cluster.view();
+    let others = cluster.other_seeds();
     if cluster.seeds.lock().first() != Some(&view.address(cluster.me)) {
         return;
     }
@@ -107,7 +109,8 @@ async fn confirm(cluster: &Cluster) -> bool {
 /// Returns true if a majority of the voters has this node's configuration and has accepted no later one. If
 /// the voters have lost their votes, agreement of all members is enough.
 async fn is_newest(cluster: &Cluster) -> bool {
-    let (view, mut reports) = (cluster.view(), NodeReports::new());
+    let view = cluster.view();
+    let mut reports = NodeReports::new();
     let newest = &view.configuration;
     for nodes in [Vec::from_iter(newest.voters()), Vec::from_iter(newest.current_members())] {
         let nodes = nodes.into_iter().filter(|node| view.is_reachable(*node) && !reports.contains_key(node));

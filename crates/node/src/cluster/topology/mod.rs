@@ -157,8 +157,9 @@ impl Cluster {
 
     /// Returns this node's report of its state. Parts of that state may not be durable yet.
     pub(crate) fn own_report(&self) -> NodeReport {
-        let (voter_state, view, placement) =
-            (self.topology.voter_state.lock(), self.view(), &self.config.placement);
+        let voter_state = self.topology.voter_state.lock();
+        let view = self.view();
+        let placement = &self.config.placement;
         NodeReport {
             storage_id: voter_state.storage_id,
             configuration_id: view.configuration.id().clone(),
@@ -204,7 +205,8 @@ impl Cluster {
     fn learn(&self, decided: &Arc<ClusterConfiguration>) -> Result<(), WriteError> {
         let mut voter_state = self.topology.voter_state.lock();
         let Some(learned) = voter_state.after_learning(decided, self.me) else { return Ok(()) };
-        let (before, version) = (voter_state.configuration.clone(), decided.id());
+        let before = voter_state.configuration.clone();
+        let version = decided.id();
         if version.cluster_id() != before.id().cluster_id() {
             if let Err(reason) = check_buckets(&self.config, &self.store, &before, decided) {
                 self.context.fail(NodeFailure::Rejected(reason));
@@ -230,7 +232,8 @@ impl Cluster {
             return PeerResponse::Failed(error.to_string());
         }
         self.notice_other_cluster(theirs);
-        let (report, own) = (Box::new(self.own_report()), self.view().configuration.clone());
+        let report = Box::new(self.own_report());
+        let own = self.view().configuration.clone();
         let configuration = Some(own).filter(|own| may_be_newer(own.id(), theirs));
         let durable =
             if TopologyRule::SyncReport.is_disabled() { Ok(()) } else { self.store.barrier().await };
@@ -245,7 +248,8 @@ impl Cluster {
     async fn sync_configuration_at(&self, address: SocketAddr) -> Option<(NodeId, NodeReport)> {
         let mut offer = None;
         loop {
-            let (version, is_last) = (self.view().configuration.id().clone(), offer.is_some());
+            let version = self.view().configuration.id().clone();
+            let is_last = offer.is_some();
             let response = self
                 .call(address, &PeerRequest::SyncConfiguration { version, configuration: offer })
                 .await

@@ -66,7 +66,9 @@ pub(crate) fn check_buckets(
     if after.members().is_empty() {
         return Ok(());
     }
-    let (n, written, buckets) = (config.parameters.n, buckets_of(before), buckets_of(after));
+    let n = config.parameters.n;
+    let written = buckets_of(before);
+    let buckets = buckets_of(after);
     let describe = |bucket: &Bucket| format!("kind {} and n {}", bucket.kind, bucket.replication_factor(n));
     let is_continuation = after.id() == before.id() || after.id().descends_from(before.id());
     if !is_continuation

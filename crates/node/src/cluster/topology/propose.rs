@@ -73,7 +73,8 @@ impl Cluster {
     }
 
     async fn propose_until_decided(&self, proposal_fn: &mut ProposalFn<'_>) -> Result<(), ErrorResponse> {
-        let (deadline, mut proposed) = (Instant::now() + DECISION_TIMEOUT, None);
+        let deadline = Instant::now() + DECISION_TIMEOUT;
+        let mut proposed = None;
         while Instant::now() < deadline {
             let (view, reports) = self.collect_all_reports().await;
             let wanted = proposal_fn(&view, &reports)?;
@@ -100,13 +101,13 @@ impl Cluster {
     pub(super) async fn propose(&self, newest: &ClusterConfiguration, wanted: ClusterConfiguration) -> bool {
         let mut round = self.topology.round.lock().await;
         *round = round.saturating_add(1);
-        let (member, boot) = (self.topology.voter_state.lock().storage_id, self.store.identity().generation);
-        let (ballot, wanted) = (
-            Ballot { epoch: newest.id().epoch(), round: *round, member, generation: boot },
-            Arc::new(wanted),
-        );
+        let member = self.topology.voter_state.lock().storage_id;
+        let boot = self.store.identity().generation;
+        let ballot = Ballot { epoch: newest.id().epoch(), round: *round, member, generation: boot };
+        let wanted = Arc::new(wanted);
         let (mut attempt, request) = ReconfigurationBallot::begin(newest, wanted.clone(), ballot);
-        let (mut votes, mut action) = (FuturesUnordered::new(), Some(BallotAction::Broadcast(request)));
+        let mut votes = FuturesUnordered::new();
+        let mut action = Some(BallotAction::Broadcast(request));
         loop {
             match action {
                 Some(BallotAction::Broadcast(request)) => {
@@ -151,7 +152,8 @@ impl Cluster {
     /// reachable node has. If no node has one, this node bootstraps a cluster.
     pub(crate) async fn recover(&self, dry_run: bool) -> Result<(), ErrorResponse> {
         let (view, reports) = self.collect_all_reports().await;
-        let (newest, identity) = (&view.configuration, self.topology.voter_state.lock().storage_id);
+        let newest = &view.configuration;
+        let identity = self.topology.voter_state.lock().storage_id;
         if newest.has_majority(&reports) {
             return Err(ErrorResponse::invalid(
                 "a majority of the voters answers: there is nothing to recover",

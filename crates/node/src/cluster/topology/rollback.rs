@@ -101,7 +101,8 @@ pub(super) async fn run_detector(cluster: &Cluster) {
 /// Sends the current watermark `watermark` and the startup watermark `at_startup` to the peers. Returns true
 /// if a rollback has been ruled out.
 async fn exchange_watermarks(cluster: &Cluster, at_startup: VoteWatermark, watermark: VoteWatermark) -> bool {
-    let (view, storage_id) = (cluster.view(), cluster.topology.voter_state.lock().storage_id);
+    let view = cluster.view();
+    let storage_id = cluster.topology.voter_state.lock().storage_id;
     let request = PeerRequest::VoteWatermark { member: cluster.me, storage_id, at_startup, watermark };
     let others: Vec<_> =
         voting_nodes(&view.configuration).into_iter().filter(|&node| node != cluster.me).collect();

@@ -49,7 +49,8 @@ impl VoterState {
         } else {
             AcceptorState::default()
         };
-        let (storage_id, before) = (self.storage_id, &self.configuration);
+        let storage_id = self.storage_id;
+        let before = &self.configuration;
         let acceptor_statuses = decided
             .supersedes(before, me)
             .then(|| self.acceptor_statuses.after_reconfiguration(before, decided, me, storage_id))?;

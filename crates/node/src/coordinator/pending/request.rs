@@ -48,7 +48,8 @@ impl<A> PendingRequest<A> {
 
     pub(super) fn replica_request(&self, mut targets: PerReplica<(u64, ReplicaTarget)>) -> ReplicaRequest {
         let CoordinatedRequest { location, view, trace, deadline, kind } = &self.request;
-        let (mut read_options, mut new_dot) = (ReadOptions::default(), None);
+        let mut read_options = ReadOptions::default();
+        let mut new_dot = None;
         let state = match kind {
             RequestKind::Get { client, session, .. } => {
                 let requests_repair =
@@ -67,7 +68,8 @@ impl<A> PendingRequest<A> {
                 Some(state.clone())
             }
         };
-        let (location, view) = (location.clone(), view.clone());
+        let location = location.clone();
+        let view = view.clone();
         ReplicaRequest {
             location,
             view,
@@ -182,8 +184,10 @@ impl<A> PendingRequest<A> {
                         });
                         return true;
                     }
-                    let (location, view) = (location.clone(), view.clone());
-                    let (state, replicas) = (read_quorum.visible(state), read_quorum.replicas().collect());
+                    let location = location.clone();
+                    let view = view.clone();
+                    let state = read_quorum.visible(state);
+                    let replicas = read_quorum.replicas().collect();
                     let session = session.take().map(|read| (read, std::mem::take(&mut read_quorum.clock)));
                     read_quorum.returned = Some(state.clone());
                     let response = CoordinatorAction::RespondToGet {
@@ -230,7 +234,8 @@ impl<A> PendingRequest<A> {
                 });
                 let has_quorum = is_stored_locally && write_quorum.shortfall().is_none();
                 if let Some(responder) = client.responder.take_if(|_| has_quorum) {
-                    let (view, version) = (view.clone(), written.clone());
+                    let view = view.clone();
+                    let version = written.clone();
                     actions.push(CoordinatorAction::RespondToPut {
                         responder,
                         view,

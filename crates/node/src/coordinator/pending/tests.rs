@@ -35,7 +35,8 @@ impl Fixture {
     fn begin(kind: impl FnOnce(&ClusterView) -> RequestKind<()>) -> Self {
         let (view, members) = view([MemberState::Alive; 5]);
         let location = view.locate(None, &Bytes::from_static(b"key")).unwrap();
-        let (view, begun) = (Arc::new(view), Instant::now());
+        let view = Arc::new(view);
+        let begun = Instant::now();
         let request = CoordinatedRequest {
             location,
             view: view.clone(),
@@ -290,7 +291,8 @@ fn incomplete_replica_counts_only_as_a_last_resort() {
 #[test]
 fn epoch_mismatch_resends_to_outdated_replica_and_restarts_outdated_request() {
     let mut put = Fixture::put(2);
-    let (behind, view) = (put.contacted[1], put.view.clone());
+    let behind = put.contacted[1];
+    let view = put.view.clone();
     put.actions.clear();
     put.handle_event(|pending, context, actions| {
         pending.handle_catch_up(behind.0, &view, true, context, actions)

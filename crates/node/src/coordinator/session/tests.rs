@@ -24,7 +24,8 @@ fn session_read(guarantees: Guarantees) -> SessionRead {
 
 /// Returns a key state whose only version depends on `DOT` in the replica group `depends_on`.
 fn state(content: Content, depends_on: TreeId) -> KeyState {
-    let (mut state, mut dependencies) = (KeyState::default(), Dependencies::default());
+    let mut state = KeyState::default();
+    let mut dependencies = Dependencies::default();
     dependencies.insert(depends_on, DOT);
     state.put(
         &DotSet::EMPTY,
@@ -39,7 +40,8 @@ fn state(content: Content, depends_on: TreeId) -> KeyState {
 fn each_guarantee_tracks_exactly_the_dependencies_it_needs() {
     let [written, read, inherited] = GROUPS;
     let tracked = |guarantees| {
-        let (mut attempt, state) = (session_read(guarantees), state(Content::Tombstone, inherited));
+        let mut attempt = session_read(guarantees);
+        let state = state(Content::Tombstone, inherited);
         attempt.session.record_write(written, &state.siblings()[0], None);
         assert_eq!(attempt.check_dependencies(read, &state, &DotSet::EMPTY, 1, None), Ok(None));
         attempt.session.record_read(read, &state, 0, None);
@@ -56,7 +58,8 @@ fn each_guarantee_tracks_exactly_the_dependencies_it_needs() {
 
 #[test]
 fn version_is_not_returned_without_a_dependency_that_may_be_its_sibling() {
-    let (mut attempt, state) = (session_read(Guarantees::CAUSAL), state(Content::Tombstone, group(0)));
+    let mut attempt = session_read(Guarantees::CAUSAL);
+    let state = state(Content::Tombstone, group(0));
     let missing = attempt.check_dependencies(group(0), &state, &DotSet::EMPTY, 1, None).unwrap().unwrap();
     assert_eq!(missing.describe(), "version 0000000000000007:5");
     assert_eq!(attempt.session.state, SessionState::default(), "what was not shown leaves no trace");

@@ -49,7 +49,8 @@ fn frames_of(queue: FrameQueue) -> InboundFrames {
         if bytes.is_empty() {
             bytes = queue.next().await?;
         }
-        let (length, call) = (bytes.get_u32_le(), bytes.get_u64_le());
+        let length = bytes.get_u32_le();
+        let call = bytes.get_u64_le();
         let body = bytes.split_to(usize::try_from(length).unwrap());
         Some((Ok(Frame { call, body }), (queue, bytes)))
     };
@@ -60,7 +61,8 @@ fn frames_of(queue: FrameQueue) -> InboundFrames {
 async fn run_exchange(a: &ExchangeContext, b: &ExchangeContext) -> Result<ExchangeOutcome, ExchangeError> {
     let opening = a.prepare(GROUP, Cutoff::NONE).await?;
     let message = opening.opening_frame(EpochTag::default());
-    let ((to_b, from_a), (to_a, from_b)) = (frame_queue(), frame_queue());
+    let (to_b, from_a) = frame_queue();
+    let (to_a, from_b) = frame_queue();
     let (opened, served) = tokio::join!(
         a.initiate(b.me, opening, frames_of(from_b), to_b, None, |_| {}),
         b.respond(&message, frames_of(from_a), to_a, |_, _, _, _| true),
@@ -88,7 +90,8 @@ fn write(replica: &ExchangeContext, (_, key, has_seen, value): Write) {
 
 #[tokio::test(start_paused = true)]
 async fn equal_replicas_transfer_no_keys() {
-    let (a, b) = (new_replica(1), new_replica(2));
+    let a = new_replica(1);
+    let b = new_replica(2);
     let first = run_exchange(&a, &b).await.unwrap();
     assert!(first.was_in_sync && first.sent + first.received == 0, "{first:?}");
     write(&a, (true, 1, true, Some(1)));
@@ -99,7 +102,8 @@ async fn equal_replicas_transfer_no_keys() {
 
 #[tokio::test(start_paused = true)]
 async fn large_response_to_a_small_offer_is_paged() {
-    let (a, b) = (new_replica(1), new_replica(2));
+    let a = new_replica(1);
+    let b = new_replica(2);
     for number in 0..10 {
         let key = StoreKey::new(BucketId::DEFAULT, number, "key");
         drop(a.store.put(&key, &DotSet::EMPTY, Content::Tombstone, 1).unwrap());
@@ -110,7 +114,8 @@ async fn large_response_to_a_small_offer_is_paged() {
 
 #[tokio::test(start_paused = true)]
 async fn responder_at_its_concurrency_limit_reports_busy() {
-    let (a, b) = (new_replica(1), new_replica(2));
+    let a = new_replica(1);
+    let b = new_replica(2);
     let _permits =
         b.serving_permits.acquire_many(u32::try_from(CONCURRENT_EXCHANGES_MAX).unwrap()).await.unwrap();
     assert!(matches!(run_exchange(&a, &b).await, Err(ExchangeError::Busy)));
@@ -120,7 +125,8 @@ async fn responder_at_its_concurrency_limit_reports_busy() {
 async fn protocol_error_is_distinguished_from_a_closed_stream() {
     let b = new_replica(2);
     let respond = async |opening: Bytes| {
-        let ((_, nothing), (writer, _)) = (frame_queue(), frame_queue());
+        let (_, nothing) = frame_queue();
+        let (writer, _) = frame_queue();
         b.respond(&opening, frames_of(nothing), writer, |_, _, _, _| true).await.unwrap_err()
     };
     assert!(respond(Bytes::from_static(b"garbage")).await.is_protocol_error());
@@ -140,7 +146,8 @@ proptest! {
     ) {
         let mut runtime = tokio::runtime::Builder::new_current_thread();
         runtime.enable_time().start_paused(true).build().unwrap().block_on(async {
-            let (a, b) = (new_replica(1), new_replica(2));
+            let a = new_replica(1);
+            let b = new_replica(2);
             for (index, &it) in writes.iter().enumerate() {
                 write(if it.0 { &a } else { &b }, it);
                 if index == writes.len() / 2 {

@@ -91,7 +91,9 @@ pub(super) async fn start(
     table: &FaultTable,
 ) -> Result<ReadyStore<EtcdClient>, ExternalStoreError> {
     find_program(&[PROGRAM])?;
-    let (mut servers, mut relays, mut nodes) = (ServerProcesses::default(), Vec::new(), BTreeMap::new());
+    let mut servers = ServerProcesses::default();
+    let mut relays = Vec::new();
+    let mut nodes = BTreeMap::new();
     let mut endpoints = Vec::new();
     for (number, name) in (1..).zip(names) {
         let setup_error = |source| ExternalStoreError::Setup { member: name.clone(), source };
@@ -106,11 +108,13 @@ pub(super) async fn start(
     let peers: Vec<_> =
         endpoints.iter().map(|(name, at, peers, _)| (name.clone(), *at, peers.address)).collect();
     let cluster: Vec<String> = peers.iter().map(|(name, at, _)| format!("{name}=http://{at}")).collect();
-    let (client, cluster) = (client(HeaderMap::new()), cluster.join(","));
+    let client = client(HeaderMap::new());
+    let cluster = cluster.join(",");
     for (name, advertised, peer_port, port) in endpoints {
         let setup_error = |source| ExternalStoreError::Setup { member: name.clone(), source };
         let proxy = TcpRelay::proxy(table, &name, peers.clone()).await.map_err(setup_error)?;
-        let (peer, own) = (peer_port.address, port.address);
+        let peer = peer_port.address;
+        let own = port.address;
         let command = format!(
             "env HTTP_PROXY=socks5://{} {PROGRAM} --name {name} --data-dir . --initial-cluster {cluster} \
              --initial-advertise-peer-urls http://{advertised} --listen-peer-urls http://{peer} \
@@ -136,7 +140,8 @@ async fn wait_for_leader(
     for (name, node) in nodes {
         while let Err(outcome) = node.call("kv/range", json!({ "key": key("0") }), CONTROL_TIMEOUT).await {
             if Instant::now() > deadline {
-                let (time, reason) = (timeout.as_secs(), outcome.reason());
+                let time = timeout.as_secs();
+                let reason = outcome.reason();
                 let what = format!("has answered no linearizable read within {time} s: {reason}");
                 return Err(node_error(name, what));
             }

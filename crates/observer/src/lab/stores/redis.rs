@@ -92,7 +92,9 @@ pub(super) async fn start(
     table: &FaultTable,
 ) -> Result<ReadyStore<RedisClient>, ExternalStoreError> {
     let program = find_program(&PROGRAMS)?;
-    let (mut servers, mut relays, mut pools) = (ServerProcesses::default(), Vec::new(), Vec::new());
+    let mut servers = ServerProcesses::default();
+    let mut relays = Vec::new();
+    let mut pools = Vec::new();
     let mut primary: Option<(&String, SocketAddr)> = None;
     for name in names {
         let setup_error = |source| ExternalStoreError::Setup { member: name.clone(), source };

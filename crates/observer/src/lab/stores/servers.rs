@@ -103,7 +103,8 @@ impl ServerProcesses {
             let address = server.ports[0].address;
             while TcpStream::connect(address).await.is_err() {
                 if Instant::now() > deadline {
-                    let (time, log) = (START_TIMEOUT.as_secs(), server.log_tail());
+                    let time = START_TIMEOUT.as_secs();
+                    let log = server.log_tail();
                     let what = format!("takes no connection after {time} s; it last wrote:\n{log}");
                     return Err(ExternalStoreError::Node { member: node.clone(), what });
                 }

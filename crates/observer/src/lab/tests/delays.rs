@@ -35,7 +35,8 @@ fn quiet(read_repair: bool) -> Vec<Operation> {
 fn remote_spans_take_the_link_latency_and_local_spans_none() {
     for operations in [quiet(true), quiet(false)] {
         assert!(operations.len() > 50);
-        let (mut remote, mut slower) = (0, 0);
+        let mut remote = 0;
+        let mut slower = 0;
         for operation in &operations {
             let spans = &operation.legs;
             assert_eq!(spans.len(), 3, "{operation:?}");
@@ -45,7 +46,8 @@ fn remote_spans_take_the_link_latency_and_local_spans_none() {
             // A write is coordinated by a primary, and a read by whichever node receives it.
             assert_eq!(local.count(), usize::from(is_primary || operation.is_write()), "{operation:?}");
             for span in spans.iter().filter(|span| span.heard.unwrap() > span.asked) {
-                let (served, heard) = (span.served.unwrap(), span.heard.unwrap());
+                let served = span.served.unwrap();
+                let heard = span.heard.unwrap();
                 assert!(served - span.asked >= 5 * MS && heard - served >= 5 * MS, "{operation:?}");
                 remote += 1;
                 slower += u32::from(heard - span.asked > 10 * MS);

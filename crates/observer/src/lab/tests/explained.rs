@@ -87,7 +87,8 @@ fn inferred_replica_state_matches_read_responses() {
     // Remove the responding replicas from the history, so that the inference cannot use them.
     let responders: Vec<(u64, String)> =
         reads.filter_map(|read| Some((read.id, std::mem::take(&mut read.replicas).pop()?))).collect();
-    let (mut with, mut without) = (0, 0);
+    let mut with = 0;
+    let mut without = 0;
     for key in (0..8).map(|key| format!("key{key}")) {
         let order = WriteOrder::new(
             history.operations.iter().filter(|it| it.key == key).collect(),

@@ -9,10 +9,8 @@ fn stale_counts(scenario: &str, level: ConsistencyLevel) -> [u64; 3] {
     let results = run_with_workload(ClusterPlan::new(ClusterShape::Nodes(4)), scenario, |workload| {
         (workload.levels, workload.delete_share) = (vec![(level, 1.0)], 0.0)
     });
-    let (observed, reported) = (
-        measure(&results.compact_history, &crate::metrics::MetricsSettings::default()).stale.rate,
-        results.verdicts(),
-    );
+    let observed = measure(&results.compact_history, &crate::metrics::MetricsSettings::default()).stale.rate;
+    let reported = results.verdicts();
     assert!(reported.reads() >= observed.n, "{reported} of {}", observed.n);
     [observed.count, reported.stale, reported.unverified]
 }

@@ -151,7 +151,8 @@ impl WalReplay {
         if corrupt.is_empty() {
             return;
         }
-        let (first, last) = (corrupt.start(), corrupt.end());
+        let first = corrupt.start();
+        let last = corrupt.end();
         let batches =
             if first == last { format!("batch {first}") } else { format!("batches {first} to {last}") };
         self.recovered.losses.report(format!("the write-ahead log has lost {batches}"));

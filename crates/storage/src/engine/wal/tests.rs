@@ -75,7 +75,8 @@ fn flushed_batches_are_skipped_even_if_corrupt() {
 
 #[test]
 fn torn_tail_is_discarded() {
-    let (whole, bytes) = (encode_batches(1..=2).len(), encode_batches(1..=3));
+    let whole = encode_batches(1..=2).len();
+    let bytes = encode_batches(1..=3);
     for end in whole..bytes.len() {
         for zeros in [0, 50] {
             let torn = [&bytes[..end], &vec![0; zeros]].concat();
@@ -108,11 +109,13 @@ fn frames_inside_a_corrupt_value_are_not_replayed() {
     forged.put(ColumnFamily::Keys, "last", "forged");
     let mut value = WalBuffer::default();
     [2, 3, 900].into_iter().for_each(|number| value.append(number, &forged));
-    let (mut batch, mut fifth) = (WriteBatch::default(), WalBuffer::default());
+    let mut batch = WriteBatch::default();
+    let mut fifth = WalBuffer::default();
     batch.put(ColumnFamily::Keys, "a log", concat_pieces(&value));
     fifth.append(5, &batch);
     let mut bytes = [encode_batches(1..=4), concat_pieces(&fifth)].concat();
-    let (corrupt_offset, end) = (bytes.len() - 10, bytes.len());
+    let corrupt_offset = bytes.len() - 10;
+    let end = bytes.len();
     bytes.extend(encode_batches([6]));
     bytes[corrupt_offset] ^= 1;
     let recovery = recover_segments(&[&bytes], 0);
@@ -244,7 +247,8 @@ proptest! {
     fn long_records_are_not_copied_and_are_read_like_short_ones(
         lengths in vec(vec(prop_oneof![0..9_usize, COPIED_BYTES_MAX..COPIED_BYTES_MAX + 3], 1..4), 1..5),
     ) {
-        let (mut batches, mut records) = (WalBuffer::default(), Vec::new());
+        let mut batches = WalBuffer::default();
+        let mut records = Vec::new();
         for (number, lengths) in (1..).zip(&lengths) {
             let mut batch = WriteBatch::default();
             for (key, &length) in (records.len().to_le_bytes()[0]..).zip(lengths) {

@@ -168,7 +168,8 @@ impl WalWriter {
     pub(super) fn admit(&self) -> Result<(), AdmissionError> {
         let mut state = self.shared.state.lock();
         state.check_open()?;
-        let (finished, has_pending) = (state.finished, state.has_pending());
+        let finished = state.finished;
+        let has_pending = state.has_pending();
         if state.stall_detector.stalled_for(finished, has_pending) >= REJECT_AFTER_STALL {
             return Err(AdmissionError::Stalled { directory: Arc::clone(&self.directory) });
         }
@@ -284,7 +285,8 @@ impl WalWriter {
         if let Some(reason) = &state.poisoned {
             return EngineHealth::Poisoned { reason: reason.to_string() };
         }
-        let (finished, waiting) = (state.finished, state.submitted - state.finished);
+        let finished = state.finished;
+        let waiting = state.submitted - state.finished;
         let unless_stalled = match &state.no_space {
             Some(error) => EngineHealth::NoSpace { reason: error.to_string() },
             None => EngineHealth::Healthy,

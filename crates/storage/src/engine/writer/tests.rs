@@ -87,7 +87,8 @@ fn script_on(policy: SyncPolicy, stall_timeout: Duration, free: u64) -> WriterHa
     let (calls, call_receiver) = channel();
     let (results, result_receiver) = channel();
     let (flush_sender, flushes) = channel();
-    let (free, is_due) = (Arc::new(AtomicU64::new(free)), Arc::new(AtomicBool::new(false)));
+    let free = Arc::new(AtomicU64::new(free));
+    let is_due = Arc::new(AtomicBool::new(false));
     let sink = ScriptedSink {
         calls,
         results: result_receiver,
@@ -316,7 +317,8 @@ fn full_queue_rejects_writes() {
 
 #[tokio::test(start_paused = true)]
 async fn full_queue_does_not_hide_a_stalled_disk() {
-    let (script, mut batch) = (script(SyncPolicy::OnRequest, STALL_TIMEOUT), WriteBatch::default());
+    let script = script(SyncPolicy::OnRequest, STALL_TIMEOUT);
+    let mut batch = WriteBatch::default();
     batch.put(ColumnFamily::Keys, "big", vec![0; BYTES_MAX]);
     let (commit, _) = script.write(batch);
     assert_eq!(script.writer.admit(), Err(AdmissionError::Busy));
@@ -349,7 +351,8 @@ fn appender(
     batch: WriteBatch,
     result: Result<(), Arc<str>>,
 ) -> (WalAppender, Commit, Vec<SinkCall>) {
-    let ((calls, call_receiver), (results, result_receiver)) = (channel(), channel());
+    let (calls, call_receiver) = channel();
+    let (results, result_receiver) = channel();
     let sink = ScriptedSink {
         calls,
         results: result_receiver,

@@ -47,7 +47,8 @@ fn leaves(store: &Store) -> usize {
 
 #[test]
 fn digests_are_correct_after_a_thousand_crashes() {
-    let (mut scanned, mut all) = (0, 0);
+    let mut scanned = 0;
+    let mut all = 0;
     for seed in 0..CRASHES {
         let mut rng = StdRng::seed_from_u64(seed);
         let disk = FaultyDisk::default();

@@ -37,7 +37,8 @@ fn script(seed: u64) -> Vec<ScriptStep> {
     let mut step = |_| {
         let key = NAMES[rng.random_range(0..NAMES.len())];
         let target = rng.random_range(TARGETS);
-        let (actor, seq) = (rng.random_range(100..102), rng.random_range(1..5));
+        let actor = rng.random_range(100..102);
+        let seq = rng.random_range(1..5);
         match rng.random_range(0..20) {
             0..=5 => ScriptStep::Put { key, seen: rng.random(), delete: rng.random_bool(0.2) },
             6..=8 => ScriptStep::Merge { key, actor, seq },

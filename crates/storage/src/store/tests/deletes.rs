@@ -237,7 +237,8 @@ impl SimCluster {
         for node in 0..NODES {
             self.nodes[node].store.advance_time(self.time_of(node));
         }
-        let (node, action) = (self.pick(NODES), self.pick(100));
+        let node = self.pick(NODES);
+        let action = self.pick(100);
         if self.is_verbose {
             println!("{action} at {node}, owners {:?}", self.owners);
             for (number, sim_node) in self.nodes.iter().enumerate() {
@@ -273,8 +274,10 @@ impl SimCluster {
     }
 
     fn read(&mut self) -> CheckResult {
-        let (client, key) = (self.pick(CLIENTS), self.pick(self.keys.len()));
-        let (mut merged, mut known) = (KeyState::default(), 0);
+        let client = self.pick(CLIENTS);
+        let key = self.pick(self.keys.len());
+        let mut merged = KeyState::default();
+        let mut known = 0;
         for owner in self.owners {
             if self.nodes[owner].up && !self.chance(3) {
                 let state = self.nodes[owner].store.read(&self.keys[key]).unwrap();
@@ -296,7 +299,8 @@ impl SimCluster {
     }
 
     fn write(&mut self) -> CheckResult {
-        let (client, key) = (self.pick(CLIENTS), self.pick(self.keys.len()));
+        let client = self.pick(CLIENTS);
+        let key = self.pick(self.keys.len());
         let coordinator = self.owners[self.pick(3)];
         if !self.nodes[coordinator].up || self.versions.len() >= 128 {
             return Ok(());
@@ -382,7 +386,8 @@ impl SimCluster {
         }
         sim_node.generation += 1;
         sim_node.is_corrupt = false;
-        let (engine, actor) = (sim_node.engine.reopen(), sim_node.store.identity().actor);
+        let engine = sim_node.engine.reopen();
+        let actor = sim_node.store.identity().actor;
         self.nodes[node].store = self.open(&engine);
         self.nodes[node].engine = engine;
         if self.disabled_rule == Some(SafetyRule::ActorPerGeneration) {
@@ -462,7 +467,8 @@ impl SimCluster {
     /// Compares the roots of two nodes. If digests and clocks are equal, each node records the other's
     /// replica clock.
     fn compare(&mut self, one: usize) {
-        let (two, cutoff) = (self.pick(NODES), self.cutoff());
+        let two = self.pick(NODES);
+        let cutoff = self.cutoff();
         let stores = [one, two].map(|node| &self.nodes[node].store);
         let is_up = self.nodes[one].up && self.nodes[two].up;
         if let Some((digest, clock)) = stores[0].root(GROUP, cutoff)
@@ -734,7 +740,8 @@ fn offer(
     sides: [StateExchange; 2],
     own: [Vec<u128>; 2],
 ) -> Result<ExchangeStage, StateExchangeError> {
-    let (mut states, mut after) = (Vec::new(), None);
+    let mut states = Vec::new();
+    let mut after = None;
     loop {
         let page = sides[from].offer(stores[from], &own[from], after.as_ref(), PAGE)?;
         states.extend(page.states);

@@ -49,7 +49,8 @@ fn hints_survive_and_are_listed_in_order() {
 #[test]
 fn later_writes_merge_into_the_hint_and_keep_its_age() {
     let store = memory_store();
-    let (one, two) = (foreign_state(1, 1, "one"), foreign_state(2, 1, "two"));
+    let one = foreign_state(1, 1, "one");
+    let two = foreign_state(2, 1, "two");
     store_hint(&store, 9, "k", &one, 10);
     let both = store_hint(&store, 9, "k", &two, 99);
     assert_eq!(contents(&both), [value("one"), value("two")]);

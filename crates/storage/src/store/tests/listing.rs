@@ -41,7 +41,8 @@ proptest! {
         limit in 1..5_usize,
     ) {
         let engine = Arc::new(MemoryEngine::new());
-        let (store, mut has_value) = (open(&engine), BTreeMap::new());
+        let store = open(&engine);
+        let mut has_value = BTreeMap::new();
         for (key, expires_at) in writes {
             let content = match expires_at {
                 0 => Content::Tombstone,
@@ -68,7 +69,8 @@ proptest! {
 
 #[test]
 fn corrupt_index_fails_listing_and_is_rebuilt_at_startup() {
-    let (engine, mut batch) = (Arc::new(MemoryEngine::new()), WriteBatch::default());
+    let engine = Arc::new(MemoryEngine::new());
+    let mut batch = WriteBatch::default();
     let store = open(&engine);
     put(&store, BUCKET, b"a", VALUE);
     batch.put(ColumnFamily::Index, format::index_key(BUCKET, b"b"), "rot");

@@ -114,7 +114,8 @@ fn transfer_states(from: &mut StateExchange, sender: &TestNode, to: &mut StateEx
 #[test]
 fn concurrent_writes_with_clock_skew_converge() {
     // The clock of the second store is behind.
-    let (one, two) = (TestNode::new(1), TestNode::new(2));
+    let one = TestNode::new(1);
+    let two = TestNode::new(2);
     let first = one.put(NOW_MS, "early, by a clock ahead");
     let second = two.put(NOW_MS - 500, "late, by a clock behind");
     one.merge(&second);
@@ -145,7 +146,9 @@ fn deleted_lww_key_is_purged_and_stays_deleted() {
 /// An isolated node stores a version with its clock an hour ahead, and rejoins after its clock is corrected.
 #[test]
 fn a_version_from_an_hour_ahead_does_not_undo_a_later_write() {
-    let (one, two, unsynced) = (TestNode::new(1), TestNode::new(2), TestNode::unsynced(3, 0));
+    let one = TestNode::new(1);
+    let two = TestNode::new(2);
+    let unsynced = TestNode::unsynced(3, 0);
     let from_the_future = unsynced.put(NOW_MS + HOUR_MS, "from the future");
     let written = one.put(NOW_MS + 10, "now");
     two.merge(&written);
@@ -179,7 +182,9 @@ fn a_version_from_an_hour_ahead_does_not_undo_a_later_write() {
 
 #[test]
 fn future_timestamp_does_not_block_later_writes() {
-    let (one, two, unsynced) = (TestNode::new(1), TestNode::new(2), TestNode::unsynced(3, 0));
+    let one = TestNode::new(1);
+    let two = TestNode::new(2);
+    let unsynced = TestNode::unsynced(3, 0);
     let from_the_future = unsynced.put(NOW_MS + HOUR_MS, "from the future");
     let merged = one.merge(&from_the_future);
     assert_eq!(
@@ -206,7 +211,8 @@ fn future_timestamp_does_not_block_later_writes() {
 /// A node that cannot tell whose clock is wrong writes above its stored timestamp, and rewrites nothing.
 #[test]
 fn node_without_cluster_time_treats_no_timestamp_as_future() {
-    let (one, unsynced) = (TestNode::new(1), TestNode::unsynced(2, 0));
+    let one = TestNode::new(1);
+    let unsynced = TestNode::unsynced(2, 0);
     let old = unsynced.put(NOW_MS - HOUR_MS, "old, by a clock behind");
     let new = one.put(NOW_MS, "new");
     assert_eq!(unsynced.merge(&new).future_timestamp, None);
@@ -266,7 +272,8 @@ fn replicas_converge_on_the_last_correctly_timestamped_version() {
 
 #[test]
 fn paused_node_confirms_cluster_time_before_judging_a_timestamp() {
-    let (asleep, awake) = (TestNode::new(1), TestNode::new(2));
+    let asleep = TestNode::new(1);
+    let awake = TestNode::new(2);
     awake.merge(&asleep.put(NOW_MS, "old"));
     let new = awake.put(NOW_MS + HOUR_MS, "new");
     asleep.clock.is_unconfirmed.store(true, Relaxed);
@@ -279,8 +286,10 @@ fn paused_node_confirms_cluster_time_before_judging_a_timestamp() {
 
 #[test]
 fn merged_response_does_not_mark_the_losing_version_as_superseded() {
-    let (ahead, right) = (TestNode::unsynced(1, NOW_MS + HOUR_MS), TestNode::new(2));
-    let (future_version, correct_version) = (ahead.put(NOW_MS + HOUR_MS, "false"), right.put(NOW_MS, "true"));
+    let ahead = TestNode::unsynced(1, NOW_MS + HOUR_MS);
+    let right = TestNode::new(2);
+    let future_version = ahead.put(NOW_MS + HOUR_MS, "false");
+    let correct_version = right.put(NOW_MS, "true");
     let mut known = future_version.clone();
     Arc::make_mut(&mut known).merge_response(&correct_version, right.clock.max_plausible());
     assert_eq!(known, correct_version);

@@ -57,7 +57,8 @@ proptest! {
     ) {
         let data_dir = TestDirectory::memory();
         let options = StoreOptions { cache_bytes, ..options() };
-        let (store, other) = (Store::open(data_dir.engine(), &options).unwrap(), other_store(7));
+        let store = Store::open(data_dir.engine(), &options).unwrap();
+        let other = other_store(7);
         let mut expected = std::collections::BTreeMap::new();
         for (key, here, reads) in &writes {
             let seen = if *reads { store.get(key).unwrap().unwrap_or_default().context().clone() } else { no_context() };
@@ -79,7 +80,8 @@ proptest! {
 
 #[test]
 fn replicas_with_equal_states_have_equal_trees() {
-    let (one, two) = (memory_store(), other_store(1));
+    let one = memory_store();
+    let two = other_store(1);
     for name in ["a", "b", "c"] {
         let here = put(&one, &key(name), &no_context(), "1").state;
         let there = put(&two, &key(name), &no_context(), "2").state;
@@ -106,7 +108,8 @@ fn scans_page_through_every_bucket() {
             put(&store, key, &no_context(), "x");
         }
         for limit in [1, 5, 12, 13] {
-            let (mut found, mut after) = (Vec::new(), None);
+            let mut found = Vec::new();
+            let mut after = None;
             loop {
                 let page = store.scan(after.as_ref(), limit).unwrap();
                 assert!(page.states.len() <= limit);
@@ -123,7 +126,8 @@ fn scans_page_through_every_bucket() {
         assert_eq!(found(&page), [&keys[3], &keys[7], &keys[11]].map(StoreKey::clone));
         assert_eq!(page.next, None);
         for limit in 1..=6 {
-            let (mut all, mut after) = (Vec::new(), None);
+            let mut all = Vec::new();
+            let mut after = None;
             loop {
                 let page = store.states_at(group(0), &[0, 1], after.as_ref(), limit).unwrap();
                 all.extend(found(&page));
@@ -154,7 +158,8 @@ fn page_ends_at_its_byte_limit() {
 fn tree_that_missed_a_change_is_detected() {
     let engine = Arc::new(MemoryEngine::new());
     let store = Store::open(engine.clone(), &options()).unwrap();
-    let (low, high) = (key("k"), StoreKey::new(BucketId::DEFAULT, u128::MAX, "k"));
+    let low = key("k");
+    let high = StoreKey::new(BucketId::DEFAULT, u128::MAX, "k");
     for name in [&low, &high] {
         let first = put(&store, name, &no_context(), "1");
         put(&store, name, first.state.context(), "2");

@@ -47,8 +47,10 @@ impl OracleCluster {
     }
 
     fn step(&mut self, rng: &mut StdRng) {
-        let (replica, other) = (rng.random_range(0..3), rng.random_range(0..3));
-        let (client, key) = (rng.random_range(0..CLIENTS), rng.random_range(0..KEYS));
+        let replica = rng.random_range(0..3);
+        let other = rng.random_range(0..3);
+        let client = rng.random_range(0..CLIENTS);
+        let key = rng.random_range(0..KEYS);
         match rng.random_range(0..10) {
             0..=1 => self.read(client, replica, key, rng.random()),
             2..=5 => self.write(client, replica, key, rng.random_range(0..4) == 0),
@@ -156,7 +158,8 @@ fn siblings_are_bounded_by_true_concurrency() {
         let mut rng = StdRng::seed_from_u64(seed);
         let mut cluster = OracleCluster::new(seed);
         for _ in 0..200 {
-            let (client, replica) = (rng.random_range(0..CLIENTS), rng.random_range(0..3));
+            let client = rng.random_range(0..CLIENTS);
+            let replica = rng.random_range(0..3);
             cluster.read(client, replica, 0, false);
             cluster.write(client, replica, 0, false);
             cluster.replicate(rng.random_range(0..3), rng.random_range(0..3), 0);

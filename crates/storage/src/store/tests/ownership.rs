@@ -7,7 +7,8 @@ use super::*;
 /// and an owner that store the same two keys.
 fn assert_rule_needed(rule: SafetyRule, goes_wrong: impl Fn(&Store, &Store) -> bool) {
     for disabled_rule in [None, Some(rule)] {
-        let (former, owner) = (other_store(1), other_store(2));
+        let former = other_store(1);
+        let owner = other_store(2);
         former.lock().disabled_rule = disabled_rule;
         for name in ["a", "b"] {
             drop(owner.merge(&key(name), &put(&former, &key(name), &no_context(), "v").state).unwrap());
@@ -26,7 +27,8 @@ fn loses_by_offering(former: &Store, owner: &Store, meanwhile: impl Fn()) -> boo
             no_context(),
         )
     };
-    let (mut theirs, mut ours) = (side(former, owner), side(owner, former));
+    let mut theirs = side(former, owner);
+    let mut ours = side(owner, former);
     put(former, &key("a"), &no_context(), "sibling");
     drop(theirs.merge_state(former, key("a"), &owner.read(&key("a")).unwrap()).unwrap());
     meanwhile();

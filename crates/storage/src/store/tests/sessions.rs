@@ -77,7 +77,8 @@ impl TestSession {
     /// store does not satisfy the session's dependencies.
     fn read(&mut self, store: &Store, key: &StoreKey, writes: &[OracleWrite]) -> Option<bool> {
         let (state, _, mut seen) = store.read_with_clock(key).unwrap();
-        let (mut dependencies, mut shown) = (self.dependencies.clone(), Writes::new());
+        let mut dependencies = self.dependencies.clone();
+        let mut shown = Writes::new();
         for version in state.siblings() {
             dependencies.union_with(&Dependencies::decode(&version.dependencies).unwrap());
             dependencies.insert(store.group_of(key), version.dot);
@@ -101,21 +102,26 @@ impl TestSession {
 /// Runs one random schedule, and returns the result of each read.
 fn run_schedule(seed: u64, bug: Option<InjectedBug>) -> Vec<Option<bool>> {
     let keys = [key("a"), key("b"), StoreKey::new(BucketId::DEFAULT, u128::MAX, "c")];
-    let (stores, mut sessions) = ([1, 2, 3].map(other_store), <[TestSession; 3]>::default());
+    let stores = [1, 2, 3].map(other_store);
+    let mut sessions = <[TestSession; 3]>::default();
     if let Some(InjectedBug::Without(rule)) = bug {
         stores.iter().for_each(|it| it.lock().disabled_rule = Some(rule));
     }
-    let (rng, mut writes, mut reads) = (&mut StdRng::seed_from_u64(seed), Vec::new(), Vec::new());
+    let rng = &mut StdRng::seed_from_u64(seed);
+    let mut writes = Vec::new();
+    let mut reads = Vec::new();
     for _ in 0..60 {
-        let (store, key) = (stores.choose(rng).unwrap(), keys.choose(rng).unwrap());
+        let store = stores.choose(rng).unwrap();
+        let key = keys.choose(rng).unwrap();
         let session = &mut sessions[rng.random_range(0..3)];
         match rng.random_range(0..10) {
             0..3 => writes.push(session.write(store, key, writes.len(), bug)),
             3..6 => reads.push(session.read(store, key, &writes)),
             6..9 => drop(writes.choose(rng).map(|write| store.merge(&write.key, &write.state).unwrap())),
             _ => {
-                let (other, group_id, until) =
-                    (stores.choose(rng).unwrap(), store.group_of(key), rng.random_range(0..=3));
+                let other = stores.choose(rng).unwrap();
+                let group_id = store.group_of(key);
+                let until = rng.random_range(0..=3);
                 store.record_peer_clock(
                     group_id,
                     NodeGeneration { node: 0, generation: 0 },

@@ -51,7 +51,8 @@ fn tombstone_is_purged_once_every_replica_has_seen_it() {
 
 #[test]
 fn tombstone_waits_until_the_local_clock_includes_its_context() {
-    let (store, other) = (memory_store(), other_store(1));
+    let store = memory_store();
+    let other = other_store(1);
     let (_, tombstone) = put_and_delete(&other, "k");
     store.merge(&key("k"), &tombstone).unwrap();
     PEERS.iter().for_each(|&peer| store.record_peer_clock(group(0), peer, &other.clock(group(0))));
@@ -114,7 +115,8 @@ fn a_key_written_after_its_purge_is_new() {
 
 #[test]
 fn read_of_a_purged_key_proves_the_delete() {
-    let (store, behind) = (memory_store(), other_store(1));
+    let store = memory_store();
+    let behind = other_store(1);
     let (value_before, tombstone) = put_and_delete(&store, "k");
     behind.merge(&key("k"), &value_before).unwrap();
     record_peer_clocks(&store);
@@ -134,7 +136,8 @@ fn read_of_a_purged_key_proves_the_delete() {
 #[test]
 fn exchange_removes_versions_that_the_peer_has_purged() {
     for purged_begins in [false, true] {
-        let (one, two) = (memory_store(), other_store(1));
+        let one = memory_store();
+        let two = other_store(1);
         let (value, tombstone) = put_and_delete(&one, "deleted");
         let kept = put(&one, &key("kept"), &no_context(), "1").state;
         two.merge(&key("deleted"), &value).unwrap();
@@ -178,7 +181,8 @@ fn exchange_removes_versions_that_the_peer_has_purged() {
 fn removing_only_tombstones_is_not_a_visible_change() {
     let one = memory_store();
     let (value, tombstone) = put_and_delete(&one, "k");
-    let (nothing, theirs) = (KeyState::default(), one.clock(group(0)));
+    let nothing = KeyState::default();
+    let theirs = one.clock(group(0));
     let merge_absent = |store: &Store| store.lock().merge(&key("k"), &nothing, &theirs).unwrap().change;
     let merge = |store: &Store, state: &KeyState| store.merge(&key("k"), state).unwrap().change;
 
@@ -202,7 +206,8 @@ fn removing_only_tombstones_is_not_a_visible_change() {
     assert_eq!(stored(&beside, &key("k")), [super::value("again")]);
 
     // The new version is merged on a replica that never had the tombstone, and on one that still had it.
-    let (before, after) = (other_store(4), other_store(5));
+    let before = other_store(4);
+    let after = other_store(5);
     let written = put(&before, &key("k"), &no_context(), "again").state;
     after.merge(&key("k"), &tombstone).unwrap();
     merge(&after, &written);

@@ -221,7 +221,8 @@ const FIELD_OFFSETS: [(&str, usize); 9] = [
 #[test]
 fn a_flipped_bit_anywhere_in_a_batch_is_survived() {
     for fixture in FIXTURES.iter().filter(|fixture| !fixture.ends.is_empty()) {
-        let (split, batches) = (fixture.split_at(), fixture.ends.len());
+        let split = fixture.split_at();
+        let batches = fixture.ends.len();
         for (turn, (field, offset)) in FIELD_OFFSETS.into_iter().enumerate() {
             // The first, a middle and the last batch of each segment.
             let batch = [0, split / 2, split - 1, split, (split + batches) / 2, batches - 1][turn % 6];
@@ -280,7 +281,8 @@ fn missing_segment_is_reported_unless_it_was_the_last() {
 fn torn_tail_loses_only_the_unsynced_write() {
     const PARTS: usize = 4;
     let fixture = &FIXTURES[1];
-    let (synced, end) = (fixture.ends[fixture.ends.len() - 2], *fixture.ends.last().unwrap());
+    let synced = fixture.ends[fixture.ends.len() - 2];
+    let end = *fixture.ends.last().unwrap();
     let torn = |lost: u32| {
         let mut image = fixture.image.clone();
         for (at, byte) in image.wal_segment(fixture.file)[synced..end].iter_mut().enumerate() {

@@ -136,7 +136,8 @@ fn members_that_do_not_fit_are_sent_without_record() {
         })
         .collect();
     let delta = MemberListDelta::new(NodeId(1), members[..10].iter(), members[10..].iter().collect());
-    let (with_records, updates) = (delta.full_updates.len(), delta.updates.len());
+    let with_records = delta.full_updates.len();
+    let updates = delta.updates.len();
     assert_eq!(with_records + updates, 100);
     assert!((60..64).contains(&with_records), "{with_records} lists of 16 KiB");
     let read = StreamResponse::decode(&StreamResponse::Delta(delta.clone()).encode());

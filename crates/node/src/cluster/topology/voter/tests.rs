@@ -43,7 +43,8 @@ impl Simulation {
         let initial = VoterState::new(config.bootstrap_configuration(0));
         let memory: Vec<VoterState> =
             (0..MEMBERS as u64).map(|storage_id| VoterState { storage_id, ..initial.clone() }).collect();
-        let (rng, disks) = (StdRng::seed_from_u64(seed), memory.clone());
+        let rng = StdRng::seed_from_u64(seed);
+        let disks = memory.clone();
         let mut simulation = Self {
             rng,
             names,
@@ -66,10 +67,11 @@ impl Simulation {
         members: u8,
     ) -> Option<ProposedConfiguration> {
         let bucket = Some(Bucket { siblings_max: Some(self.attempts.len()), ..Bucket::new("b") });
-        let (mut change, mut reports) =
-            (ConfigurationChange { bucket, ..ConfigurationChange::default() }, BTreeMap::new());
+        let mut change = ConfigurationChange { bucket, ..ConfigurationChange::default() };
+        let mut reports = BTreeMap::new();
         for (index, name) in self.names.iter().enumerate() {
-            let (storage_id, version) = (self.memory[index].storage_id, newest.id().clone());
+            let storage_id = self.memory[index].storage_id;
+            let version = newest.id().clone();
             reports.insert(
                 name.id(),
                 NodeReport { storage_id, configuration_id: version, hints: 1, ..NodeReport::default() },
@@ -143,8 +145,8 @@ impl Simulation {
     }
 
     fn deliver(&mut self, number: usize, voter: usize, message: Message) -> Result<(), &'static str> {
-        let (id, &mut (proposer, ref after, ref mut attempt)) =
-            (self.names[voter].id(), &mut self.attempts[number]);
+        let id = self.names[voter].id();
+        let &mut (proposer, ref after, ref mut attempt) = &mut self.attempts[number];
         match message {
             Message::Request(request) => {
                 let sync = if matches!(request, PaxosRequest::Prepare(_)) {
