@@ -10,10 +10,10 @@ use std::time::Duration;
 use chinwag_client::wire::MemberState;
 use chinwag_client::{Client, Consistency, SetupError};
 
+use super::admin::secret;
 use super::failure::{CliError, Diagnostic};
 use super::output;
 use super::request::read_failed;
-use super::secret;
 
 /// Whom to ask, and as who.
 #[derive(Debug, clap::Args)]

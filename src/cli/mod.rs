@@ -1,73 +1,32 @@
-//! The command line: the list of subcommands. Each subcommand has its own module with its flags, logic and
-//! output.
+//! The command line: the list of subcommands.
+//!
+//! Each subcommand has its own module with its flags, logic and output, in the folder of its group: [`data`],
+//! [`admin`], [`server`] or [`experiment`]. The other modules are shared by all groups.
 
-pub(crate) mod addresses;
-pub(crate) mod advise;
-pub(crate) mod anti_entropy;
-pub(crate) mod backup;
-pub(crate) mod bench;
-pub(crate) mod bucket;
-pub(crate) mod buckets;
-pub(crate) mod change;
-pub(crate) mod check;
-pub(crate) mod connection;
-pub(crate) mod console;
-pub(crate) mod demo;
-pub(crate) mod display;
-pub(crate) mod dump;
-pub(crate) mod experiment;
-pub(crate) mod explain;
-#[cfg(feature = "parquet")]
-pub(crate) mod export;
-pub(crate) mod external_target;
+mod admin;
+mod connection;
+mod data;
+mod experiment;
 pub(crate) mod failure;
-pub(crate) mod format;
-pub(crate) mod gateway;
-pub(crate) mod get;
-pub(crate) mod list;
-pub(crate) mod live;
-pub(crate) mod lock;
 pub(crate) mod log;
-pub(crate) mod manual;
-pub(crate) mod members;
-pub(crate) mod metrics;
-pub(crate) mod node;
-pub(crate) mod observe;
+mod manual;
 pub(crate) mod output;
-pub(crate) mod panics;
-pub(crate) mod parallel;
-mod predict;
-pub(crate) mod progress;
-pub(crate) mod recover;
-pub(crate) mod register;
-pub(crate) mod repair;
-pub(crate) mod repair_args;
-pub(crate) mod report;
-pub(crate) mod request;
-pub(crate) mod resolver;
-pub(crate) mod ring;
-pub(crate) mod runs;
-pub(crate) mod scenario;
-pub(crate) mod secret;
-mod session;
-pub(crate) mod signals;
-pub(crate) mod soak;
-pub(crate) mod source;
-pub(crate) mod status;
-pub(crate) mod store;
-pub(crate) mod sweep;
-pub(crate) mod table;
-pub(crate) mod text;
-pub(crate) mod threshold;
-pub(crate) mod violation;
-pub(crate) mod watch;
-pub(crate) mod workload;
-pub(crate) mod write;
+mod request;
+mod server;
+mod signals;
 
 use std::ffi::OsString;
 
 use clap::error::ErrorKind;
 use clap::{CommandFactory, Parser, Subcommand};
+
+use self::admin::{
+    anti_entropy, backup, bench, bucket, change, dump, members, metrics, recover, repair, ring, secret,
+    status, store,
+};
+use self::data::{console, get, list, lock, register, watch, write};
+use self::experiment::{advise, check, demo, explain, observe, predict, report, soak, sweep};
+use self::server::{gateway, node};
 
 /// A gossip-based, eventually consistent key-value cluster that measures its own staleness
 #[derive(Debug, Parser)]
@@ -134,7 +93,7 @@ pub(crate) enum Command {
     Explain(explain::ExplainCommand),
     Predict(predict::PredictCommand),
     #[cfg(feature = "parquet")]
-    Export(export::ExportCommand),
+    Export(experiment::export::ExportCommand),
     Node(Box<node::NodeCommand>),
     Gateway(gateway::GatewayCommand),
     #[command(subcommand)]

@@ -1,0 +1,188 @@
+//! `chinwag anti-entropy status`: shows when a node's partitions were last in sync with each peer, and the
+//! cost of the exchanges.
+
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+use chinwag_client::wire::AntiEntropyStatus;
+use serde_json::{Value as Json, json};
+
+use crate::cli::connection::{ConnectionArgs, OutputArgs};
+use crate::cli::failure::{CliError, Exit};
+use crate::cli::output;
+use crate::cli::output::table::{Align, table};
+use crate::cli::request::read_failed;
+
+/// Look at the background repair of a member
+#[derive(Debug, clap::Subcommand)]
+pub(crate) enum AntiEntropyCommand {
+    /// Show when a member's partitions were last equal to those of others
+    ///
+    /// A line for each member that owns partitions together with the one that is asked, or was compared with it since its
+    /// start: how many partitions they have in common, how long ago the one was equal that has not been for the longest
+    /// time ("never" if one was not yet), and what exchanges over those that differed have cost.
+    Status(AntiEntropyStatusCommand),
+}
+
+#[derive(Debug, clap::Args)]
+pub(crate) struct AntiEntropyStatusCommand {
+    /// A line for each member and this partition
+    #[arg(long, value_name = "NUMBER", conflicts_with = "all")]
+    partition: Option<u16>,
+
+    /// A line for each member and partition
+    #[arg(long)]
+    all: bool,
+
+    #[command(flatten)]
+    output: OutputArgs,
+
+    #[command(flatten)]
+    connection: ConnectionArgs,
+}
+
+impl AntiEntropyCommand {
+    pub(crate) async fn run(self) -> Result<Exit, CliError> {
+        let Self::Status(command) = self;
+        let client = command.connection.first_node_client()?;
+        let response = client.anti_entropy(command.partition).await;
+        client.close().await;
+        let pairs = response.map_err(read_failed)?;
+        if command.output.json {
+            output::print_json(&Json::Array(pairs.iter().map(to_json).collect()))?;
+        } else if command.all || command.partition.is_some() {
+            output::print(&render_pairs(&pairs))?;
+        } else {
+            output::print(&render_summary(&pairs))?;
+        }
+        Ok(Exit::Success)
+    }
+}
+
+const COST_COLUMNS: [(&str, Align); 5] = [
+    ("exchanges", Align::Right),
+    ("round trips", Align::Right),
+    ("bytes", Align::Right),
+    ("keys sent", Align::Right),
+    ("keys received", Align::Right),
+];
+
+fn render_pairs(pairs: &[AntiEntropyStatus]) -> String {
+    let headings = [
+        ("partition", Align::Right),
+        ("n", Align::Right),
+        ("member", Align::Left),
+        ("compared", Align::Right),
+        ("equal", Align::Right),
+    ];
+    let rows: Vec<_> = pairs
+        .iter()
+        .map(|pair| {
+            let mut row = vec![
+                pair.partition.to_string(),
+                pair.n.to_string(),
+                pair.member.clone(),
+                format_age(pair.compared_ago_ms),
+                format_age(pair.clean_ago_ms),
+            ];
+            row.extend(cost_cells(pair));
+            row
+        })
+        .collect();
+    table(&[&headings[..], &COST_COLUMNS].concat(), &rows)
+}
+
+fn render_summary(pairs: &[AntiEntropyStatus]) -> String {
+    let mut members: BTreeMap<&str, (usize, AntiEntropyStatus)> = BTreeMap::new();
+    for pair in pairs {
+        match members.get_mut(pair.member.as_str()) {
+            None => drop(members.insert(&pair.member, (1, pair.clone()))),
+            Some((count, sum)) => {
+                *count += 1;
+                // `None` means "never equal", which is older than any time.
+                sum.clean_ago_ms = sum.clean_ago_ms.zip(pair.clean_ago_ms).map(|(one, two)| one.max(two));
+                sum.exchanges += pair.exchanges;
+                sum.round_trips += pair.round_trips;
+                sum.bytes += pair.bytes;
+                sum.keys_sent += pair.keys_sent;
+                sum.keys_received += pair.keys_received;
+            }
+        }
+    }
+    let headings =
+        [("member", Align::Left), ("partitions", Align::Right), ("all equal within", Align::Right)];
+    let rows: Vec<_> = members
+        .into_iter()
+        .map(|(member, (count, sum))| {
+            let mut row = vec![member.to_owned(), count.to_string(), format_age(sum.clean_ago_ms)];
+            row.extend(cost_cells(&sum));
+            row
+        })
+        .collect();
+    table(&[&headings[..], &COST_COLUMNS].concat(), &rows)
+}
+
+fn cost_cells(pair: &AntiEntropyStatus) -> [String; 5] {
+    [pair.exchanges, pair.round_trips, pair.bytes, pair.keys_sent, pair.keys_received]
+        .map(|it| it.to_string())
+}
+
+fn format_age(millis: Option<u64>) -> String {
+    let rounded = |millis: u64| Duration::from_millis(millis / 100 * 100);
+    millis.map_or_else(|| "never".to_owned(), |millis| format!("{:?}", rounded(millis)))
+}
+
+fn to_json(pair: &AntiEntropyStatus) -> Json {
+    json!({
+        "partition": pair.partition,
+        "n": pair.n,
+        "member": pair.member,
+        "compared_ago_ms": pair.compared_ago_ms,
+        "equal_ago_ms": pair.clean_ago_ms,
+        "exchanges": pair.exchanges,
+        "round_trips": pair.round_trips,
+        "bytes": pair.bytes,
+        "keys_sent": pair.keys_sent,
+        "keys_received": pair.keys_received,
+    })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn pair(partition: u16, clean_ago_ms: Option<u64>) -> AntiEntropyStatus {
+        AntiEntropyStatus {
+            partition,
+            n: 3,
+            member: "b".to_owned(),
+            compared_ago_ms: Some(1234),
+            clean_ago_ms,
+            exchanges: 2,
+            bytes: 1500,
+            round_trips: 5,
+            keys_sent: 3,
+            keys_received: 1,
+        }
+    }
+
+    #[test]
+    fn summary_aggregates_per_peer() {
+        assert_eq!(
+            render_summary(&[pair(1, Some(1234)), pair(2, Some(61_250))]),
+            "member  partitions  all equal within  exchanges  round trips  bytes  keys sent  keys received\n\
+             b                2             61.2s          4           10   3000          6              2\n"
+        );
+        assert!(render_summary(&[pair(1, Some(1234)), pair(2, None)]).contains("never"), "one never was");
+    }
+
+    #[test]
+    fn each_pair_has_a_row() {
+        assert_eq!(
+            render_pairs(&[pair(7, None)]),
+            "partition  n  member  compared  equal  exchanges  round trips  bytes  keys sent  keys received\n        \
+             7  3  b           1.2s  never          2            5   1500          3              1\n"
+        );
+        assert_eq!(to_json(&pair(7, None))["equal_ago_ms"], Json::Null);
+    }
+}

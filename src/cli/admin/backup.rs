@@ -1,0 +1,285 @@
+//! `chinwag backup` and `chinwag restore`: write a node's store to one file, and create a data directory from
+//! such a file.
+
+use std::fs::{self, File};
+use std::io::{self, BufReader, BufWriter};
+use std::net::SocketAddr;
+use std::path::{Path, PathBuf};
+use std::time::Duration;
+
+use chinwag_node::storage::{
+    BackupError, BackupPage, BackupSummary, BackupWriter, DiskEngine, Engine as _, EngineOpenError,
+    ReadError, RestoreError, backup_page, is_backed_up, restore_backup, verify_backup,
+};
+use chinwag_protocol::codec;
+use serde_json::json;
+
+use super::store::ScanProgress;
+use crate::cli::connection::{OutputArgs, client_at};
+use crate::cli::failure::{CliError, Diagnostic, Exit};
+use crate::cli::output::{self, text};
+use crate::cli::request::read_failed;
+
+/// The hint printed after a restore: repair this node before restoring or stopping the next one.
+const RESTORE_HINT: &str = "\
+hint: it holds nothing that was written since the backup was made. Start its member there, and run `chinwag repair` with
+      --connect and its address, before you restore or stop another one";
+
+/// The file in a data directory that holds the node's client address.
+const ADDRESS_FILE: &str = "address";
+/// The timeout for one backup page. A node normally reads a page in milliseconds, but its disk may be busy.
+const PAGE_TIMEOUT: Duration = Duration::from_secs(30);
+
+/// Write all that a member has stored to one file
+///
+/// A running member is asked for it, and goes on serving; of a stopped one the directory is read. The file appears
+/// under its name once it is whole. `chinwag restore` makes a directory of it. Exits with 1 if records are damaged and so are
+/// not in it.
+#[derive(Debug, clap::Args)]
+pub(crate) struct BackupCommand {
+    /// The member's data directory
+    #[arg(long, value_name = "DIR")]
+    data: PathBuf,
+    /// The file to write; it must not exist
+    #[arg(long, value_name = "FILE")]
+    out: PathBuf,
+    /// The file with the cluster secret, for a member that runs
+    #[arg(long, value_name = "FILE", env = "CHINWAG_SECRET", default_value = "cluster.secret")]
+    secret: PathBuf,
+
+    #[command(flatten)]
+    output: OutputArgs,
+}
+
+/// Make a data directory of a backup
+///
+/// The file is checked whole before anything is made. Start the member on the directory, as it was started before, and
+/// the others bring it up to date.
+///
+/// It holds nothing that was written since the backup was made. So restore one member at a time, and run `chinwag repair`
+/// against it before you restore or stop the next: what was written since is lost once every owner of a key is an old copy.
+#[derive(Debug, clap::Args)]
+pub(crate) struct RestoreCommand {
+    /// The backup
+    #[arg(long, value_name = "FILE")]
+    from: PathBuf,
+    /// The data directory to make; it must not exist, or be empty
+    #[arg(long, value_name = "DIR")]
+    data: PathBuf,
+
+    #[command(flatten)]
+    output: OutputArgs,
+}
+
+/// A backup or restore failed. Partial output was removed, and the data directory was not changed.
+#[derive(Debug, thiserror::Error)]
+pub(crate) enum BackupCommandError {
+    /// The data directory cannot be opened.
+    #[error(transparent)]
+    Open(#[from] EngineOpenError),
+    /// The stored records cannot be read.
+    #[error(transparent)]
+    Read(#[from] ReadError),
+    /// The node is running, but its address file cannot be read.
+    #[error("{} is in use by a member that does not say where it listens: {source}", path.display())]
+    Address { path: PathBuf, source: io::Error },
+    /// The node's response is not a valid backup page.
+    #[error("the member's answer makes no sense: {0}")]
+    Page(#[from] codec::DecodeError),
+    /// The output path already exists.
+    #[error("{} exists already", .0.display())]
+    Exists(PathBuf),
+    /// A file cannot be read or written.
+    #[error("{}: {source}", path.display())]
+    File { path: PathBuf, source: io::Error },
+    /// No temporary directory is available for the files that opening the store writes.
+    #[error("cannot use the temporary directory: {0}")]
+    Scratch(#[source] io::Error),
+    /// The backup file failed verification.
+    #[error("{} cannot be restored: {source}", path.display())]
+    Backup { path: PathBuf, source: BackupError },
+    /// Writing the new data directory failed.
+    #[error("{} could not be filled: {source}", path.display())]
+    Restore { path: PathBuf, source: RestoreError },
+}
+
+impl Diagnostic for BackupCommandError {}
+
+/// Writes the node's client address to its data directory, so that `chinwag backup` can contact the node when
+/// the directory is locked.
+pub(crate) fn persist_client_address(data: &Path, address: SocketAddr) {
+    if let Err(error) = fs::write(data.join(ADDRESS_FILE), format!("{address}\n")) {
+        tracing::warn!(%error, "the address could not be noted: `chinwag backup` will not find this member");
+    }
+}
+
+impl BackupCommand {
+    pub(crate) async fn run(self) -> Result<Exit, CliError> {
+        let partial = partial_path(&self.out)?;
+        let file_error = |source| BackupCommandError::File { path: partial.clone(), source };
+        let out = File::create(&partial).map_err(file_error)?;
+        let written = self.write(BufWriter::new(out), &partial).await;
+        if written.is_err() {
+            // Remove the incomplete backup. If removal fails, the `.partial` suffix still marks the file as
+            // incomplete.
+            fs::remove_file(&partial).ok();
+        }
+        let summary = written?;
+        fs::rename(&partial, &self.out).map_err(file_error)?;
+        sync_parent_directory(&self.out)?;
+        self.report(summary)
+    }
+
+    fn report(&self, summary: BackupSummary) -> Result<Exit, CliError> {
+        print_summary(&self.output, &self.out, summary, "in")?;
+        if summary.corrupt == 0 {
+            return Ok(Exit::Success);
+        }
+        output::print_stderr("hint: `chinwag store check` says what is damaged; the other members have it");
+        Ok(Exit::Violation)
+    }
+
+    async fn write(&self, out: BufWriter<File>, path: &Path) -> Result<BackupSummary, CliError> {
+        let file_error = |source| BackupCommandError::File { path: path.to_owned(), source };
+        let mut writer = BackupWriter::new(out).map_err(file_error)?;
+        let scratch = tempfile::tempdir().map_err(BackupCommandError::Scratch)?;
+        match DiskEngine::open_stopped(&self.data, scratch.path()) {
+            Ok(engine) => read_from_stopped_node(&engine, |page| writer.add(page).map_err(file_error))?,
+            Err(EngineOpenError::InUse { .. }) => {
+                self.read_from_running_node(|page| writer.add(page).map_err(file_error)).await?;
+            }
+            Err(error) => return Err(BackupCommandError::from(error).into()),
+        }
+        let (out, summary) = writer.finish().map_err(file_error)?;
+        let out = out.into_inner().map_err(|error| file_error(error.into_error()))?;
+        out.sync_all().map_err(file_error)?;
+        Ok(summary)
+    }
+
+    async fn read_from_running_node(
+        &self,
+        mut add: impl FnMut(BackupPage) -> Result<(), BackupCommandError>,
+    ) -> Result<(), CliError> {
+        let client = client_at(&self.secret, &[read_address(&self.data)?], PAGE_TIMEOUT)?;
+        let bar = ScanProgress::new(0);
+        let mut after = None;
+        let mut records = 0;
+        loop {
+            let (page, next) = client.backup(after).await.map_err(read_failed)?;
+            let page: BackupPage = codec::decode(&page).map_err(BackupCommandError::from)?;
+            records += page.records.len() as u64;
+            bar.set_position(records);
+            add(page)?;
+            if next.is_none() {
+                client.close().await;
+                bar.finish();
+                return Ok(());
+            }
+            after = next;
+        }
+    }
+}
+
+fn read_from_stopped_node(
+    engine: &DiskEngine,
+    mut add: impl FnMut(BackupPage) -> Result<(), BackupCommandError>,
+) -> Result<(), BackupCommandError> {
+    let bar = ScanProgress::new(engine.approximate_len().unwrap_or_default() as u64);
+    let mut cursor = None;
+    let mut records = 0;
+    // A restore drops the replica clocks if the backup counts any loss, so corruption that lost no record is
+    // not counted.
+    let losses = engine.take_losses();
+    let has_lost_records = losses.ranges.iter().any(|range| is_backed_up(range.family));
+    let mut lost = if has_lost_records { losses.corruptions.len().max(1) as u64 } else { 0 };
+    loop {
+        let mut page = backup_page(engine, cursor.as_ref())?;
+        page.corrupt += std::mem::take(&mut lost);
+        records += page.records.len() as u64;
+        bar.set_position(records);
+        cursor.clone_from(&page.next);
+        add(page)?;
+        if cursor.is_none() {
+            bar.finish();
+            return Ok(());
+        }
+    }
+}
+
+fn read_address(data: &Path) -> Result<SocketAddr, BackupCommandError> {
+    let read = fs::read_to_string(data.join(ADDRESS_FILE));
+    let address = read.and_then(|text| text.trim().parse().map_err(io::Error::other));
+    address.map_err(|source| BackupCommandError::Address { path: data.to_owned(), source })
+}
+
+impl RestoreCommand {
+    pub(crate) fn run(self) -> Result<Exit, CliError> {
+        let invalid_backup = |source| BackupCommandError::Backup { path: self.from.clone(), source };
+        let file_error = |path: &Path| {
+            let path = path.to_owned();
+            move |source| BackupCommandError::File { path, source }
+        };
+        let open = || File::open(&self.from).map(BufReader::new).map_err(file_error(&self.from));
+        verify_backup(open()?).map_err(invalid_backup)?;
+        if self.data.try_exists().map_err(file_error(&self.data))?
+            && fs::read_dir(&self.data).map_err(file_error(&self.data))?.next().is_some()
+        {
+            return Err(BackupCommandError::Exists(self.data).into());
+        }
+        // Restore under a temporary name, so that a node can never start on a partial store.
+        let partial = partial_path(&self.data)?;
+        let restored = restore_backup(open()?, &partial);
+        let summary = restored.map_err(|source| {
+            fs::remove_dir_all(&partial).ok();
+            BackupCommandError::Restore { path: partial.clone(), source }
+        })?;
+        fs::rename(&partial, &self.data).map_err(file_error(&self.data))?;
+        sync_parent_directory(&self.data)?;
+        print_summary(&self.output, &self.data, summary, "restored to")?;
+        output::print_stderr(RESTORE_HINT);
+        Ok(Exit::Success)
+    }
+}
+
+/// Returns the temporary name that `path` has until it is complete. Fails if that name exists, or if `path`
+/// exists and is not a directory.
+fn partial_path(path: &Path) -> Result<PathBuf, BackupCommandError> {
+    let mut name = path.as_os_str().to_owned();
+    name.push(".partial");
+    let partial = PathBuf::from(name);
+    for path in [path, &partial] {
+        // The final rename would replace any non-directory, including a device or a symbolic link.
+        let found = path.symlink_metadata();
+        if found.is_ok_and(|found| path == partial || !found.is_dir()) {
+            return Err(BackupCommandError::Exists(path.to_owned()));
+        }
+    }
+    Ok(partial)
+}
+
+/// Fsyncs the parent directory of `path`, so that the new directory entry survives a power loss.
+fn sync_parent_directory(path: &Path) -> Result<(), BackupCommandError> {
+    let parent =
+        path.parent().filter(|parent| !parent.as_os_str().is_empty()).unwrap_or_else(|| Path::new("."));
+    let synced = File::open(parent).and_then(|directory| directory.sync_all());
+    synced.map_err(|source| BackupCommandError::File { path: parent.to_owned(), source })
+}
+
+fn print_summary(
+    format: &OutputArgs,
+    path: &Path,
+    summary: BackupSummary,
+    relation: &str,
+) -> Result<(), CliError> {
+    let BackupSummary { records, corrupt: damaged } = summary;
+    if format.json {
+        let path = path.display().to_string();
+        return output::print_json(&json!({ "path": path, "records": records, "damaged": damaged }));
+    }
+    let mut line = format!("{records} records {relation} {}\n", path.display());
+    if damaged > 0 {
+        let damaged = text::counted(usize::try_from(damaged).unwrap_or(usize::MAX), "place", "places");
+        line.push_str(&format!("what was stored in {damaged} is damaged, and not in it\n"));
+    }
+    output::print(&line)
+}

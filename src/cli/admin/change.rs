@@ -1,0 +1,201 @@
+//! `chinwag join`, `leave`, `remove` and `replace`. Each command submits one ring change, prints the
+//! rebalance plan, and waits until the change is complete.
+
+use bytesize::ByteSize;
+use chinwag_client::Client;
+use chinwag_client::admin::{ClusterStatus, MemberMove, RebalancePlan, RingChange};
+use chinwag_client::wire::MemberState;
+use serde_json::json;
+
+use super::status;
+use crate::cli::connection::{ConnectionArgs, OutputArgs};
+use crate::cli::failure::{CliError, Diagnostic, Exit};
+use crate::cli::output;
+use crate::cli::output::table::{Align, table};
+use crate::cli::request::{admin_failed, read_failed};
+
+/// Admit members that wait: they are filled first, and own their share after
+///
+/// For members that were started with --join manual; others are admitted unasked. One that is leaving stays after all.
+#[derive(Debug, clap::Args)]
+pub(crate) struct JoinCommand {
+    /// Who is admitted
+    #[arg(required = true, value_name = "NAME")]
+    names: Vec<String>,
+    #[command(flatten)]
+    how: RingChangeArgs,
+}
+
+/// Have a member hand over all it holds, and end for good
+///
+/// Stopping a member is a pause, in which it keeps its partitions. After this it has none, and its process ends.
+#[derive(Debug, clap::Args)]
+pub(crate) struct LeaveCommand {
+    /// Who leaves [default: the member that is asked]
+    #[arg(value_name = "NAME")]
+    names: Vec<String>,
+    #[command(flatten)]
+    how: RingChangeArgs,
+}
+
+/// Give up members that will not come back: others are given their partitions
+///
+/// Writes that they alone had acknowledged, at level one, go with them. It is refused where that may be so of writes that a
+/// quorum had acknowledged.
+#[derive(Debug, clap::Args)]
+pub(crate) struct RemoveCommand {
+    /// Who is given up
+    #[arg(required = true, value_name = "NAME")]
+    names: Vec<String>,
+    #[command(flatten)]
+    consent: DataLossArgs,
+    #[command(flatten)]
+    how: RingChangeArgs,
+}
+
+/// Have a new member take the partitions of an old one, in one move
+///
+/// Start the new one with --join manual. The old one leaves if it runs, and is removed if it does not.
+#[derive(Debug, clap::Args)]
+pub(crate) struct ReplaceCommand {
+    /// Who goes
+    old: String,
+    /// Who comes
+    new: String,
+    #[command(flatten)]
+    consent: DataLossArgs,
+    #[command(flatten)]
+    how: RingChangeArgs,
+}
+
+#[derive(Debug, clap::Args)]
+struct DataLossArgs {
+    /// Go on even if writes that a quorum acknowledged may be lost; the partitions are named
+    #[arg(long)]
+    data_is_lost: bool,
+}
+
+#[derive(Debug, clap::Args)]
+struct RingChangeArgs {
+    /// Show what would move, and change nothing
+    #[arg(long)]
+    dry_run: bool,
+    #[command(flatten)]
+    output: OutputArgs,
+    #[command(flatten)]
+    connection: ConnectionArgs,
+}
+
+/// `leave` was given no node name, and the `--connect` name resolves to several nodes. Whichever node
+/// answered would leave, and repeating the command would decommission another one.
+#[derive(Debug, thiserror::Error)]
+#[error("{0} stands for several members: name the one that is to leave")]
+struct AmbiguousNodeError(String);
+
+impl Diagnostic for AmbiguousNodeError {}
+
+impl JoinCommand {
+    pub(crate) async fn run(self) -> Result<Exit, CliError> {
+        let client = self.how.connection.client()?;
+        self.how.run(client, RingChange { join: self.names, ..RingChange::default() }).await
+    }
+}
+
+impl LeaveCommand {
+    pub(crate) async fn run(self) -> Result<Exit, CliError> {
+        let Self { names: mut leave, how } = self;
+        let client =
+            if leave.is_empty() { how.connection.first_node_client() } else { how.connection.client() }?;
+        if leave.is_empty() {
+            if how.connection.is_first_ambiguous() {
+                return Err(AmbiguousNodeError(how.connection.first_address().to_owned()).into());
+            }
+            leave.push(client.status().await.map_err(read_failed)?.member);
+        }
+        how.run(client, RingChange { leave, ..RingChange::default() }).await
+    }
+}
+
+impl RemoveCommand {
+    pub(crate) async fn run(self) -> Result<Exit, CliError> {
+        let client = self.how.connection.client()?;
+        let data_is_lost = self.consent.data_is_lost;
+        self.how.run(client, RingChange { remove: self.names, data_is_lost, ..RingChange::default() }).await
+    }
+}
+
+impl ReplaceCommand {
+    pub(crate) async fn run(self) -> Result<Exit, CliError> {
+        let client = self.how.connection.client()?;
+        let data_is_lost = self.consent.data_is_lost;
+        let ClusterStatus { members, .. } = client.status().await.map_err(read_failed)?;
+        let is_running = members.iter().any(|member| member.name == self.old && member.holds.is_some());
+        let mut change = RingChange { join: vec![self.new], data_is_lost, ..RingChange::default() };
+        if is_running { &mut change.leave } else { &mut change.remove }.push(self.old);
+        self.how.run(client, change).await
+    }
+}
+
+impl RingChangeArgs {
+    async fn run(&self, client: Client, change: RingChange) -> Result<Exit, CliError> {
+        let mut staying = client.members().await.map_err(read_failed)?;
+        staying.retain(|member| member.state == MemberState::Alive && !change.leave.contains(&member.name));
+        let plan =
+            client.change_ring(RingChange { dry_run: self.dry_run, ..change }).await.map_err(admin_failed)?;
+        if self.output.json {
+            output::print_json(&json!(plan))?;
+        } else {
+            output::print(&render(&plan))?;
+        }
+        client.close().await;
+        if self.dry_run {
+            output::print_stderr("nothing was changed");
+            return Ok(Exit::Success);
+        }
+        output::print_stderr(&format!(
+            "decided as of epoch {}; the cluster goes on with it if this command is interrupted",
+            plan.epoch
+        ));
+        let client = self.connection.client_with_extra_nodes(staying.iter().map(|it| it.address))?;
+        let settled = status::wait_until_stable(&client, plan.epoch).await;
+        client.close().await;
+        output::print_stderr(&format!("done as of epoch {}", settled.map_err(admin_failed)?.epoch));
+        Ok(Exit::Success)
+    }
+}
+
+fn render(plan: &RebalancePlan) -> String {
+    use Align::{Left, Right};
+    let row = |MemberMove { member, gains, loses, keys, bytes }: &MemberMove| {
+        vec![
+            member.clone(),
+            loses.to_string(),
+            gains.to_string(),
+            keys.to_string(),
+            ByteSize(*bytes).to_string(),
+        ]
+    };
+    let headings = [
+        ("name", Left),
+        ("partitions out", Right),
+        ("partitions in", Right),
+        ("keys in", Right),
+        ("about", Right),
+    ];
+    let mut out = match &plan.moves[..] {
+        [] => "no partition moves\n".to_owned(),
+        moves => table(&headings, &moves.iter().map(row).collect::<Vec<_>>()),
+    };
+    if !plan.endangered.is_empty() {
+        let range = |run: &[u16]| {
+            if run.len() == 1 { run[0].to_string() } else { format!("{}-{}", run[0], run[run.len() - 1]) }
+        };
+        let ranges: Vec<String> =
+            plan.endangered.chunk_by(|a, b| a.checked_add(1) == Some(*b)).map(range).collect();
+        out += &format!(
+            "acknowledged writes may be lost in partitions {}; `chinwag ring --key` tells a key's\n",
+            ranges.join(", ")
+        );
+    }
+    out
+}

@@ -1,0 +1,77 @@
+//! `chinwag recover`: forced recovery after the loss of a majority of voters or of register replicas. Prints
+//! the consequences, and acts only with `--yes`.
+
+use super::status;
+use crate::cli::connection::ConnectionArgs;
+use crate::cli::failure::{CliError, Exit};
+use crate::cli::output;
+use crate::cli::request::admin_failed;
+
+const VOTER_RECOVERY_WARNING: &str = "\
+Recovering makes this member the only voter; members, partitions and keys stay as they are. These guarantees end:
+  - What only the lost voters knew to be decided is forgotten. A node that knows of it cannot rejoin with its data directory.
+  - If the lost voters run after all, beyond a cut, there are two clusters from now on, and quorums of the two need not meet.
+Run it on one member only. Afterwards `chinwag remove` those that will not come back.";
+
+const REGISTER_RECOVERY_WARNING: &str = "\
+Each register continues from the newest copy that any of its replicas has. Acknowledged writes may be undone, and deleted values
+may be back. A lock may be free although it has a holder, so stop all lock holders first. Every version and fencing token is raised
+to the current time in microseconds, which is above all that were issued.";
+
+/// Let a cluster decide again that has lost a majority of its voters for good
+///
+/// Run it on one surviving member. Without --yes it only says which guarantees would end, and exits with 1. It is refused while
+/// a majority of the voters answers.
+#[derive(Debug, clap::Args)]
+pub(crate) struct RecoverCommand {
+    /// Instead, let registers that have lost too many copies go on from what is left; `chinwag status` says when that is needed
+    #[arg(long)]
+    registers: bool,
+    /// Do it: what is lost will not come back
+    #[arg(long)]
+    yes: bool,
+    #[command(flatten)]
+    connection: ConnectionArgs,
+}
+
+impl RecoverCommand {
+    pub(crate) async fn run(self) -> Result<Exit, CliError> {
+        if self.registers {
+            return self.recover_registers().await;
+        }
+        let client = self.connection.first_node_client()?;
+        let mut status = client.recover(true).await.map_err(admin_failed)?;
+        output::print(&format!("{VOTER_RECOVERY_WARNING}\n\n"))?;
+        if self.yes {
+            status = client.recover(false).await.map_err(admin_failed)?;
+        }
+        client.close().await;
+        output::print(&status::render(&status))?;
+        Ok(self.conclude())
+    }
+
+    async fn recover_registers(&self) -> Result<Exit, CliError> {
+        let client = self.connection.client()?;
+        let partitions = client.salvage_registers(!self.yes).await;
+        client.close().await;
+        let count @ 1.. = partitions.map_err(admin_failed)?.len() else {
+            output::print_stderr(
+                "no registers are known to be lost: that is told only once each of their owners answers or is removed",
+            );
+            return Ok(Exit::NotFound);
+        };
+        output::print(&format!(
+            "The registers of {count} partitions have lost too many copies.\n{REGISTER_RECOVERY_WARNING}\n"
+        ))?;
+        Ok(self.conclude())
+    }
+
+    fn conclude(&self) -> Exit {
+        if self.yes {
+            output::print_stderr("recovery has started: `chinwag status --wait` waits for its end");
+            return Exit::Success;
+        }
+        output::print_stderr("nothing was changed: --yes does it");
+        Exit::NotFound
+    }
+}

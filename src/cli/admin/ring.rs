@@ -1,0 +1,285 @@
+//! `chinwag ring`: shows ring ownership by partition, by integer key, or for a single key.
+
+use std::ffi::OsString;
+
+use bytes::Bytes;
+use chinwag_client::wire::{LocateResponse, RingInfo};
+use serde_json::{Value as Json, json};
+
+use crate::cli::connection::{BucketArgs, ConnectionArgs, OutputArgs};
+use crate::cli::failure::{CliError, Diagnostic, Exit};
+use crate::cli::output::table::{Align, fields, table};
+use crate::cli::output::{self, text};
+use crate::cli::request::read_failed;
+
+/// The size of the integer key space, in which each key is one byte.
+const INTEGER_KEYS: usize = 256;
+
+/// Show who owns which part of the ring
+///
+/// Owners stand in the order of the preference list: the first replica, the second, and so on. Neighbouring
+/// partitions with the same owners share a line.
+#[derive(Debug, clap::Args)]
+pub(crate) struct RingCommand {
+    /// Show keys in place of partitions; for clusters whose keys are the integers 0 to 255
+    #[arg(long, conflicts_with = "key")]
+    keys: bool,
+
+    /// Show where one key lives, and who stands in for its owners
+    #[arg(long, value_name = "KEY", allow_negative_numbers = true)]
+    key: Option<OsString>,
+
+    #[command(flatten)]
+    bucket: BucketArgs,
+
+    #[command(flatten)]
+    output: OutputArgs,
+
+    #[command(flatten)]
+    connection: ConnectionArgs,
+}
+
+/// `--keys` was given for a cluster whose keys are not integers.
+#[derive(Debug, thiserror::Error)]
+#[error("this cluster's keys are not the integers 0 to 255: there is no table of all its keys")]
+struct KeysNotIntegersError;
+
+impl Diagnostic for KeysNotIntegersError {
+    fn hint(&self) -> Option<String> {
+        Some("ring without --keys shows partitions, ring --key KEY one key".to_owned())
+    }
+}
+
+impl RingCommand {
+    pub(crate) async fn run(self) -> Result<Exit, CliError> {
+        let client = self.bucket.apply_to(self.connection.client()?);
+        let (text, json) = if let Some(key) = self.key {
+            let key = Bytes::from(key.into_encoded_bytes());
+            let response = client.locate(key.clone()).await;
+            client.close().await;
+            let location = response.map_err(read_failed)?;
+            (render_location(&location), location_to_json(&key, &location))
+        } else {
+            let response = client.ring().await;
+            client.close().await;
+            let ring = response.map_err(read_failed)?;
+            if self.keys {
+                let ranges = key_ranges(&ring).ok_or(KeysNotIntegersError)?;
+                (render_keys(&ranges, ring.n), json!({ "keys": ranges_to_json(&ranges) }))
+            } else {
+                (render(&ring), ring_to_json(&ring))
+            }
+        };
+        if self.output.json {
+            output::print_json(&json)?
+        } else {
+            output::print(&text)?
+        }
+        Ok(Exit::Success)
+    }
+}
+
+/// A range of adjacent partitions or keys that have the same owners.
+#[derive(Debug, Clone, PartialEq, Eq)]
+struct OwnerRange {
+    first: usize,
+    last: usize,
+    owners: Vec<String>,
+}
+
+/// Formats the ring: a summary, then one line per range of partitions.
+pub(crate) fn render(ring: &RingInfo) -> String {
+    let summary = format!(
+        "{} on {}, {} per key, placed by {}\n\n",
+        text::counted(ring.owners.len(), "partition", "partitions"),
+        text::counted(ring.members.len(), "member", "members"),
+        text::counted(ring.n.into(), "replica", "replicas"),
+        ring.partitioner
+    );
+    let ranges =
+        merge_ranges((0..ring.owners.len()).map(|partition| (partition, owners_of(ring, partition))));
+    let row = |range: &OwnerRange| vec![range_label(range), range.owners.join(", ")];
+    let rows: Vec<_> = ranges.iter().map(row).collect();
+    summary + &table(&[("partitions", Align::Left), ("owners", Align::Left)], &rows)
+}
+
+/// Formats one key's partition, ring position, owners and fallbacks.
+pub(crate) fn render_location(location: &LocateResponse) -> String {
+    let names = |names: &[String]| if names.is_empty() { "none".to_owned() } else { names.join(", ") };
+    fields(&[
+        ("partition", location.partition.to_string()),
+        ("position", format!("{:032x}", location.position)),
+        ("owners", names(&location.owners)),
+        ("fallbacks", names(&location.fallbacks)),
+    ])
+}
+
+/// Formats one line per range of keys, with one column per replica.
+fn render_keys(ranges: &[OwnerRange], n: u8) -> String {
+    let ordinals = ["first replica", "second", "third", "fourth", "fifth", "sixth", "seventh"];
+    let columns = &ordinals[..ordinals.len().min(n.into())];
+    let headings: Vec<_> = std::iter::once("keys")
+        .chain(columns.iter().copied())
+        .map(|heading| (heading, Align::Left))
+        .collect();
+    let row = |range: &OwnerRange| {
+        let owners = (0..columns.len()).map(|i| range.owners.get(i).map_or("-", String::as_str).to_owned());
+        std::iter::once(range_label(range)).chain(owners).collect()
+    };
+    table(&headings, &ranges.iter().map(row).collect::<Vec<_>>())
+}
+
+fn range_label(range: &OwnerRange) -> String {
+    if range.first == range.last {
+        range.first.to_string()
+    } else {
+        format!("{}-{}", range.first, range.last)
+    }
+}
+
+/// Groups all integer keys into ranges by their owners. Returns `None` if the cluster's keys are not
+/// integers.
+fn key_ranges(ring: &RingInfo) -> Option<Vec<OwnerRange>> {
+    if !ring.integer_keys {
+        return None;
+    }
+    // A key is the first byte of its position, and partitions are equal slices of the positions.
+    let partition_of = |key: usize| key * ring.owners.len() / INTEGER_KEYS;
+    Some(merge_ranges((0..INTEGER_KEYS).map(|key| (key, owners_of(ring, partition_of(key))))))
+}
+
+fn merge_ranges(entries: impl Iterator<Item = (usize, Vec<String>)>) -> Vec<OwnerRange> {
+    let mut ranges: Vec<OwnerRange> = Vec::new();
+    for (index, owners) in entries {
+        match ranges.last_mut() {
+            Some(range) if range.owners == owners => range.last = index,
+            _ => ranges.push(OwnerRange { first: index, last: index, owners }),
+        }
+    }
+    ranges
+}
+
+/// Returns the names of a partition's owners. The response is untrusted input, so an index that is out of
+/// range is shown as `?`.
+fn owners_of(ring: &RingInfo, partition: usize) -> Vec<String> {
+    let name = |&index: &u16| ring.members.get(usize::from(index)).map_or("?", String::as_str).to_owned();
+    ring.owners.get(partition).map(|owners| owners.iter().map(name).collect()).unwrap_or_default()
+}
+
+fn ring_to_json(ring: &RingInfo) -> Json {
+    let ranges =
+        merge_ranges((0..ring.owners.len()).map(|partition| (partition, owners_of(ring, partition))));
+    json!({
+        "partitioner": ring.partitioner,
+        "n": ring.n,
+        "integer_keys": ring.integer_keys,
+        "members": ring.members,
+        "partitions": ranges_to_json(&ranges),
+    })
+}
+
+fn ranges_to_json(ranges: &[OwnerRange]) -> Vec<Json> {
+    let object =
+        |range: &OwnerRange| json!({ "first": range.first, "last": range.last, "owners": range.owners });
+    ranges.iter().map(object).collect()
+}
+
+fn location_to_json(key: &[u8], location: &LocateResponse) -> Json {
+    let mut object = text::object_with_key(key);
+    object.insert("partition".to_owned(), json!(location.partition));
+    object.insert("position".to_owned(), json!(format!("{:032x}", location.position)));
+    object.insert("owners".to_owned(), json!(location.owners));
+    object.insert("fallbacks".to_owned(), json!(location.fallbacks));
+    Json::Object(object)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// The four-node preset with `partitions` partitions.
+    fn four_nodes(partitions: u16) -> RingInfo {
+        let owners = |partition: u16| {
+            let first = partition / (partitions / 4);
+            (0..3).map(|i| (first + i) % 4).collect()
+        };
+        RingInfo {
+            has_registers: false,
+            partitioner: "byte-ordered".to_owned(),
+            n: 3,
+            integer_keys: true,
+            members: (0..4).map(|i| format!("replica{i}")).collect(),
+            owners: (0..partitions).map(owners).collect(),
+        }
+    }
+
+    #[test]
+    fn four_node_key_table_is_independent_of_partition_count() {
+        for partitions in [4, 64, 256, 1024] {
+            let ranges = key_ranges(&four_nodes(partitions)).unwrap();
+            assert_eq!(
+                render_keys(&ranges, 3),
+                "keys     first replica  second    third\n\
+                 0-63     replica0       replica1  replica2\n\
+                 64-127   replica1       replica2  replica3\n\
+                 128-191  replica2       replica3  replica0\n\
+                 192-255  replica3       replica0  replica1\n",
+                "{partitions} partitions"
+            );
+        }
+    }
+
+    #[test]
+    fn other_key_spaces_have_no_table() {
+        assert_eq!(key_ranges(&RingInfo { integer_keys: false, ..four_nodes(4) }), None);
+    }
+
+    #[test]
+    fn partitions_with_the_same_owners_share_a_line() {
+        let ring = RingInfo {
+            has_registers: false,
+            partitioner: "md5".to_owned(),
+            n: 2,
+            integer_keys: false,
+            members: vec!["a".to_owned(), "b".to_owned()],
+            owners: vec![vec![0, 1], vec![0, 1], vec![1, 0], vec![0, 1]],
+        };
+        assert_eq!(
+            render(&ring),
+            "4 partitions on 2 members, 2 replicas per key, placed by md5\n\n\
+             partitions  owners\n0-1         a, b\n2           b, a\n3           a, b\n"
+        );
+        assert_eq!(
+            ring_to_json(&ring)["partitions"],
+            json!([
+                {"first": 0, "last": 1, "owners": ["a", "b"]},
+                {"first": 2, "last": 2, "owners": ["b", "a"]},
+                {"first": 3, "last": 3, "owners": ["a", "b"]},
+            ])
+        );
+    }
+
+    #[test]
+    fn malformed_response_is_rendered_without_panic() {
+        let ring = RingInfo { owners: vec![vec![9], vec![]], n: 250, ..four_nodes(4) };
+        assert!(render(&ring).contains("0           ?\n"));
+        let ranges = key_ranges(&ring).unwrap();
+        assert!(render_keys(&ranges, ring.n).contains("seventh"));
+        assert_eq!(key_ranges(&RingInfo { owners: vec![], ..ring }).unwrap().len(), 1);
+    }
+
+    #[test]
+    fn one_key_has_owners_and_fallbacks() {
+        let location = LocateResponse {
+            position: 0x3f << 120,
+            partition: 63,
+            owners: vec!["a".to_owned(), "b".to_owned()],
+            fallbacks: vec![],
+        };
+        assert_eq!(
+            render_location(&location),
+            "partition  63\nposition   3f000000000000000000000000000000\nowners     a, b\nfallbacks  none\n"
+        );
+        assert_eq!(location_to_json(b"63", &location)["key"], "63");
+    }
+}

@@ -1,0 +1,298 @@
+//! The cluster secret file: `chinwag secret new` and `chinwag secret rotate`, and reading the file for the
+//! commands that contact a cluster.
+
+use std::fs::{File, OpenOptions};
+use std::io::{self, IsTerminal, Write};
+use std::os::unix::fs::{MetadataExt, fchown};
+use std::path::{Path, PathBuf};
+
+use chinwag_client::{ClusterSecret, SecretError};
+use chinwag_protocol::secret::RotationPhase;
+
+use crate::cli::failure::{CliError, Diagnostic, Exit, RandomnessError};
+use crate::cli::output;
+
+/// Make a cluster secret, or change it
+#[derive(Debug, clap::Subcommand)]
+pub(crate) enum SecretCommand {
+    /// Make a new cluster secret and print it
+    ///
+    /// Every member and client of a cluster is given the same secret; nobody without it completes a handshake.
+    /// Keep it in a file that only its owner can read (mode 0600): --out makes such a file.
+    New(SecretNewCommand),
+    /// Take the next of three steps to a new secret, while the cluster runs
+    ///
+    /// It changes the file and asks no member. After each step, copy the file to all members, gateways and clients before you take the
+    /// next: they read it again by themselves.
+    Rotate {
+        /// The file with the cluster secret
+        #[arg(long, value_name = "FILE", env = "CHINWAG_SECRET", default_value = "cluster.secret")]
+        secret: PathBuf,
+    },
+}
+
+#[derive(Debug, clap::Args)]
+pub(crate) struct SecretNewCommand {
+    /// Write to FILE, made with mode 0600, instead of standard output; a file that exists is left alone
+    #[arg(long, value_name = "FILE")]
+    out: Option<PathBuf>,
+}
+
+/// A secret could not be written. No file was changed.
+#[derive(Debug, thiserror::Error)]
+pub(crate) enum SecretWriteError {
+    /// The file already exists. Overwriting a secret would lock everyone out of its cluster.
+    #[error("{0} exists already and is left as it is")]
+    Exists(String),
+    /// The file could not be written.
+    #[error("cannot write {path}: {source}")]
+    Write {
+        /// The file's path.
+        path: String,
+        /// The operating system's error.
+        source: io::Error,
+    },
+}
+
+impl Diagnostic for SecretWriteError {}
+
+/// The cluster secret could not be loaded.
+#[derive(Debug, thiserror::Error)]
+pub(crate) enum SecretFileError {
+    /// The file could not be read.
+    #[error("cannot read the cluster secret {path}: {source}")]
+    Read {
+        /// The file's path.
+        path: String,
+        /// The operating system's error.
+        source: io::Error,
+    },
+    /// The file does not contain a valid secret.
+    #[error("{path}: {source}")]
+    Content {
+        /// The file's path.
+        path: String,
+        /// The parse error.
+        source: SecretError,
+    },
+}
+
+impl Diagnostic for SecretFileError {
+    fn hint(&self) -> Option<String> {
+        match self {
+            Self::Read { source, .. } if source.kind() == io::ErrorKind::NotFound => Some(
+                "--secret FILE names it; `chinwag secret new --out FILE` makes one for a new cluster"
+                    .to_owned(),
+            ),
+            Self::Read { source, .. } if source.kind() == io::ErrorKind::PermissionDenied => {
+                Some("a secret is for the user who owns the file: run this as that user".to_owned())
+            }
+            Self::Read { .. } | Self::Content { .. } => None,
+        }
+    }
+}
+
+impl SecretCommand {
+    pub(crate) fn run(self) -> Result<Exit, CliError> {
+        let mut bytes = [0; ClusterSecret::BYTES];
+        getrandom::fill(&mut bytes).map_err(RandomnessError)?;
+        let line = format!("{}\n", ClusterSecret::from_bytes(bytes).expose());
+        match self {
+            Self::Rotate { secret } => rotate(&secret, bytes)?,
+            Self::New(SecretNewCommand { out: Some(path) }) => {
+                write_new(&path, &line)?;
+                output::print_stderr(&format!("wrote {}", path.display()));
+            }
+            Self::New(SecretNewCommand { out: None }) => {
+                output::print(&line)?;
+                advise_about_stdout();
+            }
+        }
+        Ok(Exit::Success)
+    }
+}
+
+fn rotate(path: &Path, fresh: [u8; ClusterSecret::BYTES]) -> Result<(), CliError> {
+    let secret = read(path)?.rotated(fresh);
+    // Replace the file atomically, because nodes reread it periodically, and keep its owner and mode.
+    let replace = || {
+        let before = path.metadata()?;
+        let path = path.canonicalize()?;
+        let mut file = tempfile::NamedTempFile::new_in(path.parent().unwrap_or(&path))?;
+        fchown(&file, Some(before.uid()), Some(before.gid()))?;
+        file.as_file().set_permissions(before.permissions())?;
+        writeln!(file, "{}", secret.expose())?;
+        file.as_file().sync_all()?;
+        Ok(file.persist(path)?)
+    };
+    replace().map_err(|source| SecretWriteError::Write { path: path.display().to_string(), source })?;
+    output::print(match secret.rotation() {
+        Some(RotationPhase::Announced) => {
+            "step 1 of 3: a new secret is taken too. Once everybody has this file, rotate again\n"
+        }
+        Some(RotationPhase::Switched) => {
+            "step 2 of 3: the new secret is used. Once everybody has this file, and all HTTP tokens are made anew, rotate again\n"
+        }
+        None => {
+            "step 3 of 3: the old secret and its tokens are no longer taken. Open connections stay: if it has leaked, restart the members in turn\n"
+        }
+    })
+}
+
+/// A server's cluster secret, with the file from which it is reloaded.
+#[derive(Debug)]
+pub(crate) struct ReloadableSecret {
+    path: PathBuf,
+    pub(crate) secret: ClusterSecret,
+}
+
+impl ReloadableSecret {
+    pub(crate) fn read(path: &Path) -> Result<Self, SecretFileError> {
+        Ok(Self { path: path.to_owned(), secret: read(path)? })
+    }
+
+    /// Rereads the file. Returns the secret if it changed to another rotation step of the same cluster's
+    /// secret. Otherwise keeps the current secret, and logs any problem.
+    pub(crate) fn reload(&mut self) -> Option<&ClusterSecret> {
+        // A pipe can be read only once.
+        if !self.path.is_file() {
+            return None;
+        }
+        match read_quietly(&self.path) {
+            Ok(secret) if secret == self.secret => {}
+            Ok(secret) if secret.origin() == self.secret.origin() => {
+                let step = secret
+                    .rotation()
+                    .map_or(3, |rotation| if rotation == RotationPhase::Announced { 1 } else { 2 });
+                tracing::info!(step, "the secret has changed");
+                self.secret = secret;
+                return Some(&self.secret);
+            }
+            Ok(_) => {
+                tracing::warn!(file = %self.path.display(), "another cluster's secret is not taken: see `chinwag secret rotate`")
+            }
+            Err(error) => tracing::warn!(%error, "the secret stays as it was"),
+        }
+        None
+    }
+}
+
+/// Reads the secret in `path`, and warns if the file is world-readable.
+pub(crate) fn read(path: &Path) -> Result<ClusterSecret, SecretFileError> {
+    warn_if_world_readable(path);
+    read_quietly(path)
+}
+
+pub(crate) fn warn_if_world_readable(path: &Path) {
+    if path.is_file() && File::open(path).is_ok_and(|file| others_can_read(&file)) {
+        let path = path.display();
+        output::print_stderr(&format!("warning: everyone on this machine can read {path}: chmod 600 {path}"));
+    }
+}
+
+fn read_quietly(path: &Path) -> Result<ClusterSecret, SecretFileError> {
+    let text = std::fs::read(path)
+        .map_err(|source| SecretFileError::Read { path: path.display().to_string(), source })?;
+    // Invalid UTF-8 fails to parse like any other invalid secret.
+    String::from_utf8_lossy(&text)
+        .parse()
+        .map_err(|source| SecretFileError::Content { path: path.display().to_string(), source })
+}
+
+fn write_new(path: &Path, line: &str) -> Result<(), SecretWriteError> {
+    let mut options = OpenOptions::new();
+    options.write(true).create_new(true);
+    #[cfg(unix)]
+    std::os::unix::fs::OpenOptionsExt::mode(&mut options, 0o600);
+    let write = || {
+        let mut file = options.open(path)?;
+        let written = file.write_all(line.as_bytes()).and_then(|()| file.sync_all());
+        if written.is_err() {
+            // A partial file would block the next attempt.
+            std::fs::remove_file(path).ok();
+        }
+        written
+    };
+    write().map_err(|source: io::Error| match source.kind() {
+        io::ErrorKind::AlreadyExists => SecretWriteError::Exists(path.display().to_string()),
+        _ => SecretWriteError::Write { path: path.display().to_string(), source },
+    })
+}
+
+/// Prints a hint about file permissions. If standard output is redirected, the shell created the file with
+/// the mode that its umask gives.
+fn advise_about_stdout() {
+    let stdout = io::stdout();
+    if stdout.is_terminal() {
+        output::print_stderr(
+            "hint: keep it in a file that only you can read: chinwag secret new --out cluster.secret",
+        );
+    } else if duplicate_of(&stdout).is_ok_and(|file| others_can_read(&file)) {
+        output::print_stderr(
+            "hint: everyone on this machine can read that file: chmod 600 it, or use --out FILE",
+        );
+    }
+}
+
+#[cfg(unix)]
+fn duplicate_of(stdout: &io::Stdout) -> io::Result<File> {
+    use std::os::fd::AsFd;
+    stdout.as_fd().try_clone_to_owned().map(File::from)
+}
+
+#[cfg(not(unix))]
+fn duplicate_of(_: &io::Stdout) -> io::Result<File> {
+    Err(io::ErrorKind::Unsupported.into())
+}
+
+#[cfg(unix)]
+fn others_can_read(file: &File) -> bool {
+    use std::os::unix::fs::PermissionsExt;
+    file.metadata().is_ok_and(|metadata| metadata.is_file() && metadata.permissions().mode() & 0o004 != 0)
+}
+
+#[cfg(not(unix))]
+fn others_can_read(_: &File) -> bool {
+    false
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn new_secret_is_private_and_never_overwritten() {
+        let directory = tempfile::tempdir().unwrap();
+        let path = directory.path().join("cluster.secret");
+        let line = format!("{}\n", ClusterSecret::from_bytes([7; 32]).expose());
+        write_new(&path, &line).unwrap();
+        assert!(!others_can_read(&File::open(&path).unwrap()));
+        assert_eq!(read(&path).unwrap(), ClusterSecret::from_bytes([7; 32]));
+
+        assert!(matches!(write_new(&path, "other\n"), Err(SecretWriteError::Exists(_))));
+        assert_eq!(std::fs::read_to_string(&path).unwrap(), line);
+    }
+
+    #[test]
+    fn missing_and_invalid_files_give_different_errors() {
+        let directory = tempfile::tempdir().unwrap();
+        let path = directory.path().join("cluster.secret");
+        let missing = read(&path).unwrap_err();
+        assert!(missing.hint().is_some_and(|hint| hint.contains("secret new")), "{missing}");
+        for other in [&b"hello"[..], b"\xff\xfe\0"] {
+            std::fs::write(&path, other).unwrap();
+            assert!(matches!(read(&path), Err(SecretFileError::Content { .. })));
+        }
+    }
+
+    #[cfg(unix)]
+    #[test]
+    fn world_readable_file_is_detected() {
+        use std::os::unix::fs::PermissionsExt;
+        let file = tempfile::tempfile().unwrap();
+        for (mode, others) in [(0o600, false), (0o640, false), (0o644, true)] {
+            file.set_permissions(std::fs::Permissions::from_mode(mode)).unwrap();
+            assert_eq!(others_can_read(&file), others, "{mode:o}");
+        }
+    }
+}

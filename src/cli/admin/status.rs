@@ -1,0 +1,173 @@
+//! `chinwag status`: a one-screen overview of the cluster, and waiting until no change is in progress.
+
+use std::collections::BTreeSet;
+use std::time::Duration;
+
+use chinwag_client::admin::{ClusterStatus, MemberStatus};
+use chinwag_client::{Client, RequestError};
+use serde_json::json;
+use tokio::time::sleep;
+
+use crate::cli::connection::{ConnectionArgs, OutputArgs};
+use crate::cli::failure::{CliError, Exit};
+use crate::cli::output::progress::ProgressReporter;
+use crate::cli::output::table::{Align, fields, table};
+use crate::cli::output::{self, text};
+use crate::cli::request::read_failed;
+
+/// The interval between two status requests while waiting.
+const POLL_INTERVAL: Duration = Duration::from_millis(250);
+/// The number of consecutive failed status requests that are tolerated. The queried node may be the one that
+/// is leaving.
+const FAILURES_MAX: u32 = 3;
+
+/// Show who is a member, what moves, and whether the member that is asked may be stopped now
+///
+/// It asks all the others. Exits with 0 if it is safe to stop it: every partition and the voters keep a majority without it,
+/// and no change is under way. Exits with 1 otherwise, and says why.
+#[derive(Debug, clap::Args)]
+pub(crate) struct StatusCommand {
+    /// First wait until nothing is under way: newcomers are admitted and filled, former owners have handed over
+    #[arg(long)]
+    wait: bool,
+    /// First wait until it is safe to stop the member: for rolling restarts
+    #[arg(long, conflicts_with = "wait")]
+    until_safe: bool,
+    /// Only say whether the member is admitted and knows the ring, and ask no other: for readiness probes
+    #[arg(long, conflicts_with_all = ["wait", "until_safe", "json"])]
+    ready: bool,
+    #[command(flatten)]
+    output: OutputArgs,
+    #[command(flatten)]
+    connection: ConnectionArgs,
+}
+
+impl StatusCommand {
+    pub(crate) async fn run(self) -> Result<Exit, CliError> {
+        let client = self.connection.first_node_client()?;
+        if self.ready {
+            let ready = client.ready().await;
+            client.close().await;
+            ready.map_err(read_failed)?;
+            return output::print("ready\n").map(|()| Exit::Success);
+        }
+        let status = if self.wait {
+            wait_until_stable(&client, 0).await
+        } else if self.until_safe {
+            poll_until(&client, |it| Some(it.unsafe_to_stop.clone()).filter(|it| !it.is_empty())).await
+        } else {
+            client.status().await
+        };
+        client.close().await;
+        let status = status.map_err(read_failed)?;
+        if self.output.json {
+            output::print_json(&json!(status))?;
+        } else {
+            output::print(&render(&status))?;
+        }
+        Ok(if status.unsafe_to_stop.is_empty() { Exit::Success } else { Exit::NotFound })
+    }
+}
+
+/// Waits until the configuration has reached at least `epoch` and no change is in progress.
+pub(super) async fn wait_until_stable(client: &Client, epoch: u64) -> Result<ClusterStatus, RequestError> {
+    poll_until(client, |status| {
+        (!status.under_way.is_empty() || status.epoch < epoch).then(|| changes_in_progress(status))
+    })
+    .await
+}
+
+/// Polls the status until `pending_reasons` returns `None`. Shows progress, and prints each obstacle once.
+async fn poll_until(
+    client: &Client,
+    pending_reasons: impl Fn(&ClusterStatus) -> Option<Vec<String>>,
+) -> Result<ClusterStatus, RequestError> {
+    let progress = ProgressReporter::new(100);
+    let mut reported = BTreeSet::new();
+    let mut failures = 0;
+    let outcome = loop {
+        match client.status().await {
+            Ok(status) => {
+                let Some(reasons) = pending_reasons(&status) else { break Ok(status) };
+                failures = 0;
+                let done = (100 * status.moved).checked_div(status.moving).unwrap_or(100);
+                progress.show(done, &reasons.join("; "));
+                for obstacle in
+                    status.obstacles.into_iter().filter(|obstacle| reported.insert(obstacle.clone()))
+                {
+                    progress.println(&format!("warning: {obstacle}"));
+                }
+            }
+            Err(error) if failures == FAILURES_MAX => break Err(error),
+            Err(_) => failures += 1,
+        }
+        sleep(POLL_INTERVAL).await;
+    };
+    progress.clear();
+    outcome
+}
+
+fn changes_in_progress(status: &ClusterStatus) -> Vec<String> {
+    let copied =
+        (status.moving > 0).then(|| format!("{} of {} partitions copied", status.moved, status.moving));
+    copied.into_iter().chain(status.under_way.iter().cloned()).collect()
+}
+
+pub(super) fn render(status: &ClusterStatus) -> String {
+    use Align::{Left, Right};
+    let title = match &status.cluster {
+        Some(cluster) => format!("cluster {cluster}, epoch {}", status.epoch),
+        None => "nothing has been decided yet".to_owned(),
+    };
+    let headings = [
+        ("name", Left),
+        ("is", Left),
+        ("answers", Left),
+        ("zone", Left),
+        ("weight", Right),
+        ("partitions", Right),
+        ("keys", Right),
+        ("hints owed", Right),
+    ];
+    let members = table(&headings, &status.members.iter().map(row).collect::<Vec<_>>());
+    let mut lines = Vec::new();
+    let stop = format!("safe to stop {}", status.member);
+    let mut list = |name: &str, items: Vec<String>, otherwise: Option<&str>| {
+        let otherwise = otherwise.filter(|_| items.is_empty()).map(str::to_owned);
+        let names = std::iter::once(name).chain(std::iter::repeat("")).map(str::to_owned);
+        lines.extend(names.zip(items.into_iter().chain(otherwise)));
+    };
+    list("under way", changes_in_progress(status), Some("nothing"));
+    let under_replicated = text::counted(
+        usize::try_from(status.under_replicated).unwrap_or(usize::MAX),
+        "partition",
+        "partitions",
+    );
+    list("under-replicated", vec![under_replicated], None);
+    list(
+        "reads",
+        status
+            .staleness
+            .iter()
+            .map(|entry| format!("{} at {}: {}", entry.bucket, entry.level, entry.verdicts))
+            .collect(),
+        None,
+    );
+    list("to see to", status.obstacles.clone(), None);
+    list(&stop, status.unsafe_to_stop.iter().map(|reason| format!("no: {reason}")).collect(), Some("yes"));
+    format!("{title}\n\n{members}\n{}", fields(&lines))
+}
+
+fn row(member: &MemberStatus) -> Vec<String> {
+    let or_dash = |cell: Option<String>| cell.unwrap_or_else(|| "-".to_owned());
+    vec![
+        member.name.clone(),
+        format!("{}{}", member.standing, if member.is_voter { ", voter" } else { "" }),
+        if member.holds.is_some() { "yes" } else { "no" }.to_owned(),
+        or_dash(member.zone.clone()),
+        member.weight.to_string(),
+        member.partitions.to_string(),
+        or_dash(member.holds.map(|it| it.keys.to_string())),
+        or_dash(member.holds.map(|it| it.hints.to_string())),
+    ]
+}

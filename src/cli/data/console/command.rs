@@ -1,0 +1,377 @@
+//! The console's commands: parsing, help texts and tab completion. Performs no I/O.
+
+use bytes::Bytes;
+use chinwag_client::wire::ConsistencyError;
+use chinwag_client::{Consistency, Expectation, Guarantees, GuaranteesError};
+
+use super::words::{self, Word, WordError};
+use crate::cli::output::table::fields;
+
+/// A parsed console line.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub(super) enum PromptCommand {
+    Get { key: Bytes, local: bool },
+    Put { key: Bytes, value: Bytes, blind: bool },
+    Delete { key: Bytes },
+    Siblings { key: Bytes },
+    Resolve { key: Bytes, choice: Resolution },
+    Read { key: Bytes },
+    Write { key: Bytes, expect: Option<Expectation>, value: Bytes },
+    Consistency(Option<Consistency>),
+    ShowSession,
+    NewSession(Option<Guarantees>),
+    Members,
+    Ring { key: Option<Bytes> },
+    Help(Option<&'static HelpEntry>),
+    Quit,
+}
+
+impl PromptCommand {
+    /// Whether the command writes, so that interrupting it leaves its outcome unknown.
+    pub(super) fn is_write(&self) -> bool {
+        match self {
+            Self::Put { .. } | Self::Delete { .. } | Self::Resolve { .. } | Self::Write { .. } => true,
+            Self::Get { .. }
+            | Self::Read { .. }
+            | Self::Siblings { .. }
+            | Self::Consistency(_)
+            | Self::ShowSession
+            | Self::NewSession(_)
+            | Self::Members
+            | Self::Ring { .. }
+            | Self::Help(_)
+            | Self::Quit => false,
+        }
+    }
+}
+
+/// The value to which `resolve` reduces a key's siblings.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub(super) enum Resolution {
+    /// The sibling with this number, counted from 1.
+    Sibling(usize),
+    /// A value that the user typed.
+    Value(Bytes),
+}
+
+/// The line is not a valid command. Nothing was executed.
+#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
+pub(super) enum CommandParseError {
+    /// The line cannot be split into words.
+    #[error(transparent)]
+    Words(#[from] WordError),
+    /// The first word is not a command.
+    #[error("there is no command `{0}`: `help` lists them")]
+    NoSuchCommand(String),
+    /// An argument is missing, unexpected or invalid.
+    #[error("usage: {}", .0.usage)]
+    Usage(&'static HelpEntry),
+    /// More words than expected: most likely a value with spaces.
+    #[error("usage: {}; a value with spaces needs quotes", .0.usage)]
+    Quotes(&'static HelpEntry),
+    /// The argument is not a consistency level.
+    #[error(transparent)]
+    Consistency(#[from] ConsistencyError),
+    /// The argument is not a session guarantee.
+    #[error(transparent)]
+    Guarantee(#[from] GuaranteesError),
+}
+
+/// The help text of one command.
+#[derive(Debug, PartialEq, Eq)]
+pub(super) struct HelpEntry {
+    /// The command's name.
+    pub(super) name: &'static str,
+    pub(super) usage: &'static str,
+    pub(super) summary: &'static str,
+    /// The longer text that `help COMMAND` shows.
+    pub(super) detail: &'static str,
+}
+
+/// All commands, in the order in which `help` lists them.
+pub(super) const HELP_ENTRIES: &[HelpEntry] = &[
+    HelpEntry {
+        name: "get",
+        usage: "get [--local] KEY",
+        summary: "read a key",
+        detail: "Shows the value, or all siblings, and remembers the context for the next put, delete or resolve of\n\
+                 the key. --local shows what the coordinator itself holds, outside the session.",
+    },
+    HelpEntry {
+        name: "put",
+        usage: "put [--blind] KEY VALUE",
+        summary: "write a value",
+        detail: "Replaces what this console has last read or written of the key: siblings it has not seen stay. The\n\
+                 answer says what was replaced. With --blind, or if nothing is known of the key yet, nothing is\n\
+                 replaced and the value becomes a sibling of whatever is there. Quote a VALUE that has spaces:\n\
+                 'as it is', or \"with escapes\\n\".",
+    },
+    HelpEntry {
+        name: "delete",
+        usage: "delete KEY",
+        summary: "delete what was last read of a key",
+        detail: "Deletes what this console has last read or written of the key; siblings it has not seen stay.\n\
+                 A register is deleted whatever it holds.",
+    },
+    HelpEntry {
+        name: "siblings",
+        usage: "siblings KEY",
+        summary: "read a key and number its siblings",
+        detail: "Shows each concurrent value with the version it has on every replica; resolve takes the numbers.",
+    },
+    HelpEntry {
+        name: "resolve",
+        usage: "resolve KEY N|VALUE",
+        summary: "replace the siblings last read by one of them, or by a value",
+        detail: "N is the number that get or siblings showed. Quote a VALUE that is itself a number.",
+    },
+    HelpEntry {
+        name: "read",
+        usage: "read KEY",
+        summary: "read a register",
+        detail: "Shows the latest value and its version. The console's --bucket must be of kind register.",
+    },
+    HelpEntry { name: "write", usage: "write KEY VALUE", summary: "write a register", detail: "" },
+    HelpEntry {
+        name: "cas",
+        usage: "cas KEY OLD|--version N|--absent NEW",
+        summary: "write a register if it holds what you expect",
+        detail: "Expects the value OLD, the version N, or no value. Otherwise it shows what the register holds.",
+    },
+    HelpEntry {
+        name: "consistency",
+        usage: "consistency [one|quorum|all|NUMBER]",
+        summary: "show or choose how many replicas must answer",
+        detail: "It holds for reads and writes from here on. Reads and writes at quorum overlap in a replica.",
+    },
+    HelpEntry {
+        name: "session",
+        usage: "session [off|GUARANTEE,...]",
+        summary: "show the session and its token, or begin another",
+        detail: "A read waits, or fails, rather than break the guarantee: causal (as at first), or any of read-your-writes,\n\
+                 monotonic-reads, monotonic-writes and writes-follow-reads. Put the token into a file, and `--session FILE`\n\
+                 goes on with it. With `off` reads may be stale, and fallbacks may answer them.",
+    },
+    HelpEntry {
+        name: "members",
+        usage: "members",
+        summary: "show the members as the coordinator sees them",
+        detail: "A member that is down or left still owns its partitions.",
+    },
+    HelpEntry {
+        name: "ring",
+        usage: "ring [KEY]",
+        summary: "show who owns which partitions, or where a key lives",
+        detail: "Owners stand in the order of the preference list.",
+    },
+    HelpEntry {
+        name: "help",
+        usage: "help [COMMAND]",
+        summary: "show this, or more about one command",
+        detail: "",
+    },
+    HelpEntry { name: "quit", usage: "quit", summary: "leave; so does Ctrl-D", detail: "" },
+];
+
+/// Parses `line`. Returns `None` if it is empty or a comment (`# ...`).
+pub(super) fn parse(line: &str) -> Result<Option<PromptCommand>, CommandParseError> {
+    if line.trim_start().starts_with('#') {
+        return Ok(None);
+    }
+    let words = words::split(line)?;
+    let Some((first, rest)) = words.split_first() else { return Ok(None) };
+    let name = String::from_utf8_lossy(&first.bytes);
+    let name = if name == "exit" { "quit" } else { &name };
+    let entry = find_entry(name).ok_or_else(|| CommandParseError::NoSuchCommand(name.to_owned()))?;
+    let (options, arguments): (Vec<&Word>, Vec<&Word>) =
+        rest.iter().partition(|word| word.bare().is_some_and(|text| text.starts_with("--")));
+    let options: Vec<&str> = options.iter().filter_map(|word| word.bare()).collect();
+    build_command(entry, &options, &arguments).map(Some)
+}
+
+fn build_command(
+    entry: &'static HelpEntry,
+    options: &[&str],
+    arguments: &[&Word],
+) -> Result<PromptCommand, CommandParseError> {
+    let bytes = |word: &Word| Bytes::copy_from_slice(&word.bytes);
+    let write = |key, expect, value| PromptCommand::Write { key: bytes(key), expect, value: bytes(value) };
+    Ok(match (entry.name, options, arguments) {
+        ("get", [], [key]) => PromptCommand::Get { key: bytes(key), local: false },
+        ("get", ["--local"], [key]) => PromptCommand::Get { key: bytes(key), local: true },
+        ("put", [], [key, value]) => {
+            PromptCommand::Put { key: bytes(key), value: bytes(value), blind: false }
+        }
+        ("put", ["--blind"], [key, value]) => {
+            PromptCommand::Put { key: bytes(key), value: bytes(value), blind: true }
+        }
+        ("put", [] | ["--blind"], [_, _, _, ..]) => return Err(CommandParseError::Quotes(entry)),
+        ("delete", [], [key]) => PromptCommand::Delete { key: bytes(key) },
+        ("siblings", [], [key]) => PromptCommand::Siblings { key: bytes(key) },
+        ("resolve", [], [key, value]) => PromptCommand::Resolve {
+            key: bytes(key),
+            choice: match value.bare().and_then(|text| text.parse().ok()) {
+                Some(number) => Resolution::Sibling(number),
+                None => Resolution::Value(bytes(value)),
+            },
+        },
+        ("resolve" | "write", [], [_, _, _, ..]) => return Err(CommandParseError::Quotes(entry)),
+        ("read", [], [key]) => PromptCommand::Read { key: bytes(key) },
+        ("write", [], [key, value]) => write(key, None, value),
+        ("cas", [], [key, old, new]) => write(key, Some(Expectation::Value(bytes(old))), new),
+        ("cas", ["--absent"], [key, new]) => write(key, Some(Expectation::Absent), new),
+        ("cas", ["--version"], [key, version, new]) => {
+            let version =
+                version.bare().and_then(|text| text.parse().ok()).ok_or(CommandParseError::Usage(entry))?;
+            write(key, Some(Expectation::Version(version)), new)
+        }
+        ("consistency", [], []) => PromptCommand::Consistency(None),
+        ("consistency", [], [level]) => {
+            PromptCommand::Consistency(Some(String::from_utf8_lossy(&level.bytes).parse()?))
+        }
+        ("session", [], []) => PromptCommand::ShowSession,
+        ("session", [], [word]) if word.bare() == Some("off") => PromptCommand::NewSession(None),
+        ("session", [], [word]) => {
+            PromptCommand::NewSession(Some(String::from_utf8_lossy(&word.bytes).parse()?))
+        }
+        ("members", [], []) => PromptCommand::Members,
+        ("ring", [], []) => PromptCommand::Ring { key: None },
+        ("ring", [], [key]) => PromptCommand::Ring { key: Some(bytes(key)) },
+        ("help", [], []) => PromptCommand::Help(None),
+        ("help", [], [topic]) => {
+            let topic = String::from_utf8_lossy(&topic.bytes);
+            PromptCommand::Help(Some(
+                find_entry(&topic).ok_or_else(|| CommandParseError::NoSuchCommand(topic.into_owned()))?,
+            ))
+        }
+        ("quit", [], []) => PromptCommand::Quit,
+        _ => return Err(CommandParseError::Usage(entry)),
+    })
+}
+
+fn find_entry(name: &str) -> Option<&'static HelpEntry> {
+    HELP_ENTRIES.iter().find(|entry| entry.name == name)
+}
+
+/// Returns the output of `help`.
+pub(super) fn help() -> String {
+    let rows: Vec<_> = HELP_ENTRIES.iter().map(|entry| (entry.usage, entry.summary.to_owned())).collect();
+    fields(&rows)
+}
+
+/// Returns the output of `help COMMAND`.
+pub(super) fn help_about(entry: &HelpEntry) -> String {
+    let HelpEntry { usage, summary, detail, .. } = entry;
+    if detail.is_empty() {
+        format!("{usage}: {summary}\n")
+    } else {
+        format!("{usage}: {summary}\n{detail}\n")
+    }
+}
+
+/// Completes the last word before the cursor. Returns the word's byte offset and the candidates.
+pub(super) fn completions(before_cursor: &str) -> (usize, Vec<&'static str>) {
+    let start = before_cursor
+        .rfind(char::is_whitespace)
+        .map_or(0, |at| at + before_cursor[at..].chars().next().map_or(0, char::len_utf8));
+    let (front, prefix) = before_cursor.split_at(start);
+    let names = || HELP_ENTRIES.iter().map(|entry| entry.name).collect();
+    let all: Vec<&'static str> = match front.trim() {
+        "" | "help" => names(),
+        "consistency" => vec!["one", "quorum", "all"],
+        "get" => vec!["--local"],
+        "put" => vec!["--blind"],
+        _ => Vec::new(),
+    };
+    let is_match =
+        |word: &&'static str| word.starts_with(prefix) && (!word.starts_with("--") || !prefix.is_empty());
+    (start, all.into_iter().filter(is_match).collect())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn key() -> Bytes {
+        Bytes::from_static(b"cart")
+    }
+
+    fn parsed(line: &str) -> PromptCommand {
+        parse(line).unwrap().unwrap()
+    }
+
+    fn error(line: &str) -> String {
+        parse(line).unwrap_err().to_string()
+    }
+
+    #[test]
+    fn commands_are_parsed() {
+        assert_eq!(parsed("get cart"), PromptCommand::Get { key: key(), local: false });
+        assert_eq!(parsed("get cart --local"), PromptCommand::Get { key: key(), local: true });
+        let put = |value: &'static str, blind| PromptCommand::Put { key: key(), value: value.into(), blind };
+        assert_eq!(parsed("put cart '2 x tea'"), put("2 x tea", false));
+        assert_eq!(parsed("put --blind cart tea"), put("tea", true));
+        assert_eq!(parsed("put cart -1"), put("-1", false));
+        assert_eq!(parsed("put cart '--blind'"), put("--blind", false));
+        assert_eq!(parsed("delete cart"), PromptCommand::Delete { key: key() });
+        assert_eq!(parsed("siblings cart"), PromptCommand::Siblings { key: key() });
+        assert_eq!(parsed("consistency"), PromptCommand::Consistency(None));
+        assert_eq!(parsed("consistency ALL"), PromptCommand::Consistency(Some(Consistency::All)));
+        assert_eq!(parsed("members"), PromptCommand::Members);
+        assert_eq!(parsed("ring"), PromptCommand::Ring { key: None });
+        assert_eq!(parsed("ring cart"), PromptCommand::Ring { key: Some(key()) });
+        assert_eq!(parsed("help"), PromptCommand::Help(None));
+        assert_eq!(parsed("quit"), PromptCommand::Quit);
+        assert_eq!(parsed("exit"), PromptCommand::Quit);
+    }
+
+    #[test]
+    fn a_bare_number_chooses_a_sibling_and_a_quoted_one_is_a_value() {
+        let resolve = |choice| PromptCommand::Resolve { key: key(), choice };
+        assert_eq!(parsed("resolve cart 2"), resolve(Resolution::Sibling(2)));
+        assert_eq!(parsed("resolve cart '2'"), resolve(Resolution::Value("2".into())));
+        assert_eq!(parsed("resolve cart tea"), resolve(Resolution::Value("tea".into())));
+    }
+
+    #[test]
+    fn empty_lines_and_comments_do_nothing() {
+        for line in ["", "  ", "# get cart", "  #"] {
+            assert_eq!(parse(line), Ok(None), "{line}");
+        }
+    }
+
+    #[test]
+    fn parse_errors_show_usage() {
+        assert_eq!(error("got cart"), "there is no command `got`: `help` lists them");
+        assert_eq!(error("get"), "usage: get [--local] KEY");
+        assert_eq!(error("get --blind cart"), "usage: get [--local] KEY");
+        assert_eq!(
+            error("put cart 2 x tea"),
+            "usage: put [--blind] KEY VALUE; a value with spaces needs quotes"
+        );
+        assert!(error("consistency most").contains("`most` is not a consistency level"));
+        assert_eq!(error("help me"), "there is no command `me`: `help` lists them");
+    }
+
+    #[test]
+    fn help_names_every_command_once() {
+        let help = help();
+        assert_eq!(help.lines().count(), HELP_ENTRIES.len());
+        for entry in HELP_ENTRIES {
+            assert_eq!(parse(&format!("help {}", entry.name)), Ok(Some(PromptCommand::Help(Some(entry)))));
+            assert!(help_about(entry).starts_with(entry.usage));
+        }
+        assert_eq!(help.lines().next(), Some("get [--local] KEY                     read a key"));
+    }
+
+    #[test]
+    fn completion_depends_on_position() {
+        assert_eq!(completions(""), (0, HELP_ENTRIES.iter().map(|entry| entry.name).collect()));
+        assert_eq!(completions("re"), (0, vec!["resolve", "read"]));
+        assert_eq!(completions("consistency q"), (12, vec!["quorum"]));
+        assert_eq!(completions("help m"), (5, vec!["members"]));
+        assert_eq!(completions("put -"), (4, vec!["--blind"]));
+        assert_eq!(completions("put "), (4, vec![]));
+        assert_eq!(completions("get\u{3000}x"), (6, vec![]));
+    }
+}

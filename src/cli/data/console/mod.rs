@@ -1,0 +1,112 @@
+//! `chinwag console`: an interactive prompt. This module has the read-eval-print loop; its submodules handle
+//! input, tokenizing, parsing and execution.
+
+mod command;
+mod context_cache;
+mod input;
+mod session;
+mod words;
+
+use chinwag_client::Consistency;
+
+use self::command::PromptCommand;
+use self::input::{ConsoleInput, InputLine};
+use self::session::{ConsoleError, ConsoleSession};
+use crate::cli::connection::{BucketArgs, ConnectionArgs};
+use crate::cli::failure::{CliError, Diagnostic, Exit};
+use crate::cli::output::{self, text};
+use crate::cli::request::read_failed;
+
+/// Talk to a cluster at a prompt
+///
+/// get, put, delete, siblings, resolve, consistency, session, members, ring, and for registers read, write and cas;
+/// `help` explains them. The console remembers the
+/// context of the last answer about each key, so that a put replaces what you have seen, and says so. It is a causal
+/// session: but for `get --local` it never sees less than it has seen or written.
+///
+/// Commands are also read from a pipe, one per line; then it exits with the worst outcome of any of them.
+#[derive(Debug, clap::Args)]
+pub(crate) struct ConsoleCommand {
+    /// How many replicas must answer to begin with: one, quorum, all, or a number
+    #[arg(long, value_name = "LEVEL", default_value_t)]
+    consistency: Consistency,
+
+    /// Neither read nor write the history file ($XDG_STATE_HOME/chinwag/history)
+    #[arg(long)]
+    no_history: bool,
+
+    #[command(flatten)]
+    bucket: BucketArgs,
+
+    #[command(flatten)]
+    connection: ConnectionArgs,
+}
+
+impl ConsoleCommand {
+    pub(crate) async fn run(self) -> Result<Exit, CliError> {
+        let client = self.bucket.apply_to(self.connection.first_node_client()?);
+        let members = client.members().await.map_err(read_failed)?;
+        let input = ConsoleInput::open(!self.no_history)?;
+        if input.is_terminal() {
+            let members = text::counted(members.len(), "member", "members");
+            let coordinator = self.connection.first_address();
+            output::print(&format!(
+                "{coordinator} knows {members}. `help` lists the commands, Ctrl-D leaves.\n"
+            ))?;
+        }
+        let mut session = ConsoleSession::new(client, self.consistency);
+        let exit = run_repl(&mut session, input).await;
+        session.close().await;
+        exit
+    }
+}
+
+/// Reads and executes commands until `quit` or the end of input.
+async fn run_repl(session: &mut ConsoleSession, mut input: ConsoleInput) -> Result<Exit, CliError> {
+    let is_terminal = input.is_terminal();
+    let mut worst = Exit::Success;
+    loop {
+        let prompt = format!("chinwag {}> ", session.consistency());
+        let line;
+        (line, input) = next_line(input, prompt).await?;
+        let result = match line {
+            InputLine::End => break,
+            InputLine::Cancelled => continue,
+            InputLine::Text(line) => match command::parse(&line) {
+                Ok(None) => continue,
+                Ok(Some(PromptCommand::Quit)) => break,
+                Ok(Some(command)) if is_terminal => run_unless_interrupted(session, command).await,
+                Ok(Some(command)) => session.run(command).await,
+                Err(error) => Err(error.into()),
+            },
+        };
+        match result {
+            Ok(text) => output::print(&text)?,
+            Err(error) => {
+                output::print_error(&error.to_string(), error.hint().as_deref());
+                worst = worst.max(error.exit());
+            }
+        }
+    }
+    input.close();
+    // An interactive user has already seen every error; a script needs the exit code.
+    Ok(if is_terminal { Exit::Success } else { worst })
+}
+
+/// Reads a line on a blocking thread, so that the runtime can keep the connection alive meanwhile.
+async fn next_line(mut input: ConsoleInput, prompt: String) -> Result<(InputLine, ConsoleInput), CliError> {
+    let reading = tokio::task::spawn_blocking(move || input.read_line(&prompt).map(|line| (line, input)));
+    reading.await.expect("reading a line does not panic and is not aborted")
+}
+
+async fn run_unless_interrupted(
+    session: &mut ConsoleSession,
+    command: PromptCommand,
+) -> Result<String, ConsoleError> {
+    let is_write = command.is_write();
+    tokio::select! {
+        biased;
+        result = session.run(command) => result,
+        Ok(()) = tokio::signal::ctrl_c() => Err(ConsoleError::Interrupted { is_write }),
+    }
+}

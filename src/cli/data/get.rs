@@ -1,0 +1,249 @@
+//! `chinwag get`: reads a key and prints its siblings and their causal context.
+
+use std::ffi::OsString;
+
+use bytes::Bytes;
+use chinwag_client::wire::{CausalMetadata, WireDot};
+use chinwag_client::{GetResult, Sibling};
+use serde_json::{Map, Value as Json, json};
+
+use super::session::SessionArgs;
+use crate::cli::connection::{BucketArgs, ConnectionArgs, ConsistencyArgs, OutputArgs};
+use crate::cli::failure::{CliError, Diagnostic, Exit};
+use crate::cli::output::table::fields;
+use crate::cli::output::{self, text};
+use crate::cli::request::read_failed;
+
+/// Read a key
+///
+/// Prints each concurrent value (sibling), then the context that covers them all: a put with it replaces them.
+/// Exits with 1 if the key has no value.
+#[derive(Debug, clap::Args)]
+pub(crate) struct GetCommand {
+    /// The key
+    #[arg(allow_negative_numbers = true)]
+    key: OsString,
+
+    #[command(flatten)]
+    bucket: BucketArgs,
+
+    #[command(flatten)]
+    level: ConsistencyArgs,
+
+    #[command(flatten)]
+    session: SessionArgs,
+
+    /// If the session depends on writes of which no copy is left, give them up, for all sessions, and answer
+    #[arg(long, requires = "session", conflicts_with = "local")]
+    accept_loss: bool,
+
+    /// Show what the member itself holds; it asks nobody else and repairs nothing
+    #[arg(long, conflicts_with_all = ["consistency", "primaries"])]
+    local: bool,
+
+    /// Show the causal facts behind the answer too: versions, what the context covers, which replicas answered, and
+    /// whether the others had more
+    #[arg(long)]
+    evidence: bool,
+
+    /// Print the bytes of the value and nothing else; fails if there are siblings
+    #[arg(long, conflicts_with_all = ["json", "evidence"])]
+    raw: bool,
+
+    #[command(flatten)]
+    output: OutputArgs,
+
+    #[command(flatten)]
+    connection: ConnectionArgs,
+}
+
+/// `--raw` was given for a key with several siblings. Nothing was printed.
+#[derive(Debug, thiserror::Error)]
+#[error("the key has {0} siblings, and --raw prints exactly one value")]
+struct RawSiblingsError(usize);
+
+impl Diagnostic for RawSiblingsError {
+    fn hint(&self) -> Option<String> {
+        Some("get without --raw shows them all".to_owned())
+    }
+}
+
+impl GetCommand {
+    pub(crate) async fn run(self) -> Result<Exit, CliError> {
+        let key = Bytes::from(self.key.into_encoded_bytes());
+        let client =
+            if self.local { self.connection.first_node_client()? } else { self.connection.client()? };
+        let (mut requester, session_file) = self.session.open(self.bucket.apply_to(client))?;
+        let get =
+            requester.get(key.clone()).consistency(self.level.consistency).primaries(self.level.primaries);
+        let result = get
+            .local(self.local)
+            .include_metadata(self.evidence)
+            .staleness(self.evidence)
+            .accept_loss(self.accept_loss)
+            .await;
+        requester.client.close().await;
+        let value = result.map_err(read_failed)?;
+        session_file.save(&requester)?;
+
+        match value.siblings.as_slice() {
+            _ if self.output.json => output::print_json(&to_json(&key, &value))?,
+            [] => {
+                output::print_stderr(&format!("{} has no value", text::readable(&key)));
+                if self.evidence {
+                    output::print(&render(&value))?;
+                }
+            }
+            [only] if self.raw => output::print_bytes(&only.value)?,
+            several if self.raw => return Err(RawSiblingsError(several.len()).into()),
+            _ => output::print(&render(&value))?,
+        }
+        Ok(if value.siblings.is_empty() { Exit::NotFound } else { Exit::Success })
+    }
+}
+
+/// Formats a read's result for a terminal.
+fn render(value: &GetResult) -> String {
+    let mut rows = match value.siblings.as_slice() {
+        [only] => vec![("value".to_owned(), text::readable(&only.value).into_owned())],
+        siblings => numbered_siblings(siblings),
+    };
+    if !value.context.is_empty() {
+        rows.push(("context".to_owned(), value.context.to_string()));
+    }
+    if let Some(metadata) = &value.metadata {
+        let versions: Vec<WireDot> = value.siblings.iter().map(|sibling| sibling.dot).collect();
+        rows.push(("versions".to_owned(), format_dots(&versions)));
+        rows.push(("tombstones".to_owned(), format_dots(&metadata.tombstones)));
+        rows.push(("covers".to_owned(), format_covered(metadata)));
+        rows.push(("replicas".to_owned(), metadata.replicas.join(", ")));
+    }
+    rows.extend(value.staleness.map(|it| ("staleness".to_owned(), it.to_string())));
+    fields(&rows)
+}
+
+/// Returns one row per sibling, numbered from 1.
+pub(crate) fn numbered_siblings(siblings: &[Sibling]) -> Vec<(String, String)> {
+    let row = |(index, sibling): (usize, &Sibling)| {
+        (format!("sibling {}", index + 1), text::readable(&sibling.value).into_owned())
+    };
+    siblings.iter().enumerate().map(row).collect()
+}
+
+fn format_dots(format_dots: &[WireDot]) -> String {
+    match format_dots {
+        [] => "none".to_owned(),
+        dots => dots.iter().map(|&dot| text::dot(dot)).collect::<Vec<_>>().join(", "),
+    }
+}
+
+/// Formats the versions that a context covers: a range from 1 for each actor, followed by individual dots.
+fn format_covered(metadata: &CausalMetadata) -> String {
+    let range = |&(actor, seq): &WireDot| match seq {
+        1 => text::dot((actor, 1)),
+        _ => format!("{}-{seq}", text::dot((actor, 1))),
+    };
+    let parts: Vec<String> =
+        metadata.vv.iter().map(range).chain(metadata.dots.iter().map(|&dot| text::dot(dot))).collect();
+    if parts.is_empty() { "nothing".to_owned() } else { parts.join(", ") }
+}
+
+fn to_json(key: &[u8], value: &GetResult) -> Json {
+    let mut object = text::object_with_key(key);
+    object.insert("siblings".to_owned(), value.siblings.iter().map(sibling_to_json).collect());
+    object.insert("context".to_owned(), json!(value.context.to_string()));
+    if let Some(metadata) = &value.metadata {
+        object.insert("evidence".to_owned(), metadata_to_json(metadata));
+    }
+    object.extend(value.staleness.map(|staleness| ("staleness".to_owned(), json!(staleness.to_string()))));
+    Json::Object(object)
+}
+
+fn sibling_to_json(sibling: &Sibling) -> Json {
+    let mut object = Map::new();
+    text::insert_bytes(&mut object, "value", &sibling.value);
+    object.insert("dot".to_owned(), json!(text::dot(sibling.dot)));
+    Json::Object(object)
+}
+
+fn metadata_to_json(metadata: &CausalMetadata) -> Json {
+    let texts = |dots: &[WireDot]| dots.iter().map(|&dot| text::dot(dot)).collect::<Vec<_>>();
+    json!({
+        "vv": texts(&metadata.vv),
+        "dots": texts(&metadata.dots),
+        "tombstones": texts(&metadata.tombstones),
+        "replicas": metadata.replicas,
+    })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn value(values: &[&str]) -> GetResult {
+        let sibling = |(seq, value): (u64, &&str)| Sibling {
+            dot: (0xab, seq),
+            value: Bytes::copy_from_slice(value.as_bytes()),
+        };
+        GetResult {
+            siblings: (1..).zip(values).map(sibling).collect(),
+            context: "Y29udGV4dA".parse().unwrap(),
+            metadata: None,
+            waited: None,
+            staleness: None,
+        }
+    }
+
+    fn sample_metadata() -> CausalMetadata {
+        CausalMetadata {
+            vv: vec![(0xab, 3), (0xcd, 1)],
+            dots: vec![(0xcd, 9)],
+            tombstones: vec![],
+            replicas: vec!["a".to_owned(), "b".to_owned()],
+        }
+    }
+
+    #[test]
+    fn one_value_and_its_context() {
+        assert_eq!(render(&value(&["tea"])), "value    tea\ncontext  Y29udGV4dA\n");
+    }
+
+    #[test]
+    fn siblings_are_numbered() {
+        assert_eq!(
+            render(&value(&["tea", "two\nlines"])),
+            "sibling 1  tea\nsibling 2  \"two\\nlines\"\ncontext    Y29udGV4dA\n"
+        );
+    }
+
+    #[test]
+    fn causal_metadata_is_rendered() {
+        let value = GetResult { metadata: Some(sample_metadata()), ..value(&["tea"]) };
+        assert_eq!(
+            render(&value),
+            "value       tea\n\
+             context     Y29udGV4dA\n\
+             versions    00000000000000ab:1\n\
+             tombstones  none\n\
+             covers      00000000000000ab:1-3, 00000000000000cd:1, 00000000000000cd:9\n\
+             replicas    a, b\n"
+        );
+    }
+
+    #[test]
+    fn json_includes_all_fields() {
+        let value = GetResult { metadata: Some(sample_metadata()), ..value(&["tea"]) };
+        let expected = json!({
+            "key": "cart",
+            "siblings": [{"value": "tea", "dot": "00000000000000ab:1"}],
+            "context": "Y29udGV4dA",
+            "evidence": {
+                "vv": ["00000000000000ab:3", "00000000000000cd:1"],
+                "dots": ["00000000000000cd:9"],
+                "tombstones": [],
+                "replicas": ["a", "b"],
+            },
+        });
+        assert_eq!(to_json(b"cart", &value), expected);
+    }
+}

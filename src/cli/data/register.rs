@@ -1,0 +1,297 @@
+//! `chinwag read`, `write`, `cas` and `resolve`: operations on the keys of a bucket of kind `register`.
+
+use std::ffi::OsString;
+
+use bytes::Bytes;
+use chinwag_client::{
+    Expectation, OperationId, RegisterError, RegisterVersion, RequestError, VersionedValue,
+};
+use clap::ArgGroup;
+use serde_json::{Value as Json, json};
+
+use super::session::SessionArgs;
+use super::write::{print_write_result, value_of};
+use crate::cli::connection::{BucketArgs, ConnectionArgs, OutputArgs};
+use crate::cli::failure::{CliError, Diagnostic, Exit};
+use crate::cli::output::table::fields;
+use crate::cli::output::{self, text};
+use crate::cli::request::{hint, read_failed};
+
+/// Read a linearizable register
+///
+/// Prints the value of the latest write, and its version. Exits with 1 if there is none. The bucket must be of kind register,
+/// and a majority of the key's owners must answer.
+#[derive(Debug, clap::Args)]
+pub(crate) struct ReadCommand {
+    /// Print the bytes of the value and nothing else
+    #[arg(long, conflicts_with = "json")]
+    raw: bool,
+
+    #[command(flatten)]
+    session: SessionArgs,
+
+    #[command(flatten)]
+    register: RegisterArgs,
+}
+
+/// Write a register, whatever it holds
+///
+/// Prints the new version, which is higher than any that the key has had.
+#[derive(Debug, clap::Args)]
+pub(crate) struct WriteCommand {
+    #[command(flatten)]
+    changing: RegisterChangeArgs,
+
+    /// The value; - reads it from standard input, byte for byte
+    #[arg(allow_negative_numbers = true, help_heading = None)]
+    value: OsString,
+}
+
+/// Compare-and-set: write a register if it holds what you expect
+///
+/// Prints the new version. If the register holds something else it prints that, changes nothing and exits with 1.
+#[derive(Debug, clap::Args)]
+#[command(group = ArgGroup::new("expect").required(true))]
+pub(crate) struct CasCommand {
+    /// Expect no value
+    #[arg(long, group = "expect")]
+    if_absent: bool,
+
+    /// Expect this value
+    #[arg(long, value_name = "VALUE", group = "expect", allow_negative_numbers = true)]
+    if_value: Option<OsString>,
+
+    /// Expect the write with this version
+    #[arg(long, value_name = "VERSION", group = "expect")]
+    if_version: Option<RegisterVersion>,
+
+    /// Delete the register in place of writing a value
+    #[arg(long, conflicts_with = "value")]
+    delete: bool,
+
+    #[command(flatten)]
+    changing: RegisterChangeArgs,
+
+    /// The new value; - reads it from standard input, byte for byte
+    #[arg(allow_negative_numbers = true, required_unless_present = "delete", help_heading = None)]
+    value: Option<OsString>,
+}
+
+/// Settle a change of a register whose outcome was unknown
+///
+/// If it was applied this prints its version. If not it exits with 1, and the change never will be applied.
+#[derive(Debug, clap::Args)]
+pub(crate) struct ResolveCommand {
+    #[command(flatten)]
+    register: RegisterArgs,
+
+    /// The id that was printed with "outcome unknown"
+    #[arg(help_heading = None)]
+    operation: String,
+}
+
+#[derive(Debug, clap::Args)]
+struct RegisterChangeArgs {
+    /// Repeat the change that ended as unknown with this id: it is applied once in all
+    #[arg(long, value_name = "ID")]
+    operation: Option<OperationId>,
+
+    #[command(flatten)]
+    session: SessionArgs,
+
+    #[command(flatten)]
+    register: RegisterArgs,
+}
+
+#[derive(Debug, clap::Args)]
+struct RegisterArgs {
+    /// The key
+    #[arg(allow_negative_numbers = true)]
+    key: OsString,
+
+    #[command(flatten)]
+    bucket: BucketArgs,
+
+    #[command(flatten)]
+    output: OutputArgs,
+
+    #[command(flatten)]
+    connection: ConnectionArgs,
+}
+
+/// `chinwag resolve` failed, so the outcome of the change is still unknown.
+#[derive(Debug, thiserror::Error)]
+#[error(transparent)]
+struct UnresolvedError(RequestError);
+
+impl Diagnostic for UnresolvedError {
+    fn exit(&self) -> Exit {
+        Exit::Unknown
+    }
+
+    fn hint(&self) -> Option<String> {
+        hint(&self.0)
+    }
+}
+
+impl Diagnostic for chinwag_client::OperationIdError {}
+
+impl Diagnostic for RegisterError {
+    fn exit(&self) -> Exit {
+        match self {
+            Self::Mismatch { .. } => Exit::NotFound,
+            Self::NotApplied(_) => Exit::Failed,
+            Self::Unknown { .. } => Exit::Unknown,
+        }
+    }
+
+    fn hint(&self) -> Option<String> {
+        match self {
+            Self::Mismatch { current } => Some(format!("it holds {}", describe_value(current.as_ref()))),
+            Self::NotApplied(error) => hint(error),
+            Self::Unknown { id, .. } => Some(format!(
+                "repeat a write or cas with --operation {id}, or settle it with `chinwag resolve KEY {id}` in the same --bucket"
+            )),
+        }
+    }
+}
+
+impl RegisterArgs {
+    fn key(&self) -> Bytes {
+        Bytes::copy_from_slice(self.key.as_encoded_bytes())
+    }
+
+    fn client(&self) -> Result<chinwag_client::Client, CliError> {
+        Ok(self.bucket.apply_to(self.connection.client()?))
+    }
+}
+
+impl ReadCommand {
+    pub(crate) async fn run(self) -> Result<Exit, CliError> {
+        let (mut requester, session_file) = self.session.open(self.register.client()?)?;
+        let key = self.register.key();
+        let found = requester.read(key.clone()).await;
+        requester.client.close().await;
+        let found = found.map_err(read_failed)?;
+        session_file.save(&requester)?;
+        match &found {
+            _ if self.register.output.json => output::print_json(&to_json(&key, found.as_ref()))?,
+            Some(versioned) if self.raw => output::print_bytes(&versioned.value)?,
+            _ => print_value(&key, found.as_ref())?,
+        }
+        Ok(if found.is_some() { Exit::Success } else { Exit::NotFound })
+    }
+}
+
+impl WriteCommand {
+    pub(crate) async fn run(self) -> Result<Exit, CliError> {
+        self.changing.change(None, Some(self.value)).await
+    }
+}
+
+impl CasCommand {
+    pub(crate) async fn run(self) -> Result<Exit, CliError> {
+        let by_value = self.if_value.map(|value| Expectation::Value(value.into_encoded_bytes().into()));
+        let expect =
+            by_value.unwrap_or_else(|| self.if_version.map_or(Expectation::Absent, Expectation::Version));
+        self.changing.change(Some(expect), self.value).await
+    }
+}
+
+impl ResolveCommand {
+    pub(crate) async fn run(self) -> Result<Exit, CliError> {
+        let id = self.operation.parse()?;
+        let client = self.register.client()?;
+        let key = self.register.key();
+        let resolved = client.resolve(key.clone(), id).await;
+        client.close().await;
+        match resolved.map_err(UnresolvedError)? {
+            Some(version) => return print_change(&key, Ok(version), &self.register.output),
+            None if self.register.output.json => {
+                output::print_json(&with_applied(to_json(&key, None), false))?
+            }
+            None => output::print_stderr("it was not applied, and never will be"),
+        }
+        Ok(Exit::NotFound)
+    }
+}
+
+impl RegisterChangeArgs {
+    async fn change(self, expect: Option<Expectation>, value: Option<OsString>) -> Result<Exit, CliError> {
+        let key = self.register.key();
+        let value = value.map(value_of).transpose()?;
+        let (mut requester, session_file) = self.session.open(self.register.client()?)?;
+        let mut change = requester.change_register(key.clone(), value);
+        if let Some(expect) = expect {
+            change = change.expecting(expect);
+        }
+        if let Some(id) = self.operation {
+            change = change.repeating(id);
+        }
+        let changed = change.await;
+        requester.client.close().await;
+        if matches!(changed, Ok(_) | Err(RegisterError::Mismatch { .. })) {
+            session_file.save(&requester)?;
+        }
+        print_change(&key, changed, &self.register.output)
+    }
+}
+
+/// Prints the result of a register change, and returns the matching exit status.
+pub(crate) fn print_change(
+    key: &[u8],
+    result: Result<RegisterVersion, RegisterError>,
+    format: &OutputArgs,
+) -> Result<Exit, CliError> {
+    let mut document = to_json(key, None);
+    match result {
+        Ok(version) if format.json => {
+            document["version"] = json!(version);
+            print_write_result(&format!("{}\n", with_applied(document, true)))
+        }
+        Ok(version) => print_write_result(&fields(&[("version", version.to_string())])),
+        Err(RegisterError::Mismatch { current }) if format.json => {
+            output::print_json(&with_applied(to_json(key, current.as_ref()), false)).map(|()| Exit::NotFound)
+        }
+        Err(RegisterError::Mismatch { current }) => {
+            output::print_stderr("mismatch: nothing was changed");
+            print_value(key, current.as_ref()).map(|()| Exit::NotFound)
+        }
+        Err(error @ RegisterError::Unknown { id, .. }) if format.json => {
+            document["operation"] = json!(id.to_string());
+            output::print_json(&document).ok();
+            Err(error.into())
+        }
+        Err(error) => Err(error.into()),
+    }
+}
+
+/// Formats a register's value and version for use within a line.
+pub(crate) fn describe_value(current: Option<&VersionedValue>) -> String {
+    current.map_or_else(
+        || "no value".to_owned(),
+        |versioned| format!("{} (version {})", text::readable(&versioned.value), versioned.version),
+    )
+}
+
+fn print_value(key: &[u8], current: Option<&VersionedValue>) -> Result<(), CliError> {
+    let Some(VersionedValue { value, version }) = current else {
+        output::print_stderr(&format!("{} has no value", text::readable(key)));
+        return Ok(());
+    };
+    output::print(&fields(&[("value", text::readable(value).into_owned()), ("version", version.to_string())]))
+}
+
+fn to_json(key: &[u8], current: Option<&VersionedValue>) -> Json {
+    let mut object = text::object_with_key(key);
+    if let Some(VersionedValue { value, version }) = current {
+        text::insert_bytes(&mut object, "value", value);
+        object.insert("version".to_owned(), json!(version));
+    }
+    Json::Object(object)
+}
+
+fn with_applied(mut document: Json, is_applied: bool) -> Json {
+    document["applied"] = json!(is_applied);
+    document
+}

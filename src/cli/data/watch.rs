@@ -1,0 +1,119 @@
+//! `chinwag watch`: prints the current values of keys, and then each change.
+
+use std::ffi::OsString;
+
+use bytes::Bytes;
+use chinwag_client::{ChangeBatch, ChangeCursor, Consistency, KeyEntry, KeySelector, Watch};
+use serde_json::{Map, Value as Json, json};
+
+use crate::cli::connection::{BucketArgs, ConnectionArgs, OutputArgs};
+use crate::cli::failure::{CliError, Exit, SignalError};
+use crate::cli::output::{self, text};
+use crate::cli::request::read_failed;
+use crate::cli::signals::shutdown_signal;
+
+/// Print what a key holds, or all keys with a prefix, and then whenever that changes
+///
+/// A line has the key and, after a tab each, its values: none if it was deleted. It goes on through restarts of members and misses no
+/// change, but of several quick writes to a key it may show the last alone, and that twice. With --json a line is an object with
+/// `reset`, `listing`, `entries` and `cursor`.
+#[derive(Debug, clap::Args)]
+pub(crate) struct WatchCommand {
+    /// The key [default: all of the bucket]
+    key: Option<OsString>,
+
+    /// All keys that begin so
+    #[arg(long, conflicts_with = "key")]
+    prefix: Option<OsString>,
+
+    /// Go on where an earlier watch of the same keys has ended
+    #[arg(long)]
+    cursor: Option<ChangeCursor>,
+
+    /// How many owners of each partition must answer: one, quorum, all, or a number
+    #[arg(long, value_name = "LEVEL", default_value_t)]
+    consistency: Consistency,
+
+    #[command(flatten)]
+    bucket: BucketArgs,
+
+    #[command(flatten)]
+    output: OutputArgs,
+
+    #[command(flatten)]
+    connection: ConnectionArgs,
+}
+
+impl WatchCommand {
+    pub(crate) async fn run(mut self) -> Result<Exit, CliError> {
+        let client = self.bucket.apply_to(self.connection.client()?).consistency(self.consistency);
+        let [key, prefix] =
+            [self.key, self.prefix].map(|argument| Some(Bytes::from(argument?.into_encoded_bytes())));
+        let keys = key.map_or_else(|| KeySelector::Prefix(prefix.unwrap_or_default()), KeySelector::One);
+        let watch = client.watch(keys).after(self.cursor.clone().unwrap_or_default());
+        let result = tokio::select! {
+            biased;
+            signal = shutdown_signal() => signal.map_err(|error| SignalError(error).into()),
+            failed = print_all(watch, &mut self.cursor, self.output.json) => failed,
+        };
+        client.close().await;
+        result?;
+        self.cursor.inspect(|cursor| output::print_stderr(&format!("to go on from here: --cursor {cursor}")));
+        Ok(Exit::Success)
+    }
+}
+
+/// Prints changes as they arrive, and stores the last printed cursor in `printed`. Once there is a cursor,
+/// retryable errors are retried indefinitely.
+async fn print_all(
+    mut watch: Watch,
+    printed: &mut Option<ChangeCursor>,
+    as_json: bool,
+) -> Result<(), CliError> {
+    loop {
+        match watch.next().await {
+            Ok(changes) => {
+                if changes.is_reset && printed.is_some() {
+                    output::print_stderr(
+                        "warning: it is not known what has changed meanwhile: all that has a value is told anew",
+                    );
+                }
+                output::print_chunk(&if as_json {
+                    format!("{}\n", to_json(&changes))
+                } else {
+                    changes.entries.iter().map(render_entry).collect()
+                })?;
+                *printed = Some(changes.cursor);
+            }
+            Err(error) if error.is_retryable() && printed.is_some() => {
+                output::print_stderr(&format!("warning: {error}; trying on"))
+            }
+            Err(error) => return Err(read_failed(error)),
+        }
+    }
+}
+
+fn render_entry(KeyEntry { key, values, .. }: &KeyEntry) -> String {
+    Vec::from_iter([key].into_iter().chain(values).map(|it| text::readable(it))).join("\t") + "\n"
+}
+
+fn to_json(ChangeBatch { is_reset, entries, cursor }: &ChangeBatch) -> Json {
+    let sibling = |value: &Bytes| {
+        let mut object = Map::new();
+        text::insert_bytes(&mut object, "value", value);
+        object
+    };
+    let entry = |entry: &KeyEntry| {
+        let mut object = text::object_with_key(&entry.key);
+        object.insert("siblings".to_owned(), entry.values.iter().map(sibling).collect());
+        object.extend(entry.context.as_ref().map(|it| ("context".to_owned(), json!(it.to_string()))));
+        object.extend(entry.version.map(|it| ("version".to_owned(), json!(it))));
+        object
+    };
+    json!({
+        "reset": is_reset,
+        "listing": cursor.is_listing(),
+        "entries": Json::from_iter(entries.iter().map(entry)),
+        "cursor": cursor.to_string(),
+    })
+}

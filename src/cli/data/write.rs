@@ -1,0 +1,228 @@
+//! `chinwag put` and `chinwag delete`: write a version of a key, and print the resulting causal context.
+
+use std::ffi::OsString;
+use std::io::{self, Read};
+
+use bytes::Bytes;
+use chinwag_client::{Context, PutResult, RegisterError, RequestError};
+use chinwag_protocol::codec::MESSAGE_BYTES_MAX;
+use serde_json::{Value as Json, json};
+
+use super::register;
+use super::session::SessionArgs;
+use crate::cli::connection::{BucketArgs, ConnectionArgs, ConsistencyArgs, OutputArgs};
+use crate::cli::failure::{CliError, Diagnostic, Exit};
+use crate::cli::output::table::fields;
+use crate::cli::output::{self, text};
+use crate::cli::request::write_failed;
+
+/// Write a value to a key
+///
+/// With the context that get printed, the value replaces the siblings that get showed. Without one it becomes a
+/// sibling of whatever is there: nothing is ever overwritten unseen. In a bucket of kind lww it takes the place of
+/// whatever is there, and there is no context.
+#[derive(Debug, clap::Args)]
+pub(crate) struct PutCommand {
+    /// The key
+    #[arg(allow_negative_numbers = true)]
+    key: OsString,
+
+    /// The value; - reads it from standard input, byte for byte
+    #[arg(allow_negative_numbers = true)]
+    value: OsString,
+
+    /// What you have seen of the key, as get or put printed it
+    #[arg(long, value_name = "TOKEN")]
+    context: Option<Context>,
+
+    #[command(flatten)]
+    common: WriteArgs,
+}
+
+/// Delete what you have seen of a key
+///
+/// Takes the context that get printed; a value that was written since then, or concurrently, stays. In a bucket of kind
+/// lww or register whatever is there is deleted, and there is no context.
+#[derive(Debug, clap::Args)]
+pub(crate) struct DeleteCommand {
+    /// The key
+    #[arg(allow_negative_numbers = true)]
+    key: OsString,
+
+    /// What you have seen of the key, as get or put printed it; needed, but in a bucket of kind lww or register
+    #[arg(long, value_name = "TOKEN")]
+    context: Option<Context>,
+
+    #[command(flatten)]
+    common: WriteArgs,
+}
+
+#[derive(Debug, clap::Args)]
+struct WriteArgs {
+    #[command(flatten)]
+    bucket: BucketArgs,
+
+    #[command(flatten)]
+    level: ConsistencyArgs,
+
+    #[command(flatten)]
+    session: SessionArgs,
+
+    #[command(flatten)]
+    output: OutputArgs,
+
+    #[command(flatten)]
+    connection: ConnectionArgs,
+}
+
+/// A write was not sent, or its result could not be printed.
+#[derive(Debug, thiserror::Error)]
+enum WriteCommandError {
+    /// A delete was given no context. Nothing was changed.
+    #[error("a delete needs the context of what it deletes")]
+    ContextMissing {
+        /// The key, formatted for the `chinwag get` command in the hint.
+        key: String,
+    },
+    /// The value could not be read. Nothing was sent.
+    #[error("cannot read the value from standard input: {0}")]
+    Input(#[source] io::Error),
+    /// The value exceeds the maximum size of a request. Nothing was sent.
+    #[error("the value on standard input is larger than {0} bytes")]
+    InputTooLong(usize),
+    /// The write succeeded, but its result could not be printed.
+    #[error("the write is done, but standard output does not take the answer: {0}")]
+    PrintFailed(#[source] io::Error),
+}
+
+impl Diagnostic for WriteCommandError {
+    fn exit(&self) -> Exit {
+        if let Self::PrintFailed(_) = self { Exit::Unknown } else { Exit::Failed }
+    }
+
+    fn hint(&self) -> Option<String> {
+        let Self::ContextMissing { key } = self else { return None };
+        Some(format!(
+            "`chinwag get {key}` prints it, unless there is nothing to delete: give it with --context"
+        ))
+    }
+}
+
+impl PutCommand {
+    pub(crate) async fn run(self) -> Result<Exit, CliError> {
+        let key = Bytes::from(self.key.into_encoded_bytes());
+        self.common.write(key, Some(value_of(self.value)?), self.context).await
+    }
+}
+
+impl DeleteCommand {
+    pub(crate) async fn run(self) -> Result<Exit, CliError> {
+        self.common.write(Bytes::from(self.key.into_encoded_bytes()), None, self.context).await
+    }
+}
+
+impl WriteArgs {
+    /// Puts `value`, or deletes the key if `value` is `None`.
+    async fn write(
+        &self,
+        key: Bytes,
+        value: Option<Bytes>,
+        context: Option<Context>,
+    ) -> Result<Exit, CliError> {
+        let may_be_register = value.is_none() && context.is_none();
+        let (mut requester, session_file) =
+            self.session.open(self.bucket.apply_to(self.connection.client()?))?;
+        let put = requester.put_or_delete(key.clone(), value, context);
+        let response = put.consistency(self.level.consistency).primaries(self.level.primaries).await;
+        if may_be_register && let Err(RequestError::WrongKind(_)) = response {
+            let deleted = requester.change_register(key.clone(), None).await;
+            requester.client.close().await;
+            if let Err(RegisterError::NotApplied(RequestError::WrongKind(_))) = deleted {
+                return Err(
+                    WriteCommandError::ContextMissing { key: text::readable(&key).into_owned() }.into()
+                );
+            }
+            session_file.save(&requester)?;
+            return register::print_change(&key, deleted, &self.output);
+        }
+        requester.client.close().await;
+        let put_result = response.map_err(write_failed)?;
+        session_file.save(&requester)?;
+        print_result(&key, &put_result, &self.output)
+    }
+}
+
+/// Returns the value that an argument denotes: its own bytes, or standard input for `-`.
+pub(crate) fn value_of(argument: OsString) -> Result<Bytes, CliError> {
+    Ok(if argument == "-" { read_value(io::stdin().lock())? } else { argument.into_encoded_bytes().into() })
+}
+
+/// Reads all of `input`. Fails if it is larger than a request can carry.
+fn read_value(input: impl Read) -> Result<Bytes, WriteCommandError> {
+    let mut value = Vec::new();
+    let limit = u64::try_from(MESSAGE_BYTES_MAX).unwrap_or(u64::MAX);
+    input.take(limit.saturating_add(1)).read_to_end(&mut value).map_err(WriteCommandError::Input)?;
+    if value.len() > MESSAGE_BYTES_MAX {
+        return Err(WriteCommandError::InputTooLong(MESSAGE_BYTES_MAX));
+    }
+    Ok(value.into())
+}
+
+fn print_result(key: &[u8], put_result: &PutResult, format: &OutputArgs) -> Result<Exit, CliError> {
+    let text = if format.json { format!("{}\n", to_json(key, put_result)) } else { render(put_result) };
+    print_write_result(&text)
+}
+
+/// Prints the result of a write that succeeded.
+pub(crate) fn print_write_result(text: &str) -> Result<Exit, CliError> {
+    output::try_print(text.as_bytes()).map_err(WriteCommandError::PrintFailed)?;
+    Ok(Exit::Success)
+}
+
+fn render(put_result: &PutResult) -> String {
+    let mut rows = vec![("version", text::dot(put_result.dot)), ("replicas", put_result.replicas.join(", "))];
+    if !put_result.context.is_empty() {
+        rows.push(("context", put_result.context.to_string()));
+    }
+    fields(&rows)
+}
+
+fn to_json(key: &[u8], put_result: &PutResult) -> Json {
+    let mut object = text::object_with_key(key);
+    object.insert("dot".to_owned(), json!(text::dot(put_result.dot)));
+    object.insert("replicas".to_owned(), json!(put_result.replicas));
+    object.insert("context".to_owned(), json!(put_result.context.to_string()));
+    Json::Object(object)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn put_result() -> PutResult {
+        PutResult {
+            context: "Y29udGV4dA".parse().unwrap(),
+            dot: (0xab, 7),
+            replicas: vec!["a".to_owned(), "c".to_owned()],
+        }
+    }
+
+    #[test]
+    fn put_result_renders_as_text_and_json() {
+        assert_eq!(
+            render(&put_result()),
+            "version   00000000000000ab:7\nreplicas  a, c\ncontext   Y29udGV4dA\n"
+        );
+        let expected = json!({
+            "key": "cart", "dot": "00000000000000ab:7", "replicas": ["a", "c"], "context": "Y29udGV4dA",
+        });
+        assert_eq!(to_json(b"cart", &put_result()), expected);
+    }
+
+    #[test]
+    fn oversized_input_is_rejected() {
+        let largest = vec![b'x'; MESSAGE_BYTES_MAX];
+        assert_eq!(read_value(largest.as_slice()).unwrap().len(), MESSAGE_BYTES_MAX);
+        assert!(matches!(read_value(largest.chain(&b"y"[..])), Err(WriteCommandError::InputTooLong(_))));
+    }
+}

@@ -1,0 +1,282 @@
+//! `chinwag check`: checks a history, from chinwag or another tool, for anomalies and staleness.
+
+use std::fs::File;
+use std::io::{self, BufRead as _};
+use std::path::{Path, PathBuf};
+use std::time::Duration;
+
+use chinwag_observer::check::{
+    ANOMALIES_LISTED_MAX, CheckMetric, CheckReport, CheckSettings, CheckVerdict, IsolationReport, ReadTable,
+    check, check_imported, check_transactions, render,
+};
+use chinwag_observer::compact::CompactHistory;
+use chinwag_observer::history::{DataModel, History, HistoryReadError};
+use chinwag_observer::import::{self, FileInterpretation, ImportError, ImportedFile};
+use clap::{Args, ValueEnum};
+use serde::Serialize;
+
+use super::runs::{DEFAULT_RUNS_DIRECTORY, LocateRunError, RunFile, locate};
+use super::source;
+use super::source::OpenInputError;
+use crate::cli::failure::{CliError, Diagnostic, Exit};
+use crate::cli::output;
+
+/// Find what is wrong with a history, and how stale it is
+///
+/// HISTORY is of a run of chinwag, or what another tool wrote: Jepsen's history.edn, history.txt or jepsen.log, histories of
+/// Knossos, Elle, elle-cli (EDN or JSON) and Maelstrom, porcupine's logs, operations.json of etcd's robustness tests. Which of them
+/// is seen from its first characters. Prints every metric, and each anomaly by name with the operations that show it.
+///
+/// Exits with 0 if everything was looked into and there is no anomaly, 1 if there is one, 2 if the file cannot be read or a line of
+/// it is malformed, and 4 if there is none but not everything could be told; the last line says what.
+#[derive(Debug, Args)]
+pub(crate) struct CheckCommand {
+    /// A run's directory, or a file, or - for standard input; of a directory of runs the latest
+    #[arg(value_name = "HISTORY", default_value = DEFAULT_RUNS_DIRECTORY)]
+    history: PathBuf,
+    /// How values come about: siblings (a put overwrites what its context covers) or a register (a put overwrites
+    /// whatever is there). By default as the history says, and a register for those of other tools
+    #[arg(long, value_enum)]
+    model: Option<ModelName>,
+    /// The value that every register holds before its first write, in EDN: 0, or '"text"'. For other tools' histories [default:
+    /// nil]
+    #[arg(long, value_name = "VALUE", allow_negative_numbers = true)]
+    initial: Option<String>,
+    /// Only these metrics, by the names that are printed
+    #[arg(long, value_name = "METRIC", value_delimiter = ',')]
+    only: Vec<CheckMetric>,
+    /// How far clients' clocks may be apart: every operation is taken to begin so much earlier and end so much later
+    #[arg(long, value_name = "TIME", value_parser = humantime::parse_duration, default_value = "0s")]
+    clock_bound: Duration,
+    /// The most steps to look for a linear order of one key's operations; then the answer is "unknown"
+    #[arg(long, value_name = "STEPS", default_value_t = 10_000_000)]
+    budget: u64,
+    /// Write a verdict for every read to this file: a row each with id, time, level, key, stale, writes missed, age. As CSV, or
+    /// as Parquet if it is named so and chinwag was built with that
+    #[arg(long, value_name = "FILE")]
+    reads: Option<PathBuf>,
+    /// Print the report as JSON, with all anomalies
+    #[arg(long)]
+    json: bool,
+    /// Check the checker instead: every metric against a second opinion, and against truth that is known
+    #[arg(long, conflicts_with_all = ["history", "model", "initial", "only", "clock_bound", "budget", "reads"])]
+    self_test: bool,
+}
+
+/// The models by name.
+#[derive(Debug, Clone, Copy, ValueEnum)]
+enum ModelName {
+    Siblings,
+    Register,
+}
+
+/// A history cannot be checked. No report was printed.
+#[derive(Debug, thiserror::Error)]
+pub(crate) enum CheckError {
+    /// The run does not exist.
+    #[error(transparent)]
+    Run(#[from] LocateRunError),
+    /// The file cannot be opened.
+    #[error(transparent)]
+    Open(#[from] OpenInputError),
+    /// The file cannot be read.
+    #[error("cannot read {path}: {source}")]
+    Read {
+        path: String,
+        #[source]
+        source: io::Error,
+    },
+    /// The file is a malformed chinwag history.
+    #[error("{path}: {source}")]
+    History {
+        path: String,
+        #[source]
+        source: HistoryReadError,
+    },
+    /// The file is a malformed history of another tool.
+    #[error("{path}: {source}")]
+    Import {
+        path: String,
+        #[source]
+        source: ImportError,
+    },
+    /// The table of reads cannot be written. An existing file is left unchanged.
+    #[error("cannot write {path}: {source}")]
+    Reads {
+        path: String,
+        #[source]
+        source: io::Error,
+    },
+    /// `--initial` was given for a chinwag history.
+    #[error(
+        "{0}: this history was written by chinwag, whose keys start without a value: leave out --initial"
+    )]
+    Initial(String),
+    /// `--only` or `--reads` was given for a history of transactions, to which they do not apply.
+    #[error(
+        "{0}: this is a history of transactions, which have anomalies of isolation only: leave out --only and --reads"
+    )]
+    Transactions(String),
+}
+
+/// The result of a check: of single-key operations, or of transactions.
+enum CheckOutcome {
+    Report(Box<CheckReport>),
+    Isolation(Box<IsolationReport>),
+}
+
+impl Diagnostic for CheckError {
+    fn hint(&self) -> Option<String> {
+        if let Self::Run(error) = self { error.hint() } else { None }
+    }
+}
+
+/// Reads a complete chinwag history from a file or from a run's directory.
+pub(crate) fn read_history(location: &Path) -> Result<History, CheckError> {
+    let path = &locate(location, RunFile::History)?;
+    let malformed = |source| CheckError::History { path: path.display().to_string(), source };
+    History::read(source::open(path)?).map_err(malformed)
+}
+
+impl CheckCommand {
+    pub(crate) fn run(self) -> Result<Exit, CliError> {
+        if self.self_test {
+            return self.self_test();
+        }
+        let (verdict, interpretation) = match self.check_history()? {
+            CheckOutcome::Report(report) => {
+                self.print(&*report, render)?;
+                (report.verdict, report.interpretation)
+            }
+            CheckOutcome::Isolation(isolation) => {
+                self.print(&*isolation, IsolationReport::render)?;
+                (isolation.verdict, Some(isolation.interpretation))
+            }
+        };
+        if let Some(hint) = interpretation.as_ref().and_then(FileInterpretation::hint) {
+            output::print_stderr(&format!("hint: {hint}"));
+        }
+        Ok(match verdict {
+            CheckVerdict::Unasked | CheckVerdict::NoAnomaly => Exit::Success,
+            CheckVerdict::Anomalies => Exit::Violation,
+            CheckVerdict::Undecided => Exit::Undecided,
+        })
+    }
+
+    fn print<T: Serialize>(&self, report: &T, render: impl Fn(&T) -> String) -> Result<(), CliError> {
+        if self.json {
+            output::print_json(&serde_json::to_value(report).expect("every map of a report has string keys"))
+        } else {
+            output::print(&render(report))
+        }
+    }
+
+    fn check_history(&self) -> Result<CheckOutcome, CheckError> {
+        let path = locate(&self.history, RunFile::History)?;
+        let name = path.display().to_string();
+        let mut source = source::open(&path)?;
+        let head = source.fill_buf().map_err(|source| CheckError::Read { path: name.clone(), source })?;
+        let clock_bound_ns = u64::try_from(self.clock_bound.as_nanos()).unwrap_or(u64::MAX);
+        if is_chinwag_history(head) {
+            if self.initial.is_some() {
+                return Err(CheckError::Initial(name));
+            }
+            let mut history =
+                CompactHistory::read(source).map_err(|source| CheckError::History { path: name, source })?;
+            history.widen(clock_bound_ns);
+            let settings = self.settings(history.model());
+            self.write_reads(&history, &settings)?;
+            return Ok(CheckOutcome::Report(Box::new(check(&history, &settings))));
+        }
+        let imported = import::read_with_initial(source, self.initial.as_deref());
+        let log = match imported.map_err(|source| CheckError::Import { path: name.clone(), source })? {
+            ImportedFile::Operations(log) => log.widened(clock_bound_ns),
+            ImportedFile::Transactions(_) if self.reads.is_some() || !self.only.is_empty() => {
+                return Err(CheckError::Transactions(name));
+            }
+            ImportedFile::Transactions(log) => {
+                return Ok(CheckOutcome::Isolation(Box::new(check_transactions(&log))));
+            }
+        };
+        let history = CompactHistory::from_history(&log.history());
+        let settings = log.settings(&self.settings(log.model));
+        self.write_reads(&history, &settings)?;
+        Ok(CheckOutcome::Report(Box::new(check_imported(&log, &history, &settings))))
+    }
+
+    /// Writes the table of reads if `--reads` was given. Writes to a temporary file and renames it when
+    /// complete.
+    fn write_reads(&self, history: &CompactHistory, settings: &CheckSettings) -> Result<(), CheckError> {
+        let Some(path) = &self.reads else { return Ok(()) };
+        let name = path.display().to_string();
+        let is_parquet = path.extension().is_some_and(|extension| extension == "parquet");
+        let reads = ReadTable::new(history, settings);
+        let write = || {
+            let mut file = output::temp_file_beside(path)?;
+            if is_parquet {
+                write_parquet(&reads, file.as_file_mut())?;
+            } else {
+                reads.write_csv(file.as_file_mut())?;
+            }
+            file.persist(path).map(drop).map_err(|error| error.error)
+        };
+        write().map_err(|source| CheckError::Reads { path: name, source })
+    }
+
+    fn settings(&self, default_model: DataModel) -> CheckSettings {
+        let model = match self.model {
+            None => default_model,
+            Some(ModelName::Siblings) => DataModel::Siblings,
+            Some(ModelName::Register) => DataModel::Register,
+        };
+        let only = (!self.only.is_empty()).then(|| self.only.iter().copied().collect());
+        let listed_max = if self.json { usize::MAX } else { ANOMALIES_LISTED_MAX };
+        CheckSettings { only, step_budget: self.budget, listed_max, ..CheckSettings::new(model) }
+    }
+
+    fn self_test(&self) -> Result<Exit, CliError> {
+        let report = chinwag_observer::oracle::self_test(chinwag_observer::oracle::SelfTestSize::FULL);
+        if self.json {
+            let document = serde_json::to_value(&report).expect("every map of a self-test has string keys");
+            output::print_json(&document)?;
+        } else {
+            output::print(&report.render())?;
+        }
+        Ok(if report.is_clean() { Exit::Success } else { Exit::Violation })
+    }
+}
+
+#[cfg(feature = "parquet")]
+fn write_parquet(reads: &ReadTable<'_>, file: &mut File) -> io::Result<()> {
+    reads.write_parquet(file).map_err(io::Error::other)
+}
+
+#[cfg(not(feature = "parquet"))]
+fn write_parquet(_: &ReadTable<'_>, _: &mut File) -> io::Result<()> {
+    Err(io::Error::other(
+        "this chinwag was built without Parquet: name a .csv, or build it with --features parquet",
+    ))
+}
+
+/// Whether `head` is the start of a chinwag history, whose lines are JSON objects with one field that names
+/// the record type.
+fn is_chinwag_history(head: &[u8]) -> bool {
+    const RECORDS: [&str; 6] = ["chinwag_history", "op", "event", "link", "repair", "measured_from"];
+    let mut words = head.split(|byte| *byte == b'"');
+    let is_object = words.next().is_some_and(|before| before.trim_ascii() == b"{");
+    is_object && words.next().is_some_and(|name| RECORDS.iter().any(|record| record.as_bytes() == name))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::is_chinwag_history;
+
+    #[test]
+    fn chinwag_history_is_recognized_by_first_record() {
+        assert!(is_chinwag_history(b"{\"chinwag_history\":{}}"));
+        assert!(is_chinwag_history(b"{ \"op\": {"), "one without its header is ours, and refused for that");
+        for other in ["{\"index\":0}", "[{\"op\":0}]", "{:op 1}", "0\t:invoke", ""] {
+            assert!(!is_chinwag_history(other.as_bytes()), "{other}");
+        }
+    }
+}

@@ -1,0 +1,76 @@
+//! `chinwag explain`: explains why reads in a recorded run were stale.
+
+use std::path::PathBuf;
+
+use chinwag_observer::explain::{
+    NotStaleError, StaleReadExplanation, explain, format_stale_reads, worst_stale_reads,
+};
+use chinwag_observer::history::{History, Operation};
+use clap::Args;
+use serde_json::json;
+
+use super::check::read_history;
+use super::runs::DEFAULT_RUNS_DIRECTORY;
+use crate::cli::failure::{CliError, Exit};
+use crate::cli::output;
+
+/// Say why a read was stale: which write it missed, and what kept that from the replicas that answered
+///
+/// Without --read it lists the worst stale read of each key, a line each: those that missed most writes first, then those
+/// that missed one for the longest time. RUN is one of `chinwag demo` or `chinwag observe`. Exits with 1 if the read was not
+/// stale.
+#[derive(Debug, Args)]
+pub(crate) struct ExplainCommand {
+    /// A run's directory, its history.jsonl, or - for standard input; of a directory of runs the latest
+    #[arg(value_name = "RUN", default_value = DEFAULT_RUNS_DIRECTORY)]
+    run: PathBuf,
+    /// Explain this read, by its id in the history
+    #[arg(long, value_name = "ID")]
+    read: Option<u64>,
+    /// List so many reads at most
+    #[arg(long, value_name = "N", default_value_t = 10, conflicts_with = "read")]
+    limit: usize,
+    /// Print explanations as JSON
+    #[arg(long)]
+    json: bool,
+}
+
+impl ExplainCommand {
+    pub(crate) fn run(self) -> Result<Exit, CliError> {
+        let history = read_history(&self.run)?;
+        match self.read {
+            Some(read) => self.explain(&history, read),
+            None if !history.operations.iter().any(Operation::is_answered_read) => {
+                output::print_stderr("undecided: no read of this history was answered");
+                Ok(Exit::Undecided)
+            }
+            None => self.list(&worst_stale_reads(&history, self.limit)),
+        }
+    }
+
+    fn explain(&self, history: &History, read: u64) -> Result<Exit, CliError> {
+        let explained = explain(history, read);
+        match &explained {
+            Ok(explanation) if self.json => output::print_json(&json!(explanation))?,
+            Ok(explanation) => output::print(&explanation.to_string())?,
+            Err(error @ (NotStaleError::Absent(_) | NotStaleError::Write(..))) => {
+                output::print_stderr(&format!("error: {error}"));
+                return Ok(Exit::Failed);
+            }
+            Err(reason) if self.json => output::print_json(&json!({ "nothing": reason.to_string() }))?,
+            Err(reason) => output::print(&format!("{reason}\n"))?,
+        }
+        Ok(if explained.is_ok() { Exit::Success } else { Exit::NotFound })
+    }
+
+    fn list(&self, reads: &[StaleReadExplanation]) -> Result<Exit, CliError> {
+        if self.json {
+            output::print_json(&json!(reads))?;
+        } else if reads.is_empty() {
+            output::print("no read was stale\n")?;
+        } else {
+            output::print(&format_stale_reads(reads))?;
+        }
+        Ok(Exit::Success)
+    }
+}

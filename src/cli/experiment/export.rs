@@ -1,0 +1,86 @@
+//! `chinwag export`: converts a history to a Parquet file.
+
+use std::io;
+use std::path::{Path, PathBuf};
+
+use chinwag_observer::history::{ParquetExportError, export};
+use clap::Args;
+
+use super::runs::{DEFAULT_RUNS_DIRECTORY, LocateRunError, RunFile, locate};
+use super::source;
+use super::source::OpenInputError;
+use crate::cli::failure::{CliError, Diagnostic, Exit};
+use crate::cli::output;
+
+/// Write a history as a Parquet file, for tools that read columns
+///
+/// One row per operation, with the names and meanings of docs/history.md; versions, contexts and replicas are lists. What was
+/// run and the steps of the scenario are in the file's metadata.
+#[derive(Debug, Args)]
+pub(crate) struct ExportCommand {
+    /// A run's directory, its history.jsonl, or - for standard input; of a directory of runs the latest
+    #[arg(value_name = "RUN", default_value = DEFAULT_RUNS_DIRECTORY)]
+    run: PathBuf,
+    /// The file to write; one that is there is replaced once the new one is whole [default: history.parquet beside the history]
+    #[arg(value_name = "FILE")]
+    file: Option<PathBuf>,
+}
+
+/// The history was not exported. An existing output file is unchanged.
+#[derive(Debug, thiserror::Error)]
+pub(crate) enum ExportCommandError {
+    /// The run does not exist.
+    #[error(transparent)]
+    Run(#[from] LocateRunError),
+    /// The history comes from standard input, so there is no default output path.
+    #[error("standard input has no place for the file: name it, as in `chinwag export - history.parquet`")]
+    FileMissing,
+    /// The history cannot be opened.
+    #[error(transparent)]
+    Open(#[from] OpenInputError),
+    /// The history is malformed, or writing the Parquet data failed.
+    #[error("{path}: {source}")]
+    Export {
+        path: String,
+        #[source]
+        source: ParquetExportError,
+    },
+    /// The output file could not be created or renamed into place.
+    #[error("cannot write {path}: {source}")]
+    Write {
+        path: String,
+        #[source]
+        source: io::Error,
+    },
+}
+
+impl Diagnostic for ExportCommandError {
+    fn hint(&self) -> Option<String> {
+        if let Self::Run(error) = self { error.hint() } else { None }
+    }
+}
+
+impl ExportCommand {
+    pub(crate) fn run(self) -> Result<Exit, CliError> {
+        let history = locate(&self.run, RunFile::History).map_err(ExportCommandError::from)?;
+        let file = match self.file {
+            Some(file) => file,
+            None if history == Path::new("-") => return Err(ExportCommandError::FileMissing.into()),
+            None => history.with_extension("parquet"),
+        };
+        let count = export_to(&history, &file)?;
+        output::print(&format!("{count} operations written to {}\n", file.display()))?;
+        Ok(Exit::Success)
+    }
+}
+
+fn export_to(history: &Path, file: &Path) -> Result<u64, ExportCommandError> {
+    let path = |path: &Path| path.display().to_string();
+    let write_error = |source| ExportCommandError::Write { path: path(file), source };
+    let source = source::open(history)?;
+    let mut temporary = output::temp_file_beside(file).map_err(write_error)?;
+    let count = export(source, temporary.as_file_mut())
+        .map_err(|source| ExportCommandError::Export { path: path(history), source })?;
+    temporary.persist(file).map_err(|error| write_error(error.error))?;
+    Ok(count)
+}

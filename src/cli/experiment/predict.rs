@@ -1,0 +1,157 @@
+//! `chinwag predict`: predicts read staleness from message delays, without running a cluster. Uses the WARS
+//! model of Bailis et al., "Probabilistically Bounded Staleness for Practical Partial Quorums", 2012.
+
+use std::path::{Path, PathBuf};
+
+use chinwag_observer::predict::{
+    ComparisonSettings, FreshAfter, LatencyFit, MeasuredDelays, PbsPrediction, PredictError, predict,
+};
+use clap::Args;
+
+use super::check::read_history;
+use super::runs::DEFAULT_RUNS_DIRECTORY;
+use crate::cli::failure::{CliError, Diagnostic, Exit};
+use crate::cli::output;
+use crate::cli::output::table::{Align, table};
+
+/// Predict how stale reads will be, before anything is run, or from the delays of a run
+///
+/// By the WARS model of probabilistically bounded staleness, for latencies that were published with it, for exponential
+/// ones, or for those between the members of an experiment, beside what that experiment measured. The model has no read
+/// repair, no failures, and takes a read's first R answers.
+#[derive(Debug, Args)]
+pub(crate) struct PredictCommand {
+    /// Published latencies: lnkd-ssd, lnkd-disk, ymmr or wan. All four by default
+    #[arg(long, value_name = "NAME")]
+    fit: Vec<LatencyFit>,
+    /// Exponential latencies in place of published ones: the mean of a write's way to a replica, and of each other way, in
+    /// milliseconds
+    #[arg(long, value_names = ["WRITE_MS", "OTHER_MS"], num_args = 2, conflicts_with = "fit")]
+    exponential: Vec<f64>,
+    /// Predict from the delays in a run, and print what it measured beside: its directory, or its history.jsonl [default: the
+    /// latest run]
+    #[arg(long, value_name = "RUN", num_args = 0..=1, default_missing_value = DEFAULT_RUNS_DIRECTORY)]
+    #[arg(conflicts_with_all = ["fit", "exponential", "r", "n"])]
+    from: Option<PathBuf>,
+    /// Replicas of a key
+    #[arg(long, default_value_t = 3)]
+    n: usize,
+    /// Answers a read waits for; with --w, in place of all choices
+    #[arg(long, requires = "w")]
+    r: Option<usize>,
+    /// Acknowledgements a write waits for
+    #[arg(long, requires = "r")]
+    w: Option<usize>,
+    /// Pairs of a write and a read that are drawn
+    #[arg(long, default_value_t = 1_000_000)]
+    trials: usize,
+    /// The seed of what is drawn
+    #[arg(long, default_value_t = 1)]
+    seed: u64,
+    /// Print the predictions as JSON
+    #[arg(long)]
+    json: bool,
+}
+
+/// The parameters do not allow a prediction.
+impl Diagnostic for PredictError {}
+
+impl PredictCommand {
+    pub(crate) fn run(self) -> Result<Exit, CliError> {
+        match &self.from {
+            Some(run) => self.compare(run),
+            None => self.predict(),
+        }
+    }
+
+    fn compare(&self, run: &Path) -> Result<Exit, CliError> {
+        let mut delays = MeasuredDelays::default();
+        delays.add_history(&read_history(run)?);
+        let settings =
+            ComparisonSettings { draws: self.trials, seed: self.seed, ..ComparisonSettings::default() };
+        let comparison = delays.compare(&settings);
+        if self.json {
+            output::print_json(&serde_json::json!(comparison))?;
+        } else {
+            output::print(&comparison.to_string())?;
+        }
+        Ok(Exit::Success)
+    }
+
+    fn predict(&self) -> Result<Exit, CliError> {
+        let choices = match (self.r, self.w) {
+            (Some(r), Some(w)) => vec![(r, w)],
+            _ => (1..=self.n).flat_map(|r| (1..=self.n).map(move |w| (r, w))).collect(),
+        };
+        let mut documents = Vec::new();
+        let mut text = String::new();
+        for fit in self.fits() {
+            let predictions = predict(&fit, self.n, &choices, self.trials, self.seed)?;
+            documents.push(serde_json::json!({ "fit": fit, "n": self.n, "predictions": predictions }));
+            let gap = if text.is_empty() { "" } else { "\n" };
+            text.push_str(&format!(
+                "{gap}{}, {} replicas\n\n{}",
+                fit.name,
+                self.n,
+                render_predictions(&predictions)
+            ));
+        }
+        if self.json {
+            output::print_json(&documents.into())?;
+        } else {
+            output::print(&text)?;
+        }
+        Ok(Exit::Success)
+    }
+
+    fn fits(&self) -> Vec<LatencyFit> {
+        match self.exponential.as_slice() {
+            &[write, other] => vec![LatencyFit::exponential(write, other)],
+            _ if self.fit.is_empty() => LatencyFit::published().into(),
+            _ => self.fit.clone(),
+        }
+    }
+}
+
+fn render_predictions(predictions: &[PbsPrediction]) -> String {
+    let right = |heading| (heading, Align::Right);
+    let headings = [
+        "R",
+        "W",
+        "fresh at once",
+        "99 % after",
+        "99.9 % after",
+        "misses last 1",
+        "last 2",
+        "read p99.9",
+        "write p99.9",
+    ];
+    let row = |prediction: &PbsPrediction| {
+        let after = |at: usize| {
+            prediction
+                .fresh_after
+                .get(at)
+                .map_or_else(String::new, |FreshAfter { t_ms, .. }| format_ms(*t_ms))
+        };
+        vec![
+            prediction.r.to_string(),
+            prediction.w.to_string(),
+            format_percent(prediction.fresh_at_once),
+            after(1),
+            after(2),
+            format_percent(prediction.misses_last[0]),
+            format_percent(prediction.misses_last[1]),
+            format_ms(prediction.read_p99_9_ms),
+            format_ms(prediction.write_p99_9_ms),
+        ]
+    };
+    table(&headings.map(right), &predictions.iter().map(row).collect::<Vec<_>>())
+}
+
+fn format_ms(milliseconds: f64) -> String {
+    if milliseconds < 100.0 { format!("{milliseconds:.2} ms") } else { format!("{milliseconds:.0} ms") }
+}
+
+fn format_percent(share: f64) -> String {
+    format!("{:.2} %", share * 100.0)
+}

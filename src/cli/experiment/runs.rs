@@ -1,0 +1,140 @@
+//! Locates the result files of past runs from a command-line argument. This module does not read the files.
+
+use std::fs;
+use std::io;
+use std::path::{Path, PathBuf};
+
+use crate::cli::failure::Diagnostic;
+use crate::cli::output;
+
+/// The default directory for the results of runs. As an argument, it means the latest run in that directory.
+pub(crate) const DEFAULT_RUNS_DIRECTORY: &str = "chinwag-out";
+
+/// A result file of a run that commands can read.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum RunFile {
+    History,
+    Summary,
+}
+
+impl RunFile {
+    pub(crate) fn name(self) -> &'static str {
+        match self {
+            Self::History => "history.jsonl",
+            Self::Summary => "summary.json",
+        }
+    }
+}
+
+/// The run cannot be located. Nothing was read.
+#[derive(Debug, thiserror::Error)]
+pub(crate) enum LocateRunError {
+    /// The directory contains no completed run.
+    #[error("{} has no results of a run", .0.display())]
+    Missing(PathBuf),
+    /// The directory cannot be listed.
+    #[error("cannot read {}: {source}", path.display())]
+    Read { path: PathBuf, source: io::Error },
+}
+
+impl Diagnostic for LocateRunError {
+    fn hint(&self) -> Option<String> {
+        match self {
+            Self::Missing(_) => Some(format!(
+                "`chinwag demo` and `chinwag observe` leave them in {DEFAULT_RUNS_DIRECTORY}; name a run by its directory"
+            )),
+            Self::Read { .. } => None,
+        }
+    }
+}
+
+/// Resolves the argument `location` to the path of `file`.
+///
+/// For a run's directory, returns the file in it. For a directory of runs, returns the file of the latest
+/// run, and prints which run that is. Returns any other path unchanged.
+pub(crate) fn locate(location: &Path, file: RunFile) -> Result<PathBuf, LocateRunError> {
+    if !location.is_dir() && location != Path::new(DEFAULT_RUNS_DIRECTORY) {
+        return Ok(location.to_owned());
+    }
+    let inside = location.join(file.name());
+    if inside.is_file() {
+        return Ok(inside);
+    }
+    let latest = latest_run(location)?.ok_or_else(|| LocateRunError::Missing(location.to_owned()))?;
+    output::print_stderr(&format!("the latest run: {}", latest.display()));
+    Ok(latest.join(file.name()))
+}
+
+/// Returns the completed run in `directory` that started last. Runs are named after their start time.
+fn latest_run(directory: &Path) -> Result<Option<PathBuf>, LocateRunError> {
+    let read_error = |source| LocateRunError::Read { path: directory.to_owned(), source };
+    let entries = match fs::read_dir(directory) {
+        Ok(entries) => entries,
+        Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(None),
+        Err(error) => return Err(read_error(error)),
+    };
+    let mut latest = None;
+    for entry in entries {
+        let path = entry.map_err(read_error)?.path();
+        let started = path.file_name().and_then(|name| parse_run_name(name.to_str()?));
+        // A run is complete once its summary exists.
+        if started.is_some() && path.join(RunFile::Summary.name()).is_file() {
+            latest = latest.max(Some((started, path)));
+        }
+    }
+    Ok(latest.map(|(_, path)| path))
+}
+
+/// Parses a run's name into its start time and its sequence number within that second: `2026-12-18T16-40-00Z`
+/// is 1, and `…Z-2` is 2.
+fn parse_run_name(name: &str) -> Option<(String, u32)> {
+    let (time, number) = name.split_once('Z')?;
+    let is_time =
+        time.len() == "2026-12-18T16-40-00".len() && time.starts_with(|first: char| first.is_ascii_digit());
+    let number = match number.strip_prefix('-') {
+        None if number.is_empty() => 1,
+        None => return None,
+        Some(number) => number.parse().ok()?,
+    };
+    is_time.then(|| (time.to_owned(), number))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn directory_of_runs_resolves_to_latest_completed_run() {
+        let runs = tempfile::tempdir().unwrap();
+        let make = |run: &str, files: &[&str]| {
+            fs::create_dir(runs.path().join(run)).unwrap();
+            files.iter().for_each(|file| fs::write(runs.path().join(run).join(file), "").unwrap());
+        };
+        let found = |given: &Path| locate(given, RunFile::History);
+        assert!(matches!(found(runs.path()), Err(LocateRunError::Missing(_))));
+
+        let complete = ["history.jsonl", "summary.json"];
+        make("2026-12-18T16-40-00Z", &complete);
+        make("2026-12-18T16-40-00Z-9", &complete);
+        make("2026-12-18T16-40-00Z-10", &complete);
+        make("2026-12-18T16-39-59Z-11", &complete);
+        // A run in progress, a sweep, and a run that was renamed.
+        make("2026-12-18T16-41-00Z", &["history.jsonl"]);
+        make("staleness", &["results.jsonl"]);
+        make("zebra", &complete);
+        let latest = runs.path().join("2026-12-18T16-40-00Z-10");
+        assert_eq!(found(runs.path()).unwrap(), latest.join("history.jsonl"));
+        assert_eq!(locate(runs.path(), RunFile::Summary).unwrap(), latest.join("summary.json"));
+
+        let renamed = runs.path().join("zebra");
+        assert_eq!(
+            found(&renamed).unwrap(),
+            renamed.join("history.jsonl"),
+            "a run is named by its directory"
+        );
+        for path in [renamed.join("history.jsonl"), PathBuf::from("-"), PathBuf::from("absent")] {
+            assert_eq!(found(&path).unwrap(), path);
+        }
+        assert!(matches!(found(&runs.path().join("staleness")), Err(LocateRunError::Missing(_))));
+    }
+}

@@ -1,0 +1,265 @@
+//! `--fail-if`: conditions on the numbers in a run's summary, for use in scripts. Conditions address the
+//! summary as generic JSON, so this module names none of its fields.
+
+use std::fmt;
+use std::str::FromStr;
+
+use chinwag_observer::compact::CompactHistory;
+use chinwag_observer::history::History;
+use chinwag_observer::metrics::{MetricsSettings, measure};
+use chinwag_observer::summary::{RunDetails, RunSummary};
+use serde_json::Value;
+
+use crate::cli::failure::{CliError, Diagnostic, Exit};
+use crate::cli::output;
+
+/// The conditions of an experiment.
+#[derive(Debug, Clone, clap::Args)]
+pub(crate) struct ThresholdArgs {
+    /// Exit with 1 if this holds of a number of summary.json, e.g. 'stale.rate > 0.1%' or 'levels.one.latency.all.p99_ms > 20ms'
+    ///
+    /// A path of fields, one of > >= < <=, and a number, which may end with %, us, ms or s. A level of `levels` goes by its
+    /// name. Give it as often as needed. A number that was not measured could be anything, so the condition holds.
+    #[arg(long, value_name = "CONDITION")]
+    fail_if: Vec<Threshold>,
+}
+
+impl ThresholdArgs {
+    /// Rejects conditions on fields that no summary has, before the experiment runs.
+    pub(crate) fn validate(&self) -> Result<(), CliError> {
+        let metrics = measure(&CompactHistory::default(), &MetricsSettings::default());
+        let empty = to_json(&RunSummary::new(&History::default(), metrics, RunDetails::default()));
+        for threshold in &self.fail_if {
+            // An empty summary has no levels, so paths into a level can be checked only after the run.
+            if let Err(missing @ ThresholdPathError::Field { known: Some(_), .. }) =
+                threshold.evaluate(&empty)
+            {
+                return Err(missing.into());
+            }
+        }
+        Ok(())
+    }
+
+    /// Prints each condition that holds for `summary`. Returns `exit`, raised to at least `Exit::Violation`
+    /// if any condition holds.
+    pub(crate) fn apply(&self, summary: &RunSummary, exit: Exit) -> Result<Exit, CliError> {
+        let summary = to_json(summary);
+        let mut exit = exit;
+        for threshold in &self.fail_if {
+            if let Some(met) = threshold.evaluate(&summary)? {
+                output::print_stderr(&format!("failed: {met}"));
+                exit = exit.max(Exit::Violation);
+            }
+        }
+        Ok(exit)
+    }
+}
+
+fn to_json(summary: &RunSummary) -> Value {
+    serde_json::to_value(summary).expect("every map of a summary has string keys")
+}
+
+/// A condition of the form `PATH OP NUMBER`, such as `stale.rate > 0.1%`.
+#[derive(Debug, Clone, PartialEq)]
+pub(crate) struct Threshold {
+    path: String,
+    comparison: Comparison,
+    bound: f64,
+    /// The number as the user wrote it.
+    text: String,
+}
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+enum Comparison {
+    Above,
+    AtLeast,
+    Below,
+    AtMost,
+}
+
+/// The two-character operators come first, so that `>=` is not parsed as `>`.
+const COMPARISONS: [(&str, Comparison); 4] = [
+    (">=", Comparison::AtLeast),
+    ("<=", Comparison::AtMost),
+    (">", Comparison::Above),
+    ("<", Comparison::Below),
+];
+
+/// The unit suffixes of a number, with their multipliers. A summary holds times in milliseconds.
+const UNITS: [(&str, f64); 4] = [("%", 0.01), ("ms", 1.0), ("us", 0.001), ("s", 1000.0)];
+
+/// A condition cannot be parsed.
+#[derive(Debug, PartialEq, Eq, thiserror::Error)]
+pub(crate) enum ThresholdError {
+    /// The condition has no comparison operator or no path.
+    #[error("`{0}` compares nothing: write PATH > NUMBER, with >, >=, < or <=, such as `stale.rate > 0.1%`")]
+    Comparison(String),
+    /// The right-hand side is not a finite number.
+    #[error("`{0}` is no number: write one such as 0.001, 0.1% or 10ms")]
+    Number(String),
+}
+
+/// A condition cannot be evaluated, because its path does not lead to a number in the summary.
+#[derive(Debug, PartialEq, Eq, thiserror::Error)]
+pub(crate) enum ThresholdPathError {
+    /// The summary has no such field.
+    #[error("the summary has no `{path}`{}", .known.as_ref().map_or(String::new(), |it| format!("; there are {it}")))]
+    Field { path: String, known: Option<String> },
+    /// The field is not a number.
+    #[error("`{0}` of the summary is no number")]
+    Number(String),
+}
+
+impl Diagnostic for ThresholdPathError {}
+
+/// A condition that holds.
+#[derive(Debug, Clone, PartialEq)]
+pub(crate) struct MetThreshold<'a> {
+    threshold: &'a Threshold,
+    /// The value in the summary, or `None` if it was not measured.
+    value: Option<f64>,
+}
+
+impl FromStr for Threshold {
+    type Err = ThresholdError;
+
+    fn from_str(text: &str) -> Result<Self, Self::Err> {
+        let found = COMPARISONS.iter().find_map(|(sign, comparison)| {
+            let (path, number) = text.split_once(sign)?;
+            Some((path.trim(), *comparison, number.trim()))
+        });
+        let (path, comparison, number) = found.ok_or_else(|| ThresholdError::Comparison(text.to_owned()))?;
+        if path.is_empty() {
+            return Err(ThresholdError::Comparison(text.to_owned()));
+        }
+        let (digits, factor) = UNITS
+            .iter()
+            .find_map(|(unit, factor)| Some((number.strip_suffix(unit)?.trim(), *factor)))
+            .unwrap_or((number, 1.0));
+        let bound = digits.parse::<f64>().ok().filter(|bound| bound.is_finite());
+        let bound = bound.ok_or_else(|| ThresholdError::Number(number.to_owned()))?;
+        Ok(Self { path: path.to_owned(), comparison, bound: bound * factor, text: number.to_owned() })
+    }
+}
+
+impl Threshold {
+    /// Evaluates the condition against a summary, and returns `Some` if it holds. A number that was not
+    /// measured (`null`) could be anything, so the condition then holds.
+    pub(crate) fn evaluate(&self, summary: &Value) -> Result<Option<MetThreshold<'_>>, ThresholdPathError> {
+        let value = match self.find(summary)? {
+            Value::Null => None,
+            Value::Number(number) => number.as_f64(),
+            _ => return Err(ThresholdPathError::Number(self.path.clone())),
+        };
+        let holds = value.is_none_or(|value| match self.comparison {
+            Comparison::Above => value > self.bound,
+            Comparison::AtLeast => value >= self.bound,
+            Comparison::Below => value < self.bound,
+            Comparison::AtMost => value <= self.bound,
+        });
+        Ok(holds.then_some(MetThreshold { threshold: self, value }))
+    }
+
+    /// Follows the path: into objects by field name, and into arrays by index or by an element's `level`
+    /// field.
+    fn find<'a>(&self, summary: &'a Value) -> Result<&'a Value, ThresholdPathError> {
+        let mut current = summary;
+        for segment in self.path.split('.') {
+            let next = match current {
+                Value::Object(fields) => fields.get(segment),
+                Value::Array(items) => {
+                    segment.parse::<usize>().ok().and_then(|index| items.get(index)).or_else(|| {
+                        items.iter().find(|item| item.get("level").and_then(Value::as_str) == Some(segment))
+                    })
+                }
+                _ => None,
+            };
+            current = next.ok_or_else(|| ThresholdPathError::Field {
+                path: self.path.clone(),
+                known: child_names(current),
+            })?;
+        }
+        Ok(current)
+    }
+}
+
+/// Lists the path segments that are valid below `value`, for error messages.
+fn child_names(value: &Value) -> Option<String> {
+    let names: Vec<&str> = match value {
+        Value::Object(fields) => fields.keys().map(String::as_str).collect(),
+        Value::Array(items) => items.iter().filter_map(|item| item.get("level")?.as_str()).collect(),
+        _ => Vec::new(),
+    };
+    (!names.is_empty()).then(|| names.join(", "))
+}
+
+impl fmt::Display for MetThreshold<'_> {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let Threshold { path, comparison, text, .. } = self.threshold;
+        let sign = COMPARISONS.iter().find(|(_, it)| it == comparison).map_or("", |(sign, _)| sign);
+        match self.value {
+            Some(value) => write!(f, "{path} is {value}: {sign} {text}"),
+            None => write!(f, "{path} was not measured, and could be {sign} {text}"),
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use serde_json::json;
+
+    use super::{Threshold, ThresholdError, ThresholdPathError};
+
+    fn evaluate(text: &str) -> Result<Option<String>, ThresholdPathError> {
+        let summary = json!({
+            "stale": { "rate": 0.12, "n": 300 },
+            "converged_after_ms": null,
+            "levels": [
+                { "level": "one", "latency": { "p99_ms": 12.5 } },
+                { "level": "quorum", "latency": { "p99_ms": 30 } },
+            ],
+            "program": "chinwag",
+        });
+        let threshold: Threshold = text.parse().unwrap();
+        threshold.evaluate(&summary).map(|met| met.map(|met| met.to_string()))
+    }
+
+    #[test]
+    fn conditions_are_evaluated_with_units() {
+        assert_eq!(evaluate("stale.rate > 0.1%"), Ok(Some("stale.rate is 0.12: > 0.1%".to_owned())));
+        assert_eq!(evaluate("stale.rate>12%"), Ok(None));
+        assert!(evaluate("stale.rate >= 12%").unwrap().is_some());
+        assert!(evaluate("stale.n < 1000").unwrap().is_some());
+        assert!(evaluate("stale.n <= 299").unwrap().is_none());
+        assert!(evaluate("levels.quorum.latency.p99_ms > 0.02s").unwrap().is_some());
+        assert!(evaluate("levels.one.latency.p99_ms > 0.02 s").unwrap().is_none());
+        assert!(evaluate("levels.1.latency.p99_ms > 29ms").unwrap().is_some());
+    }
+
+    #[test]
+    fn condition_holds_for_unmeasured_value() {
+        let met = evaluate("converged_after_ms > 5s").unwrap().unwrap();
+        assert_eq!(met, "converged_after_ms was not measured, and could be > 5s");
+    }
+
+    #[test]
+    fn missing_field_error_lists_known_fields() {
+        let known = Some("one, quorum".to_owned());
+        assert_eq!(
+            evaluate("levels.all.n > 1"),
+            Err(ThresholdPathError::Field { path: "levels.all.n".to_owned(), known })
+        );
+        assert!(evaluate("stales > 1").unwrap_err().to_string().contains("converged_after_ms, levels"));
+        assert_eq!(evaluate("program > 1"), Err(ThresholdPathError::Number("program".to_owned())));
+        assert!(matches!(evaluate("stale.rate.x > 1"), Err(ThresholdPathError::Field { known: None, .. })));
+    }
+
+    #[test]
+    fn malformed_conditions_are_rejected() {
+        let parse = |text: &str| text.parse::<Threshold>().unwrap_err();
+        assert_eq!(parse("stale.rate"), ThresholdError::Comparison("stale.rate".to_owned()));
+        assert_eq!(parse("> 3"), ThresholdError::Comparison("> 3".to_owned()));
+        assert_eq!(parse("stale.rate > often"), ThresholdError::Number("often".to_owned()));
+        assert_eq!(parse("stale.rate > NaN"), ThresholdError::Number("NaN".to_owned()));
+    }
+}

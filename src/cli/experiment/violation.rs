@@ -1,0 +1,249 @@
+//! Reporting of invariant violations in experiments: a description, the command that replays the run, and the
+//! smallest scenario found that still violates the invariant.
+
+use std::path::Path;
+
+use chinwag_fuzz_net::Scenario;
+use chinwag_observer::invariants::Invariant;
+use chinwag_observer::lab::{Experiment, ExperimentResults};
+use indicatif::{ProgressBar, ProgressStyle};
+
+use super::{ExperimentArgs, ExperimentCommandError};
+use crate::cli::output;
+
+/// The maximum number of simulations spent on shrinking an experiment.
+const SHRINK_RUNS_MAX: usize = 60;
+/// The file, in the results directory, that holds the smallest failing scenario.
+const SHRUNK_FILE: &str = "shrunk.toml";
+
+/// Returns the command line that simulates `scenario` with `seed` and the given cluster size and load. With
+/// the same seed, a nemesis injects the same faults.
+pub(crate) fn replay_command(
+    scenario: &Path,
+    seed: u64,
+    members: Option<u16>,
+    load: &ExperimentArgs,
+) -> String {
+    observe_command("--sim", scenario, seed, members, load)
+}
+
+/// Returns a `chinwag observe` command line. `mode_flag` is either `--sim` or `--live`.
+pub(crate) fn observe_command(
+    mode_flag: &str,
+    scenario: &Path,
+    seed: u64,
+    members: Option<u16>,
+    load: &ExperimentArgs,
+) -> String {
+    let members = members.map(|count| format!(" --members {count}")).unwrap_or_default();
+    format!("chinwag observe {} {mode_flag} --seed {seed}{members}{}", scenario.display(), load.flags())
+}
+
+/// Formats the report for a failing seed. `violation` comes from [`describe_violation`], and `command`
+/// replays the run.
+pub(crate) fn describe_seed(seed: u64, violation: &str, command: &str) -> String {
+    format!("seed {seed} broke {violation}\n  replay: {command}\n")
+}
+
+/// Describes the first violated invariant in one line. Returns `None` if all invariants held.
+pub(crate) fn describe_violation(results: &ExperimentResults) -> Option<String> {
+    let invariant = primary_invariant(results)?;
+    let violation = results.violations.iter().find(|violation| violation.invariant == invariant);
+    let description = violation.map_or("the replicas did not agree in time", |it| it.what.as_str());
+    let key = violation.map(|it| it.key.as_str()).filter(|key| !key.is_empty());
+    let key_suffix = key.map(|key| format!(" (key {key})")).unwrap_or_default();
+    Some(format!("{}: {description}{key_suffix}", invariant_name(invariant)))
+}
+
+/// Returns the name that an invariant has in a run's summary.
+fn invariant_name(invariant: Invariant) -> String {
+    serde_json::to_value(invariant)
+        .ok()
+        .and_then(|json| json.as_str().map(str::to_owned))
+        .unwrap_or_else(|| format!("{invariant:?}"))
+}
+
+/// Returns the invariant to report: the first one violated, or convergence if there was no other violation.
+fn primary_invariant(results: &ExperimentResults) -> Option<Invariant> {
+    results
+        .violations
+        .first()
+        .map(|it| it.invariant)
+        .or_else(|| results.violated_invariants().first().copied())
+}
+
+/// Shrinks a failing experiment: simulates `experiment` with ever fewer faults and less `load`, and writes
+/// the smallest scenario that violates the same invariant into `directory`.
+///
+/// Returns a report that includes the command that `replay` builds from the file and the load, or `None` if
+/// `results` contains no violation. Blocks until the simulations finish, and must not be called from within a
+/// tokio runtime.
+pub(crate) fn shrink_into(
+    directory: &Path,
+    experiment: &Experiment,
+    results: &ExperimentResults,
+    load: &ExperimentArgs,
+    replay: impl Fn(&Path, &ExperimentArgs) -> String,
+) -> Result<Option<String>, ExperimentCommandError> {
+    let Some(invariant) = primary_invariant(results) else { return Ok(None) };
+    let before =
+        ExperimentSize::new(&experiment.scenario, experiment.workload.sessions, experiment.workload.rate);
+    let bar = progress_bar();
+    let shrunk = experiment.shrink(
+        |smaller| {
+            // A convergence timeout is weaker evidence than observed divergence, so it does not reproduce a
+            // recorded violation.
+            let has_violation =
+                |it: &ExperimentResults| it.violations.iter().any(|it| it.invariant == invariant);
+            if has_violation(results) {
+                has_violation(smaller)
+            } else {
+                smaller.violated_invariants().contains(&invariant)
+            }
+        },
+        SHRINK_RUNS_MAX,
+        |runs, smallest| {
+            bar.set_position(runs.try_into().unwrap_or(u64::MAX));
+            let Experiment { scenario, workload, .. } = smallest;
+            let size = ExperimentSize::new(scenario, workload.sessions, workload.rate);
+            bar.set_message(format!("{} still break it", size.out_of(&before)));
+        },
+    );
+    bar.finish_and_clear();
+    let file = directory.join(SHRUNK_FILE);
+    std::fs::write(&file, shrunk.scenario.to_toml())
+        .map_err(|source| ExperimentCommandError::Write { path: file.clone(), source })?;
+    let after = ExperimentSize::new(&shrunk.scenario, shrunk.sessions, shrunk.rate);
+    Ok(Some(format!(
+        "shrunk in {} runs: {} break it as well: {}\n  replay: {}\n",
+        shrunk.runs,
+        after.out_of(&before),
+        file.display(),
+        replay(&file, &load.as_shrunk(&shrunk)),
+    )))
+}
+
+/// The size of an experiment, in the dimensions that shrinking reduces.
+struct ExperimentSize {
+    faults: usize,
+    sessions: u32,
+    rate: f64,
+    seconds: f64,
+}
+
+impl ExperimentSize {
+    fn new(scenario: &Scenario, sessions: u32, rate: f64) -> Self {
+        let faults = scenario.fault_steps().len();
+        let seconds = scenario.duration().as_secs_f64();
+        Self { faults, sessions, rate, seconds }
+    }
+
+    fn out_of(&self, original: &Self) -> String {
+        format!(
+            "{} of {} faults, {} of {} sessions, {} of {} operations a second and {} of {} s",
+            self.faults,
+            original.faults,
+            self.sessions,
+            original.sessions,
+            self.rate,
+            original.rate,
+            self.seconds,
+            original.seconds
+        )
+    }
+}
+
+/// Returns a progress bar on standard error. If that is not a terminal, prints one line instead.
+fn progress_bar() -> ProgressBar {
+    let style = ProgressStyle::with_template("shrinking {bar:30} run {pos} of {len}  {msg}");
+    let bar = ProgressBar::new(SHRINK_RUNS_MAX.try_into().unwrap_or(u64::MAX));
+    if bar.is_hidden() {
+        output::print_stderr(&format!("shrinking the scenario, in {SHRINK_RUNS_MAX} runs at most"));
+    }
+    bar.with_style(style.unwrap_or_else(|_| ProgressStyle::default_bar()))
+}
+
+#[cfg(test)]
+mod tests {
+    use std::time::Duration;
+
+    use chinwag_node::membership::Preset;
+    use chinwag_observer::invariants::InvariantViolation;
+    use chinwag_observer::lab::ClusterShape;
+    use clap::Parser;
+
+    use super::*;
+
+    #[derive(Debug, Parser)]
+    struct Flags {
+        #[command(flatten)]
+        load: ExperimentArgs,
+    }
+
+    /// Simulates one second of light load with two faults, and adds a violation of `invariant` to the
+    /// results.
+    fn experiment_violating(invariant: Option<Invariant>) -> (ExperimentArgs, Experiment, ExperimentResults) {
+        let load = Flags::parse_from(["chinwag", "--rate", "20", "--sessions", "2"]).load;
+        let text = r#"
+            name = "brief"
+            duration = "1s"
+            [[step]]
+            at = "200ms"
+            pause = { node = "replica0", for = "100ms" }
+            [[step]]
+            at = "400ms"
+            pause = { node = "replica1", for = "100ms" }
+        "#;
+        let scenario = Scenario::parse(text).unwrap();
+        let experiment = load.experiment(ClusterShape::Preset(Preset::FourNode), scenario, 7).unwrap();
+        let mut results = experiment.clone().simulate(&mut |_| {}).unwrap();
+        assert_eq!(describe_violation(&results), None);
+        results.violations.extend(invariant.map(|invariant| InvariantViolation {
+            invariant,
+            key: "k".to_owned(),
+            operations: Vec::new(),
+            what: "a value is gone".to_owned(),
+        }));
+        (load, experiment, results)
+    }
+
+    #[test]
+    fn violation_report_names_invariant_and_key() {
+        let (load, _, mut results) = experiment_violating(Some(Invariant::AcknowledgedWriteKept));
+        let violation = describe_violation(&results).unwrap();
+        assert_eq!(violation, "acknowledged_write_kept: a value is gone (key k)");
+        let command = replay_command(Path::new("a.toml"), 7, Some(8), &load);
+        assert_eq!(
+            describe_seed(7, &violation, &command),
+            format!(
+                "seed 7 broke {violation}\n  replay: chinwag observe a.toml --sim --seed 7 --members 8 --rate 20 --sessions 2\n"
+            )
+        );
+
+        results.violations.clear();
+        results.converged_after = None;
+        assert_eq!(describe_violation(&results).unwrap(), "converged: the replicas did not agree in time");
+        results.converged_after = Some(Duration::ZERO);
+        assert_eq!(describe_violation(&results), None);
+    }
+
+    #[test]
+    fn unshrinkable_scenario_is_written_unchanged() {
+        let (load, experiment, results) = experiment_violating(Some(Invariant::DotUnique));
+        let directory = tempfile::tempdir().unwrap();
+        let command = |file: &Path, load: &ExperimentArgs| replay_command(file, 7, None, load);
+        let text = shrink_into(directory.path(), &experiment, &results, &load, command).unwrap().unwrap();
+        let file = directory.path().join(SHRUNK_FILE);
+        assert!(
+            text.contains("2 of 2 faults, 2 of 2 sessions") && text.contains(&command(&file, &load)),
+            "{text}"
+        );
+        let written = Scenario::load(&file).unwrap();
+        assert_eq!(written.to_toml(), experiment.scenario.to_toml());
+
+        let (_, experiment, results) = experiment_violating(None);
+        let empty = tempfile::tempdir().unwrap();
+        assert_eq!(shrink_into(empty.path(), &experiment, &results, &load, command).unwrap(), None);
+        assert_eq!(std::fs::read_dir(empty.path()).unwrap().count(), 0);
+    }
+}

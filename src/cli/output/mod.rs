@@ -1,0 +1,92 @@
+//! Output helpers: results go to standard output, and diagnostics to standard error.
+
+pub(crate) mod progress;
+pub(crate) mod table;
+pub(crate) mod text;
+
+use std::fs::Permissions;
+use std::io::{self, Write};
+use std::os::unix::fs::PermissionsExt as _;
+use std::path::Path;
+
+use serde_json::Value;
+use tempfile::NamedTempFile;
+
+use crate::cli::failure::{CliError, Diagnostic};
+
+/// Writing to standard output failed.
+#[derive(Debug, thiserror::Error)]
+#[error("cannot write to standard output: {0}")]
+pub(crate) struct StdoutError(#[source] pub(crate) io::Error);
+
+impl Diagnostic for StdoutError {
+    fn is_broken_pipe(&self) -> bool {
+        self.0.kind() == io::ErrorKind::BrokenPipe
+    }
+}
+
+/// Prints `text` without adding a newline.
+pub(crate) fn print(text: &str) -> Result<(), CliError> {
+    print_bytes(text.as_bytes())
+}
+
+/// Prints raw bytes. Ignores a broken pipe.
+pub(crate) fn print_bytes(bytes: &[u8]) -> Result<(), CliError> {
+    Ok(try_print(bytes).map_err(StdoutError)?)
+}
+
+/// Like [`print_bytes`], but returns the I/O error so that the caller can add context. Ignores a broken pipe,
+/// as when piped into `head`: the command continues, and its exit code reports its own outcome.
+pub(crate) fn try_print(bytes: &[u8]) -> io::Result<()> {
+    match write(bytes) {
+        Err(error) if error.kind() == io::ErrorKind::BrokenPipe => Ok(()),
+        written => written,
+    }
+}
+
+/// Prints one chunk of an unbounded stream. Returns an error on a broken pipe, so that the caller stops.
+pub(crate) fn print_chunk(text: &str) -> Result<(), CliError> {
+    Ok(write(text.as_bytes()).map_err(StdoutError)?)
+}
+
+fn write(bytes: &[u8]) -> io::Result<()> {
+    let mut stdout = io::stdout().lock();
+    stdout.write_all(bytes).and_then(|()| stdout.flush())
+}
+
+/// Prints one JSON document, followed by a newline.
+pub(crate) fn print_json(document: &Value) -> Result<(), CliError> {
+    print(&format!("{document}\n"))
+}
+
+/// Creates a temporary file in the directory of `path`, to be renamed to `path` once it is complete.
+pub(crate) fn temp_file_beside(path: &Path) -> io::Result<NamedTempFile> {
+    let folder = path.parent().filter(|folder| *folder != Path::new("")).unwrap_or_else(|| Path::new("."));
+    // Temporary files are private by default, but these outputs are not secret.
+    tempfile::Builder::new().permissions(Permissions::from_mode(0o644)).tempfile_in(folder)
+}
+
+/// Prints a line on standard error. Ignores write errors.
+pub(crate) fn print_stderr(text: &str) {
+    writeln!(io::stderr(), "{text}").ok();
+}
+
+/// Prints an error and an optional hint on standard error, in the format that all commands use.
+pub(crate) fn print_error(error: &str, hint: Option<&str>) {
+    print_stderr(&format!("error: {error}"));
+    if let Some(hint) = hint {
+        print_stderr(&format!("hint: {hint}"));
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn broken_pipe_is_distinguished_from_full_disk() {
+        let output = |kind: io::ErrorKind| StdoutError(kind.into());
+        assert!(output(io::ErrorKind::BrokenPipe).is_broken_pipe());
+        assert!(!output(io::ErrorKind::StorageFull).is_broken_pipe());
+    }
+}

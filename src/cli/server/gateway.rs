@@ -1,0 +1,166 @@
+//! `chinwag gateway` and `chinwag token`: an HTTP front end for a cluster, and the bearer tokens that grant
+//! access to it.
+
+use std::net::SocketAddr;
+use std::path::PathBuf;
+use std::time::{Duration, SystemTime};
+
+use chinwag_client::{Client, ClusterSecret};
+use chinwag_gateway::{BearerTokenKey, BindError, Gateway, GatewayListener, GatewaySettings, TokenGrant};
+use chinwag_node::WallClock;
+
+use super::node::SystemClock;
+use crate::cli::admin::secret;
+use crate::cli::connection::ConnectionArgs;
+use crate::cli::failure::{CliError, Diagnostic, Exit, SignalError};
+use crate::cli::log::{LogFormat, Logger};
+use crate::cli::output;
+use crate::cli::signals::{ServerAction, ServerSignals};
+
+/// Serve a cluster over HTTP, from a process that is no member
+///
+/// Keys, status and the dashboard, as `chinwag node --http` has them. It finds the owners of each key, and goes on when a member
+/// is down. Its /metrics are its own: those of a member are that member's to serve.
+#[derive(Debug, clap::Args)]
+pub(crate) struct GatewayCommand {
+    /// Where it takes HTTP. Anywhere but on loopback it needs --http-cert and --http-key
+    #[arg(long, env = "CHINWAG_HTTP", value_name = "ADDR", default_value = "127.0.0.1:8001")]
+    http: SocketAddr,
+
+    /// A PEM file with the certificate chain for TLS. With it every request needs a token from `chinwag token new`
+    #[arg(long, env = "CHINWAG_HTTP_CERT", value_name = "FILE", requires = "http_key")]
+    http_cert: Option<PathBuf>,
+
+    /// A PEM file with that certificate's key
+    #[arg(long, env = "CHINWAG_HTTP_KEY", value_name = "FILE", requires = "http_cert")]
+    http_key: Option<PathBuf>,
+
+    /// A name in the Host header that is served without a token, besides localhost and loopback addresses. For a proxy in front of
+    /// a gateway without TLS; may be given several times
+    #[arg(long, env = "CHINWAG_HTTP_ALLOW_HOST", value_name = "NAME", value_delimiter = ',')]
+    http_allow_host: Vec<String>,
+
+    /// What is logged: a level, or levels of modules with commas between them [default: info]
+    #[arg(long, env = "CHINWAG_LOG", value_name = "FILTER")]
+    log: Option<String>,
+    /// Whether a line of the log is text or a JSON object [default: text]
+    #[arg(long, env = "CHINWAG_LOG_FORMAT", value_name = "FORMAT")]
+    log_format: Option<LogFormat>,
+    /// A file to append the log to, which SIGHUP reopens [default: standard error]
+    #[arg(long, env = "CHINWAG_LOG_FILE", value_name = "FILE")]
+    log_file: Option<PathBuf>,
+
+    #[command(flatten)]
+    connection: ConnectionArgs,
+}
+
+/// Make a token for HTTP
+#[derive(Debug, clap::Subcommand)]
+pub(crate) enum TokenCommand {
+    /// Make a bearer token and print it
+    ///
+    /// It is signed with the cluster's secret, and no member is asked. All gateways of the cluster take it until it expires; it
+    /// cannot be taken back before.
+    New {
+        /// It may change nothing
+        #[arg(long)]
+        read_only: bool,
+
+        /// It may use the keys of these buckets, and nothing else [default: all buckets, status and metrics]
+        #[arg(long, value_name = "NAME", value_delimiter = ',', value_parser = clap::builder::NonEmptyStringValueParser::new())]
+        bucket: Vec<String>,
+
+        /// How long it holds, up to 100 years
+        #[arg(long, value_name = "TIME", default_value = "30d", value_parser = parse_lifetime)]
+        expires: Duration,
+
+        /// The file with the cluster secret
+        #[arg(long, value_name = "FILE", env = "CHINWAG_SECRET", default_value = "cluster.secret")]
+        secret: PathBuf,
+    },
+}
+
+impl Diagnostic for BindError {}
+
+fn parse_lifetime(text: &str) -> Result<Duration, &'static str> {
+    let lifetime = humantime::parse_duration(text).ok();
+    lifetime
+        .filter(|duration| (1..=100 * 366 * 86_400).contains(&duration.as_secs()))
+        .ok_or("give a time from 1s to 100y, such as 30d")
+}
+
+/// Returns the settings of a standalone gateway, which sends all requests through `client` and uses this
+/// machine's wall clock.
+pub(crate) fn settings(
+    client: Client,
+    secret: &ClusterSecret,
+    allowed_hosts: Vec<String>,
+) -> GatewaySettings {
+    GatewaySettings {
+        register_client: client.clone(),
+        client,
+        allowed_hosts,
+        is_embedded: false,
+        tokens: BearerTokenKey::new(secret),
+        now: || SystemClock.now(),
+    }
+}
+
+/// Reloads the gateway's TLS certificate from its files. If `secret` is given, also replaces the key that
+/// verifies tokens.
+pub(crate) fn refresh(gateway: &Gateway, secret: Option<&ClusterSecret>) {
+    if let Some(secret) = secret {
+        gateway.set_tokens(BearerTokenKey::new(secret));
+    }
+    if let Err(error) = gateway.reload_certificate() {
+        tracing::warn!(%error, "the certificate for HTTP stays as it was");
+    }
+}
+
+impl GatewayCommand {
+    pub(crate) async fn run(self) -> Result<Exit, CliError> {
+        super::panics::exit_on_panic();
+        let log = Logger::start(
+            self.log.as_deref().unwrap_or("info"),
+            self.log_format.unwrap_or_default(),
+            self.log_file.as_deref(),
+        )?;
+        let mut secret_file = secret::ReloadableSecret::read(&self.connection.secret)?;
+        let listener =
+            GatewayListener::bind(self.http, self.http_cert.as_deref().zip(self.http_key.as_deref())).await?;
+        let client = self.connection.client()?;
+        let url = listener.url();
+        let mut signals = ServerSignals::new().map_err(SignalError)?;
+        let gateway = listener.serve(settings(client.clone(), &secret_file.secret, self.http_allow_host));
+        output::print(&format!("gateway serves {url}\n"))?;
+        if let Err(error) = client.ready().await {
+            tracing::warn!(%error, "the cluster does not serve yet; each request tries anew");
+        }
+        while let action @ (ServerAction::Reload | ServerAction::Refresh) = signals.next().await {
+            if action == ServerAction::Reload
+                && let Err(error) = log.reopen(self.log_file.as_deref())
+            {
+                tracing::warn!(%error, "the log goes where it went");
+            }
+            refresh(&gateway, secret_file.reload());
+        }
+        gateway.stop().await;
+        client.close().await;
+        Ok(Exit::Success)
+    }
+}
+
+impl TokenCommand {
+    pub(crate) fn run(self) -> Result<Exit, CliError> {
+        let Self::New { read_only, bucket, expires, secret } = self;
+        let expires_at = SystemClock.now() + expires;
+        let grant =
+            TokenGrant { expires_secs: expires_at.as_secs(), is_read_only: read_only, buckets: bucket };
+        output::print(&format!("{}\n", BearerTokenKey::new(&secret::read(&secret)?).sign(&grant)))?;
+        output::print_stderr(&format!(
+            "it holds until {}",
+            humantime::format_rfc3339_seconds(SystemTime::UNIX_EPOCH + expires_at)
+        ));
+        Ok(Exit::Success)
+    }
+}

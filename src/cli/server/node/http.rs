@@ -1,0 +1,66 @@
+//! The HTTP gateway inside a node.
+
+use std::net::{Ipv4Addr, Ipv6Addr, SocketAddr};
+
+use chinwag_client::{Client, ClusterSecret, Credential, Role, SetupError};
+use chinwag_gateway::{Gateway, GatewayListener, GatewaySettings};
+use chinwag_node::{Node, WallClock};
+
+use super::SystemClock;
+use crate::cli::failure::{CliError, RandomnessError};
+use crate::cli::server::gateway;
+
+/// A node's gateway. It hands requests for keys to the node directly. Requests for registers go through a QUIC client, which
+/// sends them to the replica that all other clients use.
+pub(super) struct NodeGateway {
+    gateway: Gateway,
+    register_client: Client,
+}
+
+impl NodeGateway {
+    /// Starts serving HTTP for `node`, which listens for clients at `address`.
+    pub(super) fn start(
+        listener: GatewayListener,
+        node: &Node,
+        mut address: SocketAddr,
+        secret: &ClusterSecret,
+        allowed_hosts: Vec<String>,
+    ) -> Result<Self, CliError> {
+        if address.ip().is_unspecified() {
+            address.set_ip(if address.is_ipv4() {
+                Ipv4Addr::LOCALHOST.into()
+            } else {
+                Ipv6Addr::LOCALHOST.into()
+            });
+        }
+        let register_client = Client::new(&[address], &mint_client_credential(secret)?)?;
+        let gateway = listener.serve(GatewaySettings {
+            client: Client::in_process(node.in_process()),
+            is_embedded: true,
+            ..gateway::settings(register_client.clone(), secret, allowed_hosts)
+        });
+        Ok(Self { gateway, register_client })
+    }
+
+    /// Rereads the TLS certificate, and renews the client's credential from the current `secret`.
+    pub(super) fn refresh(&self, secret: &ClusterSecret) {
+        gateway::refresh(&self.gateway, Some(secret));
+        let renew =
+            |credential| Ok(self.register_client.set_credential(&credential).map_err(SetupError::from)?);
+        if let Err(error) = mint_client_credential(secret).and_then(renew) {
+            tracing::warn!(%error, "the gateway keeps its previous client certificate");
+        }
+    }
+
+    /// Finishes the requests in flight, and stops.
+    pub(super) async fn stop(self) {
+        self.gateway.stop().await;
+        self.register_client.close().await;
+    }
+}
+
+fn mint_client_credential(secret: &ClusterSecret) -> Result<Credential, CliError> {
+    let mut key_seed = [0; 32];
+    getrandom::fill(&mut key_seed).map_err(RandomnessError)?;
+    Ok(Credential::mint(secret, Role::Client, key_seed, SystemClock.now()).map_err(SetupError::from)?)
+}

@@ -1,0 +1,314 @@
+//! `chinwag node`: starts a node. Submodules handle its settings, its threads, its memory limit, its HTTP
+//! gateway and its run loop.
+
+mod addresses;
+mod buckets;
+mod http;
+mod memory;
+mod priority;
+mod resolver;
+mod running;
+mod settings;
+mod threads;
+
+use std::io::{self, Write};
+use std::net::SocketAddr;
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+use std::time::{Duration, SystemTime};
+
+use chinwag_client::TlsEnvironment;
+use chinwag_gateway::GatewayListener;
+use chinwag_node::membership::{
+    Name, NameError, PartitionerError, PartitionsError, PresetError, ReplicasError, ReplicationFactorError,
+};
+use chinwag_node::storage::{DiskEngine, DiskOptions, EngineOpenError, WalAppender};
+use chinwag_node::{
+    Config, ConfigError, EndpointError, Environment, Node, NodeFailure, StartError, UdpSockets, WallClock,
+};
+use tokio::runtime::Runtime;
+
+use self::addresses::{AddressesError, PersistedAddresses};
+use self::buckets::BucketTableError;
+use super::panics;
+use crate::cli::admin::backup::persist_client_address;
+use crate::cli::admin::{secret, store};
+use crate::cli::connection::AddressError;
+use crate::cli::failure::{CliError, Diagnostic, Exit, RandomnessError};
+use crate::cli::log::Logger;
+use crate::cli::signals::ServerSignals;
+use http::NodeGateway;
+use running::NodeProcess;
+use settings::NodeSettings;
+pub(crate) use settings::Switch;
+
+/// Run a member of a cluster
+///
+/// Settings come from flags, then from variables, then from a file given with --config whose keys are the flags' long names.
+/// SIGHUP reopens the log and reads that file again, for log, log-file, seed and repair-bandwidth. Without
+/// --seed a member on an empty directory founds a cluster; so does one that is the first of its seeds, if most of them answer
+/// and none knows of a cluster. All others wait to be admitted. The member runs until Ctrl-C, SIGTERM or the end of its
+/// terminal, which is a pause: it keeps its partitions until `chinwag leave`. `nohup` lets it outlive the terminal.
+#[derive(Debug, clap::Args)]
+pub(crate) struct NodeCommand {
+    /// A TOML file with any of the settings below, e.g. `name = "a"` and `seed = ["10.0.0.1:7001"]`
+    #[arg(long, env = "CHINWAG_CONFIG", value_name = "FILE")]
+    config: Option<PathBuf>,
+
+    #[command(flatten)]
+    settings: NodeSettings,
+}
+
+/// The node failed to start, or failed while running.
+#[derive(Debug, thiserror::Error)]
+pub(crate) enum NodeCommandError {
+    #[error("cannot read {}: {source}", path.display())]
+    ReadFile { path: PathBuf, source: io::Error },
+    #[error("{}: {source}", path.display())]
+    ConfigFile { path: PathBuf, source: toml::de::Error },
+    #[error("{}: {source}", path.display())]
+    Replicas { path: PathBuf, source: ReplicasError },
+    #[error("{}: {source}", path.display())]
+    ReplicasOfPreset { path: PathBuf, source: PresetError },
+    #[error("{} has no line for a member named {name}", path.display())]
+    NotInReplicas { path: PathBuf, name: Name },
+    #[error("a member needs a name: give one with --name")]
+    NameMissing,
+    #[error("--http-cert and --http-key go together, and with --http")]
+    HttpTls,
+    #[error(transparent)]
+    Name(#[from] NameError),
+    #[error(transparent)]
+    Preset(#[from] PresetError),
+    #[error("a preset fixes {0}: leave --{0} out")]
+    FixedByPreset(&'static str),
+    #[error(transparent)]
+    Partitions(#[from] PartitionsError),
+    #[error(transparent)]
+    Partitioner(#[from] PartitionerError),
+    #[error(transparent)]
+    ReplicationFactor(#[from] ReplicationFactorError),
+    #[error(transparent)]
+    Buckets(#[from] BucketTableError),
+    #[error("--{flag} {text}: {reason}")]
+    Time { flag: &'static str, text: String, reason: String },
+    #[error("--{flag} {text}: a size is a number and a unit, e.g. 512MiB")]
+    Size { flag: &'static str, text: String },
+    #[error(transparent)]
+    Seed(#[from] AddressError),
+    #[error(transparent)]
+    Addresses(#[from] AddressesError),
+    #[error(transparent)]
+    Open(#[from] EngineOpenError),
+    #[error(transparent)]
+    Config(#[from] ConfigError),
+    #[error(transparent)]
+    Start(#[from] StartError),
+    #[error(transparent)]
+    Failed(#[from] NodeFailure),
+    #[error("the store could not be closed cleanly: {0}")]
+    Close(#[from] chinwag_node::storage::CloseError),
+    #[error("cannot wait for signals: {0}")]
+    Signal(#[source] io::Error),
+    #[error("cannot start the member's thread: {0}")]
+    Thread(#[source] io::Error),
+}
+
+impl Diagnostic for NodeCommandError {
+    fn hint(&self) -> Option<String> {
+        match self {
+            Self::Seed(error) => error.hint(),
+            Self::Open(EngineOpenError::Corrupt { .. }) => Some(store::START_EMPTY_HINT.to_owned()),
+            Self::Addresses(_) => Some("--listen HOST:PORT says it anew".to_owned()),
+            Self::Start(StartError::Endpoint(EndpointError::Bind { channel, source, .. })) => {
+                bind_error_hint(if *channel == "gossip" { "--gossip-listen" } else { "--listen" }, source)
+            }
+            _ => None,
+        }
+    }
+}
+
+/// Returns a hint for a failure to bind the address that `flag` sets.
+fn bind_error_hint(flag: &str, error: &io::Error) -> Option<String> {
+    match error.kind() {
+        io::ErrorKind::AddrInUse => Some(format!("another process listens there: {flag} names another port")),
+        io::ErrorKind::AddrNotAvailable => Some(format!(
+            "this machine has no such address: {flag} takes one of its own, and --advertise the one that others use"
+        )),
+        io::ErrorKind::PermissionDenied => {
+            Some(format!("ports below 1024 are kept for the administrator: {flag} names a higher one"))
+        }
+        _ => None,
+    }
+}
+
+/// The operating system's wall clock: the only source of wall time for a real node.
+#[derive(Debug, Clone, Copy)]
+pub(crate) struct SystemClock;
+
+impl WallClock for SystemClock {
+    fn now(&self) -> Duration {
+        SystemTime::now().duration_since(SystemTime::UNIX_EPOCH).unwrap_or_default()
+    }
+
+    #[cfg(target_os = "linux")]
+    fn time_suspended(&self) -> Duration {
+        use rustix::time::{ClockId, clock_gettime};
+
+        let [awake, since_boot] = [ClockId::Monotonic, ClockId::Boottime].map(|clock| {
+            let time = clock_gettime(clock);
+            Duration::new(time.tv_sec.unsigned_abs(), u32::try_from(time.tv_nsec).unwrap_or(0))
+        });
+        since_boot.saturating_sub(awake)
+    }
+}
+
+impl NodeCommand {
+    fn settings(&self) -> Result<NodeSettings, NodeCommandError> {
+        let file = self.config.as_deref().map(settings::read_config).transpose()?;
+        Ok(self.settings.clone().with_fallback(file.unwrap_or_default()))
+    }
+
+    pub(crate) fn run(self, runtime: Runtime) -> Result<Exit, CliError> {
+        panics::exit_on_panic();
+        chinwag_allocator::keep_freed_memory();
+        let (mut executor, priority_spawner) = priority::PriorityExecutor::new(runtime);
+        let (running, signals, appender) = executor.block_on(self.start(priority_spawner))?;
+        Ok(threads::run(executor, appender, running.serve(signals)).map_err(NodeCommandError::Thread)??)
+    }
+
+    async fn start(
+        self,
+        priority_spawner: priority::PrioritySpawner,
+    ) -> Result<(NodeProcess, ServerSignals, WalAppender), CliError> {
+        let initial_settings = self.settings()?;
+        let mut settings = initial_settings.clone();
+        let log = Logger::start(
+            settings.log_filter(),
+            settings.log_format.unwrap_or_default(),
+            settings.log_file.as_deref(),
+        )?;
+        let secret_file = secret::ReloadableSecret::read(
+            settings.secret.as_deref().unwrap_or_else(|| Path::new("cluster.secret")),
+        )?;
+        let mut config = settings.config()?;
+        let directory = settings.data.clone().unwrap_or_else(|| PathBuf::from(config.name.as_str()));
+        if settings.listen.is_none() && settings.replicas.is_none() {
+            settings.reuse_addresses(PersistedAddresses::read(&directory).map_err(NodeCommandError::from)?);
+            config = settings.config()?;
+        }
+        let resolver = settings.resolve_addresses(&mut config).await?;
+        // Validate before the data directory is created.
+        config.validate().map_err(NodeCommandError::from)?;
+        let listener = settings.listener().await?;
+        let is_new = !directory.exists();
+        let durability = settings.durability()?;
+        let options =
+            DiskOptions { durability, memory_bytes: config.limits.memory / 4, ..DiskOptions::default() };
+        let engine = Arc::new(DiskEngine::open(&directory, options).map_err(NodeCommandError::from)?);
+        let mut seed = [0; 32];
+        getrandom::fill(&mut seed).map_err(RandomnessError)?;
+        let environment = Environment {
+            sockets: Arc::new(UdpSockets),
+            runtime: Arc::new(quinn::TokioRuntime),
+            gossip_runtime: Arc::new(priority_spawner),
+            clock: Arc::new(SystemClock),
+            tls: TlsEnvironment::default(),
+            engine: engine.clone(),
+            seed,
+            tracer: None,
+        };
+        let startup_config = config.clone();
+        let node =
+            Node::start(config, &secret_file.secret, environment).await.map_err(NodeCommandError::from)?;
+        // Install the signal handlers before announcing the node: a script that reads the announcement may
+        // stop the node at once, and the shutdown must be clean.
+        let signals = ServerSignals::new().map_err(NodeCommandError::Signal)?;
+        persist_client_address(&directory, node.address());
+        persist_addresses(&directory, &startup_config, settings.advertise, &node);
+        announce(&startup_config.name, &node, listener.as_ref(), &directory, is_new);
+        let address = listen_address(&startup_config, &node);
+        let serve = |listener| {
+            NodeGateway::start(listener, &node, address, &secret_file.secret, settings.http_allow_host)
+        };
+        let gateway = listener.map(serve).transpose()?;
+        log_if_alone(&startup_config, &node);
+        let memory = memory::MemoryGovernor::new(startup_config.limits.memory);
+        let running = NodeProcess {
+            command: self,
+            initial_settings,
+            log,
+            secret_file,
+            resolver,
+            node,
+            gateway,
+            memory,
+        };
+        Ok((running, signals, engine.appender()))
+    }
+}
+
+/// Returns the address on which the node listens for clients and peers. The operating system may have chosen
+/// the port.
+fn listen_address(config: &Config, node: &Node) -> SocketAddr {
+    if config.advertise.is_none() { node.address() } else { config.listen }
+}
+
+/// Persists the node's addresses in its data directory, for a restart without address flags.
+fn persist_addresses(directory: &Path, config: &Config, advertise: Option<String>, node: &Node) {
+    let addresses = PersistedAddresses {
+        listen: Some(listen_address(config, node)),
+        advertise,
+        gossip_listen: config.gossip_listen,
+    };
+    if let Err(error) = addresses.write(directory) {
+        tracing::warn!(%error, "the addresses could not be noted: give --listen at the next start, too");
+    }
+}
+
+/// Logs a hint if the node is alone in a cluster of its own. A node started without `--seed` by mistake would
+/// otherwise look healthy while lacking the intended cluster's data.
+fn log_if_alone(config: &Config, node: &Node) {
+    let address = node.address();
+    if !config.more_seeds && node.members().len() == 1 && config.seeds.iter().all(|&seed| seed == address) {
+        tracing::info!(
+            "alone in a cluster of its own: others join it with --seed {address}; to join theirs, start it with --seed and \
+             the address of any of them"
+        );
+    }
+}
+
+/// Prints that the node accepts requests, for operators and for scripts that wait for it. The line marks a
+/// newly created data directory, which exposes a mistyped path.
+fn announce(name: &Name, node: &Node, http: Option<&GatewayListener>, directory: &Path, is_new: bool) {
+    let line = format!(
+        "member {name} listens on {} (gossip on {}){}, data in {}{}",
+        node.address(),
+        node.gossip_address(),
+        http.map(|listener| format!(", serves {}", listener.url())).unwrap_or_default(),
+        directory.display(),
+        if is_new { " (new)" } else { "" }
+    );
+    let mut out = io::stdout().lock();
+    // A closed standard output must not stop the node from serving.
+    writeln!(out, "{line}").and_then(|()| out.flush()).ok();
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn each_bind_error_has_its_own_hint() {
+        let hint = |flag, kind: io::ErrorKind| bind_error_hint(flag, &kind.into()).unwrap_or_default();
+        assert!(hint("--listen", io::ErrorKind::AddrInUse).contains("another process"));
+        assert!(hint("--gossip-listen", io::ErrorKind::AddrInUse).contains("--gossip-listen names"));
+        let not_available = hint("--listen", io::ErrorKind::AddrNotAvailable);
+        assert!(
+            not_available.contains("no such address") && !not_available.contains("process"),
+            "{not_available}"
+        );
+        assert!(hint("--listen", io::ErrorKind::PermissionDenied).contains("1024"));
+        assert_eq!(hint("--listen", io::ErrorKind::OutOfMemory), "");
+    }
+}

@@ -1,0 +1,129 @@
+//! The run loop of a started node: handles signals, tracks DNS names and files, and reports the node's state
+//! to systemd.
+
+use chinwag_node::{Node, NodeFailure};
+use sd_notify::NotifyState;
+
+use super::http::NodeGateway;
+use super::memory::MemoryGovernor;
+use super::resolver::AddressResolver;
+use super::settings::NodeSettings;
+use super::{NodeCommand, NodeCommandError};
+use crate::cli::admin::secret;
+use crate::cli::failure::{CliError, Exit};
+use crate::cli::log::Logger;
+use crate::cli::signals::{ServerAction, ServerSignals};
+
+pub(super) struct NodeProcess {
+    pub(super) command: NodeCommand,
+    /// The settings at startup, except that the log file is the current one.
+    pub(super) initial_settings: NodeSettings,
+    pub(super) log: Logger,
+    pub(super) secret_file: secret::ReloadableSecret,
+    pub(super) resolver: AddressResolver,
+    pub(super) node: Node,
+    pub(super) gateway: Option<NodeGateway>,
+    pub(super) memory: MemoryGovernor,
+}
+
+impl NodeProcess {
+    /// Runs the node until a signal or a failure, then shuts it down. A second signal abandons the graceful
+    /// shutdown.
+    pub(super) async fn serve(mut self, mut signals: ServerSignals) -> Result<Exit, NodeCommandError> {
+        notify(NotifyState::Ready);
+        let failure = self.run_until_stopped(&mut signals).await;
+        notify(NotifyState::Stopping);
+        match &failure {
+            None => tracing::info!("stopping; a second signal stops at once"),
+            // Log the failure now, because a stalled disk may block the shutdown. It is not reported again
+            // afterwards.
+            Some(failure @ (NodeFailure::Store(_) | NodeFailure::Panicked(_))) => {
+                tracing::error!("{failure}; stopping")
+            }
+            Some(NodeFailure::Rejected(_)) => {}
+        }
+        let stopping = async {
+            if let Some(gateway) = self.gateway {
+                gateway.stop().await;
+            }
+            self.node.shutdown().await
+        };
+        tokio::select! {
+            biased;
+            stopped = stopping => match failure {
+                Some(NodeFailure::Store(_) | NodeFailure::Panicked(_)) => Ok(Exit::Failed),
+                Some(failure @ NodeFailure::Rejected(_)) => Err(failure.into()),
+                None => stopped.map(|()| Exit::Success).map_err(NodeCommandError::from),
+            },
+            () = signals.shutdown.recv() => Ok(Exit::Failed),
+        }
+    }
+
+    async fn run_until_stopped(&mut self, signals: &mut ServerSignals) -> Option<NodeFailure> {
+        loop {
+            let action = tokio::select! {
+                biased;
+                action = signals.next() => action,
+                failure = self.node.failure() => return Some(failure),
+                () = self.node.decommissioned() => {
+                    tracing::info!("this member has left or was removed, and holds nothing: its data directory can be deleted");
+                    ServerAction::Shutdown
+                }
+                never = self.resolver.run(&self.node) => match never {},
+                never = self.memory.enforce(&self.node) => match never {},
+            };
+            match action {
+                ServerAction::Shutdown => return None,
+                ServerAction::Reload => self.reload(),
+                ServerAction::Refresh => self.refresh(),
+            }
+            if self.node.is_idle() {
+                chinwag_allocator::release_memory();
+            }
+        }
+    }
+
+    fn refresh(&mut self) {
+        let secret = self.secret_file.reload();
+        if let Some(Err(error)) = secret.map(|secret| self.node.set_secret(secret)) {
+            tracing::error!(%error, "handshakes go by the secret as it was");
+        }
+        self.gateway.as_ref().inspect(|gateway| gateway.refresh(&self.secret_file.secret));
+    }
+
+    fn reload(&mut self) {
+        let needs_restart = self.reload_settings();
+        if let Err(error) = self.log.reopen(self.initial_settings.log_file.as_deref()) {
+            tracing::warn!(%error, "the log goes where it went");
+        }
+        self.refresh();
+        match needs_restart {
+            Ok(false) => tracing::info!("reloaded"),
+            Ok(true) => tracing::warn!(
+                "reloaded log, log-file, seed and repair-bandwidth; what else has changed needs a restart"
+            ),
+            Err(error) => tracing::warn!(%error, "the settings stay as they were"),
+        }
+    }
+
+    /// Rereads the settings and applies all reloadable ones, or none on error. Returns whether any setting
+    /// that needs a restart has changed.
+    fn reload_settings(&mut self) -> Result<bool, CliError> {
+        let settings = self.command.settings()?;
+        let mut config = settings.config()?;
+        config.advertise = Some(self.node.address());
+        config.validate().map_err(NodeCommandError::from)?;
+        let seeds = settings.seeds(&config)?;
+        self.log.set_filter(settings.log_filter())?;
+        self.node.set_repair_bandwidth(config.limits.repair_bandwidth);
+        (self.resolver.seeds, self.initial_settings.log_file) = (seeds, settings.log_file.clone());
+        Ok(settings.without_reloadable() != self.initial_settings.without_reloadable())
+    }
+}
+
+/// Reports `state` to systemd. Does nothing unless systemd asked for notifications.
+fn notify(state: NotifyState<'_>) {
+    if let Err(error) = sd_notify::notify(&[state]) {
+        tracing::warn!(%error, "systemd was not told how the member stands");
+    }
+}

@@ -1,0 +1,443 @@
+//! A node's settings from flags, environment variables and the configuration file, and their conversion to a
+//! [`Config`].
+
+use std::collections::BTreeMap;
+use std::net::SocketAddr;
+use std::num::NonZeroU16;
+use std::path::{Path, PathBuf};
+use std::time::Duration;
+
+use bytesize::ByteSize;
+use chinwag_gateway::GatewayListener;
+use chinwag_node::Config;
+use chinwag_node::membership::{
+    Name, Partitioner, Partitions, Preset, ReplicaEntry, ReplicationFactor, Tokens, parse_replicas,
+};
+use chinwag_node::storage::Durability;
+use serde::Deserialize;
+
+use super::NodeCommandError;
+use super::addresses::PersistedAddresses;
+use super::buckets;
+use super::resolver::AddressResolver;
+use crate::cli::connection::with_port;
+use crate::cli::failure::CliError;
+use crate::cli::log::LogFormat;
+
+/// All that can be set, by flag or in the file.
+#[derive(Debug, Clone, Default, PartialEq, clap::Args, Deserialize)]
+#[serde(rename_all = "kebab-case", deny_unknown_fields, default)]
+pub(super) struct NodeSettings {
+    /// The member's name, its identity in the cluster: 1 to 64 letters, digits, `.`, `_` or `-`
+    #[arg(long, env = "CHINWAG_NAME")]
+    name: Option<String>,
+    /// The file with the cluster secret [default: cluster.secret]
+    #[arg(long, value_name = "FILE", env = "CHINWAG_SECRET")]
+    pub(super) secret: Option<PathBuf>,
+    /// The directory with its data [default: ./NAME]
+    #[arg(long, env = "CHINWAG_DATA", value_name = "DIR")]
+    pub(super) data: Option<PathBuf>,
+    /// Where it takes clients and members, UDP [default: where it did before, 127.0.0.1:7001 at first]
+    #[arg(long, env = "CHINWAG_LISTEN", value_name = "ADDR", value_parser = parse_listen_address)]
+    pub(super) listen: Option<SocketAddr>,
+    /// The address the others are told, if it is not the one of --listen: HOST or HOST:PORT
+    #[arg(long, env = "CHINWAG_ADVERTISE", value_name = "ADDR")]
+    pub(super) advertise: Option<String>,
+    /// Where it takes gossip, UDP [default: the host of --listen, a port the system chooses]
+    #[arg(long, env = "CHINWAG_GOSSIP_LISTEN", value_name = "ADDR", value_parser = parse_listen_address)]
+    gossip_listen: Option<SocketAddr>,
+    /// Where it takes HTTP, with a dashboard and metrics. Anywhere but on loopback it needs --http-cert and --http-key [default: nowhere]
+    #[arg(long, env = "CHINWAG_HTTP", value_name = "ADDR", value_parser = parse_listen_address)]
+    http: Option<SocketAddr>,
+    /// A PEM file with the certificate chain for TLS. With it every request needs a token from `chinwag token new`
+    #[arg(long, env = "CHINWAG_HTTP_CERT", value_name = "FILE")]
+    http_cert: Option<PathBuf>,
+    /// A PEM file with that certificate's key
+    #[arg(long, env = "CHINWAG_HTTP_KEY", value_name = "FILE")]
+    http_key: Option<PathBuf>,
+    /// A name in the Host header that is served without a token, besides localhost and loopback addresses. For a proxy in front of
+    /// a node without TLS; may be given several times
+    #[arg(long, env = "CHINWAG_HTTP_ALLOW_HOST", value_name = "NAME", value_delimiter = ',')]
+    pub(super) http_allow_host: Vec<String>,
+    /// A member to join through, HOST or HOST:PORT; may be given several times
+    #[arg(long, env = "CHINWAG_SEED", value_name = "ADDR", value_delimiter = ',')]
+    #[serde(alias = "seeds")]
+    seed: Vec<String>,
+    /// A ready-made ring: four-node
+    #[arg(long, env = "CHINWAG_PRESET")]
+    preset: Option<String>,
+    /// A file with lines `name ip port` of all founders, the same for each: tells where this one listens, and who owns
+    /// the ring from the start
+    #[arg(long, env = "CHINWAG_REPLICAS", value_name = "FILE")]
+    pub(super) replicas: Option<PathBuf>,
+    /// Into how many partitions the ring is cut, a power of two; the same for all members [default: 256]
+    #[arg(long, env = "CHINWAG_PARTITIONS", value_name = "Q")]
+    partitions: Option<u32>,
+    /// How keys are placed: md5 or byte-ordered; the same for all members [default: md5]
+    #[arg(long, env = "CHINWAG_PARTITIONER")]
+    partitioner: Option<String>,
+    /// How many members own each key, 1 to 7; the same for all members [default: 3]
+    #[arg(long, env = "CHINWAG_N")]
+    n: Option<u8>,
+    /// Keep the last write to a key alone, by the members' clocks, where concurrent ones would stay side by side; for keys of
+    /// the bucket `default`, in a cluster that this member founds
+    #[arg(long, env = "CHINWAG_LAST_WRITE_WINS", value_parser = clap::builder::BoolishValueParser::new())]
+    last_write_wins: bool,
+    /// How many places the member takes on the ring [default: 64]
+    #[arg(long, env = "CHINWAG_TOKENS", value_name = "COUNT")]
+    tokens: Option<u16>,
+    /// What fails together with it, such as a rack: a key's replicas are in distinct zones [default: the one it had]
+    #[arg(long, env = "CHINWAG_ZONE", value_name = "NAME")]
+    zone: Option<Name>,
+    /// Its share of the partitions is in proportion to this, from 1 [default: the one it had, 1 at first]
+    #[arg(long, env = "CHINWAG_WEIGHT", value_name = "NUMBER")]
+    weight: Option<NonZeroU16>,
+    /// When it is admitted [default: auto]
+    #[arg(long, env = "CHINWAG_JOIN", value_name = "WHEN")]
+    join: Option<JoinMode>,
+    /// Whether a read hands what it merged to replicas that had less [default: on]
+    #[arg(long, env = "CHINWAG_READ_REPAIR", value_name = "SWITCH")]
+    read_repair: Option<Switch>,
+    /// Whether writes for an unreachable replica are kept and delivered later [default: on]
+    #[arg(long, env = "CHINWAG_HINTED_HANDOFF", value_name = "SWITCH")]
+    hinted_handoff: Option<Switch>,
+    /// Mean time between two rounds of background repair, or `off` [default: 10s]
+    #[arg(long, env = "CHINWAG_ANTI_ENTROPY", value_name = "TIME")]
+    anti_entropy: Option<String>,
+    /// Bytes a second that background repair may send; a quarter of it while requests are being answered
+    /// [default: 16777216]
+    #[arg(long, env = "CHINWAG_REPAIR_BANDWIDTH", value_name = "BYTES")]
+    repair_bandwidth: Option<u64>,
+    /// When a write counts as stored: buffered (with the operating system), fsync, or a time such as 1s after which it
+    /// is synced at the latest [default: buffered]
+    #[arg(long, env = "CHINWAG_DURABILITY", value_name = "WHEN")]
+    durability: Option<String>,
+    /// Longest value in bytes [default: 1048576]
+    #[arg(long, env = "CHINWAG_VALUE_LIMIT", value_name = "BYTES")]
+    value_limit: Option<usize>,
+    /// Memory that the member keeps to, such as 1GiB; bursts can take a little more [default: 512MiB]
+    #[arg(long, env = "CHINWAG_MEMORY", value_name = "SIZE")]
+    memory: Option<String>,
+    /// What is logged: a level, or levels of modules with commas between them [default: info]
+    #[arg(long, env = "CHINWAG_LOG", value_name = "FILTER")]
+    log: Option<String>,
+    /// Whether a line of the log is text or a JSON object [default: text]
+    #[arg(long, env = "CHINWAG_LOG_FORMAT", value_name = "FORMAT")]
+    pub(super) log_format: Option<LogFormat>,
+    /// A file to append the log to, which SIGHUP reopens [default: standard error]
+    #[arg(long, env = "CHINWAG_LOG_FILE", value_name = "FILE")]
+    pub(super) log_file: Option<PathBuf>,
+    /// In the file alone.
+    #[arg(skip)]
+    buckets: BTreeMap<String, toml::Table>,
+}
+
+/// Parses an address to listen on. Host names are rejected, because a name may resolve to several addresses.
+fn parse_listen_address(text: &str) -> Result<SocketAddr, String> {
+    text.parse().map_err(|_malformed| "an address is IP:PORT, such as 127.0.0.1:7001".to_owned())
+}
+
+/// When a newcomer is admitted.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, clap::ValueEnum, Deserialize)]
+#[serde(rename_all = "kebab-case")]
+enum JoinMode {
+    /// Once it has stayed for five seconds; at once while the cluster has no data, or fewer members than N
+    Auto,
+    /// With `chinwag join` or `chinwag replace`
+    Manual,
+}
+
+/// Whether something is done.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, clap::ValueEnum, Deserialize)]
+#[serde(rename_all = "kebab-case")]
+pub(crate) enum Switch {
+    On,
+    Off,
+}
+
+impl NodeSettings {
+    /// Merges two layers of settings: those set in `self` override those in `file`.
+    pub(super) fn with_fallback(self, file: Self) -> Self {
+        Self {
+            name: self.name.or(file.name),
+            secret: self.secret.or(file.secret),
+            data: self.data.or(file.data),
+            listen: self.listen.or(file.listen),
+            advertise: self.advertise.or(file.advertise),
+            gossip_listen: self.gossip_listen.or(file.gossip_listen),
+            http: self.http.or(file.http),
+            http_cert: self.http_cert.or(file.http_cert),
+            http_key: self.http_key.or(file.http_key),
+            http_allow_host: if self.http_allow_host.is_empty() {
+                file.http_allow_host
+            } else {
+                self.http_allow_host
+            },
+            seed: if self.seed.is_empty() { file.seed } else { self.seed },
+            preset: self.preset.or(file.preset),
+            replicas: self.replicas.or(file.replicas),
+            partitions: self.partitions.or(file.partitions),
+            partitioner: self.partitioner.or(file.partitioner),
+            n: self.n.or(file.n),
+            last_write_wins: self.last_write_wins || file.last_write_wins,
+            tokens: self.tokens.or(file.tokens),
+            zone: self.zone.or(file.zone),
+            weight: self.weight.or(file.weight),
+            join: self.join.or(file.join),
+            read_repair: self.read_repair.or(file.read_repair),
+            hinted_handoff: self.hinted_handoff.or(file.hinted_handoff),
+            anti_entropy: self.anti_entropy.or(file.anti_entropy),
+            repair_bandwidth: self.repair_bandwidth.or(file.repair_bandwidth),
+            durability: self.durability.or(file.durability),
+            value_limit: self.value_limit.or(file.value_limit),
+            memory: self.memory.or(file.memory),
+            log: self.log.or(file.log),
+            log_format: self.log_format.or(file.log_format),
+            log_file: self.log_file.or(file.log_file),
+            buckets: file.buckets,
+        }
+    }
+
+    /// Returns a copy without the settings that can be reloaded while the node runs.
+    pub(super) fn without_reloadable(&self) -> Self {
+        Self { log: None, log_file: None, seed: Vec::new(), repair_bandwidth: None, ..self.clone() }
+    }
+
+    pub(super) fn log_filter(&self) -> &str {
+        // The lsm-tree crate's log lines are meant for its developers; the store logs their consequences
+        // itself.
+        self.log.as_deref().unwrap_or("info,lsm_tree=off")
+    }
+
+    pub(super) fn config(&self) -> Result<Config, NodeCommandError> {
+        let name = Name::new(self.name.as_deref().ok_or(NodeCommandError::NameMissing)?)?;
+        let mut config = Config::new(name, SocketAddr::from(([127, 0, 0, 1], 7001)));
+        let preset = self.preset.as_deref().map(str::parse::<Preset>).transpose()?;
+        if let Some(path) = &self.replicas {
+            apply_replicas_file(&mut config, path, preset)?;
+        }
+        config.listen = self.listen.unwrap_or(config.listen);
+
+        config.gossip_listen = self.gossip_listen;
+        (config.placement.zone, config.placement.weight) = (self.zone.clone(), self.weight);
+        config.placement.joins_manually = self.join == Some(JoinMode::Manual);
+        config.repair.read_repair = self.read_repair != Some(Switch::Off);
+        config.repair.hinted_handoff = self.hinted_handoff != Some(Switch::Off);
+        config.repair.anti_entropy = match self.anti_entropy.as_deref() {
+            None => config.repair.anti_entropy,
+            Some("off") => None,
+            Some(text) => Some(parse_time("anti-entropy", text)?),
+        };
+        config.limits.repair_bandwidth = self.repair_bandwidth.unwrap_or(config.limits.repair_bandwidth);
+        config.limits.value_bytes = self.value_limit.unwrap_or(config.limits.value_bytes);
+        if let Some(text) = &self.memory {
+            let size = text.parse::<ByteSize>();
+            let invalid_size = |_reason| NodeCommandError::Size { flag: "memory", text: text.clone() };
+            config.limits.memory = size.map_err(invalid_size)?.as_u64();
+        }
+        config.buckets = buckets::parse_buckets(&self.buckets, self.last_write_wins)?;
+        match preset {
+            Some(preset) => self.with_preset(config, preset),
+            None => self.with_ring(config),
+        }
+    }
+
+    fn with_preset(&self, config: Config, preset: Preset) -> Result<Config, NodeCommandError> {
+        let fixed = [
+            ("partitions", self.partitions.is_some()),
+            ("partitioner", self.partitioner.is_some()),
+            ("n", self.n.is_some()),
+            ("tokens", self.tokens.is_some()),
+        ];
+        match fixed.into_iter().find(|(_, given)| *given) {
+            Some((flag, _)) => Err(NodeCommandError::FixedByPreset(flag)),
+            None => Ok(config.with_preset(preset)?),
+        }
+    }
+
+    fn with_ring(&self, mut config: Config) -> Result<Config, NodeCommandError> {
+        if let Some(count) = self.partitions {
+            config.parameters.partitions = Partitions::new(count)?;
+        }
+        if let Some(text) = &self.partitioner {
+            config.parameters.partitioner = text.parse::<Partitioner>()?;
+        }
+        if let Some(n) = self.n {
+            config.parameters.n = ReplicationFactor::new(n)?;
+        }
+        if let Some(count) = self.tokens {
+            config.placement.tokens = Tokens::Derived { count };
+        }
+        Ok(config)
+    }
+
+    /// Reuses the addresses of the previous run, for a node that was given no `--listen`.
+    pub(super) fn reuse_addresses(&mut self, previous: PersistedAddresses) {
+        self.listen = previous.listen;
+        self.advertise = self.advertise.take().or(previous.advertise);
+        self.gossip_listen = self.gossip_listen.or(previous.gossip_listen);
+    }
+
+    /// Returns the seeds as `HOST:DEFAULT_PORT`: first those of `--seed`, then those of the `--replicas`
+    /// file.
+    pub(super) fn seeds(&self, config: &Config) -> Result<Vec<String>, NodeCommandError> {
+        let listed = config.seeds.iter().map(|it| Ok(it.to_string()));
+        Ok(self.seed.iter().map(|seed| with_port(seed)).chain(listed).collect::<Result<_, _>>()?)
+    }
+
+    /// Resolves the seeds and the advertised name, and stores their addresses in `config`.
+    pub(super) async fn resolve_addresses(
+        &self,
+        config: &mut Config,
+    ) -> Result<AddressResolver, NodeCommandError> {
+        let seeds = self.seeds(config)?;
+        let resolver = AddressResolver::resolve(
+            seeds,
+            self.advertise.as_deref().map(with_port).transpose()?,
+            config.listen,
+        )
+        .await;
+        config.advertise = resolver.advertised();
+        config.more_seeds = resolver.seeds().contains(&None);
+        config.seeds = resolver.seeds().into_iter().flatten().collect();
+        Ok(resolver)
+    }
+
+    pub(super) async fn listener(&self) -> Result<Option<GatewayListener>, CliError> {
+        match (self.http, self.http_cert.as_deref(), self.http_key.as_deref()) {
+            (None, None, None) => Ok(None),
+            (Some(address), chain, key) if chain.is_some() == key.is_some() => {
+                Ok(Some(GatewayListener::bind(address, chain.zip(key)).await?))
+            }
+            _ => Err(NodeCommandError::HttpTls.into()),
+        }
+    }
+
+    pub(super) fn durability(&self) -> Result<Durability, NodeCommandError> {
+        match self.durability.as_deref() {
+            None | Some("buffered") => Ok(Durability::Buffered),
+            Some("fsync") => Ok(Durability::Fsync),
+            Some(text) => Ok(Durability::Interval(parse_time("durability", text)?)),
+        }
+    }
+}
+
+fn parse_time(flag: &'static str, text: &str) -> Result<Duration, NodeCommandError> {
+    humantime::parse_duration(text).map_err(|error| NodeCommandError::Time {
+        flag,
+        text: text.to_owned(),
+        reason: format!("{error}; give a number and a unit, e.g. 5s"),
+    })
+}
+
+fn read_file(path: &Path) -> Result<String, NodeCommandError> {
+    std::fs::read_to_string(path)
+        .map_err(|source| NodeCommandError::ReadFile { path: path.to_owned(), source })
+}
+
+pub(super) fn read_config(path: &Path) -> Result<NodeSettings, NodeCommandError> {
+    toml::from_str(&read_file(path)?)
+        .map_err(|source| NodeCommandError::ConfigFile { path: path.to_owned(), source })
+}
+
+/// Reads the `--replicas` file: takes the listen address from this node's line, and the other nodes as seeds.
+fn apply_replicas_file(
+    config: &mut Config,
+    path: &Path,
+    preset: Option<Preset>,
+) -> Result<(), NodeCommandError> {
+    let replicas = parse_replicas(&read_file(path)?)
+        .map_err(|source| NodeCommandError::Replicas { path: path.to_owned(), source })?;
+    if let Some(preset) = preset {
+        preset
+            .check(&replicas)
+            .map_err(|source| NodeCommandError::ReplicasOfPreset { path: path.to_owned(), source })?;
+    }
+    config.initial_members =
+        replicas.iter().map(|replica| (replica.name.clone(), Tokens::default())).collect();
+    let (own, others): (Vec<ReplicaEntry>, Vec<ReplicaEntry>) =
+        replicas.into_iter().partition(|replica| replica.name == config.name);
+    let Some(own) = own.first() else {
+        return Err(NodeCommandError::NotInReplicas { path: path.to_owned(), name: config.name.clone() });
+    };
+    config.listen = own.address;
+    config.seeds.extend(others.into_iter().map(|it| it.address));
+    Ok(())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn settings(toml: &str) -> NodeSettings {
+        toml::from_str(toml).unwrap()
+    }
+
+    #[test]
+    fn flags_override_config_file() {
+        let file = settings("name = \"a\"\nn = 5\nread-repair = \"off\"\nseeds = [\"127.0.0.1:1\"]");
+        let flags = NodeSettings { name: Some("b".to_owned()), ..NodeSettings::default() };
+        let merged = flags.with_fallback(file);
+        let config = merged.config().unwrap();
+        assert_eq!(
+            (config.name.as_str(), config.parameters.n.get(), config.repair.read_repair),
+            ("b", 5, false)
+        );
+        assert_eq!(merged.seed, ["127.0.0.1:1"]);
+    }
+
+    #[test]
+    fn every_flag_has_an_environment_variable() {
+        for flag in <super::super::NodeCommand as clap::Args>::augment_args(clap::Command::new("node"))
+            .get_arguments()
+        {
+            assert_eq!(
+                flag.get_env().unwrap(),
+                &*format!("CHINWAG_{}", flag.get_long().unwrap().to_uppercase().replace('-', "_"))
+            );
+        }
+    }
+
+    #[test]
+    fn unknown_setting_is_rejected_with_line_number() {
+        let error = toml::from_str::<NodeSettings>("name = \"a\"\nsede = []").unwrap_err().to_string();
+        assert!(error.contains("line 2") && error.contains("sede"), "{error}");
+    }
+
+    #[test]
+    fn a_preset_fixes_the_ring() {
+        let error = settings("name = \"replica0\"\npreset = \"four-node\"\nn = 2").config().unwrap_err();
+        assert_eq!(error.to_string(), "a preset fixes n: leave --n out");
+        let error = settings("name = \"a\"\npreset = \"four-node\"").config().unwrap_err();
+        assert!(error.to_string().contains("replica0"), "{error}");
+    }
+
+    #[test]
+    fn node_without_listen_flag_reuses_previous_addresses() {
+        let before = PersistedAddresses {
+            listen: "0.0.0.0:7002".parse().ok(),
+            advertise: "192.0.2.10:7002".parse().ok(),
+            gossip_listen: None,
+        };
+        let mut node_settings = settings("name = \"b\"\ngossip-listen = \"0.0.0.0:7102\"");
+        node_settings.reuse_addresses(PersistedAddresses::default());
+        assert_eq!(
+            node_settings.config().unwrap().listen,
+            "127.0.0.1:7001".parse().unwrap(),
+            "a new directory knows none"
+        );
+        node_settings.reuse_addresses(before.clone());
+        let config = node_settings.config().unwrap();
+        assert_eq!((Some(config.listen), node_settings.advertise), (before.listen, before.advertise));
+        assert_eq!(config.gossip_listen, "0.0.0.0:7102".parse().ok(), "what is told wins");
+    }
+
+    #[test]
+    fn times_need_a_unit() {
+        for text in ["anti-entropy = \"5\"", "durability = \"now\""] {
+            let settings = settings(&format!("name = \"a\"\n{text}"));
+            let error = settings.config().and_then(|_| settings.durability()).unwrap_err().to_string();
+            assert!(error.contains("e.g. 5s"), "{error}");
+        }
+    }
+}
