@@ -31,8 +31,8 @@ undo(3, "storage/src/engine/log/recovery.rs", "if self.history.exists { self.his
 # Start-up does not get past a damaged block. It gives up here, where it used to loop.
 undo(4, "storage/src/store/opening.rs", "engine.salvage()?;", "if !UNDONE { engine.salvage()?; }")
 # The nodes' reports are compared with the next epoch.
-undo(5, "membership/src/chain/change.rs", "let endangered = self.endangered(",
-     "let endangered = if UNDONE { self.successor() } else { self.clone() }.endangered(")
+undo(5, "topology/src/change.rs", "let at_risk = self.partitions_at_risk(",
+     "let at_risk = if UNDONE { self.successor() } else { self.clone() }.partitions_at_risk(")
 PYTHON
 cargo build --quiet --locked
 binary=${CARGO_TARGET_DIR:-target}/debug/chinwag

@@ -12,7 +12,8 @@ const CRATE_DEPENDENCIES: &[(&str, &[&str])] = &[
     ("observer", &["history", "node", "client", "protocol", "fuzz-net"]),
     ("gateway", &["client", "protocol"]),
     ("history", &[]),
-    ("node", &["membership", "storage", "merkle", "consensus", "protocol"]),
+    ("node", &["membership", "topology", "storage", "merkle", "consensus", "protocol"]),
+    ("topology", &["membership", "consensus"]),
     ("consensus", &[]),
     ("storage", &["merkle"]),
     ("membership", &[]),
@@ -79,7 +80,8 @@ const NODE_MODULE_DEPENDENCIES: &[(&str, &[&str])] = &[
     ("cluster", &["transport"]),
     ("coordinator", &["cluster", "replica"]),
     ("repair", &["cluster", "replica"]),
-    ("service", &["cluster", "replica", "coordinator", "repair", "transport"]),
+    ("registers", &["cluster", "replica", "coordinator"]),
+    ("service", &["cluster", "replica", "coordinator", "registers", "repair", "transport"]),
 ];
 
 #[test]

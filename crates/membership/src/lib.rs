@@ -1,11 +1,10 @@
-//! Cluster membership and data placement: SWIM failure detection, the consistent-hashing ring, and cluster
-//! configurations.
+//! Cluster membership and data placement: SWIM failure detection and the consistent-hashing ring.
 //!
 //! The crate has two independent halves:
 //!
-//! - The [`topology`] module decides which members own a key, starting from their tokens on the [`Ring`]
-//!   (DeCandia et al., "Dynamo: Amazon's Highly Available Key-value Store", 2007). Ownership never depends on
-//!   liveness.
+//! - [`Ring`] assigns keys to members by their tokens (DeCandia et al., "Dynamo: Amazon's Highly Available
+//!   Key-value Store", 2007). Ownership never depends on liveness. The `chinwag-topology` crate balances this
+//!   assignment and changes it safely.
 //! - [`Membership`] tracks which members are alive (Das, Gupta and Motivala, "SWIM: Scalable
 //!   Weakly-consistent Infection-style Process Group Membership Protocol", 2002). It is a sans-IO state
 //!   machine: the caller supplies the time, a random seed and inputs, and polls for outputs.
@@ -52,7 +51,6 @@
 mod identity;
 mod ring;
 mod swim;
-pub mod topology;
 
 pub use identity::{NAME_BYTES_MAX, Name, NameError, NodeId};
 pub use ring::{

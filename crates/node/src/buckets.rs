@@ -9,8 +9,8 @@ use std::time::Duration;
 
 use bytes::Bytes;
 
-pub use chinwag_membership::topology::{Bucket, ConflictPolicy};
 use chinwag_storage::{BucketId, Content};
+pub use chinwag_topology::{Bucket, ConflictPolicy};
 
 use crate::config::{ConfigError, VALUE_BYTES_LIMIT};
 

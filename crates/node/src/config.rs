@@ -4,11 +4,11 @@ use std::net::SocketAddr;
 use std::num::NonZeroU16;
 use std::time::Duration;
 
-use chinwag_membership::topology::{ClusterConfiguration, StorageId};
 use chinwag_membership::{
     ClusterParameters, KeySpace, Name, Partitioner, Partitions, Preset, PresetError, ReplicationFactor,
     Tokens,
 };
+use chinwag_topology::{ClusterConfiguration, StorageId};
 
 use crate::buckets::Buckets;
 

@@ -5,10 +5,10 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use chinwag_membership::ClusterParameters;
-use chinwag_membership::topology::ReplicaGroup;
 use chinwag_merkle::TreeId;
 use chinwag_protocol::wire::{Consistency, ErrorResponse};
 use chinwag_storage::{BucketId, StoreKey};
+use chinwag_topology::ReplicaGroup;
 
 use crate::buckets::{self, Bucket, Buckets, ConflictPolicy};
 

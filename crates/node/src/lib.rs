@@ -6,12 +6,13 @@
 //! the sockets, clock, random seed and storage engine, so the same code runs in production, in live
 //! experiments and in deterministic simulation.
 //!
-//! Start reading at [`node`], which starts and stops everything else. Four components each own their state:
+//! Start reading at [`node`], which starts and stops everything else. Five components each own their state:
 //!
 //! - `cluster`: membership, the cluster configuration, preference lists, and RPCs to peers.
 //! - `replica`: the node's local copy of the data.
 //! - `coordinator`: runs client requests, with read and write quorums and read repair.
 //! - `repair`: hinted handoff, anti-entropy, and ownership handoff during a rebalance.
+//! - `registers`: linearizable registers, with CASPaxos.
 //!
 //! `service` dispatches the requests that `transport` receives. The other modules are shared by all
 //! components: `context` (tasks, wall clock, randomness), `cluster_time`, `config`, `buckets`,
@@ -29,6 +30,7 @@ mod foreground_load;
 mod key_location;
 mod metadata;
 pub mod node;
+mod registers;
 mod repair;
 mod replica;
 mod reply;
@@ -39,6 +41,7 @@ mod transport;
 pub use buckets::{Bucket, Buckets, BucketsError, ConflictPolicy, SIBLINGS_MAX};
 pub use chinwag_membership as membership;
 pub use chinwag_storage as storage;
+pub use chinwag_topology as topology;
 pub use config::{Config, ConfigError, NodeLimits, PlacementConfig, RepairConfig};
 pub use context::NodeFailure;
 pub use counters::QueueLoad;

@@ -3,9 +3,9 @@
 use std::collections::BTreeMap;
 
 use bytes::Bytes;
-use chinwag_membership::topology::ClusterConfiguration;
 use chinwag_membership::{ClusterParameters, KeySpace, PersistedMember};
 use chinwag_storage::BucketId;
+use chinwag_topology::ClusterConfiguration;
 
 /// The cluster parameters.
 pub(crate) const CLUSTER_PARAMETERS: &str = "founding";

@@ -29,13 +29,12 @@ use crate::cluster::view::ClusterView;
 use crate::cluster::{Cluster, time_sync, topology};
 use crate::config::{Config, ConfigError};
 use crate::context::{NodeContext, NodeFailure, TaskGroup};
+use crate::coordinator::Coordinator;
 use crate::coordinator::session_tokens::SessionTokens;
-use crate::coordinator::{Coordinator, register_gc};
 use crate::counters::QueueLoad;
 use crate::environment::Environment;
-use crate::repair::{
-    RepairService, anti_entropy, handoff, hints, on_demand, recovery, scrubber, state_transfer,
-};
+use crate::registers::{self, RegisterService, state_transfer};
+use crate::repair::{RepairService, anti_entropy, handoff, hints, on_demand, recovery, scrubber};
 use crate::replica::Replica;
 use crate::service::{Listeners, NodeService, WatchRegistry};
 use crate::transport::admission::MemoryLimiter;
@@ -337,6 +336,14 @@ fn run(
             replica.stable_versions.clone(),
         ),
     );
+    let registers = RegisterService::new(
+        config.clone(),
+        context.clone(),
+        cluster.clone(),
+        replica.clone(),
+        coordinator.clone(),
+        store.registers(),
+    );
     let request_tasks = new_tasks();
     let repair = RepairService::new(
         config.clone(),
@@ -363,9 +370,11 @@ fn run(
         cluster,
         replica,
         coordinator,
+        registers: Arc::new(registers),
         repair: Arc::new(repair),
         listeners,
     });
+    service.cluster.set_response_handler(Arc::<NodeService>::downgrade(&service));
     let gossip_task =
         GossipTask::new(service.cluster.clone(), membership, gossip).run(input_receiver, datagram_receiver);
     start_tasks(&service, gossip_task, data, environment);
@@ -396,9 +405,9 @@ fn start_tasks(
     tasks.spawn(on_demand::run(service.repair.clone()).instrument(span.clone()));
     tasks.spawn(scrubber::run(service.repair.clone()).instrument(span.clone()));
     tasks.spawn(recovery::run(service.repair.clone()).instrument(span.clone()));
-    tasks.spawn(service.coordinator.paxos.clone().run().instrument(span.clone()));
-    tasks.spawn(register_gc::run(service.coordinator.paxos.clone()).instrument(span.clone()));
-    tasks.spawn(state_transfer::run(service.repair.clone()).instrument(span.clone()));
+    tasks.spawn(service.registers.paxos.clone().run().instrument(span.clone()));
+    tasks.spawn(registers::gc::run(service.registers.clone()).instrument(span.clone()));
+    tasks.spawn(state_transfer::run(service.registers.clone()).instrument(span.clone()));
     tasks.spawn(
         watch_store(service.cluster.clone(), service.context.clone(), environment.engine.clone())
             .instrument(span.clone()),

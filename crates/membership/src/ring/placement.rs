@@ -86,7 +86,7 @@ impl From<ReplicationFactor> for u8 {
     }
 }
 
-/// The placement of partitions by tokens alone. A [configuration](crate::topology::ClusterConfiguration)
+/// The placement of partitions by tokens alone. A configuration of the `chinwag-topology` crate
 /// starts from this placement and rebalances it.
 ///
 /// The primaries of a partition are the first N distinct members clockwise from its last position, inclusive.

@@ -23,6 +23,7 @@ use std::sync::Arc;
 use chinwag_membership::NodeId;
 use chinwag_merkle::TreeId;
 use chinwag_storage::Store;
+use chinwag_topology::VoterState;
 use parking_lot::Mutex;
 use rand::RngExt;
 use tokio::sync::{Notify, mpsc};
@@ -36,7 +37,7 @@ use changes::MembershipChanges;
 use full_disks::FullPeers;
 use gossip::GossipInput;
 use time_sync::InboundPeers;
-use topology::{TopologyState, VoterState};
+use topology::TopologyState;
 use view::ClusterView;
 
 /// The cluster as seen by this node, and the means to send requests to its peers.

@@ -7,13 +7,13 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use chinwag_membership::NodeId;
-use chinwag_membership::topology::{Epoch, EpochTag, ReplicaGroup};
 use chinwag_merkle::{Cutoff, RootHashes, TreeId};
 use chinwag_protocol::codec;
 use chinwag_protocol::frame::{FrameReader, FrameSender};
 use chinwag_protocol::staleness::StaleReads;
 use chinwag_protocol::wire::{ErrorResponse, PutResponse};
 use chinwag_storage::{Actor, BucketId, KeyState, ReplicaClocks, StoreKey};
+use chinwag_topology::{Epoch, EpochTag, ReplicaGroup};
 use tokio::time::{Instant, timeout_at};
 
 use super::Cluster;

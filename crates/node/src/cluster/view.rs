@@ -10,13 +10,11 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
-use chinwag_membership::topology::{
-    ClusterConfiguration, EpochTag, Placement, QuorumRequirement, TopologyRule,
-};
 use chinwag_membership::{LivenessState, MemberRecord, Membership, NodeId, PartitionId, Position, Ring};
 use chinwag_merkle::TreeId;
 use chinwag_protocol::wire::{ErrorResponse, MemberInfo, MemberState};
 use chinwag_storage::StoreKey;
+use chinwag_topology::{ClusterConfiguration, EpochTag, Placement, QuorumRequirement, TopologyRule};
 use smallvec::SmallVec;
 use tokio::time::Instant;
 

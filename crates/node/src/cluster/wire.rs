@@ -6,10 +6,6 @@ use std::sync::Arc;
 use bytes::Bytes;
 use chinwag_consensus::{PaxosRequest, PaxosResponse, register};
 use chinwag_membership::NodeId;
-use chinwag_membership::topology::{
-    AcceptorStatus, ClusterConfiguration, ConfigurationId, Epoch, EpochTag, NodeReport, ReplicaGroup,
-    StorageId,
-};
 use chinwag_merkle::{Cutoff, EntryHash, MerkleMessage, RootHashes, TreeId};
 use chinwag_protocol::listing::{ChangeLogSegment, KeySelector, WireChangeLogOffset};
 use chinwag_protocol::session::WireSessionToken;
@@ -18,6 +14,10 @@ use chinwag_protocol::wire::{ErrorResponse, PutResponse, RequestOptions};
 use chinwag_storage::{
     Actor, BucketId, DotSet, IndexPage, KeyState, RegisterKey, RegisterPage, ReplicaClocks, StateDelta,
     StoreKey,
+};
+use chinwag_topology::{
+    AcceptorStatus, ClusterConfiguration, ConfigurationId, Epoch, EpochTag, NodeReport, ReplicaGroup,
+    StorageId,
 };
 use serde::{Deserialize, Serialize};
 

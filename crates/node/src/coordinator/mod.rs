@@ -7,18 +7,14 @@
 //! and the write quorum.
 //!
 //! Session guarantees are implemented in `session`, `session_wait` and `session_tokens`. Registers use
-//! CASPaxos instead of quorum reads and writes: see `register` (client requests), `paxos` (proposer and
-//! acceptor) and `register_gc`.
+//! CASPaxos instead of quorum reads and writes: see the `registers` module.
 
 mod get;
 pub(crate) mod outcomes;
-mod paxos;
 mod pending;
 mod put;
 mod quorum;
-mod register;
-pub(crate) mod register_gc;
-mod session;
+pub(crate) mod session;
 pub(crate) mod session_tokens;
 mod session_wait;
 mod staleness;
@@ -29,11 +25,11 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use chinwag_membership::NodeId;
-use chinwag_membership::topology::QuorumRequirement;
 use chinwag_merkle::{EntryHash, TreeId};
 use chinwag_protocol::codec;
 use chinwag_protocol::wire::{ErrorResponse, GetResponse, RequestOptions};
 use chinwag_storage::{ContextKey, KeyState, StoreKey};
+use chinwag_topology::QuorumRequirement;
 use parking_lot::Mutex;
 use tokio::sync::{Notify, Semaphore};
 use tokio::time::{Instant, sleep_until};
@@ -50,7 +46,6 @@ use crate::replica::Replica;
 use crate::tracer::TraceEvent;
 pub(crate) use get::ClientGet;
 use outcomes::{RequestOutcomes, Responder};
-use paxos::PaxosDriver;
 use pending::{
     CoordinatedRequest, CoordinatorAction, CoordinatorActions, CoordinatorContext, PendingRequests,
     ReplicaRequest, ReplicaResponse, RequestKind, WaitingClient,
@@ -67,7 +62,6 @@ pub(crate) struct Coordinator {
     /// The number of client requests for keys of which this node is not a primary.
     pub(crate) non_primary_requests: Counter,
     pub(crate) session_tokens: SessionTokens,
-    pub(crate) paxos: Arc<PaxosDriver>,
     this: Weak<Self>,
     config: Arc<Config>,
     context: Arc<NodeContext>,
@@ -90,17 +84,11 @@ impl Coordinator {
         context_key: ContextKey,
         session_tokens: SessionTokens,
     ) -> Arc<Self> {
-        let coordinator = Arc::new_cyclic(|this: &Weak<Self>| Self {
+        Arc::new_cyclic(|this: &Weak<Self>| Self {
             read_repairs: Counter::default(),
             outcomes: RequestOutcomes::default(),
             non_primary_requests: Counter::default(),
             session_tokens,
-            paxos: Arc::new(PaxosDriver::new(
-                context.clone(),
-                cluster.clone(),
-                replica.clone(),
-                config.limits.memory / 16,
-            )),
             this: this.clone(),
             config,
             context,
@@ -110,10 +98,7 @@ impl Coordinator {
             pending: Mutex::default(),
             deadline_changed: Notify::new(),
             session_wait_permits: Arc::new(Semaphore::new(session_wait::WAITING_MAX)),
-        });
-        let handler: Weak<Self> = Arc::downgrade(&coordinator);
-        coordinator.cluster.set_response_handler(handler);
-        coordinator
+        })
     }
 
     /// Expires requests at their deadlines and tracks stable versions for session tokens, until the node
@@ -464,9 +449,6 @@ impl Coordinator {
 
 impl ResponseHandler for Coordinator {
     fn handle_response(&self, tag: u64, response: Result<PeerResponse, RpcError>) {
-        if paxos::is_paxos_tag(tag) {
-            return self.paxos.handle_response(tag, response.ok());
-        }
         let Some((target, trace)) = self.pending.lock().awaited_target(tag) else { return };
         let result = match response {
             Ok(PeerResponse::EpochMismatch) => return self.catch_up(tag, target.replica),
@@ -511,11 +493,11 @@ fn quorum_unavailable(reachable: usize, needed: usize, what: &str, members: usiz
 }
 
 /// Returns the names of `nodes`.
-fn names(view: &ClusterView, nodes: impl IntoIterator<Item = NodeId>) -> Vec<String> {
+pub(crate) fn names(view: &ClusterView, nodes: impl IntoIterator<Item = NodeId>) -> Vec<String> {
     nodes.into_iter().map(|it| view.name(it)).collect()
 }
 
 /// Returns the deadline of a request that starts now.
-fn deadline(timeout_ms: u32) -> Instant {
+pub(crate) fn deadline(timeout_ms: u32) -> Instant {
     Instant::now() + Duration::from_millis(timeout_ms.into())
 }

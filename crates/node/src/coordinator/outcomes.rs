@@ -102,7 +102,7 @@ impl Responder {
 
 impl OutcomeCounters {
     /// Sends the response to a client and counts its outcome.
-    pub(super) fn respond(&self, reply: ClientReply, response: Result<Response, ErrorResponse>) {
+    pub(crate) fn respond(&self, reply: ClientReply, response: Result<Response, ErrorResponse>) {
         self.count(response.as_ref().err().map(|error| error.code));
         self.durations.observe(reply.began.elapsed());
         reply.send(response);

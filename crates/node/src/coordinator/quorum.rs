@@ -6,10 +6,10 @@
 use std::sync::Arc;
 
 use chinwag_membership::NodeId;
-use chinwag_membership::topology::QuorumRequirement;
 use chinwag_merkle::TreeId;
 use chinwag_protocol::staleness::Staleness;
 use chinwag_storage::{DotSet, HlcTimestamp, KeyState};
+use chinwag_topology::QuorumRequirement;
 
 use crate::cluster::view::{ClusterView, PerReplica, PreferenceList, ReplicaTarget, count_in_quorum};
 

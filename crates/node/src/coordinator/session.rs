@@ -11,13 +11,13 @@
 use std::sync::Arc;
 
 use bytes::Bytes;
-use chinwag_membership::topology::Epoch;
 use chinwag_merkle::TreeId;
 use chinwag_protocol::Guarantees;
 use chinwag_protocol::wire::ErrorResponse;
 use chinwag_storage::{
     Dependencies, DotSet, HlcTimestamp, KeyState, ReplicaClocks, SessionState, StoredSibling,
 };
+use chinwag_topology::Epoch;
 use serde::{Deserialize, Serialize};
 use tokio::sync::OwnedSemaphorePermit;
 use tokio::time::Instant;
@@ -27,7 +27,7 @@ const LISTED_RUNS_MAX: usize = 4;
 
 /// A session's unsealed state while this node coordinates one of its requests.
 #[derive(Debug)]
-pub(super) struct ActiveSession {
+pub(crate) struct ActiveSession {
     pub(super) guarantees: Guarantees,
     pub(super) state: SessionState,
 }
@@ -58,7 +58,7 @@ pub(super) struct SessionRead {
 
 impl ActiveSession {
     /// Returns the encoded dependencies to store with the session's next write.
-    pub(super) fn dependencies(&self) -> Bytes {
+    pub(crate) fn dependencies(&self) -> Bytes {
         if self.has_dependencies() { self.state.write_dependencies.encode() } else { Bytes::new() }
     }
 
@@ -125,7 +125,7 @@ impl ActiveSession {
 
     /// Decodes the dependencies that the session inherits by reading a version that was stored with
     /// `dependencies`.
-    pub(super) fn inherited_dependencies(&self, dependencies: &[u8]) -> Result<Dependencies, ErrorResponse> {
+    pub(crate) fn inherited_dependencies(&self, dependencies: &[u8]) -> Result<Dependencies, ErrorResponse> {
         let decoded = if self.has_dependencies() {
             Dependencies::decode(dependencies)
         } else {
@@ -134,7 +134,7 @@ impl ActiveSession {
         decoded.ok_or_else(|| ErrorResponse::internal("a version's dependencies cannot be read"))
     }
 
-    pub(super) fn inherit(&mut self, dependencies: &Dependencies) {
+    pub(crate) fn inherit(&mut self, dependencies: &Dependencies) {
         self.state.read_dependencies.union_with(dependencies);
         if self.guarantees.contains(Guarantees::CAUSAL) {
             self.state.write_dependencies.union_with(dependencies);

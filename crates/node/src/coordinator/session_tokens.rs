@@ -12,11 +12,11 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use chinwag_membership::NodeId;
-use chinwag_membership::topology::Epoch;
 use chinwag_merkle::TreeId;
 use chinwag_protocol::session::{Guarantees, TOKEN_BYTES_MAX, WireSessionToken};
 use chinwag_protocol::wire::{ErrorCode, ErrorResponse};
 use chinwag_storage::{Actor, ContextKey, Dependencies, ReplicaClocks, SessionState, Store};
+use chinwag_topology::Epoch;
 use futures_util::future::join_all;
 use parking_lot::Mutex;
 use tokio::time::{sleep, timeout};
@@ -64,7 +64,7 @@ impl SessionTokens {
         Self { key, cluster, store, stable_versions, abandoned: Mutex::new(abandoned) }
     }
 
-    pub(super) fn open(
+    pub(crate) fn open(
         &self,
         &WireSessionToken { guarantees, ref sealed }: &WireSessionToken,
     ) -> Result<ActiveSession, ErrorResponse> {
@@ -88,7 +88,7 @@ impl SessionTokens {
     }
 
     /// Prunes the dependencies that the session no longer needs to wait for, and seals the rest into a token.
-    pub(super) fn seal(&self, session: &mut ActiveSession) -> Bytes {
+    pub(crate) fn seal(&self, session: &mut ActiveSession) -> Bytes {
         let SessionState { read_dependencies: before_reads, write_dependencies: before_writes, .. } =
             &mut session.state;
         self.stable_versions.prune(before_reads);
@@ -222,7 +222,7 @@ impl SessionTokens {
 }
 
 /// Fails if a session token of `bytes` bytes exceeds the size limit.
-pub(super) fn check_token_size(bytes: usize) -> Result<(), ErrorResponse> {
+pub(crate) fn check_token_size(bytes: usize) -> Result<(), ErrorResponse> {
     if bytes <= TOKEN_BYTES_MAX {
         return Ok(());
     }

@@ -5,10 +5,10 @@ use std::ops::AddAssign;
 use std::sync::Arc;
 
 use bytes::Bytes;
-use chinwag_membership::topology::{ClusterConfiguration, MovePhase};
 use chinwag_protocol::staleness::FreshnessCounts;
 use chinwag_protocol::wire::{MemberChange, WireDot};
 use chinwag_storage::{Content, ReadError};
+use chinwag_topology::{ClusterConfiguration, MovePhase};
 use tokio::time::Instant;
 
 use super::Node;

@@ -5,23 +5,23 @@ use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
-use chinwag_membership::topology::{AcceptorStatuses, ClusterConfiguration, StorageId};
 use chinwag_membership::{
     Generation, MemberRecord, Membership, MonotonicTime, PersistedMember, ValidatedConfig,
 };
 use chinwag_protocol::ClusterSecret;
 use chinwag_storage::{Store, StoreOptions};
+use chinwag_topology::{AcceptorStatuses, ClusterConfiguration, StorageId, VoterState};
 use rand::RngExt;
 use rand::rngs::StdRng;
 
 use super::{StartError, tree_key};
-use crate::cluster::topology::{VoterState, check_buckets, persist_configuration};
+use crate::cluster::topology::{check_buckets, persist_configuration};
 use crate::cluster_time::ClusterTime;
 use crate::config::Config;
 use crate::environment::Environment;
 use crate::metadata;
+use crate::registers;
 use crate::replica::hlc::HybridLogicalClock;
-use crate::replica::registers;
 use crate::transport::endpoint::Endpoint;
 
 /// The opened store and the state with which a node starts.

@@ -10,10 +10,10 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use chinwag_membership::NodeId;
-use chinwag_membership::topology::{EpochTag, TopologyRule};
 use chinwag_merkle::{Cutoff, Digest, ROOTS_MAX, RootHashes, TreeId, entry_hash};
 use chinwag_protocol::wire::{ErrorResponse, MemberState, RepairFailure, RepairReport, RepairScope};
 use chinwag_storage::{DotSet, NodeGeneration, WriteError};
+use chinwag_topology::{EpochTag, TopologyRule};
 use futures_util::future::join_all;
 use futures_util::stream::{self, StreamExt};
 use rand::RngExt;

@@ -12,7 +12,6 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use chinwag_membership::NodeId;
-use chinwag_membership::topology::EpochTag;
 use chinwag_merkle::{self as merkle, Cutoff, MerkleAction, MerkleEvent, MerkleExchange, TreeId, TreeKey};
 use chinwag_protocol::codec::{self, DecodeError};
 use chinwag_protocol::frame::{FrameError, FrameSender, StreamClosed};
@@ -20,6 +19,7 @@ use chinwag_storage::{
     CommitError, DotSet, ExchangeSnapshot, KeyStateChange, ReadError, StateExchange, StateExchangeError,
     StatePage, Store, StoreKey, StoreMergeResult,
 };
+use chinwag_topology::EpochTag;
 
 use parking_lot::Mutex;
 use rand::RngExt;

@@ -12,10 +12,10 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use chinwag_membership::NodeId;
-use chinwag_membership::topology::{EpochTag, TopologyRule};
 use chinwag_merkle::{Cutoff, TreeId};
 use chinwag_protocol::wire::RepairReport;
 use chinwag_storage::WriteError;
+use chinwag_topology::{EpochTag, TopologyRule};
 use tokio::time::{Instant, timeout};
 
 use super::anti_entropy::{background_cutoff, reconcile};

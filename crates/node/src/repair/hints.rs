@@ -12,9 +12,9 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use chinwag_membership::NodeId;
-use chinwag_membership::topology::{EpochTag, TopologyRule};
 use chinwag_protocol::wire::MemberState;
 use chinwag_storage::{KeyState, StoreKey};
+use chinwag_topology::{EpochTag, TopologyRule};
 use futures_util::future::join_all;
 use rand::RngExt;
 use tokio::time::{Instant, sleep, timeout};

@@ -5,7 +5,7 @@
 //!
 //! - `anti_entropy` finds the replica groups that differ, and `exchange` repairs one of them. `collisions`
 //!   handles many keys at one ring position.
-//! - `handoff` streams partitions during a rebalance, and `state_transfer` copies their registers.
+//! - `handoff` streams partitions during a rebalance.
 //! - `hints` implements hinted handoff.
 //! - `recovery` handles disk corruption, and `scrubber` verifies records and Merkle trees.
 //! - `on_demand` repairs the replica groups that sessions are waiting for.
@@ -22,7 +22,6 @@ pub(crate) mod on_demand;
 mod page;
 pub(crate) mod recovery;
 pub(crate) mod scrubber;
-pub(crate) mod state_transfer;
 mod stream;
 mod throttle;
 
@@ -30,10 +29,10 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use chinwag_membership::NodeId;
-use chinwag_membership::topology::TopologyRule;
 use chinwag_merkle::{Cutoff, TreeId, TreeKey};
 use chinwag_protocol::frame::{FrameReader, FrameSender};
 use chinwag_storage::{DotSet, NodeGeneration, Store};
+use chinwag_topology::TopologyRule;
 use tokio::sync::Semaphore;
 
 use crate::cluster::Cluster;

@@ -3,7 +3,6 @@
 
 mod commit_queue;
 pub(crate) mod hlc;
-pub(crate) mod registers;
 pub(crate) mod stability;
 
 use std::collections::BTreeSet;
@@ -30,7 +29,6 @@ use crate::key_location::KeyLocation;
 use crate::tracer::{MergeSource, RequestTracer, TraceEvent};
 use commit_queue::CommitQueue;
 use hlc::HybridLogicalClock;
-use registers::RegisterAcceptor;
 use stability::StableVersions;
 
 /// An upper bound on the size of a sibling's overhead: its dot and its length.
@@ -56,7 +54,6 @@ pub(crate) struct Replica {
     /// The number of delta writes, which omit the siblings that this node already has.
     pub(crate) deltas: Counter,
     pub(crate) stable_versions: Arc<StableVersions>,
-    pub(crate) registers: RegisterAcceptor,
 }
 
 impl Replica {
@@ -70,7 +67,6 @@ impl Replica {
         Self {
             me,
             context,
-            registers: RegisterAcceptor::new(store.registers()),
             store,
             hlc,
             tracer,

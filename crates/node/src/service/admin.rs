@@ -4,10 +4,10 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use chinwag_membership::topology::{ChangeError, ClusterConfiguration, ConfigurationChange, NodeReports};
 use chinwag_membership::{Name, ReplicationFactor};
 use chinwag_protocol::admin::{BucketKind, BucketSettings, MemberMove, RebalancePlan, RingChange};
 use chinwag_protocol::wire::{ErrorResponse, Response};
+use chinwag_topology::{ChangeError, ClusterConfiguration, ConfigurationChange, NodeReports};
 use futures_util::future::join_all;
 use tokio::time::timeout;
 

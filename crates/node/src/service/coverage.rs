@@ -6,12 +6,12 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
-use chinwag_membership::topology::{EpochTag, Placement};
 use chinwag_membership::{KeySpace, NodeId};
 use chinwag_merkle::TreeId;
 use chinwag_protocol::listing::{Coverage, PAGE_KEYS_MAX};
 use chinwag_protocol::wire::{Consistency, ErrorResponse};
 use chinwag_storage::BucketId;
+use chinwag_topology::{EpochTag, Placement};
 use futures_util::future::join_all;
 use tokio::time::timeout;
 

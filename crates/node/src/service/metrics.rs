@@ -265,11 +265,11 @@ fn ring(service: &NodeService, metrics: &mut MetricsBuilder) {
 }
 
 fn registers(service: &NodeService, metrics: &mut MetricsBuilder) {
-    metrics.counter("chinwag_register_rounds_total", "Times this member asked the owners of a register: more than one for each request means that members compete for keys.", service.coordinator.paxos.rounds.value());
+    metrics.counter("chinwag_register_rounds_total", "Times this member asked the owners of a register: more than one for each request means that members compete for keys.", service.registers.paxos.rounds.value());
     metrics.counter(
         "chinwag_register_forgotten_total",
         "Registers without a value of which this member has dropped its record.",
-        service.replica.registers.collected.value(),
+        service.registers.acceptor.collected.value(),
     );
     metrics.gauge(
         "chinwag_register_partitions_to_refill",

@@ -22,13 +22,13 @@ use std::vec::Drain;
 
 use bytes::Bytes;
 use chinwag_membership::KeySpace;
-use chinwag_membership::topology::EpochTag;
 use chinwag_merkle::EntryHash;
 use chinwag_protocol::Role;
 use chinwag_protocol::frame::{Frame, FrameReader, FrameSender};
 use chinwag_protocol::register::OperationId;
 use chinwag_protocol::wire::{ErrorResponse, LocateResponse, Request, RequestHandler, Response, RingInfo};
 use chinwag_storage::{AdmissionError as StoreRefusal, Store, StoreKey};
+use chinwag_topology::EpochTag;
 use rand::RngExt;
 use tokio::sync::oneshot;
 use tokio::time::Instant;
@@ -36,14 +36,15 @@ use tokio_util::sync::CancellationToken;
 use tracing::Instrument;
 
 use crate::buckets::ConflictPolicy;
-use crate::cluster::Cluster;
 use crate::cluster::gossip::PushPullOutcome;
 use crate::cluster::wire::{ForwardedPut, PeerRequest, PeerResponse, ReadOptions};
+use crate::cluster::{Cluster, ResponseHandler, RpcError};
 use crate::config::Config;
 use crate::context::{NodeContext, TaskGroup};
 use crate::coordinator::outcomes::Responder;
 use crate::coordinator::{ClientGet, Coordinator, StalenessCounts};
-use crate::repair::{RepairService, anti_entropy, state_transfer};
+use crate::registers::{RegisterService, is_paxos_tag, state_transfer};
+use crate::repair::{RepairService, anti_entropy};
 use crate::replica::Replica;
 use crate::reply::{ClientReply, ReplyBatch, ReplyHandle};
 use crate::tracer::TraceEvent;
@@ -59,6 +60,7 @@ pub(crate) struct NodeService {
     pub(crate) cluster: Arc<Cluster>,
     pub(crate) replica: Arc<Replica>,
     pub(crate) coordinator: Arc<Coordinator>,
+    pub(crate) registers: Arc<RegisterService>,
     pub(crate) repair: Arc<RepairService>,
     pub(crate) watches: WatchRegistry,
     pub(crate) listeners: Listeners,
@@ -84,6 +86,17 @@ pub(crate) struct Listeners {
     pub(crate) streams: TaskGroup,
     /// Cancelled when the node stops accepting requests.
     pub(crate) closing: CancellationToken,
+}
+
+impl ResponseHandler for NodeService {
+    /// Passes a peer's response to the component that sent the request.
+    fn handle_response(&self, tag: u64, response: Result<PeerResponse, RpcError>) {
+        if is_paxos_tag(tag) {
+            self.registers.paxos.handle_response(tag, response.ok());
+        } else {
+            self.coordinator.handle_response(tag, response);
+        }
+    }
 }
 
 impl StreamService for NodeService {
@@ -210,7 +223,7 @@ impl NodeService {
                 }
             }
             PeerRequest::Register { key, epoch_tag, request: paxos_request } => {
-                self.coordinator.paxos.handle_request(&key, epoch_tag, paxos_request, move |response| {
+                self.registers.paxos.handle_request(&key, epoch_tag, paxos_request, move |response| {
                     respond(reply, &response)
                 });
             }
@@ -290,7 +303,7 @@ impl NodeService {
                 self.cluster.handle_replica_clocks(epoch_tag, &actors).await
             }
             PeerRequest::FetchRegisters { member, group, epoch_tag, after } if member == self.cluster.me => {
-                state_transfer::serve(&self.repair, group, epoch_tag, after).await
+                state_transfer::serve(&self.registers, group, epoch_tag, after).await
             }
             PeerRequest::Scan { member, epoch_tag, bucket, scan } if member == self.cluster.me => {
                 self.handle_scan(epoch_tag, &bucket, scan).await
@@ -360,7 +373,7 @@ impl NodeService {
             }
             Request::Register(request) => {
                 self.context.foreground_load.record_request(reply.began);
-                self.coordinator.register(request, reply);
+                self.registers.handle_client_request(request, reply);
             }
             Request::Changes(request) => {
                 let this = self.clone();

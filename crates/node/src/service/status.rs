@@ -8,13 +8,13 @@ use std::num::NonZeroU16;
 use std::time::Duration;
 
 use chinwag_membership::NodeId;
-use chinwag_membership::topology::{
-    ClusterConfiguration, ConfigurationChange, MovePhase, NodeReports, Placement, ReplicaGroup, RingStatus,
-};
 use chinwag_protocol::admin::{ClusterStatus, MemberStatus, NodeStatus, NodeUsage};
 use chinwag_protocol::staleness::{FreshnessCounts, StaleReads};
 use chinwag_protocol::wire::Response;
 use chinwag_storage::Durability;
+use chinwag_topology::{
+    ClusterConfiguration, ConfigurationChange, MovePhase, NodeReports, Placement, ReplicaGroup, RingStatus,
+};
 use futures_util::future::join_all;
 use tokio::time::timeout;
 

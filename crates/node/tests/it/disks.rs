@@ -8,11 +8,11 @@ use std::time::Duration;
 use chinwag_client::admin::RingChange;
 use chinwag_client::wire::{MemberChangeKind, MemberInfo};
 use chinwag_client::{Consistency, RequestError};
-use chinwag_node::membership::topology::TopologyRule;
 use chinwag_node::storage::{
     AdmissionError, CloseError, ColumnFamily, Commit, Engine, EngineHealth, MemoryEngine, ReadError,
     RecordPage, WriteBatch,
 };
+use chinwag_node::topology::TopologyRule;
 use chinwag_node::{Node, NodeFailure};
 
 use super::support::{client, quiet_config, start, until, until_converged};

@@ -9,11 +9,11 @@ use std::time::Duration;
 use bytes::Bytes;
 use chinwag_client::{Client, ClusterSecret, Consistency, Credential, Role, metrics::Metric};
 use chinwag_node::Node;
-use chinwag_node::membership::topology::ReplicaGroup;
 use chinwag_node::membership::{
     self, Generation, Member, MemberRecord, Membership, MonotonicTime, Name, SwimInput, SwimOutput, Tokens,
 };
 use chinwag_node::storage::{BucketId, MemoryEngine, StoreKey};
+use chinwag_node::topology::ReplicaGroup;
 use chinwag_protocol::codec::{self, PROTOCOL_VERSION};
 use chinwag_protocol::frame::{Caller, FrameReader, frame_writer};
 use chinwag_protocol::wire::{LocateResponse, Request, RequestOptions};

@@ -12,8 +12,8 @@ use std::time::Duration;
 use chinwag_client::wire::{MemberChange, MemberState};
 use chinwag_client::{Client, ClusterSecret, CredentialError, SetupError, admin};
 use chinwag_fuzz_net::{ClockOffset, DiskFault, NodeSupervisor, RingAction};
-use chinwag_node::membership::topology::{ClusterConfiguration, ReplicaGroup};
 use chinwag_node::membership::{KeySpace, Name, NodeId, Preset, ReplicationFactor, Tokens};
+use chinwag_node::topology::{ClusterConfiguration, ReplicaGroup};
 use chinwag_node::{
     Bucket, Buckets, Config, ConflictPolicy, CrashReport, Node, NodeActivity, QueueLoad, RepairConfig,
     RepairLogEntry, StartError, buckets,

@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use chinwag_client::wire::WireDot;
 use chinwag_node::Node;
-use chinwag_node::membership::topology::{ClusterConfiguration, Epoch, ReplicaGroup, RingStatus};
+use chinwag_node::topology::{ClusterConfiguration, Epoch, ReplicaGroup, RingStatus};
 use parking_lot::Mutex;
 use tokio::time::Instant;
 

@@ -11,7 +11,7 @@ mod test_cluster;
 
 use chinwag_client::Consistency::{All, One, Quorum};
 use chinwag_client::admin::BucketSettings;
-use chinwag_node::membership::topology::TopologyRule;
+use chinwag_node::topology::TopologyRule;
 
 use test_cluster::{ALL, ScriptedCluster};
 

@@ -7,8 +7,8 @@ use chinwag_client::admin::{BucketKind, BucketSettings};
 use chinwag_client::{
     Client, Consistency, Expectation, Guarantees, OperationId, RegisterError, RequestError,
 };
-use chinwag_node::membership::topology::{MovePhase, ReplicaGroup, TopologyRule};
 use chinwag_node::storage::{ColumnFamily, Engine, WriteBatch};
+use chinwag_node::topology::{MovePhase, ReplicaGroup, TopologyRule};
 use tokio::time::sleep;
 
 use crate::test_cluster::{ALL, ScriptedCluster};

@@ -14,12 +14,12 @@ use chinwag_client::admin::RingChange;
 use chinwag_client::client::quic_config;
 use chinwag_client::{Client, ClusterSecret, Consistency, Credential, Role};
 use chinwag_fuzz_net::{FaultTable, NodeSelector, SimNet, SimRuntime};
-use chinwag_node::membership::topology::MovePhase;
 use chinwag_node::membership::{Name, Partitions, Position, Tokens};
 use chinwag_node::storage::{
     AdmissionError, CloseError, ColumnFamily, Commit, Engine, EngineHealth, MemoryEngine, ReadError,
     RecordPage, WriteBatch,
 };
+use chinwag_node::topology::MovePhase;
 use chinwag_node::{Config, Environment, Node, RepairConfig, SocketFactory, WallClock};
 use chinwag_protocol::pinned;
 use parking_lot::Mutex;

@@ -4,16 +4,16 @@
 
 use std::collections::BTreeSet;
 
-use chinwag_membership::topology::{
-    AcceptorStatus, AcceptorStatuses, ConfigurationChange, EpochTag, NodeReports, ReplicaGroup, TopologyRule,
-};
 use chinwag_merkle::TreeId;
 use chinwag_protocol::wire::ErrorResponse;
 use chinwag_storage::{LossRecovery, RegisterStore, Store, WriteError};
+use chinwag_topology::{
+    AcceptorStatus, AcceptorStatuses, ConfigurationChange, EpochTag, NodeReports, ReplicaGroup, TopologyRule,
+    VoterState,
+};
 use parking_lot::Mutex;
 use tokio::sync::Notify;
 
-use super::VoterState;
 use crate::cluster::Cluster;
 use crate::cluster::view::ClusterView;
 use crate::cluster::wire::PeerResponse;

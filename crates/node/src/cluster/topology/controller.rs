@@ -7,8 +7,8 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
-use chinwag_membership::topology::{ConfigurationChange, NodeReports, RingStatus};
 use chinwag_membership::{Name, NodeId, Tokens};
+use chinwag_topology::{ConfigurationChange, NodeReports, RingStatus};
 use tokio::time::Instant;
 
 use crate::cluster::Cluster;

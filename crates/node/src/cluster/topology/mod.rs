@@ -5,7 +5,7 @@
 //! Batches become durable in order, so nothing is acknowledged or reported under a configuration before that
 //! configuration is durable.
 //!
-//! Reading order: `voter` (the Paxos rules), this module, `propose`, `lifecycle` (bootstrap and
+//! Reading order: the `chinwag-topology` crate (the rules), this module, `propose`, `lifecycle` (bootstrap and
 //! decommission), and `controller` (automatic joins and rebalancing). `acceptors` decides when this node may
 //! vote on registers, `rollback` detects a rolled-back data directory, and `survivors` detects a cluster that
 //! was bootstrapped twice.
@@ -17,13 +17,11 @@ mod persist;
 mod propose;
 mod rollback;
 pub(crate) mod survivors;
-mod voter;
 
 pub(crate) use acceptors::PendingAcceptor;
 pub(crate) use lifecycle::run;
 pub(crate) use persist::{check_buckets, persist_configuration};
 pub(crate) use propose::explain_no_majority;
-pub(crate) use voter::VoterState;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::SocketAddr;
@@ -32,11 +30,12 @@ use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
 use std::time::Duration;
 
 use chinwag_membership::NodeId;
-use chinwag_membership::topology::{
-    ClusterConfiguration, ConfigurationId, NodeReport, NodeReports, ReplicaGroup, RingStatus, TopologyRule,
-};
 use chinwag_merkle::TreeId;
 use chinwag_storage::{Store, WriteError};
+use chinwag_topology::{
+    ClusterConfiguration, ConfigurationId, NodeReport, NodeReports, ReplicaGroup, RingStatus, TopologyRule,
+    VoterState,
+};
 use futures_util::future::join_all;
 use parking_lot::Mutex;
 use tokio::sync::Notify;

@@ -1,10 +1,9 @@
 //! Applies a new configuration to the data directory, and checks that the directory is compatible with it.
 
 use chinwag_membership::NodeId;
-use chinwag_membership::topology::ClusterConfiguration;
 use chinwag_storage::{Store, WriteError};
+use chinwag_topology::{ClusterConfiguration, VoterState};
 
-use super::VoterState;
 use crate::buckets::{Bucket, DEFAULT};
 use crate::cluster::view::buckets_of;
 use crate::config::Config;

@@ -6,16 +6,16 @@ use std::time::Duration;
 
 use chinwag_consensus::{AcceptorReply, Ballot, PaxosRequest, PaxosResponse};
 use chinwag_membership::NodeId;
-use chinwag_membership::topology::{
-    ClusterConfiguration, ConfigurationId, NodeReports, RingStatus, TopologyRule,
-};
 use chinwag_protocol::wire::ErrorResponse;
+use chinwag_topology::{
+    BallotAction, ClusterConfiguration, ConfigurationId, NodeReports, ProposedConfiguration,
+    ReconfigurationBallot, RingStatus, TopologyRule,
+};
 use futures_util::stream::{FuturesUnordered, StreamExt};
 use rand::RngExt;
 use tokio::time::{Instant, sleep, timeout};
 
 use super::RPC_TIMEOUT;
-use super::voter::{BallotAction, ProposedConfiguration, ReconfigurationBallot};
 use crate::cluster::Cluster;
 use crate::cluster::view::ClusterView;
 use crate::cluster::wire::{PeerRequest, PeerResponse};

@@ -11,8 +11,8 @@ use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
 use std::time::Duration;
 
 use chinwag_membership::NodeId;
-use chinwag_membership::topology::{AcceptorStatuses, ClusterConfiguration, StorageId, TopologyRule};
 use chinwag_storage::{Store, WriteError};
+use chinwag_topology::{AcceptorStatuses, ClusterConfiguration, StorageId, TopologyRule};
 use futures_util::stream::{FuturesUnordered, StreamExt};
 use parking_lot::Mutex;
 use rand::RngExt;

@@ -10,8 +10,8 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use chinwag_membership::NodeId;
-use chinwag_membership::topology::{ClusterConfiguration, ConfigurationId, NodeReport};
 use chinwag_storage::Store;
+use chinwag_topology::{ClusterConfiguration, ConfigurationId, NodeReport};
 use serde::{Deserialize, Serialize};
 use tokio::time::sleep;
 

@@ -5,7 +5,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use chinwag_membership::NodeId;
-use chinwag_membership::topology::{NodeReport, NodeReports};
+use chinwag_topology::{NodeReport, NodeReports};
 
 use super::StatusSnapshot;
 use crate::cluster::topology::explain_no_majority;

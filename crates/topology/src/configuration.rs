@@ -1,44 +1,15 @@
-//! The cluster topology: the members, the voters, the buckets, and the replicas of each partition.
-//!
-//! The topology is a sequence of configurations, numbered by epoch. The voters of one
-//! [`ClusterConfiguration`] decide the next. This module computes the valid successor
-//! ([`ClusterConfiguration::next`]); the caller runs consensus on it, persists it and disseminates it. The
-//! module does not use liveness: a member that sends no [`NodeReport`] delays a change, but never causes one.
-//!
-//! Suggested reading order: this module, `placement` (one replica group), `change` (reconfiguration),
-//! `balance` (rebalancing), `voters`, `configuration_id` (configuration ids), `acceptors` (the acceptors of
-//! registers).
-
-mod acceptors;
-mod balance;
-mod bucket;
-mod change;
-mod configuration_id;
-mod placement;
-mod rule;
-mod rumor;
-#[cfg(test)]
-mod tests;
-mod voters;
-
-pub use acceptors::{AcceptorStatus, AcceptorStatuses, RangeCopy};
-pub use bucket::{Bucket, ConflictPolicy};
-pub use change::{ChangeError, ConfigurationChange, NodeReport, NodeReports};
-pub use configuration_id::{ConfigurationId, Epoch, EpochTag};
-pub use placement::{Placement, QuorumRequirement, ReplicaGroup};
-pub use rule::TopologyRule;
-pub use rumor::RumorSchedule;
+//! The cluster configuration: the members, voters, buckets and replica placement at one epoch.
 
 use std::cmp::Reverse;
-use std::collections::{BTreeMap, BTreeSet};
-use std::fmt;
+use std::collections::BTreeMap;
 use std::num::NonZeroU16;
 
+use md5::{Digest, Md5};
 use serde::{Deserialize, Serialize};
 
-use crate::identity::md5_prefix;
-use crate::{ClusterParameters, Name, NodeId, Ring, Tokens};
-use placement::Placements;
+use crate::placement::Placements;
+use crate::{Bucket, ConfigurationId, EpochTag, Placement, ReplicaGroup};
+use chinwag_membership::{ClusterParameters, Name, NodeId, Ring, Tokens};
 
 /// Identifies one data directory of a member. The id is random, so that a node that lost its disk, and with
 /// it its Paxos promises, cannot vote in place of its old data directory.
@@ -47,13 +18,13 @@ pub type StorageId = u64;
 /// The cluster's members, voters, buckets and replica placement at one epoch.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ClusterConfiguration {
-    id: ConfigurationId,
-    parameters: ClusterParameters,
-    members: BTreeMap<NodeId, ConfiguredMember>,
+    pub(crate) id: ConfigurationId,
+    pub(crate) parameters: ClusterParameters,
+    pub(crate) members: BTreeMap<NodeId, ConfiguredMember>,
     /// The storage id of a voter is `None` only before the first decision.
-    voters: BTreeMap<NodeId, Option<StorageId>>,
-    buckets: Vec<Bucket>,
-    placements: Placements,
+    pub(crate) voters: BTreeMap<NodeId, Option<StorageId>>,
+    pub(crate) buckets: Vec<Bucket>,
+    pub(crate) placements: Placements,
 }
 
 /// A member's entry in a configuration.
@@ -87,29 +58,8 @@ pub enum RingStatus {
     Removed,
 }
 
-/// The progress of a partition move. All moving partitions go through the phases together.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
-pub enum MovePhase {
-    /// No partition is moving.
-    Stable,
-    /// Data is streamed to the new replicas. Reads go to the old replicas, and writes go to both sets.
-    Streaming,
-    /// Reads go to the new replicas. Writes go to both sets until all old replicas know of the switch.
-    ReadsSwitched,
-}
-
-impl fmt::Display for MovePhase {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.pad(match self {
-            Self::Stable => "no partitions move",
-            Self::Streaming => "new owners are being filled",
-            Self::ReadsSwitched => "reads have turned to the new owners",
-        })
-    }
-}
-
 impl ConfiguredMember {
-    fn new(name: Name, tokens: Tokens) -> Self {
+    pub(crate) fn new(name: Name, tokens: Tokens) -> Self {
         Self {
             name,
             storage_id: None,
@@ -182,7 +132,7 @@ impl ClusterConfiguration {
     }
 
     /// Returns a copy of this configuration with the next epoch.
-    fn successor(&self) -> Self {
+    pub(crate) fn successor(&self) -> Self {
         Self { id: self.id.next(), ..self.clone() }
     }
 
@@ -282,27 +232,6 @@ impl ClusterConfiguration {
         self.id.epoch_tag_at(self.placement(group).epoch())
     }
 
-    /// Returns the phase of the move in progress.
-    pub fn phase(&self) -> MovePhase {
-        self.placements().map(|(_, placement)| placement.phase()).max().unwrap_or(MovePhase::Stable)
-    }
-
-    /// Returns the old and new replicas of all moving replica groups, except removed members.
-    pub fn moving_members(&self) -> BTreeSet<NodeId> {
-        let moving = self.placements().filter(|(_, placement)| placement.phase() != MovePhase::Stable);
-        moving.flat_map(|(_, it)| it.write_replicas()).filter(|&it| self.is_current_member(it)).collect()
-    }
-
-    /// Returns the active members that are receiving partitions and do not serve any reads yet.
-    pub fn joining_members(&self) -> BTreeSet<NodeId> {
-        let mut joining = self.moving_members();
-        for replica in self.placements().flat_map(|(_, placement)| placement.read_replicas().iter()) {
-            joining.remove(replica);
-        }
-        joining.retain(|&id| self.ring_status(id) == Some(RingStatus::Active));
-        joining
-    }
-
     /// Builds the ring from the tokens of the active members.
     pub fn ring(&self) -> Ring {
         let tokens = self.active_members().map(|(id, member)| (id, member.tokens.positions(&member.name)));
@@ -310,6 +239,8 @@ impl ClusterConfiguration {
     }
 }
 
-fn digest(value: &impl Serialize) -> u64 {
-    md5_prefix(&postcard::to_stdvec(value).expect("plain values always encode"))
+/// Returns the first 8 bytes of the MD5 hash of the encoded `configuration`, as a big-endian integer.
+pub(crate) fn digest(configuration: &ClusterConfiguration) -> u64 {
+    let hash = Md5::digest(postcard::to_stdvec(configuration).expect("a configuration always encodes"));
+    u64::from_be_bytes(*hash.first_chunk().expect("an MD5 hash has 16 bytes"))
 }

@@ -1,4 +1,4 @@
-//! Rebalancing: assigns the replicas of each partition to members.
+//! The balanced assignment that a rebalance moves to: assigns the replicas of each partition to members.
 //!
 //! The goals, in order of priority: replicas are spread over zones, load is proportional to weight, little
 //! data moves, and a partition is placed on the members whose tokens follow it on the ring.
@@ -11,12 +11,12 @@
 use std::cmp::{Ordering, Reverse};
 use std::collections::{BTreeMap, BTreeSet};
 
-use super::ClusterConfiguration;
-use crate::{NodeId, PartitionId, Ring};
+use crate::ClusterConfiguration;
+use chinwag_membership::{NodeId, PartitionId, Ring};
 
 /// Returns the `n` target replicas of each partition. `current_replicas` lists the current replicas of each
 /// partition.
-pub(super) fn balance(
+pub(crate) fn balance(
     configuration: &ClusterConfiguration,
     ring: &Ring,
     n: u8,

@@ -10,11 +10,11 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use serde::{Deserialize, Serialize};
 
-use super::{
+use crate::{
     ClusterConfiguration, ConflictPolicy, Epoch, MovePhase, NodeReport, NodeReports, Placement, ReplicaGroup,
     StorageId, TopologyRule,
 };
-use crate::NodeId;
+use chinwag_membership::NodeId;
 
 /// The acceptor status of one data directory in each replica group. A node persists the statuses before it
 /// votes or reports based on them.
@@ -152,7 +152,7 @@ impl ClusterConfiguration {
             .is_some_and(|entry| !entry.has_departed() && entry.storage_id == Some(storage_id))
     }
 
-    pub(super) fn acceptor_status(&self, group: ReplicaGroup, report: &NodeReport) -> Option<AcceptorStatus> {
+    pub(crate) fn acceptor_status(&self, group: ReplicaGroup, report: &NodeReport) -> Option<AcceptorStatus> {
         report
             .acceptor_statuses
             .as_ref()
@@ -280,8 +280,10 @@ impl ClusterConfiguration {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::topology::{Bucket, ChangeError, ConfigurationChange};
-    use crate::{ClusterParameters, KeySpace, Name, Partitioner, Partitions, ReplicationFactor, Tokens};
+    use crate::{Bucket, ChangeError, ConfigurationChange};
+    use chinwag_membership::{
+        ClusterParameters, KeySpace, Name, Partitioner, Partitions, ReplicationFactor, Tokens,
+    };
 
     const GROUP: ReplicaGroup = ReplicaGroup { partition: 0, n: 3 };
 

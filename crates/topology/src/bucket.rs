@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
 
-use crate::ReplicationFactor;
+use chinwag_membership::ReplicationFactor;
 
 /// How a bucket resolves concurrent writes. The kind of a bucket never changes.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]

@@ -8,8 +8,8 @@ use std::sync::{Arc, LazyLock};
 
 use serde::{Deserialize, Serialize};
 
-use super::{Epoch, MovePhase, TopologyRule};
-use crate::{N_MAX, NodeId};
+use crate::{Epoch, MovePhase, TopologyRule};
+use chinwag_membership::{N_MAX, NodeId};
 
 /// The keys of one partition in all buckets with the same replication factor. These keys share one set of
 /// replicas.
@@ -43,7 +43,7 @@ pub struct QuorumRequirement {
 
 impl Placement {
     /// Returns the placement of a new replica group, which has no data yet.
-    pub(super) fn initial(replicas: Vec<NodeId>, epoch: Epoch) -> Self {
+    pub(crate) fn initial(replicas: Vec<NodeId>, epoch: Epoch) -> Self {
         Self { replicas: replicas.into(), old_replicas: None, reads_switched: false, move_epoch: 0, epoch }
     }
 
@@ -122,7 +122,7 @@ impl Placement {
 
     /// Starts a move to `replicas`. A move in progress is redirected, or cancelled if `replicas` are the
     /// current read replicas.
-    pub(super) fn start_move(&mut self, replicas: Vec<NodeId>, epoch: Epoch) {
+    pub(crate) fn start_move(&mut self, replicas: Vec<NodeId>, epoch: Epoch) {
         let is_target = |owners: &[NodeId]| {
             owners.len() == replicas.len() && owners.iter().all(|id| replicas.contains(id))
         };
@@ -140,7 +140,7 @@ impl Placement {
     /// Advances a move by one phase: switches reads, or ends the move. If all new replicas have departed, the
     /// move reverts to the old replicas: register state is transferred after the switch, so the old replicas
     /// may have the only copies.
-    pub(super) fn advance(&mut self, epoch: Epoch, is_current_member: impl Fn(NodeId) -> bool) {
+    pub(crate) fn advance(&mut self, epoch: Epoch, is_current_member: impl Fn(NodeId) -> bool) {
         match self.phase() {
             MovePhase::Stable => return,
             MovePhase::Streaming => self.reads_switched = true,
@@ -157,7 +157,7 @@ impl Placement {
     }
 
     /// Sets the epoch, so that replicas reject requests sent under an older one.
-    pub(super) fn bump_epoch(&mut self, epoch: Epoch) {
+    pub(crate) fn bump_epoch(&mut self, epoch: Epoch) {
         self.epoch = epoch;
     }
 }
@@ -188,10 +188,10 @@ impl<M: Copy> Placement<M> {
 /// The placement of each partition, for each replication factor in use.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(into = "Packed", try_from = "Packed")]
-pub(super) struct Placements(pub(super) BTreeMap<u8, Vec<Placement>>);
+pub(crate) struct Placements(pub(crate) BTreeMap<u8, Vec<Placement>>);
 
 impl Placements {
-    pub(super) fn get(&self, group: ReplicaGroup) -> &Placement {
+    pub(crate) fn get(&self, group: ReplicaGroup) -> &Placement {
         static EMPTY: LazyLock<Placement> = LazyLock::new(|| Placement::initial(Vec::new(), 0));
         self.0
             .get(&group.n)
@@ -201,7 +201,7 @@ impl Placements {
 
     /// Sets the placements for replication factor `n`. Equal replica sets share one allocation, which
     /// improves CPU cache locality for requests.
-    pub(super) fn set(&mut self, n: u8, mut placements: Vec<Placement>) {
+    pub(crate) fn set(&mut self, n: u8, mut placements: Vec<Placement>) {
         let mut interned = BTreeMap::new();
         for Placement { replicas, .. } in &mut placements {
             *replicas = Arc::clone(interned.entry(replicas.clone()).or_insert_with_key(Arc::clone));
@@ -209,13 +209,13 @@ impl Placements {
         self.0.insert(n, placements);
     }
 
-    pub(super) fn iter(&self) -> impl Iterator<Item = (ReplicaGroup, &Placement)> {
+    pub(crate) fn iter(&self) -> impl Iterator<Item = (ReplicaGroup, &Placement)> {
         self.0
             .iter()
             .flat_map(|(&n, all)| (0..=u16::MAX).map(move |partition| ReplicaGroup { partition, n }).zip(all))
     }
 
-    pub(super) fn values_mut(&mut self) -> impl Iterator<Item = &mut Placement> {
+    pub(crate) fn values_mut(&mut self) -> impl Iterator<Item = &mut Placement> {
         self.0.values_mut().flatten()
     }
 }

@@ -9,14 +9,15 @@ use std::time::Duration;
 use chinwag_consensus::register::{
     AcceptorRequest, AcceptorSet, Proposer, ProposerDriver, ProposerResult, RegisterOperation,
 };
-use chinwag_membership::topology::EpochTag;
 use chinwag_protocol::codec;
 use chinwag_storage::{ReadError, RegisterKey, WriteError};
+use chinwag_topology::EpochTag;
 use parking_lot::Mutex;
 use rand::RngExt;
 use tokio::sync::Notify;
 use tokio::time::{Instant, timeout_at};
 
+use super::acceptor::RegisterAcceptor;
 use crate::cluster::view::ClusterView;
 use crate::cluster::wire::{PeerRequest, PeerResponse};
 use crate::cluster::{Cluster, PEER_TIMEOUT};
@@ -29,7 +30,7 @@ use crate::replica::Replica;
 const PAXOS_TAG_BIT: u64 = 1 << 63;
 
 /// Returns true if `tag` belongs to a CASPaxos request.
-pub(super) const fn is_paxos_tag(tag: u64) -> bool {
+pub(crate) const fn is_paxos_tag(tag: u64) -> bool {
     tag & PAXOS_TAG_BIT != 0
 }
 
@@ -38,7 +39,7 @@ struct Completion(Box<dyn FnOnce(ProposerResult) + Send>);
 
 impl fmt::Debug for Completion {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str("Then")
+        f.write_str("Completion")
     }
 }
 
@@ -47,9 +48,10 @@ impl fmt::Debug for Completion {
 pub(crate) struct PaxosDriver {
     /// The number of times that the proposer has sent a request to a register's acceptors.
     pub(crate) rounds: Counter,
-    pub(super) context: Arc<NodeContext>,
-    pub(super) cluster: Arc<Cluster>,
-    pub(super) replica: Arc<Replica>,
+    context: Arc<NodeContext>,
+    cluster: Arc<Cluster>,
+    replica: Arc<Replica>,
+    acceptor: Arc<RegisterAcceptor>,
     /// `None` once the node has stopped.
     proposer: Mutex<Option<Proposer<RegisterKey, Completion>>>,
     /// The instant that is time zero for the proposer.
@@ -79,7 +81,8 @@ impl ProposerDriver<RegisterKey, Completion> for ProposerContext<'_> {
 
     fn acceptors(&self, key: &RegisterKey) -> AcceptorSet {
         let placement = self.view.placement(key.group());
-        let count = placement.read_replicas().len().try_into().expect("a slot has 7 owners at most");
+        let count =
+            placement.read_replicas().len().try_into().expect("a replica group has at most `N_MAX` replicas");
         AcceptorSet { epoch: placement.epoch(), count }
     }
 
@@ -98,6 +101,7 @@ impl PaxosDriver {
         context: Arc<NodeContext>,
         cluster: Arc<Cluster>,
         replica: Arc<Replica>,
+        acceptor: Arc<RegisterAcceptor>,
         memory: u64,
     ) -> Self {
         let proposer =
@@ -107,6 +111,7 @@ impl PaxosDriver {
             context,
             cluster,
             replica,
+            acceptor,
             proposer: Mutex::new(Some(proposer)),
             origin: Instant::now(),
             deadline_changed: Notify::new(),
@@ -144,7 +149,7 @@ impl PaxosDriver {
     }
 
     /// Handles an acceptor's response. `None` means that the request failed.
-    pub(super) fn handle_response(self: &Arc<Self>, tag: u64, response: Option<PeerResponse>) {
+    pub(crate) fn handle_response(self: &Arc<Self>, tag: u64, response: Option<PeerResponse>) {
         let call = (tag & !PAXOS_TAG_BIT) >> u8::BITS;
         let [from, ..] = tag.to_le_bytes();
         let vote = match response {
@@ -237,7 +242,7 @@ impl PaxosDriver {
         request: AcceptorRequest,
         on_response: impl FnOnce(PeerResponse) + Send + 'static,
     ) {
-        let vote = || self.replica.registers.handle_request(key, request, self.context.now_ms());
+        let vote = || self.acceptor.handle_request(key, request, self.context.now_ms());
         match self.cluster.as_acceptor(key.group(), epoch_tag, vote) {
             Ok((acceptor, Ok((response, commit)))) => {
                 self.replica.on_durable(commit, move |durable| {

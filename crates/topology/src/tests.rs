@@ -1,9 +1,14 @@
 //! Tests of reconfiguration, with simulated members that report immediately.
 
+use std::collections::BTreeSet;
+use std::num::NonZeroU16;
+
 use proptest::prelude::*;
 
 use super::*;
-use crate::{KeySpace, Partitioner, Partitions, Preset, ReplicationFactor};
+use chinwag_membership::{
+    ClusterParameters, KeySpace, Name, NodeId, Partitioner, Partitions, Preset, ReplicationFactor, Tokens,
+};
 
 fn name(number: usize) -> Name {
     Name::new(format!("m{number}")).unwrap()
@@ -144,11 +149,8 @@ fn preset_placement_follows_tokens() {
     let configuration =
         ClusterConfiguration::from_member_list(parameters(256, 3), Vec::new(), Preset::FourNode.members());
     let ring = configuration.ring();
-    assert!(
-        configuration.placements().all(
-            |(group, placement)| placement.replicas() == ring.owners(crate::PartitionId(group.partition))
-        )
-    );
+    assert!(configuration.placements().all(|(group, placement)| placement.replicas()
+        == ring.owners(chinwag_membership::PartitionId(group.partition))));
 }
 
 #[test]

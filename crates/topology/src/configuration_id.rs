@@ -2,7 +2,7 @@
 
 use serde::{Deserialize, Serialize};
 
-use super::TopologyRule;
+use crate::TopologyRule;
 
 /// The sequence number of a configuration. The first decided configuration has epoch 1.
 pub type Epoch = u64;
@@ -47,15 +47,15 @@ impl ConfigurationId {
         self.epoch_tag_at(self.epoch)
     }
 
-    pub(super) fn epoch_tag_at(&self, epoch: Epoch) -> EpochTag {
+    pub(crate) fn epoch_tag_at(&self, epoch: Epoch) -> EpochTag {
         EpochTag(self.lineage.last().map_or(0, |(_, nonce)| nonce.wrapping_add(epoch)))
     }
 
-    pub(super) fn next(&self) -> Self {
+    pub(crate) fn next(&self) -> Self {
         Self { lineage: self.lineage.clone(), epoch: self.epoch.saturating_add(1) }
     }
 
-    pub(super) fn begin_generation(&mut self, nonce: u64) {
+    pub(crate) fn begin_generation(&mut self, nonce: u64) {
         self.lineage.push((
             self.epoch,
             if TopologyRule::RandomGeneration.is_disabled() { self.epoch } else { nonce },

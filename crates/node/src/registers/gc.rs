@@ -13,7 +13,7 @@ use futures_util::future::join_all;
 use tokio::sync::oneshot;
 use tokio::time::{Instant, sleep};
 
-use super::paxos::PaxosDriver;
+use super::RegisterService;
 use crate::cluster::PEER_TIMEOUT;
 
 /// The pause between two passes.
@@ -28,50 +28,52 @@ const CONCURRENT_MAX: usize = 64;
 const RECLAIMED_MIN: u64 = 1_000;
 
 /// Collects garbage until the node stops.
-pub(crate) async fn run(paxos: Arc<PaxosDriver>) {
-    let registers = &paxos.replica.registers;
+pub(crate) async fn run(registers: Arc<RegisterService>) {
+    let acceptor = &registers.acceptor;
     let collecting = async {
         let mut reclaimed = 0;
         loop {
-            let collected = registers.collected.value();
+            let collected = acceptor.collected.value();
             sleep(PAUSE).await;
-            for group in registers.take_gc_candidates() {
-                if collect_group(&paxos, group).await != Ok(true) {
-                    registers.add_gc_candidate(group);
+            for group in acceptor.take_gc_candidates() {
+                if collect_group(&registers, group).await != Ok(true) {
+                    acceptor.add_gc_candidate(group);
                 }
                 tokio::task::yield_now().await;
             }
-            let is_quiet = registers.collected.value() == collected;
+            let is_quiet = acceptor.collected.value() == collected;
             if is_quiet
                 && collected - reclaimed >= RECLAIMED_MIN
-                && registers.tables.reclaim(collected - reclaimed)
+                && acceptor.tables.reclaim(collected - reclaimed)
             {
                 reclaimed = collected;
             }
         }
     };
-    paxos.context.run_until_cancelled(collecting).await;
+    registers.context.run_until_cancelled(collecting).await;
 }
 
 /// Collects the registers of `group` whose grace period has passed. Returns true if the group has nothing to
 /// collect, now or later.
-async fn collect_group(paxos: &Arc<PaxosDriver>, group: TreeId) -> Result<bool, ReadError> {
+async fn collect_group(registers: &RegisterService, group: TreeId) -> Result<bool, ReadError> {
     let mut after = None;
     let mut is_clean = true;
     loop {
-        let view = paxos.cluster.view();
+        let view = registers.cluster.view();
         let acceptors = view.placement(group).read_replicas();
-        let Some(rank) = acceptors.iter().position(|&node| node == paxos.cluster.me) else { return Ok(true) };
+        let Some(rank) = acceptors.iter().position(|&node| node == registers.cluster.me) else {
+            return Ok(true);
+        };
         // Collect nothing while an acceptor is unreachable, because it could resurrect the register.
         if !acceptors.iter().all(|&it| view.is_reachable(it)) {
             return Ok(false);
         }
-        let mut page = paxos.replica.registers.tables.tombstones(group, after)?;
+        let mut page = registers.acceptor.tables.tombstones(group, after)?;
         is_clean &= page.records.is_empty();
-        let now_ms = paxos.context.now_ms();
+        let now_ms = registers.context.now_ms();
         page.records.retain(|(_, since_ms)| now_ms.abs_diff(*since_ms) >= GRACE_MS * (rank as u64 + 1));
         for batch in page.records.chunks(CONCURRENT_MAX) {
-            join_all(batch.iter().map(|(key, _)| start_collection(paxos, key))).await;
+            join_all(batch.iter().map(|(key, _)| start_collection(registers, key))).await;
         }
         after = page.next;
         if after.is_none() {
@@ -81,10 +83,13 @@ async fn collect_group(paxos: &Arc<PaxosDriver>, group: TreeId) -> Result<bool, 
     }
 }
 
-fn start_collection(paxos: &Arc<PaxosDriver>, key: &RegisterKey) -> oneshot::Receiver<ProposerResult> {
+fn start_collection(registers: &RegisterService, key: &RegisterKey) -> oneshot::Receiver<ProposerResult> {
     let (sender, receiver) = oneshot::channel();
-    paxos.propose(key.clone(), RegisterOperation::GarbageCollect, Instant::now() + PEER_TIMEOUT, |result| {
-        drop(sender.send(result))
-    });
+    registers.paxos.propose(
+        key.clone(),
+        RegisterOperation::GarbageCollect,
+        Instant::now() + PEER_TIMEOUT,
+        |result| drop(sender.send(result)),
+    );
     receiver
 }

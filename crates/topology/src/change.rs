@@ -5,12 +5,13 @@ use std::num::NonZeroU16;
 
 use serde::{Deserialize, Serialize};
 
-use super::balance::balance;
-use super::{
+use crate::balance::balance;
+use crate::configuration::digest;
+use crate::{
     AcceptorStatus, AcceptorStatuses, Bucket, ClusterConfiguration, ConfigurationId, ConfiguredMember,
-    MovePhase, Placement, ReplicaGroup, RingStatus, StorageId, TopologyRule, digest,
+    Placement, ReplicaGroup, RingStatus, StorageId, TopologyRule,
 };
-use crate::{Name, NodeId, Tokens};
+use chinwag_membership::{Name, NodeId, Tokens};
 
 /// A node's report of its own state. A node persists all of this state before it reports it.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -141,18 +142,7 @@ impl ClusterConfiguration {
         if let Some(member) = change.bump_epoch_for {
             next.bump_epochs_of(member);
         }
-        let advances = self.phase() != MovePhase::Stable && self.blocking_members(&reports).is_empty();
-        // Do not switch reads to replicas that this very change replaces.
-        if advances && (self.phase() == MovePhase::ReadsSwitched || next.members == self.members) {
-            next.placements.values_mut().for_each(|placement| {
-                placement.advance(next.id.epoch(), |owner| self.is_current_member(owner))
-            });
-        }
-        if (advances || next.members != self.members)
-            && (next.phase() != MovePhase::ReadsSwitched || TopologyRule::FreezeAfterSwitch.is_disabled())
-        {
-            next.rebalance();
-        }
+        next.advance_rebalance(self, &reports);
         if let Some(bucket) = &change.bucket {
             next.set_bucket(bucket)?;
         }
@@ -163,34 +153,6 @@ impl ClusterConfiguration {
         // A proposal that a voter has accepted must be either completed or overridden by a higher ballot.
         let has_pending_proposal = reports.values().any(|it| it.has_accepted);
         Ok((has_pending_proposal || next != self.successor()).then_some(next))
-    }
-
-    /// Returns the members that block the next phase of the move. `reports` must refer to this configuration.
-    ///
-    /// During streaming, these are the new replicas that are not synchronized yet. After reads have switched,
-    /// they are the old replicas that do not know of the switch, and the new replicas that have yet to
-    /// transfer the register state.
-    pub fn blocking_members(&self, reports: &NodeReports) -> BTreeSet<NodeId> {
-        let mut blocking = BTreeSet::new();
-        for (group, placement) in self.placements() {
-            let is_unsynced =
-                |id: &&NodeId| reports.get(id).is_none_or(|report| report.incoming.contains_key(&group));
-            let has_not_reported = |id: &&NodeId| self.is_current_member(**id) && !reports.contains_key(id);
-            match placement.phase() {
-                MovePhase::Streaming if !TopologyRule::SyncBeforeSwitch.is_disabled() => {
-                    blocking.extend(placement.replicas().iter().filter(is_unsynced))
-                }
-                MovePhase::ReadsSwitched if !TopologyRule::SwitchBeforeEnd.is_disabled() => {
-                    blocking.extend(placement.old_replicas().iter().filter(has_not_reported));
-                    blocking.extend(
-                        self.catching_up(group, reports)
-                            .filter(|_| !TopologyRule::TransferBeforeEnd.is_disabled()),
-                    );
-                }
-                MovePhase::Stable | MovePhase::Streaming | MovePhase::ReadsSwitched => {}
-            }
-        }
-        blocking
     }
 
     /// Returns the partitions that would lose a quorum of their copies if the members in `remove` were
@@ -245,7 +207,7 @@ impl ClusterConfiguration {
         !self.is_current_member(member) && !is_retired && !self.is_in_any_placement(member)
     }
 
-    fn is_in_any_placement(&self, member: NodeId) -> bool {
+    pub(crate) fn is_in_any_placement(&self, member: NodeId) -> bool {
         self.placements().any(|(_, placement)| placement.contains(member))
     }
 
@@ -325,27 +287,9 @@ impl ClusterConfiguration {
             member.storage_id = Some(report.storage_id);
             member.zone = report.zone.clone().or_else(|| member.zone.take());
             member.weight = report.weight.unwrap_or(member.weight);
-            let is_voter = before.voters.contains_key(&id) && !TopologyRule::ReplaceVoterFirst.is_disabled();
-            let is_needed =
-                || report.outgoing > 0 || report.hints > 0 || is_voter || before.is_in_any_placement(id);
-            if member.status == RingStatus::Leaving && !is_needed() {
+            if member.status == RingStatus::Leaving && !before.still_needs(id, report) {
                 member.status = RingStatus::Left;
             }
-        }
-    }
-
-    /// Computes a balanced assignment and starts moving each replica group towards it.
-    fn rebalance(&mut self) {
-        let ring = self.ring();
-        for (n, mut placements) in std::mem::take(&mut self.placements.0) {
-            let current_replicas: Vec<&[NodeId]> =
-                placements.iter().map(|placement| &placement.read_replicas()[..]).collect();
-            let targets = balance(self, &ring, n, &current_replicas);
-            placements
-                .iter_mut()
-                .zip(targets)
-                .for_each(|(placement, target)| placement.start_move(target, self.id.epoch()));
-            self.placements.set(n, placements);
         }
     }
 
@@ -368,7 +312,7 @@ impl ClusterConfiguration {
     }
 
     /// Creates the placements for each replication factor that no bucket has used before.
-    pub(super) fn place_new_buckets(&mut self) {
+    pub(crate) fn place_new_buckets(&mut self) {
         let replication_factors: Vec<_> =
             self.buckets.iter().filter_map(|it| it.n).chain([self.parameters.n]).collect();
         for n in replication_factors {

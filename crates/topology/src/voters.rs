@@ -3,8 +3,8 @@
 
 use std::collections::BTreeMap;
 
-use super::{ClusterConfiguration, ConfiguredMember, NodeReports, StorageId, TopologyRule};
-use crate::NodeId;
+use crate::{ClusterConfiguration, ConfiguredMember, NodeReports, StorageId, TopologyRule};
+use chinwag_membership::NodeId;
 
 impl ClusterConfiguration {
     /// Returns the members that decide the next configuration.
@@ -31,7 +31,7 @@ impl ClusterConfiguration {
     }
 
     /// Switches to a better set of voters, if enough of them have reported.
-    pub(super) fn update_voters(&mut self, reports: &NodeReports) {
+    pub(crate) fn update_voters(&mut self, reports: &NodeReports) {
         if !self.needs_voter_change() {
             return;
         }

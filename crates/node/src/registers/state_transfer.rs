@@ -1,10 +1,10 @@
 //! State transfer for registers. A node that becomes an acceptor, or has lost its acceptor state, copies the
 //! state of other acceptors before it votes. A former acceptor drops its copy.
-//! `Configuration::transfer_sources` chooses the acceptors to copy from. This is the membership change of
+//! `ClusterConfiguration::transfer_sources` chooses the acceptors to copy from. This is the membership change of
 //! Rystsov, "CASPaxos: Replicated State Machines without logs" (2018), applied per replica group.
 //!
 //! An acceptor with a corrupt disk recovers in the same way. If too few acceptors are intact, it fetches from
-//! all of them, and `Configuration::copies_to_merge` decides for each key range whether their partial copies
+//! all of them, and `ClusterConfiguration::copies_to_merge` decides for each key range whether their partial copies
 //! are enough.
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -14,13 +14,13 @@ use std::time::Duration;
 use bytes::Bytes;
 use chinwag_consensus::register::{GcWatermark, RegisterRecord};
 use chinwag_membership::NodeId;
-use chinwag_membership::topology::{AcceptorStatus, EpochTag, RangeCopy, RingStatus, TopologyRule};
 use chinwag_merkle::TreeId;
 use chinwag_storage::{RegisterPage, VoteIntegrity, WriteError};
+use chinwag_topology::{AcceptorStatus, EpochTag, RangeCopy, RingStatus, TopologyRule};
 use futures_util::future::{join_all, try_join_all};
 use tokio::time::{Instant, timeout};
 
-use super::RepairService;
+use super::RegisterService;
 use crate::cluster::topology::PendingAcceptor;
 use crate::cluster::wire::{FetchRegistersResponse, PeerResponse};
 use crate::key_location::to_replica_group;
@@ -77,8 +77,8 @@ impl TransferFailures {
 }
 
 /// Transfers and drops acceptor state until the node stops.
-pub(crate) async fn run(repair: Arc<RepairService>) {
-    let cluster = &repair.cluster;
+pub(crate) async fn run(registers: Arc<RegisterService>) {
+    let cluster = &registers.cluster;
     let working = async {
         let mut pause = PAUSE_FIRST;
         let mut cleaned_up = None;
@@ -88,7 +88,7 @@ pub(crate) async fn run(repair: Arc<RepairService>) {
             let version = cluster.view().configuration.id().clone();
             if pending.is_empty() {
                 if cleaned_up.as_ref() != Some(&version) {
-                    cleaned_up = (drop_unowned(&repair).await == Ok(true)).then_some(version);
+                    cleaned_up = (drop_unowned(&registers).await == Ok(true)).then_some(version);
                 }
                 pause = PAUSE_FIRST;
                 match cleaned_up {
@@ -103,7 +103,7 @@ pub(crate) async fn run(repair: Arc<RepairService>) {
                     "this node may have lost votes on registers, and gives none until it has copied them from other nodes"
                 );
             }
-            transfer_pending(&repair, pending, &mut failed).await;
+            transfer_pending(&registers, pending, &mut failed).await;
             if cluster.pending_acceptors().is_empty() {
                 tracing::info!("votes on all the registers that it owns");
             }
@@ -111,19 +111,19 @@ pub(crate) async fn run(repair: Arc<RepairService>) {
             pause = PAUSE_MAX.min(pause * 2);
         }
     };
-    repair.context.run_until_cancelled(working).await;
+    registers.context.run_until_cancelled(working).await;
 }
 
 /// Transfers the pending replica groups for which enough sources are reachable, and promotes this node to
 /// their acceptor. Groups that proposers are waiting for go first. Sources that failed in the last pass are
 /// avoided.
 async fn transfer_pending(
-    repair: &RepairService,
+    registers: &RegisterService,
     mut pending: Vec<PendingAcceptor>,
     failed: &mut TransferFailures,
 ) {
-    let cluster = &repair.cluster;
-    let view = repair.cluster.view();
+    let cluster = &registers.cluster;
+    let view = registers.cluster.view();
     let needs_epoch = pending.extract_if(.., |it| it.needs_epoch).count() > 0;
     pending.retain(|it| !failed.is_backing_off(it));
     let reports = cluster
@@ -149,7 +149,7 @@ async fn transfer_pending(
         let batch = due.split_off(due.len().saturating_sub(CONCURRENT_TRANSFERS_MAX));
         let mut transferred = Vec::new();
         let outcomes =
-            join_all(batch.iter().map(|(acceptor, sources)| transfer_group(repair, *acceptor, sources)))
+            join_all(batch.iter().map(|(acceptor, sources)| transfer_group(registers, *acceptor, sources)))
                 .await;
         for ((attempt, _), outcome) in batch.into_iter().zip(outcomes) {
             match outcome.inspect_err(|error| tracing::debug!(%error, "registers were not copied")) {
@@ -170,19 +170,19 @@ async fn transfer_pending(
 /// Transfers one replica group, one key range at a time. Local state in a range is dropped only after all
 /// sources have sent that range, because it may be the last copy.
 async fn transfer_group(
-    repair: &RepairService,
+    registers: &RegisterService,
     pending: PendingAcceptor,
     sources: &[NodeId],
 ) -> Result<(), StateTransferError> {
     let PendingAcceptor { group, status, is_salvaged, .. } = pending;
-    let registers = &repair.replica.registers;
-    let me = repair.cluster.me;
-    let view = repair.cluster.view();
+    let acceptor = &registers.acceptor;
+    let me = registers.cluster.me;
+    let view = registers.cluster.view();
     let mut after = None;
     loop {
-        let fetches = sources.iter().map(|&source| fetch_page(repair, pending, source, after.clone()));
+        let fetches = sources.iter().map(|&source| fetch_page(registers, pending, source, after.clone()));
         let mut pages: BTreeMap<_, _> = sources.iter().copied().zip(try_join_all(fetches).await?).collect();
-        let own = registers.page(group, after.clone()).map_err(WriteError::from)?;
+        let own = acceptor.page(group, after.clone()).map_err(WriteError::from)?;
         pages.insert(me, to_response(status, own));
         let until = pages.values().filter_map(|fetched| fetched.page.next.clone()).min();
         let copies = pages.iter().map(|(&id, fetched)| {
@@ -200,15 +200,15 @@ async fn transfer_group(
         let merged = merged.ok_or(StateTransferError::TooFewCopies)?;
         // Stale local records may belong to registers that have since been deleted and garbage collected.
         if (!merged.contains(&me) || is_salvaged) && !TopologyRule::DiscardStaleState.is_disabled() {
-            registers.drop_range(group, after, until.as_ref(), is_salvaged).await?;
+            acceptor.drop_range(group, after, until.as_ref(), is_salvaged).await?;
         }
         // Rewrite the local GC watermark even if there is no source, because it may be corrupt.
         let mut commit =
-            registers.merge_records(group, Vec::new(), GcWatermark::default(), repair.context.now_ms())?;
+            acceptor.merge_records(group, Vec::new(), GcWatermark::default(), registers.context.now_ms())?;
         for (_, FetchRegistersResponse { page, gc_watermark, .. }) in
             pages.into_iter().filter(|(id, _)| *id != me && merged.contains(id))
         {
-            commit = registers.merge_records(group, page.records, gc_watermark, repair.context.now_ms())?;
+            commit = acceptor.merge_records(group, page.records, gc_watermark, registers.context.now_ms())?;
         }
         // After a failed commit the store rejects all writes, including the promotion to acceptor.
         commit.await.ok();
@@ -219,23 +219,23 @@ async fn transfer_group(
     }
     if is_salvaged {
         // The lost votes may have had any version that was issued. No register changes as often as once per microsecond.
-        let version = repair.context.cluster_time.now_ms().saturating_mul(1000);
-        registers
-            .raise_versions(group, version, view.placement(group).epoch(), repair.context.now_ms())
+        let version = registers.context.cluster_time.now_ms().saturating_mul(1000);
+        acceptor
+            .raise_versions(group, version, view.placement(group).epoch(), registers.context.now_ms())
             .await?;
     }
     Ok(())
 }
 
 async fn fetch_page(
-    repair: &RepairService,
+    registers: &RegisterService,
     pending: PendingAcceptor,
     source: NodeId,
     after: Option<Bytes>,
 ) -> Result<FetchRegistersResponse, StateTransferError> {
     match timeout(
         PAGE_TIMEOUT,
-        repair.cluster.fetch_registers(source, pending.group, pending.epoch_tag, after),
+        registers.cluster.fetch_registers(source, pending.group, pending.epoch_tag, after),
     )
     .await
     {
@@ -258,10 +258,10 @@ fn to_response(
 }
 
 /// Drops the registers that other nodes now own. Returns false if some must be kept for now.
-async fn drop_unowned(repair: &RepairService) -> Result<bool, WriteError> {
-    let cluster = &repair.cluster;
-    let registers = &repair.replica.registers;
-    let groups = registers.tables.groups()?;
+async fn drop_unowned(registers: &RegisterService) -> Result<bool, WriteError> {
+    let cluster = &registers.cluster;
+    let acceptor = &registers.acceptor;
+    let groups = acceptor.tables.groups()?;
     // The cluster did not wait for a removed node, so that node may hold the last copy. It first checks that
     // the primaries have theirs.
     let is_removed = cluster.view().configuration.ring_status(cluster.me) == Some(RingStatus::Removed);
@@ -280,7 +280,7 @@ async fn drop_unowned(repair: &RepairService) -> Result<bool, WriteError> {
             Some(_) if view.placement(group).contains(cluster.me) => {}
             Some(RingStatus::Removed) if !is_replicated() => is_done = false,
             Some(RingStatus::Active | RingStatus::Leaving | RingStatus::Left | RingStatus::Removed) => {
-                registers.drop_group(group).await?
+                acceptor.drop_group(group).await?
             }
         }
     }
@@ -290,23 +290,27 @@ async fn drop_unowned(repair: &RepairService) -> Result<bool, WriteError> {
 /// Serves one page of a state transfer. Responds once the page is durable, along with the configuration under
 /// which this node rejects earlier proposers.
 pub(crate) async fn serve(
-    repair: &RepairService,
+    registers: &RegisterService,
     group: TreeId,
     epoch_tag: EpochTag,
     after: Option<Bytes>,
 ) -> PeerResponse {
-    let fetched = match repair
+    let fetched = match registers
         .cluster
-        .as_transfer_source(group, epoch_tag, || repair.replica.registers.page(group, after))
+        .as_transfer_source(group, epoch_tag, || registers.acceptor.page(group, after))
     {
         Ok((status, Ok(page))) => to_response(status, page),
         Ok((_, Err(error))) => return PeerResponse::Failed(error.to_string()),
         Err(rejection) => return rejection.into(),
     };
     if fetched.page.is_damaged {
-        repair.cluster.notify_possible_corruption();
+        registers.cluster.notify_possible_corruption();
     }
-    let durable = if TopologyRule::SyncReport.is_disabled() { Ok(()) } else { repair.store.barrier().await };
+    let durable = if TopologyRule::SyncReport.is_disabled() {
+        Ok(())
+    } else {
+        registers.acceptor.tables.barrier().await
+    };
     match durable {
         Ok(()) => PeerResponse::RegistersFetched(Box::new(fetched)),
         Err(error) => PeerResponse::Failed(error.to_string()),

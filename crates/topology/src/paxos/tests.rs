@@ -4,13 +4,14 @@
 
 use std::collections::BTreeMap;
 
-use chinwag_membership::topology::{Bucket, ConfigurationChange, NodeReport};
-use chinwag_membership::{Name, Partitions, ReplicationFactor, Tokens};
+use chinwag_membership::{
+    ClusterParameters, KeySpace, Name, Partitioner, Partitions, ReplicationFactor, Tokens,
+};
 use rand::rngs::StdRng;
 use rand::{RngExt, SeedableRng};
 
 use super::*;
-use crate::config::Config;
+use crate::{Bucket, ConfigurationChange, NodeReport};
 
 const MEMBERS: usize = 5;
 const SEEDS: u64 = 2_000;
@@ -36,11 +37,15 @@ struct Simulation {
 impl Simulation {
     fn new(seed: u64) -> Self {
         let names: Vec<Name> = (0..MEMBERS).map(|index| Name::new(format!("m{index}")).unwrap()).collect();
-        let mut config = Config::new(names[0].clone(), ([127, 0, 0, 1], 1).into());
-        (config.parameters.partitions, config.parameters.n) =
-            (Partitions::new(1).unwrap(), ReplicationFactor::new(1).unwrap());
-        config.placement.tokens = Tokens::Derived { count: 1 };
-        let initial = VoterState::new(config.bootstrap_configuration(0));
+        let parameters = ClusterParameters {
+            partitions: Partitions::new(1).unwrap(),
+            partitioner: Partitioner::Md5,
+            key_space: KeySpace::Bytes,
+            n: ReplicationFactor::new(1).unwrap(),
+        };
+        let first_member = (names[0].clone(), Tokens::Derived { count: 1 });
+        let buckets = vec![Bucket::new("default")];
+        let initial = VoterState::new(ClusterConfiguration::bootstrap(parameters, buckets, first_member, 0));
         let memory: Vec<VoterState> =
             (0..MEMBERS as u64).map(|storage_id| VoterState { storage_id, ..initial.clone() }).collect();
         let rng = StdRng::seed_from_u64(seed);

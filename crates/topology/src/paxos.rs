@@ -7,32 +7,34 @@ use chinwag_consensus::{
     AcceptorReply, AcceptorState, Ballot, PaxosRequest, PaxosResponse, Proposal, ProposalEvent,
 };
 use chinwag_membership::NodeId;
-use chinwag_membership::topology::{
-    AcceptorStatuses, ClusterConfiguration, ConfigurationId, StorageId, TopologyRule,
-};
 use serde::{Deserialize, Serialize};
 
+use crate::{AcceptorStatuses, ClusterConfiguration, ConfigurationId, StorageId, TopologyRule};
+
 /// The value that voters decide on: the next configuration.
-pub(super) type ProposedConfiguration = Arc<ClusterConfiguration>;
+pub type ProposedConfiguration = Arc<ClusterConfiguration>;
 
 /// The newest configuration and the acceptor state for the next one. Both are stored in one record, so they
 /// are always updated together.
 #[derive(Debug, Clone, Serialize, Deserialize)]
-pub(crate) struct VoterState {
-    pub(crate) configuration: ProposedConfiguration,
+pub struct VoterState {
+    /// The newest decided configuration that this node knows.
+    pub configuration: ProposedConfiguration,
     acceptor: AcceptorState<ProposedConfiguration>,
     /// The id of the data directory that holds this state. It is stored separately, because a backup contains
     /// the configuration but must not confer the right to vote.
     #[serde(skip)]
-    pub(crate) storage_id: StorageId,
+    pub storage_id: StorageId,
     /// This node's acceptor status for the registers of each replica group under this configuration. It is
     /// stored separately, like `storage_id`.
     #[serde(skip)]
-    pub(crate) acceptor_statuses: AcceptorStatuses,
+    pub acceptor_statuses: AcceptorStatuses,
 }
 
 impl VoterState {
-    pub(crate) fn new(configuration: ClusterConfiguration) -> Self {
+    /// Returns the state of a voter that knows `configuration` and has not voted on its successor. The caller
+    /// sets the storage id and the acceptor statuses.
+    pub fn new(configuration: ClusterConfiguration) -> Self {
         Self {
             configuration: Arc::new(configuration),
             acceptor: AcceptorState::default(),
@@ -43,7 +45,7 @@ impl VoterState {
 
     /// Returns the state after learning that `decided` was chosen, or `None` if `decided` does not supersede
     /// the current configuration for node `me`.
-    pub(super) fn after_learning(&self, decided: &ProposedConfiguration, me: NodeId) -> Option<Self> {
+    pub fn after_learning(&self, decided: &ProposedConfiguration, me: NodeId) -> Option<Self> {
         let acceptor = if TopologyRule::ResetAcceptorState.is_disabled() {
             self.acceptor.clone()
         } else {
@@ -59,7 +61,7 @@ impl VoterState {
 
     /// Handles a Paxos request for the configuration that follows `after`. Returns `None` if `me` may not
     /// vote on that configuration.
-    pub(super) fn vote(
+    pub fn vote(
         &mut self,
         me: NodeId,
         after: &ConfigurationId,
@@ -73,22 +75,23 @@ impl VoterState {
 
     /// Returns the value that this voter has accepted as the next configuration. The value may or may not
     /// have been decided.
-    pub(super) fn accepted(&self) -> Option<&ProposedConfiguration> {
+    pub fn accepted(&self) -> Option<&ProposedConfiguration> {
         self.acceptor.accepted()
     }
 }
 
 /// One ballot for the configuration that follows a given one.
 #[derive(Debug)]
-pub(super) struct ReconfigurationBallot {
-    pub(super) voters: Vec<NodeId>,
+pub struct ReconfigurationBallot {
+    /// The members to which this ballot's requests are sent.
+    pub voters: Vec<NodeId>,
     proposal: Proposal<ProposedConfiguration>,
     wanted: ProposedConfiguration,
 }
 
 /// The proposer's next action after a voter's response.
 #[derive(Debug)]
-pub(super) enum BallotAction {
+pub enum BallotAction {
     /// Send this request to all voters.
     Broadcast(PaxosRequest<ProposedConfiguration>),
     /// A value was decided: the proposer's own, or one that another proposer had started.
@@ -100,7 +103,7 @@ pub(super) enum BallotAction {
 impl ReconfigurationBallot {
     /// Starts a ballot that proposes `wanted` as the successor of `newest`. The caller must send the returned
     /// prepare request to all voters.
-    pub(super) fn begin(
+    pub fn begin(
         newest: &ClusterConfiguration,
         wanted: ProposedConfiguration,
         ballot: Ballot,
@@ -111,7 +114,8 @@ impl ReconfigurationBallot {
         (Self { voters, proposal, wanted }, request)
     }
 
-    pub(super) fn handle(
+    /// Handles the response of the voter `from`. Returns `None` if the ballot waits for more responses.
+    pub fn handle(
         &mut self,
         from: NodeId,
         response: PaxosResponse<ProposedConfiguration>,

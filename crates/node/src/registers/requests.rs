@@ -11,11 +11,12 @@ use chinwag_protocol::register::{
 use chinwag_protocol::wire::{ErrorResponse, Response};
 use chinwag_storage::RegisterKey;
 
-use super::session::ActiveSession;
-use super::session_tokens::check_token_size;
-use super::{Coordinator, deadline, names};
+use super::RegisterService;
 use crate::buckets::ConflictPolicy;
 use crate::cluster::view::ClusterView;
+use crate::coordinator::session::ActiveSession;
+use crate::coordinator::session_tokens::check_token_size;
+use crate::coordinator::{deadline, names};
 use crate::key_location::KeyLocation;
 use crate::reply::ClientReply;
 
@@ -25,27 +26,27 @@ const ID_AHEAD_MAX_MS: u64 = 1000 * 365 * 86_400_000;
 const NO_MAJORITY: &str =
     "no majority of the register's owners agreed in time: `chinwag status` shows who does not vote";
 
-impl Coordinator {
+impl RegisterService {
     /// Runs an operation on a register as its proposer.
-    pub(crate) fn register(self: &Arc<Self>, mut request: RegisterRequest, reply: ClientReply) {
+    pub(crate) fn handle_client_request(self: &Arc<Self>, mut request: RegisterRequest, reply: ClientReply) {
         let is_read = request.operation == RegisterOperation::Read;
         let respond = move |this: &Self, decided: Result<RegisterResponse, ErrorResponse>| {
-            let outcome =
-                if is_read { &this.outcomes.register_reads } else { &this.outcomes.register_changes };
+            let outcomes = &this.coordinator.outcomes;
+            let outcome = if is_read { &outcomes.register_reads } else { &outcomes.register_changes };
             outcome.respond(reply, decided.map(Response::Register));
         };
-        match self.check_register(&mut request) {
+        match self.validate(&mut request) {
             Err(error) => respond(self, Err(error)),
             Ok((key, session)) => {
                 let this = self.clone();
-                let on_done = move |result| respond(&this, this.build_register_response(result, session));
+                let on_done = move |result| respond(&this, this.build_response(result, session));
                 self.paxos.propose(key, request.operation, deadline(request.timeout_ms), on_done);
             }
         }
     }
 
     /// Validates a request before anything is sent, and attaches the session's dependencies to a change.
-    fn check_register(
+    fn validate(
         &self,
         request: &mut RegisterRequest,
     ) -> Result<(RegisterKey, Option<Box<ActiveSession>>), ErrorResponse> {
@@ -60,7 +61,7 @@ impl Coordinator {
         let session = request
             .session
             .as_ref()
-            .map(|token| self.session_tokens.open(token).map(Box::new))
+            .map(|token| self.coordinator.session_tokens.open(token).map(Box::new))
             .transpose()?;
         match &mut request.operation {
             RegisterOperation::RegisterUpdate(RegisterUpdate { id, .. }) | RegisterOperation::Resolve(id)
@@ -79,7 +80,7 @@ impl Coordinator {
         }
         self.check_majority(&view, &location)?;
         if !view.is_primary(location.group, self.cluster.me) {
-            self.non_primary_requests.increment();
+            self.coordinator.non_primary_requests.increment();
         }
         Ok((RegisterKey::new(location.group, &location.key), session))
     }
@@ -107,7 +108,7 @@ impl Coordinator {
         )))
     }
 
-    fn build_register_response(
+    fn build_response(
         &self,
         result: ProposerResult,
         session: Option<Box<ActiveSession>>,
@@ -123,7 +124,7 @@ impl Coordinator {
                 if shows_value {
                     session.inherit(&session.inherited_dependencies(&dependencies)?);
                 }
-                let session = self.session_tokens.seal(&mut session);
+                let session = self.coordinator.session_tokens.seal(&mut session);
                 if shows_value {
                     check_token_size(session.len())?;
                 }

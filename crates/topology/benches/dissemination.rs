@@ -1,5 +1,5 @@
 //! Measures the size of a configuration and the cost of disseminating one. Run it with `cargo bench -p
-//! chinwag-membership --bench topology`.
+//! chinwag-topology --bench dissemination`.
 //!
 //! Each node is modeled by its [`RumorSchedule`] alone, and rounds are synchronous: a node that learns the
 //! configuration in one round forwards it in the next, whereas a real node does so immediately. One message
@@ -9,12 +9,10 @@ use std::error::Error;
 use std::io::{self, Write};
 use std::time::Duration;
 
-use chinwag_membership::topology::{
-    ClusterConfiguration, ConfigurationChange, NodeReport, NodeReports, RumorSchedule,
-};
 use chinwag_membership::{
     ClusterParameters, KeySpace, Name, Partitioner, Partitions, ReplicationFactor, Tokens,
 };
+use chinwag_topology::{ClusterConfiguration, ConfigurationChange, NodeReport, NodeReports, RumorSchedule};
 use rand::rngs::StdRng;
 use rand::{RngExt, SeedableRng};
 

@@ -1,0 +1,60 @@
+//! Linearizable registers, with CASPaxos (Rystsov, "CASPaxos: Replicated State Machines without logs", 2018).
+//! The protocol itself is in `chinwag_consensus::register`. The cluster topology decides on which replica
+//! groups this node may vote.
+//!
+//! Reading order:
+//!
+//! - `requests` validates a client's operation and builds the response.
+//! - `paxos` carries messages between this node's proposer and the acceptors.
+//! - `acceptor` stores this node's votes.
+//! - `state_transfer` copies votes to a node that becomes an acceptor.
+//! - `gc` removes the records of deleted registers.
+
+mod acceptor;
+pub(crate) mod gc;
+mod paxos;
+mod requests;
+pub(crate) mod state_transfer;
+
+pub(crate) use acceptor::has_value;
+pub(crate) use paxos::is_paxos_tag;
+
+use std::sync::Arc;
+
+use chinwag_storage::RegisterStore;
+
+use crate::cluster::Cluster;
+use crate::config::Config;
+use crate::context::NodeContext;
+use crate::coordinator::Coordinator;
+use crate::replica::Replica;
+use acceptor::RegisterAcceptor;
+use paxos::PaxosDriver;
+
+/// This node in its roles as the proposer and as an acceptor of registers.
+#[derive(Debug)]
+pub(crate) struct RegisterService {
+    pub(crate) paxos: Arc<PaxosDriver>,
+    pub(crate) acceptor: Arc<RegisterAcceptor>,
+    config: Arc<Config>,
+    context: Arc<NodeContext>,
+    cluster: Arc<Cluster>,
+    /// The owner of the session tokens and request counters, which registers share with other requests.
+    coordinator: Arc<Coordinator>,
+}
+
+impl RegisterService {
+    pub(crate) fn new(
+        config: Arc<Config>,
+        context: Arc<NodeContext>,
+        cluster: Arc<Cluster>,
+        replica: Arc<Replica>,
+        coordinator: Arc<Coordinator>,
+        tables: RegisterStore,
+    ) -> Self {
+        let acceptor = Arc::new(RegisterAcceptor::new(tables));
+        let memory = config.limits.memory / 16;
+        let paxos = PaxosDriver::new(context.clone(), cluster.clone(), replica, acceptor.clone(), memory);
+        Self { paxos: Arc::new(paxos), acceptor, config, context, cluster, coordinator }
+    }
+}
