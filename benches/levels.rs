@@ -9,7 +9,7 @@ use std::time::{Duration, Instant};
 
 use chinwag_client::Consistency::{All, One, Quorum};
 use chinwag_client::{Client, Consistency, Guarantees, RequestError, SessionToken};
-use chinwag_node::storage::{Actor, ContextKey, Dependencies, Dot, SessionState, TreeId};
+use chinwag_node::storage::{Actor, ContextKey, Dependencies, Dot, ReplicaGroup, SessionState};
 use clap::Parser;
 use rand::rngs::StdRng;
 use rand::{RngExt, SeedableRng};
@@ -126,7 +126,7 @@ fn worst_token_bytes(n: u8) -> usize {
     let mut dependencies = Dependencies::default();
     for (partition, owner) in (0..256).flat_map(|partition| (0..n).map(move |owner| (partition, owner))) {
         for seq in [1_000_000, 2_000_000] {
-            dependencies.insert(TreeId { partition, n }, Dot::new(Actor(owner.into()), seq));
+            dependencies.insert(ReplicaGroup { partition, n }, Dot::new(Actor(owner.into()), seq));
         }
     }
     let state = SessionState {

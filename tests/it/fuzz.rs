@@ -12,7 +12,7 @@ use bytes::Bytes;
 use chinwag_client::wire::{Request, RequestOptions, Response};
 use chinwag_client::{Consistency, Credential, Expectation, Guarantees, OperationId, Role};
 use chinwag_node::membership::{NodeId, Partitioner};
-use chinwag_node::storage::{Actor, BucketId, Content, Dot, DotSet, KeyState, RegisterKey, StoreKey, TreeId};
+use chinwag_node::storage::{Actor, BucketId, Content, Dot, DotSet, KeyState, RegisterKey, StoreKey};
 use chinwag_node::topology::{ClusterConfiguration, ConfigurationId, NodeReport, ReplicaGroup};
 use chinwag_protocol::codec::{self, PROTOCOL_VERSION, encode};
 use chinwag_protocol::frame::Caller;
@@ -174,7 +174,7 @@ async fn peer_seeds(connection: &mut FuzzConnection) -> Vec<Bytes> {
     let response = caller.call(&encode(&(7_u8, ConfigurationId::default(), none))).await.unwrap();
     let (_, member, report, configuration): (u8, NodeId, NodeReport, Option<ClusterConfiguration>) =
         codec::decode(&response).unwrap();
-    let group = TreeId { partition: 0, n: 1 };
+    let group = ReplicaGroup { partition: 0, n: 1 };
     let epoch_tag = configuration.unwrap().epoch_tag(ReplicaGroup { partition: 0, n: 1 });
     let key = StoreKey::new(BucketId::DEFAULT, Partitioner::Md5.position(b"m").0, "m");
     let mut state = KeyState::default();

@@ -13,14 +13,14 @@ const CRATE_DEPENDENCIES: &[(&str, &[&str])] = &[
     ("gateway", &["client", "protocol"]),
     ("history", &[]),
     ("node", &["membership", "topology", "storage", "merkle", "consensus", "protocol"]),
-    ("topology", &["membership", "consensus"]),
+    ("topology", &["membership", "consensus", "merkle"]),
     ("consensus", &[]),
     ("storage", &["merkle"]),
     ("membership", &[]),
     ("merkle", &[]),
     ("fuzz-net", &[]),
     ("client", &["membership", "protocol"]),
-    ("protocol", &["consensus"]),
+    ("protocol", &["consensus", "membership"]),
     ("allocator", &[]),
 ];
 

@@ -61,8 +61,8 @@ pub use ring::{
 };
 pub use swim::{
     ClusterParameters, Config, CounterError, DATAGRAM_BYTES_MAX, EXCHANGE_BYTES_MAX, ExchangeId, Generation,
-    INTERVAL_MAX, Incarnation, JoinRejection, LivenessState, MEMBERS_MAX, Member, MemberIncarnation,
-    MemberMetadata, MemberRecord, MemberRecordError, Membership, MembershipEvent, MonotonicTime,
+    INTERVAL_MAX, Incarnation, JoinRejection, MEMBERS_MAX, Member, MemberIncarnation, MemberMetadata,
+    MemberRecord, MemberRecordError, MemberState, Membership, MembershipEvent, MonotonicTime,
     ParameterMismatch, PersistedMember, SEEDS_MAX, SwimConfigError, SwimCounters, SwimInput, SwimOutput,
     VERSION_BYTES_MAX, ValidatedConfig, WireError,
 };

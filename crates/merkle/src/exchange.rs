@@ -38,7 +38,7 @@ use crate::cutoff::Cutoff;
 use crate::digest::{SCHEME, TreeKeyId, salted_hash};
 use crate::entries::TreeEntry;
 use crate::interval::PrefixInterval;
-use crate::roots::{TreeId, TreeMismatchError, check_hashing};
+use crate::roots::{ReplicaGroup, TreeMismatchError, check_hashing};
 use crate::tree::TreeSnapshot;
 use crate::wire::VERSION;
 use lists::HashList;
@@ -69,7 +69,7 @@ const TURNS_MAX: u8 = 32;
 /// [`MerkleTree::entries_at`](crate::MerkleTree::entries_at). Without a cutoff, a concurrent write may appear
 /// as a difference, or may resolve one.
 pub struct MerkleExchange {
-    tree: TreeId,
+    tree: ReplicaGroup,
     cutoff: Cutoff,
     key_id: TreeKeyId,
     role: ExchangeRole,
@@ -110,7 +110,7 @@ impl MerkleExchange {
     /// ignored.
     #[must_use]
     pub fn initiate(
-        tree: TreeId,
+        tree: ReplicaGroup,
         snapshot: TreeSnapshot,
         key_id: TreeKeyId,
         salt: u64,
@@ -143,7 +143,7 @@ impl MerkleExchange {
     /// Creates the responder's side of an exchange over `tree`. The snapshot must be taken at the cutoff in
     /// the initiator's first message ([`Message::cutoff`]).
     #[must_use]
-    pub fn respond(tree: TreeId, snapshot: TreeSnapshot, key_id: TreeKeyId) -> Self {
+    pub fn respond(tree: ReplicaGroup, snapshot: TreeSnapshot, key_id: TreeKeyId) -> Self {
         Self::new(ExchangeRole::Responder, tree, snapshot, key_id)
     }
 
@@ -170,7 +170,7 @@ impl MerkleExchange {
         result
     }
 
-    fn new(role: ExchangeRole, tree: TreeId, snapshot: TreeSnapshot, key_id: TreeKeyId) -> Self {
+    fn new(role: ExchangeRole, tree: ReplicaGroup, snapshot: TreeSnapshot, key_id: TreeKeyId) -> Self {
         let TreeSnapshot { leaf_index, cutoff } = snapshot;
         let start = leaf_index.interval().first();
         let params = ExchangeParams {

@@ -13,7 +13,7 @@
 //! ```
 //! use std::collections::{BTreeMap, VecDeque};
 //! use chinwag_merkle::{
-//!     MerkleAction, Cutoff, EntryHash, TreeEntry, MerkleExchange, MerkleEvent, PrefixInterval, MerkleTree, TreeId, TreeKey, element,
+//!     MerkleAction, Cutoff, EntryHash, TreeEntry, MerkleExchange, MerkleEvent, PrefixInterval, MerkleTree, ReplicaGroup, TreeKey, element,
 //! };
 //!
 //! /// A replica: a store ordered by position, and its Merkle tree.
@@ -48,7 +48,7 @@
 //!     (1000..1010 + 5 * number as u128).for_each(|key| replica.write(key << 100, record(key), now));
 //! }
 //!
-//! let id = TreeId { partition: 0, n: 3 };
+//! let id = ReplicaGroup { partition: 0, n: 3 };
 //! let [here, there] = sides.each_ref().map(|replica| replica.tree.at(cut).expect("the cut is not forgotten"));
 //! let (initiator, first) = MerkleExchange::initiate(id, here, tree_key.id(), 0x5A17, None);
 //! let mut exchanges = [initiator, MerkleExchange::respond(id, there, tree_key.id())];
@@ -136,6 +136,6 @@ pub use exchange::{
 };
 pub use interval::PrefixInterval;
 pub use leaf_index::{LeafIndex, LeafIndexJoinError, RefineError, RefineOutcome};
-pub use roots::{ROOTS_MAX, RootHashes, TreeId, TreeMismatchError};
+pub use roots::{ROOTS_MAX, ReplicaGroup, RootHashes, TreeMismatchError};
 pub use tree::{MerkleTree, TreeCheckpoint, TreeSnapshot};
 pub use wire::{MESSAGE_BYTES_MAX, MerkleDecodeError};

@@ -9,13 +9,13 @@ use crate::wire::{MerkleDecodeError, VERSION, decode, encode};
 /// The maximum number of trees in one message.
 pub const ROOTS_MAX: usize = 16_384;
 
-/// Identifies the Merkle tree of one replica group. A key's replicas depend on its partition and its bucket's
-/// replication factor, so each such pair has its own tree.
+/// The keys of one partition in all buckets with the same replication factor. These keys share one set of
+/// replicas, and each replica keeps one Merkle tree for them.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug, Serialize, Deserialize)]
-pub struct TreeId {
+pub struct ReplicaGroup {
     /// The partition of the ring.
     pub partition: u16,
-    /// The replication factor (N) of the keys in this tree.
+    /// The replication factor (N).
     pub n: u8,
 }
 
@@ -34,7 +34,7 @@ pub struct RootHashes {
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
 struct RootHash {
-    tree: TreeId,
+    tree: ReplicaGroup,
     #[serde(with = "postcard::fixint::le")]
     salted: u64,
 }
@@ -68,9 +68,10 @@ impl RootHashes {
         key_id: TreeKeyId,
         cutoff: Cutoff,
         salt: u64,
-        totals: impl IntoIterator<Item = (TreeId, Digest)>,
+        totals: impl IntoIterator<Item = (ReplicaGroup, Digest)>,
     ) -> Self {
-        let salted = |(tree, total): (TreeId, Digest)| RootHash { tree, salted: salted_hash(&total, salt) };
+        let salted =
+            |(tree, total): (ReplicaGroup, Digest)| RootHash { tree, salted: salted_hash(&total, salt) };
         let entries = totals.into_iter().take(ROOTS_MAX).map(salted).collect();
         Self { version: VERSION, scheme: SCHEME, key_id, cutoff, salt, entries }
     }
@@ -91,8 +92,8 @@ impl RootHashes {
     pub fn differing(
         &self,
         key_id: TreeKeyId,
-        mut total: impl FnMut(TreeId) -> Option<Digest>,
-    ) -> Result<Vec<TreeId>, TreeMismatchError> {
+        mut total: impl FnMut(ReplicaGroup) -> Option<Digest>,
+    ) -> Result<Vec<ReplicaGroup>, TreeMismatchError> {
         if self.version != VERSION {
             return Err(TreeMismatchError::Version(self.version));
         }
@@ -138,11 +139,11 @@ mod tests {
     const TREES: u16 = 256;
     const CUTOFF: Cutoff = Cutoff::at(1_800_000_000_000, 5_000);
 
-    fn tree(partition: u16) -> TreeId {
-        TreeId { partition, n: 3 }
+    fn tree(partition: u16) -> ReplicaGroup {
+        ReplicaGroup { partition, n: 3 }
     }
 
-    fn total(tree: TreeId) -> Digest {
+    fn total(tree: ReplicaGroup) -> Digest {
         (0..tree.partition).map(|value| EntryHash(u128::from(value) * 77)).collect()
     }
 
@@ -154,7 +155,7 @@ mod tests {
         assert_eq!(roots.cutoff(), CUTOFF);
         assert_eq!(roots.differing(id, |tree| Some(total(tree))), Ok(vec![]));
 
-        let changed = |at: TreeId| match at.partition {
+        let changed = |at: ReplicaGroup| match at.partition {
             7 | 200 => Some(Digest { sum: 1, ..total(at) }),
             8 => None,
             _ => Some(total(at)),

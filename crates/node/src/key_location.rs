@@ -5,7 +5,6 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use chinwag_membership::ClusterParameters;
-use chinwag_merkle::TreeId;
 use chinwag_protocol::wire::{Consistency, ErrorResponse};
 use chinwag_storage::{BucketId, StoreKey};
 use chinwag_topology::ReplicaGroup;
@@ -18,17 +17,7 @@ pub(crate) struct KeyLocation {
     pub(crate) key: StoreKey,
     pub(crate) bucket: Arc<Bucket>,
     /// The key's partition and replication factor, which determine its primaries.
-    pub(crate) group: TreeId,
-}
-
-/// Returns the replica group whose keys a Merkle tree covers.
-pub(crate) const fn to_replica_group(TreeId { partition, n }: TreeId) -> ReplicaGroup {
-    ReplicaGroup { partition, n }
-}
-
-/// Returns the id of the Merkle tree that covers a replica group.
-pub(crate) const fn to_tree_id(ReplicaGroup { partition, n }: ReplicaGroup) -> TreeId {
-    TreeId { partition, n }
+    pub(crate) group: ReplicaGroup,
 }
 
 impl Buckets {
@@ -59,7 +48,7 @@ impl Buckets {
         };
         let position = parameters.partitioner.position(&key);
         let partition = parameters.partitions.of(position).0;
-        let group = TreeId { partition, n: bucket.replication_factor(parameters.n).get() };
+        let group = ReplicaGroup { partition, n: bucket.replication_factor(parameters.n).get() };
         Ok(KeyLocation { key: StoreKey::new(BucketId::of(&bucket.name), position.0, key), bucket, group })
     }
 }

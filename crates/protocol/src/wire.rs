@@ -9,6 +9,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
+pub use chinwag_membership::MemberState;
 use serde::{Deserialize, Serialize};
 use tokio::sync::oneshot;
 
@@ -324,32 +325,6 @@ pub struct PutResponse {
     pub replicas: Vec<String>,
     /// The sealed session state for the session's next request. It is empty outside a session.
     pub session: Bytes,
-}
-
-/// A member's liveness, as seen by the responding node.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
-#[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
-#[serde(rename_all = "kebab-case")]
-pub enum MemberState {
-    /// The member responds to probes.
-    Alive,
-    /// The member missed a probe and has not refuted the suspicion yet.
-    Suspect,
-    /// The member did not refute a suspicion in time. It still owns its partitions.
-    Down,
-    /// The member shut down gracefully. It still owns its partitions.
-    Left,
-}
-
-impl fmt::Display for MemberState {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.pad(match self {
-            Self::Alive => "alive",
-            Self::Suspect => "suspect",
-            Self::Down => "down",
-            Self::Left => "left",
-        })
-    }
 }
 
 /// One entry of a node's member list.

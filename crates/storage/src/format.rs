@@ -45,7 +45,7 @@ use crate::engine::{ColumnFamily, RawKey, WriteBatch};
 use crate::key::{BucketId, RegisterKey, StoreKey};
 use crate::version::{Actor, KeyState};
 use bytes::{Buf, BufMut, Bytes, BytesMut};
-use chinwag_merkle::{PrefixInterval, TreeId, TreeKeyId};
+use chinwag_merkle::{PrefixInterval, ReplicaGroup, TreeKeyId};
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
@@ -184,21 +184,21 @@ pub(crate) fn hint_prefix(target: u64) -> Bytes {
 }
 
 /// The raw key in `ColumnFamily::Clocks` of one actor's entry in a group's replica clock.
-pub(crate) fn clock_key(group: TreeId, actor: Actor) -> RawKey {
+pub(crate) fn clock_key(group: ReplicaGroup, actor: Actor) -> RawKey {
     concat(&[&group.partition.to_be_bytes(), &[group.n], &actor.0.to_be_bytes()])
 }
 
 /// Parses the replica group from a raw key of `ColumnFamily::Clocks`. Returns `None` if the key is malformed.
-pub(crate) fn parse_clock_key(mut bytes: &[u8]) -> Option<TreeId> {
+pub(crate) fn parse_clock_key(mut bytes: &[u8]) -> Option<ReplicaGroup> {
     let has_valid_length = bytes.len() == CLOCK_KEY_BYTES;
     let partition = bytes.try_get_u16().ok()?;
     let n = bytes.try_get_u8().ok()?;
-    has_valid_length.then_some(TreeId { partition, n })
+    has_valid_length.then_some(ReplicaGroup { partition, n })
 }
 
 /// The raw key in `ColumnFamily::LeafDigests` of the digest of the Merkle leaf that begins at position
 /// `first`.
-pub(crate) fn leaf_digest_key(group: TreeId, first: u128) -> Bytes {
+pub(crate) fn leaf_digest_key(group: ReplicaGroup, first: u128) -> Bytes {
     let mut bytes = BytesMut::with_capacity(DIGEST_KEY_BYTES);
     bytes.put_u16(group.partition);
     bytes.put_u8(group.n);
@@ -208,15 +208,15 @@ pub(crate) fn leaf_digest_key(group: TreeId, first: u128) -> Bytes {
 
 /// Parses a raw key of `ColumnFamily::LeafDigests` into the replica group and the leaf's first position.
 /// Returns `None` if it is malformed.
-pub(crate) fn parse_leaf_digest_key(mut bytes: &[u8]) -> Option<(TreeId, u128)> {
+pub(crate) fn parse_leaf_digest_key(mut bytes: &[u8]) -> Option<(ReplicaGroup, u128)> {
     let has_valid_length = bytes.len() == DIGEST_KEY_BYTES;
-    let group = TreeId { partition: bytes.try_get_u16().ok()?, n: bytes.try_get_u8().ok()? };
+    let group = ReplicaGroup { partition: bytes.try_get_u16().ok()?, n: bytes.try_get_u8().ok()? };
     let first = bytes.try_get_u128().ok()?;
     has_valid_length.then_some((group, first))
 }
 
 /// The raw key in `ColumnFamily::DirtyLeaves` that marks a Merkle leaf as dirty.
-pub(crate) fn dirty_leaf_key(group: TreeId, leaf: PrefixInterval) -> Bytes {
+pub(crate) fn dirty_leaf_key(group: ReplicaGroup, leaf: PrefixInterval) -> Bytes {
     let mut bytes = BytesMut::from(leaf_digest_key(group, leaf.first()));
     bytes.put_u8(leaf.depth());
     bytes.freeze()
@@ -224,7 +224,7 @@ pub(crate) fn dirty_leaf_key(group: TreeId, leaf: PrefixInterval) -> Bytes {
 
 /// Parses a raw key of `ColumnFamily::DirtyLeaves` into the replica group and the leaf. Returns `None` if it
 /// is malformed.
-pub(crate) fn parse_dirty_leaf_key(bytes: &[u8]) -> Option<(TreeId, PrefixInterval)> {
+pub(crate) fn parse_dirty_leaf_key(bytes: &[u8]) -> Option<(ReplicaGroup, PrefixInterval)> {
     let (&depth, raw_key) = bytes.split_last()?;
     let (group, first) = parse_leaf_digest_key(raw_key)?;
     Some((group, PrefixInterval::new(first, depth)?))
@@ -272,7 +272,7 @@ pub(crate) fn parse_metadata_key(raw_key: &[u8]) -> Option<String> {
 /// Describes a raw key for an operator.
 pub(crate) fn describe_key(family: ColumnFamily, raw_key: &Bytes) -> String {
     let of_key = |key: StoreKey| format!("key {}", key.key.escape_ascii());
-    let of_group = |group: TreeId| format!("partition {}", group.partition);
+    let of_group = |group: ReplicaGroup| format!("partition {}", group.partition);
     let known = match family {
         ColumnFamily::Keys => parse_state_key(raw_key).map(of_key),
         ColumnFamily::Hints => {

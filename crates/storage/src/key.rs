@@ -5,7 +5,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use bytes::Bytes;
-use chinwag_merkle::{PrefixInterval, TreeId};
+use chinwag_merkle::{PrefixInterval, ReplicaGroup};
 use serde::{Deserialize, Serialize};
 use xxhash_rust::xxh3::xxh3_64;
 
@@ -56,20 +56,20 @@ impl RegisterKey {
 
     /// Creates the key of the register `key` in the replica group `group`.
     #[must_use]
-    pub fn new(group: TreeId, key: &StoreKey) -> Self {
+    pub fn new(group: ReplicaGroup, key: &StoreKey) -> Self {
         Self([&Self::prefix(group)[..], &key.bucket.0.to_be_bytes(), &key.key].concat().into())
     }
 
     /// The prefix that all register keys of a replica group share.
-    pub(crate) const fn prefix(group: TreeId) -> [u8; 3] {
+    pub(crate) const fn prefix(group: ReplicaGroup) -> [u8; 3] {
         let [high, low] = group.partition.to_be_bytes();
         [high, low, group.n]
     }
 
     /// The register's replica group.
     #[must_use]
-    pub fn group(&self) -> TreeId {
-        TreeId { partition: u16::from_be_bytes([self.0[0], self.0[1]]), n: self.0[2] }
+    pub fn group(&self) -> ReplicaGroup {
+        ReplicaGroup { partition: u16::from_be_bytes([self.0[0], self.0[1]]), n: self.0[2] }
     }
 
     pub(crate) fn bucket(&self) -> BucketId {
@@ -135,8 +135,8 @@ impl GroupLayout {
     }
 
     /// The replica group of a key.
-    pub(crate) fn group_of(&self, key: &StoreKey) -> TreeId {
-        TreeId { partition: self.partition_of(key.position), n: self.n_of(key.bucket) }
+    pub(crate) fn group_of(&self, key: &StoreKey) -> ReplicaGroup {
+        ReplicaGroup { partition: self.partition_of(key.position), n: self.n_of(key.bucket) }
     }
 
     /// The partition that a position falls into: its top log2(Q) bits.
@@ -151,16 +151,17 @@ impl GroupLayout {
     }
 
     /// All replica groups, in order.
-    pub(crate) fn groups(&self) -> impl Iterator<Item = TreeId> + use<> {
+    pub(crate) fn groups(&self) -> impl Iterator<Item = ReplicaGroup> + use<> {
         let every_n: BTreeSet<u8> = self.bucket_n.values().copied().chain([self.n]).collect();
         let last =
             u16::try_from(self.partitions() - 1).expect("the greatest number of a partition fits 16 bits");
-        (0..=last)
-            .flat_map(move |partition| every_n.clone().into_iter().map(move |n| TreeId { partition, n }))
+        (0..=last).flat_map(move |partition| {
+            every_n.clone().into_iter().map(move |n| ReplicaGroup { partition, n })
+        })
     }
 
     /// The ring positions of a replica group's partition; `None` if the group does not exist.
-    pub(crate) fn interval_of(&self, group: TreeId) -> Option<PrefixInterval> {
+    pub(crate) fn interval_of(&self, group: ReplicaGroup) -> Option<PrefixInterval> {
         let is_used = group.n == self.n || self.bucket_n.values().any(|&n| n == group.n);
         if !is_used || u32::from(group.partition) >= self.partitions() {
             return None;
@@ -185,7 +186,7 @@ mod tests {
             let mut next = Some(0);
             for partition in 0..partitions {
                 let partition = u16::try_from(partition).unwrap();
-                let interval = layout.interval_of(TreeId { partition, n: 3 }).unwrap();
+                let interval = layout.interval_of(ReplicaGroup { partition, n: 3 }).unwrap();
                 assert_eq!(Some(interval.first()), next);
                 assert_eq!(layout.partition_of(interval.first()), partition);
                 assert_eq!(layout.partition_of(interval.last()), partition);
@@ -200,13 +201,13 @@ mod tests {
         for partitions in [0, 3, 255, 131_072, u32::MAX] {
             assert_eq!(layout(partitions), None, "{partitions}");
         }
-        assert_eq!(layout(256).unwrap().interval_of(TreeId { partition: 256, n: 3 }), None);
+        assert_eq!(layout(256).unwrap().interval_of(ReplicaGroup { partition: 256, n: 3 }), None);
     }
 
     #[test]
     fn each_partition_has_a_group_for_every_replication_factor() {
         let layout = layout(2).unwrap();
-        let group = |partition, n| TreeId { partition, n };
+        let group = |partition, n| ReplicaGroup { partition, n };
         assert_eq!(layout.groups().collect::<Vec<_>>(), [group(0, 3), group(0, 5), group(1, 3), group(1, 5)]);
         let group_in = |bucket| layout.group_of(&StoreKey::new(BucketId(bucket), u128::MAX, "k"));
         assert_eq!([group_in(0), group_in(9), group_in(10)], [group(1, 3), group(1, 5), group(1, 3)]);

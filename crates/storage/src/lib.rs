@@ -58,7 +58,7 @@ pub use backup::{
     BackupCursor, BackupError, BackupPage, BackupRecord, BackupSummary, BackupWriter, RestoreError,
     backup_page, is_backed_up, restore_backup, verify_backup,
 };
-pub use chinwag_merkle::{TreeId, TreeKey};
+pub use chinwag_merkle::{ReplicaGroup, TreeKey};
 pub use engine::{
     AdmissionError, CloseError, ColumnFamily, Commit, CommitError, DamagedRecords, DiskEngine, DiskOptions,
     Durability, Engine, EngineHealth, EngineOpenError, FileDamage, FileKind, IoFault, KeyRange, LossReport,

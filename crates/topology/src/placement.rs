@@ -6,20 +6,11 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, LazyLock};
 
+use chinwag_merkle::ReplicaGroup;
 use serde::{Deserialize, Serialize};
 
 use crate::{Epoch, MovePhase, TopologyRule};
 use chinwag_membership::{N_MAX, NodeId};
-
-/// The keys of one partition in all buckets with the same replication factor. These keys share one set of
-/// replicas.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
-pub struct ReplicaGroup {
-    /// The partition's number.
-    pub partition: u16,
-    /// The replication factor.
-    pub n: u8,
-}
 
 /// The replicas of a replica group. `M` is the type that identifies a member.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]

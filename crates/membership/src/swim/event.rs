@@ -5,7 +5,7 @@ use std::sync::Arc;
 
 use thiserror::Error;
 
-use super::member::{LivenessState, MemberIncarnation};
+use super::member::{MemberIncarnation, MemberState};
 use super::parameters::ParameterMismatch;
 use super::record::{Incarnation, MemberRecord};
 use super::time::MonotonicTime;
@@ -135,7 +135,7 @@ pub enum MembershipEvent {
     /// or generation.
     SelfAccused {
         /// The state that the peers had for this node.
-        accused_state: LivenessState,
+        accused_state: MemberState,
         /// This node's new generation and incarnation.
         incarnation: MemberIncarnation,
     },

@@ -13,10 +13,11 @@ use super::time::MonotonicTime;
 use super::update::{ClaimedState, Update};
 use crate::identity::{Name, NodeId};
 
-/// A member's liveness, as seen by the local node.
+/// A member's liveness, as seen by one node.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
+#[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
 #[serde(rename_all = "kebab-case")]
-pub enum LivenessState {
+pub enum MemberState {
     /// The member responds to probes.
     Alive,
     /// A probe of the member failed, and the member has limited time to refute. It still counts as live.
@@ -28,7 +29,7 @@ pub enum LivenessState {
     Left,
 }
 
-impl fmt::Display for LivenessState {
+impl fmt::Display for MemberState {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.pad(match self {
             Self::Alive => "alive",
@@ -89,12 +90,12 @@ impl Member {
 
     /// Returns the member's state.
     #[must_use]
-    pub fn state(&self) -> LivenessState {
+    pub fn state(&self) -> MemberState {
         match self.update.claim {
-            ClaimedState::Alive => LivenessState::Alive,
-            ClaimedState::Suspect { .. } => LivenessState::Suspect,
-            ClaimedState::Down | ClaimedState::Restored => LivenessState::Down,
-            ClaimedState::Left => LivenessState::Left,
+            ClaimedState::Alive => MemberState::Alive,
+            ClaimedState::Suspect { .. } => MemberState::Suspect,
+            ClaimedState::Down | ClaimedState::Restored => MemberState::Down,
+            ClaimedState::Left => MemberState::Left,
         }
     }
 
@@ -114,7 +115,7 @@ impl Member {
     /// Returns true if the member is alive or suspect, so that requests may be sent to it.
     #[must_use]
     pub fn is_live(&self) -> bool {
-        matches!(self.state(), LivenessState::Alive | LivenessState::Suspect)
+        matches!(self.state(), MemberState::Alive | MemberState::Suspect)
     }
 
     /// Returns the node whose probe failed, if the member is suspected.
@@ -129,7 +130,7 @@ impl Member {
     /// Returns the entry to persist for this node's next start.
     #[must_use]
     pub fn to_persisted(&self) -> PersistedMember {
-        PersistedMember { record: Arc::clone(&self.record), left: self.state() == LivenessState::Left }
+        PersistedMember { record: Arc::clone(&self.record), left: self.state() == MemberState::Left }
     }
 
     /// Returns true if the member is live, or has been down for less than `horizon`.
@@ -167,7 +168,7 @@ impl FromIterator<Member> for MemberList {
         let members: BTreeMap<NodeId, Member> =
             members.into_iter().map(|member| (member.id(), member)).collect();
         let live = members.values().filter(|member| member.is_live()).count();
-        let suspects = members.values().filter(|member| member.state() == LivenessState::Suspect).count();
+        let suspects = members.values().filter(|member| member.state() == MemberState::Suspect).count();
         Self { members, live, suspects }
     }
 }
@@ -175,7 +176,7 @@ impl FromIterator<Member> for MemberList {
 impl MemberList {
     /// Inserts `member`, and returns the entry that it replaces.
     pub(super) fn insert(&mut self, member: Member) -> Option<Member> {
-        let is_suspect = |member: &Member| member.state() == LivenessState::Suspect;
+        let is_suspect = |member: &Member| member.state() == MemberState::Suspect;
         self.live += usize::from(member.is_live());
         self.suspects += usize::from(is_suspect(&member));
         let previous = self.members.insert(member.id(), member);

@@ -24,7 +24,7 @@ mod tests;
 
 pub use config::{Config, INTERVAL_MAX, SwimConfigError, ValidatedConfig};
 pub use event::{ExchangeId, JoinRejection, MembershipEvent, SwimCounters, SwimInput, SwimOutput};
-pub use member::{LivenessState, Member, MemberIncarnation};
+pub use member::{Member, MemberIncarnation, MemberState};
 pub use membership::{Membership, SEEDS_MAX};
 pub use parameters::{ClusterParameters, ParameterMismatch};
 pub use record::{

@@ -16,7 +16,7 @@ mod updates;
 
 use std::io::{self, Write};
 
-use chinwag_merkle::{Cutoff, Digest, RootHashes, TreeEntry, TreeId};
+use chinwag_merkle::{Cutoff, Digest, ReplicaGroup, RootHashes, TreeEntry};
 use data::{KeyLayout, ReplicaPair, keys};
 use fixed::FixedFanoutTree;
 use goals::Goals;
@@ -271,8 +271,9 @@ fn misses(out: &mut impl Write, goals: &mut Goals) -> io::Result<()> {
 /// Measures the cost of confirming that replicas are equal.
 fn equal(out: &mut impl Write, goals: &mut Goals) -> io::Result<()> {
     let trees: u16 = 256;
-    let tree =
-        |partition| (TreeId { partition, n: 3 }, Digest { count: 4000, sum: u128::from(partition) << 80 });
+    let tree = |partition| {
+        (ReplicaGroup { partition, n: 3 }, Digest { count: 4000, sum: u128::from(partition) << 80 })
+    };
     let cutoff = Cutoff::at(1_800_000_000_000, 5_000);
     let roots = RootHashes::new(key_id(), cutoff, SplitMix(1).next(), (0..trees).map(tree)).encode().len();
     let pair = ReplicaPair::new(&keys(100_000, KeyLayout::Uniform), 0, KeyLayout::Uniform, 0);

@@ -4,7 +4,7 @@ use super::TURNS_MAX;
 use crate::cutoff::Cutoff;
 use crate::entries::InvalidScanError;
 use crate::interval::PrefixInterval;
-use crate::roots::{TreeId, TreeMismatchError};
+use crate::roots::{ReplicaGroup, TreeMismatchError};
 
 /// An error that ends an exchange. No differences were reported, and none may be assumed resolved. The driver
 /// should end the session and retry with a new salt, unless the variant says that retrying will not help.
@@ -32,7 +32,7 @@ pub enum ExchangeError {
     },
     /// The message is about another tree.
     #[error("a message about partition {} came to another exchange", .0.partition)]
-    OtherTree(TreeId),
+    OtherTree(ReplicaGroup),
     /// The message belongs to another exchange over the same tree.
     #[error("a message of another exchange")]
     OtherExchange,

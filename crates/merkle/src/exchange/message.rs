@@ -12,7 +12,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::cutoff::Cutoff;
 use crate::digest::TreeKeyId;
-use crate::roots::TreeId;
+use crate::roots::ReplicaGroup;
 use crate::wire::{MerkleDecodeError, decode, encode};
 
 /// One message of an exchange, to be passed to the peer's
@@ -23,7 +23,7 @@ use crate::wire::{MerkleDecodeError, decode, encode};
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub struct MerkleMessage {
     pub(super) version: u8,
-    pub(super) tree: TreeId,
+    pub(super) tree: ReplicaGroup,
     /// Chosen by the initiator. Also identifies the exchange.
     #[serde(with = "postcard::fixint::le")]
     pub(super) salt: u64,

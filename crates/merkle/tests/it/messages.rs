@@ -3,7 +3,7 @@
 
 use chinwag_merkle::{
     Cutoff, ExchangeError, LeafIndex, MESSAGE_BYTES_MAX, MerkleAction, MerkleDecodeError, MerkleEvent,
-    MerkleExchange, MerkleMessage, PrefixInterval, ReplicaSide, RootHashes, TreeEntry, TreeId, TreeKey,
+    MerkleExchange, MerkleMessage, PrefixInterval, ReplicaGroup, ReplicaSide, RootHashes, TreeEntry, TreeKey,
     TreeMismatchError, TreeSnapshot,
 };
 use proptest::prelude::*;
@@ -118,7 +118,7 @@ fn incompatible_peers_get_specific_errors() {
     let rejected = earlier.handle_event(open(LeafIndex::new(PrefixInterval::WHOLE), key_id()));
     assert_eq!(rejected, Err(ExchangeError::Cutoff { own: cutoff, other: Cutoff::NONE }));
 
-    let neighbour = TreeId { partition: TREE.partition + 1, ..TREE };
+    let neighbour = ReplicaGroup { partition: TREE.partition + 1, ..TREE };
     let rejected = respond(neighbour).handle_event(open(LeafIndex::new(PrefixInterval::WHOLE), key_id()));
     assert_eq!(rejected, Err(ExchangeError::OtherTree(TREE)));
 }

@@ -4,10 +4,10 @@ use std::collections::{BTreeSet, VecDeque};
 
 use chinwag_merkle::{
     EntryHash, ExchangeError, MerkleAction, MerkleDiffResult, MerkleEvent, MerkleExchange, MerkleMessage,
-    PrefixInterval, ReplicaSide, TreeEntry, TreeId, TreeKey, TreeKeyId, TreeSnapshot, entry_hash,
+    PrefixInterval, ReplicaGroup, ReplicaSide, TreeEntry, TreeKey, TreeKeyId, TreeSnapshot, entry_hash,
 };
 
-pub(crate) const TREE: TreeId = TreeId { partition: 5, n: 3 };
+pub(crate) const TREE: ReplicaGroup = ReplicaGroup { partition: 5, n: 3 };
 
 /// A small seeded generator (splitmix64) for test data, with the same output on every platform.
 #[derive(Clone)]

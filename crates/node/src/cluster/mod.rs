@@ -21,7 +21,7 @@ use std::net::SocketAddr;
 use std::sync::Arc;
 
 use chinwag_membership::NodeId;
-use chinwag_merkle::TreeId;
+use chinwag_merkle::ReplicaGroup;
 use chinwag_storage::Store;
 use chinwag_topology::VoterState;
 use parking_lot::Mutex;
@@ -141,7 +141,7 @@ impl Cluster {
     }
 
     /// Returns the reachable primaries of `group`, with those most likely to respond first.
-    pub(crate) fn primaries_by_responsiveness(&self, view: &ClusterView, group: TreeId) -> Vec<NodeId> {
+    pub(crate) fn primaries_by_responsiveness(&self, view: &ClusterView, group: ReplicaGroup) -> Vec<NodeId> {
         let mut primaries = view.reachable_primaries(group);
         primaries.sort_by_key(|&it| self.is_connection_failing(view, it));
         primaries

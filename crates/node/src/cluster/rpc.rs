@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use chinwag_membership::NodeId;
-use chinwag_merkle::{Cutoff, RootHashes, TreeId};
+use chinwag_merkle::{Cutoff, RootHashes};
 use chinwag_protocol::codec;
 use chinwag_protocol::frame::{FrameReader, FrameSender};
 use chinwag_protocol::staleness::StaleReads;
@@ -103,7 +103,7 @@ impl From<PeerConnectionError> for RpcError {
 pub(crate) enum RootComparison {
     /// The replica groups whose roots differ, and those for which the peer cannot compute a root as of the
     /// cutoff.
-    Groups { differing: Vec<TreeId>, unknown: Vec<TreeId> },
+    Groups { differing: Vec<ReplicaGroup>, unknown: Vec<ReplicaGroup> },
     /// Writes after this cutoff may still be in flight to the peer. The caller should compare again with this
     /// cutoff.
     EarlierCutoff(Cutoff),
@@ -269,7 +269,7 @@ impl Cluster {
         &self,
         node: NodeId,
         epoch_tag: EpochTag,
-        actors: Vec<(TreeId, Actor)>,
+        actors: Vec<(ReplicaGroup, Actor)>,
     ) -> Result<ReplicaClocksResponse, RpcError> {
         let response = if node == self.me {
             self.handle_replica_clocks(epoch_tag, &actors).await
@@ -286,7 +286,7 @@ impl Cluster {
     pub(crate) async fn handle_replica_clocks(
         &self,
         epoch_tag: EpochTag,
-        actors: &[(TreeId, Actor)],
+        actors: &[(ReplicaGroup, Actor)],
     ) -> PeerResponse {
         if epoch_tag != self.view().configuration.id().epoch_tag() {
             return PeerResponse::EpochMismatch;
@@ -311,7 +311,7 @@ impl Cluster {
     pub(crate) async fn fetch_registers(
         &self,
         node: NodeId,
-        group: TreeId,
+        group: ReplicaGroup,
         epoch_tag: EpochTag,
         after: Option<Bytes>,
     ) -> Result<FetchRegistersResponse, RpcError> {

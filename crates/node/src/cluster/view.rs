@@ -10,8 +10,8 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
-use chinwag_membership::{LivenessState, MemberRecord, Membership, NodeId, PartitionId, Position, Ring};
-use chinwag_merkle::TreeId;
+use chinwag_membership::{MemberRecord, Membership, NodeId, PartitionId, Position, Ring};
+use chinwag_merkle::ReplicaGroup;
 use chinwag_protocol::wire::{ErrorResponse, MemberInfo, MemberState};
 use chinwag_storage::StoreKey;
 use chinwag_topology::{ClusterConfiguration, EpochTag, Placement, QuorumRequirement, TopologyRule};
@@ -20,7 +20,7 @@ use tokio::time::Instant;
 
 use super::topology::survivors::{self, Survivors};
 use crate::buckets::Buckets;
-use crate::key_location::{KeyLocation, to_replica_group};
+use crate::key_location::KeyLocation;
 
 /// For this long after its start, a node treats the members that it loaded from disk as reachable, although
 /// it has not heard from them yet. Otherwise it would consider them down, act as their fallback without
@@ -142,7 +142,7 @@ impl ClusterView {
             let info = MemberInfo {
                 name: record.name.to_string(),
                 address: record.address,
-                state: state(member.state()),
+                state: member.state(),
                 incarnation: member.incarnation().get(),
                 generation: record.generation.get(),
                 refuses_writes: None,
@@ -207,10 +207,10 @@ impl ClusterView {
         key: &StoreKey,
         epoch_tag: EpochTag,
         primary: Option<NodeId>,
-    ) -> Option<TreeId> {
+    ) -> Option<ReplicaGroup> {
         let parameters = self.configuration.parameters();
         let n = self.buckets.by_id(key.bucket)?.replication_factor(parameters.n).get();
-        let group = TreeId { partition: parameters.partitions.of(Position(key.position)).0, n };
+        let group = ReplicaGroup { partition: parameters.partitions.of(Position(key.position)).0, n };
         let agree =
             self.epoch_tag(group) == epoch_tag && primary.is_none_or(|node| self.is_primary(group, node));
         (agree || TopologyRule::CheckEpochTag.is_disabled()).then_some(group)
@@ -255,24 +255,24 @@ impl ClusterView {
         name.map_or_else(|| node.to_string(), |it| it.as_str().to_owned())
     }
 
-    pub(crate) fn placement(&self, group: TreeId) -> &Placement {
-        self.configuration.placement(to_replica_group(group))
+    pub(crate) fn placement(&self, group: ReplicaGroup) -> &Placement {
+        self.configuration.placement(group)
     }
 
     /// Returns the epoch tag that requests for `group` carry.
-    pub(crate) fn epoch_tag(&self, group: TreeId) -> EpochTag {
-        self.configuration.epoch_tag(to_replica_group(group))
+    pub(crate) fn epoch_tag(&self, group: ReplicaGroup) -> EpochTag {
+        self.configuration.epoch_tag(group)
     }
 
     /// Returns the primaries of `group` in preference order. During a move they include both the old and the
     /// new primaries. Removed members are excluded.
-    pub(crate) fn primaries(&self, group: TreeId) -> impl Iterator<Item = NodeId> {
+    pub(crate) fn primaries(&self, group: ReplicaGroup) -> impl Iterator<Item = NodeId> {
         self.placement(group).write_replicas().filter(|&it| self.configuration.is_current_member(it))
     }
 
     /// Returns the rest of the preference list of `group`: the nodes that can replace an unreachable primary,
     /// in ring order.
-    pub(crate) fn fallbacks(&self, group: TreeId) -> impl Iterator<Item = NodeId> {
+    pub(crate) fn fallbacks(&self, group: ReplicaGroup) -> impl Iterator<Item = NodeId> {
         self.ring
             .preference_list(PartitionId(group.partition))
             .iter()
@@ -280,19 +280,19 @@ impl ClusterView {
             .filter(move |&node| !self.placement(group).contains(node))
     }
 
-    pub(crate) fn is_primary(&self, group: TreeId, node: NodeId) -> bool {
+    pub(crate) fn is_primary(&self, group: ReplicaGroup, node: NodeId) -> bool {
         self.placement(group).contains(node) && self.configuration.is_current_member(node)
     }
 
     /// Returns true if `node` must keep a replica of `group`. Reads may go to an old primary until the move
     /// has finished.
-    pub(crate) fn must_keep(&self, group: TreeId, node: NodeId) -> bool {
+    pub(crate) fn must_keep(&self, group: ReplicaGroup, node: NodeId) -> bool {
         self.is_primary(group, node)
             && (!TopologyRule::DropLate.is_disabled() || self.placement(group).replicas().contains(&node))
     }
 
     /// Returns the reachable primaries of `group`, with suspected ones last.
-    pub(crate) fn reachable_primaries(&self, group: TreeId) -> Vec<NodeId> {
+    pub(crate) fn reachable_primaries(&self, group: ReplicaGroup) -> Vec<NodeId> {
         let state = |node: &NodeId| self.members.get(node).map(|it| it.info.state);
         let mut primaries: Vec<_> = self.primaries(group).filter(|&it| self.is_reachable(it)).collect();
         primaries.sort_by_key(|node| state(node) == Some(MemberState::Suspect));
@@ -303,7 +303,7 @@ impl ClusterView {
     /// false is treated as unreachable. If `sloppy` is set, fallbacks replace unreachable primaries.
     pub(crate) fn preference_list(
         &self,
-        group: TreeId,
+        group: ReplicaGroup,
         quorums: &[Option<QuorumRequirement>],
         sloppy: bool,
         is_eligible: impl Fn(NodeId) -> bool,
@@ -330,7 +330,7 @@ impl ClusterView {
     /// in `contacted`.
     pub(crate) fn extra_fallbacks(
         &self,
-        group: TreeId,
+        group: ReplicaGroup,
         missed: &[NodeId],
         contacted: &[ReplicaTarget],
         is_eligible: impl Fn(NodeId) -> bool,
@@ -345,15 +345,6 @@ impl ClusterView {
             .zip(missed)
             .map(|(replica, &primary)| ReplicaTarget { replica, hint_for: Some(primary) })
             .collect()
-    }
-}
-
-fn state(state: LivenessState) -> MemberState {
-    match state {
-        LivenessState::Alive => MemberState::Alive,
-        LivenessState::Suspect => MemberState::Suspect,
-        LivenessState::Down => MemberState::Down,
-        LivenessState::Left => MemberState::Left,
     }
 }
 
@@ -396,11 +387,11 @@ pub(crate) mod tests {
         (ClusterView { members, ..ClusterView::new(Arc::new(configuration)) }, nodes)
     }
 
-    fn preference_list(view: &ClusterView, group: TreeId, sloppy: bool) -> PreferenceList {
+    fn preference_list(view: &ClusterView, group: ReplicaGroup, sloppy: bool) -> PreferenceList {
         view.preference_list(group, &view.placement(group).write_quorums(2), sloppy, |_| true)
     }
 
-    pub(crate) const GROUP: TreeId = TreeId { partition: 0, n: 3 };
+    pub(crate) const GROUP: ReplicaGroup = ReplicaGroup { partition: 0, n: 3 };
 
     fn record(name: &str, generation: u64, port: u16) -> Arc<MemberRecord> {
         let address = SocketAddr::from(([127, 0, 0, 1], port));
@@ -506,12 +497,12 @@ pub(crate) mod tests {
     fn higher_replication_factor_gives_more_primaries_and_fewer_fallbacks() {
         use MemberState::{Alive, Down};
         let (view, nodes) = view([Alive, Down, Alive, Alive, Alive]);
-        let four = TreeId { n: 4, ..GROUP };
+        let four = ReplicaGroup { n: 4, ..GROUP };
         assert_eq!(Vec::from_iter(view.primaries(four)), nodes[..4]);
         assert_eq!(Vec::from_iter(view.fallbacks(four)), nodes[4..]);
         assert!(view.is_primary(four, nodes[3]) && !view.is_primary(GROUP, nodes[3]));
         assert_eq!(preference_list(&view, four, true).fallbacks[0].replica, nodes[4]);
-        assert_eq!(view.primaries(TreeId { n: 7, ..GROUP }).count(), 5, "no more than there are");
+        assert_eq!(view.primaries(ReplicaGroup { n: 7, ..GROUP }).count(), 5, "no more than there are");
     }
 
     #[test]

@@ -6,7 +6,7 @@ use std::sync::Arc;
 use bytes::Bytes;
 use chinwag_consensus::{PaxosRequest, PaxosResponse, register};
 use chinwag_membership::NodeId;
-use chinwag_merkle::{Cutoff, EntryHash, MerkleMessage, RootHashes, TreeId};
+use chinwag_merkle::{Cutoff, EntryHash, MerkleMessage, RootHashes};
 use chinwag_protocol::listing::{ChangeLogSegment, KeySelector, WireChangeLogOffset};
 use chinwag_protocol::session::WireSessionToken;
 use chinwag_protocol::staleness::StaleReads;
@@ -65,7 +65,7 @@ pub(crate) enum PeerRequest {
     /// Requests the node's key counts and mean key size.
     StorageUsage,
     /// Requests the replica clock entries for `actors`. The receiver checks that it is `member`.
-    ReplicaClocks { member: NodeId, epoch_tag: EpochTag, actors: Vec<(TreeId, Actor)> },
+    ReplicaClocks { member: NodeId, epoch_tag: EpochTag, actors: Vec<(ReplicaGroup, Actor)> },
     /// Declares `versions` lost, along with any configuration up to `epoch` that the receiver lacks, so that
     /// sessions stop waiting for them.
     AbandonVersions { versions: ReplicaClocks, epoch: Epoch },
@@ -73,7 +73,7 @@ pub(crate) enum PeerRequest {
     Register { key: RegisterKey, epoch_tag: EpochTag, request: register::AcceptorRequest },
     /// Requests the next page of acceptor state for the registers of `group`, starting after the key `after`.
     /// The receiver checks that it is `member`.
-    FetchRegisters { member: NodeId, group: TreeId, epoch_tag: EpochTag, after: Option<Bytes> },
+    FetchRegisters { member: NodeId, group: ReplicaGroup, epoch_tag: EpochTag, after: Option<Bytes> },
     /// Announces that an operator allows the registers of these replica groups to continue from whatever
     /// copies are left.
     Salvage(Vec<ReplicaGroup>),
@@ -202,7 +202,7 @@ pub(crate) enum PeerResponse {
     Membership(Bytes),
     /// The result of a root comparison. `unknown` lists the replica groups for which the node cannot compute
     /// a root as of the cutoff, or which it neither owns nor stores. Groups in neither list are equal.
-    RootsCompared { differing: Vec<TreeId>, unknown: Vec<TreeId> },
+    RootsCompared { differing: Vec<ReplicaGroup>, unknown: Vec<ReplicaGroup> },
     /// Writes after this cutoff may still be in flight to the node. The sender should compare roots again
     /// with this cutoff.
     EarlierCutoff(Cutoff),
@@ -262,7 +262,7 @@ impl PeerResponse {
 #[derive(Debug, Clone, Default, Serialize, Deserialize)]
 pub(crate) struct StorageUsage {
     /// The number of keys in each non-empty replica group.
-    pub(crate) keys: Vec<(TreeId, u64)>,
+    pub(crate) keys: Vec<(ReplicaGroup, u64)>,
     /// The mean size of a key with its values, from a sample.
     pub(crate) bytes_per_key: u64,
 }
@@ -275,7 +275,7 @@ pub(crate) enum ExchangeFrame {
     /// dots of that clock that are newer than the cutoff.
     Open {
         from: NodeId,
-        group: TreeId,
+        group: ReplicaGroup,
         epoch_tag: EpochTag,
         cutoff: Cutoff,
         clock: DotSet,

@@ -25,7 +25,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use chinwag_membership::NodeId;
-use chinwag_merkle::{EntryHash, TreeId};
+use chinwag_merkle::{EntryHash, ReplicaGroup};
 use chinwag_protocol::codec;
 use chinwag_protocol::wire::{ErrorResponse, GetResponse, RequestOptions};
 use chinwag_storage::{ContextKey, KeyState, StoreKey};
@@ -295,7 +295,7 @@ impl Coordinator {
     pub(crate) fn read_local(
         &self,
         view: &ClusterView,
-        group: TreeId,
+        group: ReplicaGroup,
         key: &StoreKey,
         options: ReadOptions,
         trace: Option<u64>,
@@ -412,7 +412,7 @@ impl Coordinator {
     fn preference_list(
         &self,
         view: &ClusterView,
-        group: TreeId,
+        group: ReplicaGroup,
         sloppy: bool,
         quorums: &[Option<QuorumRequirement>],
         is_eligible: impl Fn(NodeId) -> bool,

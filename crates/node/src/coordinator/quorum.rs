@@ -6,7 +6,7 @@
 use std::sync::Arc;
 
 use chinwag_membership::NodeId;
-use chinwag_merkle::TreeId;
+use chinwag_merkle::ReplicaGroup;
 use chinwag_protocol::staleness::Staleness;
 use chinwag_storage::{DotSet, HlcTimestamp, KeyState};
 use chinwag_topology::QuorumRequirement;
@@ -177,7 +177,7 @@ impl ReadQuorum {
     }
 
     /// Returns the primaries that have not responded.
-    pub(super) fn missed(&self, view: &ClusterView, group: TreeId) -> Vec<NodeId> {
+    pub(super) fn missed(&self, view: &ClusterView, group: ReplicaGroup) -> Vec<NodeId> {
         view.placement(group)
             .read_replicas()
             .iter()

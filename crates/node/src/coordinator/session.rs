@@ -11,7 +11,7 @@
 use std::sync::Arc;
 
 use bytes::Bytes;
-use chinwag_merkle::TreeId;
+use chinwag_merkle::ReplicaGroup;
 use chinwag_protocol::Guarantees;
 use chinwag_protocol::wire::ErrorResponse;
 use chinwag_storage::{
@@ -65,7 +65,7 @@ impl ActiveSession {
     /// Returns the encoded dependencies of this session's next write to `group` in a last-writer-wins bucket.
     /// They include the versions that the session's reads need in that replica group, so that the write is
     /// known to [supersede](Self::superseded) those of its key.
-    pub(super) fn lww_dependencies(&self, group: TreeId) -> Bytes {
+    pub(super) fn lww_dependencies(&self, group: ReplicaGroup) -> Bytes {
         let mut dependencies = self.state.write_dependencies.clone();
         dependencies.union_in_group(group, &self.state.read_dependencies);
         dependencies.encode()
@@ -76,7 +76,7 @@ impl ActiveSession {
     /// with siblings. `max_timestamp` is the highest timestamp that a correct clock can have issued.
     pub(super) fn superseded(
         &self,
-        group: TreeId,
+        group: ReplicaGroup,
         state: &KeyState,
         max_timestamp: Option<HlcTimestamp>,
     ) -> DotSet {
@@ -95,7 +95,7 @@ impl ActiveSession {
     /// have issued.
     pub(super) fn record_write(
         &mut self,
-        group: TreeId,
+        group: ReplicaGroup,
         version: &StoredSibling,
         max_timestamp: Option<HlcTimestamp>,
     ) {
@@ -107,7 +107,7 @@ impl ActiveSession {
     /// expiry is evaluated for this read.
     pub(super) fn record_read(
         &mut self,
-        group: TreeId,
+        group: ReplicaGroup,
         state: &KeyState,
         now_ms: u64,
         max_timestamp: Option<HlcTimestamp>,
@@ -169,7 +169,7 @@ impl SessionRead {
     /// belongs in this response.
     pub(super) fn check_dependencies(
         &mut self,
-        group: TreeId,
+        group: ReplicaGroup,
         state: &KeyState,
         seen: &DotSet,
         epoch: Epoch,

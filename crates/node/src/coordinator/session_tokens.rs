@@ -12,7 +12,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use chinwag_membership::NodeId;
-use chinwag_merkle::TreeId;
+use chinwag_merkle::ReplicaGroup;
 use chinwag_protocol::session::{Guarantees, TOKEN_BYTES_MAX, WireSessionToken};
 use chinwag_protocol::wire::{ErrorCode, ErrorResponse};
 use chinwag_storage::{Actor, ContextKey, Dependencies, ReplicaClocks, SessionState, Store};
@@ -180,7 +180,7 @@ impl SessionTokens {
         &self,
         view: &ClusterView,
         node: NodeId,
-        actors: &[(TreeId, Actor)],
+        actors: &[(ReplicaGroup, Actor)],
     ) -> Option<ReplicaClocksResponse> {
         let epoch_tag = view.configuration.id().epoch_tag();
         timeout(CLOCK_REQUEST_TIMEOUT, self.cluster.fetch_replica_clocks(node, epoch_tag, actors.to_vec()))

@@ -8,7 +8,7 @@ use bytes::Bytes;
 use chinwag_consensus::register::{
     self, AcceptorRequest, AcceptorResponse, GcWatermark, RegisterRecord, RegisterVersion, is_absent,
 };
-use chinwag_merkle::TreeId;
+use chinwag_merkle::ReplicaGroup;
 use chinwag_storage::{
     Commit, ReadError, RegisterBatch, RegisterKey, RegisterPage, RegisterStore, VoteIntegrity, WriteError,
 };
@@ -23,9 +23,9 @@ pub(crate) struct RegisterAcceptor {
     /// The number of empty records that have been garbage collected since the start.
     pub(crate) collected: Counter,
     /// A cache of the stored GC watermarks.
-    gc_watermarks: Mutex<BTreeMap<TreeId, GcWatermark>>,
+    gc_watermarks: Mutex<BTreeMap<ReplicaGroup, GcWatermark>>,
     /// The replica groups that may have records without a value. `None` means all groups.
-    gc_candidates: Mutex<Option<BTreeSet<TreeId>>>,
+    gc_candidates: Mutex<Option<BTreeSet<ReplicaGroup>>>,
 }
 
 impl RegisterAcceptor {
@@ -73,7 +73,7 @@ impl RegisterAcceptor {
     /// integrity of both.
     pub(crate) fn page(
         &self,
-        group: TreeId,
+        group: ReplicaGroup,
         after: Option<Bytes>,
     ) -> Result<(RegisterPage<RegisterRecord>, GcWatermark, VoteIntegrity), ReadError> {
         // Read the watermark first, because reading a corrupt one changes the integrity of the first page.
@@ -85,7 +85,7 @@ impl RegisterAcceptor {
     /// Merges another acceptor's votes into this node's. A corrupt local record counts as missing.
     pub(crate) fn merge_records(
         &self,
-        group: TreeId,
+        group: ReplicaGroup,
         records: Vec<(RegisterKey, RegisterRecord)>,
         mut gc_watermark: GcWatermark,
         now_ms: u64,
@@ -105,7 +105,7 @@ impl RegisterAcceptor {
     /// [`register::raise_version`]. This node must not be voting on `group`.
     pub(crate) async fn raise_versions(
         &self,
-        group: TreeId,
+        group: ReplicaGroup,
         version: RegisterVersion,
         epoch: u64,
         now_ms: u64,
@@ -128,7 +128,7 @@ impl RegisterAcceptor {
     /// must not be voting on `group`.
     pub(crate) async fn drop_range(
         &self,
-        group: TreeId,
+        group: ReplicaGroup,
         mut after: Option<Bytes>,
         until: Option<&Bytes>,
         only_corrupt: bool,
@@ -145,7 +145,7 @@ impl RegisterAcceptor {
     }
 
     /// Drops all registers of `group` and its GC watermark. This node must not be voting on `group`.
-    pub(crate) async fn drop_group(&self, group: TreeId) -> Result<(), WriteError> {
+    pub(crate) async fn drop_group(&self, group: ReplicaGroup) -> Result<(), WriteError> {
         self.drop_range(group, None, None, false).await?;
         let mut batch = RegisterBatch::default();
         batch.set_gc_watermark(group, None::<&GcWatermark>);
@@ -154,14 +154,14 @@ impl RegisterAcceptor {
     }
 
     /// Returns and clears the set of replica groups that may have gained records without a value.
-    pub(crate) fn take_gc_candidates(&self) -> Vec<TreeId> {
+    pub(crate) fn take_gc_candidates(&self) -> Vec<ReplicaGroup> {
         let mut gc_candidates = self.gc_candidates.lock();
         let groups = gc_candidates.take().map(Vec::from_iter).or_else(|| self.tables.groups().ok());
         *gc_candidates = groups.as_ref().map(|_| BTreeSet::new());
         groups.unwrap_or_default()
     }
 
-    pub(crate) fn add_gc_candidate(&self, group: TreeId) {
+    pub(crate) fn add_gc_candidate(&self, group: ReplicaGroup) {
         if let Some(groups) = &mut *self.gc_candidates.lock() {
             groups.insert(group);
         }
@@ -188,7 +188,7 @@ impl RegisterAcceptor {
         }
     }
 
-    fn gc_watermark(&self, group: TreeId) -> Result<GcWatermark, ReadError> {
+    fn gc_watermark(&self, group: ReplicaGroup) -> Result<GcWatermark, ReadError> {
         let mut gc_watermarks = self.gc_watermarks.lock();
         if let Some(gc_watermark) = gc_watermarks.get(&group) {
             return Ok(*gc_watermark);
@@ -199,7 +199,7 @@ impl RegisterAcceptor {
     fn commit_with_watermark(
         &self,
         mut batch: RegisterBatch,
-        group: TreeId,
+        group: ReplicaGroup,
         gc_watermark: GcWatermark,
     ) -> Result<Commit, WriteError> {
         batch.set_gc_watermark(group, Some(&gc_watermark));

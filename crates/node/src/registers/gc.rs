@@ -7,7 +7,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use chinwag_consensus::register::{ProposerResult, RegisterOperation};
-use chinwag_merkle::TreeId;
+use chinwag_merkle::ReplicaGroup;
 use chinwag_storage::{ReadError, RegisterKey};
 use futures_util::future::join_all;
 use tokio::sync::oneshot;
@@ -55,7 +55,7 @@ pub(crate) async fn run(registers: Arc<RegisterService>) {
 
 /// Collects the registers of `group` whose grace period has passed. Returns true if the group has nothing to
 /// collect, now or later.
-async fn collect_group(registers: &RegisterService, group: TreeId) -> Result<bool, ReadError> {
+async fn collect_group(registers: &RegisterService, group: ReplicaGroup) -> Result<bool, ReadError> {
     let mut after = None;
     let mut is_clean = true;
     loop {

@@ -14,7 +14,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use chinwag_consensus::register::{GcWatermark, RegisterRecord};
 use chinwag_membership::NodeId;
-use chinwag_merkle::TreeId;
+use chinwag_merkle::ReplicaGroup;
 use chinwag_storage::{RegisterPage, VoteIntegrity, WriteError};
 use chinwag_topology::{AcceptorStatus, EpochTag, RangeCopy, RingStatus, TopologyRule};
 use futures_util::future::{join_all, try_join_all};
@@ -23,7 +23,6 @@ use tokio::time::{Instant, timeout};
 use super::RegisterService;
 use crate::cluster::topology::PendingAcceptor;
 use crate::cluster::wire::{FetchRegistersResponse, PeerResponse};
-use crate::key_location::to_replica_group;
 
 /// The initial pause after a pass that left work unfinished. The pause doubles up to `PAUSE_MAX`.
 const PAUSE_FIRST: Duration = Duration::from_millis(10);
@@ -52,7 +51,7 @@ struct TransferFailures {
     /// The sources that failed in the last pass. Other sources are preferred.
     sources: BTreeSet<NodeId>,
     /// The replica groups that had too few copies.
-    backoffs: BTreeMap<TreeId, Backoff>,
+    backoffs: BTreeMap<ReplicaGroup, Backoff>,
 }
 
 #[derive(Debug)]
@@ -136,7 +135,7 @@ async fn transfer_pending(
         let sources = if acceptor.is_salvaged || TopologyRule::TransferFromSealed.is_disabled() {
             Some(all())
         } else {
-            let group = to_replica_group(acceptor.group);
+            let group = acceptor.group;
             let intact_copies = |among| view.configuration.transfer_sources(group, cluster.me, among);
             let partial_copies = || view.configuration.have_all_replicas_reported(group, &reports).then(all);
             intact_copies(&reliable).or_else(|| intact_copies(&reports)).or_else(partial_copies)
@@ -188,8 +187,7 @@ async fn transfer_group(
         let copies = pages.iter().map(|(&id, fetched)| {
             (id, RangeCopy { status: fetched.status, is_uncertain: fetched.page.is_damaged })
         });
-        let mut merged =
-            view.configuration.copies_to_merge(to_replica_group(group), me, status, &copies.collect());
+        let mut merged = view.configuration.copies_to_merge(group, me, status, &copies.collect());
         if is_salvaged {
             merged = Some(pages.keys().copied().collect());
         } else if TopologyRule::TransferFromSealed.is_disabled() {
@@ -273,8 +271,7 @@ async fn drop_unowned(registers: &RegisterService) -> Result<bool, WriteError> {
     let mut is_done = true;
     for group in groups {
         let view = cluster.view();
-        let is_replicated =
-            || view.configuration.catching_up(to_replica_group(group), &reports).next().is_none();
+        let is_replicated = || view.configuration.catching_up(group, &reports).next().is_none();
         match view.configuration.ring_status(cluster.me) {
             None => {}
             Some(_) if view.placement(group).contains(cluster.me) => {}
@@ -291,7 +288,7 @@ async fn drop_unowned(registers: &RegisterService) -> Result<bool, WriteError> {
 /// which this node rejects earlier proposers.
 pub(crate) async fn serve(
     registers: &RegisterService,
-    group: TreeId,
+    group: ReplicaGroup,
     epoch_tag: EpochTag,
     after: Option<Bytes>,
 ) -> PeerResponse {

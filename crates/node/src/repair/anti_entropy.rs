@@ -10,7 +10,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use chinwag_membership::NodeId;
-use chinwag_merkle::{Cutoff, Digest, ROOTS_MAX, RootHashes, TreeId, entry_hash};
+use chinwag_merkle::{Cutoff, Digest, ROOTS_MAX, ReplicaGroup, RootHashes, entry_hash};
 use chinwag_protocol::wire::{ErrorResponse, MemberState, RepairFailure, RepairReport, RepairScope};
 use chinwag_storage::{DotSet, NodeGeneration, WriteError};
 use chinwag_topology::{EpochTag, TopologyRule};
@@ -26,7 +26,6 @@ use super::scrubber;
 use crate::cluster::view::ClusterView;
 use crate::cluster::wire::PeerResponse;
 use crate::cluster::{PEER_TIMEOUT, RootComparison};
-use crate::key_location::to_tree_id;
 
 /// The maximum number of concurrent exchanges with the peer of a round, each for a different replica group.
 pub(crate) const CONCURRENT_EXCHANGES_MAX: usize = 8;
@@ -109,7 +108,7 @@ pub(crate) async fn repair(
     if let Err(error) = scrubber::rebuild_dirty_leaves(repair).await {
         return Err(ErrorResponse::internal(error.to_string()));
     }
-    let in_scope = |group: &TreeId| {
+    let in_scope = |group: &ReplicaGroup| {
         scope.partitions.is_none_or(|(first, last)| (first..=last).contains(&group.partition))
     };
     let shared = |other| (other, Vec::from_iter(shared_groups(repair, other).into_iter().filter(in_scope)));
@@ -214,24 +213,21 @@ fn repair_peers(repair: &RepairService) -> Vec<NodeId> {
 }
 
 /// Returns the replica groups of which both this node and `peer` are primaries.
-fn shared_groups(repair: &RepairService, peer: NodeId) -> Vec<TreeId> {
+fn shared_groups(repair: &RepairService, peer: NodeId) -> Vec<ReplicaGroup> {
     let view = repair.cluster.view();
     groups_of(&view, repair.cluster.me).filter(|&group| view.is_primary(group, peer)).collect()
 }
 
 /// Returns every pair of a replica group that this node owns and another primary of that group.
-pub(crate) fn owned_pairs(repair: &RepairService) -> Vec<(TreeId, NodeId)> {
+pub(crate) fn owned_pairs(repair: &RepairService) -> Vec<(ReplicaGroup, NodeId)> {
     let view = repair.cluster.view();
     let me = repair.cluster.me;
     let others = |group| view.primaries(group).filter(move |&peer| peer != me).map(move |peer| (group, peer));
     groups_of(&view, me).flat_map(others).collect()
 }
 
-fn groups_of(view: &ClusterView, node: NodeId) -> impl Iterator<Item = TreeId> {
-    view.configuration
-        .placements()
-        .map(|(group, _)| to_tree_id(group))
-        .filter(move |&group| view.is_primary(group, node))
+fn groups_of(view: &ClusterView, node: NodeId) -> impl Iterator<Item = ReplicaGroup> {
+    view.configuration.placements().map(|(group, _)| group).filter(move |&group| view.is_primary(group, node))
 }
 
 /// Returns the cutoff for background rounds.
@@ -244,7 +240,7 @@ async fn run_round(
     repair: &RepairService,
     peer: NodeId,
     cutoff: Cutoff,
-    groups: &[TreeId],
+    groups: &[ReplicaGroup],
     report: &mut RepairReport,
 ) -> Result<(), String> {
     let _permit =
@@ -261,9 +257,9 @@ pub(super) async fn reconcile(
     repair: &RepairService,
     peer: NodeId,
     cutoff: Cutoff,
-    groups: &[TreeId],
+    groups: &[ReplicaGroup],
     report: &mut RepairReport,
-    completed: &mut Vec<TreeId>,
+    completed: &mut Vec<ReplicaGroup>,
 ) -> Result<(), String> {
     let mut first_error = None;
     for groups in groups.chunks(ROOTS_MAX) {
@@ -307,14 +303,14 @@ async fn find_differing(
     repair: &RepairService,
     peer: NodeId,
     cutoff: Cutoff,
-    groups: &[TreeId],
-    equal: &mut Vec<TreeId>,
+    groups: &[ReplicaGroup],
+    equal: &mut Vec<ReplicaGroup>,
 ) -> Result<RootComparison, String> {
     let salt = repair.context.with_rng(|rng| rng.random());
     let mut compared_clocks = ComparedClocks::new(repair);
     let digests =
         groups.iter().filter_map(|&group| Some((group, repair.root(group, cutoff, &mut compared_clocks)?)));
-    let digests: Vec<(TreeId, Digest)> = digests.collect();
+    let digests: Vec<(ReplicaGroup, Digest)> = digests.collect();
     let roots = RootHashes::new(repair.exchanges.tree_key.id(), cutoff, salt, digests.iter().copied());
     repair.store.barrier().await.map_err(|error| error.to_string())?;
     let response = timeout(PEER_TIMEOUT, repair.cluster.compare_roots(peer, roots)).await;
@@ -338,7 +334,7 @@ async fn find_differing(
 async fn exchange_group(
     repair: &RepairService,
     peer: NodeId,
-    group: TreeId,
+    group: ReplicaGroup,
     cutoff: Cutoff,
 ) -> (ExchangeOutcome, Result<(), ExchangeError>) {
     let mut total = ExchangeOutcome::default();
@@ -378,7 +374,7 @@ async fn purge_tombstones(repair: &RepairService) {
 
 async fn purge_group(
     repair: &RepairService,
-    group: TreeId,
+    group: ReplicaGroup,
     others: &[NodeGeneration],
 ) -> Result<(), WriteError> {
     loop {
@@ -397,8 +393,8 @@ async fn purge_group(
 /// equal root has an equal replica clock, which tombstone garbage collection needs to know.
 #[derive(Debug)]
 struct ComparedClocks {
-    wanted: BTreeSet<TreeId>,
-    clocks: BTreeMap<TreeId, DotSet>,
+    wanted: BTreeSet<ReplicaGroup>,
+    clocks: BTreeMap<ReplicaGroup, DotSet>,
 }
 
 impl ComparedClocks {
@@ -408,7 +404,7 @@ impl ComparedClocks {
     }
 
     /// Records the collected clocks as `peer`'s, except for the groups in `differing`.
-    fn record_for_peer(mut self, repair: &RepairService, peer: NodeId, differing: &[TreeId]) {
+    fn record_for_peer(mut self, repair: &RepairService, peer: NodeId, differing: &[ReplicaGroup]) {
         for group in differing {
             self.clocks.remove(group);
         }
@@ -427,7 +423,12 @@ impl RepairService {
 
     /// Returns the root digest that replicas compare. It covers all keys of the group, and the replica clock
     /// as one more entry, because exchanges also reconcile the clocks.
-    fn root(&self, group: TreeId, cutoff: Cutoff, compared_clocks: &mut ComparedClocks) -> Option<Digest> {
+    fn root(
+        &self,
+        group: ReplicaGroup,
+        cutoff: Cutoff,
+        compared_clocks: &mut ComparedClocks,
+    ) -> Option<Digest> {
         let (mut digest, clock) = self.store.root(group, cutoff)?;
         let bytes = postcard::to_stdvec(&clock).expect("a clock always serializes");
         digest.add(entry_hash(&self.exchanges.tree_key, b"clock", &bytes));
@@ -439,7 +440,7 @@ impl RepairService {
 
     /// Returns the generations of the other primaries of `group`, reachable or not. Returns `None` if one of
     /// them is unknown or this node is not a primary.
-    fn other_primary_generations(&self, group: TreeId) -> Option<Vec<NodeGeneration>> {
+    fn other_primary_generations(&self, group: ReplicaGroup) -> Option<Vec<NodeGeneration>> {
         let view = self.cluster.view();
         let me = self.cluster.me;
         let placement = view.placement(group);

@@ -8,7 +8,9 @@
 
 use std::collections::BTreeMap;
 
-use chinwag_merkle::{EntryHash, LeafIndex, MerkleExchange, PrefixInterval, TreeEntry, TreeId, TreeSnapshot};
+use chinwag_merkle::{
+    EntryHash, LeafIndex, MerkleExchange, PrefixInterval, ReplicaGroup, TreeEntry, TreeSnapshot,
+};
 use chinwag_storage::StoreKey;
 use rand::RngExt;
 use tokio::time::Instant;
@@ -94,7 +96,11 @@ impl ExchangeSession<'_> {
 }
 
 impl ExchangeContext {
-    async fn read_collisions(&self, group: TreeId, position: u128) -> Result<CollisionSet, ExchangeError> {
+    async fn read_collisions(
+        &self,
+        group: ReplicaGroup,
+        position: u128,
+    ) -> Result<CollisionSet, ExchangeError> {
         let mut collisions = CollisionSet::default();
         let mut after = None;
         loop {

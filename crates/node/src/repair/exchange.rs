@@ -12,7 +12,9 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use chinwag_membership::NodeId;
-use chinwag_merkle::{self as merkle, Cutoff, MerkleAction, MerkleEvent, MerkleExchange, TreeId, TreeKey};
+use chinwag_merkle::{
+    self as merkle, Cutoff, MerkleAction, MerkleEvent, MerkleExchange, ReplicaGroup, TreeKey,
+};
 use chinwag_protocol::codec::{self, DecodeError};
 use chinwag_protocol::frame::{FrameError, FrameSender, StreamClosed};
 use chinwag_storage::{
@@ -131,12 +133,12 @@ pub(super) struct ExchangeContext {
     /// Limits the exchanges being served to the number that one peer's round starts.
     serving_permits: Semaphore,
     /// The replica groups whose initial copy is being streamed to this node.
-    initial_copies: Mutex<BTreeSet<TreeId>>,
+    initial_copies: Mutex<BTreeSet<ReplicaGroup>>,
 }
 
 /// Blocks other exchanges of a replica group during its initial copy. Otherwise every primary would send the
 /// whole group.
-pub(super) struct InitialCopyGuard<'a>(&'a ExchangeContext, TreeId);
+pub(super) struct InitialCopyGuard<'a>(&'a ExchangeContext, ReplicaGroup);
 
 impl Drop for InitialCopyGuard<'_> {
     fn drop(&mut self) {
@@ -147,7 +149,7 @@ impl Drop for InitialCopyGuard<'_> {
 /// An exchange that this node is about to start, with a snapshot of its replica as of the cutoff.
 pub(super) struct PreparedExchange {
     from: NodeId,
-    group: TreeId,
+    group: ReplicaGroup,
     cutoff: Cutoff,
     snapshot: ExchangeSnapshot,
 }
@@ -191,7 +193,7 @@ impl ExchangeContext {
 
     /// Admits an exchange of `group`, unless another exchange is streaming the group's initial copy. Returns
     /// a guard if this exchange is the initial copy.
-    pub(super) fn admit(&self, group: TreeId) -> Result<Option<InitialCopyGuard<'_>>, ExchangeError> {
+    pub(super) fn admit(&self, group: ReplicaGroup) -> Result<Option<InitialCopyGuard<'_>>, ExchangeError> {
         let mut initial_copies = self.initial_copies.lock();
         if initial_copies.contains(&group) {
             return Err(ExchangeError::Busy);
@@ -203,7 +205,7 @@ impl ExchangeContext {
     /// Prepares an exchange of `group` as of `cutoff`.
     pub(super) async fn prepare(
         &self,
-        group: TreeId,
+        group: ReplicaGroup,
         cutoff: Cutoff,
     ) -> Result<PreparedExchange, ExchangeError> {
         Ok(PreparedExchange {
@@ -276,7 +278,7 @@ impl ExchangeContext {
     /// contents.
     async fn durable_snapshot(
         &self,
-        group: TreeId,
+        group: ReplicaGroup,
         cutoff: Cutoff,
     ) -> Result<ExchangeSnapshot, ExchangeError> {
         let snapshot = self.store.exchange_snapshot(group, cutoff).ok_or(ExchangeError::TreeNotReady)?;
@@ -291,7 +293,7 @@ impl ExchangeContext {
         opening: &Bytes,
         frames: InboundFrames,
         writer: FrameSender,
-        on_clock: impl FnOnce(TreeId, EpochTag, NodeId, &DotSet) -> bool + Send,
+        on_clock: impl FnOnce(ReplicaGroup, EpochTag, NodeId, &DotSet) -> bool + Send,
     ) -> Result<(), ExchangeError> {
         let ExchangeFrame::Open { from, group, epoch_tag, cutoff, clock, recent_dots } =
             codec::decode(opening)?
@@ -352,7 +354,7 @@ impl ExchangeContext {
 #[derive(Debug)]
 pub(super) enum ComparisonScope<'a> {
     /// A replica group as of a cutoff.
-    Group(TreeId, Cutoff),
+    Group(ReplicaGroup, Cutoff),
     /// The keys at one ring position.
     Collisions(&'a CollisionSet),
 }
@@ -435,7 +437,7 @@ impl<'a> TreeComparison<'a> {
 pub(super) struct ExchangeSession<'a> {
     pub(super) shared: &'a ExchangeContext,
     /// The peer and the replica group of the exchange.
-    pub(super) peer_and_group: (NodeId, TreeId),
+    pub(super) peer_and_group: (NodeId, ReplicaGroup),
     /// Whether the comparison must find every difference. In the background, a later round finds any that
     /// were missed.
     pub(super) is_exact: bool,
@@ -450,7 +452,7 @@ pub(super) struct ExchangeSession<'a> {
 impl<'a> ExchangeSession<'a> {
     fn new(
         shared: &'a ExchangeContext,
-        peer_and_group: (NodeId, TreeId),
+        peer_and_group: (NodeId, ReplicaGroup),
         cutoff: Cutoff,
         stream: ExchangeStream<'a>,
         state_exchange: StateExchange,

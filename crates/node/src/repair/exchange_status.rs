@@ -4,7 +4,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use chinwag_membership::NodeId;
-use chinwag_merkle::TreeId;
+use chinwag_merkle::ReplicaGroup;
 use chinwag_protocol::wire::AntiEntropyStatus;
 use parking_lot::Mutex;
 use tokio::time::Instant;
@@ -13,7 +13,7 @@ use super::exchange::ExchangeOutcome;
 
 /// The status of every pair of a replica group and a peer that has been, or should be, compared.
 #[derive(Debug, Default)]
-pub(crate) struct ExchangeStatus(Mutex<BTreeMap<(TreeId, NodeId), PairState>>);
+pub(crate) struct ExchangeStatus(Mutex<BTreeMap<(ReplicaGroup, NodeId), PairState>>);
 
 #[derive(Debug, Clone, Copy)]
 struct PairState {
@@ -39,7 +39,12 @@ impl PairState {
 
 impl ExchangeStatus {
     /// Records that `groups` were compared with `peer`, and that those in `differing` were not equal.
-    pub(crate) fn record_comparison(&self, peer: NodeId, groups: &[TreeId], differing: &[TreeId]) {
+    pub(crate) fn record_comparison(
+        &self,
+        peer: NodeId,
+        groups: &[ReplicaGroup],
+        differing: &[ReplicaGroup],
+    ) {
         let now = Instant::now();
         let mut pairs = self.0.lock();
         for group in groups {
@@ -52,7 +57,7 @@ impl ExchangeStatus {
     }
 
     /// Records the outcome of an exchange.
-    pub(crate) fn record_exchange(&self, peer: NodeId, group: TreeId, outcome: &ExchangeOutcome) {
+    pub(crate) fn record_exchange(&self, peer: NodeId, group: ReplicaGroup, outcome: &ExchangeOutcome) {
         let now = Instant::now();
         let mut pairs = self.0.lock();
         let pair = pairs.entry((group, peer)).or_insert_with(|| PairState::new(now));
@@ -67,7 +72,7 @@ impl ExchangeStatus {
     /// not been compared yet are included. Pairs that are no longer owned after a ring change are dropped.
     pub(crate) fn status(
         &self,
-        owned: Vec<(TreeId, NodeId)>,
+        owned: Vec<(ReplicaGroup, NodeId)>,
         partition: Option<u16>,
         name: impl Fn(NodeId) -> String,
     ) -> Vec<AntiEntropyStatus> {
@@ -101,7 +106,7 @@ impl ExchangeStatus {
 
     /// Returns the longest time, in seconds, since any of the `owned` pairs was last in sync. A pair that
     /// never was in sync counts from when it was first tracked. Returns `None` if there are no pairs.
-    pub(crate) fn longest_unsynced_secs(&self, owned: Vec<(TreeId, NodeId)>) -> Option<u64> {
+    pub(crate) fn longest_unsynced_secs(&self, owned: Vec<(ReplicaGroup, NodeId)>) -> Option<u64> {
         let now = Instant::now();
         let mut pairs = self.0.lock();
         let mut age = |pair| {
@@ -120,8 +125,8 @@ mod tests {
 
     use super::*;
 
-    const PAIR: (TreeId, NodeId) = (TreeId { partition: 1, n: 3 }, NodeId(7));
-    const NEVER: (TreeId, NodeId) = (TreeId { partition: 2, n: 3 }, NodeId(7));
+    const PAIR: (ReplicaGroup, NodeId) = (ReplicaGroup { partition: 1, n: 3 }, NodeId(7));
+    const NEVER: (ReplicaGroup, NodeId) = (ReplicaGroup { partition: 2, n: 3 }, NodeId(7));
 
     #[tokio::test(start_paused = true)]
     async fn pair_that_was_never_in_sync_is_reported() {

@@ -12,7 +12,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use chinwag_membership::NodeId;
-use chinwag_merkle::{Cutoff, TreeId};
+use chinwag_merkle::{Cutoff, ReplicaGroup};
 use chinwag_protocol::wire::RepairReport;
 use chinwag_storage::WriteError;
 use chinwag_topology::{EpochTag, TopologyRule};
@@ -22,7 +22,6 @@ use super::anti_entropy::{background_cutoff, reconcile};
 use super::exchange::KEYS_PER_STEP;
 use super::{RepairService, scrubber};
 use crate::cluster::view::ClusterView;
-use crate::key_location::to_tree_id;
 
 /// The pause before unfinished work is retried, unless the view changes first.
 const RETRY: Duration = Duration::from_millis(500);
@@ -62,7 +61,7 @@ pub(crate) async fn run(repair: Arc<RepairService>) {
 
 struct OwnershipHandoff<'a> {
     repair: &'a RepairService,
-    groups: BTreeMap<TreeId, HandoffProgress>,
+    groups: BTreeMap<ReplicaGroup, HandoffProgress>,
     /// The peers with which an exchange failed in this pass, with the reasons. They are not retried until the
     /// next pass.
     failed: BTreeMap<NodeId, String>,
@@ -82,12 +81,8 @@ impl OwnershipHandoff<'_> {
     async fn run_pass(&mut self) -> Result<(), WriteError> {
         let RepairService { cluster, store, .. } = self.repair;
         let view = cluster.view();
-        let groups: Vec<TreeId> = cluster
-            .incoming_groups(&view)
-            .into_keys()
-            .map(to_tree_id)
-            .chain(cluster.outgoing_groups(&view))
-            .collect();
+        let groups: Vec<ReplicaGroup> =
+            cluster.incoming_groups(&view).into_keys().chain(cluster.outgoing_groups(&view)).collect();
         if groups.is_empty() {
             self.groups.clear();
             return Ok(());
@@ -100,7 +95,7 @@ impl OwnershipHandoff<'_> {
                 break;
             }
             let done = self.exchange(&view, batch).await;
-            let synced_epoch = |&group: &TreeId| {
+            let synced_epoch = |&group: &ReplicaGroup| {
                 (group, view.must_keep(group, cluster.me).then(|| view.placement(group).move_epoch()))
             };
             store.set_synced_epoch(&done.iter().map(synced_epoch).collect::<Vec<_>>())?;
@@ -116,9 +111,9 @@ impl OwnershipHandoff<'_> {
     }
 
     /// Exchanges `groups` with their primaries. Returns the groups that are finished.
-    async fn exchange(&mut self, view: &ClusterView, groups: &[TreeId]) -> Vec<TreeId> {
+    async fn exchange(&mut self, view: &ClusterView, groups: &[ReplicaGroup]) -> Vec<ReplicaGroup> {
         let RepairService { cluster, store, .. } = self.repair;
-        let mut peers: BTreeMap<NodeId, Vec<TreeId>> = BTreeMap::new();
+        let mut peers: BTreeMap<NodeId, Vec<ReplicaGroup>> = BTreeMap::new();
         // A group without a primary cannot be handed off.
         for &group in groups.iter().filter(|&&group| view.primaries(group).next().is_some()) {
             let baseline = (view.epoch_tag(group), store.loss_count(group));
@@ -150,7 +145,7 @@ impl OwnershipHandoff<'_> {
             }
         }
         let current_view = cluster.view();
-        let is_done = |group: &TreeId, progress: &mut HandoffProgress| {
+        let is_done = |group: &ReplicaGroup, progress: &mut HandoffProgress| {
             progress.remaining.is_empty()
                 && progress.baseline == (current_view.epoch_tag(*group), store.loss_count(*group))
         };
@@ -158,7 +153,7 @@ impl OwnershipHandoff<'_> {
     }
 
     /// Returns the peers with which `group` must be exchanged: all other primaries, reachable or not.
-    fn required_peers(&self, view: &ClusterView, group: TreeId) -> BTreeSet<NodeId> {
+    fn required_peers(&self, view: &ClusterView, group: ReplicaGroup) -> BTreeSet<NodeId> {
         let RepairService { cluster, store, .. } = self.repair;
         let is_primary = view.must_keep(group, cluster.me);
         let has_nothing = store.keys_in(group) == 0 && store.clock(group).is_empty();
@@ -175,7 +170,7 @@ impl OwnershipHandoff<'_> {
 
     /// Deletes the local data of `group`, and stops if the group's epoch tag is no longer `epoch_tag`.
     /// Returns the number of keys and bytes deleted.
-    async fn drop_group(&self, group: TreeId, epoch_tag: EpochTag) -> Result<(u64, u64), WriteError> {
+    async fn drop_group(&self, group: ReplicaGroup, epoch_tag: EpochTag) -> Result<(u64, u64), WriteError> {
         let mut keys = 0;
         let mut bytes = 0;
         let mut after = None;

@@ -3,7 +3,7 @@
 use std::collections::VecDeque;
 
 use chinwag_membership::NodeId;
-use chinwag_merkle::TreeId;
+use chinwag_merkle::ReplicaGroup;
 use parking_lot::Mutex;
 use tokio::time::Instant;
 
@@ -37,7 +37,7 @@ struct RepairLogState {
 struct RetainedExchange {
     at: Instant,
     peer: NodeId,
-    group: TreeId,
+    group: ReplicaGroup,
     keys: u64,
 }
 
@@ -48,7 +48,7 @@ pub(crate) struct RepairLogPosition(Option<u64>);
 impl RepairLog {
     /// Counts one more changed key for the exchange at `position`, and adds an entry if the exchange has
     /// none.
-    pub(crate) fn record_change(&self, position: &mut RepairLogPosition, peer: NodeId, group: TreeId) {
+    pub(crate) fn record_change(&self, position: &mut RepairLogPosition, peer: NodeId, group: ReplicaGroup) {
         let mut log = self.0.lock();
         let first_retained = log.total - log.retained.len() as u64;
         let index = position.0.and_then(|number| usize::try_from(number.checked_sub(first_retained)?).ok());
@@ -86,8 +86,8 @@ mod tests {
         log.entries(|it| it.0.to_string()).iter().map(|it| (it.partition, it.keys)).collect()
     }
 
-    fn group(partition: u16) -> TreeId {
-        TreeId { partition, n: 3 }
+    fn group(partition: u16) -> ReplicaGroup {
+        ReplicaGroup { partition, n: 3 }
     }
 
     #[tokio::test(start_paused = true)]

@@ -29,7 +29,7 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use chinwag_membership::NodeId;
-use chinwag_merkle::{Cutoff, TreeId, TreeKey};
+use chinwag_merkle::{Cutoff, ReplicaGroup, TreeKey};
 use chinwag_protocol::frame::{FrameReader, FrameSender};
 use chinwag_storage::{DotSet, NodeGeneration, Store};
 use chinwag_topology::TopologyRule;
@@ -127,7 +127,7 @@ impl RepairService {
     async fn exchange(
         &self,
         peer: NodeId,
-        group: TreeId,
+        group: ReplicaGroup,
         cutoff: Cutoff,
         start: Option<u128>,
     ) -> Result<ExchangeOutcome, ExchangeError> {
@@ -164,7 +164,7 @@ impl RepairService {
 
     /// Records a peer's replica clock of `group` for tombstone garbage collection, under the peer's current
     /// generation.
-    fn record_peer_clock(&self, group: TreeId, peer: NodeId, clock: &DotSet) {
+    fn record_peer_clock(&self, group: ReplicaGroup, peer: NodeId, clock: &DotSet) {
         if let Some(generation) = self.generation_of(peer) {
             self.store.record_peer_clock(group, generation, clock);
         }

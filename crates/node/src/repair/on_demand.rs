@@ -8,7 +8,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use chinwag_membership::NodeId;
-use chinwag_merkle::{Cutoff, TreeId};
+use chinwag_merkle::{Cutoff, ReplicaGroup};
 use chinwag_protocol::wire::RepairReport;
 use futures_util::stream::{FuturesUnordered, StreamExt};
 use tokio::time::sleep;
@@ -26,7 +26,7 @@ pub(crate) async fn run(repair: Arc<RepairService>) {
 
 async fn serve(repair: &RepairService) {
     let mut repairs = FuturesUnordered::new();
-    let mut in_flight = BTreeSet::<(TreeId, NodeId)>::new();
+    let mut in_flight = BTreeSet::<(ReplicaGroup, NodeId)>::new();
     loop {
         let groups = tokio::select! {
             biased;
@@ -51,7 +51,11 @@ async fn serve(repair: &RepairService) {
     }
 }
 
-async fn repair_group(repair: &RepairService, group: TreeId, primary: NodeId) -> (TreeId, NodeId) {
+async fn repair_group(
+    repair: &RepairService,
+    group: ReplicaGroup,
+    primary: NodeId,
+) -> (ReplicaGroup, NodeId) {
     if let Err(reason) =
         reconcile(repair, primary, Cutoff::NONE, &[group], &mut RepairReport::default(), &mut Vec::new())
             .await

@@ -11,7 +11,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use chinwag_membership::NodeId;
-use chinwag_merkle::{EntryHash, TreeId};
+use chinwag_merkle::{EntryHash, ReplicaGroup};
 use chinwag_protocol::wire::ErrorResponse;
 use chinwag_storage::{
     Commit, DotSet, HlcSource, HlcTimestamp, KeyState, KeyStateChange, NewVersion, ReadError, StateDelta,
@@ -47,7 +47,7 @@ pub(crate) struct Replica {
     /// The peers that missed a write for which no hint could be stored.
     missed_writes: Mutex<BTreeSet<NodeId>>,
     /// The replica groups that sessions are waiting for, and the notification that the set is not empty.
-    repair_requests: (Mutex<BTreeSet<TreeId>>, Notify),
+    repair_requests: (Mutex<BTreeSet<ReplicaGroup>>, Notify),
     commit_queue: CommitQueue,
     /// The greatest number of siblings that a put has left on this node.
     pub(crate) peak_siblings: HighWaterMark,
@@ -137,13 +137,13 @@ impl Replica {
     }
 
     /// Requests an on-demand repair of a replica group that a session is waiting for.
-    pub(crate) fn request_repair(&self, group: TreeId) {
+    pub(crate) fn request_repair(&self, group: ReplicaGroup) {
         self.repair_requests.0.lock().insert(group);
         self.repair_requests.1.notify_one();
     }
 
     /// Waits for repair requests, and returns the replica groups requested since the last call.
-    pub(crate) async fn next_repair_requests(&self) -> BTreeSet<TreeId> {
+    pub(crate) async fn next_repair_requests(&self) -> BTreeSet<ReplicaGroup> {
         self.repair_requests.1.notified().await;
         std::mem::take(&mut self.repair_requests.0.lock())
     }

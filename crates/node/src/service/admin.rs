@@ -16,7 +16,6 @@ use crate::buckets::{Bucket, Buckets, ConflictPolicy, SIBLINGS_MAX};
 use crate::cluster::PEER_TIMEOUT;
 use crate::cluster::view::ClusterView;
 use crate::cluster::wire::StorageUsage;
-use crate::key_location::to_tree_id;
 
 /// The mean key size is estimated from this many keys in each of this many replica groups.
 const SAMPLE_SIZE: usize = 8;
@@ -54,8 +53,7 @@ impl NodeService {
     pub(super) async fn salvage(&self, dry_run: bool) -> Result<Vec<u16>, ErrorResponse> {
         let (view, reports) = self.cluster.collect_all_reports().await;
         let lost = view.configuration.lost_registers(&reports);
-        let primaries: BTreeSet<_> =
-            lost.iter().flat_map(|&group| view.primaries(to_tree_id(group))).collect();
+        let primaries: BTreeSet<_> = lost.iter().flat_map(|&group| view.primaries(group)).collect();
         for primary in primaries.into_iter().filter(|_| !dry_run) {
             if !matches!(timeout(PEER_TIMEOUT, self.cluster.salvage(primary, &lost)).await, Ok(Ok(()))) {
                 return Err(ErrorResponse::unknown(format!(
@@ -180,7 +178,7 @@ fn plan_moves(next: &ClusterConfiguration, usage: impl Iterator<Item = StorageUs
     }
     let mut moves: BTreeMap<&Name, MemberMove> = BTreeMap::new();
     for (group, placement) in next.placements() {
-        let (keys, bytes) = largest.get(&to_tree_id(group)).copied().unwrap_or_default();
+        let (keys, bytes) = largest.get(&group).copied().unwrap_or_default();
         for (id, member) in placement.write_replicas().filter_map(|id| next.members().get_key_value(&id)) {
             if !placement.replicas().contains(id) {
                 moves.entry(&member.name).or_default().loses += 1;

@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use chinwag_membership::{KeySpace, NodeId};
-use chinwag_merkle::TreeId;
+use chinwag_merkle::ReplicaGroup;
 use chinwag_protocol::listing::{Coverage, PAGE_KEYS_MAX};
 use chinwag_protocol::wire::{Consistency, ErrorResponse};
 use chinwag_storage::BucketId;
@@ -19,7 +19,7 @@ use super::NodeService;
 use crate::buckets::{Bucket, ConflictPolicy};
 use crate::cluster::view::ClusterView;
 use crate::cluster::wire::{PeerResponse, ScanRequest, ScanResponse};
-use crate::key_location::{required_replicas, to_tree_id};
+use crate::key_location::required_replicas;
 
 /// The responses to a coverage query.
 pub(super) struct CoverageResult {
@@ -39,7 +39,11 @@ impl CoverageResult {
             .collect()
     }
 
-    fn counted_replicas_of(&self, group: TreeId, placement: &Placement) -> impl Iterator<Item = NodeId> {
+    fn counted_replicas_of(
+        &self,
+        group: ReplicaGroup,
+        placement: &Placement,
+    ) -> impl Iterator<Item = NodeId> {
         placement.read_replicas().iter().copied().filter(move |primary| match self.responses.get(primary) {
             Some(Ok((_, incomplete))) => incomplete.binary_search(&group.partition).is_err(),
             Some(Err(_)) | None => false,
@@ -74,12 +78,9 @@ impl CoverageResult {
 pub(super) fn placements<'a>(
     view: &'a ClusterView,
     bucket: &Bucket,
-) -> impl Iterator<Item = (TreeId, &'a Placement)> {
+) -> impl Iterator<Item = (ReplicaGroup, &'a Placement)> {
     let n = bucket.replication_factor(view.configuration.parameters().n).get();
-    view.configuration
-        .placements()
-        .filter(move |(group, _)| group.n == n)
-        .map(|(group, placement)| (to_tree_id(group), placement))
+    view.configuration.placements().filter(move |(group, _)| group.n == n)
 }
 
 impl NodeService {

@@ -5,7 +5,7 @@ use crate::engine::MemoryEngine;
 use crate::key::{BucketId, StoreKey};
 use crate::store::{KeyStateChange, Store, StoreOptions};
 use crate::version::{Content, DotSet};
-use chinwag_merkle::{TreeId, TreeKey};
+use chinwag_merkle::{ReplicaGroup, TreeKey};
 use std::sync::Arc;
 
 fn options() -> StoreOptions {
@@ -82,7 +82,7 @@ fn concurrent_writes_leave_no_clock_ahead_of_the_backup() {
         states.iter().flat_map(|(_, state)| state.siblings().iter().map(|sibling| sibling.dot)).collect()
     };
     for partition in 0..4 {
-        let group = TreeId { partition, n: 3 };
+        let group = ReplicaGroup { partition, n: 3 };
         assert!(stored_dots.includes(&restored.clock(group)), "partition {partition}");
     }
 }

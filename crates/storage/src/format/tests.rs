@@ -8,7 +8,7 @@ fn hex(bytes: &[u8]) -> String {
     bytes.iter().map(|byte| format!("{byte:02x}")).collect()
 }
 
-const GROUP: TreeId = TreeId { partition: 258, n: 3 };
+const GROUP: ReplicaGroup = ReplicaGroup { partition: 258, n: 3 };
 
 fn key() -> StoreKey {
     StoreKey::new(BucketId(1), 2, "k")

@@ -20,7 +20,8 @@ use crate::format::{self, LeafDigestBody, RecordError};
 use crate::version::DotSet;
 use bytes::Bytes;
 use chinwag_merkle::{
-    Digest, MerkleLeaf, MerkleTree, PrefixInterval, RefineOutcome, SCHEME, TreeCheckpoint, TreeEntry, TreeId,
+    Digest, MerkleLeaf, MerkleTree, PrefixInterval, RefineOutcome, ReplicaGroup, SCHEME, TreeCheckpoint,
+    TreeEntry,
 };
 
 /// The scrubber's statistics since the store was opened.
@@ -40,11 +41,11 @@ pub struct ScrubStats {
 #[derive(Debug)]
 pub(super) struct ScrubCursor {
     /// The replica group and ring position at which the scrubber continues.
-    next: (TreeId, u128),
+    next: (ReplicaGroup, u128),
     stats: ScrubStats,
 }
 
-const FIRST_LEAF: (TreeId, u128) = (TreeId { partition: 0, n: 0 }, 0);
+const FIRST_LEAF: (ReplicaGroup, u128) = (ReplicaGroup { partition: 0, n: 0 }, 0);
 
 impl ScrubCursor {
     pub(super) fn new() -> Self {
@@ -106,7 +107,7 @@ impl Store {
 }
 
 impl StoreState {
-    fn save_checkpoint(&mut self, group: TreeId, checkpoint: &TreeCheckpoint) -> Commit {
+    fn save_checkpoint(&mut self, group: ReplicaGroup, checkpoint: &TreeCheckpoint) -> Commit {
         let mut batch = WriteBatch::default();
         // Once the dirty marks are gone, no startup scan would recover the dots that the stored clock lacks.
         let unsaved = self.unsaved.remove(group).unwrap_or_default();
@@ -135,7 +136,10 @@ impl StoreState {
     /// Restores the Merkle trees from the checkpoint. Reads no key records, except the first one of each
     /// group that has no checkpoint. The groups in `with_lost_clocks` are marked entirely dirty, so that a
     /// scan rebuilds their replica clocks.
-    pub(super) fn recover_trees(&mut self, with_lost_clocks: &BTreeSet<TreeId>) -> Result<(), ReadError> {
+    pub(super) fn recover_trees(
+        &mut self,
+        with_lost_clocks: &BTreeSet<ReplicaGroup>,
+    ) -> Result<(), ReadError> {
         let mut marks = self.load_dirty_marks()?;
         let mut digests = self.load_leaf_digests()?;
         for group in self.forest.layout().groups() {
@@ -154,7 +158,7 @@ impl StoreState {
         Ok(())
     }
 
-    fn load_dirty_marks(&mut self) -> Result<BTreeMap<TreeId, Vec<PrefixInterval>>, ReadError> {
+    fn load_dirty_marks(&mut self) -> Result<BTreeMap<ReplicaGroup, Vec<PrefixInterval>>, ReadError> {
         let mut marks: BTreeMap<_, Vec<_>> = BTreeMap::new();
         let mut records = RecordCursor::new(ColumnFamily::DirtyLeaves, Bytes::new(), None);
         while let Some((raw_key, _)) = records.next(&*self.engine)? {
@@ -168,7 +172,7 @@ impl StoreState {
 
     /// Loads the checkpointed leaves, except those that are corrupt or were hashed with another scheme or
     /// key.
-    fn load_leaf_digests(&mut self) -> Result<BTreeMap<TreeId, Vec<MerkleLeaf>>, ReadError> {
+    fn load_leaf_digests(&mut self) -> Result<BTreeMap<ReplicaGroup, Vec<MerkleLeaf>>, ReadError> {
         let mut digests: BTreeMap<_, Vec<_>> = BTreeMap::new();
         let mut records = RecordCursor::new(ColumnFamily::LeafDigests, Bytes::new(), None);
         let key = self.forest.tree_key().id();
@@ -191,7 +195,7 @@ impl StoreState {
         Ok(digests)
     }
 
-    fn has_keys(&self, group: TreeId, interval: PrefixInterval) -> Result<bool, ReadError> {
+    fn has_keys(&self, group: ReplicaGroup, interval: PrefixInterval) -> Result<bool, ReadError> {
         for bucket in self.forest.buckets_of(group) {
             let from = format::position_bound(bucket, interval.first());
             let to = format::after_position(bucket, interval.last());
@@ -206,7 +210,7 @@ impl StoreState {
     /// tombstone index.
     pub(super) fn rebuild_leaf(
         &mut self,
-        group: TreeId,
+        group: ReplicaGroup,
         leaf: PrefixInterval,
     ) -> Result<LeafRebuild, ReadError> {
         let mut scan = self.read_leaf(group, leaf)?;
@@ -228,7 +232,7 @@ impl StoreState {
         Ok(LeafRebuild { refined, keys: scan.entries.len() as u64 })
     }
 
-    fn read_leaf(&mut self, group: TreeId, leaf: PrefixInterval) -> Result<LeafScan, ReadError> {
+    fn read_leaf(&mut self, group: ReplicaGroup, leaf: PrefixInterval) -> Result<LeafScan, ReadError> {
         let mut scan = LeafScan::default();
         for bucket in self.forest.buckets_of(group).collect::<Vec<_>>() {
             let from = format::position_bound(bucket, leaf.first());
@@ -262,13 +266,13 @@ impl StoreState {
         let ScrubCursor { next, stats } = &mut self.scrub_cursor;
         *next = match leaf.last().checked_add(1) {
             Some(position) => (group, position),
-            None => (TreeId { n: group.n.saturating_add(1), ..group }, 0),
+            None => (ReplicaGroup { n: group.n.saturating_add(1), ..group }, 0),
         };
         stats.leaves += 1;
         stats.keys += keys;
         if refined == Some(RefineOutcome::Drifted) {
             stats.mismatched += 1;
-            let TreeId { partition, n } = group;
+            let ReplicaGroup { partition, n } = group;
             tracing::error!(partition, n, "a leaf did not say what the records say; it was set right");
         }
         Ok(())

@@ -11,7 +11,7 @@ use crate::format::{self, RecordError};
 use crate::key::StoreKey;
 use crate::version::DotSet;
 use bytes::Bytes;
-use chinwag_merkle::TreeId;
+use chinwag_merkle::ReplicaGroup;
 
 impl StoreState {
     /// Handles a corrupt record the first time it is found: counts it, and removes it from the replica clock,
@@ -96,7 +96,7 @@ impl StoreState {
     ///
     /// The clock is not written here. While the record stays corrupt, the next start finds it again; and the
     /// write that replaces the record is committed together with this clock.
-    fn rebuild_clock(&mut self, group: TreeId) {
+    fn rebuild_clock(&mut self, group: ReplicaGroup) {
         if !self.obeys(SafetyRule::RebuildClockAfterLoss) {
             return;
         }
@@ -110,7 +110,7 @@ impl StoreState {
     }
 
     /// The dots of all readable versions in a replica group.
-    fn stored_dots(&self, group: TreeId) -> Result<DotSet, ReadError> {
+    fn stored_dots(&self, group: ReplicaGroup) -> Result<DotSet, ReadError> {
         let mut stored_dots = DotSet::default();
         let Some(interval) = self.forest.layout().interval_of(group) else { return Ok(stored_dots) };
         for bucket in self.forest.buckets_of(group) {

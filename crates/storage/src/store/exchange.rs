@@ -41,14 +41,14 @@ use super::{StatePage, Store, StoreMergeResult, WriteError};
 use crate::engine::{Commit, ReadError};
 use crate::key::StoreKey;
 use crate::version::{DotSet, KeyState};
-use chinwag_merkle::{Cutoff, Digest, TreeId, TreeSnapshot};
+use chinwag_merkle::{Cutoff, Digest, ReplicaGroup, TreeSnapshot};
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
 /// A replica group's Merkle tree and replica clock at the start of an anti-entropy exchange.
 #[derive(Debug)]
 pub struct ExchangeSnapshot {
-    group: TreeId,
+    group: ReplicaGroup,
     /// The replica clock, which is sent to the peer.
     pub clock: DotSet,
     /// The dots of `clock` that are too recent to count at the cutoff. They are sent to the peer too.
@@ -61,7 +61,7 @@ pub struct ExchangeSnapshot {
 /// One side of the phase of an anti-entropy exchange in which key states are transferred.
 #[derive(Debug)]
 pub struct StateExchange {
-    group: TreeId,
+    group: ReplicaGroup,
     loss_count: u64,
     /// The peer's replica clock at the start of the exchange.
     peer_clock: DotSet,
@@ -105,7 +105,7 @@ impl Store {
     /// the group does not exist, if its dirty leaves are not yet [rebuilt](Self::mend), or if the cutoff is
     /// too old.
     #[must_use]
-    pub fn exchange_snapshot(&self, group: TreeId, cutoff: Cutoff) -> Option<ExchangeSnapshot> {
+    pub fn exchange_snapshot(&self, group: ReplicaGroup, cutoff: Cutoff) -> Option<ExchangeSnapshot> {
         let inner = self.lock();
         if !inner.forest.is_clean(group) {
             return None;
@@ -119,7 +119,7 @@ impl Store {
     /// Returns the root digest and the replica clock of a group, both as of a cutoff. Returns `None` in the
     /// same cases as [`snapshot`](Self::exchange_snapshot).
     #[must_use]
-    pub fn root(&self, group: TreeId, cutoff: Cutoff) -> Option<(Digest, DotSet)> {
+    pub fn root(&self, group: ReplicaGroup, cutoff: Cutoff) -> Option<(Digest, DotSet)> {
         let inner = self.lock();
         if !inner.forest.is_clean(group) {
             return None;

@@ -1,27 +1,27 @@
 //! A map keyed by replica group. The partition is a vector index, because one write looks up its group about
 //! a dozen times.
 
-use chinwag_merkle::TreeId;
+use chinwag_merkle::ReplicaGroup;
 use smallvec::SmallVec;
 
 /// For each partition, its replica groups in order of replication factor. Most partitions have one group.
 #[derive(Debug)]
-pub(super) struct GroupMap<V>(Vec<SmallVec<[(TreeId, V); 1]>>);
+pub(super) struct GroupMap<V>(Vec<SmallVec<[(ReplicaGroup, V); 1]>>);
 
 impl<V> GroupMap<V> {
     pub(super) const fn new() -> Self {
         Self(Vec::new())
     }
 
-    pub(super) fn get(&self, group: TreeId) -> Option<&V> {
+    pub(super) fn get(&self, group: ReplicaGroup) -> Option<&V> {
         self.0.get(usize::from(group.partition))?.iter().find(|it| it.0 == group).map(|it| &it.1)
     }
 
-    pub(super) fn get_mut(&mut self, group: TreeId) -> Option<&mut V> {
+    pub(super) fn get_mut(&mut self, group: ReplicaGroup) -> Option<&mut V> {
         self.0.get_mut(usize::from(group.partition))?.iter_mut().find(|it| it.0 == group).map(|it| &mut it.1)
     }
 
-    pub(super) fn or_insert_with(&mut self, group: TreeId, make: impl FnOnce() -> V) -> &mut V {
+    pub(super) fn or_insert_with(&mut self, group: ReplicaGroup, make: impl FnOnce() -> V) -> &mut V {
         let partition = usize::from(group.partition);
         if self.0.len() <= partition {
             self.0.resize_with(partition + 1, SmallVec::new);
@@ -34,7 +34,7 @@ impl<V> GroupMap<V> {
         &mut groups[index].1
     }
 
-    pub(super) fn or_default(&mut self, group: TreeId) -> &mut V
+    pub(super) fn or_default(&mut self, group: ReplicaGroup) -> &mut V
     where
         V: Default,
     {
@@ -42,28 +42,28 @@ impl<V> GroupMap<V> {
     }
 
     /// Inserts a value, and returns the previous one.
-    pub(super) fn insert(&mut self, group: TreeId, value: V) -> Option<V> {
+    pub(super) fn insert(&mut self, group: ReplicaGroup, value: V) -> Option<V> {
         let before = self.remove(group);
         self.or_insert_with(group, || value);
         before
     }
 
-    pub(super) fn remove(&mut self, group: TreeId) -> Option<V> {
+    pub(super) fn remove(&mut self, group: ReplicaGroup) -> Option<V> {
         let groups = self.0.get_mut(usize::from(group.partition))?;
         Some(groups.remove(groups.iter().position(|it| it.0 == group)?).1)
     }
 
     /// Iterates in order of replica group.
-    pub(super) fn iter(&self) -> impl Iterator<Item = (TreeId, &V)> {
-        self.iter_from(TreeId { partition: 0, n: 0 })
+    pub(super) fn iter(&self) -> impl Iterator<Item = (ReplicaGroup, &V)> {
+        self.iter_from(ReplicaGroup { partition: 0, n: 0 })
     }
 
-    pub(super) fn iter_from(&self, first: TreeId) -> impl Iterator<Item = (TreeId, &V)> {
+    pub(super) fn iter_from(&self, first: ReplicaGroup) -> impl Iterator<Item = (ReplicaGroup, &V)> {
         let groups = self.0.iter().skip(first.partition.into()).flatten();
         groups.filter(move |it| it.0 >= first).map(|(group, value)| (*group, value))
     }
 
-    pub(super) fn iter_mut(&mut self) -> impl Iterator<Item = (TreeId, &mut V)> {
+    pub(super) fn iter_mut(&mut self) -> impl Iterator<Item = (ReplicaGroup, &mut V)> {
         self.0.iter_mut().flatten().map(|(group, value)| (*group, value))
     }
 }
@@ -81,7 +81,7 @@ mod tests {
             let mut ours = GroupMap::new();
             let mut model = BTreeMap::new();
             for (partition, n, value) in steps {
-                let group = TreeId { partition, n };
+                let group = ReplicaGroup { partition, n };
                 match value {
                     Some(value) => prop_assert_eq!(ours.insert(group, value), model.insert(group, value)),
                     None => prop_assert_eq!(ours.remove(group), model.remove(&group)),

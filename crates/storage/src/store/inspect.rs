@@ -11,7 +11,7 @@ use crate::format::{self, IDENTITY, IdentityBody, LeafDigestBody, RecordError};
 use crate::key::{GroupLayout, StoreKey};
 use crate::version::{Content, DotSet, KeyState};
 use bytes::Bytes;
-use chinwag_merkle::TreeId;
+use chinwag_merkle::ReplicaGroup;
 
 /// The most faults that are described. All faults are counted.
 const FAULTS_MAX: usize = 100;
@@ -33,7 +33,7 @@ pub struct Inspection {
     /// The hint backlog of each target.
     pub hints: Vec<HintBacklog>,
     /// The replica groups that have a replica clock, each with the number of actors in that clock.
-    pub clocks: BTreeMap<TreeId, usize>,
+    pub clocks: BTreeMap<ReplicaGroup, usize>,
     /// The named metadata records.
     pub metadata: BTreeMap<String, Bytes>,
     /// The assignment of keys to replica groups, if the identity record is readable.
@@ -70,7 +70,7 @@ pub enum InspectedRecord<'a> {
     /// A key state.
     State {
         /// The key's replica group, if the identity record is readable.
-        group: Option<TreeId>,
+        group: Option<ReplicaGroup>,
         /// The key.
         key: &'a StoreKey,
         /// The key's stored state.

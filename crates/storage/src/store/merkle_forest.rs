@@ -8,8 +8,8 @@ use std::collections::BTreeSet;
 use super::group_map::GroupMap;
 use crate::key::{BucketId, GroupLayout, StoreKey};
 use chinwag_merkle::{
-    Cutoff, Digest, EntryHash, MerkleTree, PrefixInterval, RefineOutcome, TreeCheckpoint, TreeEntry, TreeId,
-    TreeKey,
+    Cutoff, Digest, EntryHash, MerkleTree, PrefixInterval, RefineOutcome, ReplicaGroup, TreeCheckpoint,
+    TreeEntry, TreeKey,
 };
 
 /// How long a tree remembers a key's previous entry hash, in milliseconds. A tree can be compared at any
@@ -26,7 +26,7 @@ pub(super) struct MerkleForest {
     /// The Merkle tree of each replica group. A group without an entry has no keys.
     trees: GroupMap<MerkleTree>,
     /// The groups with dirty leaves, which must be rebuilt before the tree is compared with a peer's.
-    dirty_groups: BTreeSet<TreeId>,
+    dirty_groups: BTreeSet<ReplicaGroup>,
     /// The buckets that hold, or once held, a key.
     buckets: BTreeSet<BucketId>,
     /// The wall time of the last call of `advance_time`, in milliseconds since 1970.
@@ -50,7 +50,7 @@ impl MerkleForest {
     }
 
     /// Adds a tree that was restored from a checkpoint, or reset after a loss.
-    pub(super) fn add_tree(&mut self, group: TreeId, tree: MerkleTree) {
+    pub(super) fn add_tree(&mut self, group: ReplicaGroup, tree: MerkleTree) {
         if tree.next_dirty_leaf().is_some() {
             self.dirty_groups.insert(group);
         }
@@ -102,7 +102,7 @@ impl MerkleForest {
     /// the scan, for example because `interval` is no longer a leaf.
     pub(super) fn refine(
         &mut self,
-        group: TreeId,
+        group: ReplicaGroup,
         interval: PrefixInterval,
         entries: &[TreeEntry],
     ) -> Option<RefineOutcome> {
@@ -126,7 +126,7 @@ impl MerkleForest {
     }
 
     /// See [`MerkleTree::clear_history`].
-    pub(super) fn clear_history(&mut self, group: TreeId) {
+    pub(super) fn clear_history(&mut self, group: ReplicaGroup) {
         if let Some(tree) = self.trees.get_mut(group) {
             tree.clear_history();
         }
@@ -144,13 +144,13 @@ impl MerkleForest {
     }
 
     /// The next dirty leaf, which must be rebuilt before its tree is compared with a peer's.
-    pub(super) fn next_dirty_leaf(&self) -> Option<(TreeId, PrefixInterval)> {
+    pub(super) fn next_dirty_leaf(&self) -> Option<(ReplicaGroup, PrefixInterval)> {
         let group = *self.dirty_groups.first()?;
         self.trees.get(group)?.next_dirty_leaf().map(|leaf| (group, leaf))
     }
 
     /// Takes the checkpoints of the trees that have changed; see [`MerkleTree::checkpoint`].
-    pub(super) fn checkpoints(&mut self) -> Vec<(TreeId, TreeCheckpoint)> {
+    pub(super) fn checkpoints(&mut self) -> Vec<(ReplicaGroup, TreeCheckpoint)> {
         let checkpoints = self.trees.iter_mut().map(|(group, tree)| (group, tree.checkpoint()));
         checkpoints.filter(|(_, checkpoint)| !checkpoint.is_empty()).collect()
     }
@@ -168,7 +168,7 @@ impl MerkleForest {
     }
 
     /// The buckets whose keys may belong to a replica group, in order.
-    pub(super) fn buckets_of(&self, group: TreeId) -> impl Iterator<Item = BucketId> {
+    pub(super) fn buckets_of(&self, group: ReplicaGroup) -> impl Iterator<Item = BucketId> {
         self.buckets.iter().copied().filter(move |&bucket| self.layout.n_of(bucket) == group.n)
     }
 
@@ -180,7 +180,7 @@ impl MerkleForest {
 
     /// Calls `read` with a group's Merkle tree, which is empty if the group has no keys. Returns `None` if
     /// the group does not exist.
-    pub(super) fn with_tree<T>(&self, group: TreeId, read: impl FnOnce(&MerkleTree) -> T) -> Option<T> {
+    pub(super) fn with_tree<T>(&self, group: ReplicaGroup, read: impl FnOnce(&MerkleTree) -> T) -> Option<T> {
         let interval = self.layout.interval_of(group)?;
         Some(match self.trees.get(group) {
             Some(tree) => read(tree),
@@ -189,12 +189,15 @@ impl MerkleForest {
     }
 
     /// True if the group's tree has no dirty leaves, so that all its digests are correct.
-    pub(super) fn is_clean(&self, group: TreeId) -> bool {
+    pub(super) fn is_clean(&self, group: ReplicaGroup) -> bool {
         !self.dirty_groups.contains(&group)
     }
 
     /// The leaf at a position of a group's tree, or else the first leaf of a later group that has a tree.
-    pub(super) fn leaf_from(&self, (group, position): (TreeId, u128)) -> Option<(TreeId, PrefixInterval)> {
+    pub(super) fn leaf_from(
+        &self,
+        (group, position): (ReplicaGroup, u128),
+    ) -> Option<(ReplicaGroup, PrefixInterval)> {
         self.trees.iter_from(group).find_map(|(candidate, tree)| {
             let whole = tree.leaf_index().interval();
             let position = if candidate == group { position.max(whole.first()) } else { whole.first() };
@@ -203,7 +206,7 @@ impl MerkleForest {
     }
 
     /// The replica groups that have a key, or may have one, in order.
-    pub(super) fn groups(&self) -> Vec<TreeId> {
+    pub(super) fn groups(&self) -> Vec<ReplicaGroup> {
         let may_have_keys =
             |group, tree: &MerkleTree| !tree.leaf_index().total().is_empty() || !self.is_clean(group);
         self.trees
@@ -225,7 +228,7 @@ impl MerkleForest {
         if is_implausible { 0 } else { written_at_ms }
     }
 
-    fn tree_mut(&mut self, group: TreeId) -> &mut MerkleTree {
+    fn tree_mut(&mut self, group: ReplicaGroup) -> &mut MerkleTree {
         self.trees.or_insert_with(group, || {
             let interval = self.layout.interval_of(group).expect("a key's tree exists");
             let mut tree = MerkleTree::new(interval);

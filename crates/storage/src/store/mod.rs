@@ -49,7 +49,7 @@ use crate::engine::{AdmissionError, CloseError, ColumnFamily, Commit, Engine, Re
 use crate::key::StoreKey;
 use crate::version::{Actor, Dot, DotSet, HlcTimestamp, KeyState, NewVersion, ReplicaClocks};
 use bytes::Bytes;
-use chinwag_merkle::{EntryHash, TreeId};
+use chinwag_merkle::{EntryHash, ReplicaGroup};
 use replica::{LoadedState, StoreState};
 use std::convert::Infallible;
 use std::sync::{Arc, Mutex, MutexGuard};
@@ -376,14 +376,14 @@ impl Store {
 
     /// The replica group of a key.
     #[must_use]
-    pub fn group_of(&self, key: &StoreKey) -> TreeId {
+    pub fn group_of(&self, key: &StoreKey) -> ReplicaGroup {
         self.lock().group_of(key)
     }
 
     /// The replica clock of a group: the dots that this replica has seen. Empty if the group is unknown or
     /// nothing was seen in it.
     #[must_use]
-    pub fn clock(&self, group: TreeId) -> DotSet {
+    pub fn clock(&self, group: ReplicaGroup) -> DotSet {
         self.lock().clocks.get(group).cloned().unwrap_or_default()
     }
 
@@ -391,7 +391,7 @@ impl Store {
     /// every stored version. After a crash they may not, until the dirty Merkle leaves are
     /// [rebuilt](Self::mend).
     #[must_use]
-    pub fn clocks_of(&self, actors: &[(TreeId, Actor)]) -> (ReplicaClocks, bool) {
+    pub fn clocks_of(&self, actors: &[(ReplicaGroup, Actor)]) -> (ReplicaClocks, bool) {
         let inner = self.lock();
         let mut clocks = ReplicaClocks::new();
         for &(group, actor) in actors {
@@ -408,7 +408,7 @@ impl Store {
 
     /// The replica groups in which a key has a record, or may have one, in order.
     #[must_use]
-    pub fn groups_with_data(&self) -> Vec<TreeId> {
+    pub fn groups_with_data(&self) -> Vec<ReplicaGroup> {
         self.lock().forest.groups()
     }
 

@@ -20,7 +20,7 @@ use crate::format::{self, IDENTITY, IdentityBody, RecordError};
 use crate::key::GroupLayout;
 use crate::version::{Actor, DotSet, HlcSource};
 use bytes::Bytes;
-use chinwag_merkle::{TreeId, TreeKey};
+use chinwag_merkle::{ReplicaGroup, TreeKey};
 use rand::rngs::StdRng;
 use rand::{Rng, SeedableRng};
 use siphasher::sip::SipHasher24;
@@ -219,7 +219,7 @@ impl StoreState {
 
     /// Loads all replica clocks, and returns the groups whose clocks have a corrupt record. Those clocks
     /// regain the dots of stored versions when their keys are scanned.
-    fn recover_clocks(&mut self) -> Result<BTreeSet<TreeId>, ReadError> {
+    fn recover_clocks(&mut self) -> Result<BTreeSet<ReplicaGroup>, ReadError> {
         let mut lost = BTreeSet::new();
         let mut records = RecordCursor::new(ColumnFamily::Clocks, Bytes::new(), None);
         while let Some((raw_key, record)) = records.next(&*self.engine)? {

@@ -12,7 +12,7 @@ use super::{Store, WriteError};
 use crate::engine::{Commit, ReadError, WriteBatch};
 use crate::key::{BucketId, StoreKey};
 
-use chinwag_merkle::TreeId;
+use chinwag_merkle::ReplicaGroup;
 
 /// The name of the metadata record that lists the synced replica groups.
 const SYNCED_EPOCHS: &str = "own/filled";
@@ -21,14 +21,14 @@ impl Store {
     /// The epoch for which the local replica of a group was last fully synced. `None` if it never was, or has
     /// lost data since.
     #[must_use]
-    pub fn synced_epoch(&self, group: TreeId) -> Option<u64> {
+    pub fn synced_epoch(&self, group: ReplicaGroup) -> Option<u64> {
         self.lock().synced_epochs.get(group).copied()
     }
 
     /// The number of times that a replica group has lost records since the store was opened. A loss
     /// invalidates earlier comparisons.
     #[must_use]
-    pub fn loss_count(&self, group: TreeId) -> u64 {
+    pub fn loss_count(&self, group: ReplicaGroup) -> u64 {
         self.lock().loss_count(group)
     }
 
@@ -37,7 +37,7 @@ impl Store {
     ///
     /// # Errors
     /// See [`WriteError`].
-    pub fn set_synced_epoch(&self, epochs: &[(TreeId, Option<u64>)]) -> Result<(), WriteError> {
+    pub fn set_synced_epoch(&self, epochs: &[(ReplicaGroup, Option<u64>)]) -> Result<(), WriteError> {
         self.admit_metadata()?;
         self.lock().set_synced_epoch(epochs);
         Ok(())
@@ -45,7 +45,7 @@ impl Store {
 
     /// The replica groups of which this store has any state: records, a replica clock, or a synced epoch.
     #[must_use]
-    pub fn stored_groups(&self) -> BTreeSet<TreeId> {
+    pub fn stored_groups(&self) -> BTreeSet<ReplicaGroup> {
         let inner = self.lock();
         let clocks = inner.clocks.iter().filter(|(_, clock)| !clock.is_empty()).map(|(group, _)| group);
         inner
@@ -59,7 +59,7 @@ impl Store {
 
     /// The number of keys in a replica group that have a record.
     #[must_use]
-    pub fn keys_in(&self, group: TreeId) -> u64 {
+    pub fn keys_in(&self, group: ReplicaGroup) -> u64 {
         self.lock().forest.with_tree(group, |merkle_tree| merkle_tree.leaf_index().total().count).unwrap_or(0)
     }
 
@@ -74,7 +74,7 @@ impl Store {
     /// See [`WriteError`]. A later call can delete the remaining records.
     pub fn drop_page(
         &self,
-        group: TreeId,
+        group: ReplicaGroup,
         after: Option<&StoreKey>,
         limit: usize,
     ) -> Result<DroppedPage, WriteError> {
@@ -142,7 +142,7 @@ impl StoreState {
         Ok(())
     }
 
-    pub(super) fn set_synced_epoch(&mut self, epochs: &[(TreeId, Option<u64>)]) {
+    pub(super) fn set_synced_epoch(&mut self, epochs: &[(ReplicaGroup, Option<u64>)]) {
         let mut is_changed = false;
         for &(group, epoch) in epochs {
             let before = match epoch {
@@ -168,7 +168,7 @@ impl StoreState {
 
     /// Withdraws this replica's synced epoch and replica clock for a group. Returns a batch that stores the
     /// cleared clock.
-    fn withdraw_group(&mut self, group: TreeId) -> WriteBatch {
+    fn withdraw_group(&mut self, group: ReplicaGroup) -> WriteBatch {
         self.set_synced_epoch(&[(group, None)]);
         if self.obeys(SafetyRule::DropAbortsExchanges) {
             *self.loss_counts.entry(group).or_default() += 1;

@@ -21,7 +21,7 @@ use crate::engine::{ColumnFamily, Commit, KeyRange, LossReport, ReadError, Write
 use crate::format;
 use crate::key::{BucketId, RegisterKey};
 use crate::version::DotSet;
-use chinwag_merkle::{MerkleTree, TreeId};
+use chinwag_merkle::{MerkleTree, ReplicaGroup};
 
 /// Losses that the store has responded to. Pass them to [`Store::finish_recovery`] once `commit` has resolved.
 #[derive(Debug)]
@@ -36,9 +36,9 @@ pub struct LossRecovery {
 #[derive(Debug, Default)]
 struct RecoveryPlan {
     /// The replica groups whose keys or clocks are lost.
-    incomplete: BTreeSet<TreeId>,
+    incomplete: BTreeSet<ReplicaGroup>,
     /// The replica groups whose Merkle trees are rebuilt.
-    rebuilt: BTreeSet<TreeId>,
+    rebuilt: BTreeSet<ReplicaGroup>,
     recounts_hints: bool,
     rebuilds_index: bool,
     resets_watches: bool,
@@ -116,8 +116,9 @@ impl StoreState {
         let mut plan = RecoveryPlan::default();
         for lost in &losses.ranges {
             let by_prefix = || {
-                let is_affected =
-                    |group: &TreeId| lost.keys.overlaps(&KeyRange::prefixed(&RegisterKey::prefix(*group)));
+                let is_affected = |group: &ReplicaGroup| {
+                    lost.keys.overlaps(&KeyRange::prefixed(&RegisterKey::prefix(*group)))
+                };
                 self.forest.layout().groups().filter(is_affected)
             };
             match lost.family {
@@ -143,7 +144,7 @@ impl StoreState {
     }
 
     /// The replica groups that may have had a key in `keys`, a range of [`ColumnFamily::Keys`].
-    fn groups_of_keys(&self, keys: &KeyRange) -> Vec<TreeId> {
+    fn groups_of_keys(&self, keys: &KeyRange) -> Vec<ReplicaGroup> {
         let layout = self.forest.layout();
         // A range that spans buckets may have held all keys of a bucket, which leaves no trace of that bucket here.
         let bucket =
@@ -151,7 +152,7 @@ impl StoreState {
         let Some(bucket) = bucket.map(|id| BucketId(u32::from_be_bytes(*id))) else {
             return layout.groups().collect();
         };
-        let is_affected = |group: &TreeId| {
+        let is_affected = |group: &ReplicaGroup| {
             layout.interval_of(*group).is_some_and(|interval| {
                 let from = format::position_bound(bucket, interval.first());
                 keys.overlaps(&KeyRange { from, to: format::after_position(bucket, interval.last()) })
@@ -185,7 +186,7 @@ impl StoreState {
         &self,
         batch: &mut WriteBatch,
         family: ColumnFamily,
-        groups: &BTreeSet<TreeId>,
+        groups: &BTreeSet<ReplicaGroup>,
     ) -> Result<(), ReadError> {
         for &group in groups {
             let KeyRange { from, to } = KeyRange::prefixed(&RegisterKey::prefix(group));

@@ -9,7 +9,7 @@ use crate::engine::{ColumnFamily, Commit, Engine, ReadError, RecordPage, WriteBa
 use crate::format;
 use crate::key::RegisterKey;
 use bytes::Bytes;
-use chinwag_merkle::TreeId;
+use chinwag_merkle::ReplicaGroup;
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 use std::sync::Arc;
@@ -87,7 +87,7 @@ impl RegisterBatch {
     }
 
     /// Writes a replica group's garbage collection watermark, or removes it.
-    pub fn set_gc_watermark(&mut self, group: TreeId, gc_watermark: Option<&impl Serialize>) {
+    pub fn set_gc_watermark(&mut self, group: ReplicaGroup, gc_watermark: Option<&impl Serialize>) {
         format::set(
             &mut self.batch,
             ColumnFamily::Registers,
@@ -104,7 +104,7 @@ impl RegisterStore {
     }
 
     /// Reads a replica group's garbage collection watermark.
-    pub fn gc_watermark<T: DeserializeOwned>(&self, group: TreeId) -> Result<Option<T>, ReadError> {
+    pub fn gc_watermark<T: DeserializeOwned>(&self, group: ReplicaGroup) -> Result<Option<T>, ReadError> {
         self.read(group, &RegisterKey::prefix(group))
     }
 
@@ -129,7 +129,7 @@ impl RegisterStore {
     /// page.
     pub fn records<T: DeserializeOwned>(
         &self,
-        group: TreeId,
+        group: ReplicaGroup,
         after: Option<Bytes>,
     ) -> Result<RegisterPage<T>, ReadError> {
         self.page(ColumnFamily::Registers, group, after)
@@ -139,7 +139,7 @@ impl RegisterStore {
     /// group's garbage collection watermark is part of the first page's range.
     pub fn votes<T: DeserializeOwned>(
         &self,
-        group: TreeId,
+        group: ReplicaGroup,
         after: Option<Bytes>,
     ) -> Result<(RegisterPage<T>, VoteIntegrity), ReadError> {
         let mut page = self.records(group, after.clone())?;
@@ -155,7 +155,7 @@ impl RegisterStore {
     /// True if votes of this replica group may be lost. The node must not vote there until it has copied the group from
     /// other acceptors and has called [`mark_repaired`](Self::mark_repaired). The mark survives restarts.
     #[must_use]
-    pub fn is_damaged(&self, group: TreeId) -> bool {
+    pub fn is_damaged(&self, group: ReplicaGroup) -> bool {
         self.damage.is_damaged(group)
     }
 
@@ -167,26 +167,30 @@ impl RegisterStore {
     }
 
     /// Removes the damage mark of each replica group for which `is_repaired` is true.
-    pub fn mark_repaired(&self, is_repaired: impl Fn(TreeId) -> bool) {
+    pub fn mark_repaired(&self, is_repaired: impl Fn(ReplicaGroup) -> bool) {
         self.damage.clear(is_repaired);
     }
 
     /// Returns a page of the registers that hold no value, each with the time since which it has held none,
     /// in milliseconds since 1970. Paging works as in [`records`](Self::records).
-    pub fn tombstones(&self, group: TreeId, after: Option<Bytes>) -> Result<RegisterPage<u64>, ReadError> {
+    pub fn tombstones(
+        &self,
+        group: ReplicaGroup,
+        after: Option<Bytes>,
+    ) -> Result<RegisterPage<u64>, ReadError> {
         self.page(ColumnFamily::RegisterTombstones, group, after)
     }
 
     /// The replica groups that have a register or a watermark on this node, found by seeking from each group
     /// to the next.
-    pub fn groups(&self) -> Result<Vec<TreeId>, ReadError> {
+    pub fn groups(&self) -> Result<Vec<ReplicaGroup>, ReadError> {
         let mut groups = Vec::new();
         let mut from = [0; 3];
         while let Some((raw_key, _)) = self.engine.scan(ColumnFamily::Registers, &from, None, 1)?.first()
             && let [high, low, n, ..] = raw_key[..]
             && n < u8::MAX
         {
-            groups.push(TreeId { partition: u16::from_be_bytes([high, low]), n });
+            groups.push(ReplicaGroup { partition: u16::from_be_bytes([high, low]), n });
             from = [high, low, n + 1];
         }
         Ok(groups)
@@ -197,7 +201,7 @@ impl RegisterStore {
     /// which the next call continues, if any.
     pub fn drop_page(
         &self,
-        group: TreeId,
+        group: ReplicaGroup,
         after: Option<Bytes>,
         until: Option<&Bytes>,
         only_corrupt: bool,
@@ -224,7 +228,7 @@ impl RegisterStore {
         self.engine.reclaim(removed)
     }
 
-    fn read<T: DeserializeOwned>(&self, group: TreeId, raw_key: &[u8]) -> Result<Option<T>, ReadError> {
+    fn read<T: DeserializeOwned>(&self, group: ReplicaGroup, raw_key: &[u8]) -> Result<Option<T>, ReadError> {
         let family = ColumnFamily::Registers;
         let body =
             self.engine.get(family, raw_key)?.map(|record| format::decode_record(family, raw_key, &record));
@@ -237,7 +241,7 @@ impl RegisterStore {
     fn page<T: DeserializeOwned>(
         &self,
         family: ColumnFamily,
-        group: TreeId,
+        group: ReplicaGroup,
         after: Option<Bytes>,
     ) -> Result<RegisterPage<T>, ReadError> {
         let (page, next) = self.scan(family, group, after)?;
@@ -256,11 +260,11 @@ impl RegisterStore {
     fn scan(
         &self,
         family: ColumnFamily,
-        group: TreeId,
+        group: ReplicaGroup,
         after: Option<Bytes>,
     ) -> Result<(RecordPage, Option<Bytes>), ReadError> {
         let [gc_watermark, end] =
-            [group.n, group.n.saturating_add(1)].map(|n| RegisterKey::prefix(TreeId { n, ..group }));
+            [group.n, group.n.saturating_add(1)].map(|n| RegisterKey::prefix(ReplicaGroup { n, ..group }));
         let mut page = RecordPage::new();
         let mut bytes = 0;
         let mut after = after.unwrap_or_default().max(Bytes::copy_from_slice(&gc_watermark));
@@ -286,10 +290,13 @@ mod tests {
     use super::*;
     use crate::{BucketId, MemoryEngine, StoreKey};
 
-    const GROUPS: [TreeId; 3] =
-        [TreeId { partition: 1, n: 3 }, TreeId { partition: 1, n: 4 }, TreeId { partition: u16::MAX, n: 3 }];
+    const GROUPS: [ReplicaGroup; 3] = [
+        ReplicaGroup { partition: 1, n: 3 },
+        ReplicaGroup { partition: 1, n: 4 },
+        ReplicaGroup { partition: u16::MAX, n: 3 },
+    ];
 
-    fn key(group: TreeId, number: u64) -> RegisterKey {
+    fn key(group: ReplicaGroup, number: u64) -> RegisterKey {
         RegisterKey::new(group, &StoreKey::new(BucketId(2), 0, number.to_be_bytes().to_vec()))
     }
 

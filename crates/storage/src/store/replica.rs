@@ -39,7 +39,7 @@ use crate::format;
 use crate::key::StoreKey;
 use crate::version::{Actor, Dot, DotSet, HlcSource, KeyState, NewVersion, StoredSibling};
 use bytes::Bytes;
-use chinwag_merkle::{Cutoff, EntryHash, TreeId};
+use chinwag_merkle::{Cutoff, EntryHash, ReplicaGroup};
 use rand::Rng;
 use rand::rngs::StdRng;
 use smallvec::SmallVec;
@@ -58,12 +58,12 @@ pub(super) struct StoreState {
     pub(super) clocks: GroupMap<DotSet>,
     /// For each group whose replica clock was reset since it was stored, the actors whose stored entries may
     /// claim too much or too little.
-    pub(super) stale_clock_actors: BTreeMap<TreeId, BTreeSet<Actor>>,
+    pub(super) stale_clock_actors: BTreeMap<ReplicaGroup, BTreeSet<Actor>>,
     /// The dots that a group's stored clock may lack: for each actor, all dots from some sequence number on.
     pub(super) unsaved: GroupMap<DotSet>,
     /// The number of times that each group has lost records since the store was opened. A change aborts the
     /// exchanges in progress ([`StateExchange`](super::StateExchange)).
-    pub(super) loss_counts: BTreeMap<TreeId, u64>,
+    pub(super) loss_counts: BTreeMap<ReplicaGroup, u64>,
     /// The epoch for which each fully synced group was synced.
     pub(super) synced_epochs: GroupMap<u64>,
     pub(super) forest: MerkleForest,
@@ -297,7 +297,7 @@ impl StoreState {
     /// are superseded. Returns `None` if there are no such siblings.
     fn without_superseded(
         &self,
-        group: TreeId,
+        group: ReplicaGroup,
         ours: Option<&KeyState>,
         incoming: &KeyState,
     ) -> Option<KeyState> {
@@ -316,7 +316,7 @@ impl StoreState {
     }
 
     /// Merges a peer's replica clock. This is safe only after a complete exchange.
-    pub(super) fn merge_clock(&mut self, group: TreeId, clock: &DotSet) -> Commit {
+    pub(super) fn merge_clock(&mut self, group: ReplicaGroup, clock: &DotSet) -> Commit {
         let mut batch = WriteBatch::default();
         self.renew_actor_if_behind(group, clock);
         let ours = self.clocks.or_default(group);
@@ -336,7 +336,7 @@ impl StoreState {
     /// exclude them.
     fn record_recent_dots(
         &mut self,
-        group: TreeId,
+        group: ReplicaGroup,
         written_at_ms: u64,
         runs: impl IntoIterator<Item = (Dot, u64)>,
     ) {
@@ -354,7 +354,7 @@ impl StoreState {
     }
 
     /// The dots of a group's replica clock that do not count at a cutoff.
-    pub(super) fn recent_dots_at(&self, group: TreeId, cutoff: Cutoff) -> DotSet {
+    pub(super) fn recent_dots_at(&self, group: ReplicaGroup, cutoff: Cutoff) -> DotSet {
         self.recent_dots
             .get(group)
             .filter(|_| self.obeys(SafetyRule::MergeClocksAtCutoff))
@@ -368,7 +368,7 @@ impl StoreState {
     pub(super) fn put_clock(
         &mut self,
         batch: &mut WriteBatch,
-        group: TreeId,
+        group: ReplicaGroup,
         changed_actors: impl IntoIterator<Item = Actor>,
     ) {
         let mut actors: SmallVec<[Actor; 4]> = changed_actors.into_iter().collect();
@@ -398,7 +398,7 @@ impl StoreState {
     fn put_clock_for_removed(
         &mut self,
         batch: &mut WriteBatch,
-        group: TreeId,
+        group: ReplicaGroup,
         before: &KeyState,
         after: &KeyState,
     ) {
@@ -451,7 +451,7 @@ impl StoreState {
     }
 
     /// Resets a group's replica clock. The stored entries are replaced by the next write of the clock.
-    pub(super) fn reset_clock(&mut self, group: TreeId) {
+    pub(super) fn reset_clock(&mut self, group: ReplicaGroup) {
         // Otherwise the tree could equal a peer's at an earlier cutoff, and this replica would merge a clock
         // for versions that it no longer stores.
         if self.obeys(SafetyRule::ResetClearsHistory) {
@@ -465,7 +465,7 @@ impl StoreState {
     /// Generates a new actor if `incoming` has a higher dot of the current actor than the replica clock has.
     /// In that case this generation has lost some of its own writes, whose dots must not be issued again. The
     /// old actor is then treated like that of any other node.
-    pub(super) fn renew_actor_if_behind(&mut self, group: TreeId, incoming: &DotSet) {
+    pub(super) fn renew_actor_if_behind(&mut self, group: ReplicaGroup, incoming: &DotSet) {
         let actor = self.identity.actor;
         if incoming.highest(actor) > self.clock(group).highest(actor) {
             self.renew_actor(incoming);
@@ -545,22 +545,22 @@ impl StoreState {
     }
 
     /// Rebuilds a Merkle leaf from the stored records, and logs a failure.
-    pub(super) fn rebuild_leaf_or_warn(&mut self, group: TreeId, leaf: chinwag_merkle::PrefixInterval) {
+    pub(super) fn rebuild_leaf_or_warn(&mut self, group: ReplicaGroup, leaf: chinwag_merkle::PrefixInterval) {
         if let Err(error) = self.rebuild_leaf(group, leaf) {
             tracing::warn!(%error, "a leaf could not be read; it is asked for again at its next write");
         }
     }
 
-    pub(super) fn group_of(&self, key: &StoreKey) -> TreeId {
+    pub(super) fn group_of(&self, key: &StoreKey) -> ReplicaGroup {
         self.forest.layout().group_of(key)
     }
 
-    pub(super) fn clock(&self, group: TreeId) -> &DotSet {
+    pub(super) fn clock(&self, group: ReplicaGroup) -> &DotSet {
         static EMPTY_CLOCK: DotSet = DotSet::EMPTY;
         self.clocks.get(group).unwrap_or(&EMPTY_CLOCK)
     }
 
-    pub(super) fn loss_count(&self, group: TreeId) -> u64 {
+    pub(super) fn loss_count(&self, group: ReplicaGroup) -> u64 {
         self.loss_counts.get(&group).copied().unwrap_or(0)
     }
 }

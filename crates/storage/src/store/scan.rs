@@ -8,7 +8,7 @@ use crate::key::{BucketId, StoreKey};
 use crate::version::KeyState;
 use bytes::Bytes;
 use chinwag_merkle::{
-    Cutoff, Digest, EntryHash, LEAF_KEYS_MAX, LeafIndex, MerkleLeaf, PrefixInterval, TreeEntry, TreeId,
+    Cutoff, Digest, EntryHash, LEAF_KEYS_MAX, LeafIndex, MerkleLeaf, PrefixInterval, ReplicaGroup, TreeEntry,
     TreeKey, entry_hash,
 };
 use std::cmp::Ordering;
@@ -60,7 +60,7 @@ impl Store {
     /// See [`ReadError`].
     pub fn states_at(
         &self,
-        group: TreeId,
+        group: ReplicaGroup,
         positions: &[u128],
         after: Option<&StoreKey>,
         limit: usize,
@@ -87,7 +87,7 @@ impl Store {
     /// The number of keys that collide at one ring position, if they exceed the capacity of a Merkle leaf.
     /// The tree then has only their combined digest. Returns 0 if the tree can tell the keys apart.
     #[must_use]
-    pub fn collision_count(&self, group: TreeId, position: u128) -> u64 {
+    pub fn collision_count(&self, group: ReplicaGroup, position: u128) -> u64 {
         let leaf = self.lock().forest.with_tree(group, |tree| tree.leaf_index().leaf_at(position)).flatten();
         let is_oversized = |leaf: &MerkleLeaf| leaf.interval.is_point() && leaf.digest.count > LEAF_KEYS_MAX;
         leaf.filter(is_oversized).map_or(0, |leaf| leaf.digest.count)
@@ -132,7 +132,7 @@ impl Store {
     /// See [`ReadError`].
     pub fn states_of(
         &self,
-        group: TreeId,
+        group: ReplicaGroup,
         after: Option<&StoreKey>,
         limit: usize,
     ) -> Result<StatePage, ReadError> {
@@ -163,7 +163,7 @@ impl Store {
     /// See [`ReadError`].
     pub fn entries(
         &self,
-        group: TreeId,
+        group: ReplicaGroup,
         interval: PrefixInterval,
         cutoff: Cutoff,
     ) -> Result<Vec<TreeEntry>, ReadError> {
@@ -187,7 +187,7 @@ impl Store {
     ///
     /// # Errors
     /// See [`ReadError`].
-    pub fn mismatched_groups(&self) -> Result<Vec<TreeId>, ReadError> {
+    pub fn mismatched_groups(&self) -> Result<Vec<ReplicaGroup>, ReadError> {
         let mut mismatched = Vec::new();
         let groups = self.lock().forest.layout().groups();
         for group in groups {

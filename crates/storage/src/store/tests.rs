@@ -94,8 +94,8 @@ fn key(name: &'static str) -> StoreKey {
 }
 
 /// The replica group of `partition` with the default replication factor.
-const fn group(partition: u16) -> TreeId {
-    TreeId { partition, n: 3 }
+const fn group(partition: u16) -> ReplicaGroup {
+    ReplicaGroup { partition, n: 3 }
 }
 
 /// An arbitrary wall time, in milliseconds since 1970.
@@ -114,13 +114,13 @@ fn put(store: &Store, key: &StoreKey, seen: &DotSet, text: &'static str) -> Stor
 }
 
 /// Merges a peer's replica clock into `store`, as a complete exchange would.
-fn merge_peer_clock(store: &Store, group: TreeId, clock: &DotSet) {
+fn merge_peer_clock(store: &Store, group: ReplicaGroup, clock: &DotSet) {
     store.lock().merge_clock(group, clock).wait().unwrap();
 }
 
 impl Store {
     /// Calls `read` with the leaf index of a group's Merkle tree.
-    fn with_leaf_index<T>(&self, group: TreeId, read: impl FnOnce(&LeafIndex) -> T) -> Option<T> {
+    fn with_leaf_index<T>(&self, group: ReplicaGroup, read: impl FnOnce(&LeafIndex) -> T) -> Option<T> {
         self.lock().forest.with_tree(group, |tree| read(tree.leaf_index()))
     }
 }

@@ -39,7 +39,7 @@ use super::{Store, WriteError};
 use crate::engine::{Commit, ReadError, WriteBatch};
 use crate::key::StoreKey;
 use crate::version::{DotSet, KeyState};
-use chinwag_merkle::TreeId;
+use chinwag_merkle::ReplicaGroup;
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Bound;
 
@@ -76,7 +76,7 @@ impl Store {
     /// The replica groups, in order, that have a key which is deleted or has expired by `now_ms`, the wall
     /// time in milliseconds since 1970.
     #[must_use]
-    pub fn groups_with_tombstones(&self, now_ms: u64) -> Vec<TreeId> {
+    pub fn groups_with_tombstones(&self, now_ms: u64) -> Vec<ReplicaGroup> {
         self.lock().tombstones.groups_with_dead_keys(now_ms)
     }
 
@@ -85,7 +85,7 @@ impl Store {
     ///
     /// Call this with every clock that is received, before the next put, but never with a clock from an
     /// earlier generation of the peer.
-    pub fn record_peer_clock(&self, group: TreeId, peer: NodeGeneration, clock: &DotSet) {
+    pub fn record_peer_clock(&self, group: ReplicaGroup, peer: NodeGeneration, clock: &DotSet) {
         let mut inner = self.lock();
         inner.renew_actor_if_behind(group, clock);
         if !inner.obeys(SafetyRule::MergeClocksOnlyWhenComplete) {
@@ -109,7 +109,7 @@ impl Store {
     /// See [`WriteError`].
     pub fn purge(
         &self,
-        group: TreeId,
+        group: ReplicaGroup,
         peers: &[NodeGeneration],
         now_ms: u64,
         may_purge: impl Fn(&KeyState) -> bool,
@@ -122,7 +122,7 @@ impl Store {
 impl StoreState {
     fn purge(
         &mut self,
-        group: TreeId,
+        group: ReplicaGroup,
         peers: &[NodeGeneration],
         now_ms: u64,
         may_purge: impl Fn(&KeyState) -> bool,
@@ -156,7 +156,7 @@ impl StoreState {
 /// An in-memory index of the deleted and expiring keys of each replica group. Each such key takes about a
 /// hundred bytes.
 #[derive(Debug, Default)]
-pub(super) struct TombstoneIndex(BTreeMap<TreeId, PartitionTombstones>);
+pub(super) struct TombstoneIndex(BTreeMap<ReplicaGroup, PartitionTombstones>);
 
 #[derive(Debug, Default)]
 struct PartitionTombstones {
@@ -175,7 +175,7 @@ impl TombstoneIndex {
     /// has no record.
     pub(super) fn update(
         &mut self,
-        group: TreeId,
+        group: ReplicaGroup,
         key: &StoreKey,
         before: Option<&KeyState>,
         after: Option<&KeyState>,
@@ -204,7 +204,7 @@ impl TombstoneIndex {
     }
 
     /// The replica groups that have a key which is deleted or has expired by `now_ms`.
-    fn groups_with_dead_keys(&mut self, now_ms: u64) -> Vec<TreeId> {
+    fn groups_with_dead_keys(&mut self, now_ms: u64) -> Vec<ReplicaGroup> {
         let groups = self
             .0
             .iter_mut()

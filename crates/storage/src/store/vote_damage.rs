@@ -8,7 +8,7 @@ use crate::engine::{ColumnFamily, Engine, KeyRange, LossReport, WriteBatch};
 use crate::format;
 use crate::key::{GroupLayout, RegisterKey};
 use bytes::Bytes;
-use chinwag_merkle::TreeId;
+use chinwag_merkle::ReplicaGroup;
 use parking_lot::{Mutex, MutexGuard};
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
@@ -47,7 +47,7 @@ pub(super) struct VoteDamage {
 
 #[derive(Debug, Default)]
 struct DamageState {
-    groups: BTreeMap<TreeId, GroupDamage>,
+    groups: BTreeMap<ReplicaGroup, GroupDamage>,
     /// How often damage was added since the store was opened.
     additions: u64,
 }
@@ -90,7 +90,7 @@ impl VoteDamage {
     }
 
     /// Adds one record of `group` that does not match its checksum.
-    pub(super) fn mark_corrupt(&self, group: TreeId, key: &[u8]) {
+    pub(super) fn mark_corrupt(&self, group: ReplicaGroup, key: &[u8]) {
         let mut state = self.state.lock();
         if state.add(group, KeyRange::single(key)) {
             tracing::error!(group.partition, "found a corrupt vote on a register");
@@ -100,7 +100,7 @@ impl VoteDamage {
     }
 
     /// Removes the damage of the groups for which `is_repaired` is true.
-    pub(super) fn clear(&self, is_repaired: impl Fn(TreeId) -> bool) {
+    pub(super) fn clear(&self, is_repaired: impl Fn(ReplicaGroup) -> bool) {
         let mut state = self.state.lock();
         let before = state.groups.len();
         state.groups.retain(|&group, _| !is_repaired(group));
@@ -109,7 +109,7 @@ impl VoteDamage {
         }
     }
 
-    pub(super) fn is_damaged(&self, group: TreeId) -> bool {
+    pub(super) fn is_damaged(&self, group: ReplicaGroup) -> bool {
         self.state.lock().groups.contains_key(&group)
     }
 
@@ -119,7 +119,11 @@ impl VoteDamage {
 
     /// The integrity of the first keys of `group` beyond `after`, and the last key that has the same integrity. The key is
     /// `None` if the rest of the group has it.
-    pub(super) fn extent(&self, group: TreeId, after: Option<&Bytes>) -> (VoteIntegrity, Option<Bytes>) {
+    pub(super) fn extent(
+        &self,
+        group: ReplicaGroup,
+        after: Option<&Bytes>,
+    ) -> (VoteIntegrity, Option<Bytes>) {
         let state = self.state.lock();
         let Some(damage) = state.groups.get(&group) else { return (VoteIntegrity::Intact, None) };
         let keys = keys_of(group);
@@ -149,7 +153,7 @@ impl VoteDamage {
 
 impl DamageState {
     /// Returns false if the range was already marked.
-    fn add(&mut self, group: TreeId, range: KeyRange) -> bool {
+    fn add(&mut self, group: ReplicaGroup, range: KeyRange) -> bool {
         let lost = &mut self.groups.entry(group).or_default().lost;
         let is_new = !lost.contains(&range);
         lost.extend(is_new.then_some(range));
@@ -157,6 +161,6 @@ impl DamageState {
     }
 }
 
-fn keys_of(group: TreeId) -> KeyRange {
+fn keys_of(group: ReplicaGroup) -> KeyRange {
     KeyRange::prefixed(&RegisterKey::prefix(group))
 }

@@ -12,12 +12,12 @@ use std::collections::BTreeMap;
 
 use super::{Actor, Content, Dot, DotSet, HlcTimestamp, StoredSibling};
 use bytes::Bytes;
-use chinwag_merkle::TreeId;
+use chinwag_merkle::ReplicaGroup;
 use serde::de::Error as _;
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
 
 /// The replica clocks of several replica groups.
-pub type ReplicaClocks = BTreeMap<TreeId, DotSet>;
+pub type ReplicaClocks = BTreeMap<ReplicaGroup, DotSet>;
 
 /// The versions that a session or a write depends on, in any number of replica groups.
 ///
@@ -39,14 +39,14 @@ pub struct Dependencies {
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 struct DependencyRun {
-    group: TreeId,
+    group: ReplicaGroup,
     actor: Actor,
     first: u64,
     last: u64,
 }
 
 impl DependencyRun {
-    const fn sort_key(&self) -> (TreeId, Actor) {
+    const fn sort_key(&self) -> (ReplicaGroup, Actor) {
         (self.group, self.actor)
     }
 
@@ -57,7 +57,7 @@ impl DependencyRun {
 
 impl Dependencies {
     /// Adds one dot.
-    pub fn insert(&mut self, group: TreeId, Dot { actor, seq }: Dot) {
+    pub fn insert(&mut self, group: ReplicaGroup, Dot { actor, seq }: Dot) {
         let run = DependencyRun { group, actor, first: seq, last: seq };
         match self.runs.binary_search_by_key(&run.sort_key(), DependencyRun::sort_key) {
             Ok(at) => self.runs[at].widen(&run),
@@ -69,7 +69,7 @@ impl Dependencies {
     /// `max_plausible` comes from a wrong clock and is ignored.
     pub fn add(
         &mut self,
-        group: TreeId,
+        group: ReplicaGroup,
         version: &StoredSibling,
         now_ms: u64,
         max_plausible: Option<HlcTimestamp>,
@@ -122,7 +122,7 @@ impl Dependencies {
 
     /// The dots that a replica of one group must have seen.
     #[must_use]
-    pub fn of_group(&self, group: TreeId) -> DotSet {
+    pub fn of_group(&self, group: ReplicaGroup) -> DotSet {
         let mut dots = DotSet::default();
         let from = self.runs.partition_point(|it| it.group < group);
         for run in self.runs[from..].iter().take_while(|it| it.group == group) {
@@ -132,13 +132,13 @@ impl Dependencies {
     }
 
     /// Adds the dependencies that `other` has in the replica group `group`.
-    pub fn union_in_group(&mut self, group: TreeId, other: &Self) {
+    pub fn union_in_group(&mut self, group: ReplicaGroup, other: &Self) {
         let runs = other.runs.iter().filter(|run| run.group == group).copied().collect();
         self.union_with(&Self { runs, ..Self::default() });
     }
 
     /// Each pair of replica group and actor that has a dependency, in order.
-    pub fn actors(&self) -> impl ExactSizeIterator<Item = (TreeId, Actor)> {
+    pub fn actors(&self) -> impl ExactSizeIterator<Item = (ReplicaGroup, Actor)> {
         self.runs.iter().map(DependencyRun::sort_key)
     }
 
@@ -164,7 +164,7 @@ struct PackedDependencies {
     timestamp: Option<HlcTimestamp>,
     actors: Vec<[u8; 8]>,
     /// Each replica group with the number of its runs.
-    groups: Vec<(TreeId, usize)>,
+    groups: Vec<(ReplicaGroup, usize)>,
     runs: Vec<(usize, u64, u64)>,
 }
 
@@ -214,15 +214,17 @@ mod tests {
     use super::*;
     use proptest::prelude::*;
 
-    fn dots() -> impl Strategy<Value = Vec<(TreeId, Dot)>> {
+    fn dots() -> impl Strategy<Value = Vec<(ReplicaGroup, Dot)>> {
         let dot = (0..3u16, 0..3u64, 1..8u64);
         prop::collection::vec(
-            dot.prop_map(|(partition, actor, seq)| (TreeId { partition, n: 3 }, Dot::new(Actor(actor), seq))),
+            dot.prop_map(|(partition, actor, seq)| {
+                (ReplicaGroup { partition, n: 3 }, Dot::new(Actor(actor), seq))
+            }),
             0..40,
         )
     }
 
-    fn dependencies(dots: &[(TreeId, Dot)]) -> Dependencies {
+    fn dependencies(dots: &[(ReplicaGroup, Dot)]) -> Dependencies {
         let mut dependencies = Dependencies::default();
         dots.iter().for_each(|&(group, dot)| dependencies.insert(group, dot));
         dependencies
@@ -263,7 +265,7 @@ mod tests {
 
     #[test]
     fn encoding_is_stable() {
-        let group = TreeId { partition: 9, n: 3 };
+        let group = ReplicaGroup { partition: 9, n: 3 };
         let dependencies =
             Dependencies { epoch: 2, ..dependencies(&[5, 7].map(|seq| (group, Dot::new(Actor(4), seq)))) };
         assert_eq!(dependencies.encode()[..], [2, 0, 0, 1, 0, 0, 0, 0, 0, 0, 0, 4, 1, 9, 3, 1, 1, 0, 5, 2]);

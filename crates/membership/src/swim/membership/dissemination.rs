@@ -9,7 +9,7 @@ use tracing::trace;
 use super::Membership;
 use crate::identity::NodeId;
 use crate::swim::event::SwimOutput;
-use crate::swim::member::LivenessState;
+use crate::swim::member::MemberState;
 use crate::swim::time::MonotonicTime;
 use crate::swim::timers::Timer;
 use crate::swim::update::Update;
@@ -67,8 +67,8 @@ impl Membership {
         trace!(%to, %id, ?message, "sending");
         let mut writer = DatagramWriter::new(self.parameters_digest, self.me.id(), message);
         let member = self.peers.member(id);
-        let is_suspect = member.is_some_and(|member| member.state() == LivenessState::Suspect);
-        let has_left = member.is_some_and(|member| member.state() == LivenessState::Left);
+        let is_suspect = member.is_some_and(|member| member.state() == MemberState::Suspect);
+        let has_left = member.is_some_and(|member| member.state() == MemberState::Left);
         if let Some(recipient) = member.filter(|member| is_suspect || has_left || member.record.gossip != to)
         {
             writer.push(&recipient.update);

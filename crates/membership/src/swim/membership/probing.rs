@@ -14,7 +14,7 @@ use super::Membership;
 use super::push_pull::ExchangePurpose;
 use super::updates::UpdateSource;
 use crate::identity::NodeId;
-use crate::swim::member::{LivenessState, Member};
+use crate::swim::member::{Member, MemberState};
 use crate::swim::time::MonotonicTime;
 use crate::swim::timers::Timer;
 use crate::swim::update::{ClaimedState, Update};
@@ -124,7 +124,7 @@ impl Membership {
         let Some(&ProbeRound { seq, target, .. }) = self.probing.round.as_ref() else { return };
         let wanted = usize::from(self.config.indirect_probes);
         let helpers = self.probe_order.pick(&mut self.rng, wanted, |id| {
-            id != target && self.peers.member(id).is_some_and(|member| member.state() == LivenessState::Alive)
+            id != target && self.peers.member(id).is_some_and(|member| member.state() == MemberState::Alive)
         });
         for helper in &helpers {
             self.send_to(*helper, Message::IndirectPing { seq, target });

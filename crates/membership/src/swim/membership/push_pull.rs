@@ -11,7 +11,7 @@ use super::Membership;
 use super::updates::UpdateSource;
 use crate::identity::{NodeId, md5_prefix};
 use crate::swim::event::{ExchangeId, JoinRejection, MembershipEvent, SwimOutput};
-use crate::swim::member::{LivenessState, Member};
+use crate::swim::member::{Member, MemberState};
 use crate::swim::record::{MemberRecord, RecordVersion};
 use crate::swim::time::MonotonicTime;
 use crate::swim::timers::Timer;
@@ -187,7 +187,7 @@ impl Membership {
         let delay = delay / 2 + self.random_delay(delay);
         self.timers.set(Timer::PushPull, now + delay);
         self.push_pull_rounds = self.push_pull_rounds.saturating_add(1);
-        let alive = |id| self.peers.member(id).is_some_and(|member| member.state() == LivenessState::Alive);
+        let alive = |id| self.peers.member(id).is_some_and(|member| member.state() == MemberState::Alive);
         for id in self.probe_order.pick(&mut self.rng, 1, alive) {
             if let Some(address) = self.peers.member(id).map(|member| member.record.address) {
                 let (purpose, request) = if self.push_pull_rounds <= INITIAL_FULL_SYNCS {
@@ -289,7 +289,7 @@ impl Membership {
             ExchangePurpose::Contact(address) => self.on_contact_failed(now, address),
             ExchangePurpose::Fetch(members) => self.on_fetch_failed(now, members),
             ExchangePurpose::CheckConflictingNode(record_version) => {
-                self.bump_generation(now, record_version, LivenessState::Alive)
+                self.bump_generation(now, record_version, MemberState::Alive)
             }
             ExchangePurpose::CheckNameHolder(claimant) => self.on_name_holder_unreachable(now, claimant),
             ExchangePurpose::Compare | ExchangePurpose::Sync | ExchangePurpose::Probe { .. } => {}

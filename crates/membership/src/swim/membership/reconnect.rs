@@ -8,7 +8,7 @@ use super::Membership;
 use super::push_pull::ExchangePurpose;
 use crate::identity::NodeId;
 use crate::swim::event::MembershipEvent;
-use crate::swim::member::{LivenessState, Member};
+use crate::swim::member::{Member, MemberState};
 use crate::swim::time::MonotonicTime;
 use crate::swim::timers::Timer;
 
@@ -147,8 +147,8 @@ impl Membership {
         let backoff = self.config.contact_backoff(0, self.live_count());
         let due = now + self.jitter(backoff);
         match member.state() {
-            LivenessState::Down => self.schedule_contact(member.record.address, due),
-            LivenessState::Alive | LivenessState::Suspect | LivenessState::Left => {
+            MemberState::Down => self.schedule_contact(member.record.address, due),
+            MemberState::Alive | MemberState::Suspect | MemberState::Left => {
                 self.contacts.pending.remove(&member.record.address);
             }
         }
@@ -184,7 +184,7 @@ impl Membership {
             if member.is_live() {
                 return false;
             }
-            down |= member.state() == LivenessState::Down;
+            down |= member.state() == MemberState::Down;
         }
         !responder_is_live && (seed.is_some() || down)
     }

@@ -15,7 +15,7 @@ use std::time::Duration;
 use super::Membership;
 use super::push_pull::ExchangePurpose;
 use crate::swim::event::{JoinRejection, MembershipEvent};
-use crate::swim::member::{LivenessState, Member};
+use crate::swim::member::{Member, MemberState};
 use crate::swim::record::{MemberRecord, RecordVersion};
 use crate::swim::time::MonotonicTime;
 use crate::swim::update::{ClaimedState, Update};
@@ -126,16 +126,16 @@ impl Membership {
         match update.claim {
             ClaimedState::Restored | ClaimedState::Alive => {}
             ClaimedState::Suspect { .. } if update.incarnation >= self.incarnation() => {
-                self.refute(now, update, LivenessState::Suspect);
+                self.refute(now, update, MemberState::Suspect);
             }
             ClaimedState::Down if update.incarnation >= self.incarnation() => {
-                self.refute(now, update, LivenessState::Down)
+                self.refute(now, update, MemberState::Down)
             }
             // The sender has missed the refutation. Requeue it, so that it is piggybacked on the next
             // messages, starting with the ack if this is a probe.
             ClaimedState::Suspect { .. } | ClaimedState::Down => self.enqueue(now, self.me.update),
             // Only a new generation overrides the left state.
-            ClaimedState::Left => self.bump_generation(now, mine, LivenessState::Left),
+            ClaimedState::Left => self.bump_generation(now, mine, MemberState::Left),
         }
     }
 
@@ -152,7 +152,7 @@ impl Membership {
             let name = self.me.name().clone();
             self.emit(MembershipEvent::Rejected(JoinRejection::NameInUse { name, address: at }));
         } else {
-            self.bump_generation(now, record_version, LivenessState::Alive);
+            self.bump_generation(now, record_version, MemberState::Alive);
         }
     }
 
@@ -162,7 +162,7 @@ impl Membership {
         &mut self,
         now: MonotonicTime,
         record_version: RecordVersion,
-        accused_state: LivenessState,
+        accused_state: MemberState,
     ) {
         let generation = record_version.generation.next();
         if record_version < self.me.record_version() || generation == self.me.record.generation {
@@ -193,7 +193,7 @@ impl Membership {
     fn handle_conflicting_record(&mut self, now: MonotonicTime, update: &Update, record: &MemberRecord) {
         let believed_live = matches!(update.claim, ClaimedState::Alive | ClaimedState::Suspect { .. });
         if record.address == self.me.record.address || !believed_live {
-            return self.bump_generation(now, update.record_version, LivenessState::Alive);
+            return self.bump_generation(now, update.record_version, MemberState::Alive);
         }
         if !self.exchanges.any(|purpose| matches!(purpose, ExchangePurpose::CheckConflictingNode(_))) {
             let request =
@@ -205,7 +205,7 @@ impl Membership {
 
     /// Refutes an accusation by raising the incarnation (SWIM §4.2). Being accused also worsens local health
     /// (Lifeguard §4.1).
-    fn refute(&mut self, now: MonotonicTime, accusation: Update, accused_state: LivenessState) {
+    fn refute(&mut self, now: MonotonicTime, accusation: Update, accused_state: MemberState) {
         let Some(incarnation) = accusation.incarnation.next() else {
             return self.bump_generation(now, accusation.record_version, accused_state);
         };

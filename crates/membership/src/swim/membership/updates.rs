@@ -7,7 +7,7 @@ use std::sync::Arc;
 use super::Membership;
 use crate::identity::NodeId;
 use crate::swim::event::MembershipEvent;
-use crate::swim::member::{LivenessState, Member};
+use crate::swim::member::{Member, MemberState};
 use crate::swim::record::MemberRecord;
 use crate::swim::suspicion::Suspicion;
 use crate::swim::time::MonotonicTime;
@@ -94,7 +94,7 @@ impl Membership {
 
     /// Marks a down member as left. If the member is running after all, it rejoins with a new generation.
     pub(super) fn mark_left(&mut self, now: MonotonicTime, member: NodeId) {
-        if let Some(down) = self.peers.member(member).filter(|it| it.state() == LivenessState::Down) {
+        if let Some(down) = self.peers.member(member).filter(|it| it.state() == MemberState::Down) {
             self.apply_update(
                 now,
                 Update { claim: ClaimedState::Left, ..down.update },
@@ -188,16 +188,16 @@ impl Membership {
             });
         }
         match member.state() {
-            LivenessState::Alive if was_live && before == Some(LivenessState::Suspect) => {
+            MemberState::Alive if was_live && before == Some(MemberState::Suspect) => {
                 self.emit(MembershipEvent::Refuted(incarnation))
             }
-            LivenessState::Alive => {}
-            LivenessState::Suspect if was_live && before == Some(LivenessState::Suspect) => {}
-            LivenessState::Suspect => self.emit(MembershipEvent::Suspect(incarnation)),
-            LivenessState::Down if before == Some(LivenessState::Down) => {}
-            LivenessState::Down => self.emit(MembershipEvent::Down(incarnation)),
-            LivenessState::Left if before == Some(LivenessState::Left) => {}
-            LivenessState::Left => self.emit(MembershipEvent::Left(incarnation)),
+            MemberState::Alive => {}
+            MemberState::Suspect if was_live && before == Some(MemberState::Suspect) => {}
+            MemberState::Suspect => self.emit(MembershipEvent::Suspect(incarnation)),
+            MemberState::Down if before == Some(MemberState::Down) => {}
+            MemberState::Down => self.emit(MembershipEvent::Down(incarnation)),
+            MemberState::Left if before == Some(MemberState::Left) => {}
+            MemberState::Left => self.emit(MembershipEvent::Left(incarnation)),
         }
     }
 }

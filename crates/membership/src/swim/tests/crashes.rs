@@ -4,7 +4,7 @@
 use std::time::Duration;
 
 use crate::swim::tests::sim::{SECOND, SimCluster};
-use crate::swim::{LivenessState, MembershipEvent};
+use crate::swim::{MemberState, MembershipEvent};
 
 #[test]
 fn crashed_node_is_declared_down_in_about_ten_seconds() {
@@ -13,7 +13,7 @@ fn crashed_node_is_declared_down_in_about_ten_seconds() {
         for seed in 0..10 {
             let mut cluster = SimCluster::converged(members, loss, seed);
             cluster.crash(1);
-            let elapsed = cluster.run_until(SECOND * 20, |cluster| cluster.all_see(1, LivenessState::Down));
+            let elapsed = cluster.run_until(SECOND * 20, |cluster| cluster.all_see(1, MemberState::Down));
             assert!(elapsed > SECOND * 4 && elapsed < SECOND * 14, "seed {seed}: {elapsed:?}");
             sum += elapsed;
             assert_eq!(
@@ -31,7 +31,7 @@ fn crashed_node_is_declared_down_in_about_ten_seconds() {
 fn crash_is_detected_in_two_node_cluster() {
     let mut cluster = SimCluster::converged(2, 0.0, 1);
     cluster.crash(1);
-    let elapsed = cluster.run_until(SECOND * 20, |cluster| cluster.all_see(1, LivenessState::Down));
+    let elapsed = cluster.run_until(SECOND * 20, |cluster| cluster.all_see(1, MemberState::Down));
     assert!(elapsed < SECOND * 8, "{elapsed:?}");
 }
 
@@ -42,7 +42,7 @@ fn detection_time(members: usize, crashed: usize, seed: u64) -> Duration {
     let crashed_hosts = members - crashed..members;
     crashed_hosts.clone().for_each(|host| cluster.crash(host));
     let begin = cluster.now;
-    while !crashed_hosts.clone().all(|host| cluster.all_see(host, LivenessState::Down)) {
+    while !crashed_hosts.clone().all(|host| cluster.all_see(host, MemberState::Down)) {
         cluster.run(SECOND / 2);
         cluster.serve_clients();
         assert!(
@@ -139,7 +139,7 @@ fn stalled_node_reads_refutations_before_suspicions_expire() {
         let mut cluster = SimCluster::converged(6, 0.0, seed);
         cluster.pause(1, Duration::from_millis(3_500));
         cluster.run(SECOND * 3);
-        stalled_while_suspecting += usize::from(cluster.state(2, 1) == Some(LivenessState::Suspect));
+        stalled_while_suspecting += usize::from(cluster.state(2, 1) == Some(MemberState::Suspect));
         cluster.pause(2, SECOND * 40);
         cluster.run(SECOND * 60);
         let is_declared_down = |event: &MembershipEvent| matches!(event, MembershipEvent::Down(member) if member.name.as_str() == "m1");
@@ -212,14 +212,14 @@ fn joining_node_learns_of_down_members() {
     cluster.hosts[2].disk.clear();
     cluster.restart(2, &[0]);
     cluster.run(SECOND * 2);
-    assert_eq!(cluster.state(2, 3), Some(LivenessState::Down));
+    assert_eq!(cluster.state(2, 3), Some(MemberState::Down));
     // The down member is also passed on when no running node has seen it alive.
     (0..3).for_each(|host| cluster.crash(host));
     cluster.hosts[1].disk.clear();
     cluster.hosts[2].disk.clear();
     (0..3).for_each(|host| cluster.restart(host, &[0]));
     cluster.run(SECOND * 3);
-    assert!(cluster.all_see(3, LivenessState::Down), "{}", cluster.describe_views());
+    assert!(cluster.all_see(3, MemberState::Down), "{}", cluster.describe_views());
 }
 
 #[test]

@@ -11,7 +11,7 @@ use crate::swim::tests::sim::SECOND;
 use crate::swim::tests::single_node::{MILLISECOND, SingleNode};
 use crate::swim::update::{ClaimedState, Update};
 use crate::swim::wire::{Datagram, MemberListDelta, Message, StreamRequest, StreamResponse, SyncRejection};
-use crate::swim::{ExchangeId, LivenessState, MonotonicTime, SwimInput, SwimOutput};
+use crate::swim::{ExchangeId, MemberState, MonotonicTime, SwimInput, SwimOutput};
 
 /// A fetch request that the node sent.
 #[derive(Debug)]
@@ -84,7 +84,7 @@ fn record_is_fetched_from_sender_then_from_other_peers_with_backoff() {
     let sent = run(&mut node, SECOND).remove(0);
     assert_eq!(sent.peer, node.members[5].record().address);
     respond(&mut node, &sent, &[21]);
-    assert_eq!(node.state(21), Some(LivenessState::Alive));
+    assert_eq!(node.state(21), Some(MemberState::Alive));
 }
 
 #[test]
@@ -105,11 +105,11 @@ fn record_missing_from_response_is_fetched_again() {
     let sent = run(&mut node, SECOND).remove(0);
     assert_eq!(sent.members.len(), 2, "what is heard of together is asked for together");
     respond(&mut node, &sent, &[5]);
-    assert_eq!((node.state(4), node.state(5)), (None, Some(LivenessState::Alive)));
+    assert_eq!((node.state(4), node.state(5)), (None, Some(MemberState::Alive)));
     let sent = run(&mut node, SECOND).remove(0);
     assert_eq!(sent.members, [unknown_members[0].subject]);
     respond(&mut node, &sent, &[4]);
-    assert_eq!(node.state(4), Some(LivenessState::Alive));
+    assert_eq!(node.state(4), Some(MemberState::Alive));
     assert!(run(&mut node, SECOND * 20).is_empty());
 }
 
@@ -125,7 +125,7 @@ fn unexpected_response_counts_as_failed_fetch() {
         node.membership.handle(node.now, SwimInput::Response { exchange, bytes: &bytes }).ok();
         let again = run(&mut node, SECOND / 2).remove(0);
         respond(&mut node, &again, &[4]);
-        assert_eq!(node.state(4), Some(LivenessState::Alive));
+        assert_eq!(node.state(4), Some(MemberState::Alive));
     }
 }
 
@@ -133,9 +133,9 @@ fn unexpected_response_counts_as_failed_fetch() {
 fn newest_update_is_applied_when_record_arrives() {
     let suspicion = ClaimedState::Suspect { by: NodeId(7) };
     for (claim, state) in [
-        (suspicion, LivenessState::Suspect),
-        (ClaimedState::Down, LivenessState::Down),
-        (ClaimedState::Left, LivenessState::Left),
+        (suspicion, MemberState::Suspect),
+        (ClaimedState::Down, MemberState::Down),
+        (ClaimedState::Left, MemberState::Left),
     ] {
         let mut node = SingleNode::new(3, 5);
         let unknown = node.members[4].update;
@@ -159,10 +159,10 @@ fn record_received_by_push_pull_is_not_fetched() {
     let bytes = join_request(4);
     node.membership.handle(node.now, SwimInput::Request { exchange: ExchangeId(1), bytes: &bytes }).unwrap();
     while node.membership.poll().is_some() {}
-    assert_eq!(node.state(4), Some(LivenessState::Alive));
+    assert_eq!(node.state(4), Some(MemberState::Alive));
     // The pending update still applies, and the member can refute it.
     assert!(run(&mut node, SECOND).is_empty());
-    assert_eq!(node.state(4), Some(LivenessState::Down));
+    assert_eq!(node.state(4), Some(MemberState::Down));
 }
 
 #[test]

@@ -13,7 +13,7 @@ use crate::swim::update::{ClaimedState, Update};
 use crate::swim::wire::{
     Datagram, DatagramWriter, Message, ProbeNumber, StreamRequest, SyncRequest, WireError,
 };
-use crate::swim::{ExchangeId, LivenessState, MemberRecord, MembershipEvent, SwimOutput};
+use crate::swim::{ExchangeId, MemberRecord, MemberState, MembershipEvent, SwimOutput};
 
 fn gossip(cluster: &mut SimCluster, to: usize, updates: &[Update]) -> Result<(), WireError> {
     let mut writer = DatagramWriter::new(cluster.hosts[to].parameters.digest(), NodeId(1), Message::Gossip);
@@ -36,7 +36,7 @@ fn forged_maximum_incarnation_is_overridden() {
         assert!(cluster.has_converged(), "{claim:?}: {}", cluster.describe_views());
         // A real crash is still detected.
         cluster.crash(3);
-        cluster.run_until(SECOND * 20, |cluster| cluster.all_see(3, LivenessState::Down));
+        cluster.run_until(SECOND * 20, |cluster| cluster.all_see(3, MemberState::Down));
     }
 }
 
@@ -272,7 +272,7 @@ proptest! {
         }
         cluster.run(SECOND * 60);
         for (host, other) in [(0, 1), (0, 2), (1, 0), (1, 2), (2, 0), (2, 1)] {
-            prop_assert_eq!(cluster.state(host, other), Some(LivenessState::Alive), "{}", cluster.describe_views());
+            prop_assert_eq!(cluster.state(host, other), Some(MemberState::Alive), "{}", cluster.describe_views());
         }
     }
 }

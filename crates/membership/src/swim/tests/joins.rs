@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use crate::ring::{Partitions, Position, TOKENS_MAX, Tokens};
 use crate::swim::tests::sim::{SECOND, SimCluster, parameters};
-use crate::swim::{ClusterParameters, JoinRejection, LivenessState, MembershipEvent};
+use crate::swim::{ClusterParameters, JoinRejection, MemberState, MembershipEvent};
 
 #[test]
 fn four_nodes_converge_within_two_seconds() {
@@ -96,11 +96,11 @@ fn leaving_node_is_marked_left_not_down() {
     for seed in 0..20 {
         let mut cluster = SimCluster::converged(8, 0.2, seed);
         cluster.leave(3);
-        let elapsed = cluster.run_until(SECOND * 10, |cluster| cluster.all_see(3, LivenessState::Left));
+        let elapsed = cluster.run_until(SECOND * 10, |cluster| cluster.all_see(3, MemberState::Left));
         // In about one run of sixty, gossip misses a node, which then learns the update by push/pull.
         late += usize::from(elapsed > SECOND * 3);
         cluster.run(SECOND * 60);
-        assert!(cluster.all_see(3, LivenessState::Left), "{}", cluster.describe_views());
+        assert!(cluster.all_see(3, MemberState::Left), "{}", cluster.describe_views());
         assert_eq!(cluster.count_events(|event| matches!(event, MembershipEvent::Down(_))), 0);
         assert_eq!(
             cluster.count_events(
@@ -119,7 +119,7 @@ fn announced_failure_marks_node_down_immediately_and_restart_rejoins() {
     for seed in 0..20 {
         let mut cluster = SimCluster::converged(8, 0.0, seed);
         cluster.fail(3);
-        let elapsed = cluster.run_until(SECOND * 10, |cluster| cluster.all_see(3, LivenessState::Down));
+        let elapsed = cluster.run_until(SECOND * 10, |cluster| cluster.all_see(3, MemberState::Down));
         assert!(elapsed < SECOND, "nobody had to suspect it first: {elapsed:?}");
         cluster.run(SECOND * 60);
         assert_eq!(
@@ -140,7 +140,7 @@ fn updates_are_forwarded_without_waiting_for_gossip_interval() {
     for seed in 0..10 {
         let mut cluster = SimCluster::converged(60, 0.0, seed);
         cluster.leave(3);
-        sum += cluster.run_until(SECOND * 5, |cluster| cluster.all_see(3, LivenessState::Left));
+        sum += cluster.run_until(SECOND * 5, |cluster| cluster.all_see(3, MemberState::Left));
     }
     // Gossip rounds are 200 ms apart. Waiting for the next round at each hop would take three rounds.
     assert!(sum / 10 < Duration::from_millis(350), "{:?}", sum / 10);
@@ -152,7 +152,7 @@ fn node_sends_nothing_after_leaving() {
     cluster.with_node(2, |membership, now| membership.handle(now, crate::swim::SwimInput::Leave).unwrap());
     let sent = cluster.datagrams;
     assert_eq!(cluster.node(2).deadline(), None);
-    assert_eq!(cluster.node(2).me().state(), LivenessState::Left);
+    assert_eq!(cluster.node(2).me().state(), MemberState::Left);
     cluster.crash(1);
     cluster.crash(0);
     cluster.run(SECOND * 60);

@@ -13,7 +13,7 @@ use crate::swim::tests::sim::{SECOND, SimCluster};
 use crate::swim::update::{ClaimedState, Update};
 use crate::swim::wire::{DatagramWriter, Message};
 use crate::swim::{
-    Config, DATAGRAM_BYTES_MAX, LivenessState, MemberMetadata, MemberRecord, MemberRecordError, Membership,
+    Config, DATAGRAM_BYTES_MAX, MemberMetadata, MemberRecord, MemberRecordError, MemberState, Membership,
     MembershipEvent, MonotonicTime, SwimInput, SwimOutput,
 };
 
@@ -133,7 +133,7 @@ fn long_token_lists_do_not_enlarge_datagrams() {
             .handle(MonotonicTime::ORIGIN, SwimInput::Datagram { from, bytes: &writer.finish() })
             .unwrap();
     }
-    assert_eq!(membership.members().filter(|member| member.state() == LivenessState::Suspect).count(), 999);
+    assert_eq!(membership.members().filter(|member| member.state() == MemberState::Suspect).count(), 999);
     let mut lengths = BTreeSet::new();
     let end = MonotonicTime::after_origin(SECOND * 10);
     while let Some(due) = membership.deadline().filter(|due| *due < end) {

@@ -2,7 +2,7 @@
 
 use crate::swim::tests::sim::{SECOND, SimCluster};
 use crate::swim::wire::{DatagramWriter, Message};
-use crate::swim::{Generation, JoinRejection, LivenessState, MembershipEvent, SwimInput};
+use crate::swim::{Generation, JoinRejection, MemberState, MembershipEvent, SwimInput};
 
 /// Gives the last host the name of the first host, and returns the last host's index.
 fn claim_name(cluster: &mut SimCluster, generation: u64) -> usize {
@@ -39,7 +39,7 @@ fn duplicate_name_is_rejected() {
         assert!(!was_rejected(&cluster, 0));
         for host in 0..4 {
             let known = cluster.node(host).member(owner.id()).unwrap();
-            assert_eq!((known.state(), known.record()), (LivenessState::Alive, &owner));
+            assert_eq!((known.state(), known.record()), (MemberState::Alive, &owner));
         }
     }
 }
@@ -166,7 +166,7 @@ fn lower_generation_yields_after_network_partition_heals() {
         let record = cluster.node(claimant).me().record().clone();
         for host in 1..5 {
             let known = cluster.node(host).member(record.id()).unwrap();
-            assert_eq!((known.state(), known.record()), (LivenessState::Alive, &record), "seed {seed}");
+            assert_eq!((known.state(), known.record()), (MemberState::Alive, &record), "seed {seed}");
         }
     }
 }

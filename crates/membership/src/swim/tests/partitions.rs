@@ -1,7 +1,7 @@
 //! Tests of network partitions and their healing.
 
 use crate::swim::tests::sim::{SECOND, SimCluster};
-use crate::swim::{LivenessState, MembershipEvent};
+use crate::swim::{MemberState, MembershipEvent};
 
 #[test]
 fn cluster_merges_within_seconds_after_network_partition_heals() {
@@ -13,10 +13,10 @@ fn cluster_merges_within_seconds_after_network_partition_heals() {
             cluster.run(SECOND * 30);
             for (here, there) in [(&one, &other), (&other, &one)] {
                 assert!(here.iter().all(|host| {
-                    there.iter().all(|peer| cluster.state(*host, *peer) == Some(LivenessState::Down))
+                    there.iter().all(|peer| cluster.state(*host, *peer) == Some(MemberState::Down))
                 }));
                 assert!(here.iter().all(|host| {
-                    here.iter().all(|peer| cluster.state(*host, *peer) == Some(LivenessState::Alive))
+                    here.iter().all(|peer| cluster.state(*host, *peer) == Some(MemberState::Alive))
                 }));
             }
             cluster.heal();
@@ -50,7 +50,7 @@ fn node_wrongly_declared_down_rejoins() {
     let mut cluster = SimCluster::converged(5, 0.0, 4);
     // The node receives all messages, but none of its own arrive.
     (0..4).for_each(|host| cluster.block(4, host));
-    cluster.run_until(SECOND * 20, |cluster| cluster.all_see(4, LivenessState::Down));
+    cluster.run_until(SECOND * 20, |cluster| cluster.all_see(4, MemberState::Down));
     cluster.heal();
     let elapsed = cluster.run_until(SECOND * 10, SimCluster::has_converged);
     assert!(elapsed < SECOND * 5, "{elapsed:?}");

@@ -8,7 +8,7 @@ use crate::swim::tests::sim::SECOND;
 use crate::swim::tests::single_node::{MILLISECOND, SingleNode};
 use crate::swim::update::{ClaimedState, Update};
 use crate::swim::wire::{Datagram, Message, ProbeNumber, ProcessId, StreamRequest, StreamResponse};
-use crate::swim::{ExchangeId, LivenessState, MembershipEvent, MonotonicTime, SwimInput, SwimOutput};
+use crate::swim::{ExchangeId, MemberState, MembershipEvent, MonotonicTime, SwimInput, SwimOutput};
 
 /// An output of the node that concerns probing.
 #[derive(Debug, PartialEq)]
@@ -63,7 +63,7 @@ fn ack_ends_probe_round() {
     let (_, seq, target) = next_probe(&mut node);
     node.receive(target, Message::Ack { seq }, &[]);
     assert_eq!(run(&mut node, MILLISECOND * 950), [], "nobody is asked for help, and no stream is opened");
-    assert_eq!((node.state(target), node.membership.health()), (Some(LivenessState::Alive), 0));
+    assert_eq!((node.state(target), node.membership.health()), (Some(MemberState::Alive), 0));
 }
 
 #[test]
@@ -105,7 +105,7 @@ fn stream_ping_counts_only_response_from_target() {
         let id = if is_target { id } else { NodeId(7) };
         node.respond(exchange, &StreamResponse::Pong(ProcessId { id, directory_id: 1, generation }));
         run(&mut node, SECOND / 2);
-        let expected = if is_target { LivenessState::Alive } else { LivenessState::Suspect };
+        let expected = if is_target { MemberState::Alive } else { MemberState::Suspect };
         assert_eq!(node.state(target), Some(expected));
     }
 }
@@ -159,7 +159,7 @@ fn failed_round_without_helpers_degrades_health_by_one() {
     let mut node = SingleNode::new(1, 2);
     next_probe(&mut node);
     run(&mut node, SECOND);
-    assert_eq!((node.membership.health(), node.state(1)), (1, Some(LivenessState::Suspect)));
+    assert_eq!((node.membership.health(), node.state(1)), (1, Some(MemberState::Suspect)));
 }
 
 const PEER_SEQ: ProbeNumber = ProbeNumber(7);

@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use crate::ring::{Position, Tokens};
 use crate::swim::tests::sim::{SECOND, SimCluster};
-use crate::swim::{LivenessState, MemberMetadata, MembershipEvent};
+use crate::swim::{MemberMetadata, MemberState, MembershipEvent};
 
 /// Runs a cluster for a minute and records all messages. Six nodes join; one is suspected and refutes, one
 /// changes its tokens, one crashes and restarts, and one leaves and restarts.
@@ -68,7 +68,7 @@ fn replay_does_not_resurrect_down_or_left_members() {
     cluster.replay(SECOND * 3);
     cluster.run(SECOND * 60);
     assert!(
-        cluster.all_see(3, LivenessState::Down) && cluster.all_see(4, LivenessState::Left),
+        cluster.all_see(3, MemberState::Down) && cluster.all_see(4, MemberState::Left),
         "{}",
         cluster.describe_views()
     );

@@ -11,7 +11,7 @@ use rand::{RngExt, SeedableRng};
 use crate::identity::Name;
 use crate::ring::{KeySpace, Partitioner, Partitions, ReplicationFactor, Tokens};
 use crate::swim::{
-    ClusterParameters, Config, DATAGRAM_BYTES_MAX, ExchangeId, Generation, LivenessState, MemberRecord,
+    ClusterParameters, Config, DATAGRAM_BYTES_MAX, ExchangeId, Generation, MemberRecord, MemberState,
     Membership, MembershipEvent, MonotonicTime, PersistedMember, SwimInput, SwimOutput,
 };
 
@@ -235,7 +235,7 @@ impl SimCluster {
     }
 
     /// Returns the state of the node on `other`, as seen by the node on `host`.
-    pub(super) fn state(&self, host: usize, other: usize) -> Option<LivenessState> {
+    pub(super) fn state(&self, host: usize, other: usize) -> Option<MemberState> {
         let member = self.node(host).member(self.hosts[other].record.id())?;
         Some(member.state())
     }
@@ -246,13 +246,13 @@ impl SimCluster {
             self.running().all(|other| {
                 let known = self.node(host).member(self.hosts[other].record.id());
                 known.is_some_and(|known| {
-                    known.state() == LivenessState::Alive && known.record() == self.node(other).me().record()
+                    known.state() == MemberState::Alive && known.record() == self.node(other).me().record()
                 })
             })
         })
     }
 
-    pub(super) fn all_see(&self, subject: usize, state: LivenessState) -> bool {
+    pub(super) fn all_see(&self, subject: usize, state: MemberState) -> bool {
         self.running().filter(|host| *host != subject).all(|host| self.state(host, subject) == Some(state))
     }
 
@@ -281,7 +281,7 @@ impl SimCluster {
             let view: Vec<String> = self
                 .node(host)
                 .members()
-                .filter(|member| member.state() != LivenessState::Alive)
+                .filter(|member| member.state() != MemberState::Alive)
                 .map(|member| format!("{}={} {}", member.name(), member.state(), member.incarnation()))
                 .collect();
             let known = self.node(host).members().count();

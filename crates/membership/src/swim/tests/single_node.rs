@@ -8,7 +8,7 @@ use crate::swim::tests::sim::SimCluster;
 use crate::swim::update::{ClaimedState, Update};
 use crate::swim::wire::{DatagramWriter, Message, StreamRequest, StreamResponse};
 use crate::swim::{
-    Config, ExchangeId, LivenessState, MemberRecord, Membership, MonotonicTime, SwimInput, SwimOutput,
+    Config, ExchangeId, MemberRecord, MemberState, Membership, MonotonicTime, SwimInput, SwimOutput,
 };
 
 pub(super) const MILLISECOND: Duration = Duration::from_millis(1);
@@ -90,7 +90,7 @@ impl SingleNode {
         found.expect("it is one of those there could be")
     }
 
-    pub(super) fn state(&self, number: usize) -> Option<LivenessState> {
+    pub(super) fn state(&self, number: usize) -> Option<MemberState> {
         self.membership.member(self.members[number].id()).map(Member::state)
     }
 }

@@ -13,7 +13,7 @@ use crate::swim::update::{ClaimedState, Update};
 use crate::swim::wire::{
     Datagram, MEMBERS_MAX, MemberListDelta, Message, StreamRequest, StreamResponse, SyncRequest,
 };
-use crate::swim::{Config, LivenessState, Membership, MonotonicTime, SwimInput, SwimOutput};
+use crate::swim::{Config, MemberState, Membership, MonotonicTime, SwimInput, SwimOutput};
 
 fn suspicion(node: &SingleNode, of: usize, by: usize) -> Update {
     Update { claim: ClaimedState::Suspect { by: node.members[by].id() }, ..node.members[of].update }
@@ -54,10 +54,10 @@ fn gossip(node: &mut SingleNode, span: Duration) -> Vec<Update> {
 /// Returns the time until the suspect is declared down.
 fn time_left(node: &mut SingleNode, of: usize) -> Duration {
     let begin = node.now;
-    while node.state(of) == Some(LivenessState::Suspect) {
+    while node.state(of) == Some(MemberState::Suspect) {
         gossip(node, MILLISECOND * 10);
     }
-    assert_eq!(node.state(of), Some(LivenessState::Down));
+    assert_eq!(node.state(of), Some(MemberState::Down));
     node.now.since(begin)
 }
 
@@ -102,10 +102,10 @@ fn push_pull_downgrades_down_to_suspect() {
     let mut node = SingleNode::new(20, 21);
     let down = Update { claim: ClaimedState::Down, ..node.members[3].update };
     node.request(&sync_request(&node, 2, &[down]));
-    assert_eq!(node.state(3), Some(LivenessState::Suspect));
+    assert_eq!(node.state(3), Some(MemberState::Suspect));
     assert_eq!(node.membership.member(down.subject).unwrap().accuser(), Some(node.members[2].id()));
     node.receive(2, Message::Gossip, &[down]);
-    assert_eq!(node.state(3), Some(LivenessState::Down));
+    assert_eq!(node.state(3), Some(MemberState::Down));
 }
 
 #[test]
@@ -116,7 +116,7 @@ fn refuted_suspicion_does_not_expire() {
     let refutation = Update { incarnation: accused.incarnation.next().unwrap(), ..accused };
     node.receive(3, Message::Gossip, &[refutation]);
     gossip(&mut node, SECOND * 60);
-    assert_eq!(node.state(3), Some(LivenessState::Alive));
+    assert_eq!(node.state(3), Some(MemberState::Alive));
 }
 
 #[test]
@@ -166,7 +166,7 @@ fn push_pull_response_contains_only_what_requester_lacks() {
     // suspicion.
     let subjects: BTreeSet<NodeId> = delta.updates.iter().map(|update| update.subject).collect();
     assert_eq!(subjects, BTreeSet::from([node.members[5].id()]));
-    assert_eq!(node.state(6), Some(LivenessState::Suspect));
+    assert_eq!(node.state(6), Some(MemberState::Suspect));
 }
 
 #[test]

@@ -4,7 +4,6 @@
 
 use std::collections::BTreeSet;
 
-use chinwag_merkle::TreeId;
 use chinwag_protocol::wire::ErrorResponse;
 use chinwag_storage::{LossRecovery, RegisterStore, Store, WriteError};
 use chinwag_topology::{
@@ -17,7 +16,6 @@ use tokio::sync::Notify;
 use crate::cluster::Cluster;
 use crate::cluster::view::ClusterView;
 use crate::cluster::wire::PeerResponse;
-use crate::key_location::{to_replica_group, to_tree_id};
 use crate::metadata;
 
 /// Tracks the replica groups for which this node is waiting to become an acceptor.
@@ -50,9 +48,7 @@ impl AcceptorTracker {
     /// have destroyed votes.
     fn status(&self, voter_state: &VoterState, group: ReplicaGroup) -> AcceptorStatus {
         match voter_state.acceptor_statuses.status(&voter_state.configuration, group) {
-            AcceptorStatus::Voting | AcceptorStatus::Former
-                if self.registers.is_damaged(to_tree_id(group)) =>
-            {
+            AcceptorStatus::Voting | AcceptorStatus::Former if self.registers.is_damaged(group) => {
                 AcceptorStatus::NoState
             }
             status => status,
@@ -63,7 +59,7 @@ impl AcceptorTracker {
 /// A replica group for which this node must complete a state transfer before it may vote.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) struct PendingAcceptor {
-    pub(crate) group: TreeId,
+    pub(crate) group: ReplicaGroup,
     pub(crate) epoch_tag: EpochTag,
     /// The status recorded in the voter state, which ignores disk corruption.
     pub(crate) status: AcceptorStatus,
@@ -117,12 +113,11 @@ impl Cluster {
     /// among the acceptors.
     pub(crate) fn as_acceptor<T>(
         &self,
-        group: TreeId,
+        group: ReplicaGroup,
         epoch_tag: EpochTag,
         vote: impl FnOnce() -> T,
     ) -> Result<(u8, T), VoteRejection> {
         let voter_state = self.topology.voter_state.lock();
-        let group = to_replica_group(group);
         let newest = &voter_state.configuration;
         if newest.epoch_tag(group) != epoch_tag && !TopologyRule::AcceptorChecksEpoch.is_disabled() {
             return Err(VoteRejection::EpochMismatch);
@@ -144,12 +139,11 @@ impl Cluster {
     /// in the voter state.
     pub(crate) fn as_transfer_source<T>(
         &self,
-        group: TreeId,
+        group: ReplicaGroup,
         epoch_tag: EpochTag,
         read: impl FnOnce() -> T,
     ) -> Result<(AcceptorStatus, T), VoteRejection> {
         let voter_state = self.topology.voter_state.lock();
-        let group = to_replica_group(group);
         if voter_state.configuration.epoch_tag(group) != epoch_tag
             && !TopologyRule::TransferFromSealed.is_disabled()
         {
@@ -164,9 +158,8 @@ impl Cluster {
     }
 
     /// Returns true if this node votes on `group` under `epoch_tag` and its disk has lost none of the votes.
-    pub(crate) fn has_all_votes(&self, group: TreeId, epoch_tag: EpochTag) -> bool {
+    pub(crate) fn has_all_votes(&self, group: ReplicaGroup, epoch_tag: EpochTag) -> bool {
         let voter_state = self.topology.voter_state.lock();
-        let group = to_replica_group(group);
         voter_state.configuration.epoch_tag(group) == epoch_tag
             && self.verified_statuses(&voter_state).is_some()
             && self.topology.acceptors.status(&voter_state, group) == AcceptorStatus::Voting
@@ -194,7 +187,7 @@ impl Cluster {
         let is_acceptor = configuration.is_current_member(self.me)
             && configuration.placement(group).read_replicas().contains(&self.me);
         (is_acceptor && status != AcceptorStatus::Voting).then(|| PendingAcceptor {
-            group: to_tree_id(group),
+            group,
             epoch_tag: configuration.epoch_tag(group),
             status: acceptor_statuses.status(configuration, group),
             corruption_count: tracker.registers.damage_count(),
@@ -204,18 +197,15 @@ impl Cluster {
     }
 
     /// Returns true if this node had to reject a vote request for `group` because it is not an acceptor yet.
-    pub(crate) fn is_vote_requested(&self, group: TreeId) -> bool {
-        self.topology.acceptors.requested.lock().contains(&to_replica_group(group))
+    pub(crate) fn is_vote_requested(&self, group: ReplicaGroup) -> bool {
+        self.topology.acceptors.requested.lock().contains(&group)
     }
 
     /// Has the voters decide a new epoch for all replica groups of this node. This invalidates any ballots
     /// that the node promised before it lost its state.
     pub(crate) async fn renew_epoch(&self) -> Result<(), ErrorResponse> {
-        let without_state = self
-            .pending_acceptors()
-            .into_iter()
-            .filter(|it| it.needs_epoch)
-            .map(|it| to_replica_group(it.group));
+        let without_state =
+            self.pending_acceptors().into_iter().filter(|it| it.needs_epoch).map(|it| it.group);
         let change = ConfigurationChange { bump_epoch_for: Some(self.me), ..ConfigurationChange::default() };
         let mut proposal_fn = |view: &ClusterView, reports: &NodeReports| {
             view.configuration
@@ -236,16 +226,16 @@ impl Cluster {
         let voter_state = &mut *self.topology.voter_state.lock();
         let AcceptorTracker { registers, requested, salvaged, renewed, .. } = &self.topology.acceptors;
         let mut statuses = voter_state.acceptor_statuses.clone();
-        let groups = transferred.iter().filter(|pending| {
-            self.pending_acceptor(voter_state, to_replica_group(pending.group)) == Some(**pending)
-        });
-        let groups: Vec<ReplicaGroup> = groups.map(|pending| to_replica_group(pending.group)).collect();
+        let groups = transferred
+            .iter()
+            .filter(|pending| self.pending_acceptor(voter_state, pending.group) == Some(**pending));
+        let groups: Vec<ReplicaGroup> = groups.map(|pending| pending.group).collect();
         groups.iter().for_each(|&group| statuses.promote(&voter_state.configuration, group));
         if !groups.is_empty()
             && self.store.put_metadata(metadata::ACCEPTOR_STATUSES, &metadata::encode(&statuses)).is_ok()
         {
             voter_state.acceptor_statuses = statuses;
-            registers.mark_repaired(|group| groups.contains(&to_replica_group(group)));
+            registers.mark_repaired(|group| groups.contains(&group));
             [requested, salvaged, renewed]
                 .iter()
                 .for_each(|set| set.lock().retain(|it| !groups.contains(it)));

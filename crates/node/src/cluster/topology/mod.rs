@@ -30,7 +30,6 @@ use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
 use std::time::Duration;
 
 use chinwag_membership::NodeId;
-use chinwag_merkle::TreeId;
 use chinwag_storage::{Store, WriteError};
 use chinwag_topology::{
     ClusterConfiguration, ConfigurationId, NodeReport, NodeReports, ReplicaGroup, RingStatus, TopologyRule,
@@ -45,7 +44,6 @@ use super::Cluster;
 use super::view::ClusterView;
 use super::wire::{PeerRequest, PeerResponse};
 use crate::context::NodeFailure;
-use crate::key_location::to_tree_id;
 use acceptors::AcceptorTracker;
 use rollback::RollbackDetector;
 
@@ -120,7 +118,7 @@ impl Cluster {
     pub(crate) fn is_complete(
         &self,
         view: &ClusterView,
-        group: TreeId,
+        group: ReplicaGroup,
         is_strict: bool,
     ) -> Result<bool, String> {
         view.check_no_survivors().map_err(|error| error.message)?;
@@ -137,11 +135,11 @@ impl Cluster {
     pub(crate) fn incoming_groups(&self, view: &ClusterView) -> BTreeMap<ReplicaGroup, bool> {
         let mut incoming = BTreeMap::new();
         for (group, placement) in
-            view.configuration.placements().filter(|(group, _)| view.must_keep(to_tree_id(*group), self.me))
+            view.configuration.placements().filter(|(group, _)| view.must_keep(*group, self.me))
         {
             let stays =
                 placement.replicas().contains(&self.me) && !TopologyRule::ResyncRetained.is_disabled();
-            let synced_epoch = self.store.synced_epoch(to_tree_id(group));
+            let synced_epoch = self.store.synced_epoch(group);
             if synced_epoch.is_none_or(|epoch| stays && epoch < placement.move_epoch()) {
                 incoming.insert(group, synced_epoch.is_some());
             }
@@ -150,7 +148,7 @@ impl Cluster {
     }
 
     /// Returns the replica groups of which this node has data but which it does not own.
-    pub(crate) fn outgoing_groups(&self, view: &ClusterView) -> Vec<TreeId> {
+    pub(crate) fn outgoing_groups(&self, view: &ClusterView) -> Vec<ReplicaGroup> {
         self.store.stored_groups().into_iter().filter(|&group| !view.must_keep(group, self.me)).collect()
     }
 

@@ -7,7 +7,6 @@ use chinwag_topology::{ClusterConfiguration, VoterState};
 use crate::buckets::{Bucket, DEFAULT};
 use crate::cluster::view::buckets_of;
 use crate::config::Config;
-use crate::key_location::{to_replica_group, to_tree_id};
 use crate::metadata;
 
 /// Persists `voter_state`, which replaces the configuration `before`, and updates the sync state of the local
@@ -39,7 +38,7 @@ pub(crate) fn persist_configuration(
         store.set_bucket_n(buckets_of(after).replication_overrides())?;
     }
     // A replica group that had no registers had no votes to lose.
-    store.registers().mark_repaired(|group| !before.has_registers(to_replica_group(group)));
+    store.registers().mark_repaired(|group| !before.has_registers(group));
     // Write the acceptor statuses before the voter state: under an earlier configuration they allow no more
     // than the earlier statuses did.
     drop(store.put_metadata(metadata::ACCEPTOR_STATUSES, &metadata::encode(&voter_state.acceptor_statuses))?);
@@ -51,7 +50,7 @@ pub(crate) fn persist_configuration(
     let first = after.placements().filter(|&(group, placement)| {
         is_mine && was_member && is_new(group) && placement.move_epoch() == 0 && placement.contains(me)
     });
-    store.set_synced_epoch(&first.map(|(group, _)| (to_tree_id(group), Some(0))).collect::<Vec<_>>())
+    store.set_synced_epoch(&first.map(|(group, _)| (group, Some(0))).collect::<Vec<_>>())
 }
 
 /// Fails if a bucket of the cluster has a different kind or N than this node's settings or stored keys

@@ -2,11 +2,11 @@ use chinwag_storage::{Actor, Content, Dot, NewVersion};
 
 use super::*;
 
-const GROUPS: [TreeId; 3] = [group(0), group(1), group(2)];
+const GROUPS: [ReplicaGroup; 3] = [group(0), group(1), group(2)];
 const DOT: Dot = Dot::new(Actor(7), 5);
 
-const fn group(partition: u16) -> TreeId {
-    TreeId { partition, n: 3 }
+const fn group(partition: u16) -> ReplicaGroup {
+    ReplicaGroup { partition, n: 3 }
 }
 
 fn session_read(guarantees: Guarantees) -> SessionRead {
@@ -23,7 +23,7 @@ fn session_read(guarantees: Guarantees) -> SessionRead {
 }
 
 /// Returns a key state whose only version depends on `DOT` in the replica group `depends_on`.
-fn state(content: Content, depends_on: TreeId) -> KeyState {
+fn state(content: Content, depends_on: ReplicaGroup) -> KeyState {
     let mut state = KeyState::default();
     let mut dependencies = Dependencies::default();
     dependencies.insert(depends_on, DOT);

@@ -18,7 +18,7 @@ use crate::context::TaskGroup;
 use crate::environment::WallClock;
 use crate::replica::hlc::HybridLogicalClock;
 
-const GROUP: TreeId = TreeId { partition: 0, n: 3 };
+const GROUP: ReplicaGroup = ReplicaGroup { partition: 0, n: 3 };
 
 #[derive(Debug)]
 struct FixedClock;

@@ -4,8 +4,8 @@ use super::*;
 use crate::engine::sstables::intact_blocks;
 use crate::engine::{Durability, KeyRange};
 use crate::{
-    BucketId, Content, DotSet, RegisterBatch, RegisterKey, Store, StoreKey, StoreOptions, TreeId, TreeKey,
-    VoteIntegrity, inspect,
+    BucketId, Content, DotSet, RegisterBatch, RegisterKey, ReplicaGroup, Store, StoreKey, StoreOptions,
+    TreeKey, VoteIntegrity, inspect,
 };
 use std::num::NonZeroUsize;
 use tempfile::TempDir;
@@ -133,7 +133,7 @@ async fn a_power_loss_or_a_failed_write_loses_no_acknowledged_batch_and_is_not_c
     assert!(uncertain_tails > 0, "no run stopped between a write and its sync");
 }
 
-const GROUP: TreeId = TreeId { partition: 0, n: 3 };
+const GROUP: ReplicaGroup = ReplicaGroup { partition: 0, n: 3 };
 
 fn store_options() -> StoreOptions {
     StoreOptions { partitions: 1, cache_bytes: 0, ..StoreOptions::new(TreeKey::new([7; 16]), 1, 1) }

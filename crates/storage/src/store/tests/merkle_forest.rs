@@ -6,7 +6,7 @@ use crate::format;
 use chinwag_merkle::{LeafIndex, PrefixInterval, TreeEntry};
 use proptest::prelude::*;
 
-fn entries(store: &Store, group_id: TreeId, interval: PrefixInterval) -> Vec<TreeEntry> {
+fn entries(store: &Store, group_id: ReplicaGroup, interval: PrefixInterval) -> Vec<TreeEntry> {
     store.entries(group_id, interval, Cutoff::NONE).unwrap()
 }
 

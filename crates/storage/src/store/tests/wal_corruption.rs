@@ -180,11 +180,11 @@ struct RecoveryOutcome {
     clock: Vec<DotSet>,
 }
 
-fn all_groups() -> impl Iterator<Item = TreeId> {
+fn all_groups() -> impl Iterator<Item = ReplicaGroup> {
     (0..4).map(group)
 }
 
-fn group_of(index: u32) -> TreeId {
+fn group_of(index: u32) -> ReplicaGroup {
     group(u16::try_from((key_at(index).position >> 126) & 3).unwrap())
 }
 
