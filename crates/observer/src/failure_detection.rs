@@ -169,9 +169,11 @@ fn apply_change<'a>(
 ) {
     let pair = (observer, change.name.as_str());
     match change.kind {
-        MemberChangeKind::Up | MemberChangeKind::Refuted => drop(alive.insert(pair, change.generation)),
+        MemberChangeKind::Up | MemberChangeKind::Refuted => {
+            alive.insert(pair, change.generation);
+        }
         MemberChangeKind::Suspect | MemberChangeKind::Down | MemberChangeKind::Left => {
-            drop(alive.remove(&pair))
+            alive.remove(&pair);
         }
         MemberChangeKind::MetaChanged | MemberChangeKind::Accused => {}
     }
