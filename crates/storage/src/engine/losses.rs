@@ -18,6 +18,9 @@ pub struct LossReport {
     /// True if the write-ahead log is incomplete after the last sync that is on record. The cause is either a
     /// power loss, which drops only unacknowledged writes, or corruption, which may drop acknowledged ones.
     pub is_tail_uncertain: bool,
+    /// True if any key may have reverted to an older state, and the replica clocks were rolled back to a state
+    /// from before the first lost write. Unlike after the loss of a range, the clocks are still valid.
+    pub are_keys_rolled_back: bool,
 }
 
 impl LossReport {
@@ -42,6 +45,7 @@ impl LossReport {
         self.corruptions.extend(other.corruptions);
         self.ranges.extend(other.ranges);
         self.is_tail_uncertain |= other.is_tail_uncertain;
+        self.are_keys_rolled_back |= other.are_keys_rolled_back;
     }
 
     /// Logs a corruption and adds it to the report.

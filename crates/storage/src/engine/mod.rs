@@ -127,14 +127,13 @@ impl ColumnFamily {
         match self {
             Self::Meta => RecoverySource::SyncLog,
             Self::Registers => RecoverySource::Acceptors,
-            Self::Keys
-            | Self::Hints
-            | Self::Clocks
+            Self::Keys | Self::Clocks => RecoverySource::AntiEntropy,
+            Self::Hints
             | Self::LeafDigests
             | Self::DirtyLeaves
             | Self::RegisterTombstones
             | Self::Index
-            | Self::ChangeLog => RecoverySource::Repair,
+            | Self::ChangeLog => RecoverySource::Rebuild,
         }
     }
 }
@@ -146,8 +145,10 @@ pub(crate) enum RecoverySource {
     SyncLog,
     /// The sync log holds the key, and the other acceptors hold the value.
     Acceptors,
-    /// The key is unknown. The whole column family is rebuilt locally or repaired from other replicas.
-    Repair,
+    /// The key is unknown. Anti-entropy copies the change from the other replicas.
+    AntiEntropy,
+    /// The key is unknown. The whole column family is rebuilt or counted again locally.
+    Rebuild,
 }
 
 /// An ordered key-value storage engine, on which a [`Store`](crate::Store) keeps its records.

@@ -3,6 +3,7 @@
 //! | Lost column family | Response |
 //! |---|---|
 //! | keys, replica clocks | The replica groups clear their clocks and count as incomplete, so anti-entropy repairs them. |
+//! | keys, rolled back with their clocks | All replica groups count as incomplete, but keep their clocks. |
 //! | Merkle leaf digests and dirty marks | The trees are rebuilt from the keys. |
 //! | hints | The backlogs are counted again. Anti-entropy delivers the lost writes. |
 //! | registers | The key ranges are marked, and the node does not vote there until it has copied them. |
@@ -87,7 +88,7 @@ impl StoreState {
         let plan = self.plan_recovery(losses);
         self.vote_damage.mark_lost(losses, self.forest.layout());
         self.withdraw_claims(&plan);
-        if losses.is_tail_uncertain {
+        if losses.is_tail_uncertain || losses.are_keys_rolled_back {
             let groups: Vec<_> = self.synced_epochs.iter().map(|(group, _)| (group, None)).collect();
             self.set_synced_epoch(&groups);
         }

@@ -373,7 +373,10 @@ impl StoreState {
     ) {
         let mut actors: SmallVec<[Actor; 4]> = changed_actors.into_iter().collect();
         if let Some(stale_actors) = self.stale_clock_actors.remove(&group) {
-            actors.extend(stale_actors);
+            // WAL recovery recognizes a reset by these removals.
+            for actor in stale_actors {
+                batch.remove(ColumnFamily::Clocks, format::clock_key(group, actor));
+            }
             actors.extend(self.clock(group).actors());
         }
         actors.sort_unstable();

@@ -57,7 +57,9 @@ fn verify(engine: &dyn Engine, model: &Model, label: &str) -> LossReport {
             engine.get(*family, key)
         });
         let found = found.unwrap_or_else(|error| panic!("{label}: {error}"));
-        let is_reported = losses.ranges_of(*family).any(|range| range.contains(key));
+        let is_rolled_back =
+            losses.are_keys_rolled_back && matches!(family, ColumnFamily::Keys | ColumnFamily::Clocks);
+        let is_reported = is_rolled_back || losses.ranges_of(*family).any(|range| range.contains(key));
         assert!(
             found == *expected || is_reported,
             "{label}: {family:?} {key:?} is silently wrong; {losses:?}"

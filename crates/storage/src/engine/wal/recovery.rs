@@ -7,6 +7,11 @@
 //! | not described, because the sync log is lost too | two faults | all votes and the node's identity count as lost |
 //!
 //! Intact batches that follow a missing one are kept in every case, because they may be the last copy of a write.
+//!
+//! The replica clocks are an exception. A clock from after a gap contains the versions that were lost, which
+//! would then count as superseded. Yet a clock is the only proof of a delete whose tombstone was purged, so
+//! recovery does not discard the clocks: it rolls them back to the gap, and keeps the tombstones that were purged
+//! after it. Only if a clock was reset in the meantime, and so was no longer true, are all clocks lost.
 
 use super::sync_log::{SyncHistory, TrackedChange};
 use super::{HEADER_BYTES, WalDirectories, WalFrame, files_of, next_frame, read_change};
@@ -84,6 +89,8 @@ struct WalReplay {
     lost_votes: BTreeSet<Bytes>,
     /// True if a missing batch may have changed any column family.
     has_lost_batch: bool,
+    /// True if a replica clock may have been reset in the first missing batch or later.
+    may_have_reset_clock: bool,
     /// True if a missing batch may have changed metadata or any vote.
     has_lost_everything: bool,
     /// True if bytes that are not a batch follow the last batch so far.
@@ -134,9 +141,23 @@ impl WalReplay {
             if family == ColumnFamily::Registers {
                 self.lost_votes.remove(key);
             }
+            if self.rolls_clocks_back() {
+                if family == ColumnFamily::Clocks {
+                    self.may_have_reset_clock |= record.is_none();
+                    continue;
+                }
+                if family == ColumnFamily::Keys && record.is_none() {
+                    continue;
+                }
+            }
             self.recovered.memtable.set(family, key.into(), record);
         }
         Ok(())
+    }
+
+    /// True if a batch is missing, and the replica clocks from before that batch are still valid.
+    const fn rolls_clocks_back(&self) -> bool {
+        self.has_lost_batch && !self.may_have_reset_clock && !self.has_lost_everything
     }
 
     /// Accounts for batches that are missing.
@@ -145,6 +166,7 @@ impl WalReplay {
             return;
         }
         self.has_lost_batch = true;
+        self.may_have_reset_clock |= self.history.may_reset_clock_from(*missing.start());
         let last_synced = if self.history.exists { self.history.synced } else { u64::MAX };
         self.recovered.losses.is_tail_uncertain |= *missing.end() > last_synced;
         let corrupt = *missing.start()..=last_synced.min(*missing.end());
@@ -187,12 +209,14 @@ impl WalReplay {
 
     fn finish(mut self, flushed: FlushedState) -> RecoveredWal {
         self.recover_metadata(flushed);
+        self.recovered.losses.are_keys_rolled_back = self.rolls_clocks_back();
         let losses = &mut self.recovered.losses;
         for family in ColumnFamily::ALL {
             let is_lost = match family.recovery_source() {
                 RecoverySource::SyncLog => false,
                 RecoverySource::Acceptors => self.has_lost_everything,
-                RecoverySource::Repair => self.has_lost_batch,
+                RecoverySource::AntiEntropy => self.has_lost_batch && !losses.are_keys_rolled_back,
+                RecoverySource::Rebuild => self.has_lost_batch,
             };
             if is_lost {
                 losses.lose_family(family);

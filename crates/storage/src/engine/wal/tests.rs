@@ -124,13 +124,13 @@ fn frames_inside_a_corrupt_value_are_not_replayed() {
     assert_eq!((recovery.last_batch, recovery.gaps()), (4, 0));
 }
 
-/// A WAL with a sync log, in which each batch is one vote or one metadata change.
-struct VoteWal {
+/// A WAL with a sync log, in which each batch is one change.
+struct TestWal {
     directory: TempDir,
     wal: Wal,
 }
 
-impl VoteWal {
+impl TestWal {
     fn new() -> Self {
         let directory = TempDir::new().unwrap();
         let directories = WalDirectories::within(directory.path());
@@ -141,10 +141,20 @@ impl VoteWal {
     fn write(&mut self, family: ColumnFamily, key: &str, record: &'static str) -> &mut Self {
         let mut batch = WriteBatch::default();
         batch.put(family, key, record);
+        self.append(&batch)
+    }
+
+    fn append(&mut self, batch: &WriteBatch) -> &mut Self {
         let mut batches = WalBuffer::default();
-        batches.append(self.wal.written + 1, &batch);
+        batches.append(self.wal.written + 1, batch);
         self.wal.append(&batches).unwrap();
         self
+    }
+
+    fn remove(&mut self, family: ColumnFamily, key: &str) -> &mut Self {
+        let mut batch = WriteBatch::default();
+        batch.remove(family, key);
+        self.append(&batch)
     }
 
     fn sync(&mut self) -> &mut Self {
@@ -174,7 +184,7 @@ fn lost_votes(recovery: &RecoveredWal) -> Vec<KeyRange> {
 
 #[test]
 fn a_corrupt_last_batch_is_noticed_after_a_clean_shutdown() {
-    let mut votes = VoteWal::new();
+    let mut votes = TestWal::new();
     votes.write(ColumnFamily::Registers, "x", "old").write(ColumnFamily::Registers, "y", "other").sync();
     votes.write(ColumnFamily::Registers, "x", "fresh").sync().wal.close().unwrap();
     assert!(votes.recover().losses.is_empty());
@@ -185,7 +195,7 @@ fn a_corrupt_last_batch_is_noticed_after_a_clean_shutdown() {
 
 #[test]
 fn corrupt_batch_after_last_recorded_sync_makes_the_tail_uncertain() {
-    let mut votes = VoteWal::new();
+    let mut votes = TestWal::new();
     votes.write(ColumnFamily::Registers, "x", "old").sync();
     let recovery = votes.write(ColumnFamily::Registers, "x", "fresh").flip("fresh").recover();
     assert!(recovery.losses.is_tail_uncertain);
@@ -194,7 +204,7 @@ fn corrupt_batch_after_last_recorded_sync_makes_the_tail_uncertain() {
 
 #[test]
 fn a_hole_in_unsynced_data_costs_neither_metadata_nor_votes() {
-    let mut votes = VoteWal::new();
+    let mut votes = TestWal::new();
     votes
         .write(ColumnFamily::Meta, "note/own/identity", "acknowledged")
         .write(ColumnFamily::Registers, "x", "vote")
@@ -203,14 +213,14 @@ fn a_hole_in_unsynced_data_costs_neither_metadata_nor_votes() {
     let recovery =
         votes.write(ColumnFamily::Meta, "note/own/identity", "never acknowledged").flip("torn").recover();
     assert_eq!((recovery.losses.corruptions.len(), lost_votes(&recovery)), (0, Vec::new()));
-    assert!(recovery.losses.is_tail_uncertain && recovery.losses.affects(ColumnFamily::Clocks));
+    assert!(recovery.losses.is_tail_uncertain && recovery.losses.are_keys_rolled_back);
     assert_eq!(recovery.metadata.get(&b"note/own/identity"[..]), Some(&"acknowledged".into()));
     assert_eq!(recovery.memtable.get(ColumnFamily::Keys, b"b"), Some(Some("kept".into())));
 }
 
 #[test]
 fn the_sync_log_restores_metadata_and_a_later_vote_replaces_a_corrupt_one() {
-    let mut votes = VoteWal::new();
+    let mut votes = TestWal::new();
     votes
         .write(ColumnFamily::Meta, "note/own/seats", "claim")
         .write(ColumnFamily::Registers, "x", "first")
@@ -226,7 +236,7 @@ fn the_sync_log_restores_metadata_and_a_later_vote_replaces_a_corrupt_one() {
 
 #[test]
 fn a_corrupt_batch_that_the_sync_log_does_not_describe_loses_all_votes_and_the_identity() {
-    let mut votes = VoteWal::new();
+    let mut votes = TestWal::new();
     votes
         .write(ColumnFamily::Meta, "note/own/identity", "me")
         .write(ColumnFamily::Meta, "note/members", "them")
@@ -240,6 +250,33 @@ fn a_corrupt_batch_that_the_sync_log_does_not_describe_loses_all_votes_and_the_i
     let recovery = votes.recover();
     assert_eq!(lost_votes(&recovery), [KeyRange::ALL]);
     assert!(recovery.metadata.keys().eq([&b"note/members"[..]]));
+}
+
+#[test]
+fn a_gap_rolls_the_replica_clocks_back_and_keeps_the_tombstones_that_were_purged_after_it() {
+    let mut wal = TestWal::new();
+    wal.remove(ColumnFamily::Clocks, "reset earlier").write(ColumnFamily::Clocks, "clock", "before");
+    wal.write(ColumnFamily::Keys, "a", "flipped").write(ColumnFamily::Clocks, "clock", "after");
+    wal.write(ColumnFamily::Keys, "b", "tombstone").remove(ColumnFamily::Keys, "b");
+    let recovery = wal.sync().flip("flipped").recover();
+    assert!(recovery.losses.are_keys_rolled_back && !recovery.losses.affects(ColumnFamily::Clocks));
+    assert_eq!(recovery.memtable.get(ColumnFamily::Clocks, b"clock"), Some(Some("before".into())));
+    assert_eq!(recovery.memtable.get(ColumnFamily::Keys, b"b"), Some(Some("tombstone".into())));
+}
+
+#[test]
+fn the_replica_clocks_are_lost_if_one_was_reset_in_or_after_a_gap() {
+    for (damaged, is_synced) in [("earlier", true), ("earlier", false), ("reset", true), ("reset", false)] {
+        let mut wal = TestWal::new();
+        wal.write(ColumnFamily::Keys, "a", "earlier").remove(ColumnFamily::Clocks, "reset");
+        wal.write(ColumnFamily::Keys, "b", "later");
+        if is_synced {
+            wal.sync();
+        }
+        let losses = wal.flip(damaged).recover().losses;
+        assert!(losses.affects(ColumnFamily::Clocks), "{damaged}, synced: {is_synced}");
+        assert!(!losses.are_keys_rolled_back, "{damaged}, synced: {is_synced}");
+    }
 }
 
 proptest! {

@@ -62,6 +62,8 @@ impl DirectoryImage {
 struct WalFixture {
     /// The data directory. Its only WAL segment ends with `ZEROS` zero bytes.
     image: DirectoryImage,
+    /// The same directory with its sync log, which `image` lacks.
+    with_sync_log: DirectoryImage,
     /// The number of that segment. `ends` has the offset at which each of its batches ends.
     file: u64,
     ends: Vec<usize>,
@@ -101,9 +103,10 @@ impl WalFixture {
         assert!(ends.len() >= least as usize, "a batch each");
         let length = *ends.last().unwrap_or(&0);
         image.wal_segment(file).resize(length + ZEROS, 0);
-        // As in a directory of version 0.1.1. The tests of `SimulatedDisk` damage directories that have a sync log.
+        let with_sync_log = image.clone();
+        // As in a directory of version 0.1.1.
         image.0.retain(|file, _| !file.starts_with("sync"));
-        Self { image, file, ends, other }
+        Self { image, with_sync_log, file, ends, other }
     }
 
     /// The number of batches in the older segment after `split`.
@@ -240,6 +243,22 @@ fn a_flipped_bit_anywhere_in_a_batch_is_survived() {
             let findings = if batch < batches - 1 { FINDINGS } else { 0 };
             assert_eq!(outcome.corrupt_records, findings, "{label}: a torn end is none");
         }
+    }
+}
+
+/// A replica clock is the only proof of a delete whose tombstone was purged, so it must outlive a corrupt batch.
+#[test]
+fn a_corrupt_batch_leaves_the_replica_clocks_as_they_were_before_it() {
+    let fixture = &FIXTURES[1];
+    for (batch, end) in fixture.ends.iter().enumerate().skip(1).step_by(5) {
+        let label = format!("batch {batch}");
+        let mut flipped = fixture.with_sync_log.clone();
+        flipped.wal_segment(fixture.file)[end - 1] ^= 1;
+        let mut earlier = fixture.image.clone();
+        earlier.wal_segment(fixture.file).truncate(fixture.ends[batch - 1]);
+        let clock = fixture.check_recovery(&flipped, &label).clock;
+        assert_eq!(clock, fixture.check_recovery(&earlier, &label).clock, "{label}");
+        assert!(clock.iter().any(|clock| !clock.is_empty()), "{label}");
     }
 }
 
