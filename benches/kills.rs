@@ -28,22 +28,22 @@ mod process;
 
 #[derive(Debug, Parser)]
 struct Arguments {
-    /// How often a member is killed
+    /// Number of times to kill a node
     #[arg(long, default_value_t = 200)]
     kills: usize,
-    /// As of `chinwag node`
+    /// Durability setting of the nodes; see `chinwag node --help`
     #[arg(long, default_value = "buffered")]
     durability: String,
-    /// One or three
+    /// Number of nodes: 1 or 3
     #[arg(long, default_value_t = 1)]
     members: usize,
-    /// Keys of 100 bytes that are there from the start
+    /// Number of keys to preload, each with a 100-byte value
     #[arg(long, default_value_t = 100_000)]
     keys: usize,
-    /// Of the moments and the victims
+    /// Random seed that chooses when to kill which node
     #[arg(long, default_value_t = 1)]
     seed: u64,
-    /// Given by cargo
+    /// Passed by `cargo bench`; ignored
     #[arg(long, hide = true)]
     bench: bool,
 }

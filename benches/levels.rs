@@ -60,10 +60,10 @@ const LEVELS: [LevelCase; 9] = [
 
 #[derive(Debug, Parser)]
 struct Arguments {
-    /// How long each table is measured
+    /// Measurement time for each latency table, in seconds
     #[arg(long, default_value_t = 30)]
     seconds: u64,
-    /// Given by cargo
+    /// Passed by `cargo bench`; ignored
     #[arg(long, hide = true)]
     bench: bool,
 }

@@ -38,13 +38,13 @@ type BenchError = Box<dyn Error>;
 
 #[derive(Debug, Parser)]
 struct Arguments {
-    /// How often a machine is replaced under load; 0 leaves that out
+    /// Number of node replacements under load; 0 skips the latency measurement
     #[arg(long, default_value_t = 10)]
     rounds: usize,
-    /// Keys of 100 bytes that are moved; 0 leaves that out
+    /// Number of keys to move, each with a 100-byte value; 0 skips the traffic measurement
     #[arg(long, default_value_t = 1_000_000)]
     keys: usize,
-    /// Given by cargo
+    /// Passed by `cargo bench`; ignored
     #[arg(long, hide = true)]
     bench: bool,
 }

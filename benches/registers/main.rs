@@ -23,23 +23,27 @@ use clap::{Parser, Subcommand};
 struct Arguments {
     #[command(subcommand)]
     run: Option<BenchCommand>,
-    /// Given by cargo
+    /// Passed by `cargo bench`; ignored
     #[arg(long, hide = true, global = true)]
     bench: bool,
 }
 
 #[derive(Debug, Subcommand)]
 enum BenchCommand {
-    /// Five members are killed, stopped and cut off under compare-and-sets. Needs Linux with `unshare`, `ip` and `nft`
+    /// Run compare-and-sets on five nodes while nodes are killed, paused and isolated
+    ///
+    /// Requires Linux with `unshare`, `ip` and `nft`.
     Faults {
+        /// Duration of the test, in minutes
         #[arg(long, default_value_t = 30)]
         minutes: u64,
-        /// Of the faults and their victims
+        /// Random seed that chooses the faults and the affected nodes
         #[arg(long, default_value_t = 1)]
         seed: u64,
     },
-    /// Registers are created and deleted, and what is left of them is measured
+    /// Create and delete registers, and measure the state that remains
     Deletes {
+        /// Number of registers to create and delete
         #[arg(long, default_value_t = 1_000_000)]
         keys: u64,
     },

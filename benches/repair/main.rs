@@ -58,22 +58,22 @@ type BenchError = Box<dyn Error>;
 
 #[derive(Debug, Parser)]
 struct Arguments {
-    /// Keys of 100 bytes that are there from the start
+    /// Number of keys to preload, each with a 100-byte value
     #[arg(long, default_value_t = 100_000)]
     keys: usize,
-    /// Requests a second, half of them puts
+    /// Requests per second: half gets and half puts
     #[arg(long, default_value_t = 200.0)]
     rate: f64,
-    /// Seconds that are measured before each stop
+    /// Duration of the baseline measurement before each restart, in seconds
     #[arg(long, default_value_t = 20)]
     seconds: u64,
-    /// How often the disk is lost
+    /// Number of times to delete and rebuild the node's data
     #[arg(long, default_value = "5")]
     rounds: NonZeroUsize,
-    /// Of the requests and their moments
+    /// Random seed for the requests and their timing
     #[arg(long, default_value_t = 1)]
     seed: u64,
-    /// Given by cargo
+    /// Passed by `cargo bench`; ignored
     #[arg(long, hide = true)]
     bench: bool,
 }

@@ -15,14 +15,14 @@ use super::failure::{CliError, Diagnostic};
 use super::output;
 use super::request::read_failed;
 
-/// Whom to ask, and as who.
+/// The flags that tell a client command how to connect to the cluster.
 #[derive(Debug, clap::Args)]
 #[command(next_help_heading = "Connection")]
 pub(crate) struct ConnectionArgs {
-    /// A member to ask, HOST or HOST:PORT; several are tried in order
+    /// Nodes to connect to, as HOST or HOST:PORT, separated by commas and tried in order
     ///
-    /// What is about one member asks the first alone: status, leave, recover, dump, repair, console, metrics,
-    /// get --local, members --watch.
+    /// Commands that concern a single node use only the first address: status, leave, recover, dump, repair,
+    /// anti-entropy, console, metrics, get --local and members --watch.
     #[arg(
         long,
         value_name = "ADDR",
@@ -32,19 +32,19 @@ pub(crate) struct ConnectionArgs {
     )]
     connect: Vec<String>,
 
-    /// The file with the cluster secret
+    /// Path to the cluster secret file
     #[arg(long, value_name = "FILE", env = "CHINWAG_SECRET", default_value = "cluster.secret")]
     pub(crate) secret: PathBuf,
 
-    /// How long the member may take to answer, e.g. 500ms, 5s, 2m
+    /// Timeout for each request, e.g. 500ms, 5s or 2m
     #[arg(long, value_name = "TIME", env = "CHINWAG_TIMEOUT", default_value = "5s", value_parser = parse_timeout)]
     timeout: Duration,
 }
 
-/// Whose keys a request is about.
+/// The flag that selects a bucket.
 #[derive(Debug, clap::Args)]
 pub(crate) struct BucketArgs {
-    /// The bucket of the key [default: default]
+    /// Bucket to use [default: default]
     #[arg(long, value_name = "NAME")]
     bucket: Option<String>,
 }
@@ -59,22 +59,22 @@ impl BucketArgs {
     }
 }
 
-/// How the answer is printed.
+/// The flag that selects the output format.
 #[derive(Debug, clap::Args)]
 pub(crate) struct OutputArgs {
-    /// Print JSON; bytes that are no text appear in base64, in a field whose name ends in _base64
+    /// Print JSON; binary data is base64-encoded, in fields whose names end in `_base64`
     #[arg(long)]
     pub(crate) json: bool,
 }
 
-/// How many replicas must take part.
+/// The flags that set a request's consistency level.
 #[derive(Debug, clap::Args)]
 pub(crate) struct ConsistencyArgs {
-    /// How many replicas must answer: one, quorum, all, or a number
+    /// Number of replicas that must respond: one, quorum, all, or a number
     #[arg(long, value_name = "LEVEL", default_value_t)]
     pub(crate) consistency: Consistency,
 
-    /// Count the key's own replicas only: no other member may stand in for one that cannot be reached
+    /// Count only the key's primaries toward the consistency level, not fallbacks (no sloppy quorum)
     #[arg(long)]
     pub(crate) primaries: bool,
 }

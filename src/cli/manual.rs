@@ -8,19 +8,19 @@ use clap::CommandFactory;
 use super::failure::{CliError, Diagnostic, Exit};
 use super::{Cli, output};
 
-/// Print the script with which a shell completes commands and flags
+/// Print a shell completion script
 ///
-/// In bash, for example: source <(chinwag completions bash)
+/// For example, to enable completion in bash, run `source <(chinwag completions bash)`.
 #[derive(Debug, clap::Args)]
 pub(crate) struct CompletionsCommand {
-    /// The shell
+    /// Shell to generate the script for
     shell: clap_complete::Shell,
 }
 
-/// Write a manual page for each command
+/// Generate man pages for all commands
 #[derive(Debug, clap::Args)]
 pub(crate) struct ManCommand {
-    /// The folder for them, such as ~/.local/share/man/man1
+    /// Output directory, e.g. ~/.local/share/man/man1
     #[arg(long, value_name = "DIR")]
     out: PathBuf,
 }

@@ -38,25 +38,25 @@ static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
 
 #[derive(Debug, Parser)]
 struct Arguments {
-    /// How often each is measured; the medians are printed
+    /// Number of measurements of each system; the median is printed
     #[arg(long, default_value_t = 3)]
     rounds: usize,
-    /// How long a measurement takes
+    /// Duration of each measurement, in seconds
     #[arg(long, default_value_t = 2)]
     seconds: u64,
-    /// How many keys there are [default: 4000, and 10000 registers]
+    /// Number of keys [default: 4000; 10000 with --registers; 1000000 with --listing or --strain keys]
     #[arg(long)]
     keys: Option<usize>,
-    /// Compare linearizable registers with etcd
+    /// Compare chinwag's linearizable registers with etcd
     #[arg(long)]
     registers: bool,
-    /// Compare HTTP with QUIC, and with etcd's gateway
+    /// Compare the HTTP gateway with QUIC and with etcd's gateway
     #[arg(long, conflicts_with = "registers")]
     http: bool,
-    /// Compare pages of a listing among 10,000 keys and among a million
+    /// Compare the cost of listing one page of keys among 10,000 keys and among --keys keys
     #[arg(long, conflicts_with_all = ["registers", "http"])]
     listing: bool,
-    /// Compare chinwag under strain with chinwag at ease
+    /// Run these stress tests, which compare chinwag under overload or a fault with normal operation
     #[arg(long, value_delimiter = ',', conflicts_with_all = ["registers", "http", "listing"])]
     strain: Vec<stress::StressTest>,
 }

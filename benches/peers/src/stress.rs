@@ -16,19 +16,19 @@ use crate::table::{ComparisonTable, mean, median, print};
 
 #[derive(Debug, Clone, Copy, ValueEnum)]
 pub enum StressTest {
-    /// 256 in flight
+    /// 256 requests in flight
     InFlight,
-    /// A million keys, loaded 256 at a time
+    /// A large data set: one million keys, unless --keys is given
     Keys,
-    /// Six members
+    /// A cluster of six nodes instead of three
     Members,
-    /// 50 values of 1 MiB in flight
+    /// 50 requests in flight, with 1 MiB values
     Values,
-    /// 100 writers without a context on one key
+    /// 100 clients that write the same key without a causal context
     HotKey,
-    /// 1,000 connections, while other threads keep all cores busy
+    /// 1,000 client connections, while other threads keep all cores busy
     Connections,
-    /// One member's file system is frozen; needs root
+    /// A frozen file system on one node; requires root
     Disk,
 }
 

@@ -13,24 +13,25 @@ use crate::cli::output;
 use crate::cli::output::table::{Align, table};
 use crate::cli::request::read_failed;
 
-/// Look at the background repair of a member
+/// Inspect a node's anti-entropy (background repair)
 #[derive(Debug, clap::Subcommand)]
 pub(crate) enum AntiEntropyCommand {
-    /// Show when a member's partitions were last equal to those of others
+    /// Show when a node's partitions were last in sync with each peer
     ///
-    /// A line for each member that owns partitions together with the one that is asked, or was compared with it since its
-    /// start: how many partitions they have in common, how long ago the one was equal that has not been for the longest
-    /// time ("never" if one was not yet), and what exchanges over those that differed have cost.
+    /// Prints one line for each peer that shares partitions with the node, or that the node has compared data
+    /// with since it started. Each line shows the number of shared partitions, the longest time since one of
+    /// them was found equal ("never" if one has not been found equal yet), and the cost of the exchanges that
+    /// repaired differences.
     Status(AntiEntropyStatusCommand),
 }
 
 #[derive(Debug, clap::Args)]
 pub(crate) struct AntiEntropyStatusCommand {
-    /// A line for each member and this partition
+    /// Show only this partition, with one line per peer
     #[arg(long, value_name = "NUMBER", conflicts_with = "all")]
     partition: Option<u16>,
 
-    /// A line for each member and partition
+    /// Show one line per partition and peer
     #[arg(long)]
     all: bool,
 

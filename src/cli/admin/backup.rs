@@ -30,20 +30,22 @@ const ADDRESS_FILE: &str = "address";
 /// The timeout for one backup page. A node normally reads a page in milliseconds, but its disk may be busy.
 const PAGE_TIMEOUT: Duration = Duration::from_secs(30);
 
-/// Write all that a member has stored to one file
+/// Back up a node's data to a file
 ///
-/// A running member is asked for it, and goes on serving; of a stopped one the directory is read. The file appears
-/// under its name once it is whole. `chinwag restore` makes a directory of it. Exits with 1 if records are damaged and so are
-/// not in it.
+/// A running node sends its data over the network and keeps serving requests. If the node is stopped, its
+/// data directory is read directly. The output file gets its final name only when the backup is complete. Use
+/// `chinwag restore` to restore it.
+///
+/// Exits with 1 if corrupt records were left out of the backup.
 #[derive(Debug, clap::Args)]
 pub(crate) struct BackupCommand {
-    /// The member's data directory
+    /// Data directory of the node to back up
     #[arg(long, value_name = "DIR")]
     data: PathBuf,
-    /// The file to write; it must not exist
+    /// Backup file to create; must not exist
     #[arg(long, value_name = "FILE")]
     out: PathBuf,
-    /// The file with the cluster secret, for a member that runs
+    /// Path to the cluster secret file; used only if the node is running
     #[arg(long, value_name = "FILE", env = "CHINWAG_SECRET", default_value = "cluster.secret")]
     secret: PathBuf,
 
@@ -51,19 +53,20 @@ pub(crate) struct BackupCommand {
     output: OutputArgs,
 }
 
-/// Make a data directory of a backup
+/// Create a data directory from a backup
 ///
-/// The file is checked whole before anything is made. Start the member on the directory, as it was started before, and
-/// the others bring it up to date.
+/// The whole backup is verified before anything is written. Start the node on the new directory with its
+/// previous settings, and its peers will bring it up to date.
 ///
-/// It holds nothing that was written since the backup was made. So restore one member at a time, and run `chinwag repair`
-/// against it before you restore or stop the next: what was written since is lost once every owner of a key is an old copy.
+/// A restored node lacks all writes made after the backup, and those writes are lost if every replica of a
+/// key is restored. Restore one node at a time, and run `chinwag repair` against it before you restore or
+/// stop the next node.
 #[derive(Debug, clap::Args)]
 pub(crate) struct RestoreCommand {
-    /// The backup
+    /// Backup file to restore
     #[arg(long, value_name = "FILE")]
     from: PathBuf,
-    /// The data directory to make; it must not exist, or be empty
+    /// Data directory to create; must be empty or not exist
     #[arg(long, value_name = "DIR")]
     data: PathBuf,
 

@@ -24,22 +24,25 @@ use crate::cli::output::table::{Align, table};
 use crate::cli::request::{read_failed, write_failed};
 use crate::cli::signals::shutdown_signal;
 
-/// Measure how many operations a cluster answers, and how fast
+/// Measure a cluster's throughput and latency
 ///
-/// Sessions ask all members that are alive, each one thing at a time, for keys of the bench's own (`bench:0` and on), which
-/// are put first and stay. Puts bring the context last seen of their key; one that is refused for the siblings it has not seen
-/// gets the key and tries again, which counts as one put. What is stale is not looked for: that is
+/// Concurrent sessions send gets and puts to all live nodes. The benchmark first writes its own keys
+/// (`bench:0`, `bench:1` and so on), and does not delete them afterwards. Each put carries the last causal
+/// context seen for its key. If a put is rejected because the key has too many siblings, the session reads
+/// the key and retries; this counts as one put.
+///
+/// The benchmark does not detect stale reads. To measure staleness, use
 /// `chinwag observe --store chinwag://HOST:PORT`.
 #[derive(Debug, clap::Args)]
 pub(crate) struct BenchCommand {
     #[command(flatten)]
     load: BenchLoad,
 
-    /// How long to measure; Ctrl-C ends it sooner, with what was measured until then
+    /// Duration of the measurement; Ctrl-C stops early and prints the results so far
     #[arg(long, value_name = "TIME", value_parser = humantime::parse_duration, default_value = "10s")]
     duration: Duration,
 
-    /// Connections to each member, shared by the sessions
+    /// Number of connections to each node, shared by all sessions
     #[arg(long, value_name = "COUNT", default_value_t = 1, value_parser = clap::value_parser!(u16).range(1..))]
     connections: u16,
 
@@ -56,31 +59,32 @@ pub(crate) struct BenchCommand {
     connection: ConnectionArgs,
 }
 
-/// What is asked, and how often.
+/// The flags that define the benchmark's workload.
 #[derive(Debug, Clone, clap::Args)]
 #[command(next_help_heading = "Load")]
 struct BenchLoad {
-    /// Operations per second, over all sessions [default: as many as are answered]
+    /// Total operations per second across all sessions [default: unlimited]
     ///
-    /// Latency then counts from when an operation was due, even if its session still waited for an answer (open loop). Without
-    /// it each session sends its next operation when the last is answered (closed loop): a slow cluster is asked less, and its
-    /// latencies look better than they are.
+    /// With a rate, the load is open-loop: latency is measured from each operation's scheduled start, even if
+    /// its session was still waiting for an earlier response. Without a rate, the load is closed-loop: each
+    /// session sends its next operation when the previous one completes. A slow cluster then receives less
+    /// load, so the results understate its latency.
     #[arg(long, value_name = "OPS", value_parser = clap::value_parser!(u32).range(1..))]
     rate: Option<u32>,
 
-    /// Concurrent sessions, each of which asks one thing at a time
+    /// Number of concurrent sessions, each with at most one request in flight
     #[arg(long, value_name = "COUNT", default_value_t = 64, value_parser = clap::value_parser!(u32).range(1..=100_000))]
     sessions: u32,
 
-    /// How many of a hundred operations are gets; the others are puts
+    /// Percentage of operations that are gets; the rest are puts
     #[arg(long, value_name = "PERCENT", default_value_t = 50, value_parser = clap::value_parser!(u8).range(..=100))]
     reads: u8,
 
-    /// Keys to choose from, each as likely
+    /// Number of keys; each operation chooses one uniformly at random
     #[arg(long, value_name = "COUNT", default_value_t = 10_000, value_parser = clap::value_parser!(u32).range(1..))]
     records: u32,
 
-    /// The size of written values, up to 2 MiB
+    /// Size of each written value in bytes, up to 2097152 (2 MiB)
     #[arg(long, value_name = "BYTES", default_value_t = 100, value_parser = clap::value_parser!(u32).range(1..=2 << 20))]
     value_bytes: u32,
 }

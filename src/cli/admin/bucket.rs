@@ -11,16 +11,20 @@ use crate::cli::output;
 use crate::cli::output::table::{Align, table};
 use crate::cli::request::admin_failed;
 
-/// Make, change and list buckets: groups of keys with the same kind, number of replicas and limits
+/// Create, configure and list buckets
+///
+/// A bucket is a group of keys that share a kind, a replication factor and limits.
 #[derive(Debug, clap::Subcommand)]
 pub(crate) enum BucketCommand {
-    /// Make a bucket. Its kind and n never change, and it cannot be deleted
+    /// Create a bucket
+    ///
+    /// A bucket cannot be deleted, and its kind and replication factor cannot be changed.
     Create {
-        /// Whether concurrent values stay side by side, the last writer wins, or each key is a linearizable register
-        /// [default: siblings]
+        /// How concurrent writes are handled: `siblings` keeps all of them, `lww` keeps the last one
+        /// (last-writer-wins), and `register` makes each key linearizable [default: siblings]
         #[arg(long, value_parser = ["siblings", "lww", "register"])]
         kind: Option<String>,
-        /// How many members own each key, 1 to 7 [default: the cluster's]
+        /// Replication factor, from 1 to 7 [default: the cluster's replication factor]
         #[arg(long)]
         n: Option<u8>,
         #[command(flatten)]
@@ -28,28 +32,32 @@ pub(crate) enum BucketCommand {
         #[command(flatten)]
         asking: BucketRequestArgs,
     },
-    /// Change the limits of a bucket, for what is put from now on; those that are not given stay
+    /// Change a bucket's limits
+    ///
+    /// The new limits apply to future writes. Limits that are not specified keep their current values.
     Set {
         #[command(flatten)]
         limits: BucketLimitArgs,
         #[command(flatten)]
         asking: BucketRequestArgs,
     },
-    /// Show all buckets with their settings
+    /// List all buckets and their settings
     List(BucketRequestArgs),
 }
 
 #[derive(Debug, clap::Args)]
 pub(crate) struct BucketLimitArgs {
-    /// The bucket: 1 to 64 letters, digits, `.`, `_` or `-`
+    /// Bucket name: 1 to 64 letters, digits, `.`, `_` or `-`
     name: String,
-    /// A value reads as deleted this long after it was put, e.g. 1h; `off` keeps it for ever, as at first
+    /// Time after a write at which its value expires, e.g. 1h, or `off` for no expiry. A new bucket defaults
+    /// to `off`
     #[arg(long, value_name = "TIME", value_parser = parse_ttl)]
     ttl: Option<Duration>,
-    /// Longest value, up to 2097152; at first each member's --value-limit
+    /// Maximum value size in bytes, up to 2097152 (2 MiB). A new bucket defaults to each node's --value-limit
     #[arg(long, value_name = "BYTES")]
     value_bytes_max: Option<usize>,
-    /// A put that would leave more siblings is told to reconcile first; 100 at first
+    /// Maximum number of siblings per key; a put that would exceed it is rejected. A new bucket defaults to
+    /// 100
     #[arg(long, value_name = "COUNT")]
     siblings_max: Option<usize>,
 }

@@ -14,37 +14,40 @@ use crate::cli::output;
 use crate::cli::output::table::{Align, table};
 use crate::cli::request::{admin_failed, read_failed};
 
-/// Admit members that wait: they are filled first, and own their share after
+/// Add waiting nodes to the ring
 ///
-/// For members that were started with --join manual; others are admitted unasked. One that is leaving stays after all.
+/// Partitions are streamed to the new nodes before they serve reads. Use this command for nodes that were
+/// started with --join manual; other nodes normally join automatically. Naming a node that is leaving cancels
+/// its decommission.
 #[derive(Debug, clap::Args)]
 pub(crate) struct JoinCommand {
-    /// Who is admitted
+    /// Names of the nodes to add
     #[arg(required = true, value_name = "NAME")]
     names: Vec<String>,
     #[command(flatten)]
     how: RingChangeArgs,
 }
 
-/// Have a member hand over all it holds, and end for good
+/// Decommission running nodes
 ///
-/// Stopping a member is a pause, in which it keeps its partitions. After this it has none, and its process ends.
+/// Each node hands off all its partitions to other nodes, leaves the cluster permanently, and exits. To take
+/// a node offline temporarily, stop its process instead: a stopped node keeps its partitions.
 #[derive(Debug, clap::Args)]
 pub(crate) struct LeaveCommand {
-    /// Who leaves [default: the member that is asked]
+    /// Names of the nodes to decommission [default: the first --connect node]
     #[arg(value_name = "NAME")]
     names: Vec<String>,
     #[command(flatten)]
     how: RingChangeArgs,
 }
 
-/// Give up members that will not come back: others are given their partitions
+/// Remove permanently failed nodes and reassign their partitions
 ///
-/// Writes that they alone had acknowledged, at level one, go with them. It is refused where that may be so of writes that a
-/// quorum had acknowledged.
+/// Writes that only the removed nodes stored, such as writes at consistency level one, are lost. If writes
+/// that a quorum acknowledged could be lost, the command fails unless --data-is-lost is given.
 #[derive(Debug, clap::Args)]
 pub(crate) struct RemoveCommand {
-    /// Who is given up
+    /// Names of the nodes to remove
     #[arg(required = true, value_name = "NAME")]
     names: Vec<String>,
     #[command(flatten)]
@@ -53,14 +56,15 @@ pub(crate) struct RemoveCommand {
     how: RingChangeArgs,
 }
 
-/// Have a new member take the partitions of an old one, in one move
+/// Replace a node with a new one in a single rebalance
 ///
-/// Start the new one with --join manual. The old one leaves if it runs, and is removed if it does not.
+/// Start the new node with --join manual first. The old node is decommissioned if it is running, and removed
+/// otherwise.
 #[derive(Debug, clap::Args)]
 pub(crate) struct ReplaceCommand {
-    /// Who goes
+    /// Name of the node to replace
     old: String,
-    /// Who comes
+    /// Name of the new node
     new: String,
     #[command(flatten)]
     consent: DataLossArgs,
@@ -70,14 +74,14 @@ pub(crate) struct ReplaceCommand {
 
 #[derive(Debug, clap::Args)]
 struct DataLossArgs {
-    /// Go on even if writes that a quorum acknowledged may be lost; the partitions are named
+    /// Proceed even if writes that a quorum acknowledged may be lost, and print the affected partitions
     #[arg(long)]
     data_is_lost: bool,
 }
 
 #[derive(Debug, clap::Args)]
 struct RingChangeArgs {
-    /// Show what would move, and change nothing
+    /// Print the rebalance plan without applying it
     #[arg(long)]
     dry_run: bool,
     #[command(flatten)]

@@ -12,10 +12,11 @@ use crate::cli::output::StdoutError;
 use crate::cli::output::text::{self, readable};
 use crate::cli::request::read_failed;
 
-/// Show everything one member holds
+/// Print all data stored on one node
 ///
-/// One line per version, as the member itself has it, asking nobody else: keys by bucket and in ring order, then hints (writes it
-/// keeps for a member that could not be reached). With --json one JSON object per key and line.
+/// Reads only the node's local store, and prints one line per version. Keys come first, by bucket and in ring
+/// order, followed by hints (writes that the node holds for unreachable replicas). With --json, each line is
+/// a JSON object for one key.
 #[derive(Debug, clap::Args)]
 pub(crate) struct DumpCommand {
     #[command(flatten)]

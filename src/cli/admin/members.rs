@@ -13,17 +13,18 @@ use crate::cli::output;
 use crate::cli::output::table::{Align, table};
 use crate::cli::request::read_failed;
 
-/// Show the members of the cluster
+/// List the cluster's members and their states
 ///
-/// One line per member, as the member that is asked sees it: alive; suspect (did not answer a probe); down (has not
-/// answered for long); left (said goodbye). A member that is down or left still owns its partitions. A member that has
-/// said that it takes no writes, because its disk is full, is named below with what it said.
+/// Prints one line per member, as seen by the node that responds. The states are alive, suspect (missed a
+/// probe), down (unresponsive for a long time) and left (shut down gracefully). A member that is down or has
+/// left still owns its partitions. Members that reject writes, for example because their disk is full, are
+/// listed below the table with the reason.
 #[derive(Debug, clap::Args)]
 pub(crate) struct MembersCommand {
-    /// Go on with a line for each change, as it happens, until Ctrl-C; with --json an object per line
+    /// Keep running and print each membership change until Ctrl-C; with --json, print one object per line
     ///
-    /// Asks the first member alone. While it cannot be reached it is tried again and again; what was missed shows in the
-    /// table that is printed then.
+    /// Contacts only the first --connect node, and retries while that node is unreachable. If changes were
+    /// missed in the meantime, the full table is printed again.
     #[arg(long)]
     watch: bool,
 

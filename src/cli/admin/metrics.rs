@@ -8,9 +8,9 @@ use crate::cli::failure::{CliError, Exit};
 use crate::cli::output;
 use crate::cli::request::read_failed;
 
-/// Show what one member counts and measures of itself
+/// Print one node's metrics
 ///
-/// In the text format that Prometheus reads: names, what they count, and their numbers since the member's start.
+/// The output is in the Prometheus text format. Counters start at zero when the node starts.
 #[derive(Debug, clap::Args)]
 pub(crate) struct MetricsCommand {
     #[command(flatten)]

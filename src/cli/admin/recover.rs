@@ -18,16 +18,22 @@ Each register continues from the newest copy that any of its replicas has. Ackno
 may be back. A lock may be free although it has a holder, so stop all lock holders first. Every version and fencing token is raised
 to the current time in microseconds, which is above all that were issued.";
 
-/// Let a cluster decide again that has lost a majority of its voters for good
+/// Force recovery after the permanent loss of a majority of voters
 ///
-/// Run it on one surviving member. Without --yes it only says which guarantees would end, and exits with 1. It is refused while
-/// a majority of the voters answers.
+/// A cluster cannot commit configuration changes without a majority of its voters. Run this command against
+/// exactly one surviving node, which becomes the only voter. The command fails if a majority of the voters is
+/// reachable.
+///
+/// Without --yes, the command only prints which guarantees the recovery would break, and exits with 1.
 #[derive(Debug, clap::Args)]
 pub(crate) struct RecoverCommand {
-    /// Instead, let registers that have lost too many copies go on from what is left; `chinwag status` says when that is needed
+    /// Recover registers that have lost too many replicas, instead of the voters
+    ///
+    /// Each register continues from its newest surviving copy. `chinwag status` reports when this is
+    /// necessary.
     #[arg(long)]
     registers: bool,
-    /// Do it: what is lost will not come back
+    /// Confirm the recovery, which may permanently lose acknowledged changes
     #[arg(long)]
     yes: bool,
     #[command(flatten)]

@@ -22,19 +22,20 @@ const PARTITIONS_PER_REQUEST: u16 = 16;
 const INCOMPLETE_HINT: &str =
     "hint: keys that only these members hold are not repaired: run this again once they are back";
 
-/// Have a member compare its data with its fellow replicas now, and repair both sides
+/// Run anti-entropy now between a node and its peers
 ///
-/// Runs one round of anti-entropy with each member that owns a partition with the one that is asked.
-/// All that they hold is compared, however lately it was written.
-/// Exits with 1 if that could not be done with each of them, and names those: what they alone hold is missing. What was
-/// repaired by then stays repaired, as it does after Ctrl-C.
+/// The node compares its data, including the most recent writes, with every peer that shares a partition with
+/// it. Differences are repaired on both sides.
+///
+/// Exits with 1, and lists the peers, if the repair could not be completed with some of them. The node may
+/// then still lack data that only those peers store. Completed repairs are kept after a failure or Ctrl-C.
 #[derive(Debug, clap::Args)]
 pub(crate) struct RepairCommand {
-    /// Repair this partition alone
+    /// Repair only this partition
     #[arg(long, value_name = "NUMBER")]
     partition: Option<u16>,
 
-    /// Compare with this member alone
+    /// Repair only with this peer
     #[arg(long, value_name = "MEMBER")]
     with: Option<String>,
 

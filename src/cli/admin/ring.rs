@@ -15,17 +15,16 @@ use crate::cli::request::read_failed;
 /// The size of the integer key space, in which each key is one byte.
 const INTEGER_KEYS: usize = 256;
 
-/// Show who owns which part of the ring
+/// Show which nodes own each partition of the ring
 ///
-/// Owners stand in the order of the preference list: the first replica, the second, and so on. Neighbouring
-/// partitions with the same owners share a line.
+/// Owners are listed in preference list order. Adjacent partitions with the same owners share a line.
 #[derive(Debug, clap::Args)]
 pub(crate) struct RingCommand {
-    /// Show keys in place of partitions; for clusters whose keys are the integers 0 to 255
+    /// Show key ranges instead of partitions; only for clusters whose keys are the integers 0 to 255
     #[arg(long, conflicts_with = "key")]
     keys: bool,
 
-    /// Show where one key lives, and who stands in for its owners
+    /// Show the partition, primaries and fallbacks of this key
     #[arg(long, value_name = "KEY", allow_negative_numbers = true)]
     key: Option<OsString>,
 

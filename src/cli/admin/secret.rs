@@ -12,20 +12,21 @@ use chinwag_protocol::secret::RotationPhase;
 use crate::cli::failure::{CliError, Diagnostic, Exit, RandomnessError};
 use crate::cli::output;
 
-/// Make a cluster secret, or change it
+/// Generate or rotate the cluster secret
 #[derive(Debug, clap::Subcommand)]
 pub(crate) enum SecretCommand {
-    /// Make a new cluster secret and print it
+    /// Generate a cluster secret and print it
     ///
-    /// Every member and client of a cluster is given the same secret; nobody without it completes a handshake.
-    /// Keep it in a file that only its owner can read (mode 0600): --out makes such a file.
+    /// All nodes and clients of a cluster need the same secret to connect. Store it in a file that only its
+    /// owner can read (mode 0600); --out creates such a file.
     New(SecretNewCommand),
-    /// Take the next of three steps to a new secret, while the cluster runs
+    /// Perform the next of the three steps that replace the secret of a running cluster
     ///
-    /// It changes the file and asks no member. After each step, copy the file to all members, gateways and clients before you take the
-    /// next: they read it again by themselves.
+    /// This command only rewrites the secret file, and does not contact the cluster. After each step, copy
+    /// the file to all nodes, gateways and clients before you run the next step. They reload the file
+    /// automatically.
     Rotate {
-        /// The file with the cluster secret
+        /// Path to the cluster secret file
         #[arg(long, value_name = "FILE", env = "CHINWAG_SECRET", default_value = "cluster.secret")]
         secret: PathBuf,
     },
@@ -33,7 +34,7 @@ pub(crate) enum SecretCommand {
 
 #[derive(Debug, clap::Args)]
 pub(crate) struct SecretNewCommand {
-    /// Write to FILE, made with mode 0600, instead of standard output; a file that exists is left alone
+    /// Write the secret to a new file with mode 0600 instead of standard output; fails if the file exists
     #[arg(long, value_name = "FILE")]
     out: Option<PathBuf>,
 }

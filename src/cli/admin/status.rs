@@ -21,19 +21,23 @@ const POLL_INTERVAL: Duration = Duration::from_millis(250);
 /// is leaving.
 const FAILURES_MAX: u32 = 3;
 
-/// Show who is a member, what moves, and whether the member that is asked may be stopped now
+/// Show the cluster's status and whether a node is safe to stop
 ///
-/// It asks all the others. Exits with 0 if it is safe to stop it: every partition and the voters keep a majority without it,
-/// and no change is under way. Exits with 1 otherwise, and says why.
+/// The first --connect node collects the status of all members, including any rebalance in progress. That
+/// node is safe to stop if no change is in progress, and if the voters and every partition keep a majority
+/// without it.
+///
+/// Exits with 0 if the node is safe to stop. Otherwise prints the reasons and exits with 1.
 #[derive(Debug, clap::Args)]
 pub(crate) struct StatusCommand {
-    /// First wait until nothing is under way: newcomers are admitted and filled, former owners have handed over
+    /// Wait until all joins, streaming and ownership handoffs are complete before printing the status
     #[arg(long)]
     wait: bool,
-    /// First wait until it is safe to stop the member: for rolling restarts
+    /// Wait until the node is safe to stop before printing the status; for rolling restarts
     #[arg(long, conflicts_with = "wait")]
     until_safe: bool,
-    /// Only say whether the member is admitted and knows the ring, and ask no other: for readiness probes
+    /// Only check that the node has joined the cluster and knows the ring, without contacting its peers; for
+    /// readiness probes
     #[arg(long, conflicts_with_all = ["wait", "until_safe", "json"])]
     ready: bool,
     #[command(flatten)]

@@ -24,28 +24,29 @@ const BAR_AFTER: Duration = Duration::from_secs(2);
 /// The progress bar is updated once per this many records.
 const BAR_STEP: u64 = 1024;
 
-/// Look into the data directory of a stopped member
+/// Inspect the data directory of a stopped node
 ///
-/// Nothing in the directory is changed: what is written on opening goes to the temporary directory ($TMPDIR). The member
-/// cannot start meanwhile.
+/// These commands do not modify the data directory; they write their scratch files to $TMPDIR. The node
+/// cannot start while one of them is running.
 #[derive(Debug, clap::Subcommand)]
 pub(crate) enum StoreCommand {
-    /// Read every record and check it
+    /// Verify the integrity of every record
     ///
-    /// Checks that every record can be read and is what was written, that the clock of each partition knows the versions
-    /// that are there, and that the directory knows who it is. Exits with 1 if anything is wrong, and says what to do.
+    /// Checks that every record is readable and not corrupt, that each partition's replica clock includes the
+    /// stored versions, and that the directory's identity is intact. If a check fails, prints a remedy and
+    /// exits with 1.
     Check(StoreArgs),
-    /// Show how much of what there is
+    /// Show record counts and sizes, and statistics on tombstones, siblings and hints
     Stats(StoreArgs),
-    /// Print every key and version, and every hint, as JSON lines
+    /// Print all keys, versions and hints as JSON lines
     ///
-    /// Exits with 1 if anything is damaged and so left out.
+    /// Exits with 1 if corrupt records were skipped.
     Dump(StoreArgs),
 }
 
 #[derive(Debug, clap::Args)]
 pub(crate) struct StoreArgs {
-    /// The data directory
+    /// Data directory of the stopped node
     #[arg(long, value_name = "DIR")]
     data: PathBuf,
 

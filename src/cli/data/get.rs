@@ -16,11 +16,11 @@ use crate::cli::request::read_failed;
 
 /// Read a key
 ///
-/// Prints each concurrent value (sibling), then the context that covers them all: a put with it replaces them.
-/// Exits with 1 if the key has no value.
+/// Prints each concurrent value (sibling), followed by the causal context. Pass the context to `chinwag put`
+/// to replace these values. Exits with 1 if the key has no value.
 #[derive(Debug, clap::Args)]
 pub(crate) struct GetCommand {
-    /// The key
+    /// Key to read
     #[arg(allow_negative_numbers = true)]
     key: OsString,
 
@@ -33,20 +33,22 @@ pub(crate) struct GetCommand {
     #[command(flatten)]
     session: SessionArgs,
 
-    /// If the session depends on writes of which no copy is left, give them up, for all sessions, and answer
+    /// Read even if the session depends on writes that no replica has any more; all sessions then stop
+    /// waiting for those writes
     #[arg(long, requires = "session", conflicts_with = "local")]
     accept_loss: bool,
 
-    /// Show what the member itself holds; it asks nobody else and repairs nothing
+    /// Read only the first --connect node's local copy, without contacting other replicas or doing read
+    /// repair
     #[arg(long, conflicts_with_all = ["consistency", "primaries"])]
     local: bool,
 
-    /// Show the causal facts behind the answer too: versions, what the context covers, which replicas answered, and
-    /// whether the others had more
+    /// Also print causal metadata: the versions, the contents of the context, the replicas that responded,
+    /// and whether other replicas had newer data
     #[arg(long)]
     evidence: bool,
 
-    /// Print the bytes of the value and nothing else; fails if there are siblings
+    /// Print only the value's bytes; fails if the key has more than one sibling
     #[arg(long, conflicts_with_all = ["json", "evidence"])]
     raw: bool,
 

@@ -12,27 +12,28 @@ use crate::cli::failure::{CliError, Exit};
 use crate::cli::output::{self, text};
 use crate::cli::request::read_failed;
 
-/// List the keys that have a value, in order
+/// List keys in sorted order
 ///
-/// One key to a line. Exits with 4, after all keys that were found, if too few members answered to be sure of them.
+/// Prints one key per line, omitting deleted keys. If too few replicas respond, prints the keys that were
+/// found and exits with 4, because the list may be incomplete.
 #[derive(Debug, clap::Args)]
 pub(crate) struct ListCommand {
-    /// What the keys begin with [default: anything]
+    /// List only keys that start with this prefix [default: all keys]
     prefix: Option<OsString>,
 
-    /// The same, as `watch` takes it
+    /// Alternative to the PREFIX argument, for consistency with `chinwag watch`
     #[arg(long = "prefix", value_name = "PREFIX", conflicts_with = "prefix")]
     prefix_flag: Option<OsString>,
 
-    /// Begin after this key
+    /// List only keys that sort after this key
     #[arg(long, value_name = "KEY")]
     after: Option<OsString>,
 
-    /// End after so many keys
+    /// Maximum number of keys to list
     #[arg(long, value_name = "COUNT")]
     limit: Option<NonZeroUsize>,
 
-    /// How many owners of each partition must answer: one, quorum, all, or a number
+    /// Number of replicas of each partition that must respond: one, quorum, all, or a number
     #[arg(long, value_name = "LEVEL", default_value_t)]
     consistency: Consistency,
 

@@ -19,11 +19,11 @@ use crate::cli::request::{hint, read_failed};
 
 /// Read a linearizable register
 ///
-/// Prints the value of the latest write, and its version. Exits with 1 if there is none. The bucket must be of kind register,
-/// and a majority of the key's owners must answer.
+/// Prints the register's current value and version, or exits with 1 if it has no value. The bucket must be of
+/// kind `register`, and a majority of the key's replicas must respond.
 #[derive(Debug, clap::Args)]
 pub(crate) struct ReadCommand {
-    /// Print the bytes of the value and nothing else
+    /// Print only the value's bytes
     #[arg(long, conflicts_with = "json")]
     raw: bool,
 
@@ -34,65 +34,67 @@ pub(crate) struct ReadCommand {
     register: RegisterArgs,
 }
 
-/// Write a register, whatever it holds
+/// Write a register unconditionally
 ///
-/// Prints the new version, which is higher than any that the key has had.
+/// Prints the new version, which is higher than all earlier versions of the key.
 #[derive(Debug, clap::Args)]
 pub(crate) struct WriteCommand {
     #[command(flatten)]
     changing: RegisterChangeArgs,
 
-    /// The value; - reads it from standard input, byte for byte
+    /// Value to write, or `-` to read it verbatim from standard input
     #[arg(allow_negative_numbers = true, help_heading = None)]
     value: OsString,
 }
 
-/// Compare-and-set: write a register if it holds what you expect
+/// Write a register only if it has the expected value or version (compare-and-set)
 ///
-/// Prints the new version. If the register holds something else it prints that, changes nothing and exits with 1.
+/// On success, prints the new version. On a mismatch, leaves the register unchanged, prints its current
+/// value, and exits with 1.
 #[derive(Debug, clap::Args)]
 #[command(group = ArgGroup::new("expect").required(true))]
 pub(crate) struct CasCommand {
-    /// Expect no value
+    /// Succeed only if the register has no value
     #[arg(long, group = "expect")]
     if_absent: bool,
 
-    /// Expect this value
+    /// Succeed only if the register has this value
     #[arg(long, value_name = "VALUE", group = "expect", allow_negative_numbers = true)]
     if_value: Option<OsString>,
 
-    /// Expect the write with this version
+    /// Succeed only if the register has this version
     #[arg(long, value_name = "VERSION", group = "expect")]
     if_version: Option<RegisterVersion>,
 
-    /// Delete the register in place of writing a value
+    /// Delete the register instead of writing a value
     #[arg(long, conflicts_with = "value")]
     delete: bool,
 
     #[command(flatten)]
     changing: RegisterChangeArgs,
 
-    /// The new value; - reads it from standard input, byte for byte
+    /// Value to write, or `-` to read it verbatim from standard input
     #[arg(allow_negative_numbers = true, required_unless_present = "delete", help_heading = None)]
     value: Option<OsString>,
 }
 
-/// Settle a change of a register whose outcome was unknown
+/// Determine whether a register write with an unknown outcome was applied
 ///
-/// If it was applied this prints its version. If not it exits with 1, and the change never will be applied.
+/// If the write was applied, prints its version. Otherwise exits with 1, and guarantees that the write will
+/// never be applied.
 #[derive(Debug, clap::Args)]
 pub(crate) struct ResolveCommand {
     #[command(flatten)]
     register: RegisterArgs,
 
-    /// The id that was printed with "outcome unknown"
+    /// Operation ID from the "outcome unknown" error
     #[arg(help_heading = None)]
     operation: String,
 }
 
 #[derive(Debug, clap::Args)]
 struct RegisterChangeArgs {
-    /// Repeat the change that ended as unknown with this id: it is applied once in all
+    /// Retry the operation with this ID after an unknown outcome; it is applied at most once
     #[arg(long, value_name = "ID")]
     operation: Option<OperationId>,
 
@@ -105,7 +107,7 @@ struct RegisterChangeArgs {
 
 #[derive(Debug, clap::Args)]
 struct RegisterArgs {
-    /// The key
+    /// Key of the register
     #[arg(allow_negative_numbers = true)]
     key: OsString,
 

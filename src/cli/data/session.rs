@@ -14,14 +14,15 @@ use chinwag_protocol::session::TOKEN_BYTES_MAX;
 use crate::cli::failure::{Diagnostic, Exit};
 use crate::cli::output;
 
-/// The session that a command is part of.
+/// The flags that run a command in a session.
 #[derive(Debug, clap::Args)]
 pub(crate) struct SessionArgs {
-    /// Keep a session in this file: no command with it sees less than those before it, whichever member it asks
+    /// File that stores the session token, created if missing. Commands that share the file get session
+    /// guarantees, whichever node they contact
     #[arg(long, value_name = "FILE")]
     session: Option<PathBuf>,
 
-    /// What a new session is promised: causal, or any of read-your-writes, monotonic-reads, monotonic-writes and
+    /// Guarantees of a new session: causal, or any of read-your-writes, monotonic-reads, monotonic-writes and
     /// writes-follow-reads [default: causal]
     #[arg(long, value_name = "GUARANTEE,...", requires = "session")]
     guarantee: Option<Guarantees>,

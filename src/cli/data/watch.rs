@@ -12,25 +12,27 @@ use crate::cli::output::{self, text};
 use crate::cli::request::read_failed;
 use crate::cli::signals::shutdown_signal;
 
-/// Print what a key holds, or all keys with a prefix, and then whenever that changes
+/// Print the current values of keys, and then each change
 ///
-/// A line has the key and, after a tab each, its values: none if it was deleted. It goes on through restarts of members and misses no
-/// change, but of several quick writes to a key it may show the last alone, and that twice. With --json a line is an object with
-/// `reset`, `listing`, `entries` and `cursor`.
+/// Each line contains a key and its values, separated by tabs; a deleted key has no values. With --json, each
+/// line is an object with the fields `reset`, `listing`, `entries` and `cursor`.
+///
+/// The watch continues across node restarts and reports every key that changes. Rapid writes to one key may
+/// be reported as only the last value, and a value may be reported twice.
 #[derive(Debug, clap::Args)]
 pub(crate) struct WatchCommand {
-    /// The key [default: all of the bucket]
+    /// Key to watch [default: all keys in the bucket]
     key: Option<OsString>,
 
-    /// All keys that begin so
+    /// Watch all keys that start with this prefix
     #[arg(long, conflicts_with = "key")]
     prefix: Option<OsString>,
 
-    /// Go on where an earlier watch of the same keys has ended
+    /// Resume from the cursor that an earlier watch of the same keys printed
     #[arg(long)]
     cursor: Option<ChangeCursor>,
 
-    /// How many owners of each partition must answer: one, quorum, all, or a number
+    /// Number of replicas of each partition that must respond: one, quorum, all, or a number
     #[arg(long, value_name = "LEVEL", default_value_t)]
     consistency: Consistency,
 

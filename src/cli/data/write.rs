@@ -18,20 +18,20 @@ use crate::cli::request::write_failed;
 
 /// Write a value to a key
 ///
-/// With the context that get printed, the value replaces the siblings that get showed. Without one it becomes a
-/// sibling of whatever is there: nothing is ever overwritten unseen. In a bucket of kind lww it takes the place of
-/// whatever is there, and there is no context.
+/// With --context, the new value replaces the siblings that were read with that context. Without it, the new
+/// value is added as a sibling of any existing values. In an `lww` bucket, the new value replaces the
+/// existing one, and no context is used.
 #[derive(Debug, clap::Args)]
 pub(crate) struct PutCommand {
-    /// The key
+    /// Key to write
     #[arg(allow_negative_numbers = true)]
     key: OsString,
 
-    /// The value; - reads it from standard input, byte for byte
+    /// Value to write, or `-` to read it verbatim from standard input
     #[arg(allow_negative_numbers = true)]
     value: OsString,
 
-    /// What you have seen of the key, as get or put printed it
+    /// Causal context printed by an earlier get or put; identifies the values to replace
     #[arg(long, value_name = "TOKEN")]
     context: Option<Context>,
 
@@ -39,17 +39,17 @@ pub(crate) struct PutCommand {
     common: WriteArgs,
 }
 
-/// Delete what you have seen of a key
+/// Delete a key
 ///
-/// Takes the context that get printed; a value that was written since then, or concurrently, stays. In a bucket of kind
-/// lww or register whatever is there is deleted, and there is no context.
+/// Deletes the values that were read with the given --context. Values written later or concurrently are kept.
+/// In an `lww` or `register` bucket, the current value is deleted, and no context is used.
 #[derive(Debug, clap::Args)]
 pub(crate) struct DeleteCommand {
-    /// The key
+    /// Key to delete
     #[arg(allow_negative_numbers = true)]
     key: OsString,
 
-    /// What you have seen of the key, as get or put printed it; needed, but in a bucket of kind lww or register
+    /// Causal context printed by an earlier get or put; required except in `lww` and `register` buckets
     #[arg(long, value_name = "TOKEN")]
     context: Option<Context>,
 

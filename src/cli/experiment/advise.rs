@@ -25,42 +25,50 @@ use crate::cli::output::table::{Align, table};
 /// The cluster size if neither `--members` nor the scenario sets it.
 const DEFAULT_CLUSTER_SIZE: u16 = 5;
 
-/// Find the cheapest N, R and W with which reads are fresh soon enough after a write
+/// Find the cheapest N, R and W that meet a read freshness target
 ///
-/// Cheaper is, first, fewer copies of each key (N); then fewer answers waited for (R + W); then the shorter latency. Each choice
-/// is predicted from how long messages take, and then tried in a simulation, the cheapest first: a client writes, and so long after
-/// the acknowledgement another one reads. A choice will do if the lower end of the 95 % interval of fresh reads is at least what
-/// was asked for. Only a key's owners count, as in requests with `--primaries`. Exit code 1 means that none will.
+/// Candidates are ordered by replication factor (N), then by the number of responses to wait for (R + W),
+/// then by latency. Each candidate's freshness is predicted from message delays and then measured in a
+/// simulation, cheapest first. In the simulation, one client writes a key, and another reads it after the
+/// delay set by --within.
+///
+/// A candidate meets the target if the lower bound of the 95% confidence interval of its fraction of fresh
+/// reads is at least --fresh. Only primaries count toward R and W, as with --primaries. Exits with 1 if no
+/// candidate meets the target.
 #[derive(Debug, clap::Args)]
 pub(crate) struct AdviseCommand {
-    /// The share of reads that must be fresh, e.g. 99.9%
+    /// Fraction of reads that must be fresh, from 50% to 99.9999%, e.g. 99.9%
     #[arg(long, value_name = "SHARE", value_parser = parse_fraction)]
     fresh: f64,
 
-    /// How long after a write's acknowledgement they must be, e.g. 10ms
+    /// Time after a write's acknowledgement by which reads must be fresh, e.g. 10ms
     #[arg(long, value_name = "TIME", value_parser = humantime::parse_duration)]
     within: Duration,
 
-    /// What the cluster suffers: a scenario (.toml, or the name of a shipped one), which is played, or a run, whose delays are
-    /// taken: its directory or its history.jsonl, the latest run if nothing follows [default: delays published for a data
+    /// Scenario to simulate, or recorded run to take message delays from [default: published delays of a data
     /// centre with SSDs]
+    ///
+    /// A scenario is a TOML file or the name of a built-in scenario. A run is a run directory or its
+    /// history.jsonl. Without a value, --from uses the latest run.
     #[arg(long, value_name = "SCENARIO|RUN", num_args = 0..=1, default_missing_value = DEFAULT_RUNS_DIRECTORY)]
     from: Option<PathBuf>,
 
-    /// How many members the cluster has [default: the scenario's `members`, else 5]
+    /// Number of nodes in the cluster [default: the scenario's `members`, or 5]
     #[arg(long, value_name = "COUNT", value_parser = clap::value_parser!(u16).range(2..=50))]
     members: Option<u16>,
 
-    /// The fewest copies of each key to consider: with a single one reads are fresh, and the values gone with one disk
+    /// Minimum replication factor to consider. With 1, reads are always fresh, but one disk failure loses
+    /// data
     #[arg(long, value_name = "N", default_value_t = 3, value_parser = clap::value_parser!(u8).range(1..=7))]
     copies: u8,
 
-    /// Read in the writer's session, with this guarantee, such as causal or read-your-writes. A read then waits rather than
-    /// be stale, and one that gets no answer is not fresh
+    /// Read in the writer's session with these guarantees, e.g. causal or read-your-writes
+    ///
+    /// Reads then wait instead of returning stale data. A read that gets no response counts as not fresh.
     #[arg(long, value_name = "GUARANTEE,...")]
     sessions_guarantee: Option<Guarantees>,
 
-    /// Try this choice alone
+    /// Evaluate only this combination of N, R and W, e.g. 3,1,2
     #[arg(long, value_name = "N,R,W", value_parser = parse_choice)]
     only: Option<[u8; 3]>,
 

@@ -21,49 +21,58 @@ use super::source::OpenInputError;
 use crate::cli::failure::{CliError, Diagnostic, Exit};
 use crate::cli::output;
 
-/// Find what is wrong with a history, and how stale it is
+/// Check a history for consistency anomalies and measure its staleness
 ///
-/// HISTORY is of a run of chinwag, or what another tool wrote: Jepsen's history.edn, history.txt or jepsen.log, histories of
-/// Knossos, Elle, elle-cli (EDN or JSON) and Maelstrom, porcupine's logs, operations.json of etcd's robustness tests. Which of them
-/// is seen from its first characters. Prints every metric, and each anomaly by name with the operations that show it.
+/// Prints all metrics, and lists each anomaly with the operations that demonstrate it.
 ///
-/// Exits with 0 if everything was looked into and there is no anomaly, 1 if there is one, 2 if the file cannot be read or a line of
-/// it is malformed, and 4 if there is none but not everything could be told; the last line says what.
+/// HISTORY may come from a chinwag run or from another tool: Jepsen (history.edn, history.txt or jepsen.log),
+/// Knossos, Elle, elle-cli (EDN or JSON), Maelstrom, Porcupine, or etcd's robustness tests (operations.json).
+/// The format is detected from the file's contents.
+///
+/// Exits with 0 if all checks completed without finding an anomaly, 1 if an anomaly was found, and 2 if the
+/// file is unreadable or malformed. Exits with 4 if no anomaly was found but a check was inconclusive; the
+/// last line of output names that check.
 #[derive(Debug, Args)]
 pub(crate) struct CheckCommand {
-    /// A run's directory, or a file, or - for standard input; of a directory of runs the latest
+    /// History file, run directory, or `-` for standard input; for a directory of runs, the latest run is
+    /// used
     #[arg(value_name = "HISTORY", default_value = DEFAULT_RUNS_DIRECTORY)]
     history: PathBuf,
-    /// How values come about: siblings (a put overwrites what its context covers) or a register (a put overwrites
-    /// whatever is there). By default as the history says, and a register for those of other tools
+    /// Data model: with `siblings` a put replaces the versions in its causal context, and with `register` it
+    /// replaces any value [default: the model recorded in the history, or register for other tools]
     #[arg(long, value_enum)]
     model: Option<ModelName>,
-    /// The value that every register holds before its first write, in EDN: 0, or '"text"'. For other tools' histories [default:
-    /// nil]
+    /// Initial value of every register, in EDN, e.g. 0 or '"text"'; only for histories from other tools
+    /// [default: nil]
     #[arg(long, value_name = "VALUE", allow_negative_numbers = true)]
     initial: Option<String>,
-    /// Only these metrics, by the names that are printed
+    /// Compute only these metrics, named as in the report
     #[arg(long, value_name = "METRIC", value_delimiter = ',')]
     only: Vec<CheckMetric>,
-    /// How far clients' clocks may be apart: every operation is taken to begin so much earlier and end so much later
+    /// Maximum clock skew between clients, e.g. 5ms; each operation's time interval is extended by this
+    /// amount at both ends
     #[arg(long, value_name = "TIME", value_parser = humantime::parse_duration, default_value = "0s")]
     clock_bound: Duration,
-    /// The most steps to look for a linear order of one key's operations; then the answer is "unknown"
+    /// Maximum number of linearizability search steps per key; if it is exceeded, the result is "unknown"
     #[arg(long, value_name = "STEPS", default_value_t = 10_000_000)]
     budget: u64,
-    /// Write a verdict for every read to this file: a row each with id, time, level, key, stale, writes missed, age. As CSV, or
-    /// as Parquet if it is named so and chinwag was built with that
+    /// Write one row per read to this file, with its ID, time, consistency level, key, staleness verdict,
+    /// missed writes and age
+    ///
+    /// The format is CSV, or Parquet if the name ends in .parquet and chinwag was built with the `parquet`
+    /// feature.
     #[arg(long, value_name = "FILE")]
     reads: Option<PathBuf>,
-    /// Print the report as JSON, with all anomalies
+    /// Print the report as JSON, including all anomalies
     #[arg(long)]
     json: bool,
-    /// Check the checker instead: every metric against a second opinion, and against truth that is known
+    /// Test the checker itself, by comparing every metric with an independent implementation and with known
+    /// results
     #[arg(long, conflicts_with_all = ["history", "model", "initial", "only", "clock_bound", "budget", "reads"])]
     self_test: bool,
 }
 
-/// The models by name.
+/// The values of `--model`.
 #[derive(Debug, Clone, Copy, ValueEnum)]
 enum ModelName {
     Siblings,

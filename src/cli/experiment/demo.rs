@@ -17,17 +17,17 @@ use crate::cli::output;
 /// The name of the built-in scenario that runs by default.
 const QUICKSTART: &str = "quickstart";
 
-/// Run a cluster of four in this process, with load and faults, and report how stale its reads were
+/// Run an in-process cluster under load and faults, and report read staleness
 ///
-/// Takes less than a minute. Exit code 1 means that an invariant broke: an acknowledged write was lost, or the replicas did
-/// not come to agree.
+/// By default, the cluster has four nodes and the demo takes less than a minute. Exits with 1 if an invariant
+/// was violated, for example if an acknowledged write was lost or the replicas did not converge.
 #[derive(Debug, clap::Args)]
 pub(crate) struct DemoCommand {
-    /// The scenario to play, a TOML file or the name of a shipped one
+    /// Scenario to run: a TOML file or the name of a built-in scenario
     #[arg(long, value_name = "SCENARIO", default_value = QUICKSTART)]
     scenario: PathBuf,
 
-    /// Decides the workload, the fate of packets and the members' randomness [default: the scenario's]
+    /// Random seed for the workload, the network faults and the nodes [default: the scenario's seed]
     #[arg(long)]
     seed: Option<u64>,
 

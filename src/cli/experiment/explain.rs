@@ -14,23 +14,26 @@ use super::runs::DEFAULT_RUNS_DIRECTORY;
 use crate::cli::failure::{CliError, Exit};
 use crate::cli::output;
 
-/// Say why a read was stale: which write it missed, and what kept that from the replicas that answered
+/// Explain why a read in a recorded run was stale
 ///
-/// Without --read it lists the worst stale read of each key, a line each: those that missed most writes first, then those
-/// that missed one for the longest time. RUN is one of `chinwag demo` or `chinwag observe`. Exits with 1 if the read was not
-/// stale.
+/// RUN must come from `chinwag demo` or `chinwag observe`. With --read, shows which write the read missed and
+/// why that write had not reached the replicas that responded. Exits with 1 if the read was not stale.
+///
+/// Without --read, lists the worst stale read of each key, ordered by the number of missed writes and then by
+/// their age.
 #[derive(Debug, Args)]
 pub(crate) struct ExplainCommand {
-    /// A run's directory, its history.jsonl, or - for standard input; of a directory of runs the latest
+    /// Run directory, its history.jsonl, or `-` for standard input; for a directory of runs, the latest run
+    /// is used
     #[arg(value_name = "RUN", default_value = DEFAULT_RUNS_DIRECTORY)]
     run: PathBuf,
-    /// Explain this read, by its id in the history
+    /// Explain the read with this operation ID
     #[arg(long, value_name = "ID")]
     read: Option<u64>,
-    /// List so many reads at most
+    /// Maximum number of reads to list
     #[arg(long, value_name = "N", default_value_t = 10, conflicts_with = "read")]
     limit: usize,
-    /// Print explanations as JSON
+    /// Print the explanations as JSON
     #[arg(long)]
     json: bool,
 }

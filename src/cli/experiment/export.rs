@@ -12,16 +12,18 @@ use super::source::OpenInputError;
 use crate::cli::failure::{CliError, Diagnostic, Exit};
 use crate::cli::output;
 
-/// Write a history as a Parquet file, for tools that read columns
+/// Convert a history to a Parquet file
 ///
-/// One row per operation, with the names and meanings of docs/history.md; versions, contexts and replicas are lists. What was
-/// run and the steps of the scenario are in the file's metadata.
+/// The file has one row per operation, with the columns described in docs/history.md. Versions, contexts and
+/// replicas are list columns. The run's configuration and the scenario's steps are stored in the file's
+/// metadata.
 #[derive(Debug, Args)]
 pub(crate) struct ExportCommand {
-    /// A run's directory, its history.jsonl, or - for standard input; of a directory of runs the latest
+    /// Run directory, its history.jsonl, or `-` for standard input; for a directory of runs, the latest run
+    /// is used
     #[arg(value_name = "RUN", default_value = DEFAULT_RUNS_DIRECTORY)]
     run: PathBuf,
-    /// The file to write; one that is there is replaced once the new one is whole [default: history.parquet beside the history]
+    /// Output file; an existing file is replaced atomically [default: history.parquet next to the history]
     #[arg(value_name = "FILE")]
     file: Option<PathBuf>,
 }

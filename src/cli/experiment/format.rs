@@ -7,16 +7,16 @@ use clap::ValueEnum;
 
 use super::display::ProgressMode;
 
-/// Which form.
+/// The values of `--format`.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, ValueEnum)]
 pub(crate) enum ResultsFormat {
-    /// The whole summary, as docs/summary.md describes it
+    /// The full summary, as described in docs/summary.md
     Json,
-    /// A row for each level and metric, with its interval
+    /// One row per consistency level and metric, with its confidence interval
     Csv,
-    /// Text for Prometheus: a push gateway, or a textfile collector
+    /// Prometheus text format, for a Pushgateway or a textfile collector
     Prometheus,
-    /// The latencies of all operations in milliseconds, as HdrHistogram's plotter reads them (.hgrm)
+    /// Latency distribution of all operations in milliseconds, in HdrHistogram's .hgrm format
     Hdr,
 }
 
@@ -31,20 +31,21 @@ impl ResultsFormat {
     }
 }
 
-/// How the results of an experiment are printed.
+/// The flags that control an experiment's output.
 #[derive(Debug, clap::Args)]
 pub(crate) struct ResultsOutputArgs {
-    /// Print the results for another program, in place of the table
+    /// Print the results in a machine-readable format instead of a table
     #[arg(long, value_enum)]
     format: Option<ResultsFormat>,
 
-    /// Short for --format json
+    /// Shorthand for --format json
     #[arg(long, conflicts_with = "format")]
     json: bool,
 
-    /// Show the run while it lasts: what is broken, who is down, how stale and slow answers are
+    /// Show active faults, node states, staleness and latency during the run
     ///
-    /// On standard error: a picture on a terminal, a line every five seconds elsewhere.
+    /// The view is written to standard error: as a live display on a terminal, and otherwise as one line
+    /// every five seconds.
     #[arg(long)]
     live_view: bool,
 }

@@ -54,7 +54,7 @@ use crate::cli::output;
 use crate::cli::server::node::SystemClock;
 use crate::cli::signals::shutdown_signal;
 
-/// The load of an experiment, what its members do against it, and where its results go.
+/// The flags that all experiments share: workload, repair mechanisms, bucket kind and output directory.
 #[derive(Debug, Clone, clap::Args)]
 pub(crate) struct ExperimentArgs {
     #[command(flatten)]
@@ -63,17 +63,20 @@ pub(crate) struct ExperimentArgs {
     #[command(flatten)]
     repairs: RepairArgs,
 
-    /// What becomes of concurrent writes: they stay side by side, the last one wins by the members' clocks, or a majority
-    /// orders them; then a write that knows what it overwrites is a compare-and-set, and the run must be linearizable
+    /// How concurrent writes are handled: `siblings` keeps all of them, `lww` keeps the last one by the
+    /// nodes' clocks, and `register` orders them by consensus
+    ///
+    /// With `register`, a write that is based on an earlier read is a compare-and-set, and the history must
+    /// be linearizable.
     #[arg(long, value_name = "KIND", value_enum, default_value_t = BucketKindArg::Siblings)]
     kind: BucketKindArg,
 
-    /// Where a directory with the results is made
+    /// Directory in which each run creates a subdirectory for its results
     #[arg(long, help_heading = "Results", value_name = "DIR", default_value = DEFAULT_RUNS_DIRECTORY)]
     out: PathBuf,
 }
 
-/// The kind of the bucket that an experiment's keys are in.
+/// The values of `--kind`: the kind of bucket that an experiment uses.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, clap::ValueEnum)]
 enum BucketKindArg {
     Siblings,

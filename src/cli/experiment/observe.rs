@@ -31,49 +31,56 @@ use super::{
 use crate::cli::failure::{CliError, Exit};
 use crate::cli::output;
 
-/// Play a scenario on a cluster in this process and report how stale its reads were
+/// Run a scenario on an in-process cluster and report read staleness
 ///
-/// A simulation runs the members' real code on simulated sockets, disks and clocks, as fast as it can: the same seed gives
-/// the same run, to the last byte of the last packet, and the trace printed at the end proves it. Exit code 1 means that
-/// an invariant broke. With --sessions-guarantee a single run is followed by the same without it, to compare.
+/// By default, the nodes' real code runs on a simulated network, disks and clocks, as fast as the CPU allows.
+/// A simulation is deterministic: the same seed produces the same packets, which you can verify with the
+/// trace hash printed at the end. With --sessions-guarantee, a single run is repeated without the guarantees
+/// for comparison.
+///
+/// Exits with 1 if an invariant was violated.
 #[derive(Debug, clap::Args)]
 pub(crate) struct ObserveCommand {
     /// The scenario, a TOML file or the name of a shipped one: calm, churn, halves, nemesis, one-way, quickstart, quiet,
     /// registers, rolling-restart, sessions, slow-replica or storm
     scenario: PathBuf,
 
-    /// Simulate (the default)
+    /// Run a deterministic simulation (the default)
     #[arg(long, conflicts_with = "live")]
     sim: bool,
 
-    /// Run on real sockets and disks of this machine, in real time
+    /// Run in real time, on this machine's sockets and disks
     #[arg(long, conflicts_with = "seeds")]
     live: bool,
 
-    /// The same load and faults on another store, in real time: `redis` or `etcd` for members that are started here, or one
-    /// that runs, which is spared the faults: chinwag://HOST:PORT, redis://HOST:PORT,HOST:PORT (the primary first) or
-    /// etcd://HOST:PORT,HOST:PORT
+    /// Run the scenario in real time against another store
+    ///
+    /// `redis` or `etcd` starts a local cluster of that store. A URL selects a store that is already running,
+    /// and requires a scenario without faults: `chinwag://HOST:PORT`, `redis://HOST:PORT,HOST:PORT` (primary
+    /// first) or `etcd://HOST:PORT,HOST:PORT`.
     #[arg(long, value_name = "STORE")]
     #[arg(conflicts_with_all = ["sim", "live", "seeds", "read_repair", "hinted_handoff", "anti_entropy", "kind", "live_view", "primaries", "sessions_guarantee"])]
     store: Option<ExternalTarget>,
 
-    /// The file with the secret of the cluster that --store chinwag://... names
+    /// Path to the cluster secret file, for `--store chinwag://HOST:PORT`
     #[arg(long, value_name = "FILE", env = "CHINWAG_SECRET", default_value = "cluster.secret")]
     secret: PathBuf,
 
-    /// Decides the workload, the fate of packets and the members' randomness [default: the scenario's]
+    /// Random seed for the workload, the network faults and the nodes [default: the scenario's seed]
     #[arg(long, conflicts_with = "seeds")]
     seed: Option<u64>,
 
-    /// Simulate once for each of these seeds, e.g. 1..200, and say which broke an invariant
+    /// Simulate every seed in this inclusive range, e.g. 1..200, and report the seeds that violate an
+    /// invariant
     #[arg(long, value_name = "FIRST..LAST", value_parser = parse_seeds, conflicts_with_all = ["fail_if", "format", "live_view"])]
     seeds: Option<RangeInclusive<u64>>,
 
-    /// So many members named node0 and so on, on an MD5 ring [default: the scenario's `members`, else the four of the preset]
+    /// Number of nodes, named node0, node1 and so on, on an MD5 ring [default: the scenario's `members`, or
+    /// the four-node preset]
     #[arg(long, value_name = "COUNT", value_parser = clap::value_parser!(u16).range(1..=200))]
     members: Option<u16>,
 
-    /// Do not look for a smaller scenario that breaks the same invariant
+    /// Do not search for a smaller scenario that violates the same invariant
     #[arg(long)]
     no_shrink: bool,
 

@@ -14,38 +14,39 @@ use crate::cli::failure::{CliError, Diagnostic, Exit};
 use crate::cli::output;
 use crate::cli::output::table::{Align, table};
 
-/// Predict how stale reads will be, before anything is run, or from the delays of a run
+/// Predict read staleness from message latencies, without running a cluster
 ///
-/// By the WARS model of probabilistically bounded staleness, for latencies that were published with it, for exponential
-/// ones, or for those between the members of an experiment, beside what that experiment measured. The model has no read
-/// repair, no failures, and takes a read's first R answers.
+/// Uses the WARS model of probabilistically bounded staleness (Bailis et al., 2012). The latencies come from
+/// the distributions published in that paper, from exponential distributions, or from a recorded run. The
+/// model assumes no failures and no read repair, and that a read uses the first R responses.
 #[derive(Debug, Args)]
 pub(crate) struct PredictCommand {
-    /// Published latencies: lnkd-ssd, lnkd-disk, ymmr or wan. All four by default
+    /// Published latency distribution to use: lnkd-ssd, lnkd-disk, ymmr or wan [default: all four]
     #[arg(long, value_name = "NAME")]
     fit: Vec<LatencyFit>,
-    /// Exponential latencies in place of published ones: the mean of a write's way to a replica, and of each other way, in
-    /// milliseconds
+    /// Use exponentially distributed latencies with these means in milliseconds: one for a write request to a
+    /// replica, and one for all other messages
     #[arg(long, value_names = ["WRITE_MS", "OTHER_MS"], num_args = 2, conflicts_with = "fit")]
     exponential: Vec<f64>,
-    /// Predict from the delays in a run, and print what it measured beside: its directory, or its history.jsonl [default: the
-    /// latest run]
+    /// Use the latencies of a recorded run, and compare the prediction with that run's measurements
+    ///
+    /// RUN is a run directory or its history.jsonl. Without a value, --from uses the latest run.
     #[arg(long, value_name = "RUN", num_args = 0..=1, default_missing_value = DEFAULT_RUNS_DIRECTORY)]
     #[arg(conflicts_with_all = ["fit", "exponential", "r", "n"])]
     from: Option<PathBuf>,
-    /// Replicas of a key
+    /// Replication factor
     #[arg(long, default_value_t = 3)]
     n: usize,
-    /// Answers a read waits for; with --w, in place of all choices
+    /// Number of responses that a read waits for [default: all combinations of R and W]
     #[arg(long, requires = "w")]
     r: Option<usize>,
-    /// Acknowledgements a write waits for
+    /// Number of acknowledgements that a write waits for
     #[arg(long, requires = "r")]
     w: Option<usize>,
-    /// Pairs of a write and a read that are drawn
+    /// Number of Monte Carlo trials, each with one write and one read
     #[arg(long, default_value_t = 1_000_000)]
     trials: usize,
-    /// The seed of what is drawn
+    /// Random seed for the trials
     #[arg(long, default_value_t = 1)]
     seed: u64,
     /// Print the predictions as JSON

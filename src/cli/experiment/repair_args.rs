@@ -10,19 +10,19 @@ use crate::cli::server::node::Switch;
 
 const DEFAULT_INTERVAL: AntiEntropyInterval = AntiEntropyInterval(Some(ClusterPlan::ANTI_ENTROPY_INTERVAL));
 
-/// The three ways in which replicas come to agree. Each can be switched off, to study the others alone.
+/// The flags for the three repair mechanisms. Each can be disabled to study the others in isolation.
 #[derive(Debug, Clone, clap::Args)]
 #[command(next_help_heading = "Repair")]
 pub(crate) struct RepairArgs {
-    /// Whether a read hands what it merged to replicas that had less
+    /// Whether reads update the replicas that returned stale data
     #[arg(long, value_name = "SWITCH", value_enum, default_value_t = Switch::On)]
     read_repair: Switch,
 
-    /// Whether writes for an unreachable replica are kept and delivered later
+    /// Whether writes for an unreachable replica are stored as hints and delivered later
     #[arg(long, value_name = "SWITCH", value_enum, default_value_t = Switch::On)]
     hinted_handoff: Switch,
 
-    /// Mean time between two rounds of background repair of a member, or `off`
+    /// Mean interval between a node's anti-entropy rounds, e.g. 5s, or `off`
     #[arg(long, value_name = "TIME", default_value_t = DEFAULT_INTERVAL, value_parser = parse_interval)]
     anti_entropy: AntiEntropyInterval,
 }

@@ -15,17 +15,18 @@ use super::threshold::ThresholdArgs;
 use crate::cli::failure::{CliError, Diagnostic, Exit};
 use crate::cli::output;
 
-/// Print the results of an experiment that is over
+/// Print the results of a finished experiment
 ///
-/// As the page that the experiment left in report.html, unless told otherwise. Exits with 1 where the experiment did, or if
-/// a condition of --fail-if holds.
+/// By default, prints the HTML report that the experiment saved as report.html. Exits with 1 if the
+/// experiment violated an invariant or a --fail-if condition is true.
 #[derive(Debug, clap::Args)]
 pub(crate) struct ReportCommand {
-    /// A run's directory, its summary.json, or - for standard input; of a directory of runs the latest
+    /// Run directory, its summary.json, or `-` for standard input; for a directory of runs, the latest run is
+    /// used
     #[arg(value_name = "RUN", default_value = DEFAULT_RUNS_DIRECTORY)]
     run: PathBuf,
 
-    /// Print them for another program, in place of the page
+    /// Print the results in a machine-readable format instead of HTML
     #[arg(long, value_enum)]
     format: Option<ResultsFormat>,
 

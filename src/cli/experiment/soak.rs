@@ -24,29 +24,31 @@ use crate::cli::signals::shutdown_signal;
 /// The cluster size if neither `--members` nor the scenario sets it.
 const DEFAULT_CLUSTER_SIZE: u16 = 8;
 
-/// Search for a seed that breaks an invariant: simulate one after the other until the time is over or one does
+/// Simulate many seeds to search for an invariant violation
 ///
-/// Uses all cores. Exit code 1 means that a seed broke an invariant; it is printed with the command that replays it, and a
-/// smaller scenario that breaks the same invariant is looked for. Ctrl-C ends the search with what it has tried so far.
+/// Simulates consecutive seeds on all cores until the time is up or a seed violates an invariant. After a
+/// violation, prints the seed and the command that replays it, searches for a smaller scenario with the same
+/// violation, and exits with 1. Ctrl-C stops the search and prints the results so far.
 #[derive(Debug, clap::Args)]
 pub(crate) struct SoakCommand {
-    /// The scenario to play, a TOML file or the name of a shipped one
+    /// Scenario to run: a TOML file or the name of a built-in scenario
     #[arg(default_value = "nemesis")]
     scenario: PathBuf,
 
-    /// How long to search; simulations that have begun by then are brought to their end
+    /// Duration of the search in minutes, e.g. 10 or 0.5; simulations in progress at the end run to
+    /// completion
     #[arg(long, value_name = "MINUTES", value_parser = parse_minutes)]
     minutes: Duration,
 
-    /// So many members named node0 and so on [default: the scenario's `members`, else 8]
+    /// Number of nodes, named node0, node1 and so on [default: the scenario's `members`, or 8]
     #[arg(long, value_name = "COUNT", value_parser = clap::value_parser!(u16).range(1..=200))]
     members: Option<u16>,
 
-    /// Try this seed and those that follow it [default: one drawn by the operating system]
+    /// First seed to simulate [default: a random seed]
     #[arg(long, value_name = "SEED")]
     first_seed: Option<u64>,
 
-    /// Do not look for a smaller scenario that breaks the same invariant
+    /// Do not search for a smaller scenario that violates the same invariant
     #[arg(long)]
     no_shrink: bool,
 

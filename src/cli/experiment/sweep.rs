@@ -26,17 +26,20 @@ use crate::cli::signals::shutdown_signal;
 const BUILT_IN_NAME: &str = "staleness";
 const BUILT_IN_SWEEP: &str = include_str!("../../../scenarios/sweeps/staleness.toml");
 
-/// Simulate the same load on many clusters, and report what each setting does to stale reads and latency
+/// Simulate many cluster configurations and compare their staleness and latency
 ///
-/// SWEEP is a TOML file in which each key has a value or a list of values; every combination is a configuration, and all
-/// run with the same seeds. docs/sweep.md has the keys, and the columns of the results. Results are kept as they end: after
-/// Ctrl-C, or with more values in the file, the same command goes on where it stopped.
+/// SWEEP is a TOML file that gives each parameter a value or a list of values. Every combination is simulated
+/// with the same seeds. See docs/sweep.md for the parameters and the result columns.
+///
+/// Each result is saved as soon as it is complete. After Ctrl-C, or after adding values to the file, run the
+/// same command again to simulate only the missing configurations.
 #[derive(Debug, clap::Args)]
 pub(crate) struct SweepCommand {
-    /// The sweep, a TOML file, or `staleness` for the shipped one (scenarios/sweeps/staleness.toml)
+    /// Sweep to run: a TOML file, or `staleness` for the built-in sweep (scenarios/sweeps/staleness.toml)
     sweep: PathBuf,
 
-    /// The directory for results.jsonl, results.csv and report.html [default: chinwag-out/ and the sweep's name]
+    /// Output directory for results.jsonl, results.csv and report.html [default: chinwag-out/NAME, where NAME
+    /// is the sweep's name]
     #[arg(long, value_name = "DIR")]
     out: Option<PathBuf>,
 

@@ -13,13 +13,15 @@ use serde_json::Value;
 use crate::cli::failure::{CliError, Diagnostic, Exit};
 use crate::cli::output;
 
-/// The conditions of an experiment.
+/// The flag that sets failure conditions on an experiment's results.
 #[derive(Debug, Clone, clap::Args)]
 pub(crate) struct ThresholdArgs {
-    /// Exit with 1 if this holds of a number of summary.json, e.g. 'stale.rate > 0.1%' or 'levels.one.latency.all.p99_ms > 20ms'
+    /// Exit with 1 if this condition on summary.json is true, e.g. 'stale.rate > 0.1%' or
+    /// 'levels.one.latency.all.p99_ms > 20ms'; may be repeated
     ///
-    /// A path of fields, one of > >= < <=, and a number, which may end with %, us, ms or s. A level of `levels` goes by its
-    /// name. Give it as often as needed. A number that was not measured could be anything, so the condition holds.
+    /// A condition consists of a dotted field path, an operator (`>`, `>=`, `<` or `<=`), and a number with
+    /// an optional unit (%, us, ms or s). Entries of `levels` are selected by the name of their consistency
+    /// level. A condition on a value that was not measured counts as true.
     #[arg(long, value_name = "CONDITION")]
     fail_if: Vec<Threshold>,
 }

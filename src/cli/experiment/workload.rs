@@ -24,93 +24,106 @@ const DEFAULT_DELETE_FRACTION: f64 = 0.03;
 /// The customary skew parameter of the Zipf distribution.
 const ZIPF_THETA: f64 = 0.99;
 
-/// What is asked, when, by whom, and of which keys.
+/// The flags that define an experiment's workload.
 #[derive(Debug, Clone, clap::Args)]
 #[command(next_help_heading = "Load")]
 pub(crate) struct WorkloadArgs {
-    /// What is asked: `mixed` (three reads to two writes, most of which read first what they overwrite), `probe` (a write,
-    /// and after a time that is varied a read by another session at another member), or YCSB's core workload `a` (half
-    /// reads, half updates), `b` (95 % reads), `c` (reads alone), `d` (95 % reads of what is new, 5 % inserts) or `f` (half
-    /// reads, half read-modify-writes), on records that are put first; or `registers` (half reads, then compare-and-sets,
-    /// writes and deletes), which implies --kind register
+    /// Mix of operations: mixed, probe, registers, or one of the YCSB core workloads a, b, c, d and f
+    ///
+    /// `mixed`: 60% reads and 40% writes, most of which are based on an earlier read.
+    ///
+    /// `probe`: a write, followed after a varying delay by a read from another session on another node.
+    ///
+    /// `registers`: 50% reads; the rest are compare-and-sets, writes and deletes. Implies --kind register.
+    ///
+    /// The YCSB workloads run on preloaded keys. `a`: 50% reads and 50% updates. `b`: 95% reads and 5%
+    /// updates. `c`: only reads. `d`: 95% reads of recent keys and 5% inserts. `f`: 50% reads and 50%
+    /// read-modify-writes.
     #[arg(long, value_name = "WORKLOAD", default_value_t = OperationMix::Mixed)]
     workload: OperationMix,
 
-    /// Operations per second, over all sessions; of `probe`, pairs of a write and a read
+    /// Total operations per second across all sessions; for `probe`, write-read pairs per second
     #[arg(long, value_name = "OPS", default_value_t = DEFAULT_RATE)]
     rate: f64,
 
-    /// The gaps between operations: drawn as from many independent users, or all alike
+    /// Arrival process: `poisson` for random intervals between operations, or `fixed` for equal intervals
     #[arg(long, value_name = "ARRIVALS", value_enum, default_value_t = ArrivalsArg::Poisson)]
     arrivals: ArrivalsArg,
 
-    /// Closed loop: each session sends its next operation when the last is answered. A slow cluster is asked less, and its
-    /// latencies look better than they are
+    /// Use a closed loop: each session sends its next operation when the previous one completes
+    ///
+    /// A slow cluster then receives less load, so the results understate its latency.
     #[arg(long, conflicts_with_all = ["rate", "arrivals"])]
     closed: bool,
 
-    /// How long a session of a closed loop waits between an answer and its next operation
+    /// Think time in a closed loop: the delay between a response and the session's next operation
     #[arg(long, value_name = "TIME", value_parser = humantime::parse_duration, default_value = "0s", requires = "closed")]
     think: Duration,
 
-    /// Concurrent sessions, each of which asks one thing at a time
+    /// Number of concurrent sessions, each with at most one request in flight
     #[arg(long, value_name = "COUNT", default_value_t = 64)]
     sessions: u32,
 
-    /// Which member a session asks: always the same one, each time the next, or the one with the shortest round trip
+    /// How a session chooses its node: `pinned` always uses the same node, `roaming` uses each node in turn,
+    /// and `nearest` uses the node with the lowest round-trip time
     #[arg(long, value_name = "PLACE", value_enum, default_value_t = SessionsAtArg::Pinned)]
     sessions_at: SessionsAtArg,
 
-    /// What each session is promised: causal, or any of read-your-writes, monotonic-reads, monotonic-writes and
-    /// writes-follow-reads. A read that breaks it breaks an invariant
+    /// Guarantees of every session: causal, or any of read-your-writes, monotonic-reads, monotonic-writes and
+    /// writes-follow-reads
+    ///
+    /// A read that violates one of these guarantees counts as an invariant violation.
     #[arg(long, value_name = "GUARANTEE,...")]
     sessions_guarantee: Option<Guarantees>,
 
-    /// Consistency levels to ask at, each as often
+    /// Consistency levels to use, each for an equal share of the operations
     #[arg(long, value_name = "LEVEL,...", value_delimiter = ',', default_value = "one,quorum")]
     levels: Vec<ConsistencyLevel>,
 
-    /// The consistency level of all writes [default: as reads]
+    /// Consistency level for all writes [default: the levels given by --levels]
     #[arg(long, value_name = "LEVEL")]
     write_level: Option<ConsistencyLevel>,
 
-    /// Count only the owners of a key: no fallback answers in the place of one that cannot be reached
+    /// Count only a key's primaries toward the consistency level, not fallbacks (no sloppy quorum)
     #[arg(long)]
     primaries: bool,
 
-    /// The share of writes that delete what their session last read, 0 to 1, in `mixed` and `registers` [default: 0.03]
+    /// Fraction of writes that are deletes, from 0 to 1; only for `mixed` and `registers` [default: 0.03]
     #[arg(long, value_name = "SHARE")]
     deletes: Option<f64>,
 
-    /// How long after its write a probe reads at most; the times fill this span evenly
+    /// Maximum delay between a probe's write and its read; the delays are spread evenly from zero to this
+    /// value
     #[arg(long, value_name = "TIME", value_parser = humantime::parse_duration, default_value = "200ms")]
     probe_until: Duration,
 
-    /// How many keys there are at first; the preset has no more than 256
+    /// Initial number of keys; at most 256 with the four-node preset
     #[arg(long, value_name = "COUNT", default_value_t = DEFAULT_RECORDS, value_parser = clap::value_parser!(u16).range(1..))]
     records: u16,
 
-    /// Which keys are asked for [default: latest for `d`, else zipfian]
+    /// Distribution from which keys are chosen [default: latest for workload `d`, otherwise zipfian]
     #[arg(long, value_name = "CHOOSER", value_enum)]
     keys: Option<KeyDistributionArg>,
 
-    /// Choose keys by the members that own them: every preference list alike, or those of --lists alone
+    /// Choose keys by preference list: `distributed` loads all preference lists equally, and `clustered`
+    /// loads only those given by --lists
     #[arg(long, value_name = "PATTERN", value_enum)]
     pattern: Option<KeyPatternArg>,
 
-    /// The preference lists of `clustered`, counted from 0
+    /// Zero-based indexes of the preference lists to use with --pattern clustered
     #[arg(long, value_name = "LIST,...", value_delimiter = ',', default_value = "0")]
     lists: Vec<usize>,
 
-    /// The size of written values: BYTES, or LEAST..MOST for any size between, each as likely [default: as short as can be]
+    /// Size of written values in bytes, up to 1048576 (1 MiB), or MIN..MAX for uniformly distributed sizes
+    /// [default: the shortest unique values]
     #[arg(long, value_name = "BYTES", value_parser = parse_value_bytes)]
     value_bytes: Option<ValueSize>,
 
-    /// Let the rate rise for so long at first, from 0 in a straight line; it is not measured
+    /// Initial period during which the rate rises linearly from zero; excluded from the results
     #[arg(long, value_name = "TIME", value_parser = humantime::parse_duration, default_value = "0s")]
     ramp: Duration,
 
-    /// Measure nothing for so long after the ramp
+    /// Warm-up period after the ramp; excluded from the results
     #[arg(long, value_name = "TIME", value_parser = humantime::parse_duration, default_value = "0s")]
     warm_up: Duration,
 }
@@ -161,14 +174,14 @@ impl fmt::Display for OperationMix {
     }
 }
 
-/// The gaps between operations.
+/// The values of `--arrivals`: how operations are spaced in time.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, clap::ValueEnum)]
 enum ArrivalsArg {
     Poisson,
     Fixed,
 }
 
-/// Which member a session asks.
+/// The values of `--sessions-at`: how a session chooses its node.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, clap::ValueEnum)]
 enum SessionsAtArg {
     Pinned,
@@ -176,26 +189,28 @@ enum SessionsAtArg {
     Nearest,
 }
 
-/// How keys are chosen.
+/// The values of `--keys`: the distribution from which keys are chosen.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, clap::ValueEnum)]
 enum KeyDistributionArg {
-    /// All alike
+    /// All keys are equally likely
     Uniform,
-    /// Few often, most seldom, as with YCSB: the most popular of 1000 one time in 26, and the same ones in every run
+    /// YCSB's scrambled Zipfian: the most popular of 1000 keys gets about 4% of the operations, and the same
+    /// keys are popular in every run
     Zipfian,
-    /// By Zipf's law over the keys themselves (theta 0.99), which is more skewed: the most popular of 1000 one time in 8
+    /// Zipf's law with theta 0.99, more skewed than `zipfian`: the most popular of 1000 keys gets about 13%
+    /// of the operations
     Zipf,
-    /// What was inserted last most often, by about Zipf's law
+    /// Recently inserted keys are the most popular, approximately by Zipf's law
     Latest,
-    /// A fifth of the keys gets four fifths of the operations
+    /// 20% of the keys get 80% of the operations
     Hotspot,
-    /// The further from the last key the more seldom, by a constant factor
+    /// A key's popularity decreases exponentially with its distance from the last key
     Exponential,
-    /// One after the other
+    /// Keys are used in order, round-robin
     Sequential,
 }
 
-/// How keys are chosen by the members that own them.
+/// The values of `--pattern`: how operations are spread over preference lists.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, clap::ValueEnum)]
 enum KeyPatternArg {
     Distributed,

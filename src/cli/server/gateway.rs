@@ -17,36 +17,40 @@ use crate::cli::log::{LogFormat, Logger};
 use crate::cli::output;
 use crate::cli::signals::{ServerAction, ServerSignals};
 
-/// Serve a cluster over HTTP, from a process that is no member
+/// Run a standalone HTTP gateway for a cluster
 ///
-/// Keys, status and the dashboard, as `chinwag node --http` has them. It finds the owners of each key, and goes on when a member
-/// is down. Its /metrics are its own: those of a member are that member's to serve.
+/// The gateway serves keys, the cluster's status and the dashboard, like `chinwag node --http`, but is not a
+/// member of the cluster. It routes each request to the key's replicas, and keeps working when a node is
+/// down. Its /metrics endpoint reports only the gateway's own metrics; scrape each node separately.
 #[derive(Debug, clap::Args)]
 pub(crate) struct GatewayCommand {
-    /// Where it takes HTTP. Anywhere but on loopback it needs --http-cert and --http-key
+    /// Address to listen on for HTTP, as IP:PORT. A non-loopback address requires --http-cert and --http-key
     #[arg(long, env = "CHINWAG_HTTP", value_name = "ADDR", default_value = "127.0.0.1:8001")]
     http: SocketAddr,
 
-    /// A PEM file with the certificate chain for TLS. With it every request needs a token from `chinwag token new`
+    /// PEM file with the TLS certificate chain. With TLS, every request needs a bearer token from
+    /// `chinwag token new`
     #[arg(long, env = "CHINWAG_HTTP_CERT", value_name = "FILE", requires = "http_key")]
     http_cert: Option<PathBuf>,
 
-    /// A PEM file with that certificate's key
+    /// PEM file with the private key of the TLS certificate
     #[arg(long, env = "CHINWAG_HTTP_KEY", value_name = "FILE", requires = "http_cert")]
     http_key: Option<PathBuf>,
 
-    /// A name in the Host header that is served without a token, besides localhost and loopback addresses. For a proxy in front of
-    /// a gateway without TLS; may be given several times
+    /// Host header value to accept without a token, in addition to localhost and loopback addresses; may be
+    /// repeated
+    ///
+    /// Use this flag when a reverse proxy forwards requests to a gateway without TLS.
     #[arg(long, env = "CHINWAG_HTTP_ALLOW_HOST", value_name = "NAME", value_delimiter = ',')]
     http_allow_host: Vec<String>,
 
-    /// What is logged: a level, or levels of modules with commas between them [default: info]
+    /// Log filter: a level such as debug, or a comma-separated list of MODULE=LEVEL [default: info]
     #[arg(long, env = "CHINWAG_LOG", value_name = "FILTER")]
     log: Option<String>,
-    /// Whether a line of the log is text or a JSON object [default: text]
+    /// Format of log lines [default: text]
     #[arg(long, env = "CHINWAG_LOG_FORMAT", value_name = "FORMAT")]
     log_format: Option<LogFormat>,
-    /// A file to append the log to, which SIGHUP reopens [default: standard error]
+    /// File to append the log to; reopened on SIGHUP [default: standard error]
     #[arg(long, env = "CHINWAG_LOG_FILE", value_name = "FILE")]
     log_file: Option<PathBuf>,
 
@@ -54,27 +58,27 @@ pub(crate) struct GatewayCommand {
     connection: ConnectionArgs,
 }
 
-/// Make a token for HTTP
+/// Create bearer tokens for the HTTP API
 #[derive(Debug, clap::Subcommand)]
 pub(crate) enum TokenCommand {
-    /// Make a bearer token and print it
+    /// Create a bearer token and print it
     ///
-    /// It is signed with the cluster's secret, and no member is asked. All gateways of the cluster take it until it expires; it
-    /// cannot be taken back before.
+    /// The token is signed with the cluster secret, without contacting the cluster. All of the cluster's
+    /// gateways accept it until it expires. An individual token cannot be revoked.
     New {
-        /// It may change nothing
+        /// Allow only read requests
         #[arg(long)]
         read_only: bool,
 
-        /// It may use the keys of these buckets, and nothing else [default: all buckets, status and metrics]
+        /// Allow access only to the keys of these buckets [default: all buckets, status and metrics]
         #[arg(long, value_name = "NAME", value_delimiter = ',', value_parser = clap::builder::NonEmptyStringValueParser::new())]
         bucket: Vec<String>,
 
-        /// How long it holds, up to 100 years
+        /// Lifetime of the token, from 1s to 100y
         #[arg(long, value_name = "TIME", default_value = "30d", value_parser = parse_lifetime)]
         expires: Duration,
 
-        /// The file with the cluster secret
+        /// Path to the cluster secret file
         #[arg(long, value_name = "FILE", env = "CHINWAG_SECRET", default_value = "cluster.secret")]
         secret: PathBuf,
     },

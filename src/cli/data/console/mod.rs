@@ -17,21 +17,24 @@ use crate::cli::failure::{CliError, Diagnostic, Exit};
 use crate::cli::output::{self, text};
 use crate::cli::request::read_failed;
 
-/// Talk to a cluster at a prompt
+/// Open an interactive prompt
 ///
-/// get, put, delete, siblings, resolve, consistency, session, members, ring, and for registers read, write and cas;
-/// `help` explains them. The console remembers the
-/// context of the last answer about each key, so that a put replaces what you have seen, and says so. It is a causal
-/// session: but for `get --local` it never sees less than it has seen or written.
+/// The commands are get, put, delete, siblings, resolve, consistency, session, members and ring, and for
+/// registers read, write and cas. Type `help` for details.
 ///
-/// Commands are also read from a pipe, one per line; then it exits with the worst outcome of any of them.
+/// The console remembers each key's latest causal context, so a put replaces the values that you have seen.
+/// All commands except `get --local` run in one causal session: a read never returns data older than what the
+/// console has already read or written.
+///
+/// If standard input is not a terminal, the console reads one command per line, and exits with the code of
+/// the worst outcome.
 #[derive(Debug, clap::Args)]
 pub(crate) struct ConsoleCommand {
-    /// How many replicas must answer to begin with: one, quorum, all, or a number
+    /// Initial consistency level: one, quorum, all, or a number of replicas
     #[arg(long, value_name = "LEVEL", default_value_t)]
     consistency: Consistency,
 
-    /// Neither read nor write the history file ($XDG_STATE_HOME/chinwag/history)
+    /// Do not read or write the history file ($XDG_STATE_HOME/chinwag/history)
     #[arg(long)]
     no_history: bool,
 

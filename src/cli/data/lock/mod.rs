@@ -34,32 +34,34 @@ const POLL_INTERVAL: Duration = Duration::from_millis(100);
 /// holder's.
 const CLOCK_DRIFT_FACTOR: f64 = 1.02;
 
-/// Run a command while holding a lock
+/// Run a command while holding a distributed lock
 ///
-/// Waits for the lock, runs the command with a fencing token in CHINWAG_FENCING_TOKEN, and exits with the command's code. Signals
-/// are forwarded to the command. On Linux the lock is held until all of the command's descendants have ended too, and they are killed
-/// if this process is.
+/// Waits for the lock, runs the command with a fencing token in CHINWAG_FENCING_TOKEN, and exits with the
+/// command's exit code. Signals are forwarded to the command. On Linux, the lock is held until all of the
+/// command's descendants have exited too, and they are killed if `chinwag lock` is killed.
 ///
-/// The lock is a lease: if it cannot be renewed the command is ended, and the exit code is 3. If this process is paused, the command
-/// can outlive its lease, so whatever the lock guards should reject a token that is lower than one it has seen.
+/// The lock is a lease. If the lease cannot be renewed, the command is terminated and the exit code is 3. If
+/// `chinwag lock` is paused, the command can outlive the lease, so the protected resource should reject any
+/// fencing token lower than the highest one it has seen.
 #[derive(Debug, clap::Args)]
 pub(crate) struct LockCommand {
-    /// The lock: the key of a register
+    /// Name of the lock, which is used as the key of a register
     name: OsString,
 
-    /// The command and its arguments
+    /// Command to run, with its arguments
     #[arg(last = true, required = true)]
     command: Vec<OsString>,
 
-    /// How long the lock outlasts a holder that has died, 1s to 24h
+    /// Lease duration, from 1s to 24h: how long the lock stays held after its holder dies
     #[arg(long, value_name = "TIME", default_value = "10s", value_parser = parse_lease)]
     lease: Duration,
 
-    /// Give up after so long, and exit with 1. To take over from a dead holder takes its whole lease [default: wait for ever]
+    /// Maximum time to wait for the lock before exiting with 1. Taking over from a dead holder requires
+    /// waiting for its full lease [default: no limit]
     #[arg(long, value_name = "TIME", value_parser = humantime::parse_duration)]
     wait: Option<Duration>,
 
-    /// A bucket of kind register; `locks` is made when it is first needed
+    /// Register bucket that stores the lock; the default bucket is created on first use
     #[arg(long, value_name = "NAME", default_value = DEFAULT_BUCKET)]
     bucket: String,
 

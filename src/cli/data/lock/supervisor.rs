@@ -32,11 +32,11 @@ pub(super) const KILL_INTERVAL: Duration = Duration::from_millis(10);
 /// only to the command.
 const TERMINATING: [Signal; 4] = [Signal::HUP, Signal::INT, Signal::QUIT, Signal::TERM];
 
-/// A helper process of `chinwag lock`
+/// Internal helper process of `chinwag lock`
 #[derive(Debug, clap::Args)]
 pub(crate) struct LockHelperCommand {
     stage: HelperStage,
-    /// The pid of the process that started this one
+    /// Process ID of the parent process
     parent: i32,
     #[arg(last = true, required = true)]
     command: Vec<OsString>,

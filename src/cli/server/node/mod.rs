@@ -42,16 +42,22 @@ use running::NodeProcess;
 use settings::NodeSettings;
 pub(crate) use settings::Switch;
 
-/// Run a member of a cluster
+/// Run a cluster node
 ///
-/// Settings come from flags, then from variables, then from a file given with --config whose keys are the flags' long names.
-/// SIGHUP reopens the log and reads that file again, for log, log-file, seed and repair-bandwidth. Without
-/// --seed a member on an empty directory founds a cluster; so does one that is the first of its seeds, if most of them answer
-/// and none knows of a cluster. All others wait to be admitted. The member runs until Ctrl-C, SIGTERM or the end of its
-/// terminal, which is a pause: it keeps its partitions until `chinwag leave`. `nohup` lets it outlive the terminal.
+/// Flags take precedence over environment variables, which take precedence over the --config file. The file's
+/// keys are the flags' long names. SIGHUP reopens the log file, and reloads log, log-file, seed and
+/// repair-bandwidth from the --config file.
+///
+/// A node with an empty data directory bootstraps a new cluster if it has no --seed. It also does so if it is
+/// the first of its own seeds, a majority of the seeds respond, and none of them knows of a cluster.
+/// Otherwise it waits to join an existing cluster.
+///
+/// The node runs until Ctrl-C, SIGTERM or the closing of its terminal; use `nohup` to outlive the terminal. A
+/// stopped node keeps its partitions. To decommission a node, use `chinwag leave`.
 #[derive(Debug, clap::Args)]
 pub(crate) struct NodeCommand {
-    /// A TOML file with any of the settings below, e.g. `name = "a"` and `seed = ["10.0.0.1:7001"]`
+    /// TOML configuration file with any of the settings below, e.g. `name = "a"` and
+    /// `seed = ["10.0.0.1:7001"]`
     #[arg(long, env = "CHINWAG_CONFIG", value_name = "FILE")]
     config: Option<PathBuf>,
 

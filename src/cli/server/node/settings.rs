@@ -24,110 +24,124 @@ use crate::cli::connection::with_port;
 use crate::cli::failure::CliError;
 use crate::cli::log::LogFormat;
 
-/// All that can be set, by flag or in the file.
+/// The settings of a node, from flags, environment variables or the configuration file.
 #[derive(Debug, Clone, Default, PartialEq, clap::Args, Deserialize)]
 #[serde(rename_all = "kebab-case", deny_unknown_fields, default)]
 pub(super) struct NodeSettings {
-    /// The member's name, its identity in the cluster: 1 to 64 letters, digits, `.`, `_` or `-`
+    /// Node name, unique in the cluster: 1 to 64 letters, digits, `.`, `_` or `-`
     #[arg(long, env = "CHINWAG_NAME")]
     name: Option<String>,
-    /// The file with the cluster secret [default: cluster.secret]
+    /// Path to the cluster secret file [default: cluster.secret]
     #[arg(long, value_name = "FILE", env = "CHINWAG_SECRET")]
     pub(super) secret: Option<PathBuf>,
-    /// The directory with its data [default: ./NAME]
+    /// Data directory [default: ./NAME]
     #[arg(long, env = "CHINWAG_DATA", value_name = "DIR")]
     pub(super) data: Option<PathBuf>,
-    /// Where it takes clients and members, UDP [default: where it did before, 127.0.0.1:7001 at first]
+    /// UDP address to listen on for clients and peers, as IP:PORT [default: the previous address, or
+    /// 127.0.0.1:7001 on the first start]
     #[arg(long, env = "CHINWAG_LISTEN", value_name = "ADDR", value_parser = parse_listen_address)]
     pub(super) listen: Option<SocketAddr>,
-    /// The address the others are told, if it is not the one of --listen: HOST or HOST:PORT
+    /// Address to advertise to peers and clients if it differs from --listen, as HOST or HOST:PORT
     #[arg(long, env = "CHINWAG_ADVERTISE", value_name = "ADDR")]
     pub(super) advertise: Option<String>,
-    /// Where it takes gossip, UDP [default: the host of --listen, a port the system chooses]
+    /// UDP address to listen on for gossip, as IP:PORT [default: the IP address of --listen, with a port
+    /// chosen by the operating system]
     #[arg(long, env = "CHINWAG_GOSSIP_LISTEN", value_name = "ADDR", value_parser = parse_listen_address)]
     gossip_listen: Option<SocketAddr>,
-    /// Where it takes HTTP, with a dashboard and metrics. Anywhere but on loopback it needs --http-cert and --http-key [default: nowhere]
+    /// Address on which to serve the HTTP API, dashboard and metrics, as IP:PORT. A non-loopback address
+    /// requires --http-cert and --http-key [default: disabled]
     #[arg(long, env = "CHINWAG_HTTP", value_name = "ADDR", value_parser = parse_listen_address)]
     http: Option<SocketAddr>,
-    /// A PEM file with the certificate chain for TLS. With it every request needs a token from `chinwag token new`
+    /// PEM file with the TLS certificate chain. With TLS, every request needs a bearer token from
+    /// `chinwag token new`
     #[arg(long, env = "CHINWAG_HTTP_CERT", value_name = "FILE")]
     http_cert: Option<PathBuf>,
-    /// A PEM file with that certificate's key
+    /// PEM file with the private key of the TLS certificate
     #[arg(long, env = "CHINWAG_HTTP_KEY", value_name = "FILE")]
     http_key: Option<PathBuf>,
-    /// A name in the Host header that is served without a token, besides localhost and loopback addresses. For a proxy in front of
-    /// a node without TLS; may be given several times
+    /// Host header value to accept without a token, in addition to localhost and loopback addresses; may be
+    /// repeated
+    ///
+    /// Use this flag when a reverse proxy forwards requests to a node without TLS.
     #[arg(long, env = "CHINWAG_HTTP_ALLOW_HOST", value_name = "NAME", value_delimiter = ',')]
     pub(super) http_allow_host: Vec<String>,
-    /// A member to join through, HOST or HOST:PORT; may be given several times
+    /// Address of a node through which to join the cluster, as HOST or HOST:PORT; may be repeated
     #[arg(long, env = "CHINWAG_SEED", value_name = "ADDR", value_delimiter = ',')]
     #[serde(alias = "seeds")]
     seed: Vec<String>,
-    /// A ready-made ring: four-node
+    /// Use a predefined ring layout; the only preset is four-node
     #[arg(long, env = "CHINWAG_PRESET")]
     preset: Option<String>,
-    /// A file with lines `name ip port` of all founders, the same for each: tells where this one listens, and who owns
-    /// the ring from the start
+    /// File that lists the initial members, one `name ip port` per line
+    ///
+    /// The file must be the same on all initial members. It sets this node's listen address and the initial
+    /// owners of the ring.
     #[arg(long, env = "CHINWAG_REPLICAS", value_name = "FILE")]
     pub(super) replicas: Option<PathBuf>,
-    /// Into how many partitions the ring is cut, a power of two; the same for all members [default: 256]
+    /// Number of partitions in the ring, a power of two; must be the same on all nodes [default: 256]
     #[arg(long, env = "CHINWAG_PARTITIONS", value_name = "Q")]
     partitions: Option<u32>,
-    /// How keys are placed: md5 or byte-ordered; the same for all members [default: md5]
+    /// How keys are mapped to ring positions: md5 or byte-ordered; must be the same on all nodes
+    /// [default: md5]
     #[arg(long, env = "CHINWAG_PARTITIONER")]
     partitioner: Option<String>,
-    /// How many members own each key, 1 to 7; the same for all members [default: 3]
+    /// Replication factor, from 1 to 7; must be the same on all nodes [default: 3]
     #[arg(long, env = "CHINWAG_N")]
     n: Option<u8>,
-    /// Keep the last write to a key alone, by the members' clocks, where concurrent ones would stay side by side; for keys of
-    /// the bucket `default`, in a cluster that this member founds
+    /// Make the `default` bucket last-writer-wins instead of keeping concurrent writes as siblings; applies
+    /// only when this node bootstraps the cluster
     #[arg(long, env = "CHINWAG_LAST_WRITE_WINS", value_parser = clap::builder::BoolishValueParser::new())]
     last_write_wins: bool,
-    /// How many places the member takes on the ring [default: 64]
+    /// Number of tokens (ring positions) of this node [default: 64]
     #[arg(long, env = "CHINWAG_TOKENS", value_name = "COUNT")]
     tokens: Option<u16>,
-    /// What fails together with it, such as a rack: a key's replicas are in distinct zones [default: the one it had]
+    /// Failure domain of this node, such as a rack; a key's replicas are spread across zones [default: the
+    /// previous zone]
     #[arg(long, env = "CHINWAG_ZONE", value_name = "NAME")]
     zone: Option<Name>,
-    /// Its share of the partitions is in proportion to this, from 1 [default: the one it had, 1 at first]
+    /// Relative share of the partitions that this node owns, at least 1 [default: the previous weight, or 1
+    /// for a new node]
     #[arg(long, env = "CHINWAG_WEIGHT", value_name = "NUMBER")]
     weight: Option<NonZeroU16>,
-    /// When it is admitted [default: auto]
+    /// When a new node joins the ring [default: auto]
     #[arg(long, env = "CHINWAG_JOIN", value_name = "WHEN")]
     join: Option<JoinMode>,
-    /// Whether a read hands what it merged to replicas that had less [default: on]
+    /// Whether reads update the replicas that returned stale data [default: on]
     #[arg(long, env = "CHINWAG_READ_REPAIR", value_name = "SWITCH")]
     read_repair: Option<Switch>,
-    /// Whether writes for an unreachable replica are kept and delivered later [default: on]
+    /// Whether writes for an unreachable replica are stored as hints and delivered later [default: on]
     #[arg(long, env = "CHINWAG_HINTED_HANDOFF", value_name = "SWITCH")]
     hinted_handoff: Option<Switch>,
-    /// Mean time between two rounds of background repair, or `off` [default: 10s]
+    /// Mean interval between anti-entropy rounds, or `off` [default: 10s]
     #[arg(long, env = "CHINWAG_ANTI_ENTROPY", value_name = "TIME")]
     anti_entropy: Option<String>,
-    /// Bytes a second that background repair may send; a quarter of it while requests are being answered
-    /// [default: 16777216]
+    /// Maximum bytes per second that background repair sends; reduced to a quarter while the node is serving
+    /// requests [default: 16777216]
     #[arg(long, env = "CHINWAG_REPAIR_BANDWIDTH", value_name = "BYTES")]
     repair_bandwidth: Option<u64>,
-    /// When a write counts as stored: buffered (with the operating system), fsync, or a time such as 1s after which it
-    /// is synced at the latest [default: buffered]
+    /// When a write is acknowledged: buffered, fsync, or a sync interval such as 1s [default: buffered]
+    ///
+    /// `buffered` acknowledges a write once the operating system has it, so the write survives a process
+    /// crash but not a power loss. `fsync` acknowledges a write once it is synced to disk. An interval acts
+    /// like `buffered`, but also syncs each write within that time.
     #[arg(long, env = "CHINWAG_DURABILITY", value_name = "WHEN")]
     durability: Option<String>,
-    /// Longest value in bytes [default: 1048576]
+    /// Maximum value size in bytes [default: 1048576]
     #[arg(long, env = "CHINWAG_VALUE_LIMIT", value_name = "BYTES")]
     value_limit: Option<usize>,
-    /// Memory that the member keeps to, such as 1GiB; bursts can take a little more [default: 512MiB]
+    /// Memory limit, e.g. 1GiB; bursts of load may exceed it slightly [default: 512MiB]
     #[arg(long, env = "CHINWAG_MEMORY", value_name = "SIZE")]
     memory: Option<String>,
-    /// What is logged: a level, or levels of modules with commas between them [default: info]
+    /// Log filter: a level such as debug, or a comma-separated list of MODULE=LEVEL [default: info]
     #[arg(long, env = "CHINWAG_LOG", value_name = "FILTER")]
     log: Option<String>,
-    /// Whether a line of the log is text or a JSON object [default: text]
+    /// Format of log lines [default: text]
     #[arg(long, env = "CHINWAG_LOG_FORMAT", value_name = "FORMAT")]
     pub(super) log_format: Option<LogFormat>,
-    /// A file to append the log to, which SIGHUP reopens [default: standard error]
+    /// File to append the log to; reopened on SIGHUP [default: standard error]
     #[arg(long, env = "CHINWAG_LOG_FILE", value_name = "FILE")]
     pub(super) log_file: Option<PathBuf>,
-    /// In the file alone.
+    /// The `[buckets.NAME]` tables, which only the configuration file can set.
     #[arg(skip)]
     buckets: BTreeMap<String, toml::Table>,
 }
@@ -137,17 +151,18 @@ fn parse_listen_address(text: &str) -> Result<SocketAddr, String> {
     text.parse().map_err(|_malformed| "an address is IP:PORT, such as 127.0.0.1:7001".to_owned())
 }
 
-/// When a newcomer is admitted.
+/// The values of `--join`: when a new node joins the ring.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, clap::ValueEnum, Deserialize)]
 #[serde(rename_all = "kebab-case")]
 enum JoinMode {
-    /// Once it has stayed for five seconds; at once while the cluster has no data, or fewer members than N
+    /// Join after being up for five seconds, or immediately if the cluster has no data or fewer members than
+    /// the replication factor
     Auto,
-    /// With `chinwag join` or `chinwag replace`
+    /// Wait for `chinwag join` or `chinwag replace`
     Manual,
 }
 
-/// Whether something is done.
+/// The value of a flag that turns a feature on or off.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, clap::ValueEnum, Deserialize)]
 #[serde(rename_all = "kebab-case")]
 pub(crate) enum Switch {
