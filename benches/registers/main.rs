@@ -1,6 +1,6 @@
-//! Register benchmarks with real processes: `cargo bench -p chinwag --bench registers -- faults` and `--
-//! deletes`.
+//! Register benchmarks with real processes: `cargo bench -p chinwag --bench registers -- --help` lists them.
 
+mod contention;
 mod deletes;
 mod faults;
 
@@ -47,6 +47,11 @@ enum BenchCommand {
         #[arg(long, default_value_t = 1_000_000)]
         keys: u64,
     },
+    /// Compares the tail latency of 19 writers on one register through one node's HTTP port and through five
+    Contention {
+        #[arg(long, default_value_t = 3)]
+        rounds: u32,
+    },
 }
 
 fn main() -> anyhow::Result<()> {
@@ -54,5 +59,6 @@ fn main() -> anyhow::Result<()> {
     match Arguments::parse().run.unwrap_or(BenchCommand::Deletes { keys: 100_000 }) {
         BenchCommand::Faults { minutes, seed } => runtime.block_on(faults::run(minutes, seed)),
         BenchCommand::Deletes { keys } => runtime.block_on(deletes::run(keys)),
+        BenchCommand::Contention { rounds } => runtime.block_on(contention::run(rounds)),
     }
 }
