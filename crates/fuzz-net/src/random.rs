@@ -1,13 +1,14 @@
-//! Seeded random streams. A stream is a function of its seed and labels, and the generator is implemented
-//! here so that no dependency upgrade can change its values.
-//!
-//! The generator is xoshiro256++ (Blackman and Vigna, "Scrambled Linear Pseudorandom Number Generators").
+//! Seeded random streams. A stream is a function of its seed and labels, and a test pins its values, so that
+//! a recorded seed reproduces the same faults after a dependency upgrade.
 
 use std::f64::consts::TAU;
 
-/// xoshiro256++ (Blackman and Vigna, 2019), seeded through splitmix64.
+use rand_xoshiro::rand_core::{Rng as _, SeedableRng as _};
+use rand_xoshiro::{SplitMix64, Xoshiro256PlusPlus};
+
+/// A stream from xoshiro256++ (Blackman and Vigna, "Scrambled Linear Pseudorandom Number Generators", 2019).
 #[derive(Clone, Debug)]
-pub(crate) struct RandomStream([u64; 4]);
+pub(crate) struct RandomStream(Xoshiro256PlusPlus);
 
 impl RandomStream {
     /// Creates the stream for `seed` and `labels`. Streams with different labels are independent.
@@ -16,29 +17,13 @@ impl RandomStream {
         for label in labels {
             state = splitmix(state ^ fnv1a(label));
         }
-        Self(std::array::from_fn(|_| {
-            state = state.wrapping_add(GOLDEN_GAMMA);
-            mix(state)
-        }))
+        Self(Xoshiro256PlusPlus::seed_from_u64(state))
     }
 
     /// Returns a uniform value in `[0, 1)`.
     pub(crate) fn unit(&mut self) -> f64 {
         const STEPS: f64 = (1u64 << 53) as f64;
-        (self.next() >> 11) as f64 / STEPS
-    }
-
-    fn next(&mut self) -> u64 {
-        let s = &mut self.0;
-        let result = s[0].wrapping_add(s[3]).rotate_left(23).wrapping_add(s[0]);
-        let t = s[1] << 17;
-        s[2] ^= s[0];
-        s[3] ^= s[1];
-        s[1] ^= s[2];
-        s[0] ^= s[3];
-        s[2] ^= t;
-        s[3] = s[3].rotate_left(45);
-        result
+        (self.0.next_u64() >> 11) as f64 / STEPS
     }
 }
 
@@ -61,16 +46,8 @@ pub(crate) fn standard_normal(u1: f64, u2: f64) -> f64 {
     libm::sqrt(-2.0 * libm::log(1.0 - u1)) * libm::cos(TAU * u2)
 }
 
-const GOLDEN_GAMMA: u64 = 0x9e37_79b9_7f4a_7c15;
-
 fn splitmix(state: u64) -> u64 {
-    mix(state.wrapping_add(GOLDEN_GAMMA))
-}
-
-fn mix(mut z: u64) -> u64 {
-    z = (z ^ (z >> 30)).wrapping_mul(0xbf58_476d_1ce4_e5b9);
-    z = (z ^ (z >> 27)).wrapping_mul(0x94d0_49bb_1331_11eb);
-    z ^ (z >> 31)
+    SplitMix64::seed_from_u64(state).next_u64()
 }
 
 fn fnv1a(text: &str) -> u64 {
@@ -86,14 +63,23 @@ mod tests {
     #[test]
     fn the_generator_is_xoshiro256_plus_plus() {
         // The expected values come from the authors' C implementation, started from the state 1, 2, 3, 4.
-        let mut stream = RandomStream([1, 2, 3, 4]);
-        let drawn: [u64; 4] = std::array::from_fn(|_| stream.next());
+        let mut state = [0; 32];
+        [state[0], state[8], state[16], state[24]] = [1, 2, 3, 4];
+        let mut stream = RandomStream(Xoshiro256PlusPlus::from_seed(state));
+        let drawn: [u64; 4] = std::array::from_fn(|_| stream.0.next_u64());
         assert_eq!(drawn, [41_943_041, 58_720_359, 3_588_806_011_781_223, 3_591_011_842_654_386]);
     }
 
     #[test]
+    fn a_seed_and_labels_give_the_same_values_as_in_version_0_1() {
+        let mut stream = RandomStream::new(7, &["a", "b"]);
+        let drawn: [u64; 3] = std::array::from_fn(|_| stream.0.next_u64());
+        assert_eq!(drawn, [473_737_175_027_723_301, 4_597_915_892_203_141_817, 14_589_243_959_738_883_760]);
+    }
+
+    #[test]
     fn labels_and_their_order_give_different_streams() {
-        let first = |seed, labels: &[&str]| RandomStream::new(seed, labels).next();
+        let first = |seed, labels: &[&str]| RandomStream::new(seed, labels).0.next_u64();
         assert_eq!(first(1, &["a", "b"]), first(1, &["a", "b"]));
         assert_ne!(first(1, &["a", "b"]), first(1, &["b", "a"]));
         assert_ne!(first(1, &["a", "b"]), first(1, &["ab"]));
