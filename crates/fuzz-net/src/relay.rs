@@ -29,6 +29,8 @@ const PROBE_TIMEOUT_MIN: Duration = Duration::from_millis(10);
 const RETRANSMISSION_TIMEOUT: (Duration, Duration) = (Duration::from_millis(200), Duration::from_secs(120));
 /// The initial retransmission timeout during the handshake (RFC 6298, section 2).
 const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(1);
+/// The pause after a failed accept.
+const ACCEPT_RETRY_DELAY: Duration = Duration::from_millis(100);
 
 /// A local TCP proxy that applies the faults of a [`FaultTable`] to connections from one node to its peers.
 /// It is meant for external processes on this machine.
@@ -86,11 +88,8 @@ impl TcpRelay {
         let table = table.clone();
         let routing = Arc::new(routing);
         let accept_task = tokio::spawn(async move {
-            let mut connections = JoinSet::new();
-            while let Ok((downstream, _)) = listener.accept().await {
-                connections.spawn(relay(downstream, routing.clone(), table.clone(), from));
-                while connections.try_join_next().is_some() {}
-            }
+            let accept = || async { listener.accept().await.map(|(downstream, _)| downstream) };
+            accept_loop(accept, |downstream| relay(downstream, routing.clone(), table.clone(), from)).await;
         });
         Ok(Self { address, accept_task: accept_task.abort_handle() })
     }
@@ -122,6 +121,26 @@ enum RelayRouting {
 struct RelayTarget {
     node: NodeIndex,
     target: SocketAddr,
+}
+
+/// Runs `serve` in a task for each accepted connection, forever. Dropping the future aborts the tasks.
+///
+/// An accept error, such as a lack of file descriptors, is logged and retried. Ending the loop would close
+/// all connections, and so cause an outage that is not in the scenario.
+async fn accept_loop<C, A, S>(accept: impl Fn() -> A, serve: impl Fn(C) -> S)
+where
+    A: Future<Output = io::Result<C>>,
+    S: Future<Output = ()> + Send + 'static,
+{
+    let mut connections = JoinSet::new();
+    loop {
+        let accepted = accept().await.map(|connection| connections.spawn(serve(connection)));
+        if let Err(error) = accepted {
+            tracing::warn!(%error, "the relay failed to accept a connection; retrying");
+            sleep(ACCEPT_RETRY_DELAY).await;
+        }
+        while connections.try_join_next().is_some() {}
+    }
 }
 
 /// Relays both directions of one connection until both are closed or one fails.
@@ -347,6 +366,29 @@ mod tests {
         tokio::join!(retry_until_unblocked(&table, &links, RETRANSMISSION_TIMEOUT.0), heal);
         // 0.2 + 0.4 + ... + 12.8 s
         assert_eq!(start.elapsed().as_millis(), 25_400);
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn accept_error_neither_closes_connections_nor_stops_accepting() {
+        let results = [Ok("first"), Err(io::ErrorKind::ConnectionAborted.into()), Ok("second")];
+        let results = std::cell::RefCell::new(results.into_iter());
+        let accept = || async {
+            let next = results.borrow_mut().next();
+            match next {
+                Some(result) => result,
+                None => std::future::pending().await,
+            }
+        };
+        let (sender, mut served) = channel(2);
+        let serve = |connection| {
+            let sender = sender.clone();
+            async move {
+                sleep(Duration::from_secs(1)).await;
+                sender.send(connection).await.unwrap();
+            }
+        };
+        timeout(TEST_TIMEOUT, accept_loop(accept, serve)).await.expect_err("the loop never ends");
+        assert_eq!([served.try_recv(), served.try_recv()], [Ok("first"), Ok("second")]);
     }
 
     #[tokio::test]
