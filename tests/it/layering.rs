@@ -1,5 +1,5 @@
 //! Checks the dependencies between the crates, and between the modules of the node crate, against
-//! ARCHITECTURE.md.
+//! ARCHITECTURE.md, and checks that the modules of the lab form layers.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::Path;
@@ -112,6 +112,44 @@ fn node_module_dependencies_match_the_architecture() {
         allowed.iter().map(|dependency| ((*folder).to_owned(), (*dependency).to_owned()))
     });
     assert_eq!(used, declared.collect(), "nothing is drawn that is not so");
+}
+
+/// The modules of the observer's lab, from the lowest layer to the highest. A module may use only the modules
+/// of lower layers.
+const LAB_LAYERS: &[&[&str]] = &[
+    &["disks", "error", "live_stats", "placement", "time"],
+    &["divergence", "events", "tracing", "watches"],
+    &["recorder", "testbed"],
+    &["cluster", "results", "target"],
+    &["convergence", "deployment", "registers", "session"],
+    &["driver", "validation"],
+    &["in_process", "runner", "stores"],
+    &["experiment"],
+    &["shrink", "trial"],
+];
+
+#[test]
+fn lab_modules_use_only_lower_layers() {
+    let root = Path::new(env!("CARGO_MANIFEST_DIR")).join("crates/observer/src/lab");
+    let layer_of = |module: &str| LAB_LAYERS.iter().position(|layer| layer.contains(&module));
+    for path in files(&root).iter().filter(|path| path.extension().is_some_and(|it| it == "rs")) {
+        let stem = path.strip_prefix(&root).unwrap().with_extension("");
+        let parts: Vec<&str> = stem.iter().map(|part| part.to_str().unwrap()).collect();
+        if parts.contains(&"tests") {
+            continue;
+        }
+        let layer = layer_of(parts[0]).unwrap_or_else(|| panic!("{} has no layer", path.display()));
+        let path_to_lab = "super::".repeat(parts.len());
+        let text = std::fs::read_to_string(path).unwrap().replace(&path_to_lab, "crate::lab::");
+        for rest in text.split("crate::lab::").skip(1) {
+            let name = rest.split(|c: char| !c.is_alphanumeric() && c != '_').next().unwrap_or_default();
+            // A unit test module imports its parent with `super::*`.
+            if !rest.starts_with('*') && name != parts[0] {
+                let is_lower = layer_of(name).is_some_and(|used| used < layer);
+                assert!(is_lower, "{} may not use `{name}`", path.display());
+            }
+        }
+    }
 }
 
 #[test]

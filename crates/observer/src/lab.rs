@@ -1,36 +1,48 @@
 //! The experiment runner: starts a cluster in one process, plays a fault scenario on it, drives a workload
 //! against it, and returns the results. It observes the cluster through the client protocol and through
 //! traces of the nodes' messages, and observing does not change the cluster's state.
+//!
+//! In reading order: `experiment` starts the system under test, which is a `deployment`: a cluster in this
+//! process (`in_process`, `cluster`, `testbed`) or an external store (`stores`). `runner` runs the experiment
+//! on that deployment, and `driver` sends the workload's operations.
 
 mod cluster;
 mod convergence;
+mod deployment;
 mod disks;
 mod divergence;
 mod driver;
+mod error;
 mod events;
 mod experiment;
+mod in_process;
 mod live_stats;
+mod placement;
 mod recorder;
 mod registers;
+mod results;
 mod runner;
 mod session;
 mod shrink;
 mod stores;
 mod target;
 mod testbed;
+mod time;
 mod tracing;
 mod trial;
 mod validation;
 mod watches;
 
-pub use cluster::{ClusterError, ClusterPlan, ClusterShape};
+pub use cluster::{ClusterPlan, ClusterShape};
 pub use driver::{DriverConfig, PreloadedRecords, drive, preload};
-pub use experiment::{Experiment, ExperimentError, ExperimentProgress, ExperimentResults, SystemUnderTest};
+pub use error::{ClusterError, ExperimentError, ExternalStoreError};
+pub use experiment::{Experiment, SystemUnderTest};
 pub use live_stats::LevelStats;
 pub use recorder::{HistoryStorage, Recorder};
 pub use registers::RegisterClient;
+pub use results::{ExperimentProgress, ExperimentResults};
 pub use shrink::{ShrunkExperiment, shrink};
-pub use stores::{ExternalStoreError, ParseStoreError, StoreSpec, require_no_faults};
+pub use stores::{ParseStoreError, StoreSpec, require_no_faults};
 pub use target::{NodeClient, ReplicaDump, SessionHandle, Target};
 pub use validation::{MAX_READ_DELAY_MS, ModelValidation, ReadSchedule};
 

@@ -4,19 +4,18 @@
 mod supervisor;
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::io;
 use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
 use chinwag_client::wire::{MemberChange, MemberState};
-use chinwag_client::{Client, ClusterSecret, CredentialError, SetupError, admin};
+use chinwag_client::{Client, ClusterSecret, admin};
 use chinwag_fuzz_net::{ClockOffset, DiskFault, NodeSupervisor, RingAction};
 use chinwag_node::membership::{KeySpace, Name, NodeId, Preset, ReplicationFactor, Tokens};
 use chinwag_node::topology::{ClusterConfiguration, ReplicaGroup};
 use chinwag_node::{
     Bucket, Buckets, Config, ConflictPolicy, CrashReport, Node, NodeActivity, QueueLoad, RepairConfig,
-    RepairLogEntry, StartError, buckets,
+    RepairLogEntry, buckets,
 };
 use futures_util::FutureExt as _;
 use rand::rngs::StdRng;
@@ -25,9 +24,11 @@ use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep, sleep_until};
 
 use super::divergence::ReplicaInspector;
+use super::error::ClusterError;
 use super::testbed::Testbed;
 use super::tracing::TraceResolver;
 use crate::failure_detection::NodeRun;
+use crate::history::DataModel;
 use crate::summary::{ExchangeRecord, QueuePeak};
 use supervisor::Supervisor;
 
@@ -64,6 +65,19 @@ impl ClusterPlan {
     pub const fn new(shape: ClusterShape) -> Self {
         let anti_entropy = Some(Self::ANTI_ENTROPY_INTERVAL);
         Self { shape, anti_entropy, read_repair: true, hinted_handoff: true, kind: ConflictPolicy::Siblings }
+    }
+
+    /// Returns the data model of the default bucket.
+    pub(super) const fn data_model(&self) -> DataModel {
+        match self.kind {
+            ConflictPolicy::Siblings => DataModel::Siblings,
+            ConflictPolicy::Lww | ConflictPolicy::Register => DataModel::Register,
+        }
+    }
+
+    /// Returns true if the keys are registers, which are written by compare-and-set.
+    pub(super) fn has_registers(&self) -> bool {
+        self.kind == ConflictPolicy::Register
     }
 
     /// Returns the nodes' bucket table.
@@ -157,58 +171,6 @@ impl ClusterShape {
 fn numbered_names(prefix: &str, count: u16) -> Vec<Name> {
     let name = |number| Name::new(format!("{prefix}{number}")).expect("letters and digits make a name");
     (0..count).map(name).collect()
-}
-
-/// An error in starting the cluster, or in applying a scenario step to one of its nodes.
-#[derive(Debug, thiserror::Error)]
-pub enum ClusterError {
-    /// A node's store could not be opened.
-    #[error("cannot open the store of {member}: {source}")]
-    Store {
-        /// The node's name.
-        member: String,
-        /// The underlying error.
-        source: chinwag_node::storage::EngineOpenError,
-    },
-    /// A node could not be started.
-    #[error("cannot start {member}: {source}")]
-    Start {
-        /// The node's name.
-        member: String,
-        /// The underlying error.
-        source: Box<StartError>,
-    },
-    /// The files of a node could not be removed or corrupted.
-    #[error("cannot change the files of {member}: {source}")]
-    Disk {
-        /// The node's name.
-        member: String,
-        /// The underlying error.
-        source: io::Error,
-    },
-    /// The temporary directory for simulated disks could not be created.
-    #[error("cannot create a directory for the simulated disks: {0}; set TMPDIR to another place")]
-    TempDirectory(#[source] io::Error),
-    /// The nodes did not discover each other in time.
-    #[error("the members did not all find each other within {} s; {member} knows only {known:?}", JOIN_TIMEOUT.as_secs())]
-    Join {
-        /// The first node whose view is incomplete.
-        member: String,
-        /// The nodes that this node considers alive.
-        known: Vec<String>,
-    },
-    /// A scenario step names a node that is not in the state that the step requires.
-    #[error("{0} is not a member that can be {1} now")]
-    NoSuchNode(String, &'static str),
-    /// The client side could not be set up.
-    #[error(transparent)]
-    Client(#[from] SetupError),
-    /// The client's credential could not be created.
-    #[error(transparent)]
-    Credential(#[from] CredentialError),
-    /// The client's socket could not be opened.
-    #[error("cannot open a socket for the clients: {0}")]
-    Socket(#[from] io::Error),
 }
 
 /// A running cluster.
@@ -307,6 +269,11 @@ impl Cluster {
         cluster.clients = cluster.testbed.clients(&cluster.secret, addresses, &mut cluster.rng)?;
         cluster.wait_until_formed().await?;
         Ok(cluster)
+    }
+
+    /// Returns the plan that the cluster was started with.
+    pub(super) const fn plan(&self) -> &ClusterPlan {
+        &self.plan
     }
 
     /// Returns a client for each node, by node name.
@@ -533,7 +500,7 @@ impl Cluster {
                     not_alive.iter().any(|(observer, peer)| observer == member && peer == *name)
                 };
                 let known = self.nodes.keys().filter(|name| !is_unseen(name)).cloned().collect();
-                return Err(ClusterError::Join { member: member.clone(), known });
+                return Err(ClusterError::Join { member: member.clone(), known, timeout: JOIN_TIMEOUT });
             }
             sleep(POLL_INTERVAL).await;
         }

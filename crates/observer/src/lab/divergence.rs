@@ -11,7 +11,7 @@ use chinwag_node::topology::{ClusterConfiguration, Epoch, ReplicaGroup, RingStat
 use parking_lot::Mutex;
 use tokio::time::Instant;
 
-use super::experiment::KeyPlacement;
+use super::placement::{KeyPlacement, Placements};
 use crate::summary::{Divergence, DivergenceSample};
 
 /// How often the replicas are sampled.
@@ -27,7 +27,7 @@ pub(super) struct ReplicaInspector(Arc<Mutex<InspectorState>>);
 
 #[derive(Debug, Default)]
 struct InspectorState {
-    placements: BTreeMap<String, KeyPlacement>,
+    placements: Placements,
     nodes: BTreeMap<String, ReplicaHandle>,
     /// Every configuration that was seen on any node, by epoch.
     configurations: BTreeMap<Epoch, Arc<ClusterConfiguration>>,
@@ -92,14 +92,14 @@ impl ReplicaHandle {
 
 impl ReplicaInspector {
     /// Sets the keys to inspect, and their placements.
-    pub(super) fn watch(&self, placements: &BTreeMap<String, KeyPlacement>) {
+    pub(super) fn watch(&self, placements: &Placements) {
         let mut state = self.0.lock();
         state.placements.clone_from(placements);
         state.refresh_placements();
     }
 
     /// Returns the current placement of the keys.
-    pub(super) fn placements(&self) -> BTreeMap<String, KeyPlacement> {
+    pub(super) fn placements(&self) -> Placements {
         let mut state = self.0.lock();
         state.refresh_placements();
         state.placements.clone()
@@ -193,7 +193,7 @@ impl ReplicaInspector {
 /// Samples the divergence of the replicas at regular intervals.
 #[derive(Debug)]
 pub(super) struct DivergenceSampler {
-    pub(super) replicas: ReplicaInspector,
+    replicas: ReplicaInspector,
     start: Instant,
     next: Duration,
     samples: Vec<DivergenceSample>,
@@ -216,17 +216,20 @@ impl DivergenceSampler {
         }
     }
 
-    /// Returns the number of divergent keys in the last sample, and the total number of keys.
-    pub(super) fn last(&self) -> (u64, u64) {
-        let differing = self.samples.last().map_or(0, |it| it.differing);
-        (differing, self.replicas.0.lock().placements.len() as u64)
+    /// Returns the number of divergent keys in the last sample.
+    pub(super) fn divergent_keys(&self) -> u64 {
+        self.samples.last().map_or(0, |it| it.differing)
+    }
+
+    /// Returns the number of keys that are sampled.
+    pub(super) fn keys(&self) -> u64 {
+        self.replicas.0.lock().placements.len() as u64
     }
 
     /// Takes a final sample and returns all samples.
     pub(super) fn finish(mut self) -> Divergence {
         self.sample();
-        let keys = self.replicas.0.lock().placements.len() as u64;
-        Divergence { keys, samples: self.samples }
+        Divergence { keys: self.keys(), samples: self.samples }
     }
 
     fn sample(&mut self) {

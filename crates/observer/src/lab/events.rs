@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use chinwag_fuzz_net::{ClockOffset, DiskDurability, DiskFault, Scenario, ScenarioAction, ScenarioStep};
 
-use super::runner::nanos;
+use super::time::nanos;
 use crate::history::ScenarioEvent;
 
 /// Tracks the faults that are active after the steps played so far.

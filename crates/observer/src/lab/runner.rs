@@ -1,23 +1,27 @@
-//! The main loop of an experiment, for any store: concurrently plays the scenario, drives the workload and
-//! waits for the replicas to converge. It does not start the cluster or check invariants.
+//! The run of an experiment, for any system under test: concurrently plays the scenario, drives the workload
+//! and waits for the replicas to converge, and then collects the results.
 
 use std::cell::{Cell, RefCell};
-use std::collections::BTreeMap;
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use chinwag_fuzz_net::{FaultTable, NodeSupervisor, Scenario, play};
 use tokio::time::{Instant, sleep_until};
 
-use super::convergence::wait_for_convergence;
-use super::divergence::ReplicaInspector;
+use super::convergence::{read_replicas, wait_for_convergence};
+use super::deployment::{Deployment, FinishedRun};
+use super::divergence::{DivergenceSampler, ReplicaInspector};
 use super::driver::{DriverConfig, PreloadedRecords, drive, preload};
+use super::error::ExperimentError;
 use super::events::FaultTimeline;
-use super::experiment::{ExperimentError, KeyPlacement, owners};
-use super::recorder::Recorder;
+use super::placement::owners;
+use super::recorder::{HistoryStorage, Recorder};
+use super::results::{ExperimentProgress, ExperimentResults};
 use super::target::{NodeClient, Target};
-use crate::history::ScenarioEvent;
-use crate::pacing::PacingStats;
+use super::time::nanos;
+use crate::history::{HistoryHeader, ScenarioEvent};
+use crate::invariants::Invariant;
 use crate::summary::Convergence;
 use crate::workload::WorkloadPlan;
 
@@ -28,87 +32,150 @@ const CONVERGENCE_TIMEOUT: Duration = Duration::from_secs(60);
 /// How often progress is reported.
 const PROGRESS_INTERVAL: Duration = Duration::from_millis(100);
 
-/// Runs a scenario and a workload against a cluster that has already started.
-#[derive(Debug)]
-pub(super) struct Runner<'a, T: Target> {
-    pub(super) scenario: &'a Scenario,
-    pub(super) table: &'a FaultTable,
-    /// A client for each node, by node name.
-    pub(super) nodes: &'a BTreeMap<String, T>,
-    /// The initial placement of each key.
-    pub(super) placements: &'a BTreeMap<String, KeyPlacement>,
-    /// Direct access to the nodes, if they run in this process. Only then can the placement of keys change.
-    pub(super) replicas: Option<ReplicaInspector>,
-    /// Time zero of the history.
-    pub(super) zero: Instant,
-    pub(super) recorder: Recorder,
+/// An experiment whose workload is planned, ready to run on any deployment.
+pub(super) struct Runner<'a> {
+    pub(super) scenario: Scenario,
+    pub(super) plan: WorkloadPlan,
+    /// All keys of the workload, including those that it will insert.
+    pub(super) keys: Vec<String>,
+    /// The history's header. The runner replaces the data model with the deployment's.
+    pub(super) header: HistoryHeader,
+    /// The faults of the links between the deployment's nodes.
+    pub(super) table: FaultTable,
+    pub(super) storage: HistoryStorage,
+    /// Receives the progress about ten times a second.
+    pub(super) on_progress: &'a mut dyn FnMut(ExperimentProgress),
 }
 
-/// The outcome of playing the scenario and driving the workload.
-#[derive(Debug)]
-pub(super) struct RunOutcome {
-    /// When the scenario and the workload began: at time zero of the history, or after the preload.
-    pub(super) start: Instant,
-    /// The deadline for the replicas to converge.
-    pub(super) deadline: Instant,
-    pub(super) disks_lost: usize,
-    pub(super) pacing: PacingStats,
-    /// The time from the last heal until the replicas converged and stayed converged.
-    pub(super) converged_after: Option<Duration>,
-    pub(super) convergence: Convergence,
-}
-
-impl<T: Target> Runner<'_, T> {
-    /// Runs the experiment to its end, and reports progress about ten times a second. `host` controls the
-    /// nodes.
-    pub(super) async fn run<H: NodeSupervisor<Error: Send + Sync>>(
+impl Runner<'_> {
+    /// Runs the experiment to its end.
+    pub(super) async fn run(
         self,
-        mut plan: WorkloadPlan,
-        clients: &[NodeClient<impl Target>],
-        host: &mut H,
-        mut on_progress: impl FnMut(&DriverConfig, &FaultTimeline<'_>),
-    ) -> Result<RunOutcome, ExperimentError> {
-        let Self { scenario, table, nodes: members, placements: homes, replicas, zero, recorder } = self;
+        mut deployment: impl Deployment,
+    ) -> Result<ExperimentResults, ExperimentError> {
+        let Self { scenario, mut plan, keys, mut header, table, storage, on_progress } = self;
+        let workload = plan.workload().clone();
         let duration = scenario.duration();
         let last_heal = scenario.last_heal().unwrap_or(duration);
-        let (loaded, config) = prepare(&mut plan, clients, &recorder, zero, (duration, last_heal)).await;
+
+        header.model = deployment.data_model().await?;
+        header.compare_and_set = deployment.has_compare_and_set();
+        let recorder = Recorder::new(&storage, header).map_err(ExperimentError::History)?;
+        let placements = deployment.prepare_keys(&keys).await?;
+        let (clients, zero) = deployment.begin_history(&scenario, &workload, &recorder).await;
+        let nodes = deployment.nodes().clone();
+        let inspector = deployment.inspector();
+        let mut sampler = inspector.clone().map(|inspector| DivergenceSampler::new(inspector, zero));
+        let (loaded, config) = prepare(&mut plan, &clients, &recorder, zero, duration, last_heal).await;
         let start = config.start;
-        let progress_config = config.clone();
+        let deadline = start + duration + CONVERGENCE_TIMEOUT;
+
+        let timeline = RefCell::new(FaultTimeline::new(&scenario));
         let is_load_done = Cell::new(false);
+        let playing = play_and_record(&scenario, &table, deployment.supervisor(), &timeline, &config);
         let driving = async {
-            let pacing = drive(plan, clients, loaded, config).await;
+            let pacing = drive(plan, &clients, loaded, config.clone()).await;
             is_load_done.set(true);
             pacing
         };
-        let timeline = RefCell::new(FaultTimeline::new(scenario));
-        let playing = play(scenario, table, host, |step| {
-            let event = timeline.borrow_mut().apply(step);
-            recorder.event(ScenarioEvent { at: event.at.saturating_add(nanos(start - zero)), ..event });
-        });
-        let deadline = start + duration + CONVERGENCE_TIMEOUT;
-        let watching = async {
+        let converging = async {
             sleep_until(start + last_heal).await;
-            let owners =
-                || replicas.as_ref().map_or_else(|| owners(homes), |replicas| owners(&replicas.placements()));
-            let is_finished = || {
-                is_load_done.get() && replicas.as_ref().is_none_or(|replicas| replicas.unsettled().is_empty())
-            };
-            let fingerprint = || replicas.as_ref().map(ReplicaInspector::fingerprint);
-            wait_for_convergence(members, owners, fingerprint, is_finished, deadline).await
+            let inspector = inspector.as_ref();
+            let owners = || inspector.map_or_else(|| owners(&placements), |it| owners(&it.placements()));
+            let fingerprint = || inspector.map(ReplicaInspector::fingerprint);
+            let is_finished = || is_load_done.get() && inspector.is_none_or(|it| it.unsettled().is_empty());
+            wait_for_convergence(&nodes, owners, fingerprint, is_finished, deadline).await
         };
-        let reporting = every(PROGRESS_INTERVAL, || on_progress(&progress_config, &timeline.borrow()));
-        let running = async { tokio::join!(playing, driving, watching) };
-        let (played, pacing, times) = tokio::select! {
+        let reporting = every(PROGRESS_INTERVAL, || {
+            if let Some(sampler) = &mut sampler {
+                sampler.tick();
+            }
+            on_progress(progress(&config, &timeline.borrow(), inspector.as_ref(), sampler.as_ref()));
+        });
+        let running = Box::pin(async { tokio::join!(playing, driving, converging) });
+        let (played, pacing, converged) = tokio::select! {
             biased;
             results = running => results,
             never = reporting => never,
         };
-        played.map_err(|error| ExperimentError::Play(Box::new(error)))?;
+        played?;
+
+        deployment.quiesce(deadline).await;
+        let divergence = sampler.map(DivergenceSampler::finish).unwrap_or_default();
+        let compared: Vec<String> = placements.keys().cloned().collect();
+        let state = read_replicas(&nodes, &compared).await;
+        // A client that outlived the deployment would keep its tasks alive, and they would count as leaked.
+        drop((nodes, clients));
+        let session_counts = recorder.session_counts(std::mem::take);
+        let (history, compact_history) = recorder.finish().map_err(ExperimentError::History)?;
         let after_heal = |at: Instant| at.saturating_duration_since(start + last_heal);
-        let convergence = Convergence::new(homes.len() as u64, times.keys.into_iter().map(after_heal));
-        let converged_after = times.all.map(after_heal);
-        let disks_lost = timeline.into_inner().disks_lost();
-        Ok(RunOutcome { start, deadline, disks_lost, pacing, converged_after, convergence })
+        let mut results = ExperimentResults {
+            load: pacing.summary(&compact_history),
+            unsent: pacing.unsent,
+            history,
+            compact_history,
+            divergence,
+            convergence: Convergence::new(
+                placements.len() as u64,
+                converged.keys.into_iter().map(after_heal),
+            ),
+            ..ExperimentResults::default()
+        };
+        let run = FinishedRun {
+            scenario: &scenario,
+            workload: &workload,
+            keys: &keys,
+            placements: &placements,
+            zero,
+            start,
+            disks_lost: timeline.into_inner().disks_lost(),
+            state,
+            session_counts,
+        };
+        deployment.finish(run, &mut results).await;
+        if results.violations.iter().all(|violation| violation.invariant != Invariant::Converged) {
+            results.converged_after = converged.all.map(after_heal);
+        }
+        results.links = table.stats();
+        Ok(results)
+    }
+}
+
+/// Plays `scenario`, and records each step in `timeline` and in the history.
+pub(super) async fn play_and_record(
+    scenario: &Scenario,
+    table: &FaultTable,
+    supervisor: &mut impl NodeSupervisor<Error: Send + Sync>,
+    timeline: &RefCell<FaultTimeline<'_>>,
+    config: &DriverConfig,
+) -> Result<(), ExperimentError> {
+    let start_ns = nanos(config.start - config.zero);
+    let playing = play(scenario, table, supervisor, |step| {
+        let event = timeline.borrow_mut().apply(step);
+        config.recorder.event(ScenarioEvent { at: event.at.saturating_add(start_ns), ..event });
+    });
+    playing.await.map_err(|error| ExperimentError::Play(Box::new(error)))
+}
+
+/// Takes a snapshot of the progress. An external store has no `inspector` and no `sampler`.
+fn progress(
+    config: &DriverConfig,
+    timeline: &FaultTimeline<'_>,
+    inspector: Option<&ReplicaInspector>,
+    sampler: Option<&DivergenceSampler>,
+) -> ExperimentProgress {
+    let elapsed = config.start.elapsed();
+    ExperimentProgress {
+        elapsed,
+        duration: config.duration,
+        phase: timeline.phase.clone(),
+        operations: config.finished.load(Ordering::Relaxed),
+        faults: timeline.active_faults(elapsed),
+        nodes: inspector.map(ReplicaInspector::nodes).unwrap_or_default(),
+        divergent_keys: sampler.map_or(0, DivergenceSampler::divergent_keys),
+        keys: sampler.map_or(0, DivergenceSampler::keys),
+        recorder: config.recorder.clone(),
+        now_ns: nanos(config.zero.elapsed()),
     }
 }
 
@@ -119,7 +186,8 @@ pub(super) async fn prepare<T: Target>(
     clients: &[NodeClient<T>],
     recorder: &Recorder,
     zero: Instant,
-    (duration, writes_until): (Duration, Duration),
+    duration: Duration,
+    writes_until: Duration,
 ) -> (PreloadedRecords<T>, DriverConfig) {
     let mut config = DriverConfig {
         zero,
@@ -134,11 +202,6 @@ pub(super) async fn prepare<T: Target>(
     config.start = Instant::now();
     recorder.measure_from(nanos(config.start + plan.workload().measured_after() - zero));
     (loaded, config)
-}
-
-/// Converts a duration to the history's nanoseconds, saturating on overflow.
-pub(super) fn nanos(time: Duration) -> u64 {
-    u64::try_from(time.as_nanos()).unwrap_or(u64::MAX)
 }
 
 /// Calls `callback` periodically for as long as the future is polled.

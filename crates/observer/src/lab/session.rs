@@ -7,8 +7,8 @@ use std::time::Duration;
 
 use tokio::time::Instant;
 
-use super::runner::nanos;
 use super::target::{NodeClient, SessionHandle, Target};
+use super::time::nanos;
 use crate::history::{Operation, OperationKind};
 use crate::workload::{ContextSource, PlannedOperation, make_value};
 

@@ -6,7 +6,8 @@ use std::collections::BTreeSet;
 
 use chinwag_fuzz_net::Scenario;
 
-use super::experiment::{Experiment, ExperimentResults};
+use super::experiment::Experiment;
+use super::results::ExperimentResults;
 use crate::invariants::Invariant;
 use crate::workload::Workload;
 

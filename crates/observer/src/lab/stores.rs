@@ -4,28 +4,25 @@
 
 use std::collections::BTreeMap;
 use std::fmt;
-use std::io;
 use std::path::Path;
 use std::str::FromStr;
 use std::time::Duration;
 
 use chinwag_client::Client;
-use chinwag_fuzz_net::{FaultTable, LinkFaults, Scenario, ScenarioAction, TcpRelay};
+use chinwag_fuzz_net::{FaultTable, LinkFaults, NodeSupervisor, Scenario, ScenarioAction, TcpRelay};
 use tokio::time::Instant;
 
-use super::convergence::{read_replicas, wait_for_convergence};
+use super::cluster::ClusterShape;
+use super::convergence::wait_for_convergence;
+use super::deployment::{Deployment, FinishedRun};
 use super::driver::session_clients;
-use super::experiment::{
-    Experiment, ExperimentError, ExperimentProgress, ExperimentResults, KeyPlacement, data_violations, owners,
-};
-use super::recorder::{HistoryStorage, Recorder};
-use super::runner::{RunOutcome, Runner};
-use super::target::Target;
-use crate::compact::CompactHistory;
-use crate::history::{ConsistencyLevel, DataModel, HistoryHeader, Operation, OperationKind};
-use crate::invariants::{
-    FinalState, Invariant, InvariantViolation, lost_acknowledged_writes, not_converged, unwritten_values,
-};
+use super::error::{ExperimentError, ExternalStoreError};
+use super::placement::{KeyPlacement, Placements, owners};
+use super::recorder::Recorder;
+use super::results::ExperimentResults;
+use super::target::{NodeClient, Target};
+use crate::history::{ConsistencyLevel, DataModel, Operation, OperationKind};
+use crate::invariants::{InvariantViolation, lost_acknowledged_writes, not_converged, unwritten_values};
 use crate::workload::Workload;
 
 mod chinwag;
@@ -92,71 +89,105 @@ pub enum ParseStoreError {
     InvalidAddress(String),
 }
 
-/// An external store could not be started, or does not support the experiment.
-#[derive(Debug, thiserror::Error)]
-pub enum ExternalStoreError {
-    /// The store does not support a consistency level. Nothing was started.
-    #[error("{store} has no {kind} at `{level}`: {instead}")]
-    UnsupportedLevel {
-        /// The name of the store.
-        store: &'static str,
-        /// The kind of operation.
-        kind: OperationKind,
-        /// The unsupported level.
-        level: ConsistencyLevel,
-        /// An explanation of the levels that the store supports.
-        instead: &'static str,
-    },
-    /// A fault of the scenario cannot be injected into the store. Nothing was started.
-    #[error("{0}")]
-    UnsupportedFault(&'static str),
-    /// The store's server program could not be run.
-    #[error("cannot run {program}: {source}; install it, or name a store that runs")]
-    Program {
-        /// The name of the program, or of its alternatives.
-        program: String,
-        /// The underlying error.
-        source: io::Error,
-    },
-    /// A node did not start, or a running store does not respond.
-    #[error("{member} {what}")]
-    Node {
-        /// The node's name.
-        member: String,
-        /// A description of the failure.
-        what: String,
-    },
-    /// A node's directory, port or process could not be set up.
-    #[error("cannot make room for {member}: {source}")]
-    Setup {
-        /// The node's name.
-        member: String,
-        /// The underlying error.
-        source: io::Error,
-    },
-}
-
 /// An external store that is ready for requests.
 #[derive(Debug)]
-struct ReadyStore<T> {
+pub(super) struct ExternalDeployment<T> {
     nodes: BTreeMap<String, T>,
+    /// True if the store was running before the experiment. The experiment then deletes its own keys.
+    is_shared: bool,
     /// The server processes, if the experiment started them.
     servers: ServerProcesses,
     /// The relays that carry the traffic between the nodes. Dropping them closes the relays.
-    relays: Vec<TcpRelay>,
+    _relays: Vec<TcpRelay>,
+    /// The leader when the workload began, if the store has one.
+    leader: Option<String>,
 }
 
-impl<T> ReadyStore<T> {
+/// The deployment of the store that a [`StoreSpec`] names.
+#[derive(Debug)]
+pub(super) enum DeployedStore {
+    Redis(ExternalDeployment<redis::RedisClient>),
+    Etcd(ExternalDeployment<etcd::EtcdClient>),
+}
+
+impl<T> ExternalDeployment<T> {
+    /// Wraps a store that the experiment has started.
+    fn started(nodes: BTreeMap<String, T>, servers: ServerProcesses, relays: Vec<TcpRelay>) -> Self {
+        Self { nodes, is_shared: false, servers, _relays: relays, leader: None }
+    }
+
     /// Wraps a store that was already running.
     fn running(nodes: BTreeMap<String, T>) -> Self {
-        Self { nodes, servers: ServerProcesses::default(), relays: Vec::new() }
+        Self {
+            nodes,
+            is_shared: true,
+            servers: ServerProcesses::default(),
+            _relays: Vec::new(),
+            leader: None,
+        }
+    }
+}
+
+impl<T: StoreNode> Deployment for ExternalDeployment<T> {
+    type NodeClient = T;
+    type SessionClient = T;
+
+    async fn data_model(&self) -> Result<DataModel, ExperimentError> {
+        Ok(T::model(&self.nodes).await?)
+    }
+
+    async fn prepare_keys(&mut self, keys: &[String]) -> Result<Placements, ExperimentError> {
+        let placements = T::placements(&self.nodes, keys).await?;
+        if self.is_shared {
+            T::prepare(&self.nodes, &placements).await?;
+        }
+        Ok(placements)
+    }
+
+    async fn begin_history(
+        &mut self,
+        _: &Scenario,
+        workload: &Workload,
+        _: &Recorder,
+    ) -> (Vec<NodeClient<T>>, Instant) {
+        for (name, node) in &self.nodes {
+            if node.is_leader().await {
+                self.leader = Some(name.clone());
+            }
+        }
+        let clients = session_clients(&self.nodes, workload.sessions_at).await;
+        (clients, Instant::now())
+    }
+
+    fn nodes(&self) -> &BTreeMap<String, T> {
+        &self.nodes
+    }
+
+    fn supervisor(&mut self) -> &mut impl NodeSupervisor<Error: Send + Sync> {
+        &mut self.servers
+    }
+
+    async fn finish(self, run: FinishedRun<'_>, results: &mut ExperimentResults) {
+        if self.is_shared
+            && let Err(error) = T::clear(&self.nodes, run.placements).await
+        {
+            tracing::warn!(%error, "the experiment's keys are not all deleted: their names begin with {PREFIX}");
+        }
+        results.violations = T::violations(&run, results);
+        results.leader = self.leader;
     }
 }
 
 /// The operations that an experiment needs from a store's nodes, in addition to the workload's requests.
-trait StoreNode: Target {
-    /// True if the store is a chinwag cluster, which is checked against chinwag's own invariants.
-    const IS_CHINWAG: bool = false;
+pub(super) trait StoreNode: Target {
+    /// Checks the history in `results` and the final state of `run`. The default suits a store in which every
+    /// write overwrites the previous value.
+    fn violations(run: &FinishedRun<'_>, results: &ExperimentResults) -> Vec<InvariantViolation> {
+        let mut violations = lost_acknowledged_writes(&results.compact_history, &run.state, run.disks_lost);
+        violations.extend(unwritten_values(&results.compact_history, &run.state));
+        violations.extend(not_converged(&run.state, &owners(run.placements)));
+        violations
+    }
 
     /// Returns the store's data model.
     async fn model(_nodes: &BTreeMap<String, Self>) -> Result<DataModel, ExternalStoreError> {
@@ -172,7 +203,7 @@ trait StoreNode: Target {
     async fn placements(
         nodes: &BTreeMap<String, Self>,
         keys: &[String],
-    ) -> Result<BTreeMap<String, KeyPlacement>, ExternalStoreError> {
+    ) -> Result<Placements, ExternalStoreError> {
         let placement = KeyPlacement { partition: 0, owners: nodes.keys().cloned().collect() };
         Ok(keys.iter().map(|key| (key.clone(), placement.clone())).collect())
     }
@@ -180,7 +211,7 @@ trait StoreNode: Target {
     /// Prepares an already running store for the experiment's keys.
     async fn prepare(
         nodes: &BTreeMap<String, Self>,
-        placements: &BTreeMap<String, KeyPlacement>,
+        placements: &Placements,
     ) -> Result<(), ExternalStoreError> {
         Self::clear(nodes, placements).await
     }
@@ -188,7 +219,7 @@ trait StoreNode: Target {
     /// Deletes the experiment's keys, and waits until all nodes have converged.
     async fn clear(
         nodes: &BTreeMap<String, Self>,
-        placements: &BTreeMap<String, KeyPlacement>,
+        placements: &Placements,
     ) -> Result<(), ExternalStoreError> {
         let (name, client) = nodes.iter().next().expect("a store has members");
         for key in placements.keys() {
@@ -252,7 +283,11 @@ impl StoreSpec {
     }
 
     /// Checks that this store supports all consistency levels of `workload`.
-    fn check_levels(&self, workload: &Workload, node_count: usize) -> Result<(), ExternalStoreError> {
+    pub(super) fn check_levels(
+        &self,
+        workload: &Workload,
+        node_count: usize,
+    ) -> Result<(), ExternalStoreError> {
         let check = |kind, level| match self.kind {
             StoreKind::Redis | StoreKind::RedisOverTls => redis::check_level(kind, level, node_count),
             StoreKind::Etcd => etcd::check_level(kind, level),
@@ -262,6 +297,36 @@ impl StoreSpec {
             check(OperationKind::Put, workload.write_level.unwrap_or(level))?;
         }
         Ok(())
+    }
+
+    /// Returns the names of the nodes: the addresses of a running store, and otherwise the names in `shape`.
+    pub(super) fn node_names(&self, shape: ClusterShape) -> Vec<String> {
+        match self.node_count() {
+            Some(_) => self.addresses.clone(),
+            None => shape.names().iter().map(|name| name.as_str().to_owned()).collect(),
+        }
+    }
+
+    /// Connects to the nodes `names` if the store is already running. Otherwise starts them, with their data
+    /// below `directory` and with the faults of `table` on the links between them.
+    pub(super) async fn deploy(
+        &self,
+        names: &[String],
+        directory: &Path,
+        table: &FaultTable,
+    ) -> Result<DeployedStore, ExternalStoreError> {
+        let is_running = self.node_count().is_some();
+        let login = self.login.as_deref();
+        match self.kind {
+            StoreKind::Redis | StoreKind::RedisOverTls if is_running => {
+                redis::attach(self.kind.scheme(), login, names).map(DeployedStore::Redis)
+            }
+            StoreKind::Redis | StoreKind::RedisOverTls => {
+                redis::start(names, directory, table).await.map(DeployedStore::Redis)
+            }
+            StoreKind::Etcd if is_running => etcd::attach(login, names).await.map(DeployedStore::Etcd),
+            StoreKind::Etcd => etcd::start(names, directory, table).await.map(DeployedStore::Etcd),
+        }
     }
 }
 
@@ -315,142 +380,13 @@ impl fmt::Debug for StoreSpec {
     }
 }
 
-impl Experiment {
-    /// Runs the experiment on an external store.
-    pub(super) async fn run_on_external_store(
-        self,
-        store: &StoreSpec,
-        directory: &Path,
-        table: &FaultTable,
-        storage: &HistoryStorage,
-        on_progress: &mut dyn FnMut(ExperimentProgress),
-    ) -> Result<ExperimentResults, ExperimentError> {
-        let names: Vec<String> = match store.node_count() {
-            Some(_) => store.addresses.clone(),
-            None => self.cluster.shape.names().iter().map(|name| name.as_str().to_owned()).collect(),
-        };
-        store.check_faults(&self.scenario)?;
-        store.check_levels(&self.workload, names.len())?;
-        let is_running = store.node_count().is_some();
-        match store.kind {
-            StoreKind::Redis | StoreKind::RedisOverTls => {
-                let ready = if is_running {
-                    redis::attach(store.kind.scheme(), store.login.as_deref(), &names)?
-                } else {
-                    redis::start(&names, directory, table).await?
-                };
-                self.run_with(ready, is_running, table, storage, on_progress).await
-            }
-            StoreKind::Etcd => {
-                let ready = if is_running {
-                    etcd::attach(store.login.as_deref(), &names).await?
-                } else {
-                    etcd::start(&names, directory, table).await?
-                };
-                self.run_with(ready, is_running, table, storage, on_progress).await
-            }
-        }
-    }
-
-    /// Runs the experiment on a chinwag cluster that is already running, through `clients`.
-    pub(super) async fn run_on_running_cluster(
-        self,
-        clients: BTreeMap<String, Client>,
-        key_prefix: &str,
-        table: &FaultTable,
-        storage: &HistoryStorage,
-        on_progress: &mut dyn FnMut(ExperimentProgress),
-    ) -> Result<ExperimentResults, ExperimentError> {
-        require_no_faults(&self.scenario)?;
-        let ready = ReadyStore::running(chinwag::attach(clients, key_prefix));
-        self.run_with(ready, true, table, storage, on_progress).await
-    }
-
-    async fn run_with<T: StoreNode>(
-        self,
-        ready: ReadyStore<T>,
-        was_running: bool,
-        table: &FaultTable,
-        storage: &HistoryStorage,
-        on_progress: &mut dyn FnMut(ExperimentProgress),
-    ) -> Result<ExperimentResults, ExperimentError> {
-        let Self { scenario, workload, mut keys, seed, configuration, .. } = self;
-        let ReadyStore { nodes, mut servers, relays: _relays } = ready;
-        let plan = workload.plan()?;
-        let scenario_name = Some(scenario.name.clone());
-        let model = T::model(&nodes).await?;
-        let header = HistoryHeader {
-            seed: Some(seed),
-            scenario: scenario_name,
-            configuration,
-            model,
-            compare_and_set: false,
-        };
-        let recorder = Recorder::new(storage, header).map_err(ExperimentError::History)?;
-        keys.extend(plan.inserted(scenario.duration()));
-        let placements = T::placements(&nodes, &keys).await?;
-        if was_running {
-            T::prepare(&nodes, &placements).await?;
-        }
-
-        let mut leader = None;
-        for (name, node) in &nodes {
-            if node.is_leader().await {
-                leader = Some(name.clone());
-            }
-        }
-        let clients = session_clients(&nodes, plan.workload().sessions_at).await;
-        let runner = Runner {
-            replicas: None,
-            scenario: &scenario,
-            table,
-            nodes: &nodes,
-            placements: &placements,
-            zero: Instant::now(),
-            recorder: recorder.clone(),
-        };
-        let running = Box::pin(runner.run(plan, &clients, &mut servers, |config, timeline| {
-            on_progress(ExperimentProgress::new(config, timeline, Vec::new(), (0, 0)));
-        }));
-        let RunOutcome { disks_lost, pacing, converged_after: agreed, convergence, .. } = running.await?;
-        let state = read_replicas(&nodes, &keys).await;
-        let (history, compact_history) = recorder.finish().map_err(ExperimentError::History)?;
-        if was_running && let Err(error) = T::clear(&nodes, &placements).await {
-            tracing::warn!(%error, "the experiment's keys are not all deleted: their names begin with {PREFIX}");
-        }
-        let violations = if T::IS_CHINWAG {
-            data_violations(&history, &compact_history, &state, &placements, disks_lost)
-        } else {
-            overwrite_store_violations(&compact_history, &state, &placements, disks_lost)
-        };
-        let converged_after =
-            agreed.filter(|_| violations.iter().all(|violation| violation.invariant != Invariant::Converged));
-        let load = pacing.summary(&compact_history);
-        let unsent = pacing.unsent;
-        let links = table.stats();
-        let results = ExperimentResults {
-            history,
-            compact_history,
-            leader,
-            converged_after,
-            violations,
-            ..ExperimentResults::default()
-        };
-        Ok(ExperimentResults { unsent, load, convergence, links, ..results })
-    }
-}
-
-/// Checks the final state of a store in which every write overwrites the previous value.
-fn overwrite_store_violations(
-    compact_history: &CompactHistory,
-    state: &FinalState,
-    placements: &BTreeMap<String, KeyPlacement>,
-    disks_lost: usize,
-) -> Vec<InvariantViolation> {
-    let mut violations = lost_acknowledged_writes(compact_history, state, disks_lost);
-    violations.extend(unwritten_values(compact_history, state));
-    violations.extend(not_converged(state, &owners(placements)));
-    violations
+/// Returns the deployment of a chinwag cluster that is already running. `clients` has a client for each node,
+/// by node name, and `key_prefix` is put before every key.
+pub(super) fn running_cluster(
+    clients: BTreeMap<String, Client>,
+    key_prefix: &str,
+) -> impl Deployment + use<> {
+    ExternalDeployment::running(chinwag::attach(clients, key_prefix))
 }
 
 /// Checks that `scenario` has no faults, because none can be injected into a store that is already running.

@@ -21,8 +21,8 @@ use rand::rngs::StdRng;
 use tokio::runtime::Handle;
 use tokio::time::{Instant, sleep};
 
-use super::cluster::ClusterError;
 use super::disks::Disks;
+use super::error::ClusterError;
 use super::tracing::TraceCollector;
 
 /// How often a condition is polled.
@@ -75,7 +75,7 @@ impl Default for EnvironmentHook {
 #[cfg(test)]
 impl std::fmt::Debug for EnvironmentHook {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        f.write_str("Tamper")
+        f.write_str("EnvironmentHook")
     }
 }
 

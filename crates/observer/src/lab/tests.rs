@@ -18,7 +18,8 @@ use chinwag_node::ConflictPolicy as BucketKind;
 use chinwag_node::membership::Preset;
 
 use super::cluster::{ClusterPlan, ClusterShape};
-use super::experiment::{Experiment, ExperimentResults};
+use super::experiment::Experiment;
+use super::results::ExperimentResults;
 use crate::check::{CheckSettings, check};
 use crate::compact::CompactHistory;
 use crate::history::{ConsistencyLevel, DataModel, History, Operation, OperationKind, RecordedVersion};

@@ -12,7 +12,7 @@ use chinwag_node::{MergeSource, RequestTracer, TraceEvent};
 use parking_lot::Mutex;
 use tokio::time::Instant;
 
-use super::runner::nanos;
+use super::time::nanos;
 use crate::history::{
     self, LOST_THRESHOLD_NS, LinkChange, Operation, RecordedLinkState, RepairEvent, RepairMechanism,
     ReplicaSpan, SpanPacketStats,

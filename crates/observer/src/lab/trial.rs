@@ -4,16 +4,19 @@
 
 use std::cell::RefCell;
 
-use chinwag_fuzz_net::{FaultTable, play};
+use chinwag_fuzz_net::FaultTable;
 
 use super::cluster::Cluster;
 use super::driver::drive;
+use super::error::ExperimentError;
 use super::events::FaultTimeline;
-use super::experiment::{Experiment, ExperimentError, begin_history, header, virtual_time_runtime};
+use super::experiment::Experiment;
+use super::in_process::begin_traced_history;
 use super::recorder::{HistoryStorage, Recorder};
-use super::runner::{nanos, prepare};
+use super::runner::{play_and_record, prepare};
 use super::testbed::Testbed;
-use crate::history::{History, ScenarioEvent};
+use super::time::virtual_time_runtime;
+use crate::history::History;
 
 impl Experiment {
     /// Simulates the scenario and the workload, and returns the history. Unlike in
@@ -29,23 +32,19 @@ impl Experiment {
     }
 
     async fn run_workload_only(self) -> Result<History, ExperimentError> {
-        let Self { cluster, scenario, workload, seed, configuration, .. } = self;
+        let header = self.header();
+        let Self { cluster, scenario, workload, seed, .. } = self;
         let mut plan = workload.plan()?;
-        let header = header(&scenario, seed, configuration, &cluster);
         let recorder = Recorder::new(&HistoryStorage::Memory, header).map_err(ExperimentError::History)?;
         let table = FaultTable::new(seed);
         let mut cluster = Cluster::start(cluster, Testbed::simulated(table.clone()), seed).await?;
         let duration = scenario.duration();
-        let (clients, zero) = begin_history(&cluster, &plan, &recorder).await;
-        let (loaded, config) = prepare(&mut plan, &clients, &recorder, zero, (duration, duration)).await;
-        let start_ns = nanos(config.start - config.zero);
+        let (clients, zero) = begin_traced_history(&cluster, plan.workload(), &recorder).await;
+        let (loaded, config) = prepare(&mut plan, &clients, &recorder, zero, duration, duration).await;
         let timeline = RefCell::new(FaultTimeline::new(&scenario));
-        let playing = play(&scenario, &table, &mut cluster, |step| {
-            let event = timeline.borrow_mut().apply(step);
-            recorder.event(ScenarioEvent { at: event.at.saturating_add(start_ns), ..event });
-        });
-        let (played, _pacing) = tokio::join!(playing, drive(plan, &clients, loaded, config));
-        played.map_err(|error| ExperimentError::Play(Box::new(error)))?;
+        let playing = play_and_record(&scenario, &table, &mut cluster, &timeline, &config);
+        let (played, _pacing) = tokio::join!(playing, drive(plan, &clients, loaded, config.clone()));
+        played?;
         let (history, _) = recorder.finish().map_err(ExperimentError::History)?;
         Ok(history)
     }

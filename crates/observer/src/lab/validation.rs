@@ -24,10 +24,11 @@ use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep_until};
 
 use super::cluster::{Cluster, ClusterPlan, ClusterShape};
-use super::experiment::{ExperimentError, virtual_time_runtime};
+use super::error::ExperimentError;
 use super::session::ClientSession;
 use super::target::NodeClient;
 use super::testbed::Testbed;
+use super::time::virtual_time_runtime;
 use crate::history::{ConsistencyLevel, History, HistoryHeader, Operation, OperationKind};
 use crate::workload::{ContextSource, PlannedOperation};
 

@@ -12,7 +12,7 @@ use parking_lot::Mutex;
 use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep};
 
-use super::runner::nanos;
+use super::time::nanos;
 use crate::compact::CompactHistory;
 use crate::history::{ConsistencyLevel, Operation, OperationKind, OperationOutcome};
 use crate::invariants::{Invariant, InvariantViolation};

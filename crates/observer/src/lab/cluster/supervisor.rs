@@ -9,7 +9,8 @@ use chinwag_node::{Node, NodeFailure};
 use futures_util::FutureExt as _;
 use tokio::time::{Instant, sleep_until};
 
-use super::{Cluster, ClusterError};
+use super::Cluster;
+use crate::lab::error::ClusterError;
 
 /// How often the nodes are checked.
 const POLL_INTERVAL: Duration = Duration::from_millis(100);

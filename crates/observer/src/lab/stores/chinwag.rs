@@ -7,9 +7,13 @@ use std::time::Duration;
 use chinwag_client::{Client, Consistency, Context, RequestError};
 use futures_util::future::join_all;
 
-use super::{ExternalStoreError, StoreNode, node_error};
+use super::{StoreNode, node_error};
 use crate::history::{DataModel, Operation, OperationOutcome, RecordedDot, RecordedVersion};
-use crate::lab::experiment::{KeyPlacement, fetch_placements};
+use crate::invariants::InvariantViolation;
+use crate::lab::deployment::{FinishedRun, data_violations};
+use crate::lab::error::ExternalStoreError;
+use crate::lab::placement::{Placements, fetch_placements};
+use crate::lab::results::ExperimentResults;
 use crate::lab::target::{ReplicaDump, SessionHandle, Target};
 use crate::workload::value_name;
 
@@ -51,7 +55,15 @@ impl PrefixedClient {
 }
 
 impl StoreNode for PrefixedClient {
-    const IS_CHINWAG: bool = true;
+    fn violations(run: &FinishedRun<'_>, results: &ExperimentResults) -> Vec<InvariantViolation> {
+        data_violations(
+            &results.history,
+            &results.compact_history,
+            &run.state,
+            run.placements,
+            run.disks_lost,
+        )
+    }
 
     /// In a last-writer-wins bucket a read returns no context, while other buckets return one even for a key
     /// that was never written.
@@ -65,7 +77,7 @@ impl StoreNode for PrefixedClient {
     async fn placements(
         nodes: &BTreeMap<String, Self>,
         keys: &[String],
-    ) -> Result<BTreeMap<String, KeyPlacement>, ExternalStoreError> {
+    ) -> Result<Placements, ExternalStoreError> {
         let (name, node) = nodes.iter().next().expect("a store has members");
         let prefixed_keys: Vec<String> = keys.iter().map(|key| node.key(key)).collect();
         let found = fetch_placements(&node.client, &prefixed_keys).await;
@@ -80,16 +92,13 @@ impl StoreNode for PrefixedClient {
     }
 
     /// Nothing needs deleting, because every experiment has a unique key prefix.
-    async fn prepare(
-        _: &BTreeMap<String, Self>,
-        _: &BTreeMap<String, KeyPlacement>,
-    ) -> Result<(), ExternalStoreError> {
+    async fn prepare(_: &BTreeMap<String, Self>, _: &Placements) -> Result<(), ExternalStoreError> {
         Ok(())
     }
 
     async fn clear(
         nodes: &BTreeMap<String, Self>,
-        placements: &BTreeMap<String, KeyPlacement>,
+        placements: &Placements,
     ) -> Result<(), ExternalStoreError> {
         let (name, Self { client, .. }) = nodes.iter().next().expect("a store has members");
         let delete = async |key: String| {

@@ -20,10 +20,11 @@ use serde_json::{Value as Json, json};
 use tokio::time::{Instant, sleep};
 
 use super::servers::{POLL_INTERVAL, ReservedPort, START_TIMEOUT, ServerProcesses, find_program};
-use super::{CONTROL_TIMEOUT, ExternalStoreError, PREFIX, ReadyStore, StoreNode, node_error};
+use super::{CONTROL_TIMEOUT, ExternalDeployment, PREFIX, StoreNode, node_error};
 use crate::history::{
     ConsistencyLevel, Operation, OperationKind, OperationOutcome, RecordedDot, RecordedVersion,
 };
+use crate::lab::error::ExternalStoreError;
 use crate::lab::target::{ReplicaDump, SessionHandle, Target};
 use crate::workload::value_name;
 
@@ -33,7 +34,7 @@ const PEER_PORT: u16 = 2380;
 
 /// A client for one etcd node.
 #[derive(Debug, Clone)]
-pub(super) struct EtcdClient {
+pub(in crate::lab) struct EtcdClient {
     address: String,
     client: Client,
 }
@@ -58,7 +59,7 @@ pub(super) fn check_level(kind: OperationKind, level: ConsistencyLevel) -> Resul
 pub(super) async fn attach(
     login: Option<&str>,
     addresses: &[String],
-) -> Result<ReadyStore<EtcdClient>, ExternalStoreError> {
+) -> Result<ExternalDeployment<EtcdClient>, ExternalStoreError> {
     let mut client = client(HeaderMap::new());
     if let Some(login) = login {
         let token = authenticate(&EtcdClient::new(&addresses[0], &client), login).await;
@@ -68,7 +69,7 @@ pub(super) async fn attach(
     let nodes = addresses.iter().map(|address| (address.clone(), EtcdClient::new(address, &client)));
     let nodes = nodes.collect();
     wait_for_leader(&nodes, CONTROL_TIMEOUT).await?;
-    Ok(ReadyStore::running(nodes))
+    Ok(ExternalDeployment::running(nodes))
 }
 
 /// Authenticates, and returns the token for the `Authorization` header.
@@ -89,7 +90,7 @@ pub(super) async fn start(
     names: &[String],
     directory: &Path,
     table: &FaultTable,
-) -> Result<ReadyStore<EtcdClient>, ExternalStoreError> {
+) -> Result<ExternalDeployment<EtcdClient>, ExternalStoreError> {
     find_program(&[PROGRAM])?;
     let mut servers = ServerProcesses::default();
     let mut relays = Vec::new();
@@ -128,7 +129,7 @@ pub(super) async fn start(
     }
     servers.wait_until_ready().await?;
     wait_for_leader(&nodes, START_TIMEOUT).await?;
-    Ok(ReadyStore { nodes, servers, relays })
+    Ok(ExternalDeployment::started(nodes, servers, relays))
 }
 
 /// Waits until every node serves a linearizable read, which shows that it has a leader.

@@ -16,10 +16,11 @@ use redis::{AsyncConnectionConfig, Client, ErrorKind, FromRedisValue, Pipeline, 
 use tokio::time::{Instant, sleep, timeout_at};
 
 use super::servers::{ReservedPort, ServerProcesses, find_program};
-use super::{CONTROL_TIMEOUT, ExternalStoreError, PREFIX, ReadyStore, StoreNode, node_error};
+use super::{CONTROL_TIMEOUT, ExternalDeployment, PREFIX, StoreNode, node_error};
 use crate::history::{
     ConsistencyLevel, Operation, OperationKind, OperationOutcome, RecordedDot, RecordedVersion,
 };
+use crate::lab::error::ExternalStoreError;
 use crate::lab::target::{ReplicaDump, SessionHandle, Target};
 use crate::workload::value_name;
 
@@ -46,7 +47,7 @@ const POLL_INTERVAL: Duration = Duration::from_millis(20);
 
 /// A client for one Redis node.
 #[derive(Debug, Clone)]
-pub(super) struct RedisClient {
+pub(in crate::lab) struct RedisClient {
     local: Arc<RedisPool>,
     primary: Arc<RedisPool>,
     /// The number of nodes.
@@ -77,11 +78,11 @@ pub(super) fn attach(
     scheme: &str,
     login: Option<&str>,
     addresses: &[String],
-) -> Result<ReadyStore<RedisClient>, ExternalStoreError> {
+) -> Result<ExternalDeployment<RedisClient>, ExternalStoreError> {
     let login = login.map(|login| format!("{login}@")).unwrap_or_default();
     let pool = |address: &String| RedisPool::new(address, format!("{scheme}://{login}{address}"));
     let pools = addresses.iter().map(pool).collect::<Result<_, _>>()?;
-    Ok(ReadyStore::running(clients(pools)))
+    Ok(ExternalDeployment::running(clients(pools)))
 }
 
 /// Starts a primary with the first name and replicas with the others, and waits until the replicas are
@@ -90,7 +91,7 @@ pub(super) async fn start(
     names: &[String],
     directory: &Path,
     table: &FaultTable,
-) -> Result<ReadyStore<RedisClient>, ExternalStoreError> {
+) -> Result<ExternalDeployment<RedisClient>, ExternalStoreError> {
     let program = find_program(&PROGRAMS)?;
     let mut servers = ServerProcesses::default();
     let mut relays = Vec::new();
@@ -114,7 +115,7 @@ pub(super) async fn start(
         primary = primary.or(Some((name, address)));
     }
     wait_for_replicas(&pools[0], names.len() - 1).await?;
-    Ok(ReadyStore { nodes: clients(pools), servers, relays })
+    Ok(ExternalDeployment::started(clients(pools), servers, relays))
 }
 
 async fn wait_for_replicas(primary: &RedisPool, replicas: usize) -> Result<(), ExternalStoreError> {

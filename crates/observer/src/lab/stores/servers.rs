@@ -17,7 +17,7 @@ use parking_lot::{Mutex, MutexGuard};
 use tokio::net::{TcpSocket, TcpStream};
 use tokio::time::{Instant, sleep};
 
-use super::ExternalStoreError;
+use crate::lab::error::ExternalStoreError;
 
 /// How long to wait for a process to accept connections.
 pub(super) const START_TIMEOUT: Duration = Duration::from_secs(20);

@@ -15,9 +15,11 @@ use chinwag_node::ConflictPolicy as BucketKind;
 use chinwag_node::{Environment, WallClock};
 
 use super::super::cluster::{ClusterPlan, ClusterShape};
-use super::super::experiment::{Experiment, ExperimentResults, virtual_time_runtime};
+use super::super::experiment::Experiment;
 use super::super::recorder::HistoryStorage;
+use super::super::results::ExperimentResults;
 use super::super::testbed::{EnvironmentHook, Testbed};
+use super::super::time::virtual_time_runtime;
 use crate::history::ConsistencyLevel;
 use crate::invariants::Invariant;
 use crate::workload::{Workload, WorkloadKeys};
@@ -73,10 +75,9 @@ fn simulate(
     hook: impl Fn(&str, Environment) -> Environment + Send + Sync + 'static,
 ) -> ExperimentResults {
     virtual_time_runtime().block_on(async {
-        let table = FaultTable::new(experiment.seed);
-        let mut testbed = Testbed::simulated(table.clone());
+        let mut testbed = Testbed::simulated(FaultTable::new(experiment.seed));
         testbed.environment_hook = EnvironmentHook(Box::new(hook));
-        Box::pin(experiment.run_on(testbed, table, &HistoryStorage::Memory, &mut |_| {})).await.unwrap()
+        Box::pin(experiment.run_on_testbed(testbed, HistoryStorage::Memory, &mut |_| {})).await.unwrap()
     })
 }
 

@@ -22,8 +22,8 @@ use tokio::time::{Instant, sleep};
 
 use crate::lab::cluster::{Cluster, ClusterPlan, ClusterShape};
 use crate::lab::disks::Disks;
-use crate::lab::experiment::virtual_time_runtime;
 use crate::lab::testbed::Testbed;
+use crate::lab::time::virtual_time_runtime;
 
 /// The node that the operation is applied to.
 const SUBJECT: &str = "node1";

@@ -1,0 +1,136 @@
+//! The errors that end an experiment early.
+
+use std::io;
+use std::time::Duration;
+
+use chinwag_client::{CredentialError, RequestError, SetupError};
+use chinwag_node::StartError;
+
+use crate::history::{ConsistencyLevel, OperationKind};
+use crate::workload::WorkloadError;
+
+/// An experiment could not be completed. Its measurements are lost.
+#[derive(Debug, thiserror::Error)]
+pub enum ExperimentError {
+    /// The cluster did not start.
+    #[error(transparent)]
+    Cluster(#[from] ClusterError),
+    /// The external store did not start, or does not support the planned experiment.
+    #[error(transparent)]
+    Store(#[from] ExternalStoreError),
+    /// A step of the scenario could not be applied.
+    #[error(transparent)]
+    Play(Box<dyn std::error::Error + Send + Sync>),
+    /// The workload is invalid.
+    #[error(transparent)]
+    Workload(#[from] WorkloadError),
+    /// The scenario has simulated disks, and the experiment is not a simulation. Nothing was started.
+    #[error(
+        "the scenario has disk faults or a [disk] table, which need the simulation: run it without --live or --store"
+    )]
+    NeedsSimulation,
+    /// The placement of the keys could not be fetched from the cluster.
+    #[error("cannot ask a member for the ring: {0}")]
+    Ring(#[source] RequestError),
+    /// The history could not be written.
+    #[error("cannot write the history: {0}")]
+    History(#[source] io::Error),
+}
+
+/// An error in starting the cluster, or in applying a scenario step to one of its nodes.
+#[derive(Debug, thiserror::Error)]
+pub enum ClusterError {
+    /// A node's store could not be opened.
+    #[error("cannot open the store of {member}: {source}")]
+    Store {
+        /// The node's name.
+        member: String,
+        /// The underlying error.
+        source: chinwag_node::storage::EngineOpenError,
+    },
+    /// A node could not be started.
+    #[error("cannot start {member}: {source}")]
+    Start {
+        /// The node's name.
+        member: String,
+        /// The underlying error.
+        source: Box<StartError>,
+    },
+    /// The files of a node could not be removed or corrupted.
+    #[error("cannot change the files of {member}: {source}")]
+    Disk {
+        /// The node's name.
+        member: String,
+        /// The underlying error.
+        source: io::Error,
+    },
+    /// The temporary directory for simulated disks could not be created.
+    #[error("cannot create a directory for the simulated disks: {0}; set TMPDIR to another place")]
+    TempDirectory(#[source] io::Error),
+    /// The nodes did not discover each other in time.
+    #[error("the members did not all find each other within {} s; {member} knows only {known:?}", timeout.as_secs())]
+    Join {
+        /// The first node whose view is incomplete.
+        member: String,
+        /// The nodes that this node considers alive.
+        known: Vec<String>,
+        /// How long the experiment waited.
+        timeout: Duration,
+    },
+    /// A scenario step names a node that is not in the state that the step requires.
+    #[error("{0} is not a member that can be {1} now")]
+    NoSuchNode(String, &'static str),
+    /// The client side could not be set up.
+    #[error(transparent)]
+    Client(#[from] SetupError),
+    /// The client's credential could not be created.
+    #[error(transparent)]
+    Credential(#[from] CredentialError),
+    /// The client's socket could not be opened.
+    #[error("cannot open a socket for the clients: {0}")]
+    Socket(#[from] io::Error),
+}
+
+/// An external store could not be started, or does not support the experiment.
+#[derive(Debug, thiserror::Error)]
+pub enum ExternalStoreError {
+    /// The store does not support a consistency level. Nothing was started.
+    #[error("{store} has no {kind} at `{level}`: {instead}")]
+    UnsupportedLevel {
+        /// The name of the store.
+        store: &'static str,
+        /// The kind of operation.
+        kind: OperationKind,
+        /// The unsupported level.
+        level: ConsistencyLevel,
+        /// An explanation of the levels that the store supports.
+        instead: &'static str,
+    },
+    /// A fault of the scenario cannot be injected into the store. Nothing was started.
+    #[error("{0}")]
+    UnsupportedFault(&'static str),
+    /// The store's server program could not be run.
+    #[error("cannot run {program}: {source}; install it, or name a store that runs")]
+    Program {
+        /// The name of the program, or of its alternatives.
+        program: String,
+        /// The underlying error.
+        source: io::Error,
+    },
+    /// A node did not start, or a running store does not respond.
+    #[error("{member} {what}")]
+    Node {
+        /// The node's name.
+        member: String,
+        /// A description of the failure.
+        what: String,
+    },
+    /// A node's directory, port or process could not be set up.
+    #[error("cannot make room for {member}: {source}")]
+    Setup {
+        /// The node's name.
+        member: String,
+        /// The underlying error.
+        source: io::Error,
+    },
+}
