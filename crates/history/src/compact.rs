@@ -65,12 +65,7 @@ impl CompactHistory {
     /// # Errors
     /// Returns the first [`HistoryReadError`] encountered. Duplicate ids are detected only after the whole
     /// file has been read.
-    pub fn read(mut source: impl BufRead) -> Result<Self, HistoryReadError> {
-        Self::read_from(&mut source)
-    }
-
-    /// This function is not generic, so that it is compiled only once.
-    fn read_from(source: &mut dyn BufRead) -> Result<Self, HistoryReadError> {
+    pub fn read(source: impl BufRead) -> Result<Self, HistoryReadError> {
         let mut reader = HistoryReader::new(source)?;
         let mut compact = Self::with_header(reader.header());
         let mut lines: Vec<u32> = Vec::new();

@@ -200,11 +200,6 @@ pub fn read(source: impl BufRead) -> Result<ImportedFile, ImportError> {
 pub fn read_with_initial(source: impl BufRead, initial: Option<&str>) -> Result<ImportedFile, ImportError> {
     let mut bytes = Vec::new();
     source.take(FILE_BYTES_MAX + 1).read_to_end(&mut bytes)?;
-    parse(bytes, initial)
-}
-
-/// This function is not generic, so that it is compiled only once.
-fn parse(bytes: Vec<u8>, initial: Option<&str>) -> Result<ImportedFile, ImportError> {
     let initial = initial.map(initial::parse).transpose()?.flatten();
     if bytes.len() as u64 > FILE_BYTES_MAX {
         return Err(ImportError::Format(

@@ -130,18 +130,10 @@ impl<W: Write> HistoryWriter<W> {
     }
 
     fn line(&mut self, line: &LineOut<'_>) -> io::Result<()> {
-        line.encode(&mut self.line)?;
+        self.line.clear();
+        serde_json::to_writer(&mut self.line, line)?;
+        self.line.push(b'\n');
         self.out.write_all(&self.line)
-    }
-}
-
-impl LineOut<'_> {
-    /// Encodes the line. This function is not generic, so that it is compiled only once.
-    fn encode(&self, bytes: &mut Vec<u8>) -> serde_json::Result<()> {
-        bytes.clear();
-        serde_json::to_writer(&mut *bytes, self)?;
-        bytes.push(b'\n');
-        Ok(())
     }
 }
 
@@ -316,12 +308,7 @@ impl History {
     ///
     /// # Errors
     /// Returns the first [`HistoryReadError`] encountered.
-    pub fn read(mut source: impl BufRead) -> Result<Self, HistoryReadError> {
-        Self::read_from(&mut source)
-    }
-
-    /// This function is not generic, so that it is compiled only once.
-    fn read_from(source: &mut dyn BufRead) -> Result<Self, HistoryReadError> {
+    pub fn read(source: impl BufRead) -> Result<Self, HistoryReadError> {
         let mut reader = HistoryReader::new(source)?;
         let mut history = Self::default();
         let mut ids: BTreeMap<u64, usize> = BTreeMap::new();
