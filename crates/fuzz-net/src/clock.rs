@@ -2,7 +2,7 @@
 //! offset.
 
 use crate::duration::human;
-use humantime_serde::re::humantime::parse_duration;
+use humantime_serde::re::humantime::{DurationError, parse_duration};
 use serde::de::Visitor;
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
 use std::fmt;
@@ -78,16 +78,24 @@ impl<'de> Deserialize<'de> for ClockOffset {
     }
 }
 
-fn parse_offset_ns(text: &str) -> Result<i64, String> {
+/// The text is not a valid clock offset.
+#[derive(Debug, thiserror::Error)]
+enum ParseOffsetError {
+    #[error("{text:?} is no time a clock can be off ({source}): write it like \"2s\" or \"-300ms\"")]
+    Malformed { text: String, source: DurationError },
+    #[error("a clock can be off by 292 years at most, not by {0:?}")]
+    TooLarge(String),
+}
+
+fn parse_offset_ns(text: &str) -> Result<i64, ParseOffsetError> {
     let (behind, amount) = match text.strip_prefix('-') {
         Some(amount) => (true, amount),
         None => (false, text.strip_prefix('+').unwrap_or(text)),
     };
-    let amount = parse_duration(amount).map_err(|error| {
-        format!("{text:?} is no time a clock can be off ({error}): write it like \"2s\" or \"-300ms\"")
-    })?;
-    let nanos = i64::try_from(amount.as_nanos())
-        .map_err(|_too_large| format!("a clock can be off by 292 years at most, not by {text:?}"))?;
+    let amount = parse_duration(amount)
+        .map_err(|source| ParseOffsetError::Malformed { text: text.to_owned(), source })?;
+    let nanos =
+        i64::try_from(amount.as_nanos()).map_err(|_too_large| ParseOffsetError::TooLarge(text.to_owned()))?;
     Ok(if behind { -nanos } else { nanos })
 }
 

@@ -23,7 +23,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::history::ConsistencyLevel;
 
-pub use file::{SweepError, SweepErrorKind};
+pub use file::{SweepError, SweepErrorKind, SweepValueError};
 pub use results::{SweepResultsError, csv, read_results};
 pub use run::{LatencyPercentiles, PointResult, SweepRun};
 pub use statistics::{

@@ -85,33 +85,44 @@ impl Latency {
         sample.min(LATENCY_MAX)
     }
 
-    fn validate(self) -> Result<Self, String> {
+    fn validate(self) -> Result<Self, LatencyError> {
         let (Self::Fixed(longest)
         | Self::Uniform { max: longest, .. }
         | Self::LogNormal { cap: longest, .. }
         | Self::Exponential { cap: longest, .. }) = self;
         check_max_latency(longest)?;
         match self {
-            Self::Uniform { min, max } if min > max => {
-                Err(format!("uniform latency: min {} is above max {}; swap them", human(min), human(max)))
-            }
+            Self::Uniform { min, max } if min > max => Err(LatencyError::MinAboveMax { min, max }),
             Self::LogNormal { sigma, .. } if !(sigma.is_finite() && sigma >= 0.0) => {
-                Err(format!("log_normal latency: sigma {sigma} must be 0 or more"))
+                Err(LatencyError::InvalidSigma(sigma))
             }
-            Self::LogNormal { median, cap, .. } if cap < median => Err(format!(
-                "log_normal latency: cap {} is below the median {}; raise the cap",
-                human(cap),
-                human(median)
-            )),
-            Self::Exponential { min, mean, cap } if cap < min.saturating_add(mean) => Err(format!(
-                "exponential latency: cap {} is below min {} and mean {} together; raise the cap",
-                human(cap),
-                human(min),
-                human(mean)
-            )),
+            Self::LogNormal { median, cap, .. } if cap < median => {
+                Err(LatencyError::CapBelowMedian { cap, median })
+            }
+            Self::Exponential { min, mean, cap } if cap < min.saturating_add(mean) => {
+                Err(LatencyError::CapBelowMean { cap, min, mean })
+            }
             valid => Ok(valid),
         }
     }
+}
+
+/// The parameters of a latency distribution are invalid.
+#[derive(Debug, thiserror::Error)]
+pub(super) enum LatencyError {
+    #[error("a latency of {} is too long: at most {}", human(*.0), human(LATENCY_MAX))]
+    TooLong(Duration),
+    #[error("uniform latency: min {} is above max {}; swap them", human(*.min), human(*.max))]
+    MinAboveMax { min: Duration, max: Duration },
+    #[error("log_normal latency: sigma {0} must be 0 or more")]
+    InvalidSigma(f64),
+    #[error("log_normal latency: cap {} is below the median {}; raise the cap", human(*.cap), human(*.median))]
+    CapBelowMedian { cap: Duration, median: Duration },
+    #[error(
+        "exponential latency: cap {} is below min {} and mean {} together; raise the cap",
+        human(*.cap), human(*.min), human(*.mean)
+    )]
+    CapBelowMean { cap: Duration, min: Duration, mean: Duration },
 }
 
 impl fmt::Display for Latency {
@@ -156,9 +167,9 @@ impl<'de> Deserialize<'de> for Latency {
     }
 }
 
-pub(super) fn check_max_latency(longest: Duration) -> Result<(), String> {
+pub(super) fn check_max_latency(longest: Duration) -> Result<(), LatencyError> {
     if longest > LATENCY_MAX {
-        return Err(format!("a latency of {} is too long: at most {}", human(longest), human(LATENCY_MAX)));
+        return Err(LatencyError::TooLong(longest));
     }
     Ok(())
 }

@@ -52,6 +52,16 @@ struct Listing {
     keys: BTreeSet<Bytes>,
 }
 
+/// A node could not list or read all keys.
+#[derive(Debug, thiserror::Error)]
+enum ReadError {
+    #[error(transparent)]
+    Request(#[from] RequestError),
+    /// A page of the listing may lack keys, for the reason that the node gave.
+    #[error("{0}")]
+    IncompletePage(String),
+}
+
 impl Watchers {
     /// Starts the watch and the listings on a bucket of `kind`. The history began at `zero`.
     pub(super) fn start(clients: &BTreeMap<String, Client>, kind: BucketKind, zero: Instant) -> Self {
@@ -97,7 +107,7 @@ impl Watchers {
             let (contents, listed) = match (self.read_all(client, keys).await, list(client).await) {
                 (Ok(contents), Ok(listed)) => (contents, listed),
                 (Err(error), _) | (_, Err(error)) => {
-                    failure = error;
+                    failure = error.to_string();
                     continue;
                 }
             };
@@ -131,7 +141,7 @@ impl Watchers {
         )]
     }
 
-    async fn read_all(&self, client: &Client, keys: &[String]) -> Result<BucketContents, String> {
+    async fn read_all(&self, client: &Client, keys: &[String]) -> Result<BucketContents, ReadError> {
         let mut contents = BucketContents::new();
         for key in keys {
             let values: Result<BTreeSet<Bytes>, RequestError> = match self.kind {
@@ -144,7 +154,7 @@ impl Watchers {
                     .await
                     .map(|found| found.siblings.into_iter().map(|sibling| sibling.value).collect()),
             };
-            let values = values.map_err(|error| error.to_string())?;
+            let values = values?;
             contents.extend((!values.is_empty()).then(|| (Bytes::from(key.clone()), values)));
         }
         Ok(contents)
@@ -229,14 +239,14 @@ async fn list_repeatedly(clients: Vec<Client>, observed: Arc<Mutex<WatchObservat
     }
 }
 
-/// Lists all keys, or returns the reason why a page failed or was incomplete.
-async fn list(client: &Client) -> Result<BTreeSet<Bytes>, String> {
+/// Lists all keys.
+async fn list(client: &Client) -> Result<BTreeSet<Bytes>, ReadError> {
     let mut keys = BTreeSet::new();
     let mut next = Some(Bytes::new());
     while let Some(after) = next {
-        let page = client.list(Bytes::new()).after(after).await.map_err(|error| error.to_string())?;
+        let page = client.list(Bytes::new()).after(after).await?;
         if let Some(reason) = page.incomplete {
-            return Err(reason);
+            return Err(ReadError::IncompletePage(reason));
         }
         keys.extend(page.keys);
         next = page.next;

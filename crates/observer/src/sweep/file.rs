@@ -3,7 +3,6 @@
 //! are skipped.
 
 use std::collections::BTreeMap;
-use std::fmt::Display;
 use std::ops::RangeInclusive;
 
 use chinwag_node::membership::N_MAX;
@@ -11,7 +10,7 @@ use serde::de::DeserializeOwned;
 use toml::{Spanned, Value};
 
 use super::{KEYS, Sweep, SweepPoint};
-use crate::history::ConsistencyLevel;
+use crate::history::{ConsistencyLevel, ParseLevelError};
 
 /// The largest cluster. Thousands of simulations of a larger one would take too long.
 const MAX_NODES: u16 = 50;
@@ -22,7 +21,7 @@ const MAX_PER_MINUTE: f64 = 60.0;
 const DEFAULT_SEEDS: u32 = 10;
 
 /// An error in a sweep file. Nothing was run.
-#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
+#[derive(Debug, Clone, PartialEq, thiserror::Error)]
 #[error("line {line}: {problem}")]
 pub struct SweepError {
     /// The line number, starting at 1.
@@ -32,7 +31,7 @@ pub struct SweepError {
 }
 
 /// The kinds of error in a sweep file.
-#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
+#[derive(Debug, Clone, PartialEq, thiserror::Error)]
 pub enum SweepErrorKind {
     /// The file is not valid TOML.
     #[error("{0}")]
@@ -49,7 +48,7 @@ pub enum SweepErrorKind {
         /// The key.
         key: &'static str,
         /// Why the value is invalid, and which values are allowed.
-        reason: String,
+        reason: SweepValueError,
     },
     /// `level` is set together with `r` or `w`.
     #[error("level is r and w at once: leave out {0}, or level")]
@@ -57,6 +56,46 @@ pub enum SweepErrorKind {
     /// Every combination of the values is impossible.
     #[error("no combination is possible: n must be at most nodes, and r and w at most n")]
     NoValidCombination,
+}
+
+/// The reason why a value in a sweep file is invalid. Values are quoted as TOML.
+#[derive(Debug, Clone, PartialEq, thiserror::Error)]
+pub enum SweepValueError {
+    /// The value does not have the form that its key requires. Holds the TOML parser's message.
+    #[error("{0}")]
+    Malformed(String),
+    /// The value is not a consistency level.
+    #[error(transparent)]
+    Level(#[from] ParseLevelError),
+    /// The value is not an integer, or is out of range.
+    #[error("{value} is no whole number from {min} to {max}")]
+    NotAnIntegerInRange {
+        /// The value.
+        value: String,
+        /// The smallest valid value.
+        min: i64,
+        /// The largest valid value.
+        max: i64,
+    },
+    /// The value is not a number, or is out of range.
+    #[error("{value} is no number from {min} to {max}")]
+    NotANumberInRange {
+        /// The value.
+        value: String,
+        /// The smallest valid value.
+        min: f64,
+        /// The largest valid value.
+        max: f64,
+    },
+    /// A list holds this value more than once.
+    #[error("{0} is there twice")]
+    Duplicate(String),
+    /// A list has no values.
+    #[error("the list is empty: give a value, or leave the key out")]
+    EmptyList,
+    /// `seeds` is a list of several values.
+    #[error("give one number: all configurations run with the same seeds")]
+    SeveralSeedCounts,
 }
 
 impl Sweep {
@@ -76,7 +115,7 @@ impl Sweep {
             [] => DEFAULT_SEEDS,
             [seeds] => *seeds,
             _ => {
-                let reason = "give one number: all configurations run with the same seeds".to_owned();
+                let reason = SweepValueError::SeveralSeedCounts;
                 return Err(file.error("seeds", SweepErrorKind::InvalidValue { key: "seeds", reason }));
             }
         };
@@ -120,7 +159,7 @@ impl<'a> SweepParser<'a> {
     fn take<T: PartialEq>(
         &mut self,
         key: &'static str,
-        read: impl Fn(Value) -> Result<T, String>,
+        read: impl Fn(Value) -> Result<T, SweepValueError>,
     ) -> Result<Vec<T>, SweepError> {
         let given = match self.values.remove(key).map(Spanned::into_inner) {
             None => return Ok(Vec::new()),
@@ -133,12 +172,12 @@ impl<'a> SweepParser<'a> {
             let text = value.to_string();
             let value = read(value).map_err(invalid)?;
             if values.contains(&value) {
-                return Err(invalid(format!("{text} is there twice")));
+                return Err(invalid(SweepValueError::Duplicate(text)));
             }
             values.push(value);
         }
         if values.is_empty() {
-            return Err(invalid("the list is empty: give a value, or leave the key out".to_owned()));
+            return Err(invalid(SweepValueError::EmptyList));
         }
         Ok(values)
     }
@@ -147,7 +186,7 @@ impl<'a> SweepParser<'a> {
     fn cross<T: Clone + PartialEq>(
         &mut self,
         key: &'static str,
-        read: impl Fn(Value) -> Result<T, String>,
+        read: impl Fn(Value) -> Result<T, SweepValueError>,
         set: impl Fn(&mut SweepPoint, T),
     ) -> Result<(), SweepError> {
         let values = self.take(key, read)?;
@@ -202,33 +241,37 @@ fn line(text: &str, offset: usize) -> usize {
     1 + text.bytes().take(offset).filter(|&byte| byte == b'\n').count()
 }
 
-fn deserialize<T: DeserializeOwned>(value: Value) -> Result<T, String> {
-    value.try_into().map_err(|error: toml::de::Error| error.message().to_owned())
+fn deserialize<T: DeserializeOwned>(value: Value) -> Result<T, SweepValueError> {
+    value.try_into().map_err(|error: toml::de::Error| SweepValueError::Malformed(error.message().to_owned()))
 }
 
 /// Parses a consistency level: a name, or a number with or without quotes.
-fn level(value: Value) -> Result<ConsistencyLevel, String> {
+fn level(value: Value) -> Result<ConsistencyLevel, SweepValueError> {
     let text = value.as_str().map_or_else(|| value.to_string(), str::to_owned);
-    text.parse().map_err(|error: crate::history::ParseLevelError| error.to_string())
+    Ok(text.parse()?)
 }
 
-fn integer_in<T>(range: RangeInclusive<T>) -> impl Fn(Value) -> Result<T, String>
+fn integer_in<T>(range: RangeInclusive<T>) -> impl Fn(Value) -> Result<T, SweepValueError>
 where
-    T: TryFrom<i64> + PartialOrd + Display,
+    T: TryFrom<i64> + Into<i64> + PartialOrd + Copy,
 {
     move |value: Value| {
         let number = value
             .as_integer()
             .and_then(|integer| T::try_from(integer).ok())
             .filter(|integer| range.contains(integer));
-        number.ok_or_else(|| format!("{value} is no whole number from {} to {}", range.start(), range.end()))
+        number.ok_or_else(|| SweepValueError::NotAnIntegerInRange {
+            value: value.to_string(),
+            min: (*range.start()).into(),
+            max: (*range.end()).into(),
+        })
     }
 }
 
-fn number_in(min: f64, max: f64) -> impl Fn(Value) -> Result<f64, String> {
+fn number_in(min: f64, max: f64) -> impl Fn(Value) -> Result<f64, SweepValueError> {
     move |value: Value| {
         let number = value.as_float().or_else(|| value.as_integer().map(|it| it as f64));
         let number = number.filter(|number| (min..=max).contains(number));
-        number.ok_or_else(|| format!("{value} is no number from {min} to {max}"))
+        number.ok_or_else(|| SweepValueError::NotANumberInRange { value: value.to_string(), min, max })
     }
 }

@@ -72,15 +72,26 @@ pub(super) async fn attach(
     Ok(ExternalDeployment::running(nodes))
 }
 
+/// The login to a running cluster failed.
+#[derive(Debug, thiserror::Error)]
+enum LoginError {
+    #[error("give USER:PASSWORD before the @")]
+    NoPassword,
+    #[error("{}", .0.reason())]
+    Request(OperationOutcome),
+    #[error("it gave no token")]
+    NoToken,
+}
+
 /// Authenticates, and returns the token for the `Authorization` header.
-async fn authenticate(node: &EtcdClient, login: &str) -> Result<HeaderValue, String> {
-    let (user, password) = login.split_once(':').ok_or("give USER:PASSWORD before the @")?;
+async fn authenticate(node: &EtcdClient, login: &str) -> Result<HeaderValue, LoginError> {
+    let (user, password) = login.split_once(':').ok_or(LoginError::NoPassword)?;
     let decode = |text| percent_decode_str(text).decode_utf8_lossy().into_owned();
     let request = json!({ "name": decode(user), "password": decode(password) });
     let response = node.call("auth/authenticate", request, CONTROL_TIMEOUT).await;
-    let response = response.map_err(|outcome| outcome.reason().to_owned())?;
+    let response = response.map_err(LoginError::Request)?;
     let token = response["token"].as_str().and_then(|token| HeaderValue::from_str(token).ok());
-    let mut token = token.ok_or("it gave no token")?;
+    let mut token = token.ok_or(LoginError::NoToken)?;
     token.set_sensitive(true);
     Ok(token)
 }
