@@ -368,7 +368,11 @@ impl fmt::Display for StoreSpec {
         }
         f.write_str("://")?;
         if let Some(login) = &self.login {
-            write!(f, "{}:PASSWORD@", login.split(':').next().unwrap_or_default())?;
+            // A login without a colon may be a password, as it is for `redis-cli`.
+            if let Some((user, _password)) = login.split_once(':') {
+                write!(f, "{user}:")?;
+            }
+            f.write_str("PASSWORD@")?;
         }
         f.write_str(&self.addresses.join(","))
     }
@@ -407,6 +411,12 @@ pub fn require_no_faults(scenario: &Scenario) -> Result<(), ExternalStoreError> 
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn login_without_a_colon_is_hidden() {
+        let store: StoreSpec = "redis://hunter2@a:1".parse().unwrap();
+        assert_eq!(store.to_string(), "redis://PASSWORD@a:1");
+    }
 
     #[test]
     fn store_urls_round_trip_and_hide_the_password() {
