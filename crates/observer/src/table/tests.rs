@@ -61,7 +61,7 @@ fn table_reports_load_pacing() {
         ),
         "{text}"
     );
-    assert!(!text.contains("BOTTLENECK"));
+    assert!(!text.contains("bottleneck"), "{text}");
 }
 
 #[test]
