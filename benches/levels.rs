@@ -187,7 +187,7 @@ async fn run_client(
         samples.reads.push(sent.elapsed());
         samples.waited += usize::from(result.waited.is_some());
         if rng.random_bool(WRITE_SHARE) {
-            let value = load::value(seed);
+            let value = StdRng::seed_from_u64(seed).random::<[u8; load::VALUE_BYTES]>().to_vec();
             let put = match &mut session {
                 Some(session) => session.put(key, value),
                 None => node.put(key, value),

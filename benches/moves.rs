@@ -109,7 +109,7 @@ async fn replace(keys: usize) -> Result<String, BenchError> {
     let keys_moved = status.members.last().and_then(|it| it.holds).map_or(0, |it| it.keys);
     let sent = (loopback_bytes()? - before) as f64;
     let payload_bytes =
-        (0..keys).map(|index| load::key(index).len() + load::value(0).len()).sum::<usize>() as f64;
+        (0..keys).map(|index| load::key(index).len() + load::VALUE_BYTES).sum::<usize>() as f64;
     let at_best = payload_bytes / chinwag_node::NodeLimits::default().repair_bandwidth as f64;
     Ok(format!(
         "{keys_moved} of {keys} keys moved in {:.1} s, and deleted where they were after {:.1} s; \

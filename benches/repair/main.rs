@@ -88,8 +88,8 @@ async fn run(arguments: &Arguments) -> Result<(), BenchError> {
     let &Arguments { keys, rate, seconds, rounds, seed, bench: _ } = arguments;
     let cluster = TestCluster::start(&NODES, &FLAGS).await;
     let contexts = load::preload(&cluster.client(&COORDINATORS), keys).await?;
-    let clients = COORDINATORS.map(|name| cluster.client(&[name])).into();
-    let load = BackgroundLoad::start(clients, contexts, rate, seed);
+    let clients = COORDINATORS.map(|name| cluster.client(&[name]));
+    let load = BackgroundLoad::start(&clients, &contexts, rate, seed);
     let mut bench = RepairBench { cluster, load };
     sleep(SETTLE_TIME).await;
     print_line(&format!("{keys} keys of 100 bytes; {rate} requests a second, half of them puts"))?;

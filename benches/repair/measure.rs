@@ -4,10 +4,11 @@ use std::fmt;
 use std::time::Duration;
 
 use chinwag_client::wire::AntiEntropyStatus;
+use chinwag_load::OperationStats;
 use tokio::time::Instant;
 
 use super::cluster::TestCluster;
-use super::load::{BackgroundLoad, RequestResult};
+use super::load::BackgroundLoad;
 use super::{BenchError, NODES, WIPED_NODE};
 
 /// The unit in which Linux reports a process's CPU time to user space.
@@ -24,9 +25,7 @@ pub(crate) struct MeasurementWindow {
 #[derive(Debug)]
 pub(crate) struct PhaseStats {
     pub(crate) length: Duration,
-    /// The latencies of the successful requests, sorted.
-    latencies: Vec<Duration>,
-    failed: usize,
+    requests: OperationStats,
     cpu: [Duration; NODES.len()],
 }
 
@@ -44,12 +43,7 @@ impl MeasurementWindow {
         let to = Instant::now();
         let mut cpu = NODES.map(|name| cpu_time(cluster, name));
         cpu.iter_mut().zip(self.cpu).for_each(|(until, before)| *until = until.saturating_sub(before));
-        let results = load.between(self.from, to).await;
-        let (failed, answered): (Vec<RequestResult>, Vec<RequestResult>) =
-            results.into_iter().partition(|it| it.failed);
-        let mut latencies: Vec<Duration> = answered.into_iter().map(|it| it.latency).collect();
-        latencies.sort_unstable();
-        PhaseStats { length: to - self.from, latencies, failed: failed.len(), cpu }
+        PhaseStats { length: to - self.from, requests: load.between(self.from, to).await, cpu }
     }
 }
 
@@ -68,26 +62,20 @@ impl PhaseStats {
 
     /// Returns the median latency in milliseconds.
     pub(crate) fn p50(&self) -> f64 {
-        self.quantile(0.5)
+        self.requests.latency_ms_at(0.5)
     }
 
     /// Returns the 99th percentile latency in milliseconds.
     pub(crate) fn p99(&self) -> f64 {
-        self.quantile(0.99)
-    }
-
-    fn quantile(&self, fraction: f64) -> f64 {
-        let rank = self.latencies.len() as f64 * fraction;
-        let above = self.latencies.iter().zip(1..).find(|(_, at)| f64::from(*at) >= rank);
-        above.map_or(f64::NAN, |(latency, _)| latency.as_secs_f64() * 1000.0)
+        self.requests.latency_ms_at(0.99)
     }
 }
 
 impl fmt::Display for PhaseStats {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let seconds = self.length.as_secs_f64();
-        let answered = self.latencies.len();
-        let failed = self.failed;
+        let answered = self.requests.succeeded();
+        let failed = self.requests.failed();
         let p50 = self.p50();
         let p99 = self.p99();
         write!(f, "{seconds:>6.1}  {answered:>8}  {failed:>6}  {p50:>8.2}  {p99:>8.2}  ")?;

@@ -8,10 +8,11 @@ use crate::documentation::files;
 
 /// The allowed dependencies, as (crate, crates that it may depend on).
 const CRATE_DEPENDENCIES: &[(&str, &[&str])] = &[
-    ("chinwag", &["gateway", "observer", "node", "client", "protocol", "fuzz-net", "allocator"]),
+    ("chinwag", &["gateway", "observer", "load", "node", "client", "protocol", "fuzz-net", "allocator"]),
     ("observer", &["history", "node", "client", "protocol", "fuzz-net"]),
     ("gateway", &["client", "protocol"]),
     ("history", &[]),
+    ("load", &[]),
     ("node", &["membership", "topology", "storage", "merkle", "consensus", "protocol"]),
     ("topology", &["membership", "consensus", "merkle"]),
     ("consensus", &[]),

@@ -3,11 +3,12 @@
 
 use std::sync::{Arc, Mutex};
 
-use anyhow::{Result, ensure};
+use anyhow::{Context as _, Result, ensure};
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use bytes::{Buf, Bytes, BytesMut};
 use chinwag_client::{Client, Consistency, Context};
+use chinwag_load::LoadSession;
 use h2::client::SendRequest;
 use http::uri::PathAndQuery;
 use http::{HeaderName, HeaderValue, Method};
@@ -71,9 +72,11 @@ impl Connections {
     }
 }
 
-impl Session {
+impl LoadSession for Session {
+    type Error = anyhow::Error;
+
     /// Reads a key. A missing value counts as an error.
-    pub async fn get(&mut self, key: usize) -> Result<()> {
+    async fn get(&mut self, key: usize) -> Result<()> {
         match self {
             Self::Chinwag { client, contexts } => {
                 let value = client.get(key_name(key)).consistency(Consistency::Quorum).await?;
@@ -99,7 +102,7 @@ impl Session {
         Ok(())
     }
 
-    pub async fn put(&mut self, key: usize, value: Bytes) -> Result<()> {
+    async fn put(&mut self, key: usize, value: Bytes) -> Result<()> {
         match self {
             Self::Chinwag { client, contexts } => {
                 let mut put = client.put(key_name(key), value).consistency(Consistency::Quorum);
@@ -128,6 +131,12 @@ impl Session {
             }
         }
         Ok(())
+    }
+
+    /// Reads the key first to learn its context, so that the put replaces any existing value.
+    async fn preload(&mut self, key: usize, value: Bytes) -> Result<()> {
+        self.get(key).await.ok();
+        self.put(key, value).await.context("a key cannot be put")
     }
 }
 

@@ -1,0 +1,113 @@
+//! Tests of the load generator in virtual time, against a store with a fixed response time.
+
+use std::io;
+
+use tokio::time::sleep;
+
+use super::*;
+use crate::{Arrivals, ValueContents};
+
+const RESPONSE_TIME: Duration = Duration::from_millis(10);
+const SECOND: Duration = Duration::from_secs(1);
+const LOAD: Load = Load {
+    arrivals: Arrivals::Closed,
+    keys: 6,
+    key_choice: KeyChoice::Uniform,
+    read_percent: 50,
+    value_bytes: 8,
+    value_contents: ValueContents::Overlapping,
+    seed: 1,
+};
+
+/// A session that logs its keys. Clones share the log.
+#[derive(Debug, Clone, Default)]
+struct FakeSession {
+    keys: Arc<Mutex<Vec<usize>>>,
+    rejects_puts: bool,
+}
+
+impl LoadSession for FakeSession {
+    type Error = io::Error;
+
+    async fn get(&mut self, key: usize) -> io::Result<()> {
+        self.keys.lock().push(key);
+        sleep(RESPONSE_TIME).await;
+        Ok(())
+    }
+
+    async fn put(&mut self, key: usize, value: Bytes) -> io::Result<()> {
+        assert_eq!(value.len(), LOAD.value_bytes);
+        self.get(key).await?;
+        if self.rejects_puts { Err(io::Error::other("rejected")) } else { Ok(()) }
+    }
+}
+
+async fn run(load: Load, sessions: usize, duration: Duration) -> LoadStats {
+    LoadGenerator::new(load).run(vec![FakeSession::default(); sessions], duration).await
+}
+
+#[tokio::test(start_paused = true)]
+async fn closed_loop_sends_as_fast_as_the_store_responds() {
+    let stats = run(LOAD, 4, SECOND).await;
+    assert_eq!(stats.total().succeeded(), 400);
+    assert!(stats.gets.succeeded() > 100 && stats.puts.succeeded() > 100);
+    assert_eq!(stats.total().latency_ms_at(1.0).round(), 10.0);
+}
+
+#[tokio::test(start_paused = true)]
+async fn open_loop_counts_the_wait_for_a_session_as_latency() {
+    let load = Load { arrivals: Arrivals::Periodic { rate: 200.0 }, ..LOAD };
+    let with_enough_sessions = run(load, 4, SECOND).await.total();
+    assert_eq!(with_enough_sessions.succeeded(), 200);
+    assert_eq!(with_enough_sessions.latency_ms_at(1.0).round(), 10.0);
+    let overloaded = run(load, 1, SECOND).await.total();
+    assert_eq!(overloaded.succeeded(), 200);
+    assert!(overloaded.latency_ms_at(1.0) > 1000.0);
+}
+
+#[tokio::test(start_paused = true)]
+async fn poisson_arrivals_have_the_mean_rate() {
+    let load = Load { arrivals: Arrivals::Poisson { rate: 100.0 }, ..LOAD };
+    let sent = run(load, 8, 10 * SECOND).await.total().succeeded();
+    assert!((850..1150).contains(&sent), "{sent}");
+}
+
+#[tokio::test(start_paused = true)]
+async fn each_session_cycles_through_its_own_keys() {
+    let sessions = vec![FakeSession::default(), FakeSession::default()];
+    let generator = LoadGenerator::new(Load { key_choice: KeyChoice::PerSession, ..LOAD });
+    generator.run(sessions.clone(), 4 * RESPONSE_TIME).await;
+    assert_eq!(*sessions[0].keys.lock(), [0, 2, 4, 0]);
+    assert_eq!(*sessions[1].keys.lock(), [1, 3, 5, 1]);
+}
+
+#[tokio::test(start_paused = true)]
+async fn preload_writes_each_key_once() {
+    let session = FakeSession::default();
+    let generator = LoadGenerator::new(Load { value_contents: ValueContents::Independent, ..LOAD });
+    generator.preload(vec![session.clone(); 4]).await.unwrap();
+    assert_eq!(*session.keys.lock(), [0, 1, 2, 3, 4, 5]);
+    assert_eq!(generator.preloaded(), 6);
+}
+
+#[tokio::test(start_paused = true)]
+async fn an_error_ends_a_preload_but_not_a_run() {
+    let sessions = vec![FakeSession { rejects_puts: true, ..FakeSession::default() }];
+    let generator = LoadGenerator::new(LOAD);
+    generator.preload(sessions.clone()).await.unwrap_err();
+    let stats = generator.run(sessions, SECOND).await;
+    assert_eq!(stats.gets.succeeded() + stats.puts.failed(), 100);
+    assert_eq!(stats.total().first_error(), Some("rejected"));
+}
+
+#[tokio::test(start_paused = true)]
+async fn stop_does_not_wait_for_operations_that_are_not_due() {
+    let generator = LoadGenerator::new(Load { arrivals: Arrivals::Periodic { rate: 1.0 }, ..LOAD });
+    let stopping = async {
+        sleep(SECOND / 2).await;
+        generator.stop();
+    };
+    let (stats, ()) = tokio::join!(generator.run(vec![FakeSession::default(); 64], Duration::MAX), stopping);
+    assert_eq!(generator.completed(), 1);
+    assert!(stats.elapsed < SECOND);
+}

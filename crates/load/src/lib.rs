@@ -1,0 +1,16 @@
+//! The load generator of `chinwag bench` and the benchmarks: sends gets and puts of numbered keys to any
+//! key-value store, in a closed or an open loop, and measures their latencies.
+//!
+//! A [`Load`] describes the operations, a [`LoadSession`] adapts a store's client, and a [`LoadGenerator`]
+//! runs the sessions and returns [`LoadStats`].
+//!
+//! The generator does not look at responses, which keeps its cost per operation low. Experiments that check
+//! consistency use the workload driver of `chinwag-observer`, which records a history.
+
+mod generator;
+mod schedule;
+mod stats;
+
+pub use generator::{Completion, LoadGenerator, LoadSession};
+pub use schedule::{Arrivals, KeyChoice, Load, ValueContents};
+pub use stats::{LoadStats, OperationStats};

@@ -1,0 +1,89 @@
+//! The measurements of a load: latency histograms and counts of failures.
+
+use std::fmt::Display;
+use std::time::Duration;
+
+use hdrhistogram::Histogram;
+
+/// The number of significant digits that a latency histogram keeps.
+const SIGNIFICANT_DIGITS: u8 = 3;
+
+/// The measurements of one run.
+#[derive(Debug, Clone, Default)]
+pub struct LoadStats {
+    /// The measurements of the gets.
+    pub gets: OperationStats,
+    /// The measurements of the puts.
+    pub puts: OperationStats,
+    /// The time from the start of the run until its last operation completed.
+    pub elapsed: Duration,
+}
+
+impl LoadStats {
+    /// Returns the measurements of the gets and the puts together. A get's error comes before a put's.
+    pub fn total(&self) -> OperationStats {
+        OperationStats {
+            latencies_us: self.gets.latencies_us.clone() + &self.puts.latencies_us,
+            failed: self.gets.failed + self.puts.failed,
+            first_error: self.gets.first_error().or_else(|| self.puts.first_error()).map(str::to_owned),
+        }
+    }
+}
+
+/// The latencies and failures of a set of operations.
+#[derive(Debug, Clone)]
+pub struct OperationStats {
+    /// The latencies of the successful operations. The histogram grows to fit any value.
+    latencies_us: Histogram<u64>,
+    failed: u64,
+    first_error: Option<String>,
+}
+
+impl Default for OperationStats {
+    fn default() -> Self {
+        let latencies_us = Histogram::new(SIGNIFICANT_DIGITS).expect("a histogram may keep three digits");
+        Self { latencies_us, failed: 0, first_error: None }
+    }
+}
+
+impl OperationStats {
+    /// Records the latency of a successful operation, or the error of a failed one.
+    pub fn record(&mut self, outcome: Result<Duration, impl Display>) {
+        match outcome {
+            Ok(latency) => {
+                let latency_us = u64::try_from(latency.as_micros()).unwrap_or(u64::MAX);
+                self.latencies_us.record(latency_us).expect("the histogram grows");
+            }
+            Err(error) => {
+                self.failed += 1;
+                self.first_error.get_or_insert_with(|| error.to_string());
+            }
+        }
+    }
+
+    /// Returns the number of successful operations.
+    pub fn succeeded(&self) -> u64 {
+        self.latencies_us.len()
+    }
+
+    /// Returns the number of failed operations.
+    pub const fn failed(&self) -> u64 {
+        self.failed
+    }
+
+    /// Returns the error message of the first failed operation.
+    pub fn first_error(&self) -> Option<&str> {
+        self.first_error.as_deref()
+    }
+
+    /// Returns the number of successful operations per second of `elapsed`.
+    pub fn per_second(&self, elapsed: Duration) -> f64 {
+        self.succeeded() as f64 / elapsed.as_secs_f64().max(f64::MIN_POSITIVE)
+    }
+
+    /// Returns the latency of the successful operations at `quantile` (0 to 1), in milliseconds and to three
+    /// significant digits. Returns 0 if no operation succeeded.
+    pub fn latency_ms_at(&self, quantile: f64) -> f64 {
+        self.latencies_us.value_at_quantile(quantile) as f64 / 1000.0
+    }
+}
