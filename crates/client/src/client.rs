@@ -705,8 +705,10 @@ pub fn quic_config(credential: &Credential) -> Result<quinn::ClientConfig, Crede
 /// seconds.
 fn transport_config() -> quinn::TransportConfig {
     let mut transport = quinn::TransportConfig::default();
-    // A batch of requests is a few packets, and the response carries their ACK. With a higher threshold, a
-    // small congestion window would stall until the ACK timer fires.
+    // Let the node receive up to three packets before it must send an ACK. A batch of requests usually fits
+    // in that many, so its ACK travels with the response instead of in a packet of its own. The threshold
+    // must stay low: if it exceeded the congestion window, the client could not send enough packets to
+    // trigger an ACK, and would stall until the node's ACK timer fires.
     let mut ack = quinn::AckFrequencyConfig::default();
     ack.ack_eliciting_threshold(3_u8.into());
     transport.ack_frequency_config(Some(ack));

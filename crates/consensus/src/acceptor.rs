@@ -15,7 +15,8 @@ pub struct Ballot {
     pub round: u64,
     /// The proposer's id.
     pub member: u64,
-    /// Identifies this start of the proposer, so that it need not persist its rounds.
+    /// A number that is different each time the proposer's process starts. A restarted proposer may therefore
+    /// repeat a round without repeating a ballot, and need not persist its rounds.
     pub generation: u64,
 }
 
@@ -71,8 +72,10 @@ impl<V> Default for AcceptorState<V> {
 }
 
 impl<V: Clone> AcceptorState<V> {
-    /// Handles a request with a promise, an acceptance or a nack. No ballot is promised twice, so even a
-    /// reused ballot cannot carry two values.
+    /// Handles a request, and responds with a promise, an acceptance or a nack.
+    ///
+    /// An acceptor never promises the same ballot twice. If a proposer reuses a ballot by mistake, at most
+    /// one of the two attempts gets a majority of promises, so the ballot cannot carry two values.
     pub fn handle_request(&mut self, request: PaxosRequest<V>) -> AcceptorReply<V> {
         match request {
             PaxosRequest::Prepare(ballot)

@@ -1,7 +1,7 @@
 //! Single-decree Paxos (Lamport, "Paxos Made Simple", 2001) as sans-IO state machines, with no tasks, clocks
 //! or disks.
 //!
-//! An acceptor keeps a [`AcceptorState`]. A [`Proposal`] runs one ballot: it collects promises, shows its
+//! An acceptor keeps an [`AcceptorState`]. A [`Proposal`] runs one ballot: it collects promises, shows its
 //! caller the value that may already have been chosen, and proposes the value that the caller returns. To
 //! decide a value once, propose the value that was found, if any. To implement a [`register`], propose a
 //! function of that value (Rystsov, "CASPaxos: Replicated State Machines without logs", 2018). The caller

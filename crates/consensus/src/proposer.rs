@@ -4,8 +4,8 @@ use std::collections::BTreeSet;
 
 use crate::acceptor::{Ballot, PaxosRequest, PaxosResponse};
 
-/// One ballot, which proposes at most one value. Responses may be late, duplicated or from unknown acceptors,
-/// but they must belong to this ballot.
+/// A proposer's state for one ballot, in which it proposes at most one value. Responses may be late,
+/// duplicated or from unknown acceptors, but the caller must pass only responses to this ballot's requests.
 #[derive(Debug)]
 pub struct Proposal<V> {
     acceptors: BTreeSet<u64>,
@@ -31,13 +31,14 @@ pub enum ProposalEvent<V> {
     Wait,
     /// A majority has promised. The caller should now call [`Proposal::propose`].
     Prepared {
-        /// The value that may have been chosen in an earlier ballot. `None` means that no value was.
+        /// The value that may have been chosen in an earlier ballot. `None` means that no earlier ballot has
+        /// chosen a value.
         found: Option<V>,
     },
     /// A majority has accepted this value.
     Chosen(V),
-    /// An acceptor has promised this higher ballot. A value that was already proposed may still be chosen by
-    /// a proposer that finds it.
+    /// The ballot has failed, because an acceptor has promised this higher ballot. If the failed ballot had
+    /// already proposed a value, a later proposer may still find that value and get it chosen.
     Preempted(Ballot),
 }
 

@@ -14,30 +14,34 @@ pub(crate) enum PaxosRule {
     SyncRead,
     /// Ballots of a later epoch are higher than all ballots of an earlier one.
     EpochBallot,
-    /// A prepared ballot is not used in a later epoch.
+    /// A ballot that was promised in advance in one epoch is not used in a later epoch.
     PreparedInSameEpoch,
-    /// A read completes in one round only if a majority reports the same ballot.
+    /// A read skips the Paxos round only if a majority reports the same accepted ballot.
     ReadSameBallot,
-    /// A read completes in one round only if the ballot is of the current epoch, because transferred records
-    /// are not votes.
+    /// A read skips the Paxos round only if the accepted ballot is of the current epoch. A record of an
+    /// earlier epoch may have been copied to a majority by state transfer although it was never chosen.
     ReadCurrentEpoch,
-    /// A change that was part of any accept request may have been applied, even if acceptors nacked it.
+    /// Once a change has been sent in an accept request, the proposer assumes that it may have been applied,
+    /// even if acceptors rejected the request.
     SentMayBeApplied,
     /// A change whose outcome the register remembers is not applied again.
     Dedup,
-    /// A change whose outcome may have been evicted is not applied.
+    /// A change is not applied if it is so old that the register may have evicted its outcome, because it
+    /// could be a duplicate.
     RejectEvicted,
     /// A change whose outcome its client has already received is not applied.
     RejectAcked,
-    /// The outcome of a change whose condition failed is also recorded.
+    /// The register also records the outcome of a change whose condition failed, so that a duplicate cannot
+    /// succeed later.
     RecordMismatch,
-    /// A register is purged only after all acceptors have accepted its absence.
+    /// A register's records are purged only after all acceptors have accepted a state without a value.
     PurgeNeedsAll,
-    /// The GC watermark rejects the ballots that the purged records would have rejected.
+    /// An acceptor without a record rejects ballots below its GC watermark, as the purged record would have.
     WatermarkRejects,
     /// The GC watermark includes the promised ballots of the purged records, not only the accepted ones.
     WatermarkKeepsPromises,
-    /// A re-created register starts above the GC watermark's version and operation timestamp.
+    /// A register that is created again after garbage collection takes its version and its eviction time from
+    /// the GC watermark, so that it repeats no version and applies no old change again.
     StartAboveWatermark,
 }
 

@@ -44,8 +44,12 @@ impl From<IpAddr> for ClientIp {
     }
 }
 
-/// A resource that clients share. A client may hold no more than the amount that is still free, so the first
-/// client can get about half, the second a quarter, and so on.
+/// A limited resource that clients share, such as connections or memory.
+///
+/// A client's request is granted only if the client's total, including that request, is at most the amount
+/// that was free before the request. A client that acquires small amounts therefore stops at about half of
+/// the capacity, where it holds as much as remains free. A second such client stops at a quarter, and so on,
+/// which leaves room for others. A single large request, however, can take everything that is free.
 #[derive(Debug)]
 pub(crate) struct QuotaPool {
     capacity: usize,

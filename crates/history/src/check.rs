@@ -71,8 +71,9 @@ pub struct MissingInformation {
     /// Values were written more than once, so the write that a read returned is ambiguous. Only violations
     /// that hold for every candidate write are counted, so each rate is a lower bound.
     pub writers: bool,
-    /// Appended strings cannot be traced back to their writes. Only the linearizability search can check the
-    /// reads.
+    /// The values that reads returned cannot be attributed to individual writes. This happens if the history
+    /// has operations that append to a string, so that one value combines several writes. Only the
+    /// linearizability search can check such reads.
     pub answers: bool,
     /// A clock skew bound was given, but cannot be applied because events have no timestamps.
     pub clocks: bool,

@@ -7,17 +7,18 @@ use serde::{Deserialize, Serialize};
 /// period agree on it without coordination.
 pub const CUTOFF_PERIOD_MS: u64 = 5_000;
 
-/// Rounds a time, in milliseconds since the Unix epoch, down to the start of its cutoff period. The same
-/// cutoffs include the result and the original time.
+/// Rounds a time, in milliseconds since the Unix epoch, down to a multiple of [`CUTOFF_PERIOD_MS`]. Rounding
+/// does not affect comparisons: a cutoff includes the rounded time exactly if it includes the original one.
 #[must_use]
 pub const fn round_down_to_cutoff(timestamp_ms: u64) -> u64 {
     timestamp_ms - timestamp_ms % CUTOFF_PERIOD_MS
 }
 
-/// A point in time that limits a comparison. Earlier versions are included; later versions may still be in
-/// flight to one of the replicas.
+/// The point in time as of which two replicas are compared. The comparison includes versions that were
+/// written before it. It ignores later versions, which may still be in flight to one of the replicas.
 ///
-/// Cutoffs are multiples of [`CUTOFF_PERIOD_MS`] since the Unix epoch, by the coordinators' clocks.
+/// A cutoff is a multiple of [`CUTOFF_PERIOD_MS`] since the Unix epoch. It is compared with the timestamp
+/// that a write's coordinator assigned.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug, Serialize, Deserialize)]
 pub struct Cutoff(u64);
 

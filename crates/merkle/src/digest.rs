@@ -1,9 +1,10 @@
 //! Entry hashes and digests: the keyed hash of one record, and the order-independent hash of a set of
 //! records.
 //!
-//! A digest adds keyed hashes modulo 2^128 instead of using XOR. A client that learns the hashes could choose
-//! records whose XOR cancels, and a record applied twice would vanish. With a secret key, the probability of
-//! a false match is 2^-128.
+//! A digest adds keyed hashes modulo 2^128. XOR would also be independent of order, but has two weaknesses. A
+//! client that learned the hashes could easily choose a set of records whose hashes cancel out. And a record
+//! that was applied twice by mistake would cancel itself. With a secret key, two different sets have the same
+//! sum with a probability of 2^-128.
 
 use std::fmt;
 use std::hash::Hasher;
@@ -54,25 +55,26 @@ impl fmt::Display for TreeKeyId {
 
 /// The keyed 128-bit hash of one key and the whole record that a replica stores for it.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug, serde::Serialize, serde::Deserialize)]
-// With the alignment of a `u128`, an `Option` of this type would take 32 bytes instead of 20. A busy replica
-// holds millions.
+// Packed, because with the alignment of a `u128`, an `Option` of this type would take 32 bytes instead of 20.
+// A busy replica holds millions of them.
 #[repr(Rust, packed(4))]
 pub struct EntryHash(#[serde(with = "postcard::fixint::le")] pub u128);
 
 /// Hashes a key and its canonically encoded record with SipHash-1-3-128, which takes little more than half
 /// the time of SipHash-2-4.
 ///
-/// The omitted rounds guard against an attacker who chooses messages and sees their hashes in order to
-/// recover the key. A client chooses keys and values, but never sees any bit of an entry hash or a digest:
-/// nodes exchange only salted hashes of digests, over connections that clients cannot read. No shortcut is
-/// known even for an attacker who does see hashes.
+/// The additional rounds of SipHash-2-4 guard against an attacker who chooses inputs and sees their hashes in
+/// order to recover the secret key. They are not needed here. A client chooses keys and values, but never
+/// sees any bit of an entry hash or a digest: nodes exchange only salted hashes of digests, over connections
+/// that clients cannot read. Even for an attacker who does see hashes, no practical attack on SipHash-1-3 is
+/// known.
 ///
-/// The whole key is hashed, because clients can make positions collide. The whole record is hashed, so that
-/// any difference between two replicas' states of the key is detected, including corruption. Each key has one
-/// entry hash.
+/// The hash covers the record's key and not just its position, because clients can make positions collide. It
+/// covers the whole record, so that any difference between two replicas' states of the key is detected,
+/// including corruption. Each key has one entry hash.
 ///
-/// The input is the key, the record, and the key's length as 32 bits. SipHash itself distinguishes total
-/// lengths.
+/// The input is the record's key, the record, and the key's length as 32 bits. The length fixes the boundary
+/// between key and record. The record's length is not needed, because SipHash includes the total length.
 #[must_use]
 pub fn entry_hash(tree_key: &TreeKey, record_key: &[u8], record: &[u8]) -> EntryHash {
     let mut hasher = sip128::SipHasher13::new_with_key(&tree_key.0);
@@ -149,8 +151,8 @@ impl std::iter::Sum for Digest {
 
 /// Hashes a digest with an exchange's salt. Peers see only these hashes, never the digests.
 ///
-/// Truncated hashes occasionally collide and hide a difference. The next salt gives different hashes, and
-/// finds it.
+/// An exchange truncates these hashes, so two different digests occasionally collide, which hides a
+/// difference. The next exchange uses another salt, and finds the difference.
 #[must_use]
 pub fn salted_hash(digest: &Digest, salt: u64) -> u64 {
     let mut bytes = [0; 24];

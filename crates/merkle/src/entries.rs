@@ -1,4 +1,4 @@
-//! Scanned entries: their validation, and their canonical division into leaves.
+//! The entries that a scan of the store returns: their validation, and their division into leaves.
 
 use std::collections::VecDeque;
 

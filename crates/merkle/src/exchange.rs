@@ -4,7 +4,19 @@
 //! The exchange follows the anti-entropy protocol in section 4.7 of DeCandia et al., "Dynamo: Amazon's Highly
 //! Available Key-value Store" (2007).
 //!
-//! The sides take turns, and each message responds to the previous one:
+//! The two sides send messages alternately, and each message responds to the previous one. The code uses
+//! these terms:
+//!
+//! - A *turn* is one message. Turns are numbered from 0.
+//! - A *cell* is an interval of positions whose contents the two sides compare. A leaf is an interval that
+//!   one replica keeps a digest for, whereas a cell exists only in an exchange. A cell may span many of a
+//!   replica's leaves, or lie inside one, so the two replicas need not have the same leaves.
+//! - An *item* is all the keys at one position, which is almost always a single key.
+//! - An *offer* describes the sender's contents of one cell, for the receiver to compare with its own. It is
+//!   either one hash of the whole cell, or a *hash list* with one hash per item.
+//!
+//! If the hash of a cell differs, the receiver splits the cell and offers the parts. If the cell is small,
+//! the receiver offers its hash list instead. The response to a hash list names the items that did not match.
 //!
 //! ```text
 //! initiator                                      responder
@@ -16,10 +28,9 @@
 //! At the end, each side knows which of its own positions are missing or different on the peer. The positions
 //! of keys are never sent, because the records sent for repair carry their own.
 //!
-//! A cell is an interval of positions, so the two leaf indexes may have different leaf boundaries. Hashes on
-//! the wire are short and are salted afresh for each exchange. A difference is missed about once in 20,000
-//! times, and the next exchange finds it. A caller that cannot wait for the next exchange can request an
-//! [exact](MerkleExchange::exact) one.
+//! Hashes on the wire are short and are salted afresh for each exchange. A collision hides a difference about
+//! once in 20,000 times, and the next exchange finds it. A caller that cannot wait for the next exchange can
+//! request an [exact](MerkleExchange::exact) one.
 
 mod actions;
 mod bits;
@@ -54,20 +65,22 @@ pub use offers::DIFFERENCES_MAX;
 
 /// The maximum number of outstanding scans in one exchange.
 pub const SCANS_AHEAD_MAX: usize = 64;
-/// The minimum number of keys for which a bulk transfer is suggested. The hash lists of a smaller tree fit in
-/// a few messages.
+/// The minimum number of keys for which [`MerkleAction::SuggestBulk`] is returned. For a smaller tree, the
+/// hashes of all keys fit in a few messages, so a bulk transfer would save little.
 const BULK_KEYS_MIN: u64 = 1_024;
-/// The maximum number of messages in an exchange. Each message makes cells 64 times smaller, so a longer
-/// exchange is not converging.
+/// The maximum number of messages in an exchange. Each message divides the differing intervals into about 64
+/// parts, so an exchange that needs more messages is not converging.
 const TURNS_MAX: u8 = 32;
 
 /// One side of a Merkle exchange over one tree.
 ///
 /// The driver executes every [`MerkleAction`] and passes the resulting events to
-/// [`handle_event`](Self::handle_event), until [`MerkleAction::Done`] or an error. The exchange works on a
-/// snapshot, but scans read the current store, so the driver rewinds each scan to the snapshot's cutoff with
-/// [`MerkleTree::entries_at`](crate::MerkleTree::entries_at). Without a cutoff, a concurrent write may appear
-/// as a difference, or may resolve one.
+/// [`handle_event`](Self::handle_event), until [`MerkleAction::Done`] or an error.
+///
+/// The exchange compares a snapshot as of a cutoff, but a scan reads the current contents of the store. The
+/// driver must therefore pass each scan through [`MerkleTree::entries_at`](crate::MerkleTree::entries_at),
+/// which undoes the writes since the cutoff. With [`Cutoff::NONE`] nothing is undone, so a concurrent write
+/// may appear as a difference, or may resolve one.
 pub struct MerkleExchange {
     tree: ReplicaGroup,
     cutoff: Cutoff,
@@ -76,13 +89,15 @@ pub struct MerkleExchange {
     params: ExchangeParams,
     scan_cache: ScanCache,
     state: ExchangeState,
-    /// Messages sent and received so far.
+    /// The number of messages sent and received so far, which is also the number of the next message.
     turn: u8,
-    /// The offers in the last message sent.
+    /// The cells that this side asked the peer to compare in its last message. The peer's response refers to
+    /// them by index.
     offers: Vec<SentOffer>,
     /// The local positions that are missing or different on the peer.
     differing: BTreeSet<u128>,
-    /// The position from which one of the sides stopped comparing, because it reached a limit.
+    /// The position at which one of the sides stopped comparing, because it reached one of the
+    /// [`ExchangeLimits`]. The next exchange resumes there.
     end: Option<u128>,
 }
 
@@ -105,9 +120,9 @@ enum ExchangeRole {
 impl MerkleExchange {
     /// Starts an exchange over `tree`. Returns the initiator's state machine and its first actions.
     ///
-    /// `salt` must be random and new for every exchange. `start` is the cursor from an earlier exchange
-    /// ([`MerkleDiffResult::resume`]); differences below it are not reported. A cursor outside the tree is
-    /// ignored.
+    /// `salt` must be random and new for every exchange. To continue an exchange that stopped at a limit,
+    /// pass its [`MerkleDiffResult::resume`] as `start`. Differences below that position are not reported. A
+    /// `start` outside the tree is ignored.
     #[must_use]
     pub fn initiate(
         tree: ReplicaGroup,
@@ -141,14 +156,14 @@ impl MerkleExchange {
     }
 
     /// Creates the responder's side of an exchange over `tree`. The snapshot must be taken at the cutoff in
-    /// the initiator's first message ([`Message::cutoff`]).
+    /// the initiator's first message ([`MerkleMessage::cutoff`]).
     #[must_use]
     pub fn respond(tree: ReplicaGroup, snapshot: TreeSnapshot, key_id: TreeKeyId) -> Self {
         Self::new(ExchangeRole::Responder, tree, snapshot, key_id)
     }
 
-    /// Selects 60-bit hashes, which miss no difference in practice and cost about four times the bytes. Both
-    /// sides must choose the same setting before they handle any event.
+    /// If `is_exact` is true, selects 60-bit hashes, which miss no difference in practice and cost about four
+    /// times the bytes. Both sides must choose the same setting before they handle any event.
     #[must_use]
     pub const fn exact(mut self, is_exact: bool) -> Self {
         self.params.is_exact = is_exact;
@@ -269,7 +284,8 @@ impl MerkleExchange {
         let Ok(DecodedTurn { peer_offers, differing, end }) = decoded else {
             return Err(ExchangeError::Malformed(turn));
         };
-        // An end at or below the start would make the same exchange repeat forever.
+        // The next exchange resumes at `end`. Unless `end` is above this exchange's start, the same exchange
+        // would repeat forever.
         if end.is_some_and(|end| end <= self.params.start) {
             return Err(ExchangeError::Malformed(turn));
         }
@@ -343,15 +359,18 @@ impl MerkleExchange {
         actions
     }
 
-    /// Ends an exchange in which no offers remain, and reports the differences.
+    /// Ends an exchange in which nothing is left to compare, and reports the differences.
     fn finish(&mut self) -> Vec<MerkleAction> {
         let found = self.differences();
         let differ = (!found.is_empty()).then_some(MerkleAction::Differences(found));
         differ.into_iter().chain([self.done(false)]).collect()
     }
 
-    /// Returns the differing positions between the start and the end. If the initiator has too many, it
-    /// lowers the end. The responder returns no cursor.
+    /// Returns the differing positions from the exchange's start up to `self.end`, and sets `self.end` to the
+    /// position at which the next exchange must resume.
+    ///
+    /// If the initiator has found more differences than it may report, that is the position of the first one
+    /// that it omits. On the responder it is `None`, because only the initiator resumes an exchange.
     fn differences(&mut self) -> Vec<u128> {
         let wanted =
             |position: &u128| *position >= self.params.start && self.end.is_none_or(|end| *position < end);

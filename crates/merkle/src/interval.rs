@@ -7,8 +7,9 @@ pub(crate) const POSITION_BITS: u8 = 128;
 
 /// All positions that share their first `depth` bits with `first`.
 ///
-/// Intervals are aligned to the whole position space. Partitions, leaves and the cells of an exchange are all
-/// such intervals, so any two of them either nest or are disjoint.
+/// Every interval has a size that is a power of two, and starts at a multiple of that size. Any two intervals
+/// therefore either nest or are disjoint. Partitions, leaves and the ranges that an exchange compares are all
+/// such intervals.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub struct PrefixInterval {
     first: u128,
@@ -30,7 +31,8 @@ impl PrefixInterval {
         }
     }
 
-    /// Returns the fewest intervals that tile `from..=to`, in order. Returns none if `to` is below `from`.
+    /// Returns the fewest intervals that together cover exactly `from..=to`, in order. Returns none if `to`
+    /// is below `from`.
     pub(crate) fn tile(from: u128, to: u128) -> impl Iterator<Item = Self> {
         let mut next = (from <= to).then_some(from);
         std::iter::from_fn(move || {

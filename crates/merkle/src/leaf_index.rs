@@ -33,15 +33,16 @@ const JOINED_KEYS_MAX: u64 = LEAF_KEYS_MAX / 2;
 #[derive(Clone, Debug)]
 pub struct LeafIndex {
     interval: PrefixInterval,
-    /// Never empty, ordered by position; together they tile `interval`.
+    /// The leaves in position order, in at least one chunk. Together they cover `interval` without gaps or
+    /// overlaps.
     chunks: Vec<LeafChunk>,
     /// The lowest position of each chunk, stored contiguously to make the search cache-friendly.
     firsts: Vec<u128>,
     /// The digest of each chunk.
     totals: Vec<Digest>,
     total: Digest,
-    /// The most recently flagged position and the location of its leaf, cached because that position is
-    /// usually written next.
+    /// The position that was last passed to `flag`, and the location of its leaf. A write usually flags a
+    /// position and then updates it, so this cache saves the second search.
     last_flagged: Option<(u128, LeafLocation)>,
 }
 
@@ -51,7 +52,7 @@ pub struct LeafIndex {
 pub enum RefineOutcome {
     /// The scan matched the leaf's digest.
     Exact,
-    /// The digest had drifted from the store. The leaf index now matches the scan.
+    /// The leaf's digest did not match the store. The leaf index now matches the scan.
     Drifted,
     /// The leaf was dirty after a crash, so its digest was not trusted. The leaf index now matches the scan.
     Restored,
@@ -114,9 +115,10 @@ impl LeafIndex {
     /// write, or `None` if there is no record.
     ///
     /// Call this after the write is committed, from one writer at a time. Returns the leaf's interval if the
-    /// leaf is overfull; the driver should then scan it and call [`refine`](Self::refine) before the next
-    /// write. Otherwise every write to that leaf returns the interval again. The digests stay correct, but
-    /// exchanges read more keys.
+    /// leaf now has too many keys. The driver should then scan that interval and call
+    /// [`refine`](Self::refine) before the next write, which splits the leaf. Until it does, every write to
+    /// that leaf returns the interval again. The digests stay correct in the meantime, but exchanges read
+    /// more keys.
     ///
     /// # Panics
     /// Panics if `position` is outside the interval, because this bug in the caller would corrupt the
@@ -131,8 +133,9 @@ impl LeafIndex {
         self.write(position, old, new, &mut Vec::new())
     }
 
-    /// Like [`apply`](Self::apply), but also appends to `removed` the first positions of checkpointed leaves
-    /// that were joined into their lower siblings.
+    /// Like [`apply`](Self::apply), but also reports which checkpointed leaves no longer exist. A delete may
+    /// join a leaf into its lower sibling. If a checkpoint contains that leaf, its first position is appended
+    /// to `removed`, so that the next checkpoint can delete it.
     pub(crate) fn write(
         &mut self,
         position: u128,
@@ -158,8 +161,9 @@ impl LeafIndex {
         overfull
     }
 
-    /// Replaces a leaf with the canonical leaves for `entries`, which must be all of the store's entries in
-    /// `interval`, in position order. The scan overrides the leaf's digest.
+    /// Rebuilds a leaf from a scan, halving it until no part has more than [`LEAF_KEYS_MAX`] keys. `entries`
+    /// must be all of the store's entries in `interval`, in position order. If the scan disagrees with the
+    /// leaf's digest, the scan wins.
     ///
     /// # Errors
     /// Fails if `interval` is not currently a leaf, or if the entries are out of order or outside it.
@@ -187,7 +191,8 @@ impl LeafIndex {
         };
         self.total += delta;
         let flags = leaf.flags.without(LeafFlags::DIRTY).with(LeafFlags::CHANGED);
-        // Only the first new leaf starts at the position under which the old leaf was checkpointed.
+        // A checkpoint stores each leaf under its first position. Only the first new leaf has the same first
+        // position as the old leaf, so only it can inherit `CHECKPOINTED`.
         let flags = |index| if index == 0 { flags } else { flags.without(LeafFlags::CHECKPOINTED) };
         let leaves = leaves.into_iter().enumerate().map(|(index, leaf)| PackedLeaf::new(leaf, flags(index)));
         self.chunks[location.chunk].replace(location.leaf, &leaves.collect::<Vec<_>>());
@@ -334,8 +339,8 @@ impl LeafIndex {
         LeafLocation { chunk, leaf: self.chunks[chunk].index_of(position) }
     }
 
-    /// Repeatedly joins the leaf at `position` with its sibling while both are small. No scan is needed,
-    /// because digests add.
+    /// Repeatedly joins the leaf at `position` with its sibling while they have at most `JOINED_KEYS_MAX`
+    /// keys together. No scan is needed, because the joined digest is the sum of the two digests.
     fn join_small(&mut self, position: u128, removed: &mut Vec<u128>) {
         while let Some((lower, upper, joined)) = self.joinable(position) {
             let moved = self.packed_leaf(upper);
@@ -346,8 +351,9 @@ impl LeafIndex {
         }
     }
 
-    /// If the leaf at `position` and its sibling are both leaves and are small enough, returns their
-    /// locations in order and the joined leaf.
+    /// Checks whether the leaf at `position` can be joined with its sibling: the sibling interval must be a
+    /// single leaf, and the two must be small enough. If so, returns the locations of the lower and the upper
+    /// leaf, and the joined leaf.
     fn joinable(&self, position: u128) -> Option<(LeafLocation, LeafLocation, PackedLeaf)> {
         let interval = self.packed_leaf(self.locate(position)).interval().parent()?;
         if !self.interval.covers(&interval) {

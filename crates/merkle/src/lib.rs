@@ -2,54 +2,63 @@
 //! find the keys that differ. See Merkle, "A Digital Signature Based on a Conventional Encryption Function"
 //! (1987), and section 4.7 of DeCandia et al., "Dynamo: Amazon's Highly Available Key-value Store" (2007).
 //!
-//! The crate does no I/O and reads no clocks. Its driver sends messages, scans the store, saves checkpoints
-//! and repairs keys.
+//! The crate does no I/O and reads no clocks. Its caller, the *driver*, sends messages, scans the store,
+//! saves checkpoints and repairs keys.
 //!
-//! A replica keeps a [`MerkleTree`] alongside its store. The tree's [`LeafIndex`] divides its range of ring
-//! positions into leaves of at most [`LEAF_KEYS_MAX`] keys. A leaf holds no keys, only their count and the
-//! sum of their [`EntryHash`]s. Two nodes compare the roots of all their shared trees in one message
-//! ([`RootHashes`]). Where the roots differ, an [`MerkleExchange`] finds the differing positions:
+//! A key's *position* is its 128-bit place on the ring. A replica keeps a [`MerkleTree`] alongside its store.
+//! The tree's [`LeafIndex`] divides its range of positions into leaves of at most [`LEAF_KEYS_MAX`] keys. A
+//! leaf holds no keys, only a [`Digest`]: their count and the sum of their [`EntryHash`]es. To learn which
+//! keys a leaf has, the crate asks the driver to *scan* that range of the store.
+//!
+//! Two nodes compare the roots of all their shared trees in one message ([`RootHashes`]). Where the roots
+//! differ, a [`MerkleExchange`] finds the differing positions:
 //!
 //! ```
 //! use std::collections::{BTreeMap, VecDeque};
 //! use chinwag_merkle::{
-//!     MerkleAction, Cutoff, EntryHash, TreeEntry, MerkleExchange, MerkleEvent, PrefixInterval, MerkleTree, ReplicaGroup, TreeKey, element,
+//!     Cutoff, EntryHash, MerkleAction, MerkleEvent, MerkleExchange, MerkleTree, PrefixInterval,
+//!     ReplicaGroup, TreeEntry, TreeKey, entry_hash,
 //! };
 //!
 //! /// A replica: a store ordered by position, and its Merkle tree.
-//! struct CrashingReplica {
+//! struct Replica {
 //!     store: BTreeMap<u128, EntryHash>,
 //!     tree: MerkleTree,
 //! }
 //!
-//! impl CrashingReplica {
+//! impl Replica {
 //!     fn write(&mut self, position: u128, record: EntryHash, now: u64) {
 //!         let old = self.store.insert(position, record);
-//!         if let Some(crowded) = self.tree.apply(position, old, Some(record), now) {
-//!             let _exact = self.tree.refine(crowded, &self.scan(crowded)).expect("it is a leaf");
+//!         if let Some(overfull) = self.tree.apply(position, old, Some(record), now) {
+//!             let _outcome = self.tree.refine(overfull, &self.scan(overfull)).expect("it is a leaf");
 //!         }
 //!     }
 //!
 //!     fn scan(&self, interval: PrefixInterval) -> Vec<TreeEntry> {
 //!         let held = self.store.range(interval.first()..=interval.last());
-//!         held.map(|(position, element)| TreeEntry { position: *position, element: *element }).collect()
+//!         held.map(|(&position, &entry_hash)| TreeEntry { position, entry_hash }).collect()
 //!     }
 //! }
 //!
 //! // One replica missed one of last minute's writes. Some of this second's writes are still in flight.
 //! let tree_key = TreeKey::new(*b"cluster's secret");
-//! let record = |key: u128| element(&tree_key, &key.to_be_bytes(), b"a record");
-//! let (minute, now) = (1_800_000_000_000, 1_800_000_060_000);
-//! let cut = Cutoff::at(now, 5_000);
-//! let mut sides = [(); 2].map(|()| CrashingReplica { store: BTreeMap::new(), tree: MerkleTree::new(PrefixInterval::WHOLE) });
+//! let record = |key: u128| entry_hash(&tree_key, &key.to_be_bytes(), b"a record");
+//! let minute_ago: u64 = 1_800_000_000_000;
+//! let now = minute_ago + 60_000;
+//! let cutoff = Cutoff::at(now, 5_000);
+//! let mut sides =
+//!     [(); 2].map(|()| Replica { store: BTreeMap::new(), tree: MerkleTree::new(PrefixInterval::WHOLE) });
 //! for (number, replica) in sides.iter_mut().enumerate() {
-//!     replica.tree.settle(cut.previous());
-//!     (0..1000).set_filter(|key| *key != 7 || number == 0).for_each(|key| replica.write(key << 100, record(key), minute));
+//!     replica.tree.set_horizon(cutoff.previous());
+//!     for key in (0..1000_u128).filter(|key| *key != 7 || number == 0) {
+//!         replica.write(key << 100, record(key), minute_ago);
+//!     }
 //!     (1000..1010 + 5 * number as u128).for_each(|key| replica.write(key << 100, record(key), now));
 //! }
 //!
 //! let id = ReplicaGroup { partition: 0, n: 3 };
-//! let [here, there] = sides.each_ref().map(|replica| replica.tree.at(cut).expect("the cut is not forgotten"));
+//! let [here, there] =
+//!     sides.each_ref().map(|replica| replica.tree.snapshot_at(cutoff).expect("the horizon is older"));
 //! let (initiator, first) = MerkleExchange::initiate(id, here, tree_key.id(), 0x5A17, None);
 //! let mut exchanges = [initiator, MerkleExchange::respond(id, there, tree_key.id())];
 //!
@@ -59,7 +68,7 @@
 //!     let (to, input) = match action {
 //!         MerkleAction::Send(message) => (1 - side, MerkleEvent::Message(message)),
 //!         MerkleAction::Scan(interval) => {
-//!             let entries = sides[side].tree.entries_at(cut, interval, sides[side].scan(interval));
+//!             let entries = sides[side].tree.entries_at(cutoff, interval, sides[side].scan(interval));
 //!             (side, MerkleEvent::Scanned { interval, entries })
 //!         }
 //!         MerkleAction::Differences(positions) => {
@@ -82,28 +91,32 @@
 //! Equal sets have equal digests, regardless of write order and leaf boundaries. Clients can choose keys, but
 //! do not know the cluster's tree key, so they cannot make digests collide.
 //!
-//! **Leaves.** Leaves are bit prefixes of the position space, and adapt to the distribution of keys. An
-//! overfull leaf requests a scan and is split ([`MerkleTree::refine`]); two small sibling leaves are joined
-//! automatically. Any two leaf indexes can be compared, because their intervals either nest or are disjoint.
-//! A leaf index can be [split](LeafIndex::split_off) and [joined](LeafIndex::join) at any position. Clones
-//! share leaves copy-on-write, so snapshots are cheap.
+//! **Leaves.** A leaf covers all positions that share a bit prefix, and the prefix lengths adapt to the
+//! distribution of keys. A leaf with too many keys is scanned and split ([`MerkleTree::refine`]); two small
+//! sibling leaves are joined automatically. Two replicas may therefore have different leaves. They can still
+//! be compared, because any two prefix ranges either nest or are disjoint. A leaf index can be
+//! [split](LeafIndex::split_off) and [joined](LeafIndex::join) at any position. Clones share leaves
+//! copy-on-write, so snapshots are cheap.
 //!
-//! **Exchanges.** The first few hundred hashes do most of the work of locating differences. Hashes on the
-//! wire are short, mostly 15 bits, and are salted afresh for each exchange. A difference is missed about once
-//! in 20,000 times; the 64-bit roots then still differ, and the next exchange finds it. If many cells
-//! (subranges of the tree) differ, they are subdivided before their keys are listed. Each side learns which
-//! of its own positions are missing or different on the peer, without sending any key's position. No leaf is
-//! scanned twice.
+//! **Exchanges.** The responder divides the tree into a few hundred ranges and sends a hash of each, which
+//! rules out most of the tree in one message. The ranges that differ are subdivided until they are small
+//! enough to list one hash per key. Each side thus learns which of its own positions are missing or different
+//! on the peer, although no key's position is sent. No leaf is scanned twice.
+//!
+//! Hashes on the wire are short, mostly 15 bits, so a collision hides a difference about once in 20,000
+//! times. The 64-bit roots then still differ, which causes another exchange. That exchange hashes with a new
+//! salt, and finds the difference.
 //!
 //! **Writes in flight.** Comparing the current state would report every write that has not yet reached one of
 //! the replicas. Both sides therefore compare their state as of a [`Cutoff`] some seconds in the past. Each
-//! tree retains the recent versions of its keys for this purpose, including versions that were already
-//! superseded on arrival ([`MerkleTree::record_superseded`]).
+//! tree retains the hashes of recent versions of its keys for this purpose. That includes versions that
+//! arrived after a newer one, and so were never current on this replica ([`MerkleTree::record_superseded`]).
 //!
-//! **Crashes.** Digests are kept in memory, and a periodic [`TreeCheckpoint`] saves those that changed.
-//! Between checkpoints, the first write to a leaf carries a [dirty mark](MerkleTree::mark) in its batch.
-//! After a crash, only marked leaves are [dirty](MerkleTree::next_dirty_leaf) and must be scanned. If a
-//! digest drifts from the store anyway, a scan of the leaf corrects it ([`MerkleTree::refine`]).
+//! **Crashes.** Digests are kept in memory, and a periodic [`TreeCheckpoint`] saves those that changed. The
+//! first write to a leaf after a checkpoint also stores a [dirty mark](MerkleTree::mark), in the same atomic
+//! batch. The mark says that the leaf's saved digest is out of date. After a crash, only the marked leaves
+//! are [dirty](MerkleTree::next_dirty_leaf) and must be scanned. If a digest comes to disagree with the store
+//! for any other reason, a scan of the leaf corrects it ([`MerkleTree::refine`]).
 //!
 //! # Guarantees
 //!
@@ -114,8 +127,8 @@
 //!   nothing.
 //! - No incoming message causes a panic, and a lost, duplicated or malformed message never makes an exchange
 //!   report a result.
-//! - The reads, memory and traffic that hostile messages or keys with colliding positions can cause are
-//!   bounded.
+//! - Neither hostile messages nor keys with colliding positions can cause unbounded reads, memory use or
+//!   traffic.
 
 mod cutoff;
 mod digest;

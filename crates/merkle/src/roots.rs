@@ -39,7 +39,8 @@ struct RootHash {
     salted: u64,
 }
 
-/// The reason why two nodes' trees cannot be compared. No repair may run, because it would copy every key.
+/// The reason why two nodes' trees cannot be compared. The nodes must not repair each other, because every
+/// key would appear to differ and would be copied.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, thiserror::Error)]
 pub enum TreeMismatchError {
     /// The peer runs a release with a different message format.
@@ -76,8 +77,9 @@ impl RootHashes {
         Self { version: VERSION, scheme: SCHEME, key_id, cutoff, salt, entries }
     }
 
-    /// Returns the sender's cutoff, at which the receiver must compute its root digests. A receiver with a
-    /// lower cutoff responds with that cutoff instead, and the sender retries.
+    /// Returns the sender's cutoff, at which the receiver must compute its root digests. If the receiver's
+    /// own cutoff is earlier, the receiver responds with its own cutoff instead of comparing, and the sender
+    /// retries with that one.
     #[must_use]
     pub const fn cutoff(&self) -> Cutoff {
         self.cutoff

@@ -20,18 +20,20 @@ pub use checkpoint::TreeCheckpoint;
 
 /// A replica's Merkle tree, which a single writer keeps in sync with the store.
 ///
-/// For each write, call [`mark`](Self::mark) while building the batch, submit the batch to the store, and
-/// then call [`apply`](Self::apply). For crash recovery, a tree's batches must become durable in the order of
-/// submission, including the batch of a [`checkpoint`](Self::checkpoint).
+/// For each write, call [`mark`](Self::mark) while building the store's atomic write batch, submit the batch,
+/// and then call [`apply`](Self::apply). For crash recovery, a tree's batches must become durable in the
+/// order of submission, including the batch of a [`checkpoint`](Self::checkpoint).
 #[derive(Debug)]
 pub struct MerkleTree {
     leaf_index: LeafIndex,
     recent: RecentVersions,
-    /// The dirty marks issued since the last checkpoint, and those found at startup.
+    /// The dirty marks (see [`Self::mark`]) that are in the store, and that the next checkpoint deletes:
+    /// those issued since the last checkpoint, and those found at startup.
     marks: BTreeSet<PrefixInterval>,
     /// The first positions of checkpointed leaves that have since been joined into another leaf.
     removed: BTreeSet<u128>,
-    /// The first position of the first dirty leaf, or `None` if no leaf is dirty.
+    /// The first position of the first dirty leaf, or `None` if no leaf is dirty. A leaf is dirty if its
+    /// restored digest may be stale after a crash.
     first_dirty: Option<u128>,
 }
 
@@ -72,11 +74,12 @@ impl MerkleTree {
     }
 
     /// Restores a tree from the leaves that [`checkpoint`](Self::checkpoint) returned, in position order, and
-    /// all remaining dirty marks. Do not pass leaves hashed with another [`SCHEME`](crate::SCHEME) or
-    /// [`TreeKeyId`](crate::TreeKeyId). Ranges without a leaf become dirty, and must be scanned.
+    /// all [dirty marks](Self::mark) that are still stored. Do not pass leaves hashed with another
+    /// [`SCHEME`](crate::SCHEME) or [`TreeKeyId`](crate::TreeKeyId).
     ///
-    /// Do not compare the tree with a peer's until [`first_dirty`](Self::first_dirty) returns `None`. Writes
-    /// may be applied immediately.
+    /// Leaves that overlap a mark, and ranges without a leaf, become *dirty*: their digests are unknown until
+    /// they are scanned. Do not compare the tree with a peer's until
+    /// [`next_dirty_leaf`](Self::next_dirty_leaf) returns `None`. Writes may be applied immediately.
     #[must_use]
     pub fn restore(
         interval: PrefixInterval,
@@ -91,9 +94,10 @@ impl MerkleTree {
         tree
     }
 
-    /// Announces a write to a key at `position`. Returns a dirty mark if one must be stored in the write's
-    /// batch. Until the next checkpoint, the mark records that the checkpointed digests of its interval may
-    /// be stale. A driver that writes no checkpoints need not call this.
+    /// Announces a write to a key at `position`. If this is the first write to its leaf since the last
+    /// checkpoint, returns a *dirty mark*, which the driver must store in the same batch as the write. The
+    /// mark is the leaf's interval. After a crash, it shows that the checkpointed digests in that interval
+    /// may be stale. A driver that writes no checkpoints need not call this.
     ///
     /// # Panics
     /// Panics if `position` is outside the tree's interval.
@@ -109,9 +113,9 @@ impl MerkleTree {
     /// `timestamp_ms` is the write time of the record's newest version, in milliseconds since the Unix epoch
     /// by its coordinator's clock. Pass 0 to include the write at every cutoff.
     ///
-    /// Returns the leaf's interval if the leaf is overfull. The driver should then scan it and call
-    /// [`refine`](Self::refine) before the next write. Otherwise every write to that leaf returns the
-    /// interval again.
+    /// Returns the leaf's interval if the leaf now has too many keys. The driver should then scan that
+    /// interval and call [`refine`](Self::refine) before the next write, which splits the leaf. Until it
+    /// does, every write to that leaf returns the interval again.
     ///
     /// # Panics
     /// Panics if `position` is outside the tree's interval, because this bug in the caller would corrupt the
@@ -132,9 +136,12 @@ impl MerkleTree {
     }
 
     /// Records a version that arrived late, when the key's record already had a newer version as a sibling or
-    /// a successor. `current` is the record's current entry hash, and `arrived` is the hash that the late
-    /// version would have alone. Other replicas stored that version for a while, so without this call a
-    /// cutoff between the two versions would show a false difference.
+    /// a successor. `current` is the record's current entry hash. `arrived` is the entry hash of a record
+    /// that holds only the late version, and `timestamp_ms` is that version's write time.
+    ///
+    /// Replicas that received the versions in order show the late version at any cutoff between the two
+    /// writes. This call makes the local tree show it too. Otherwise such a cutoff would reveal a false
+    /// difference.
     ///
     /// If the late version changed the record, call [`apply`](Self::apply) first.
     pub fn record_superseded(
@@ -147,8 +154,8 @@ impl MerkleTree {
         self.recent.record_superseded(position, current, arrived, timestamp_ms);
     }
 
-    /// Rebuilds a leaf from `entries`, which must be all of the store's entries in `interval`, in position
-    /// order.
+    /// Rebuilds a leaf from a scan: corrects its digest, and splits it if it has too many keys. `entries`
+    /// must be all of the store's entries in `interval`, in position order.
     ///
     /// # Errors
     /// Fails if `interval` is not currently a leaf, or if the entries are out of order or outside it.
@@ -162,9 +169,9 @@ impl MerkleTree {
         Ok(outcome)
     }
 
-    /// Returns the changes to persist since the last checkpoint. Their batch must follow those of all writes
-    /// applied so far, and precede those of all later writes. The checkpoint is empty while any leaf is
-    /// dirty.
+    /// Returns the changes since the last checkpoint, for the driver to persist in one batch. That batch must
+    /// follow the batches of all writes applied so far, and precede those of all later writes. The checkpoint
+    /// is empty while any leaf is [dirty](Self::next_dirty_leaf).
     pub fn checkpoint(&mut self) -> TreeCheckpoint {
         if self.first_dirty.is_some() {
             return TreeCheckpoint::default();
@@ -180,16 +187,19 @@ impl MerkleTree {
         }
     }
 
-    /// Sets the horizon, the oldest cutoff at which the tree can be compared, and discards versions that only
-    /// older cutoffs need. Recent versions are retained only after the first call, so call this at startup
-    /// and once per cutoff period. The horizon may move backwards, because the replica's clock may have been
-    /// wrong. Writes whose history was already discarded are then also included at the earlier cutoffs.
+    /// Sets the *horizon*, the oldest cutoff at which the tree can be compared, and discards the versions
+    /// that only older cutoffs need. The tree retains no versions before the first call, so call this at
+    /// startup and then once per cutoff period.
+    ///
+    /// The horizon may move backwards, for example when the replica's clock is corrected. Discarded versions
+    /// do not come back, so a snapshot at such an earlier cutoff may include writes that were made after it.
     pub fn set_horizon(&mut self, horizon: Cutoff) {
         self.recent.set_horizon(horizon);
     }
 
-    /// Discards all version history, so that every cutoff shows the current state. Use this when a replica
-    /// has lost or dropped records, and must not appear to have the versions that they replaced.
+    /// Discards all recent versions, so that every cutoff shows the current state. Call this when a replica
+    /// has lost or dropped records. Otherwise a snapshot at an earlier cutoff would show older versions of
+    /// those records, which the replica does not have either.
     pub fn clear_history(&mut self) {
         self.recent.clear();
     }
@@ -207,7 +217,8 @@ impl MerkleTree {
         &self.leaf_index
     }
 
-    /// Returns the root digest as of a cutoff, or `None` if the cutoff is below the horizon.
+    /// Returns the root digest as of a cutoff, or `None` if the cutoff is older than the
+    /// [horizon](Self::set_horizon).
     #[must_use]
     pub fn total_at(&self, cutoff: Cutoff) -> Option<Digest> {
         let mut total = self.recent.can_rewind_to(cutoff).then(|| self.leaf_index.total())?;
@@ -218,7 +229,8 @@ impl MerkleTree {
         Some(total)
     }
 
-    /// Returns a snapshot as of a cutoff, or `None` if the cutoff is below the horizon.
+    /// Returns a snapshot as of a cutoff, or `None` if the cutoff is older than the
+    /// [horizon](Self::set_horizon).
     #[must_use]
     pub fn snapshot_at(&self, cutoff: Cutoff) -> Option<TreeSnapshot> {
         let mut leaf_index = self.recent.can_rewind_to(cutoff).then(|| self.leaf_index.clone())?;
@@ -229,8 +241,9 @@ impl MerkleTree {
         Some(TreeSnapshot { leaf_index, cutoff })
     }
 
-    /// Rewinds a scan of `interval` to a cutoff, for an exchange over a snapshot. `entries` must be all of
-    /// the store's entries in the interval, scanned since the last [`apply`](Self::apply).
+    /// Converts a scan of the current store into the entries as of `cutoff`, by undoing all later writes. An
+    /// exchange needs this so that its scans agree with its snapshot. `entries` must be all of the store's
+    /// entries in `interval`, scanned since the last [`apply`](Self::apply).
     #[must_use]
     pub fn entries_at(
         &self,
@@ -258,10 +271,12 @@ impl MerkleTree {
         entries
     }
 
-    /// Returns the time after which cutoffs include the current record of the key at `position`, whose entry
-    /// hash is `current`. The time is in milliseconds since the Unix epoch, rounded down to a cutoff period,
-    /// or 0 if every cutoff includes the record. It is later than the record's write time if the record
-    /// replaced a version with a timestamp from a faster clock.
+    /// Returns the time that a cutoff must exceed in order to include the current record of a key. The key is
+    /// identified by its `position` and its `current` entry hash. The time is in milliseconds since the Unix
+    /// epoch, rounded down to a cutoff period, or 0 if every cutoff includes the record.
+    ///
+    /// The time is normally the record's own write time. If the record replaced a version with a later
+    /// timestamp, which a faster clock had assigned, it is that later timestamp.
     #[must_use]
     pub fn included_after_ms(&self, position: u128, current: Option<EntryHash>) -> u64 {
         self.recent.included_after_ms(position, current)

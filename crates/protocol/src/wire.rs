@@ -199,7 +199,8 @@ pub enum Request {
     CreateBucket(BucketSettings),
     /// Changes the limits of a bucket.
     SetBucket(BucketSettings),
-    /// A readiness check. It fails unless this node has joined the ring and confirmed its configuration.
+    /// A readiness check. It fails unless this node is a member of the ring and, since it started, has
+    /// checked with a majority of the voters that it knows the newest cluster configuration.
     Ready,
     /// Reads or changes a register.
     Register(RegisterRequest),

@@ -1,10 +1,20 @@
 //! Acceptor reconfiguration for registers: which nodes may vote in a replica group, and from which nodes a
-//! new acceptor must transfer state first.
+//! new acceptor must copy state first.
 //!
-//! The acceptors of a replica group are its [read replicas](Placement::read_replicas), under the
-//! [epoch](Placement::epoch) of its placement. They therefore change when reads switch. An old acceptor stops
-//! voting when it learns of the switch, and a new acceptor votes only after it has copied the state of old
-//! acceptors that have stopped. So two majorities never vote at the same time.
+//! Each key of a register bucket is a Paxos instance. To *vote* is to respond to its prepare and accept
+//! requests, and an acceptor's *votes* are the promises and accepted values that it has stored.
+//!
+//! The acceptors of a replica group are the replicas that serve its reads ([`Placement::read_replicas`]), and
+//! their ballots carry the [epoch](Placement::epoch) of the group's placement. When the group moves to other
+//! nodes, one configuration redirects its reads from the old replicas to the new ones
+//! ([`MovePhase::ReadsSwitched`]). That configuration therefore also replaces the acceptors. The old and the
+//! new acceptors never choose values at the same time, for these reasons:
+//!
+//! 1. An old acceptor stops voting as soon as it learns that configuration.
+//! 2. A new acceptor votes only after it has copied the state of old acceptors that have stopped, either
+//!    directly or from another new acceptor.
+//! 3. The state comes from so many old acceptors that the others cannot form a majority. So the old acceptors
+//!    can choose no further value, and the copy contains every value that they chose.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -16,17 +26,21 @@ use crate::{
 };
 use chinwag_membership::NodeId;
 
-/// The acceptor status of one data directory in each replica group. A node persists the statuses before it
-/// votes or reports based on them.
+/// The acceptor status of one data directory in each replica group. A node must persist a change of these
+/// statuses before it votes under them or reports them.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct AcceptorStatuses(BTreeMap<ReplicaGroup, StoredStatus>);
 
+/// The persisted form of an [`AcceptorStatus`]. A group without a stored status has
+/// [`AcceptorStatus::NoState`].
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 enum StoredStatus {
-    /// The node became a replica before reads switched, so no vote has been cast in its name among the new
-    /// acceptors.
+    /// The node became a replica in a move, before the new replicas took over as acceptors. It has not voted
+    /// as one of the new acceptors, so it has no votes that it could have forgotten.
     New,
-    /// The acceptor's state is complete. Holds the move's epoch if the state was transferred during a move.
+    /// The node has all the state that an acceptor needs. If it acquired that state as a new acceptor in a
+    /// move, the variant holds the [epoch of that move](Placement::move_epoch). The epoch shows whether the
+    /// state is complete for the new set of acceptors, or only for the old one.
     Complete(Option<Epoch>),
 }
 
@@ -35,21 +49,26 @@ enum StoredStatus {
 pub enum AcceptorStatus {
     /// The member is an acceptor.
     Voting,
-    /// The member was an acceptor until reads switched.
+    /// The member was an acceptor until a move redirected the group's reads to the new replicas. It has
+    /// stopped voting, and the new acceptors can copy its state. If it is also one of the new replicas, it
+    /// must complete a state transfer before it votes again.
     Former,
     /// The member will be an acceptor and has not voted yet.
     New,
-    /// The member has no acceptor state, or has lost votes that were cast in its name.
+    /// The member has no usable acceptor state. Either it has none, or votes that it had stored were
+    /// destroyed, for example by a disk failure.
     NoState,
 }
 
-/// Describes one member's copy of a key range of a replica group's registers.
+/// The condition of one member's acceptor state for one range of register keys. State transfer uses it to
+/// decide whether that member's copy of the range can be trusted.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct RangeCopy {
     /// The member's acceptor status, or [`AcceptorStatus::NoState`] if corruption may have destroyed votes in
     /// the range.
     pub status: AcceptorStatus,
-    /// True if the member's write-ahead log had an incomplete end, which may have held an acknowledged vote.
+    /// True if the member's write-ahead log ended in an incomplete record. That record may have been a vote
+    /// that the member had already acknowledged, so the copy may lack a vote.
     pub is_uncertain: bool,
 }
 
@@ -70,7 +89,9 @@ impl AcceptorStatuses {
         me: NodeId,
         storage_id: StorageId,
     ) -> Self {
-        // A member that was listed at bootstrap and has no storage id yet has never voted.
+        // The configuration does not list this node, or lists it with another data directory, so this
+        // directory has no status. An entry without a storage id is not a mismatch: such a member was listed
+        // at bootstrap and has never voted, so it has no votes that this directory could lack.
         if current.members.get(&me).is_none_or(|it| it.storage_id.is_some_and(|it| it != storage_id)) {
             return Self::default();
         }
@@ -85,8 +106,12 @@ impl AcceptorStatuses {
             } else if is_same_lineage && before.has_registers(group) {
                 previous
             } else {
-                // This data directory was the member's before the group had registers, so it has missed no
-                // vote.
+                // This node is a replica, and `before` gives it no status to carry over. There are two cases:
+                // - The group had no registers in `before`.
+                // - `current` does not descend from `before`, so the node has just begun to follow this
+                //   cluster. The caller rejects a data directory with another cluster's registers.
+                //
+                // In both cases the node has never voted in this group, so its empty state is complete.
                 Some(if is_read_replica {
                     StoredStatus::voting(placement)
                 } else {
@@ -125,7 +150,8 @@ impl AcceptorStatuses {
         self.0.insert(group, StoredStatus::voting(configuration.placement(group)));
     }
 
-    /// Removes the node's acceptor status in a replica group, after it has lost a vote.
+    /// Removes the node's status in a replica group, which then reads as [`AcceptorStatus::NoState`]. Call
+    /// this when votes that the node had stored were destroyed, for example by disk corruption.
     pub fn demote(&mut self, group: ReplicaGroup) {
         self.0.remove(&group);
     }
@@ -160,8 +186,8 @@ impl ClusterConfiguration {
             .map(|statuses| statuses.status(self, group))
     }
 
-    /// Returns the acceptors of a replica group that are current members and have not reported that they are
-    /// voting.
+    /// Returns the acceptors of a replica group that may still be waiting for a state transfer: those that
+    /// are current members and have not reported the status [`AcceptorStatus::Voting`].
     pub fn catching_up(&self, group: ReplicaGroup, reports: &NodeReports) -> impl Iterator<Item = NodeId> {
         let is_voting = move |id| {
             reports.get(&id).and_then(|report| self.acceptor_status(group, report))
@@ -206,7 +232,8 @@ impl ClusterConfiguration {
             matching.sort_by_key(|&id| id != member);
             matching.get(..needed).map(<[NodeId]>::to_vec)
         };
-        // Half of the acceptors, rounded up, intersect every majority.
+        // A chosen value was accepted by a majority. Any half of the acceptors, rounded up, includes a member
+        // of that majority, and so has the value.
         let placement = self.placement(group);
         let acceptors = placement.read_replicas();
         let old_acceptors = placement.old_replicas();
@@ -214,6 +241,8 @@ impl ClusterConfiguration {
             AcceptorStatus::Voting | AcceptorStatus::NoState => {
                 pick(acceptors, AcceptorStatus::Voting, acceptors.len().div_ceil(2))
             }
+            // This member has not voted since the acceptors changed, so it needs only the values that the old
+            // acceptors chose. An acceptor that is already voting has copied all of them.
             AcceptorStatus::New | AcceptorStatus::Former => pick(acceptors, AcceptorStatus::Voting, 1)
                 .or_else(|| {
                     pick(old_acceptors, AcceptorStatus::Former, old_acceptors.len().div_ceil(2).max(1))
@@ -222,11 +251,14 @@ impl ClusterConfiguration {
     }
 
     /// Returns the members whose copies of one key range `member` must merge before it votes in that range
-    /// again, or `None` if those copies may all lack a chosen value. `own_status` is the member's status,
-    /// ignoring any corruption. `copies` describes the available copies, including the member's own.
+    /// again. Returns `None` if a chosen value could be missing from all usable copies. `own_status` is the
+    /// status that `member` would have without any corruption. `copies` describes the available copies,
+    /// including the member's own.
     ///
-    /// Intact copies suffice if they intersect every majority. Uncertain copies count only when all replicas
-    /// have responded. A chosen value is then missed only if every copy that acknowledged it is destroyed.
+    /// The intact copies suffice if every majority includes one of them. Otherwise the
+    /// [uncertain](RangeCopy::is_uncertain) copies are used too, but only once all replicas have responded.
+    /// All surviving copies are then merged, so a chosen value is missed only if every acceptor that accepted
+    /// it has lost it.
     pub fn copies_to_merge(
         &self,
         group: ReplicaGroup,
@@ -238,8 +270,9 @@ impl ClusterConfiguration {
             .placement(group)
             .write_replicas()
             .all(|id| copies.contains_key(&id) || !self.is_current_member(id));
-        // Once this member has voted, a former acceptor's copy may contain registers that have since been
-        // deleted and garbage-collected.
+        // A former acceptor's copy dates from the change of acceptors. If `member` has voted since then, the
+        // new acceptors may have deleted and garbage-collected registers that the copy still contains.
+        // Merging the copy would bring them back, so it is usable only for a member that has not voted since.
         let is_current = |status| match status {
             AcceptorStatus::Voting => true,
             AcceptorStatus::Former => matches!(own_status, AcceptorStatus::New | AcceptorStatus::Former),
@@ -264,8 +297,9 @@ impl ClusterConfiguration {
         self.placement(group).write_replicas().all(|id| !self.is_current_member(id) || has_reported(id))
     }
 
-    /// Returns the replica groups in which all replicas have reported, but too few have complete state for a
-    /// state transfer. The latest writes to their registers may be lost.
+    /// Returns the replica groups in which a state transfer is needed but impossible: all replicas have
+    /// reported, and too few of them have complete acceptor state to copy from. The latest writes to the
+    /// registers of these groups may be lost.
     pub fn lost_registers(&self, reports: &NodeReports) -> Vec<ReplicaGroup> {
         let is_lost = |&(group, _): &(ReplicaGroup, &Placement)| {
             let mut catching_up = self.catching_up(group, reports).peekable();

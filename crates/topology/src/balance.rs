@@ -3,10 +3,13 @@
 //! The goals, in order of priority: replicas are spread over zones, load is proportional to weight, little
 //! data moves, and a partition is placed on the members whose tokens follow it on the ring.
 //!
-//! Current replicas stay in place where the zones allow it. A vacancy goes to the next member clockwise that
-//! has less than its share (Mirrokni, Thorup and Zadimoghaddam, "Consistent Hashing with Bounded Loads",
-//! 2018). Then single replicas move from more loaded to less loaded members for as long as that lowers the
-//! sum of load² / weight, which is minimal when load is proportional to weight.
+//! The assignment is computed in three passes. A member's *load* is its number of replicas.
+//!
+//! 1. Current replicas stay in place where the zones allow it.
+//! 2. Each replica that is still missing goes to the next member clockwise that has less than its share
+//!    (Mirrokni, Thorup and Zadimoghaddam, "Consistent Hashing with Bounded Loads", 2018).
+//! 3. Single replicas move from more loaded to less loaded members for as long as that lowers the sum of
+//!    load² / weight. That sum is minimal when load is proportional to weight.
 
 use std::cmp::{Ordering, Reverse};
 use std::collections::{BTreeMap, BTreeSet};
@@ -58,7 +61,8 @@ struct Balancer<'a> {
     owners: Vec<Vec<usize>>,
     /// The number of replicas per partition: N, or the number of members if that is smaller.
     replica_count: usize,
-    /// The number of replicas of each partition in every zone. A zone with fewer members has one on each.
+    /// The number of replicas that each partition has in every zone. If a zone has fewer members than this
+    /// number, each of its members holds one replica of the partition.
     per_zone: usize,
     /// The number of zones that hold one replica more than `per_zone`.
     zones_with_extra: usize,
@@ -113,8 +117,8 @@ impl<'a> Balancer<'a> {
         self.members[member].partitions.insert(partition);
     }
 
-    /// Returns true if the zone limits allow `member` as an additional replica, or as a replacement for
-    /// `in_place_of`.
+    /// Returns true if the limits on replicas per zone allow `member` to become a replica of `partition`: in
+    /// addition to the current ones, or as a replacement for `in_place_of`.
     fn zones_allow(&self, partition: usize, in_place_of: Option<usize>, member: usize) -> bool {
         let staying = self.owners[partition].iter().copied().filter(|&owner| Some(owner) != in_place_of);
         let zones = staying.chain([member]).map(|it| self.members[it].zone);
@@ -156,8 +160,11 @@ impl<'a> Balancer<'a> {
         near.clone().filter(is_under_share).find(fits).or_else(least_loaded)
     }
 
-    /// Compares how much the last replica of two members adds to load² / weight. Each argument is a member
-    /// and a number of replicas to add to its current load.
+    /// Compares the marginal costs of two members. A member's marginal cost is the amount that its last
+    /// replica adds to load² / weight, which is (2 × load − 1) / weight.
+    ///
+    /// Each argument is a member and a number of replicas to add to its load first. With 0, the cost is what
+    /// the member saves by giving up a replica. With 1, it is what the member incurs by taking one more.
     fn compare_marginal_cost(&self, a: (usize, usize), b: (usize, usize)) -> Ordering {
         let cost = |(member, more): (usize, usize), other: usize| {
             (2 * (self.members[member].partitions.len() + more)).saturating_sub(1)
@@ -199,8 +206,12 @@ impl<'a> Balancer<'a> {
         has_moved
     }
 
-    /// Returns the partitions of `donor`, with the best one to move last. The criteria, in order: `receiver`
-    /// already stores the partition; `donor` does not store it yet; the tokens favor `receiver` over `donor`.
+    /// Returns the partitions of `donor`, sorted so that the best one to move to `receiver` comes last. The
+    /// criteria, in order of priority:
+    ///
+    /// 1. `receiver` already stores the partition's data.
+    /// 2. `donor` was assigned the partition, but does not store its data yet.
+    /// 3. `receiver` follows the partition closely on the ring, and `donor` does not.
     fn transfer_candidates(&self, donor: usize, receiver: usize) -> Vec<usize> {
         let mut partitions: Vec<usize> = self.members[donor].partitions.iter().copied().collect();
         partitions.sort_by_cached_key(|&partition| {

@@ -7,11 +7,12 @@ use serde::{Deserialize, Serialize};
 
 use chinwag_membership::ReplicationFactor;
 
-/// How a bucket resolves concurrent writes. The kind of a bucket never changes.
+/// How a bucket resolves concurrent writes. This policy is also called the bucket's kind, and never changes.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
 pub enum ConflictPolicy {
-    /// Concurrent writes are kept as siblings until a write whose causal context covers them replaces them.
+    /// Concurrent writes are kept as siblings. A later write replaces the siblings that its causal context
+    /// includes.
     #[default]
     Siblings,
     /// The last writer wins (LWW), by the timestamps that the nodes assign.
@@ -43,7 +44,7 @@ pub struct Bucket {
     pub ttl: Option<Duration>,
     /// The maximum size of a value in bytes. `None` means the node's own limit.
     pub value_bytes_max: Option<usize>,
-    /// The maximum number of siblings that a put may leave. `None` means 100.
+    /// The maximum number of siblings that a key may have after a put. `None` means 100.
     pub siblings_max: Option<usize>,
 }
 

@@ -29,13 +29,15 @@ pub struct NodeReport {
     pub weight: Option<NonZeroU16>,
     /// True if the node joins only at an operator's request.
     pub joins_manually: bool,
-    /// The replica groups that the node owns and has yet to synchronize with all other replicas. The value is
-    /// true if the node's copy was complete before.
+    /// The replica groups of which the node is a replica, and whose data it has yet to synchronize with all
+    /// other replicas. The value is true if the node already had a complete copy of the group, and false if
+    /// its copy is being filled for the first time.
     pub incoming: BTreeMap<ReplicaGroup, bool>,
     /// The node's acceptor status in each replica group with registers. `None` until the node has confirmed
     /// that its data directory is the one that the cluster knows.
     pub acceptor_statuses: Option<AcceptorStatuses>,
-    /// The number of replica groups that the node still stores but no longer owns.
+    /// The number of replica groups whose data the node still stores although it is no longer one of their
+    /// replicas.
     pub outgoing: u64,
     /// The number of keys for which the node stores a record.
     pub keys: u64,
@@ -63,8 +65,9 @@ pub struct ConfigurationChange {
     pub accept_data_loss: bool,
     /// A bucket to create, or new settings for the existing bucket of that name.
     pub bucket: Option<Bucket>,
-    /// A member that has lost acceptor state of registers. Its replica groups get a new epoch, in which it
-    /// has made no promises.
+    /// A member whose acceptor state for registers was destroyed, so that it has forgotten its promises. Its
+    /// replica groups get a new epoch. Acceptors then reject all ballots of earlier epochs, so the member
+    /// cannot break a forgotten promise.
     pub bump_epoch_for: Option<NodeId>,
 }
 
@@ -77,8 +80,8 @@ pub enum ChangeError {
     /// A node that should join has not reported.
     #[error("{0} does not wait to join this cluster: start it with --seed and the address of a member")]
     NotWaiting(Name),
-    /// A node that should join has left or was removed, and either has the same data directory or is still in
-    /// a placement.
+    /// A node that should join has left or was removed earlier. It cannot join again with the same data
+    /// directory, or while a placement still lists it as a replica.
     #[error(
         "{0} has left or was removed: let it run until it has handed over its data and exits. After that it can join \
          again with a new data directory"
@@ -150,7 +153,8 @@ impl ClusterConfiguration {
         if self.id.epoch() == 0 {
             next.id.begin_generation(digest(&next));
         }
-        // A proposal that a voter has accepted must be either completed or overridden by a higher ballot.
+        // If a voter has accepted a proposal, that proposal may have been chosen without any node learning
+        // it. Only another ballot can settle that, so return a successor even if nothing else changes.
         let has_pending_proposal = reports.values().any(|it| it.has_accepted);
         Ok((has_pending_proposal || next != self.successor()).then_some(next))
     }
@@ -189,8 +193,11 @@ impl ClusterConfiguration {
             && !self.has_zone_mismatch(report)
     }
 
-    /// Returns true if a joining node has no zone while members have one, or the reverse. Nodes without a
-    /// zone count as one zone, so the joining node could get a replica of every partition.
+    /// Returns true if the joining node that sent `report` has no zone while members have one, or the
+    /// reverse.
+    ///
+    /// All nodes without a zone count as one zone, so in both cases the joining node would be alone in its
+    /// zone. Replicas are spread over zones, so that node could get a replica of every partition.
     pub fn has_zone_mismatch(&self, report: &NodeReport) -> bool {
         let uses_zones = self.active_members().any(|(_, member)| member.zone.is_some());
         match report.zone {
@@ -261,8 +268,9 @@ impl ClusterConfiguration {
             .for_each(|placement| placement.bump_epoch(self.id.epoch()));
     }
 
-    /// Rejects a decommission that would leave fewer than N active members. If a removal causes the shortage,
-    /// leaving members become active again.
+    /// Keeps at least N members active, where N is the highest replication factor in use. Rejects a
+    /// decommission that would leave fewer. If the removal of a dead member would leave fewer, cancels
+    /// decommissions that are in progress instead.
     fn ensure_enough_members(
         &mut self,
         before: &Self,

@@ -11,8 +11,9 @@ use crate::placement::Placements;
 use crate::{Bucket, ConfigurationId, EpochTag, Placement, ReplicaGroup};
 use chinwag_membership::{ClusterParameters, Name, NodeId, Ring, Tokens};
 
-/// Identifies one data directory of a member. The id is random, so that a node that lost its disk, and with
-/// it its Paxos promises, cannot vote in place of its old data directory.
+/// Identifies one data directory of a member. The id is random, so a node that has lost its disk restarts
+/// with a different one. Such a node has forgotten its Paxos promises, and the different id keeps it from
+/// voting as if it still had them.
 pub type StorageId = u64;
 
 /// The cluster's members, voters, buckets and replica placement at one epoch.
@@ -21,7 +22,8 @@ pub struct ClusterConfiguration {
     pub(crate) id: ConfigurationId,
     pub(crate) parameters: ClusterParameters,
     pub(crate) members: BTreeMap<NodeId, ConfiguredMember>,
-    /// The storage id of a voter is `None` only before the first decision.
+    /// The members that decide the next configuration, each with the data directory that may vote. The
+    /// storage id is `None` only at epoch 0, before the first decision.
     pub(crate) voters: BTreeMap<NodeId, Option<StorageId>>,
     pub(crate) buckets: Vec<Bucket>,
     pub(crate) placements: Placements,
@@ -117,9 +119,9 @@ impl ClusterConfiguration {
         Self::from_member_list(parameters, buckets, [first_member]).recovered(id, storage_id, storage_id)
     }
 
-    /// Returns a forced successor for disaster recovery: it starts a new generation with `voter` as the only
-    /// voter, and keeps the placements. `nonce` must be random, so that two independent recoveries get
-    /// different ids.
+    /// Returns a successor that is imposed without a Paxos decision, for disaster recovery. It keeps the
+    /// placements, makes `voter` the only voter, and starts a new generation (see [`ConfigurationId`]).
+    /// `nonce` must be random, so that two independent recoveries get different ids.
     #[must_use]
     pub fn recovered(&self, voter: NodeId, storage_id: StorageId, nonce: u64) -> Self {
         let mut next = self.successor();
@@ -138,9 +140,14 @@ impl ClusterConfiguration {
 
     /// Returns true if node `me`, whose current configuration is `current`, should adopt this one.
     ///
-    /// A node adopts another cluster's configuration only if its own is at epoch 0, has one member, or does
-    /// not list it. An example is a bootstrap node that lost its disk and bootstrapped again. When two
-    /// single-node clusters meet, exactly one adopts the other's configuration.
+    /// A node adopts every descendant of its configuration. It adopts a configuration of another cluster only
+    /// if `current` is at epoch 0, has a single member, or does not list `me`. For example, the first node of
+    /// a cluster may lose its disk and bootstrap a new single-node cluster. That node returns to the original
+    /// cluster when it hears of it.
+    ///
+    /// The other cluster must also rank higher: a decided configuration ranks above epoch 0, then several
+    /// members rank above one, and then the lower cluster id wins. So when two single-node clusters meet,
+    /// exactly one adopts the other's configuration.
     pub fn supersedes(&self, current: &Self, me: NodeId) -> bool {
         let rank = |configuration: &Self| {
             (
@@ -197,8 +204,8 @@ impl ClusterConfiguration {
         self.members.get(&member).is_some_and(|entry| !entry.has_departed())
     }
 
-    /// Returns true if `member` left or was removed with this data directory. The name may join again with a
-    /// new data directory.
+    /// Returns true if `member` left or was removed while it used this data directory. A node of the same
+    /// name may join again, but only with a new data directory.
     pub fn is_retired(&self, member: NodeId, storage_id: StorageId) -> bool {
         self.members
             .get(&member)

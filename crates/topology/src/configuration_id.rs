@@ -8,16 +8,20 @@ use crate::TopologyRule;
 pub type Epoch = u64;
 
 /// Identifies one configuration among those of all clusters.
+///
+/// The epoch alone is not enough, because separate clusters use the same epochs, and so may two disaster
+/// recoveries of one cluster. The id therefore also lists *generations*. A generation is a run of consecutive
+/// configurations, identified by a nonce. A new one begins with the initial member list, with the first
+/// decision, and with each recovery.
 #[derive(Debug, Clone, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub struct ConfigurationId {
-    /// The generations so far, each as its first epoch and a nonce. There is one for the initial member list,
-    /// one for the first decision, and one for each recovery.
+    /// The generations so far, oldest first, each as its first epoch and its nonce.
     lineage: Vec<(Epoch, u64)>,
     epoch: Epoch,
 }
 
-/// An epoch and its generation, combined into eight bytes. Tags can be compared only for equality; they have
-/// no order.
+/// An epoch and the nonce of its generation (see [`ConfigurationId`]), combined into eight bytes. Tags can be
+/// compared only for equality; they have no order.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct EpochTag(#[serde(with = "postcard::fixint::le")] u64);
 
@@ -32,8 +36,10 @@ impl ConfigurationId {
         self.lineage.get(1).map(|(_, nonce)| *nonce)
     }
 
-    /// Returns true if this configuration descends from `earlier`. A recovery does not descend from the
-    /// configurations that it missed.
+    /// Returns true if this configuration descends from `earlier`.
+    ///
+    /// A disaster recovery can fork the history. If it starts from epoch 5 although epoch 6 was already
+    /// decided, the recovered configurations descend from epoch 5, but not from that epoch 6.
     pub fn descends_from(&self, earlier: &Self) -> bool {
         let fork = self.lineage.get(earlier.lineage.len()).filter(|_| !earlier.lineage.is_empty());
         self.epoch > earlier.epoch

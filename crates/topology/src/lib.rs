@@ -1,11 +1,16 @@
 //! The cluster topology: the members, the voters, the buckets, and the replicas of each partition.
 //!
-//! The topology is a sequence of configurations, numbered by epoch. The voters of one
-//! [`ClusterConfiguration`] decide the next. This crate computes the valid successor
-//! ([`ClusterConfiguration::next`]) and has the Paxos rules that decide it ([`VoterState`],
-//! [`ReconfigurationBallot`]). The crate is sans-IO: the caller sends the messages, and persists and
-//! disseminates each decision. The crate does not use liveness: a member that sends no [`NodeReport`] delays a
-//! change, but never causes one.
+//! The topology is a sequence of configurations, numbered by epoch. Each [`ClusterConfiguration`] names a few
+//! members as its *voters*, and they decide the next configuration by Paxos. This crate computes that next
+//! configuration ([`ClusterConfiguration::next`]) and has the Paxos state machines that decide it
+//! ([`VoterState`], [`ReconfigurationBallot`]). The crate is sans-IO: the caller sends the messages, and
+//! persists and disseminates each decision.
+//!
+//! The crate does not consult a failure detector. It learns about members only from their [`NodeReport`]s. A
+//! member that sends no report can delay a change, but its silence never causes one.
+//!
+//! Replicas are assigned per [`ReplicaGroup`]: the keys of one partition that have the same replication
+//! factor.
 //!
 //! Suggested reading order:
 //!
@@ -15,7 +20,7 @@
 //! - `rebalance`: the steps of a rebalance, in order. `balance` computes the assignment that they move to.
 //! - `paxos`: how a configuration is decided. `voters` chooses the members that decide.
 //! - `configuration_id` and `rumor`: how configurations are compared and disseminated.
-//! - `acceptors`: the members that may vote on registers.
+//! - `acceptors`: the members that act as Paxos acceptors for linearizable registers.
 
 mod acceptors;
 mod balance;

@@ -14,15 +14,16 @@ use crate::{AcceptorStatuses, ClusterConfiguration, ConfigurationId, StorageId, 
 /// The value that voters decide on: the next configuration.
 pub type ProposedConfiguration = Arc<ClusterConfiguration>;
 
-/// The newest configuration and the acceptor state for the next one. Both are stored in one record, so they
-/// are always updated together.
+/// A voter's durable state: the newest configuration, and the Paxos acceptor state for deciding the next one.
+/// Both are stored in one record, so they are always updated together.
 #[derive(Debug, Clone, Serialize, Deserialize)]
 pub struct VoterState {
     /// The newest decided configuration that this node knows.
     pub configuration: ProposedConfiguration,
     acceptor: AcceptorState<ProposedConfiguration>,
-    /// The id of the data directory that holds this state. It is stored separately, because a backup contains
-    /// the configuration but must not confer the right to vote.
+    /// The id of the data directory that holds this state. It is stored outside this record, because backups
+    /// include the record. A node that is restored from a backup may have forgotten promises, so it must not
+    /// inherit the id that entitles it to vote.
     #[serde(skip)]
     pub storage_id: StorageId,
     /// This node's acceptor status for the registers of each replica group under this configuration. It is
@@ -96,7 +97,8 @@ pub enum BallotAction {
     Broadcast(PaxosRequest<ProposedConfiguration>),
     /// A value was decided: the proposer's own, or one that another proposer had started.
     Decided(ProposedConfiguration),
-    /// A voter sent a nack because it has seen a higher ballot, of this round.
+    /// A voter rejected the ballot because it has promised a higher one. Holds the round of that higher
+    /// ballot.
     Preempted(u64),
 }
 

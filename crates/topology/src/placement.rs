@@ -1,5 +1,6 @@
-//! The placement of one replica group: its replicas, its read and write quorums, and the three steps of a
-//! move.
+//! The placement of one replica group: its replicas, its read and write quorums, and its move to other
+//! replicas. A move has three steps: it starts, reads switch from the old replicas to the new ones, and it
+//! ends. The `rebalance` module says when each step is taken.
 //!
 //! During a move, a write needs a joint quorum: W of the old replicas and W of the new ones.
 
@@ -18,6 +19,7 @@ pub struct Placement<M = NodeId> {
     replicas: Arc<[M]>,
     /// The old replicas, while a move is in progress.
     old_replicas: Option<Arc<[M]>>,
+    /// True if the move in progress has redirected reads from the old replicas to the new ones.
     reads_switched: bool,
     move_epoch: Epoch,
     epoch: Epoch,
@@ -48,8 +50,8 @@ impl Placement {
         self.old_replicas.as_deref().unwrap_or_default()
     }
 
-    /// Returns the replicas that serve reads: the old replicas until reads have switched, and otherwise the
-    /// new ones.
+    /// Returns the replicas that serve reads. These are the old replicas while a move is
+    /// [streaming](MovePhase::Streaming), and [`replicas`](Self::replicas) at all other times.
     pub fn read_replicas(&self) -> &Arc<[NodeId]> {
         self.old_replicas.as_ref().filter(|_| !self.reads_switched).unwrap_or(&self.replicas)
     }
@@ -84,15 +86,17 @@ impl Placement {
         [new, old].map(|replicas| Some(self.quorum(replicas?, w)))
     }
 
-    /// While a cluster grows to N members, the old replicas may be fewer than `level`. All of them together
-    /// then form a quorum.
+    /// Returns the requirement that `level` of `replicas` respond.
+    ///
+    /// While a cluster grows to N members, a move may have fewer than `level` old replicas. If there are at
+    /// least `level` new replicas, the requirement is then lowered to all of the old ones.
     fn quorum(&self, replicas: &Arc<[NodeId]>, level: usize) -> QuorumRequirement {
         let needed = if level <= self.replicas.len() { level.min(replicas.len()) } else { level };
         QuorumRequirement { replicas: replicas.clone(), needed }
     }
 
-    /// Returns the epoch in which the replicas were chosen. It is 0 for the initial replicas, which had no
-    /// data to stream.
+    /// Returns the epoch in which the latest move started, which is when [`replicas`](Self::replicas) were
+    /// chosen. Returns 0 if the group has never moved.
     pub fn move_epoch(&self) -> Epoch {
         self.move_epoch
     }
@@ -128,9 +132,11 @@ impl Placement {
         *self = Self { replicas, old_replicas, reads_switched: false, move_epoch: epoch, epoch };
     }
 
-    /// Advances a move by one phase: switches reads, or ends the move. If all new replicas have departed, the
-    /// move reverts to the old replicas: register state is transferred after the switch, so the old replicas
-    /// may have the only copies.
+    /// Advances a move by one phase: switches reads to the new replicas, or ends the move.
+    ///
+    /// If all new replicas have left or were removed, ending the move restores the old replicas. The new
+    /// replicas copy the Paxos state of the registers only after the switch, so they may have departed before
+    /// they copied it. The old replicas then have the only copies.
     pub(crate) fn advance(&mut self, epoch: Epoch, is_current_member: impl Fn(NodeId) -> bool) {
         match self.phase() {
             MovePhase::Stable => return,

@@ -1,5 +1,6 @@
 //! The steps of a rebalance, in order. A rebalance moves partitions to new replicas without interrupting
-//! requests. Each step is one decided configuration.
+//! requests. Each step is one decided configuration. A *move* is the change of one replica group from its old
+//! replicas to its new ones. The two sets may overlap.
 //!
 //! | step | condition | then reads go to | and writes go to |
 //! |---|---|---|---|
@@ -8,9 +9,12 @@
 //! | 3. End the moves | All old replicas know of the switch. | the new replicas | the new replicas |
 //! | 4. Release a leaving member | The member has handed off all its data. | | |
 //!
-//! The nodes do the work between two steps, and describe their progress in a [`NodeReport`]. After step 1,
-//! each new replica synchronizes with all other replicas. After step 2, each new replica transfers the state
-//! of the registers. After step 3, each old replica hands off its copy once more and drops it.
+//! The nodes do the work between two steps, and describe their progress in a [`NodeReport`]:
+//!
+//! - After step 1, each new replica synchronizes its data with all other replicas, by anti-entropy.
+//! - After step 2, each new replica copies the Paxos state of the registers from the old replicas.
+//! - After step 3, each node that is no longer a replica sends the new replicas any data that they still
+//!   lack, and then deletes its copy.
 
 use std::collections::BTreeSet;
 use std::fmt;
@@ -29,7 +33,8 @@ pub enum MovePhase {
     Stable,
     /// Data is streamed to the new replicas. Reads go to the old replicas, and writes go to both sets.
     Streaming,
-    /// Reads go to the new replicas. Writes go to both sets until all old replicas know of the switch.
+    /// Reads have switched from the old replicas to the new ones. Writes still go to both sets, because an
+    /// old replica keeps serving reads until it learns of the switch.
     ReadsSwitched,
 }
 
@@ -44,17 +49,19 @@ impl fmt::Display for MovePhase {
 }
 
 impl ClusterConfiguration {
-    /// Takes the steps that are due. This configuration is being built as the successor of `before`, under
-    /// which `reports` were made.
+    /// Takes the rebalance steps whose conditions are met. `self` is the configuration that is being built as
+    /// the successor of `before`. The nodes made `reports` while `before` was their newest configuration.
     pub(crate) fn advance_rebalance(&mut self, before: &Self, reports: &NodeReports) {
         let members_changed = self.members != before.members;
         let phase = before.phase();
         let is_phase_done = phase != MovePhase::Stable && before.blocking_members(reports).is_empty();
-        // Do not switch reads to replicas that this very change replaces.
+        // If the members change during streaming, the new replicas may be about to be replaced, so reads must
+        // not switch to them. A move whose reads have already switched can end in any case.
         if is_phase_done && (phase == MovePhase::ReadsSwitched || !members_changed) {
             self.advance_moves(before);
         }
-        // A change of members that arrives after the switch starts its moves when the current ones end.
+        // Once reads have switched, the replicas must not change until the moves end. A change of members in
+        // that phase is recorded now, and its moves start when the current ones end.
         if (is_phase_done || members_changed)
             && (self.phase() != MovePhase::ReadsSwitched || TopologyRule::FreezeAfterSwitch.is_disabled())
         {
@@ -76,7 +83,8 @@ impl ClusterConfiguration {
         }
     }
 
-    /// Returns the members that step 2 waits for: the new replicas that are not synchronized yet.
+    /// Returns the members that step 2 waits for: the new replicas that have not reported that their data is
+    /// synchronized.
     fn members_blocking_switch(
         group: ReplicaGroup,
         placement: &Placement,
@@ -90,8 +98,8 @@ impl ClusterConfiguration {
         placement.replicas().iter().copied().filter(is_unsynced).collect()
     }
 
-    /// Returns the members that step 3 waits for: the old replicas that do not know of the switch, and the
-    /// new replicas that have yet to transfer the register state.
+    /// Returns the members that step 3 waits for: the old replicas that may not know yet that reads have
+    /// switched, and the new replicas that have yet to copy the Paxos state of the registers.
     fn members_blocking_end(
         &self,
         group: ReplicaGroup,
@@ -126,11 +134,12 @@ impl ClusterConfiguration {
 
 /// The progress of a rebalance.
 impl ClusterConfiguration {
-    /// Returns the members that block the next phase of the move. `reports` must refer to this configuration.
+    /// Returns the members that the next phase of the move waits for. `reports` must have been made under
+    /// this configuration.
     ///
-    /// During streaming, these are the new replicas that are not synchronized yet. After reads have switched,
-    /// they are the old replicas that do not know of the switch, and the new replicas that have yet to
-    /// transfer the register state.
+    /// During streaming, these are the new replicas whose data is not synchronized yet. After reads have
+    /// switched to the new replicas, they are the old replicas that may not know of the switch, and the new
+    /// replicas that have yet to copy the Paxos state of the registers.
     pub fn blocking_members(&self, reports: &NodeReports) -> BTreeSet<NodeId> {
         self.placements()
             .flat_map(|(group, placement)| match placement.phase() {

@@ -3,15 +3,19 @@
 
 /// A safety rule. `docs/ring.md` and `docs/registers.md` give the shortest failing schedule without each
 /// rule.
+///
+/// Several rules concern a move of a replica group from its old replicas to new ones. See
+/// [`MovePhase`](crate::MovePhase) for its phases.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum TopologyRule {
     /// A proposer that finds an accepted value proposes that value.
     AdoptAcceptedValue,
-    /// A proposer that loses recomputes its change on top of the configuration that won.
+    /// A proposer whose proposal was not chosen recomputes its change on top of the configuration that was.
     Reevaluate,
     /// The voters of the current configuration decide the next one, whichever voters the next one names.
     OldVoters,
-    /// Learning a configuration resets the acceptor state.
+    /// A voter that learns a new configuration resets its Paxos acceptor state, because the next epoch is a
+    /// new Paxos instance.
     ResetAcceptorState,
     /// A voter votes only on the successor of its newest configuration.
     VoteOnNextEpochOnly,
@@ -23,55 +27,62 @@ pub enum TopologyRule {
     SyncPromise,
     /// An acceptance is durable before it is sent.
     SyncAccept,
-    /// All state that a node reports, or lets a peer copy, is durable first.
+    /// A node makes its state durable before it reports that state or lets a peer copy it.
     SyncReport,
     /// A node does not adopt the configurations of another cluster.
     IgnoreOtherClusters,
-    /// A generation is identified by a random number, not by a counter.
+    /// A generation of configurations (see [`ConfigurationId`](crate::ConfigurationId)) is identified by a
+    /// random number, not by a counter.
     RandomGeneration,
     /// A node does not adopt a recovery that started from an older epoch than the node's own.
     RejectStaleRecovery,
-    /// A node may join only if it reports the cluster's current configuration.
+    /// A node may join only if its report shows that it knows the cluster's current configuration.
     JoinNeedsCurrentReport,
     /// A data directory that has left or was removed never joins again.
     NoRejoin,
-    /// A voter is marked as left only by the voters that replace it.
+    /// A leaving voter is marked as left only in a later configuration than the one that replaces it as a
+    /// voter.
     ReplaceVoterFirst,
-    /// After reads have switched, the replicas do not change until the move has ended.
+    /// Once a move has switched reads to the new replicas, the replicas do not change until the move has
+    /// ended.
     FreezeAfterSwitch,
-    /// Reads switch only when all new replicas are synchronized.
+    /// A move switches reads to the new replicas only when all of them have synchronized their data.
     SyncBeforeSwitch,
     /// A replica serves only requests whose epoch tag equals its own.
     CheckEpochTag,
-    /// A starting node confirms its configuration with the voters before it serves a strict read.
+    /// Before a restarted node serves a strict read, it checks with the voters that it has missed no
+    /// configuration.
     ConfirmOnStartup,
-    /// Reads go to the old replicas until the switch.
+    /// Reads go to the old replicas while data is streamed to the new ones.
     ReadOld,
     /// During a move, a write needs W acknowledgements from the old replicas.
     AckOld,
     /// During a move, a write needs W acknowledgements from the new replicas.
     AckNew,
-    /// A replica's response counts only after the replica is synchronized.
+    /// A replica's response counts towards a quorum only after the replica has synchronized its data.
     CountSyncedOnly,
-    /// A replica is synchronized only after a complete exchange with every other replica.
+    /// A replica is synchronized only after a complete anti-entropy exchange with every other replica.
     SyncWithAll,
-    /// An exchange counts towards synchronization only if both nodes knew the new replicas when it began.
+    /// An anti-entropy exchange counts towards synchronization only if both nodes knew the new replicas when
+    /// it began.
     SyncInSameEpoch,
-    /// An exchange counts towards synchronization only if it had no cutoff.
+    /// An anti-entropy exchange counts towards synchronization only if it compared all writes, with no cutoff
+    /// that excludes the most recent ones.
     SyncWithoutCutoff,
-    /// Replicas that stay in the group, or return to it, synchronize again.
+    /// In a move, replicas that stay in the group, or return to it, must synchronize again like the added
+    /// ones.
     ResyncRetained,
     /// Synchronization does not skip a replica that is down.
     WaitForDownReplicas,
-    /// A move ends only when all old replicas know that reads have switched.
+    /// A move ends only when all old replicas know that reads have switched to the new replicas.
     SwitchBeforeEnd,
-    /// A move that is redirected keeps its old replicas.
+    /// A move that gets a different target while it is streaming keeps its original old replicas.
     KeepOldReplicas,
     /// An old replica keeps its copy until the move has ended.
     DropLate,
-    /// An old replica drops its copy only after a complete exchange with the new replicas.
+    /// An old replica deletes its copy only after a complete anti-entropy exchange with the new replicas.
     HandoffBeforeDrop,
-    /// An old replica hands off to every new replica.
+    /// An old replica hands off its data to every new replica, not only to one.
     HandoffToAll,
     /// A tombstone is kept until all old replicas have seen it.
     PurgeOld,
@@ -81,8 +92,8 @@ pub enum TopologyRule {
     RerouteHints,
     /// An acceptor of registers responds only to proposers that use the same set of acceptors.
     AcceptorChecksEpoch,
-    /// Register state is transferred only from nodes that know the new acceptors, and so no longer vote with
-    /// the old ones.
+    /// Register state is copied only from nodes that know of the new set of acceptors. Such nodes have
+    /// stopped voting in the old set, so their state is final.
     TransferFromSealed,
     /// Register state is transferred from enough acceptors to intersect every majority.
     TransferFromQuorum,
@@ -90,14 +101,16 @@ pub enum TopologyRule {
     NewAcceptorTransfers,
     /// An acceptor that stays in the group also completes state transfer before it votes again.
     RetainedAcceptorTransfers,
-    /// An acceptor discards its state from earlier epochs before a state transfer.
+    /// In a state transfer, an acceptor discards its own records from earlier epochs, because they may belong
+    /// to registers that have since been garbage-collected.
     DiscardStaleState,
-    /// A node that loses a partition loses its acceptor status, and does not regain it by owning the
-    /// partition again.
+    /// A node that stops being a replica of a group loses its acceptor status there. If it becomes a replica
+    /// again, it starts as a new acceptor.
     StatusEndsWithOwnership,
     /// A move ends only when all new acceptors have completed state transfer.
     TransferBeforeEnd,
-    /// A node does not vote if its data directory is older than its peers remember.
+    /// A node does not vote if its peers remember a later state of its data directory, as after a restore
+    /// from a backup.
     DetectRollback,
 }
 

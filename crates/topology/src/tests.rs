@@ -282,8 +282,8 @@ fn node_with_other_configuration_or_retired_storage_cannot_join() {
     });
 }
 
-/// If the leaving voters stopped immediately, the remaining voter might never learn the decision, and would
-/// have no majority without them.
+/// Suppose that one decision both replaced the leaving voters and let them stop. The remaining voter might
+/// never learn that decision. It would then still need the stopped voters for a majority.
 #[test]
 fn voters_leave_only_after_being_replaced() {
     assert_rule_is_needed(TopologyRule::ReplaceVoterFirst, || {
@@ -295,8 +295,8 @@ fn voters_leave_only_after_being_replaced() {
     });
 }
 
-/// An old replica that does not know of the switch still serves reads for coordinators that do not know of it
-/// either, so it must keep receiving writes.
+/// After reads have switched to the new replicas, a coordinator and an old replica may both be unaware of the
+/// switch. The coordinator then still reads from that replica, so the replica must keep receiving writes.
 #[test]
 fn old_replica_receives_writes_until_it_learns_of_read_switch() {
     let misses_writes = |replaced_again: bool| {

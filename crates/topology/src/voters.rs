@@ -1,5 +1,6 @@
-//! Voter selection: the 1, 3, 5 or 7 members, spread over zones, that decide the next configuration. A voter
-//! is not replaced because it is down.
+//! Voter selection: the 1, 3, 5 or 7 members, spread over zones, that decide the next configuration. Being
+//! down is no reason to replace a voter: it keeps its role until it leaves or is removed, or the members
+//! change.
 
 use std::collections::BTreeMap;
 
@@ -25,7 +26,7 @@ impl ClusterConfiguration {
             > self.voters.len() / 2
     }
 
-    /// Returns true if the voters would change if all members reported.
+    /// Returns true if a better set of voters exists, assuming that every member is reachable.
     pub fn needs_voter_change(&self) -> bool {
         self.id.epoch() == 0 || self.best_voters(|_| true) != self.voters
     }
@@ -43,7 +44,8 @@ impl ClusterConfiguration {
         }
     }
 
-    /// Never returns two, because the loss of either voter would then block all decisions.
+    /// Returns the number of voters for a cluster of this size. The number is never two, because the loss of
+    /// either voter would then block all decisions.
     fn target_voter_count(&self) -> usize {
         match self.active_members().count() {
             0..3 => 1,
@@ -53,9 +55,9 @@ impl ClusterConfiguration {
         }
     }
 
-    /// Chooses voters among the current voters and the members that have reported. Each pick comes from the
-    /// zone with the fewest picks so far, and prefers current voters. A joining member is not eligible until
-    /// streaming has finished.
+    /// Chooses voters among the current voters and the members that have reported. Voters are picked one by
+    /// one, each from the zone that has the fewest so far. Among equally good candidates, current voters come
+    /// first. A joining member is not eligible until its data has been streamed to it.
     fn best_voters(&self, has_reported: impl Fn(NodeId) -> bool) -> BTreeMap<NodeId, Option<StorageId>> {
         let is_voter = |id: NodeId, member: &ConfiguredMember| {
             member.storage_id.is_some() && self.voters.get(&id) == Some(&member.storage_id)

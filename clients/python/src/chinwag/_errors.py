@@ -11,7 +11,11 @@ class Error(Exception):
 
 
 class Refused(Error):
-    """The request is invalid or not authorized. A retry fails in the same way."""
+    """The request is invalid or not authorized, or a put would leave the key with too many siblings.
+
+    Repeating the same request does not help. After too many siblings, read the key again and write a merged
+    value, as `update` does.
+    """
 
 
 class Mismatch(Error):

@@ -314,7 +314,8 @@ def _write(
     client: BaseClient, key: Data, value: bytes | None, headers: Mapping[str, str | None], resends: int = 0
 ) -> Operation[Receipt]:
     method = "DELETE" if value is None else "PUT"
-    # A proxy may send the first attempt twice.
+    # Every write gets an idempotency key, even one that this client never retries, because a proxy may send
+    # the request twice.
     headers = {**headers, "Idempotency-Key": f'"{uuid.uuid4()}"'}
     response = yield from _send(
         client, method, "key", query={"key": key}, headers=headers, body=value, resends=resends

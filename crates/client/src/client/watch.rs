@@ -243,8 +243,9 @@ fn keys_oldest_first(change_logs: &BTreeMap<u64, Option<ChangeLogSegment>>) -> V
 }
 
 impl ChangeCursor {
-    /// Returns true while the listing that follows a [reset](ChangeBatch::is_reset) is incomplete. Until
-    /// then, a key that has not been reported may still exist.
+    /// Returns true while the watch is still listing the existing keys after a
+    /// [reset](ChangeBatch::is_reset). Until that listing is complete, a key may exist although the watch has
+    /// not reported it.
     pub fn is_listing(&self) -> bool {
         self.listing.is_some()
     }

@@ -12,8 +12,12 @@ use crate::{AcceptorReply, AcceptorState, Ballot};
 /// An acceptor's persistent state for one register.
 pub type RegisterRecord = AcceptorState<Arc<RegisterState>>;
 
-/// Summarizes all garbage-collected registers of a group, such as a partition: their highest promised ballot,
-/// version and operation timestamp.
+/// What an acceptor remembers about all garbage-collected registers of a group, such as a partition. It takes
+/// the place of their records, and holds three maxima:
+///
+/// - The highest promised ballot, so that the acceptor keeps its promises.
+/// - The highest version, so that a register that is created again repeats no version.
+/// - The latest creation time of a change, so that a late duplicate of an old change is not applied.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct GcWatermark {
     pub(super) promised: Ballot,
@@ -40,10 +44,11 @@ impl GcWatermark {
 pub enum AcceptorRequest {
     /// Return the accepted state, without promising anything.
     Read,
-    /// A prepare or accept request. Accepting a value also promises the proposer's next round.
+    /// A prepare or accept request. An acceptor that accepts a value also promises the same proposer's next
+    /// ballot, so that the proposer's next write needs no prepare phase.
     Paxos(crate::PaxosRequest<Arc<RegisterState>>),
-    /// All acceptors have accepted the register's absence under this ballot. Delete the record, unless it has
-    /// accepted another ballot since.
+    /// Delete the record, unless the acceptor has accepted another ballot since this one. The proposer sends
+    /// this request once all acceptors have accepted a state without a value under this ballot.
     Purge(Ballot),
 }
 
@@ -137,13 +142,19 @@ pub fn merge_transferred(own: Option<&RegisterRecord>, other: RegisterRecord) ->
     (accepted(&other) > own.and_then(accepted)).then_some(other)
 }
 
-/// Returns the record with its version raised to `version`, for an acceptor that continues after votes were
-/// lost. Returns `None` if the version is already that high, or if the record was accepted in the current
-/// `epoch`, which is after the loss.
+/// Returns a copy of `record` whose register version is raised to `version`. Returns `None` if the version is
+/// already that high, or if the record needs no repair because it was accepted in the current `epoch`.
 ///
-/// The caller must have merged the copies of all acceptors. The result has the next ballot, so that it
-/// prevails over a copy that was not raised. Acceptors may use different versions: a record of an earlier
-/// epoch is never read without a full round, which chooses one of them.
+/// This function is for disaster recovery, after so many acceptors have lost their stored state that the
+/// latest writes may be gone. Clients may have seen the versions of those writes, so the register must skip
+/// past them. `epoch` began after the loss. The caller must first merge the surviving records of all
+/// acceptors.
+///
+/// The copy gets the next higher ballot, so that it wins against a record whose version was not raised.
+///
+/// Different acceptors may pass different values of `version`, and so store different states under the same
+/// ballot. No client can see that disagreement. The ballot belongs to an earlier epoch, and a proposer that
+/// reads such a ballot always runs a full Paxos round. That round chooses one of the states.
 pub fn raise_version(
     record: &RegisterRecord,
     version: RegisterVersion,
@@ -160,7 +171,8 @@ pub fn is_absent(record: &RegisterRecord) -> bool {
     record.accepted().is_none_or(|it| it.is_absent())
 }
 
-/// Returns the value that the record has accepted. The value is not necessarily chosen.
+/// Returns the register value in the record's accepted state, if any. That state has not necessarily been
+/// chosen.
 pub fn accepted_value(record: &RegisterRecord) -> Option<VersionedValue> {
     record.accepted()?.current()
 }

@@ -1,11 +1,17 @@
 //! Linearizable registers: one instance of CASPaxos per key, without a log or a leader (Rystsov, "CASPaxos:
 //! Replicated State Machines without logs", 2018).
 //!
-//! A register's [`RegisterState`] holds its value, its version and the outcomes of its recent changes, so
-//! that a change is applied at most once however often it is retried. A [`Proposer`] reads in one round trip
-//! if a majority agrees, and writes in one round trip as long as no other proposer has touched the key. An
-//! acceptor handles requests with [`handle_request`], using its [`RegisterRecord`] of the register. A
-//! [`GcWatermark`] summarizes the records that it has garbage-collected.
+//! A *change* is a write, a compare-and-set or a delete. A register's [`RegisterState`] holds its value, its
+//! version and the outcomes of its recent changes, so that a change is applied at most once however often it
+//! is retried.
+//!
+//! A [`Proposer`] reads in one round trip if a majority of the acceptors report the same accepted ballot. It
+//! also writes in one round trip if it was the last proposer to use the key, because an acceptor that accepts
+//! a value promises the proposer's next ballot in advance.
+//!
+//! An acceptor handles requests with [`handle_request`], using its [`RegisterRecord`] of the register. The
+//! records of deleted registers are garbage-collected, and a [`GcWatermark`] keeps what the acceptor must
+//! still remember about them.
 //!
 //! The caller defines the set of acceptors. When the set changes, the caller must raise the epoch and make
 //! acceptors reject requests from other epochs. Each new acceptor must also merge, with

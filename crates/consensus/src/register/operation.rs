@@ -49,23 +49,27 @@ pub enum RegisterOperation {
 pub struct RegisterUpdate {
     /// The id of the change. It must be the same in every retry.
     pub id: OperationId,
-    /// The client has received the outcomes of all its changes that were created before this time, in
-    /// microseconds, and will not retry them. [`RegisterUpdate::KEYED`] marks a change with an idempotency
-    /// key.
+    /// The client's acknowledgement of earlier outcomes, as a time in microseconds since the Unix epoch. The
+    /// client has received the outcomes of all its changes that were created before this time, and will not
+    /// retry them, so the register may forget those outcomes.
+    ///
+    /// The special value [`RegisterUpdate::KEYED`] is not a time. It means that the change is identified by
+    /// an idempotency key.
     pub acked_before_us: u64,
     /// The condition for applying the change. `None` makes it unconditional.
     pub expect: Option<Expectation>,
     /// The new value. `None` deletes the register's value.
     pub value: Option<Bytes>,
-    /// The dependencies of the writer's session. They are stored with the value, and are opaque to this
-    /// crate.
+    /// The causal dependencies of the writer's session: the writes that a reader of this value must also see.
+    /// They are stored with the value, and are opaque to this crate.
     pub dependencies: Bytes,
 }
 
 impl RegisterUpdate {
-    /// The value of [`acked_before_us`](Self::acked_before_us) that marks `id.client` as an idempotency key.
-    /// All attempts with that key count as one change, regardless of their [`OperationId::created_at_us`],
-    /// for as long as the register remembers the first attempt.
+    /// A special value of [`acked_before_us`](Self::acked_before_us), which means that `id.client` holds an
+    /// idempotency key instead of a client's id. All attempts with the same key count as one change, even if
+    /// their [`OperationId::created_at_us`] differ. This holds for as long as the register remembers the
+    /// first attempt.
     pub const KEYED: u64 = u64::MAX;
 }
 
@@ -82,8 +86,9 @@ pub enum RegisterOutcome {
     /// The change was not applied and never will be: it was cancelled by a resolve operation, or its
     /// condition failed in an earlier attempt.
     Cancelled,
-    /// The change will not be applied from now on, but it may have been applied earlier. The register no
-    /// longer remembers the outcomes of changes created up to this time, in microseconds.
+    /// It is unknown whether an earlier attempt applied the change, because the register no longer remembers
+    /// its outcome. Neither this attempt nor a later one will apply it. Holds a time in microseconds: the
+    /// register may have forgotten any change that was created up to that time.
     Forgotten(u64),
 }
 

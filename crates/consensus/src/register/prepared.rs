@@ -1,5 +1,6 @@
 //! A cache of the ballots that acceptors have promised in advance, for the registers that a proposer wrote
-//! most recently. Losing an entry only costs one round trip.
+//! most recently. With a cached ballot, the next write skips the prepare phase. Evicting an entry is safe,
+//! and costs that write one more round trip.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -10,15 +11,16 @@ use crate::Ballot;
 /// The memory overhead of an entry besides its key and state, in bytes.
 const ENTRY_BYTES: usize = 160;
 
-/// A majority has accepted `state` and promised `ballot`. The ballot may be used only once.
+/// A ballot that a majority has promised, and the register state on which its proposal must build. The ballot
+/// may be used for only one proposal.
 #[derive(Debug)]
 pub(super) struct PreparedBallot {
     pub(super) ballot: Ballot,
     pub(super) state: Arc<RegisterState>,
 }
 
-/// A two-generation cache. When the young generation exceeds half of the memory limit, it replaces the old
-/// one.
+/// A cache that approximates least-recently-used eviction with two maps. New entries go into `young`. When
+/// `young` exceeds half of the memory limit, the entries in `old` are dropped and `young` becomes `old`.
 #[derive(Debug)]
 pub(super) struct PreparedBallots<K> {
     young: BTreeMap<K, PreparedBallot>,

@@ -3,6 +3,9 @@
 //!
 //! Each register has at most one round in flight. Operations that arrive in the meantime are batched into the
 //! next round.
+//!
+//! A *call* is one request that is broadcast to a register's acceptors: a read, a prepare, an accept or a
+//! purge. Each call has a unique number, by which its responses are matched to it.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -25,8 +28,9 @@ const ROUND_TIMEOUT: Duration = Duration::from_secs(2);
 /// `BACKOFF_DOUBLINGS_MAX` times.
 const BACKOFF_BASE: Duration = Duration::from_millis(2);
 const BACKOFF_DOUBLINGS_MAX: u32 = 7;
-/// How many rounds to jump ahead of a competing proposer, whose round meanwhile increases by one with each
-/// write.
+/// The number of rounds by which a preempted proposer jumps ahead of the ballot that preempted it. The
+/// competing proposer advances by one round with each write, so it could overtake a smaller jump before the
+/// retry arrives.
 const PREEMPTION_MARGIN: u64 = 16;
 
 /// The acceptors of a register. They are numbered from 0, and do not change within an epoch.
@@ -41,8 +45,9 @@ pub struct AcceptorSet {
 /// The final result of an operation that was submitted to a proposer.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum ProposerResult {
-    /// A majority has accepted this outcome. Also holds the session dependencies of the register's value at
-    /// that point.
+    /// A majority has accepted this outcome. The second field holds the
+    /// [dependencies](super::RegisterUpdate::dependencies) that were stored with the register's value when
+    /// the operation took effect.
     Decided(RegisterOutcome, Bytes),
     /// The operation timed out, and no message from this proposer can cause it to be applied.
     NotApplied,
@@ -59,21 +64,24 @@ pub trait ProposerDriver<K, A> {
     fn jitter(&mut self, max: Duration) -> Duration;
     /// Returns the current acceptors of a register.
     fn acceptors(&self, key: &K) -> AcceptorSet;
-    /// Sends a request to all acceptors of a register. Their responses must be passed to
-    /// [`Proposer::handle_response`] with the same `call`.
+    /// Sends a request to all acceptors of a register. `call` is a unique number for this broadcast, and must
+    /// be passed to [`Proposer::handle_response`] with each response.
     fn broadcast(&mut self, key: &K, call: u64, broadcast: AcceptorRequest);
     /// Completes an operation.
     fn complete(&mut self, responder: A, result: ProposerResult);
 }
 
-/// The proposer for all registers, during one run of one node.
+/// The proposer for all registers on one node. Its state is not persisted: a restarted node creates a new
+/// proposer.
 #[derive(Debug)]
 pub struct Proposer<K, A> {
-    /// This proposer's ballot, with the highest round that it has used, was promised in advance, or has seen
-    /// in a nack.
+    /// The ballot above which this proposer starts its next prepare phase. Its round is at least as high as
+    /// every round that the proposer has used, that acceptors have promised it in advance, or that it has
+    /// seen in a nack.
     last_ballot: Ballot,
     pub(super) prepared: PreparedBallots<K>,
-    /// The registers with operations in flight, by the id of their latest call. `calls` is the reverse index.
+    /// The registers with operations in flight, by the number of their latest call. `calls` maps each
+    /// register's key to that number.
     pub(super) active: BTreeMap<u64, Box<ActiveRegister<K, A>>>,
     calls: BTreeMap<K, u64>,
     last_call: u64,
@@ -102,8 +110,9 @@ pub(super) struct PendingOperation<A> {
     pub(super) responder: A,
     operation: RegisterOperation,
     deadline: Duration,
-    /// The call that was in flight when the operation arrived. Responses to that call may predate the
-    /// operation, so they cannot serve it.
+    /// The call that was in flight when the operation arrived. An acceptor may have answered that call before
+    /// the operation began, so a read must not use its responses: they could miss a write that completed in
+    /// between.
     arrived_during: u64,
     /// The operation's result if the accept request in flight is chosen.
     pub(super) proposed: Option<ProposerResult>,
@@ -112,12 +121,12 @@ pub(super) struct PendingOperation<A> {
 
 #[derive(Debug)]
 enum RoundPhase {
-    /// A one-round read. Holds the accepted ballot that all responses so far have reported.
+    /// A read without a Paxos round. Holds the accepted ballot that all responses so far have reported.
     Reading(Option<Ballot>),
     /// A Paxos round. Holds the maximum of the GC watermarks in the promises.
     Voting(Proposal<Arc<RegisterState>>, GcWatermark),
-    /// The register's absence was chosen under this ballot. The records are purged once all remaining
-    /// acceptors have accepted it too.
+    /// Garbage collection: a majority has accepted a state without a value under this ballot. The proposer
+    /// waits for the remaining acceptors to accept it too, and then tells all of them to purge their records.
     Collecting(Ballot),
     Backoff,
     Idle,
@@ -338,8 +347,9 @@ impl<K: Ord + Clone + AsRef<[u8]>, A> Proposer<K, A> {
                 ProposalEvent::Preempted(highest) => {
                     self.last_ballot.round =
                         self.last_ballot.round.max(highest.round.saturating_add(PREEMPTION_MARGIN));
-                    // Every second retry is immediate, because after a backoff the competitor's round would
-                    // no longer be known.
+                    // Retries alternate between immediate and delayed. An immediate retry can win, because
+                    // the nack has just revealed the competitor's round, which would be out of date after a
+                    // backoff. The delayed retries keep two proposers from preempting each other forever.
                     if register.failures.is_multiple_of(2) {
                         (register.phase, register.failures) = (RoundPhase::Idle, register.failures + 1);
                     } else {
@@ -397,8 +407,9 @@ impl<K, A> ActiveRegister<K, A> {
         self.waiting.iter().map(|it| it.deadline).fold(self.phase_deadline, Duration::min)
     }
 
-    /// Applies the first `BATCH_MAX` operations to `state`. They include all operations that were proposed
-    /// before.
+    /// Applies the first `BATCH_MAX` waiting operations to `state`, and records their tentative results.
+    /// Operations wait in order of arrival, so the batch includes every operation that a failed round has
+    /// proposed, and no tentative result from such a round survives.
     fn apply(&mut self, state: &mut RegisterState) {
         for waiting in self.waiting.iter_mut().take(BATCH_MAX) {
             let outcome = state.apply(&waiting.operation);

@@ -10,10 +10,11 @@ use super::{
 };
 use crate::rule::PaxosRule;
 
-/// The number of change outcomes that are kept regardless of age. It is small in tests, so that short
-/// schedules cause evictions.
+/// The number of most recent outcomes that a register keeps, however old they are. It is small in tests, so
+/// that short schedules cause evictions.
 const RECENT_CHANGES_MIN: usize = if cfg!(test) { 2 } else { 16 };
-/// The maximum number of change outcomes that are kept while they are younger than `RETENTION_US`.
+/// The maximum number of outcomes that a register keeps. Beyond it, the oldest are evicted even if they are
+/// younger than `RETENTION_US`.
 const RECENT_CHANGES_MAX: usize = 512;
 /// How long change outcomes are kept, in microseconds: twice a client's default timeout.
 const RETENTION_US: u64 = 10_000_000;
@@ -34,15 +35,18 @@ pub struct RegisterState {
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 struct RecentChange {
     id: OperationId,
-    /// See [`RegisterUpdate::acked_before_us`]. This entry also covers the client's changes from before this
-    /// time.
+    /// The [`RegisterUpdate::acked_before_us`] that came with this change. The client has received the
+    /// outcomes of its changes from before this time, so their entries are removed. If a late duplicate of
+    /// such a change arrives, this field identifies it as old, and it is not applied.
     acked_before_us: u64,
+    /// The version that the change produced, or `None` if the change was not applied.
     applied: Option<RegisterVersion>,
 }
 
 impl RegisterState {
-    /// Returns the initial state of a register for which a majority has no record. The register may have been
-    /// garbage-collected, so the state starts from the GC watermark.
+    /// Returns the initial state of a register for which a majority has accepted nothing. The register may
+    /// have existed before and been garbage-collected, so its version and eviction time start from the GC
+    /// watermark.
     pub(super) fn from_watermark(watermark: GcWatermark) -> Self {
         let watermark =
             if PaxosRule::StartAboveWatermark.is_disabled() { GcWatermark::default() } else { watermark };
@@ -79,7 +83,8 @@ impl RegisterState {
         size_of::<Self>() + bytes + self.recent_changes.capacity() * size_of::<RecentChange>()
     }
 
-    /// Applies an operation. The outcome is valid only once this state, or one derived from it, is chosen.
+    /// Applies an operation. The outcome may be reported to the client only after Paxos has chosen the
+    /// resulting state, or a later state that builds on it.
     pub(super) fn apply(&mut self, operation: &RegisterOperation) -> RegisterOutcome {
         match operation {
             RegisterOperation::Read | RegisterOperation::GarbageCollect => {
@@ -102,7 +107,9 @@ impl RegisterState {
         };
         let is_keyed = apply_change.acked_before_us == RegisterUpdate::KEYED;
         match self.previous_outcome(apply_change.id, is_keyed) {
-            // A keyed attempt gets the first attempt's result, even if its condition holds by now.
+            // An earlier attempt was not applied, so this one is not either. Report a mismatch if the
+            // condition fails now. With an idempotency key, report a mismatch even if the condition holds by
+            // now, because every attempt must get the first attempt's result.
             Some(RegisterOutcome::Cancelled)
                 if !condition_holds || is_keyed && apply_change.expect.is_some() =>
             {
@@ -128,8 +135,8 @@ impl RegisterState {
         applied.map_or_else(|| RegisterOutcome::Mismatch(self.current()), RegisterOutcome::Applied)
     }
 
-    /// Returns the outcome of a change that is not new, or `None` if the change has certainly not been seen
-    /// before.
+    /// Returns the recorded outcome of the change `id`, or `Forgotten` if the register may have seen the
+    /// change and dropped its outcome. Returns `None` if the change is certainly new.
     fn previous_outcome(&self, id: OperationId, is_keyed: bool) -> Option<RegisterOutcome> {
         let is_same_change = |known: &&RecentChange| {
             let ignores_time = is_keyed || known.acked_before_us == RegisterUpdate::KEYED;
@@ -162,6 +169,8 @@ impl RegisterState {
 }
 
 impl RecentChange {
+    /// Returns true if `id` is a change of the same client, and this entry shows that the client has received
+    /// its outcome.
     const fn covers(&self, id: OperationId) -> bool {
         id.client == self.id.client && id.created_at_us < self.acked_before_us
     }

@@ -25,7 +25,7 @@ pub(crate) struct DrawContext<'a> {
     pub(crate) nodes: &'a [String],
     /// The baseline link faults, which apply outside of episodes.
     pub(crate) links: &'a LinkFaults,
-    /// The start of the quiet period.
+    /// The time at which all generated faults end, measured from the start of the scenario.
     pub(crate) end: Duration,
     /// The time ranges that no episode may overlap.
     pub(crate) exclusions: &'a [Range<Duration>],

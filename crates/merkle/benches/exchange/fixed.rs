@@ -25,7 +25,8 @@ pub(crate) struct ComparisonCost {
 }
 
 impl FixedFanoutTree {
-    /// Creates an empty tree whose depth gives as close as possible to 24 of `keys` keys per leaf.
+    /// Creates an empty tree for `keys` keys. Its depth is chosen so that a leaf has as close to `LEAF_KEYS`
+    /// keys as possible.
     pub(crate) fn new(keys: usize, fan_bits: u32) -> Self {
         let depth = (1..10).min_by_key(|depth| {
             let leaves = f64::from(fan_bits * depth).exp2();

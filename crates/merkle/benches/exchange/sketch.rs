@@ -41,8 +41,8 @@ impl SketchRecord {
     }
 }
 
-/// Returns the fewest cells from which all differences can be decoded. Shared entries cancel out, so they are
-/// omitted.
+/// Returns the smallest number of IBLT cells from which all differences can be decoded. Entries that both
+/// replicas have would cancel out, so the function does not encode them.
 pub(crate) fn cells_needed(pair: &ReplicaPair) -> usize {
     let only = |side: usize| {
         let differs = |entry: &&TreeEntry| pair.only[side].contains(&entry.position);

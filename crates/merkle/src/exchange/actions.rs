@@ -27,9 +27,9 @@ pub enum MerkleAction {
     /// order. Each leaf is requested once, and at most [`SCANS_AHEAD_MAX`](crate::SCANS_AHEAD_MAX) scans are
     /// outstanding.
     Scan(PrefixInterval),
-    /// The given side has most of the keys, and the other lacks them, so streaming all keys in order would be
-    /// cheaper than finding each difference. The driver may drop the exchange and stream, or continue. This
-    /// action precedes any scan, and occurs at most once.
+    /// The given side has more than twice as many keys as the other, so streaming all its keys in order would
+    /// be cheaper than finding each difference. The driver may drop the exchange and stream, or continue.
+    /// This action precedes any scan, and occurs at most once.
     SuggestBulk(ReplicaSide),
     /// The local records at these positions are missing or different on the peer, and should be sent to it.
     /// The positions are sorted, and the initiator gets at most [`DIFFERENCES_MAX`](crate::DIFFERENCES_MAX).
@@ -54,8 +54,8 @@ pub struct MerkleDiffResult {
     /// True if the 64-bit salted root hashes were equal, so both replicas had the same contents. Nothing else
     /// proves equality: an exchange that finds no differences may have missed some.
     pub roots_equal: bool,
-    /// The cursor from which the next exchange should start, because there may be more differences from this
-    /// position on. Only the initiator gets one.
+    /// If the exchange stopped early at a limit, the position from which the next exchange should start.
+    /// There may be more differences from this position on. Always `None` on the responder.
     pub resume: Option<u128>,
     /// The cost of the exchange.
     pub stats: MerkleDiffStats,

@@ -1,4 +1,4 @@
-//! The bit-level encoding inside a turn: numbers, hashes and sets of indices.
+//! The bit-level encoding of an exchange message's payload: numbers, hashes and sets of indices.
 //!
 //! Bytes are filled, and values are written, least significant bit first. A count is written as the Elias
 //! gamma code of the count plus one.
@@ -45,7 +45,8 @@ impl BitWriter {
         self.put(value, digits);
     }
 
-    /// Appends ascending indices below `bound`, as a bitmap or as gaps, whichever is shorter.
+    /// Appends a set of ascending indices below `bound`. The set is written as a bitmap or as the gaps
+    /// between consecutive indices, whichever is shorter.
     pub(super) fn put_set(&mut self, set: &[usize], bound: usize) {
         if bound == 0 {
             return;
@@ -68,7 +69,7 @@ impl BitWriter {
         self.put(u128::from(*last), if other.used == 0 { 8 } else { other.used });
     }
 
-    /// Bytes written so far.
+    /// Returns the number of bytes written so far.
     pub(super) const fn len(&self) -> usize {
         self.bytes.len()
     }

@@ -6,8 +6,9 @@ use crate::entries::InvalidScanError;
 use crate::interval::PrefixInterval;
 use crate::roots::{ReplicaGroup, TreeMismatchError};
 
-/// An error that ends an exchange. No differences were reported, and none may be assumed resolved. The driver
-/// should end the session and retry with a new salt, unless the variant says that retrying will not help.
+/// An error that ends an exchange. The exchange has reported no differences, which does not mean that the
+/// replicas are equal. The driver should start a new exchange with a new salt, unless the variant says that
+/// retrying will not help.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, thiserror::Error)]
 pub enum ExchangeError {
     /// The two nodes' trees cannot be compared. Retrying will not help.
@@ -39,18 +40,18 @@ pub enum ExchangeError {
     /// A message was lost, repeated or reordered.
     #[error("message {got} came where message {expected} was due")]
     OutOfTurn {
-        /// The expected turn.
+        /// The number of the expected message, counted from 0 within the exchange.
         expected: u8,
-        /// The turn of the message.
+        /// The number of the message that arrived.
         got: u8,
     },
-    /// The message's type is not valid in this turn.
+    /// The message's type is not valid at this point of the exchange.
     #[error("message {0} is of a kind that has no place there")]
     Unexpected(u8),
-    /// The message's payload is malformed, or does not match the previous offers.
+    /// The message's payload is malformed, or is not a valid response to the previous message.
     #[error("message {0} is garbled")]
     Malformed(u8),
-    /// The exchange exceeded the maximum number of turns.
+    /// The exchange exceeded the maximum number of messages.
     #[error("no end after {TURNS_MAX} messages")]
     TooManyTurns,
     /// The driver's scan was invalid.

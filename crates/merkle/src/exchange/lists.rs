@@ -1,4 +1,6 @@
-//! Hash lists: matches the items of two replicas by their truncated hashes.
+//! Hash lists, the last step of an exchange. For a small interval of positions (a *cell*), one side sends a
+//! truncated hash of each *item*: the keys at one position. The other side matches these hashes against its
+//! own items.
 
 use std::collections::BTreeMap;
 
@@ -7,9 +9,10 @@ use crate::digest::salted_hash;
 
 /// The number of bits of each item's salted hash that a list contains.
 ///
-/// A differing item is missed if its hash occurs equally often among the peer's differing items. The width
-/// must therefore grow with the number of such items, which is large in a long list, or in a cell where the
-/// peer has far more keys.
+/// A difference is missed if an item that only one side has gets the same truncated hash as an item that only
+/// the other side has, because the two then appear to match. The more unmatched items there are, the more
+/// likely such a collision is. Hashes are therefore wider in a long list, and wider still if the receiver has
+/// far more keys than the sender.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(super) enum HashWidth {
     /// Both sides have similar key counts. Even if all items differ, at most one in 8,192 is missed.
@@ -23,7 +26,7 @@ pub(super) enum HashWidth {
 /// The width of all hashes in an exact exchange, in bits.
 pub(super) const EXACT_BITS: u32 = 60;
 
-/// Lists are wide if the peer's key count divided by this ratio exceeds the local count.
+/// A sender uses wide hashes if the receiver has more than about this many times as many keys.
 const WIDE_RATIO: u64 = 8;
 
 impl HashWidth {
@@ -72,9 +75,11 @@ pub(super) struct ListDiff {
     pub(super) remote: Vec<usize>,
 }
 
-/// Matches local items against the peer's list. If a hash occurs more often on one side, all its occurrences
-/// count as unmatched, because a false difference costs a read, whereas a false match would cost another
-/// exchange.
+/// Matches local items against the peer's list.
+///
+/// If a hash occurs more often on one side than on the other, it is unknown which of the items with that hash
+/// differ, so all of them count as unmatched. Reporting an equal item costs only a read, whereas missing a
+/// differing item would cost another exchange.
 pub(super) fn compare(items: &[PositionDigest], list: &HashList, salt: u64) -> ListDiff {
     let mut surplus: BTreeMap<u64, i64> = BTreeMap::new();
     let local_hashes: Vec<u64> = items.iter().map(|item| short_hash(item, salt, list.bits())).collect();

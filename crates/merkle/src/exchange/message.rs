@@ -24,7 +24,8 @@ use crate::wire::{MerkleDecodeError, decode, encode};
 pub struct MerkleMessage {
     pub(super) version: u8,
     pub(super) tree: ReplicaGroup,
-    /// Chosen by the initiator. Also identifies the exchange.
+    /// The salt of all hashes in the exchange. The initiator chooses it at random, so it also identifies the
+    /// exchange.
     #[serde(with = "postcard::fixint::le")]
     pub(super) salt: u64,
     /// The number of earlier messages in this exchange.
@@ -58,7 +59,8 @@ pub(super) struct OpenPayload {
     pub(super) root: u64,
 }
 
-/// The responses to the previous message's offers, and new offers.
+/// The payload of every message after the first, unless the roots were equal: the results of comparing the
+/// peer's hashes, and new hashes for the peer to compare. The `offers` module describes the encoding.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub(super) struct TurnPayload {
     /// The number of keys that the sender has.

@@ -1,5 +1,9 @@
-//! Decodes one turn of an exchange: the peer's responses to the local offers, and its new offers. An offer is
-//! the hash of a cell, or the list of hashes in a cell. Malformed input never causes a panic.
+//! Decodes one message (a *turn*) of an exchange: the peer's responses to the local offers, and its new
+//! offers. An *offer* describes the sender's keys in an interval of positions (a *cell*), either as one hash
+//! or as a list with one hash per position (an *item*). Malformed input never causes a panic.
+//!
+//! In this grammar, `0` and `1` are single bits. The *end* is the position at which the sender stopped
+//! because of a limit. A *shape* describes how a cell is halved recursively, and gives the hash of each part.
 //!
 //! ```text
 //! turn:   bit + 128 (the end, if any) | set of the offers with a response | per such offer, in order:
@@ -15,12 +19,13 @@ use crate::interval::{POSITION_BITS, PrefixInterval};
 
 /// The maximum number of differences that one exchange reports.
 pub const DIFFERENCES_MAX: usize = 16_384;
-/// The maximum number of offers in one turn.
+/// The maximum number of offers in one message.
 pub(super) const OFFERS_MAX: usize = 1 << 18;
-/// The hash width of the first-level cells, in bits. It is larger because a collision there can hide many
-/// differences.
+/// The hash width, in bits, of the cells into which the whole tree is first split. It exceeds
+/// `CELL_HASH_BITS` because these cells are large, so one collision can hide many differences.
 const FIRST_HASH_BITS: u32 = 18;
-/// The hash width of all other cells, in bits. One difference in 32,768 is missed at each level.
+/// The hash width of all other cells, in bits. Each time a differing cell is compared, its hashes collide
+/// with a probability of 1 in 32,768.
 const CELL_HASH_BITS: u32 = 15;
 
 /// Returns the hash width of the subcells of `cell`. `root` is the interval of the entire tree.
@@ -34,7 +39,8 @@ pub(super) fn hash_bits(cell: PrefixInterval, root: PrefixInterval, is_exact: bo
     }
 }
 
-/// An offer in the last local turn. The peer responds to it if it finds a difference.
+/// An offer in the last message that the local side sent. The peer responds to an offer only if it finds a
+/// difference.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub(super) enum SentOffer {
     /// A cell's hash.
@@ -44,11 +50,11 @@ pub(super) enum SentOffer {
     List { cell: PrefixInterval, positions: Vec<u128> },
 }
 
-/// An offer in the peer's last turn, to which the local side must respond.
+/// An offer in the peer's last message, which the local side must compare with its own keys.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub(super) enum PeerOffer {
-    /// The peer has keys in the cell, and they differ from the local keys. Represents a mismatch of the
-    /// 64-bit root hashes.
+    /// The cell is already known to differ, and the peer has keys in it. This offer is never sent. The
+    /// responder creates it for the whole tree when the root hashes differ.
     Unequal {
         cell: PrefixInterval,
     },
@@ -71,7 +77,7 @@ impl PeerOffer {
     }
 }
 
-/// A decoded turn.
+/// The decoded payload of a message.
 #[derive(Default, Debug)]
 pub(super) struct DecodedTurn {
     /// The peer's offers, in position order.
@@ -82,7 +88,8 @@ pub(super) struct DecodedTurn {
     pub(super) end: Option<u128>,
 }
 
-/// Decodes a turn that responds to `offers`, in an exchange over `root` that begins at `start`.
+/// Decodes the payload of a message that responds to `offers`. `root` is the interval of the entire tree, and
+/// `start` is the position at which the exchange begins.
 pub(super) fn decode_turn(
     packed: &[u8],
     offers: &[SentOffer],

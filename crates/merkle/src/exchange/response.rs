@@ -1,5 +1,12 @@
-//! Builds one turn of an exchange: finds which of the peer's cells differ, and splits or lists each of them.
-//! If a leaf must be scanned first, the builder records the leaf, and is run again after the scan.
+//! Builds one message of an exchange, in response to the peer's last message.
+//!
+//! The peer has sent *offers*: hashes of its keys in certain intervals of positions, called *cells*. The
+//! builder compares each offer with the local keys. It either splits a differing cell into smaller cells, or
+//! *lists* it by sending one hash per *item* (the keys at one position). The parent module describes the
+//! protocol.
+//!
+//! Some comparisons need the keys of a leaf that has not been scanned yet. The builder then notes the leaf in
+//! the scan cache and returns nothing. The exchange runs the builder again after the scans.
 
 use super::bits::BitWriter;
 use super::lists::{HashList, HashWidth, ListDiff, compare, short_hash};
@@ -10,28 +17,38 @@ use crate::entries::LEAF_KEYS_MAX;
 use crate::interval::{POSITION_BITS, PrefixInterval};
 use crate::wire::MESSAGE_BYTES_MAX;
 
-/// The approximate number of cells into which the first response splits the tree.
+/// The approximate number of intervals (cells) into which the first response splits the whole tree.
 const FIRST_CELLS: u64 = 512;
 /// The approximate number of cells into which later responses split a differing cell.
 const FANOUT: u64 = 64;
-/// With at most this many differing cells, small cells are listed immediately, which saves a round trip. With
-/// more, they are split further first, which saves bytes.
+/// Chooses between fewer messages and fewer bytes. If at most this many of the peer's cells differ, the
+/// response lists the hash of every key in each small cell, which saves a round trip. If more differ, the
+/// response first splits the small cells into parts of `FINE_KEYS` keys. Only the parts that differ are
+/// listed later, which saves bytes.
 const LISTED_AT_ONCE_MAX: usize = 24;
-/// The number of keys in the finest cells.
+/// The maximum number of keys in each part, when a small cell is split further to save bytes. See
+/// `LISTED_AT_ONCE_MAX`.
 const FINE_KEYS: u64 = 8;
-/// The maximum number of keys in a small cell. One of the peer's leaves may contain this many local keys, and
-/// splitting it into leaves again would cost a turn.
+/// The maximum number of local keys in a *small* cell: an interval that is small enough to send one hash per
+/// key instead of splitting it again.
+///
+/// The value is higher than `LEAF_KEYS_MAX` on purpose. The peer often offers one of its own leaves, which
+/// has up to `LEAF_KEYS_MAX` keys on the peer, and may have somewhat more here. Splitting such an interval
+/// once more would cost an extra message.
 const SMALL_KEYS_MAX: u64 = LEAF_KEYS_MAX * 3 / 2;
-/// The limits on one message, and on the differences that one exchange reports. The first cell of a message
-/// is always handled; the limits apply to later cells.
+/// The limits on the work for one message, and on the differences that one exchange reports.
+///
+/// A response handles the peer's cells (the intervals to compare) in position order. It stops when it reaches
+/// a limit, and leaves the remaining cells to the next exchange. The first cell is always handled.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct ExchangeLimits {
-    /// The maximum number of differing items sent or reported.
+    /// The maximum number of differing positions that an exchange reports.
     pub(super) differences: usize,
-    /// The message size after which no further cell is handled. One cell's response adds at most as many
-    /// bytes again.
+    /// Once a response has this many bytes, it handles no more of the peer's cells. The last cell that it
+    /// handles may add up to as many bytes again.
     pub(super) turn_bytes: usize,
-    /// The number of examined leaves after which no further cell is handled.
+    /// Once this many local leaves have been examined for one response, the response handles no more of the
+    /// intervals that the peer asked to compare. This limit bounds the scans that one message can cause.
     pub(super) turn_leaves: usize,
 }
 
@@ -44,7 +61,7 @@ impl ExchangeLimits {
 #[derive(Clone, Copy, Debug)]
 pub(super) struct ExchangeParams {
     pub(super) salt: u64,
-    /// Cells entirely below this position are excluded from the exchange.
+    /// The position at which the exchange starts. Intervals that lie entirely below it are not compared.
     pub(super) start: u128,
     /// The number of keys that the peer has.
     pub(super) peer_count: u64,
@@ -52,10 +69,10 @@ pub(super) struct ExchangeParams {
     pub(super) limits: ExchangeLimits,
 }
 
-/// An encoded turn, and the differences found while building it.
+/// An encoded response, and the differences found while building it.
 pub(super) struct TurnResponse {
     pub(super) packed: Vec<u8>,
-    /// The offers in the turn. If there are none, the exchange is finished.
+    /// The cells that the response asks the peer to compare. If there are none, the exchange is finished.
     pub(super) offers: Vec<SentOffer>,
     /// The local positions that are missing or different on the peer.
     pub(super) found: Vec<u128>,
@@ -97,16 +114,17 @@ pub(super) fn build_response(
 struct ResponseWriter<'a> {
     params: ExchangeParams,
     scan_cache: &'a mut ScanCache,
-    /// The responses to the offers, without the header that precedes them in the turn.
+    /// The encoded responses to the peer's offers. `finish` puts the message's header before them.
     bits: BitWriter,
     /// The indices of the peer's offers that have a response.
     responded: Vec<usize>,
     offers: Vec<SentOffer>,
     found: Vec<u128>,
-    /// The number of differing items found so far, on either side.
+    /// The number of differing positions found so far, on either side.
     differences: usize,
     leaves: LeafCounter,
-    /// True if small cells are split further before they are listed.
+    /// True if so many cells differ that small cells are split further before their keys are listed. See
+    /// `LISTED_AT_ONCE_MAX`.
     fine: bool,
     end: Option<u128>,
 }
@@ -140,8 +158,8 @@ impl ResponseWriter<'_> {
                     if indexed.is_none() {
                         self.touch_leaf_around(*cell);
                     }
-                    // Treat a digest that needs a scan as equal for now; the offers are processed again after
-                    // the scan.
+                    // If the digest needs a scan, treat the cell as equal for now. This response is then
+                    // discarded, and built again after the scan.
                     let digest = indexed.or_else(|| self.scan_cache.digest_of(*cell));
                     digest.is_some_and(|digest| digest.is_empty() || self.cell_hash(digest, *bits) != *hash)
                 }
@@ -151,8 +169,9 @@ impl ResponseWriter<'_> {
         differing
     }
 
-    /// Returns true if the turn must end before `cell`, and records the end if a limit is reached. The first
-    /// cell always fits, so every exchange makes progress.
+    /// Returns true if a limit has been reached, so that the response must stop before `cell`. Records the
+    /// position at which it stops. No limit is reached before the first cell, so every exchange makes
+    /// progress.
     fn is_full(&mut self, cell: PrefixInterval) -> bool {
         let full = self.bits.len() >= self.params.limits.turn_bytes
             || self.leaves.count >= self.params.limits.turn_leaves
@@ -176,7 +195,8 @@ impl ResponseWriter<'_> {
         }
     }
 
-    /// Responds to a differing cell by splitting it or listing its items.
+    /// Responds to a cell whose hash differs. Splits a large cell and sends a hash of each part. For a small
+    /// cell, sends a hash of each item.
     fn respond_to_cell(&mut self, cell: PrefixInterval) {
         let digest = self.scan_cache.leaf_index().digest_of(cell);
         if let Some(digest) = digest
@@ -208,13 +228,14 @@ impl ResponseWriter<'_> {
         }
     }
 
-    /// Compares the peer's list with the local items. Records the local items that the peer lacks, and tells
-    /// the peer which of its items are missing locally.
+    /// Compares the peer's hash list for `cell` with the local items. Records the local items that are
+    /// missing or different on the peer, and tells the peer which of its items are missing or different here.
     fn respond_to_list(&mut self, index: usize, cell: PrefixInterval, list: &HashList) {
         let Some(items) = self.items_up_to_limit(cell, list.hashes.len()) else { return };
         let mut diff = compare(&items, list, self.params.salt);
         self.limit(&mut diff);
-        // A changed record is one item on each side, so count it once.
+        // A key with different records is unmatched on both sides. Take the maximum instead of the sum, so
+        // that it counts once.
         self.differences += diff.local.len().max(diff.remote.len());
         self.found.append(&mut diff.local);
         if !diff.remote.is_empty() {
@@ -223,9 +244,12 @@ impl ResponseWriter<'_> {
         }
     }
 
-    /// Returns the local items in a cell for which the peer listed `listed` items, or `None` if scans are
-    /// needed. Local items beyond that count must differ, so leaves beyond the limit on reported differences
-    /// are not read.
+    /// Returns the local items in `cell`, or `None` if scans are needed first. `listed` is the length of the
+    /// peer's hash list for the cell.
+    ///
+    /// At most `listed` local items can match, so every further item is certainly a difference. Once those
+    /// further items reach the limit on reported differences, the function reads no more leaves, and records
+    /// that the exchange ends there.
     fn items_up_to_limit(&mut self, cell: PrefixInterval, listed: usize) -> Option<Vec<PositionDigest>> {
         let budget = (self.params.limits.differences - self.differences + listed) as u64;
         let mut items = Vec::new();
@@ -248,13 +272,15 @@ impl ResponseWriter<'_> {
         if complete {
             return Some(items);
         }
-        // The comparison must wait for scans, so count the differences that are already certain.
+        // The comparison must wait for scans. Count the differences that are already certain, so that later
+        // cells do not request scans that the limit would make useless.
         self.differences +=
             usize::try_from(local_count.min(budget)).map_or(0, |count| count.saturating_sub(listed));
         None
     }
 
-    /// Drops positions below the start, and positions beyond the limit on reported differences.
+    /// Removes the local differences that this exchange must not report: those below its start, and those
+    /// that exceed the limit on their number.
     fn limit(&mut self, diff: &mut ListDiff) {
         diff.local.retain(|position| *position >= self.params.start);
         let budget = self.params.limits.differences - self.differences;
@@ -264,6 +290,8 @@ impl ResponseWriter<'_> {
         }
     }
 
+    /// Halves `cell` recursively, until each part has at most `keys` keys or is a single leaf, and offers a
+    /// hash of `bits` bits for each part. Uses only the digests of leaves, so it needs no scan.
     fn put_halves_of_leaves(&mut self, cell: PrefixInterval, keys: u64, bits: u32) {
         let Some((lower, upper)) = cell.halves() else { return };
         for half in [lower, upper] {
@@ -280,6 +308,8 @@ impl ResponseWriter<'_> {
         }
     }
 
+    /// Halves `cell` recursively, until each part has at most `keys` of the scanned `items`, and offers a
+    /// hash of `bits` bits for each part. The parts may be smaller than a leaf.
     fn put_halves_of_items(&mut self, cell: PrefixInterval, items: &[PositionDigest], keys: u64, bits: u32) {
         let Some((lower, upper)) = cell.halves() else { return };
         let middle = items.partition_point(|item| item.position < upper.first());

@@ -1,5 +1,8 @@
 //! The scan cache: the local snapshot of the leaf index during an exchange, and the contents of each scanned
 //! leaf. It records which leaves still need a scan, so that each is scanned once.
+//!
+//! A *cell* is an interval of positions that the exchange compares. It may span several leaves, or lie inside
+//! one.
 
 use std::collections::BTreeMap;
 
@@ -8,8 +11,11 @@ use crate::entries::{InvalidScanError, MerkleLeaf, TreeEntry, ValidatedEntries};
 use crate::interval::PrefixInterval;
 use crate::leaf_index::LeafIndex;
 
-/// The digest of all keys at one position. Keys with colliding positions form one item, so they cannot
-/// lengthen a hash list.
+/// An *item*: the digest of all keys at one position, which is almost always a single key.
+///
+/// Items are the smallest unit that an exchange compares, and it sends one hash for each item of a small
+/// interval. A client can create any number of keys at one position, and no split can separate them. With one
+/// hash per key, such a client could make a message arbitrarily long.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(super) struct PositionDigest {
     pub(super) position: u128,
@@ -18,7 +24,7 @@ pub(super) struct PositionDigest {
 
 pub(super) struct ScanCache {
     leaf_index: LeafIndex,
-    /// The items of each leaf scanned so far, by its first position.
+    /// The items of each leaf scanned so far, by the leaf's first position.
     scanned: BTreeMap<u128, Vec<PositionDigest>>,
     /// The leaves that need a scan that has not been requested yet, by first position.
     missing: BTreeMap<u128, PrefixInterval>,
@@ -66,7 +72,8 @@ impl ScanCache {
         requested
     }
 
-    /// Returns the digest of a cell, or `None` if a scan is needed.
+    /// Returns the digest of the keys in the interval `cell`, or `None` if a scan is needed. A scan is needed
+    /// only for a cell that is smaller than the leaf that contains it.
     pub(super) fn digest_of(&mut self, cell: PrefixInterval) -> Option<Digest> {
         if let Some(digest) = self.leaf_index.digest_of(cell) {
             return Some(digest);
@@ -127,7 +134,7 @@ impl ScanCache {
         !self.missing.is_empty() || !self.outstanding.is_empty()
     }
 
-    /// Leaves and keys scanned so far.
+    /// Returns the numbers of leaves and of keys scanned so far.
     pub(super) fn scanned(&self) -> (u64, u64) {
         let leaves = self.scanned.len();
         (leaves as u64, self.keys_scanned)

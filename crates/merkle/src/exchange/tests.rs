@@ -100,7 +100,7 @@ proptest! {
 
 #[test]
 fn turn_with_too_many_offers_is_rejected() {
-    // Produce a large number of empty cells, with repeated shapes that split at every bit.
+    // Encode more than `OFFERS_MAX` empty intervals, by answering each offer with 128 nested splits.
     let offers = vec![SentOffer::Hash { cell: PrefixInterval::WHOLE }; OFFERS_MAX / 128 + 1];
     let mut bits = BitWriter::default();
     bits.put_bit(false);
@@ -284,8 +284,8 @@ fn run_with(
 proptest! {
     #![proptest_config(ProptestConfig { rng_seed: RngSeed::Fixed(1), failure_persistence: None, ..ProptestConfig::with_cases(64) })]
 
-    /// Whichever limit ends an exchange early, on either side, resuming from its cursor finds the remaining
-    /// differences.
+    /// An exchange may stop early at any limit, on either side. Resuming from the position at which it
+    /// stopped must find the remaining differences.
     #[test]
     fn a_cursor_never_skips_a_difference(
         keys in proptest::collection::btree_map(any::<u128>().prop_map(|bits| bits >> (bits % 90)), 0u8..24, 0..600),
@@ -337,7 +337,7 @@ proptest! {
         }
     }
 
-    /// Offers that no honest peer would send cost no more than the limits allow.
+    /// Hashes that no honest peer would send cause no more work than the limits allow.
     #[test]
     fn hostile_offers_are_bounded(
         empties in proptest::collection::vec(any::<bool>(), 1..64),
@@ -352,7 +352,7 @@ proptest! {
         let limits = ExchangeLimits { differences, turn_bytes: 2_000, turn_leaves };
         side.params.limits = limits;
 
-        // Split the root into 64 cells, each either empty or with an arbitrary hash.
+        // Split the root into 64 intervals, each either empty or with an arbitrary hash.
         let mut bits = BitWriter::default();
         bits.put_bit(false);
         bits.put_set(&[0], 1);

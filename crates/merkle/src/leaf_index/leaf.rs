@@ -12,11 +12,13 @@ pub(crate) struct LeafFlags(u8);
 impl LeafFlags {
     /// The leaf has changed since it was last checkpointed.
     pub(crate) const CHANGED: Self = Self(1);
-    /// A dirty mark that covers the whole leaf has been issued since the last checkpoint.
+    /// The store already has a dirty mark that covers the whole leaf, so further writes need none until the
+    /// next checkpoint. See [`MerkleTree::mark`](crate::MerkleTree::mark).
     pub(crate) const MARKED: Self = Self(2);
     /// The digest was restored after a crash and may be wrong, so the leaf must be scanned.
     pub(crate) const DIRTY: Self = Self(4);
-    /// A checkpoint contains a leaf under this leaf's first position.
+    /// The stored checkpoint has a leaf with the same first position, which is the key under which a leaf is
+    /// stored.
     pub(crate) const CHECKPOINTED: Self = Self(8);
 
     pub(crate) const fn has(self, flags: Self) -> bool {
@@ -37,8 +39,12 @@ impl LeafFlags {
         Self(self.0 & !flags.0)
     }
 
-    /// Returns the flags of a leaf joined from two siblings. It is changed, marked if both are, dirty if
-    /// either is, and checkpointed if the lower one is.
+    /// Returns the flags of the leaf that results from joining this leaf with its `upper` sibling:
+    ///
+    /// - `CHANGED` is always set.
+    /// - `MARKED` is set if both siblings have it, because the marks must cover the whole joined leaf.
+    /// - `DIRTY` is set if either sibling has it, because one wrong digest makes the sum wrong.
+    /// - `CHECKPOINTED` is taken from the lower sibling, whose first position the joined leaf keeps.
     const fn joined(self, upper: Self) -> Self {
         let both = self.0 & upper.0;
         let any = self.0 | upper.0;
@@ -51,7 +57,8 @@ impl LeafFlags {
 pub(super) struct PackedLeaf {
     first: [u64; 2],
     sum: [u64; 2],
-    /// Signed, so that a count that has wrapped below zero sign-extends to the same value as in a [`Digest`].
+    /// The number of keys. Removing a key that was never added makes the count wrap below zero. The field is
+    /// signed so that widening it then gives the same value as the wrapped 64-bit count of a [`Digest`].
     count: i32,
     depth: u8,
     pub(super) flags: LeafFlags,
@@ -88,8 +95,11 @@ impl PackedLeaf {
         self.count = self.count.wrapping_add(narrow(delta.count));
     }
 
-    /// Returns true if the leaf has too many keys and can be split. A leaf of a single position cannot be
-    /// split, and may grow without limit, which bounds the work that keys with colliding positions can cause.
+    /// Returns true if the leaf has too many keys and can be split.
+    ///
+    /// A leaf that covers a single position cannot be split, so it never counts as overfull, however many
+    /// keys it has. Otherwise a client that writes many keys at one position could cause a useless scan with
+    /// every write.
     pub(super) fn is_overfull(&self) -> bool {
         i64::from(self.count).cast_unsigned() > LEAF_KEYS_MAX && self.depth < POSITION_BITS
     }

@@ -6,8 +6,11 @@ use std::hint::select_unpredictable;
 const WINDOW: usize = 8;
 
 /// Searches a short sorted list. Returns the index of the last interval that starts at or below `position`,
-/// or 0 if there is none. Each of the two passes reads several intervals independently, so that their memory
-/// latencies overlap.
+/// or 0 if there is none.
+///
+/// The first pass examines every `STRIDE`th interval, and the second pass examines the intervals of one
+/// stride. Unlike in a binary search, no read within a pass depends on another, so the CPU can wait for their
+/// cache misses in parallel.
 pub(super) fn strided_search<T>(intervals: &[T], first: impl Fn(&T) -> u128, position: u128) -> usize {
     const STRIDE: usize = 6;
     let is_below = |interval: &&T| first(interval) <= position;
@@ -16,8 +19,10 @@ pub(super) fn strided_search<T>(intervals: &[T], first: impl Fn(&T) -> u128, pos
 }
 
 /// Returns the index of the last interval that starts at or below `position`, among many intervals of mostly
-/// equal size. `firsts` holds their first positions. The search starts at the interpolated index, the
-/// fraction `fraction` / 2^64 of the list.
+/// equal size. `firsts` holds their first positions.
+///
+/// `fraction` / 2^64 says how far `position` lies into the whole range. The search first looks equally far
+/// into the list.
 pub(super) fn interpolation_search(firsts: &[u128], fraction: u64, position: u128) -> usize {
     let [guess, _] = halves(u128::from(fraction) * firsts.len() as u128);
     let guess = usize::try_from(guess).unwrap_or(firsts.len());
@@ -42,8 +47,8 @@ fn binary_search(firsts: &[u128], position: u128) -> usize {
     let mut rest = firsts.len();
     while rest > 1 {
         let half = rest / 2;
-        // A branch would be mispredicted half of the time. A single `u128` comparison compiles to a branch,
-        // so compare the halves.
+        // A branch would be mispredicted half of the time. Comparing two `u128` values compiles to a branch,
+        // so compare their 64-bit halves instead.
         let [high, low] = halves(firsts[index + half]);
         let [high_sought, low_sought] = halves(position);
         let is_below = (high < high_sought) | ((high == high_sought) & (low <= low_sought));

@@ -1,5 +1,5 @@
-//! Splitting a leaf index at any token, and joining two indexes. Each operation needs a scan of at most one
-//! leaf.
+//! Splitting a leaf index at an arbitrary position, called the *token*, and joining two indexes there. Each
+//! operation needs a scan of at most one leaf.
 //!
 //! Both parts of a split index still cover the full interval: one has no keys from the token on, and the
 //! other has none below it. Each part can therefore be compared with any other index of that interval. To
@@ -12,8 +12,8 @@ use crate::digest::Digest;
 use crate::entries::{InvalidScanError, MerkleLeaf, TreeEntry, ValidatedEntries, build_leaves};
 use crate::interval::PrefixInterval;
 
-/// An error from joining two leaf indexes. The lower index has been consumed, so join a clone, or rebuild it
-/// from a scan.
+/// An error from joining two leaf indexes. [`LeafIndex::join`] consumes the lower index even if it fails. A
+/// caller that still needs that index must pass a clone, or rebuild the index from a scan.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, thiserror::Error)]
 pub enum LeafIndexJoinError {
     /// The indexes cover different intervals.
@@ -37,9 +37,10 @@ impl LeafIndex {
         (leaf.interval.first() != token && !leaf.digest.is_empty()).then_some(leaf.interval)
     }
 
-    /// Splits the index at `token`, keeping the keys below it and returning an index of the other keys.
-    /// `scanned` must be all of the store's entries in [`scan_to_split`](Self::scan_to_split), in position
-    /// order. The scan overrides the leaf's digest.
+    /// Splits the index at the position `token`, keeping the keys below it and returning an index of the
+    /// other keys. `scanned` must be all of the store's entries in the leaf that
+    /// [`scan_to_split`](Self::scan_to_split) returns, in position order. If the scan disagrees with that
+    /// leaf's digest, the scan wins.
     ///
     /// # Errors
     /// Fails if the entries are out of order or outside the leaf that contains the token. The index is
@@ -73,9 +74,9 @@ impl LeafIndex {
         Ok(upper)
     }
 
-    /// Returns the positions that must be scanned before this index, with keys below `token`, can be joined
-    /// with `upper`, with keys from `token` on. The range lies within one leaf of one index. Returns `None`
-    /// if no scan is needed, as after a split.
+    /// Returns the positions that must be scanned before this index can be joined with `upper`. This index
+    /// has the keys below `token`, and `upper` has the keys from `token` on. The range lies within one leaf
+    /// of one index. Returns `None` if no scan is needed, for example directly after a split.
     #[must_use]
     pub fn scan_to_join(&self, token: u128, upper: &Self) -> Option<RangeInclusive<u128>> {
         let lower_last = self.last_nonempty()?;
@@ -107,8 +108,9 @@ impl LeafIndex {
         let below = |first: u128| self.leaves().take_while(move |leaf| leaf.interval.last() < first);
         let above = |last: u128| upper.leaves().skip_while(move |leaf| leaf.interval.first() <= last);
         let mut leaves: Vec<MerkleLeaf>;
-        // The coarser of the two boundary leaves is replaced by the other side's finer leaves, and its keys
-        // are added to them.
+        // The last non-empty leaf of the lower index and the first of the upper index may overlap, and then
+        // one contains the other. The result uses the smaller leaves of the other index in place of the
+        // larger leaf, and the larger leaf's keys are added to them.
         let coarser = if lower_last.interval.covers(&upper_first.interval) {
             lower_last.interval
         } else {

@@ -1,10 +1,13 @@
 //! Checkpoints of a Merkle tree, and recovery from them after a crash. The driver does the reading and
 //! writing.
 //!
-//! The persistent state is the leaves as of the last checkpoint, plus a dirty mark for every leaf written
-//! since. A mark is an interval. It is stored in the batch of the first write to its leaf, so no write is
-//! durable without a mark. A checkpointed leaf that overlaps a mark may have a stale digest, and must be
-//! scanned. Overlap is the test, because leaves may have been split or joined since the checkpoint.
+//! The persistent state is the leaves as of the last checkpoint, plus a *dirty mark* for every leaf written
+//! since. A mark is the interval of that leaf. It is stored in the same atomic batch as the first write to
+//! the leaf, so no write is durable without a mark.
+//!
+//! After a crash, a checkpointed leaf that overlaps a mark may have a stale digest. It is *dirty*, and must
+//! be scanned. A mark need not equal any checkpointed leaf, because leaves may have been split or joined
+//! since the checkpoint.
 
 use std::collections::BTreeSet;
 
@@ -33,9 +36,9 @@ impl TreeCheckpoint {
     }
 }
 
-/// Builds a leaf index from checkpointed leaves, in position order, and dirty marks. Gaps, conflicting leaves
-/// and leaves that overlap a mark become dirty. Also returns the first positions of the invalid leaves that
-/// were dropped.
+/// Builds a leaf index from checkpointed leaves, in position order, and dirty marks. A range is flagged as
+/// dirty, so that it will be scanned, if it has no leaf, if its leaves contradict each other, or if it
+/// overlaps a mark. Also returns the first positions of the invalid leaves that were dropped.
 pub(super) fn restore(
     interval: PrefixInterval,
     checkpointed: impl IntoIterator<Item = MerkleLeaf>,
@@ -72,7 +75,8 @@ fn tiled(
     for leaf in checkpointed {
         let first = leaf.interval.first();
         let Some(from) = next.filter(|from| *from <= first && interval.covers(&leaf.interval)) else {
-            // The checkpoint has conflicting leaves, and the earlier ones may be the wrong ones.
+            // This leaf overlaps an earlier one, or lies outside the tree. It is unknown which leaves are
+            // wrong, so all leaves so far must be scanned.
             leaves.iter_mut().for_each(|(_, flags)| *flags = flags.with(LeafFlags::DIRTY));
             invalid.insert(first);
             continue;

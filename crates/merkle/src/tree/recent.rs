@@ -1,5 +1,5 @@
 //! Recent versions: enough history of recently written keys to compute their entry hashes as of an earlier
-//! cutoff. Older state exists only in the leaf index.
+//! cutoff. Keys that were not written recently have no history, and are the same at every cutoff.
 //!
 //! Each recently written key has a *history*: its entry hash before the recent writes, and its latest version
 //! in each cutoff period since. The leaf index counts the newest version. To compare at a cutoff, that
@@ -20,10 +20,11 @@ use crate::interval::PrefixInterval;
 /// The maximum number of superseded versions retained per key; the oldest is discarded first. Only timestamps
 /// far in the future reach this limit.
 pub(super) const VERSIONS_MAX: usize = 16;
-/// The maximum number of keys with a history. Beyond it, a new version is included at every cutoff, and may
-/// appear as a difference.
+/// The maximum number of keys with a history. Once it is reached, a write to any other key gets no history.
+/// Every cutoff then includes that write, so it may appear as a difference while it is in flight.
 const HISTORIES_MAX: usize = 1 << 18;
-/// The bounds on the write buffer's size. Within them, the limit is the number of histories.
+/// The lower and upper bound on the capacity of the write buffer. Between these bounds, the capacity equals
+/// the current number of histories.
 const BUFFERED_WRITES_MAX: RangeInclusive<usize> = 16..=512;
 
 /// The map key of a history.
@@ -41,8 +42,8 @@ type TimedHash = (u64, Option<EntryHash>);
 #[derive(Debug)]
 pub(super) struct RecentVersions {
     table: RefCell<HistoryTable>,
-    /// The oldest cutoff that can be queried. Earlier versions are not distinguished; without a horizon, no
-    /// versions are retained.
+    /// The oldest cutoff that can be queried. Of the versions before it, only each key's latest is kept.
+    /// While the horizon is `None`, no versions are retained.
     horizon: Option<Cutoff>,
     /// The highest timestamp of any write.
     latest_ms: u64,
@@ -103,8 +104,8 @@ impl RecentVersions {
         self.latest_ms = self.latest_ms.max(timestamp_ms);
     }
 
-    /// Records a version that arrived late. The key keeps its entry hash `current`, which includes a newer
-    /// version.
+    /// Records a version that arrived after a newer version of the same key. `arrived` becomes part of the
+    /// key's history, and the key's entry hash remains `current`.
     pub(super) fn record_superseded(
         &mut self,
         position: u128,
@@ -122,8 +123,9 @@ impl RecentVersions {
         }
     }
 
-    /// Sets the horizon, and discards versions that no cutoff from `horizon` on needs. Writes whose history a
-    /// higher horizon discarded stay included at every cutoff.
+    /// Sets the horizon, and discards the versions that only cutoffs before `horizon` need. Lowering the
+    /// horizon does not restore discarded versions, so the writes that replaced them stay included at every
+    /// cutoff.
     pub(super) fn set_horizon(&mut self, horizon: Cutoff) {
         if self.horizon != Some(horizon) {
             self.histories().retain(|_, history| !history.prune(horizon));
@@ -168,8 +170,13 @@ impl RecentVersions {
         round_down_to_cutoff(timestamp_ms)
     }
 
-    /// A fast path that avoids flushing the buffer. Returns the last write's timestamp if the write is to
-    /// this key, will get a history, and is in the latest cutoff period of any write.
+    /// A fast path for `included_after_ms` that avoids applying the buffered writes. Returns the timestamp of
+    /// the last buffered write if all of these hold:
+    ///
+    /// - The write is to this key.
+    /// - The write will be recorded in a history.
+    /// - No write so far has a timestamp in a later cutoff period, so the key's history cannot have one
+    ///   either.
     fn just_written(&self, position: u128, current: Option<EntryHash>) -> Option<u64> {
         let HistoryTable { histories, writes, .. } = &*self.table.borrow();
         let last = writes.last().filter(|write| (write.position, write.new) == (position, current))?;
@@ -269,7 +276,7 @@ impl KeyHistory {
         }
     }
 
-    /// Discards the `count` oldest versions. The last of them becomes the base.
+    /// Discards the `count` oldest versions. The newest of the discarded versions becomes `base`.
     fn discard_oldest(&mut self, count: usize) {
         if let ([.., last], rest) = self.earlier.split_at(count) {
             (self.base, self.earlier) = (last.1, rest.into());

@@ -379,7 +379,7 @@ proptest! {
 }
 
 proptest! {
-    /// The result must not depend on whether earlier writes are still buffered.
+    /// `included_after_ms` must give the same result whether or not earlier writes are still buffered.
     #[test]
     fn write_is_included_after_its_keys_highest_timestamp(
         writes in proptest::collection::vec((0u16..60, 0..3 * CUTOFF_PERIOD_MS), 0..200),

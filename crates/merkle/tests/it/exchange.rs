@@ -15,7 +15,8 @@ enum KeyLayout {
     Uniform,
     /// A few dense runs.
     Clustered,
-    /// Sixteen bytes of ASCII keys with long common prefixes, of three tenants of very different size.
+    /// Positions are the first 16 bytes of ASCII keys with long common prefixes, from three tenants of very
+    /// different sizes.
     Ascii,
     /// Few positions, many keys at each.
     Collided,
@@ -106,12 +107,12 @@ fn holds(replica: &MemoryReplica, position: u128) -> bool {
     replica.store.range((position, 0)..=(position, u64::MAX)).next().is_some()
 }
 
-/// One false positive is tolerated per this many differing keys. It comes from a shared short hash, and costs
-/// a read.
+/// The tests tolerate one false positive per this many differing keys. A false positive is an equal key that
+/// has the same truncated hash as a differing key. It costs only a read.
 const FALSE_POSITIVE_ONE_IN: usize = 4096;
 
-/// Asserts that an outcome has few false positives, and returns the number of differing keys missed by a
-/// replica that has them.
+/// Asserts that an outcome has few false positives. Returns the number of differing keys that a replica holds
+/// but did not report.
 fn check(initiator: &MemoryReplica, responder: &MemoryReplica, outcome: &PairOutcome) -> usize {
     let (missed, false_positives) = audit(initiator, responder, outcome);
     let differing = initiator.differing(responder).len();
@@ -151,8 +152,8 @@ fn divergence() -> impl Strategy<Value = Divergence> {
     prop_oneof![Just(Divergence::Mixed), Just(Divergence::InitiatorLacks), Just(Divergence::ResponderLacks)]
 }
 
-/// Short hashes make an exchange miss a difference now and then, by design; a fixed seed keeps that from happening in
-/// one run of the tests and not in the next.
+/// Returns a configuration with a fixed seed. By design, an exchange occasionally misses a difference because
+/// its hashes are short, so a random seed would make the tests flaky.
 fn reproducible(cases: u32) -> ProptestConfig {
     ProptestConfig {
         cases,
@@ -220,7 +221,8 @@ fn equal_replicas_exchange_two_short_messages_and_read_nothing() {
 
 #[test]
 fn lopsided_replicas_miss_no_difference() {
-    // The small side's cells are wide, so its lists are compared with thousands of keys.
+    // The small replica has few keys, so each interval that it lists is wide. The large replica has thousands
+    // of keys in such an interval, which makes hash collisions more likely.
     let large = MemoryReplica::load(
         PrefixInterval::WHOLE,
         (0..12_000).map(|key| (SplitMix(key).position(), key, key)),
@@ -257,7 +259,7 @@ fn cursors_page_through_differences_beyond_the_limit() {
             let outcome = exchange(initiator, responder, 8 + exchanges, start);
             exchanges += 1;
             let sides = [&outcome.initiator, &outcome.responder];
-            // If one side is nearly empty, the other reads little more than it may report.
+            // If one side is nearly empty, the other side scans few more keys than one exchange may report.
             let scanned = sides.map(|side| side.done.stats.keys_scanned);
             let lopsided = initiator.store.len() != responder.store.len();
             assert!(
@@ -325,8 +327,8 @@ fn differences_missed_with_one_salt_are_found_with_another() {
         let again = exchange(&initiator, &responder, !salt, None);
         assert!(truth.is_subset(&(&outcome.positions() | &again.positions())), "two in a row miss nothing");
     }
-    // The allowed miss rate is 2e-4. Most levels that a difference passes through miss it with probability
-    // 2^-15.
+    // The allowed miss rate is 2e-4. A difference is compared at several levels of the tree, and a hash
+    // collision can hide it at each. For most levels, that probability is 2^-15.
     assert!(missed * 5000 <= differences, "{missed} of {differences} missed");
     assert!(
         false_positives <= 1 + differences / FALSE_POSITIVE_ONE_IN,

@@ -33,8 +33,7 @@ fn transcript(initiator: &MemoryReplica, responder: &MemoryReplica, salt: u64) -
     messages
 }
 
-/// Returns the side that receives the next message, after it has handled its share of the first `turns`
-/// messages.
+/// Replays the first `turns` messages of an exchange, and returns the side that receives the next message.
 fn side_after<'a>(
     initiator: &'a MemoryReplica,
     responder: &'a MemoryReplica,

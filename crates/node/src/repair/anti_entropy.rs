@@ -326,11 +326,14 @@ async fn find_differing(
     Ok(compared)
 }
 
-/// Runs exchanges of one replica group until all of it has been compared. The outcome includes the work done
-/// before an error.
+/// Repairs one replica group with `peer`. An exchange may stop early at a size limit, and the next exchange
+/// then resumes from that position. Returns the combined outcome, which includes the work done before any
+/// error.
 ///
-/// Without a cutoff, the exchanges repeat until one is complete. A background round leaves that to the next
-/// round.
+/// With [`Cutoff::NONE`], the exchanges repeat until one is [complete](ExchangeOutcome::is_complete), which
+/// means that each side has everything that the other had. With any other cutoff, as in background rounds,
+/// the function returns after one pass over the group, even if the outcome is not complete. The next round
+/// finds any remaining differences.
 async fn exchange_group(
     repair: &RepairService,
     peer: NodeId,

@@ -68,8 +68,12 @@ impl ExchangeStatus {
         }
     }
 
-    /// Returns the status of the `owned` pairs in `partition`, or in all partitions, sorted. Pairs that have
-    /// not been compared yet are included. Pairs that are no longer owned after a ring change are dropped.
+    /// Returns the anti-entropy status for each pair of a replica group and a peer, sorted by group and then
+    /// by peer. If `partition` is given, returns only that partition's groups.
+    ///
+    /// `owned` lists the pairs that currently exist: each group of which this node is a replica, with each
+    /// other replica of that group. A listed pair is reported even if it has never been compared. The stored
+    /// status of any other pair is deleted, because a ring change has made it obsolete.
     pub(crate) fn status(
         &self,
         owned: Vec<(ReplicaGroup, NodeId)>,

@@ -64,8 +64,8 @@ impl Simulation {
         simulation
     }
 
-    /// Returns a successor of `newest` whose members are given by the bit mask `members`. A marker bucket
-    /// makes it differ from every other proposal.
+    /// Returns a successor of `newest` whose members are given by the bit mask `members`. The successor also
+    /// gets a unique bucket, so that it differs from every other proposal.
     fn next_configuration(
         &mut self,
         newest: &ClusterConfiguration,

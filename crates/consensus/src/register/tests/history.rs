@@ -19,14 +19,14 @@ pub(super) struct History {
 pub(super) struct Call {
     pub(super) operation: RegisterOperation,
     pub(super) outcome: Option<RegisterOutcome>,
-    /// The number of attempts that have not been reported as not applied.
+    /// The number of attempts that may have been applied: all attempts except those reported as not applied.
     pub(super) in_doubt: usize,
     /// A bitmap of the calls that had completed when this call began.
     after: u64,
 }
 
-/// A linearized prefix: the bitmap of its calls, the call whose value the register holds, and the highest
-/// known version.
+/// The state of the search after it has put some calls in order: the bitmap of those calls, the call whose
+/// value the register then holds, and the highest known version.
 type Prefix = (u64, Option<usize>, RegisterVersion);
 
 impl History {
@@ -75,8 +75,8 @@ impl History {
                 |&number: &usize| done >> number & 1 == 0 && self.calls[number].after & !done == 0;
             let mut longer: Vec<_> =
                 (0..self.calls.len()).filter(may_be_next).filter_map(|it| self.append(prefix, it)).collect();
-            // A completed call that leaves the state unchanged need not be tried in any other position. Calls
-            // that never completed are tried last.
+            // If a completed call can come next and leaves the state unchanged, placing it here rules out no
+            // later call, so the search tries no alternative. Calls that never completed are tried last.
             let has_completed = |next: &Prefix| (next.0 ^ done) & self.completed != 0;
             if let Some(&idle) =
                 longer.iter().find(|next| has_completed(next) && (next.1, next.2) == (prefix.1, prefix.2))

@@ -1,5 +1,5 @@
-//! Linearizability tests of the registers. Random schedules must be linearizable, and disabling any one
-//! safety rule must break a random or a directed schedule.
+//! Linearizability tests of the registers. Random schedules must be linearizable. Disabling any one safety
+//! rule must make a random or a hand-written schedule fail.
 
 mod history;
 mod simulation;
@@ -86,7 +86,7 @@ fn is_accept(message: &Message) -> bool {
     matches!(message.request, AcceptorRequest::Paxos(crate::PaxosRequest::Accept(..)))
 }
 
-/// Building blocks for directed schedules.
+/// Building blocks for hand-written schedules.
 impl Simulation {
     /// Lets the proposer on `member` make all the progress it can with the acceptors in `reachable`. Its
     /// messages to other acceptors are lost.
@@ -135,8 +135,8 @@ impl Simulation {
         number
     }
 
-    /// Leaves acceptor 2 alone with a write under a high ballot. Then reconfigures to acceptors 2, 3 and 4,
-    /// of which 3 and 4 do not know the write.
+    /// Runs a write that only acceptor 2 accepts, under a high ballot. Then makes nodes 2, 3 and 4 the
+    /// acceptors. Nodes 3 and 4 copy their state from nodes that never saw the write.
     fn reconfigure_after_partial_write(&mut self) {
         for _ in 0..8 {
             self.run(1, &[], RegisterOperation::GarbageCollect);

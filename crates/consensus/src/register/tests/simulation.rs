@@ -21,14 +21,14 @@ const KEY: Key = "key";
 const TIMEOUT: Duration = Duration::from_secs(3);
 type Key = &'static str;
 
-/// An injected bug. The simulation implements the unsafe shortcuts by manipulating the proposer's internal
-/// state.
+/// An injected bug: a disabled safety rule, or an unsafe optimization. The simulation implements the
+/// optimizations by manipulating the proposer's internal state.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Fault {
     Without(PaxosRule),
     /// A prepared ballot stays cached after a failed write has used it.
     BallotNotSpent,
-    /// The next ballot is cached although no majority has accepted.
+    /// The proposer caches its next ballot as promised, although no majority has accepted the current one.
     PreparedByMinority,
     /// After a nack, the cached state is proposed under a higher ballot without a prepare phase.
     BallotRaised,
@@ -109,8 +109,8 @@ impl ProposerDriver<Key, usize> for TestDriver {
 
 impl SimNode {
     fn start(member: usize, generation: u64, disk: Disk) -> Self {
-        // The generation and the strict promise rule each prevent ballot reuse, so they are disabled
-        // together.
+        // Two mechanisms each prevent the reuse of a ballot: a new generation at every start, and the rule
+        // `PromiseOnce`. A test can show a failure only if both are disabled.
         let ballot_generation = if PaxosRule::PromiseOnce.is_disabled() { 0 } else { generation };
         let proposer = Proposer::new(member as u64, ballot_generation, 1 << 20);
         Self { proposer, generation, written: disk.clone(), synced: disk, held: Vec::new() }

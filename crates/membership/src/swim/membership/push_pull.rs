@@ -45,7 +45,8 @@ pub(super) enum ExchangePurpose {
     Probe { seq: ProbeNumber, target: NodeId },
     /// Fetch the records of these members.
     Fetch(Vec<NodeId>),
-    /// Check whether the member whose name this process claims still responds.
+    /// Another process asks to join under the name of a known member. Check whether that member still
+    /// responds. Holds the id of the process that asks.
     CheckNameHolder(ProcessId),
     /// Check whether another node with this node's name responds. Holds the version of that node's record.
     CheckConflictingNode(RecordVersion),

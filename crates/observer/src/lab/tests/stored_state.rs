@@ -139,7 +139,8 @@ impl Fixture {
         }
     }
 
-    /// Leaves every key with the value "new", which [`ABSENT`] has missed. That node stays down.
+    /// Writes "old" to every key, stops the node [`ABSENT`], and then overwrites every key with "new". The
+    /// stopped node misses the second write, and stays down.
     async fn fill(&mut self) {
         for kind in [BucketKind::Lww, BucketKind::Register] {
             self.create_bucket(bucket_of(kind), kind, None).await;

@@ -171,8 +171,9 @@ fn clock_reset_reaches_the_disk() {
     assert!(contents(&store.merge(&key("k"), &lost).unwrap().state).contains(&value("lost")));
 }
 
-/// A lost version is accepted again because the replica clock drops it too, either immediately or after the
-/// next start.
+/// When a corrupt record destroys a version, the store must also remove that version from its replica clock.
+/// The store then accepts the version when a peer sends it again, instead of ignoring it as already seen. The
+/// test covers corruption that is found before a restart, and after one.
 #[test]
 fn clock_contains_only_stored_versions_after_a_loss() {
     for reopened in [false, true] {
