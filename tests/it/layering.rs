@@ -9,20 +9,21 @@ use crate::documentation::files;
 /// The allowed dependencies, as (crate, crates that it may depend on).
 const CRATE_DEPENDENCIES: &[(&str, &[&str])] = &[
     ("chinwag", &["gateway", "observer", "load", "node", "client", "protocol", "fuzz-net", "allocator"]),
-    ("observer", &["history", "node", "client", "protocol", "fuzz-net"]),
+    ("observer", &["history", "node", "client", "protocol", "fuzz-net", "safety"]),
     ("gateway", &["client", "protocol"]),
     ("history", &[]),
     ("load", &[]),
-    ("node", &["membership", "topology", "storage", "merkle", "consensus", "protocol"]),
-    ("topology", &["membership", "consensus", "merkle"]),
-    ("consensus", &[]),
-    ("storage", &["merkle"]),
+    ("node", &["membership", "topology", "storage", "merkle", "consensus", "protocol", "safety"]),
+    ("topology", &["membership", "consensus", "merkle", "safety"]),
+    ("consensus", &["safety"]),
+    ("storage", &["merkle", "safety"]),
     ("membership", &[]),
     ("merkle", &[]),
     ("fuzz-net", &[]),
     ("client", &["membership", "protocol"]),
     ("protocol", &["consensus", "membership"]),
     ("allocator", &[]),
+    ("safety", &[]),
 ];
 
 /// The crate that every crate may use as a dev-dependency, so that its tests can act as clients.

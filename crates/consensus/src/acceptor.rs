@@ -1,8 +1,7 @@
 //! The Paxos acceptor: its requests, responses and state. The caller persists the state.
 
+use chinwag_safety::without_rule;
 use serde::{Deserialize, Serialize};
-
-use crate::rule::PaxosRule;
 
 /// A ballot number, which identifies one attempt of one proposer. Ballots are compared field by field, in
 /// declaration order.
@@ -72,16 +71,19 @@ impl<V> Default for AcceptorState<V> {
 }
 
 impl<V: Clone> AcceptorState<V> {
-    /// Handles a request, and responds with a promise, an acceptance or a nack.
+    /// Returns true if `ballot` may be promised.
     ///
     /// An acceptor never promises the same ballot twice. If a proposer reuses a ballot by mistake, at most
     /// one of the two attempts gets a majority of promises, so the ballot cannot carry two values.
+    fn may_promise(&self, ballot: Ballot) -> bool {
+        without_rule!(PromiseOnce, return ballot >= self.promised);
+        ballot > self.promised
+    }
+
+    /// Handles a request, and responds with a promise, an acceptance or a nack.
     pub fn handle_request(&mut self, request: PaxosRequest<V>) -> AcceptorReply<V> {
         match request {
-            PaxosRequest::Prepare(ballot)
-                if ballot > self.promised
-                    || ballot == self.promised && PaxosRule::PromiseOnce.is_disabled() =>
-            {
+            PaxosRequest::Prepare(ballot) if self.may_promise(ballot) => {
                 self.promised = ballot;
                 AcceptorReply::AfterSync(PaxosResponse::Promise(self.accepted.clone()))
             }

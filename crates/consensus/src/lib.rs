@@ -23,7 +23,6 @@
 mod acceptor;
 mod proposer;
 pub mod register;
-mod rule;
 #[cfg(test)]
 mod tests;
 

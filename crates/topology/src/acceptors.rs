@@ -18,11 +18,12 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use chinwag_safety::without_rule;
 use serde::{Deserialize, Serialize};
 
 use crate::{
     ClusterConfiguration, ConflictPolicy, Epoch, MovePhase, NodeReport, NodeReports, Placement, ReplicaGroup,
-    StorageId, TopologyRule,
+    StorageId,
 };
 use chinwag_membership::NodeId;
 
@@ -100,9 +101,9 @@ impl AcceptorStatuses {
             let previous = self.0.get(&group).copied();
             let is_read_replica = placement.read_replicas().contains(&me);
             let status = if !is_read_replica && !placement.old_replicas().contains(&me) {
-                previous
-                    .filter(|_| TopologyRule::StatusEndsWithOwnership.is_disabled())
-                    .or_else(|| placement.contains(me).then_some(StoredStatus::New))
+                let status = placement.contains(me).then_some(StoredStatus::New);
+                without_rule!(StatusEndsWithOwnership, let status = previous.or(status));
+                status
             } else if is_same_lineage && before.has_registers(group) {
                 previous
             } else {
@@ -129,15 +130,15 @@ impl AcceptorStatuses {
         let placement = configuration.placement(group);
         match self.0.get(&group) {
             None => AcceptorStatus::NoState,
-            Some(StoredStatus::New) if TopologyRule::NewAcceptorTransfers.is_disabled() => {
-                AcceptorStatus::Voting
+            Some(StoredStatus::New) => {
+                without_rule!(NewAcceptorTransfers, return AcceptorStatus::Voting);
+                AcceptorStatus::New
             }
-            Some(StoredStatus::New) => AcceptorStatus::New,
             Some(&complete)
                 if placement.phase() == MovePhase::ReadsSwitched
-                    && complete != StoredStatus::voting(placement)
-                    && !TopologyRule::RetainedAcceptorTransfers.is_disabled() =>
+                    && complete != StoredStatus::voting(placement) =>
             {
+                without_rule!(RetainedAcceptorTransfers, return AcceptorStatus::Voting);
                 AcceptorStatus::Former
             }
             Some(StoredStatus::Complete(_)) => AcceptorStatus::Voting,
@@ -226,7 +227,7 @@ impl ClusterConfiguration {
         status_of: impl Fn(NodeId) -> Option<AcceptorStatus>,
     ) -> Option<Vec<NodeId>> {
         let pick = |among: &[NodeId], status: AcceptorStatus, needed: usize| {
-            let needed = if TopologyRule::TransferFromQuorum.is_disabled() { 1 } else { needed };
+            without_rule!(TransferFromQuorum, let needed = 1);
             let mut matching: Vec<_> =
                 among.iter().copied().filter(|&id| status_of(id) == Some(status)).collect();
             matching.sort_by_key(|&id| id != member);

@@ -3,13 +3,14 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::num::NonZeroU16;
 
+use chinwag_safety::without_rule;
 use serde::{Deserialize, Serialize};
 
 use crate::balance::balance;
 use crate::configuration::digest;
 use crate::{
     AcceptorStatus, AcceptorStatuses, Bucket, ClusterConfiguration, ConfigurationId, ConfiguredMember,
-    Placement, ReplicaGroup, RingStatus, StorageId, TopologyRule,
+    Placement, ReplicaGroup, RingStatus, StorageId,
 };
 use chinwag_membership::{Name, NodeId, Tokens};
 
@@ -123,7 +124,8 @@ impl ClusterConfiguration {
     ) -> Result<Option<Self>, ChangeError> {
         let mut reports = reports.clone();
         reports.retain(|_, report| {
-            report.configuration_id == self.id || TopologyRule::JoinNeedsCurrentReport.is_disabled()
+            without_rule!(JoinNeedsCurrentReport, return true);
+            report.configuration_id == self.id
         });
         let mut next = self.successor();
         next.apply_joins(&change.join, &reports)?;
@@ -210,7 +212,8 @@ impl ClusterConfiguration {
 
     /// Returns true if the node is not a current member and is allowed to join with this data directory.
     pub fn may_join(&self, member: NodeId, storage_id: StorageId) -> bool {
-        let is_retired = self.is_retired(member, storage_id) && !TopologyRule::NoRejoin.is_disabled();
+        let is_retired = self.is_retired(member, storage_id);
+        without_rule!(NoRejoin, let is_retired = false);
         !self.is_current_member(member) && !is_retired && !self.is_in_any_placement(member)
     }
 

@@ -1,8 +1,7 @@
 //! Configuration ids and epoch tags, and the ancestry relation between configurations.
 
+use chinwag_safety::without_rule;
 use serde::{Deserialize, Serialize};
-
-use crate::TopologyRule;
 
 /// The sequence number of a configuration. The first decided configuration has epoch 1.
 pub type Epoch = u64;
@@ -42,10 +41,11 @@ impl ConfigurationId {
     /// decided, the recovered configurations descend from epoch 5, but not from that epoch 6.
     pub fn descends_from(&self, earlier: &Self) -> bool {
         let fork = self.lineage.get(earlier.lineage.len()).filter(|_| !earlier.lineage.is_empty());
-        self.epoch > earlier.epoch
-            && (self.lineage.starts_with(&earlier.lineage) || TopologyRule::IgnoreOtherClusters.is_disabled())
-            && (fork.is_none_or(|(first, _)| earlier.epoch < *first)
-                || TopologyRule::RejectStaleRecovery.is_disabled())
+        let is_same_lineage = self.lineage.starts_with(&earlier.lineage);
+        let is_stale_recovery = fork.is_some_and(|(first, _)| *first <= earlier.epoch);
+        without_rule!(IgnoreOtherClusters, let is_same_lineage = true);
+        without_rule!(RejectStaleRecovery, let is_stale_recovery = false);
+        self.epoch > earlier.epoch && is_same_lineage && !is_stale_recovery
     }
 
     /// Returns the tag for requests that concern the whole configuration.
@@ -62,9 +62,7 @@ impl ConfigurationId {
     }
 
     pub(crate) fn begin_generation(&mut self, nonce: u64) {
-        self.lineage.push((
-            self.epoch,
-            if TopologyRule::RandomGeneration.is_disabled() { self.epoch } else { nonce },
-        ));
+        without_rule!(RandomGeneration, let nonce = self.epoch);
+        self.lineage.push((self.epoch, nonce));
     }
 }

@@ -31,7 +31,6 @@ mod configuration_id;
 mod paxos;
 mod placement;
 mod rebalance;
-mod rule;
 mod rumor;
 #[cfg(test)]
 mod tests;
@@ -46,5 +45,4 @@ pub use configuration_id::{ConfigurationId, Epoch, EpochTag};
 pub use paxos::{BallotAction, ProposedConfiguration, ReconfigurationBallot, VoterState};
 pub use placement::{Placement, QuorumRequirement};
 pub use rebalance::MovePhase;
-pub use rule::TopologyRule;
 pub use rumor::RumorSchedule;

@@ -7,9 +7,10 @@ use chinwag_consensus::{
     AcceptorReply, AcceptorState, Ballot, PaxosRequest, PaxosResponse, Proposal, ProposalEvent,
 };
 use chinwag_membership::NodeId;
+use chinwag_safety::without_rule;
 use serde::{Deserialize, Serialize};
 
-use crate::{AcceptorStatuses, ClusterConfiguration, ConfigurationId, StorageId, TopologyRule};
+use crate::{AcceptorStatuses, ClusterConfiguration, ConfigurationId, StorageId};
 
 /// The value that voters decide on: the next configuration.
 pub type ProposedConfiguration = Arc<ClusterConfiguration>;
@@ -47,11 +48,8 @@ impl VoterState {
     /// Returns the state after learning that `decided` was chosen, or `None` if `decided` does not supersede
     /// the current configuration for node `me`.
     pub fn after_learning(&self, decided: &ProposedConfiguration, me: NodeId) -> Option<Self> {
-        let acceptor = if TopologyRule::ResetAcceptorState.is_disabled() {
-            self.acceptor.clone()
-        } else {
-            AcceptorState::default()
-        };
+        let acceptor = AcceptorState::default();
+        without_rule!(ResetAcceptorState, let acceptor = self.acceptor.clone());
         let storage_id = self.storage_id;
         let before = &self.configuration;
         let acceptor_statuses = decided
@@ -68,9 +66,10 @@ impl VoterState {
         after: &ConfigurationId,
         request: PaxosRequest<ProposedConfiguration>,
     ) -> Option<AcceptorReply<ProposedConfiguration>> {
-        let is_current = after == self.configuration.id() || TopologyRule::VoteOnNextEpochOnly.is_disabled();
-        let may_vote =
-            self.configuration.is_voter(me, self.storage_id) || TopologyRule::OldVoters.is_disabled();
+        let is_current = after == self.configuration.id();
+        let may_vote = self.configuration.is_voter(me, self.storage_id);
+        without_rule!(VoteOnNextEpochOnly, let is_current = true);
+        without_rule!(CurrentVotersDecide, let may_vote = true);
         (is_current && may_vote).then(|| self.acceptor.handle_request(request))
     }
 
@@ -110,8 +109,8 @@ impl ReconfigurationBallot {
         wanted: ProposedConfiguration,
         ballot: Ballot,
     ) -> (Self, PaxosRequest<ProposedConfiguration>) {
-        let voters: Vec<NodeId> =
-            if TopologyRule::OldVoters.is_disabled() { &wanted } else { newest }.voters().collect();
+        without_rule!(CurrentVotersDecide, let newest = &*wanted);
+        let voters: Vec<NodeId> = newest.voters().collect();
         let (proposal, request) = Proposal::prepare(voters.iter().map(|it| it.0).collect(), ballot);
         (Self { voters, proposal, wanted }, request)
     }
@@ -125,9 +124,8 @@ impl ReconfigurationBallot {
         match self.proposal.handle(from.0, response) {
             ProposalEvent::Wait => None,
             ProposalEvent::Prepared { found } => {
-                let value = found
-                    .filter(|_| !TopologyRule::AdoptAcceptedValue.is_disabled())
-                    .unwrap_or_else(|| self.wanted.clone());
+                without_rule!(AdoptAcceptedValue, let found = None);
+                let value = found.unwrap_or_else(|| self.wanted.clone());
                 Some(BallotAction::Broadcast(self.proposal.propose(value)))
             }
             ProposalEvent::Chosen(decided) => Some(BallotAction::Decided(decided)),

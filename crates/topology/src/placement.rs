@@ -8,9 +8,10 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, LazyLock};
 
 use chinwag_merkle::ReplicaGroup;
+use chinwag_safety::without_rule;
 use serde::{Deserialize, Serialize};
 
-use crate::{Epoch, MovePhase, TopologyRule};
+use crate::{Epoch, MovePhase};
 use chinwag_membership::{N_MAX, NodeId};
 
 /// The replicas of a replica group. `M` is the type that identifies a member.
@@ -71,18 +72,17 @@ impl Placement {
 
     /// Returns the quorum for a read that needs `r` responses.
     pub fn read_quorum(&self, r: usize) -> QuorumRequirement {
-        self.quorum(
-            if TopologyRule::ReadOld.is_disabled() { &self.replicas } else { self.read_replicas() },
-            r,
-        )
+        without_rule!(ReadOldUntilSwitch, return self.quorum(&self.replicas, r));
+        self.quorum(self.read_replicas(), r)
     }
 
     /// Returns the quorums for a write that needs `w` acknowledgements: that of the new replicas and, during
     /// a move, that of the old replicas.
     pub fn write_quorums(&self, w: usize) -> [Option<QuorumRequirement>; 2] {
-        let new = Some(&self.replicas)
-            .filter(|_| self.old_replicas.is_none() || !TopologyRule::AckNew.is_disabled());
-        let old = self.old_replicas.as_ref().filter(|_| !TopologyRule::AckOld.is_disabled());
+        let new = Some(&self.replicas);
+        let old = self.old_replicas.as_ref();
+        without_rule!(WriteToNewQuorum, let new = new.filter(|_| old.is_none()));
+        without_rule!(WriteToOldQuorum, let old = None);
         [new, old].map(|replicas| Some(self.quorum(replicas?, w)))
     }
 
@@ -124,9 +124,8 @@ impl Placement {
         if is_target(&self.replicas) {
             return;
         }
-        let from =
-            if TopologyRule::KeepOldReplicas.is_disabled() { &self.replicas } else { self.read_replicas() }
-                .clone();
+        let from = self.read_replicas().clone();
+        without_rule!(KeepOldReplicas, let from = self.replicas.clone());
         let (replicas, old_replicas) =
             if is_target(&from) { (from, None) } else { (replicas.into(), Some(from)) };
         *self = Self { replicas, old_replicas, reads_switched: false, move_epoch: epoch, epoch };

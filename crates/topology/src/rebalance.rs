@@ -20,11 +20,10 @@ use std::collections::BTreeSet;
 use std::fmt;
 
 use chinwag_membership::NodeId;
+use chinwag_safety::without_rule;
 
 use crate::balance::balance;
-use crate::{
-    ClusterConfiguration, NodeReport, NodeReports, Placement, ReplicaGroup, RingStatus, TopologyRule,
-};
+use crate::{ClusterConfiguration, NodeReport, NodeReports, Placement, ReplicaGroup, RingStatus};
 
 /// The progress of a partition move. All moving partitions go through the phases together.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
@@ -62,9 +61,9 @@ impl ClusterConfiguration {
         }
         // Once reads have switched, the replicas must not change until the moves end. A change of members in
         // that phase is recorded now, and its moves start when the current ones end.
-        if (is_phase_done || members_changed)
-            && (self.phase() != MovePhase::ReadsSwitched || TopologyRule::FreezeAfterSwitch.is_disabled())
-        {
+        let is_frozen = self.phase() == MovePhase::ReadsSwitched;
+        without_rule!(FreezeAfterSwitch, let is_frozen = false);
+        if (is_phase_done || members_changed) && !is_frozen {
             self.start_moves();
         }
     }
@@ -90,9 +89,7 @@ impl ClusterConfiguration {
         placement: &Placement,
         reports: &NodeReports,
     ) -> Vec<NodeId> {
-        if TopologyRule::SyncBeforeSwitch.is_disabled() {
-            return Vec::new();
-        }
+        without_rule!(SyncBeforeSwitch, return Vec::new());
         let is_unsynced =
             |id: &NodeId| reports.get(id).is_none_or(|report| report.incoming.contains_key(&group));
         placement.replicas().iter().copied().filter(is_unsynced).collect()
@@ -106,14 +103,10 @@ impl ClusterConfiguration {
         placement: &Placement,
         reports: &NodeReports,
     ) -> Vec<NodeId> {
-        if TopologyRule::SwitchBeforeEnd.is_disabled() {
-            return Vec::new();
-        }
+        without_rule!(SwitchBeforeEnd, return Vec::new());
         let has_not_reported = |id: &NodeId| self.is_current_member(*id) && !reports.contains_key(id);
         let unaware = placement.old_replicas().iter().copied().filter(has_not_reported);
-        if TopologyRule::TransferBeforeEnd.is_disabled() {
-            return unaware.collect();
-        }
+        without_rule!(TransferBeforeEnd, return unaware.collect());
         unaware.chain(self.catching_up(group, reports)).collect()
     }
 
@@ -127,7 +120,8 @@ impl ClusterConfiguration {
     /// Returns true while step 4 must wait for the leaving `member`: it stores data or hints, is a voter, or
     /// is a replica.
     pub(crate) fn still_needs(&self, member: NodeId, report: &NodeReport) -> bool {
-        let is_voter = self.voters.contains_key(&member) && !TopologyRule::ReplaceVoterFirst.is_disabled();
+        let is_voter = self.voters.contains_key(&member);
+        without_rule!(ReplaceVoterFirst, let is_voter = false);
         report.outgoing > 0 || report.hints > 0 || is_voter || self.is_in_any_placement(member)
     }
 }

@@ -3,6 +3,7 @@
 use std::collections::BTreeSet;
 use std::num::NonZeroU16;
 
+use chinwag_safety::SafetyRule;
 use proptest::prelude::*;
 
 use super::*;
@@ -235,7 +236,7 @@ fn single_node_cluster_yields_to_larger_cluster_and_ties_are_broken() {
 }
 
 /// Asserts that `is_violated` returns false with `rule` enabled and true with it disabled.
-fn assert_rule_is_needed(rule: TopologyRule, is_violated: impl Fn() -> bool) {
+fn assert_rule_is_needed(rule: SafetyRule, is_violated: impl Fn() -> bool) {
     assert!(!is_violated(), "with {rule:?}");
     assert!(rule.with_disabled(is_violated), "without {rule:?}");
 }
@@ -246,16 +247,16 @@ fn nodes_adopt_only_configurations_of_their_own_lineage() {
     let later = |configuration: ClusterConfiguration| {
         (0..20).fold(configuration, |configuration, _| configuration.successor())
     };
-    assert_rule_is_needed(TopologyRule::IgnoreOtherClusters, || {
+    assert_rule_is_needed(SafetyRule::IgnoreOtherClusters, || {
         let rebootstrapped =
             ClusterConfiguration::bootstrap(parameters(256, 3), Vec::new(), (name(0), Tokens::default()), 99);
         later(rebootstrapped).supersedes(&TestCluster::uniform(3).configuration, b)
     });
-    assert_rule_is_needed(TopologyRule::RandomGeneration, || {
+    assert_rule_is_needed(SafetyRule::RandomGeneration, || {
         let lost = TestCluster::uniform(3).configuration;
         lost.recovered(a, 0, 11).id == lost.recovered(b, 1, 22).id
     });
-    assert_rule_is_needed(TopologyRule::RejectStaleRecovery, || {
+    assert_rule_is_needed(SafetyRule::RejectStaleRecovery, || {
         let mut cluster = TestCluster::uniform(4);
         let recovered = cluster.configuration.recovered(a, 0, 11);
         assert!(recovered.supersedes(&cluster.configuration, b));
@@ -267,12 +268,12 @@ fn nodes_adopt_only_configurations_of_their_own_lineage() {
 
 #[test]
 fn node_with_other_configuration_or_retired_storage_cannot_join() {
-    assert_rule_is_needed(TopologyRule::JoinNeedsCurrentReport, || {
+    assert_rule_is_needed(SafetyRule::JoinNeedsCurrentReport, || {
         let mut cluster = TestCluster::uniform(3);
         let join = cluster.start(3, (0, 1));
         cluster.configuration.next(&join, &cluster.running).is_ok()
     });
-    assert_rule_is_needed(TopologyRule::NoRejoin, || {
+    assert_rule_is_needed(SafetyRule::NoRejoin, || {
         let mut cluster = TestCluster::uniform(4);
         cluster.decide(&leave(3)).unwrap();
         cluster.run_until_stable();
@@ -286,7 +287,7 @@ fn node_with_other_configuration_or_retired_storage_cannot_join() {
 /// never learn that decision. It would then still need the stopped voters for a majority.
 #[test]
 fn voters_leave_only_after_being_replaced() {
-    assert_rule_is_needed(TopologyRule::ReplaceVoterFirst, || {
+    assert_rule_is_needed(SafetyRule::ReplaceVoterFirst, || {
         let mut cluster = TestCluster::new(1, 1, &[(0, 1); 3]);
         cluster
             .decide(&ConfigurationChange { leave: vec![name(1), name(2)], ..ConfigurationChange::default() })
@@ -309,8 +310,8 @@ fn old_replica_receives_writes_until_it_learns_of_read_switch() {
         cluster.decide(&if replaced_again { second } else { ConfigurationChange::default() }).unwrap();
         !cluster.owners()[0].contains(&name(0).id())
     };
-    assert_rule_is_needed(TopologyRule::SwitchBeforeEnd, || misses_writes(false));
-    assert_rule_is_needed(TopologyRule::FreezeAfterSwitch, || misses_writes(true));
+    assert_rule_is_needed(SafetyRule::SwitchBeforeEnd, || misses_writes(false));
+    assert_rule_is_needed(SafetyRule::FreezeAfterSwitch, || misses_writes(true));
 }
 
 proptest! {

@@ -4,8 +4,9 @@
 
 use std::collections::BTreeMap;
 
-use crate::{ClusterConfiguration, ConfiguredMember, NodeReports, StorageId, TopologyRule};
+use crate::{ClusterConfiguration, ConfiguredMember, NodeReports, StorageId};
 use chinwag_membership::NodeId;
+use chinwag_safety::without_rule;
 
 impl ClusterConfiguration {
     /// Returns the members that decide the next configuration.
@@ -15,9 +16,8 @@ impl ClusterConfiguration {
 
     /// Returns true if `member` is a voter with this data directory.
     pub fn is_voter(&self, member: NodeId, storage_id: StorageId) -> bool {
-        self.voters.get(&member).is_some_and(|it| {
-            it.is_none_or(|it| it == storage_id) || TopologyRule::CheckStorageId.is_disabled()
-        })
+        without_rule!(CheckStorageId, return self.voters.contains_key(&member));
+        self.voters.get(&member).is_some_and(|recorded| recorded.is_none_or(|id| id == storage_id))
     }
 
     /// Returns true if a majority of the voters has reported.

@@ -3,10 +3,10 @@
 
 use std::sync::Arc;
 
+use chinwag_safety::without_rule;
 use serde::{Deserialize, Serialize};
 
 use super::{RegisterState, RegisterVersion, VersionedValue};
-use crate::rule::PaxosRule;
 use crate::{AcceptorReply, AcceptorState, Ballot};
 
 /// An acceptor's persistent state for one register.
@@ -87,16 +87,19 @@ pub fn handle_request(
     match request {
         AcceptorRequest::Read => {
             let response = AcceptorResponse::Read(record.as_ref().and_then(|it| it.accepted.clone()));
-            AcceptorEffect { response, is_changed: false, awaits_sync: !PaxosRule::SyncRead.is_disabled() }
+            without_rule!(
+                PersistBeforeRead,
+                return AcceptorEffect { response, is_changed: false, awaits_sync: false }
+            );
+            AcceptorEffect { response, is_changed: false, awaits_sync: true }
         }
         AcceptorRequest::Paxos(request) => handle_paxos(record, *watermark, request),
         AcceptorRequest::Purge(ballot) => {
             let purged =
                 record.take_if(|it| it.accepted.as_ref().is_some_and(|(accepted, _)| *accepted == ballot));
             if let Some(AcceptorState { promised, accepted: Some((_, state)) }) = &purged {
-                let promised =
-                    if PaxosRule::WatermarkKeepsPromises.is_disabled() { ballot } else { *promised };
-                watermark.raise(GcWatermark { promised, ..state.watermark() });
+                without_rule!(WatermarkKeepsPromises, let promised = &ballot);
+                watermark.raise(GcWatermark { promised: *promised, ..state.watermark() });
             }
             AcceptorEffect {
                 response: AcceptorResponse::Purged,
@@ -112,8 +115,8 @@ fn handle_paxos(
     watermark: GcWatermark,
     request: crate::PaxosRequest<Arc<RegisterState>>,
 ) -> AcceptorEffect {
-    let promised =
-        if PaxosRule::WatermarkRejects.is_disabled() { Ballot::default() } else { watermark.promised };
+    let promised = watermark.promised;
+    without_rule!(WatermarkRejects, let promised = Ballot::default());
     let mut acceptor = record.clone().unwrap_or(AcceptorState { promised, accepted: None });
     let response = match acceptor.handle_request(request) {
         AcceptorReply::Immediate(nack) => {
@@ -131,8 +134,10 @@ fn handle_paxos(
     }
     let response = AcceptorResponse::Paxos(response, acceptor.accepted.is_none().then_some(watermark));
     *record = Some(acceptor);
-    let rule = if has_accepted { PaxosRule::SyncAccept } else { PaxosRule::SyncPromise };
-    AcceptorEffect { response, is_changed: true, awaits_sync: !rule.is_disabled() }
+    let effect = AcceptorEffect { response, is_changed: true, awaits_sync: true };
+    without_rule!(PersistBeforePromise, return AcceptorEffect { awaits_sync: has_accepted, ..effect });
+    without_rule!(PersistBeforeAccept, return AcceptorEffect { awaits_sync: !has_accepted, ..effect });
+    effect
 }
 
 /// Merges a peer's record during state transfer, for an acceptor that has not voted in this epoch. Returns

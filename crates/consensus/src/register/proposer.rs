@@ -12,12 +12,12 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
+use chinwag_safety::without_rule;
 
 use super::prepared::{PreparedBallot, PreparedBallots};
 use super::{
     AcceptorRequest, AcceptorResponse, GcWatermark, RegisterOperation, RegisterOutcome, RegisterState,
 };
-use crate::rule::PaxosRule;
 use crate::{Ballot, Proposal, ProposalEvent};
 
 /// The maximum number of operations in one round.
@@ -271,11 +271,13 @@ impl<K: Ord + Clone + AsRef<[u8]>, A> Proposer<K, A> {
     fn begin_ballot(&mut self, register: &mut ActiveRegister<K, A>, driver: &mut impl ProposerDriver<K, A>) {
         let AcceptorSet { epoch, count } = driver.acceptors(&register.key);
         let acceptors = (0..count.into()).collect();
-        let epoch = if PaxosRule::EpochBallot.is_disabled() { 0 } else { epoch };
+        without_rule!(OrderBallotsByEpoch, let epoch = 0);
+        let is_current = |ballot: Ballot| {
+            without_rule!(PreparedInSameEpoch, return true);
+            ballot.epoch == epoch
+        };
         let (proposal, request) = match self.prepared.take(&register.key) {
-            Some(PreparedBallot { ballot, mut state })
-                if ballot.epoch == epoch || PaxosRule::PreparedInSameEpoch.is_disabled() =>
-            {
+            Some(PreparedBallot { ballot, mut state }) if is_current(ballot) => {
                 self.last_ballot.round = self.last_ballot.round.max(ballot.next().round);
                 register.apply(Arc::make_mut(&mut state));
                 let mut proposal = Proposal::resume(acceptors, ballot);
@@ -304,10 +306,11 @@ impl<K: Ord + Clone + AsRef<[u8]>, A> Proposer<K, A> {
     ) {
         let RoundPhase::Reading(before) = register.phase else { return };
         let (ballot, state) = accepted.unzip();
-        let differs = register.responded != 0 && ballot != before && !PaxosRule::ReadSameBallot.is_disabled();
-        let is_inherited = ballot
-            .is_some_and(|accepted_ballot| accepted_ballot.epoch != register.acceptors.epoch)
-            && !PaxosRule::ReadCurrentEpoch.is_disabled();
+        let differs = register.responded != 0 && ballot != before;
+        let is_inherited =
+            ballot.is_some_and(|accepted_ballot| accepted_ballot.epoch != register.acceptors.epoch);
+        without_rule!(FastReadNeedsSameBallot, let differs = false);
+        without_rule!(FastReadNeedsCurrentEpoch, let is_inherited = false);
         if differs || is_inherited {
             return self.begin_ballot(register, driver);
         }
@@ -358,9 +361,10 @@ impl<K: Ord + Clone + AsRef<[u8]>, A> Proposer<K, A> {
                 }
             }
         }
+        let have_all_responded = register.responded.count_ones() == register.acceptors.count.into();
+        without_rule!(PurgeAwaitsAllAcceptors, let have_all_responded = true);
         if let RoundPhase::Collecting(ballot) = register.phase
-            && (register.responded.count_ones() == register.acceptors.count.into()
-                || PaxosRule::PurgeNeedsAll.is_disabled())
+            && have_all_responded
             && driver.acceptors(&register.key) == register.acceptors
         {
             self.start_call(register, RoundPhase::Idle, AcceptorRequest::Purge(ballot), driver);
@@ -413,8 +417,9 @@ impl<K, A> ActiveRegister<K, A> {
     fn apply(&mut self, state: &mut RegisterState) {
         for waiting in self.waiting.iter_mut().take(BATCH_MAX) {
             let outcome = state.apply(&waiting.operation);
-            waiting.may_be_applied |=
-                matches!(outcome, RegisterOutcome::Applied(_)) && !PaxosRule::SentMayBeApplied.is_disabled();
+            let is_applied = matches!(outcome, RegisterOutcome::Applied(_));
+            without_rule!(SentMayBeApplied, let is_applied = false);
+            waiting.may_be_applied |= is_applied;
             waiting.proposed = Some(match outcome {
                 RegisterOutcome::Forgotten(_) if waiting.may_be_applied => ProposerResult::Unknown,
                 outcome => ProposerResult::Decided(outcome, state.dependencies()),

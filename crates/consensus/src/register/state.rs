@@ -2,13 +2,13 @@
 //! deduplicated, so that none is applied twice.
 
 use bytes::Bytes;
+use chinwag_safety::without_rule;
 use serde::{Deserialize, Serialize};
 
 use super::{
     Expectation, GcWatermark, OperationId, RegisterOperation, RegisterOutcome, RegisterUpdate,
     RegisterVersion, VersionedValue,
 };
-use crate::rule::PaxosRule;
 
 /// The number of most recent outcomes that a register keeps, however old they are. It is small in tests, so
 /// that short schedules cause evictions.
@@ -48,8 +48,7 @@ impl RegisterState {
     /// have existed before and been garbage-collected, so its version and eviction time start from the GC
     /// watermark.
     pub(super) fn from_watermark(watermark: GcWatermark) -> Self {
-        let watermark =
-            if PaxosRule::StartAboveWatermark.is_disabled() { GcWatermark::default() } else { watermark };
+        without_rule!(StartAboveWatermark, return Self::default());
         Self { version: watermark.version, evicted_until_us: watermark.created_at_us, ..Self::default() }
     }
 
@@ -124,14 +123,10 @@ impl RegisterState {
         }
         let id = apply_change.id;
         let applied = condition_holds.then_some(self.version);
-        if condition_holds || !PaxosRule::RecordMismatch.is_disabled() {
-            let acked_before_us = if is_keyed {
-                RegisterUpdate::KEYED
-            } else {
-                apply_change.acked_before_us.min(id.created_at_us)
-            };
-            self.record_outcome(RecentChange { id, acked_before_us, applied });
-        }
+        without_rule!(RecordMismatch if !condition_holds, return RegisterOutcome::Mismatch(self.current()));
+        let acked_before_us =
+            if is_keyed { RegisterUpdate::KEYED } else { apply_change.acked_before_us.min(id.created_at_us) };
+        self.record_outcome(RecentChange { id, acked_before_us, applied });
         applied.map_or_else(|| RegisterOutcome::Mismatch(self.current()), RegisterOutcome::Applied)
     }
 
@@ -142,14 +137,15 @@ impl RegisterState {
             let ignores_time = is_keyed || known.acked_before_us == RegisterUpdate::KEYED;
             known.id.client == id.client && (ignores_time || known.id.created_at_us == id.created_at_us)
         };
-        if let Some(known) =
-            self.recent_changes.iter().find(is_same_change).filter(|_| !PaxosRule::Dedup.is_disabled())
-        {
+        let known = self.recent_changes.iter().find(is_same_change);
+        without_rule!(ApplyChangeOnce, let known = None);
+        if let Some(known) = known {
             return Some(known.applied.map_or(RegisterOutcome::Cancelled, RegisterOutcome::Applied));
         }
-        let is_acked =
-            self.recent_changes.iter().any(|it| it.covers(id)) && !PaxosRule::RejectAcked.is_disabled();
-        let is_evicted = id.created_at_us <= self.evicted_until_us && !PaxosRule::RejectEvicted.is_disabled();
+        let is_acked = self.recent_changes.iter().any(|it| it.covers(id));
+        let is_evicted = id.created_at_us <= self.evicted_until_us;
+        without_rule!(RejectAcked, let is_acked = false);
+        without_rule!(RejectEvicted, let is_evicted = false);
         (is_acked || is_evicted).then(|| RegisterOutcome::Forgotten(self.watermark().created_at_us))
     }
 

@@ -13,8 +13,9 @@ use bytes::Bytes;
 use chinwag_membership::{MemberRecord, Membership, NodeId, PartitionId, Position, Ring};
 use chinwag_merkle::ReplicaGroup;
 use chinwag_protocol::wire::{ErrorResponse, MemberInfo, MemberState};
+use chinwag_safety::without_rule;
 use chinwag_storage::StoreKey;
-use chinwag_topology::{ClusterConfiguration, EpochTag, Placement, QuorumRequirement, TopologyRule};
+use chinwag_topology::{ClusterConfiguration, EpochTag, Placement, QuorumRequirement};
 use smallvec::SmallVec;
 use tokio::time::Instant;
 
@@ -213,7 +214,8 @@ impl ClusterView {
         let group = ReplicaGroup { partition: parameters.partitions.of(Position(key.position)).0, n };
         let agree =
             self.epoch_tag(group) == epoch_tag && primary.is_none_or(|node| self.is_primary(group, node));
-        (agree || TopologyRule::CheckEpochTag.is_disabled()).then_some(group)
+        without_rule!(CheckEpochTag, return Some(group));
+        agree.then_some(group)
     }
 
     /// Returns the nodes that are in the configuration or may join it. Nodes that are neither in the
@@ -287,8 +289,10 @@ impl ClusterView {
     /// Returns true if `node` must keep a replica of `group`. Reads may go to an old primary until the move
     /// has finished.
     pub(crate) fn must_keep(&self, group: ReplicaGroup, node: NodeId) -> bool {
+        without_rule!(KeepDataUntilMoveEnds, {
+            return self.is_primary(group, node) && self.placement(group).replicas().contains(&node);
+        });
         self.is_primary(group, node)
-            && (!TopologyRule::DropLate.is_disabled() || self.placement(group).replicas().contains(&node))
     }
 
     /// Returns the reachable primaries of `group`, with suspected ones last.

@@ -15,8 +15,9 @@ use bytes::Bytes;
 use chinwag_consensus::register::{GcWatermark, RegisterRecord};
 use chinwag_membership::NodeId;
 use chinwag_merkle::ReplicaGroup;
+use chinwag_safety::without_rule;
 use chinwag_storage::{RegisterPage, VoteIntegrity, WriteError};
-use chinwag_topology::{AcceptorStatus, EpochTag, RangeCopy, RingStatus, TopologyRule};
+use chinwag_topology::{AcceptorStatus, EpochTag, RangeCopy, RingStatus};
 use futures_util::future::{join_all, try_join_all};
 use tokio::time::{Instant, timeout};
 
@@ -132,7 +133,9 @@ async fn transfer_pending(
     reliable.retain(|node, _| !failed.sources.remove(node));
     let sources = |acceptor: &PendingAcceptor| {
         let all = || view.primaries(acceptor.group).filter(|&it| it != cluster.me).collect();
-        let sources = if acceptor.is_salvaged || TopologyRule::TransferFromSealed.is_disabled() {
+        let uses_all = acceptor.is_salvaged;
+        without_rule!(TransferFromSealed, let uses_all = true);
+        let sources = if uses_all {
             Some(all())
         } else {
             let group = acceptor.group;
@@ -188,16 +191,18 @@ async fn transfer_group(
             (id, RangeCopy { status: fetched.status, is_uncertain: fetched.page.is_damaged })
         });
         let mut merged = view.configuration.copies_to_merge(group, me, status, &copies.collect());
+        without_rule!(TransferFromSealed, {
+            let own = (status == AcceptorStatus::Former).then_some(me);
+            merged = Some(sources.iter().copied().chain(own).collect());
+        });
         if is_salvaged {
             merged = Some(pages.keys().copied().collect());
-        } else if TopologyRule::TransferFromSealed.is_disabled() {
-            merged = Some(
-                sources.iter().copied().chain((status == AcceptorStatus::Former).then_some(me)).collect(),
-            );
         }
         let merged = merged.ok_or(StateTransferError::TooFewCopies)?;
         // Stale local records may belong to registers that have since been deleted and garbage collected.
-        if (!merged.contains(&me) || is_salvaged) && !TopologyRule::DiscardStaleState.is_disabled() {
+        let is_stale = !merged.contains(&me) || is_salvaged;
+        without_rule!(DiscardStaleState, let is_stale = false);
+        if is_stale {
             acceptor.drop_range(group, after, until.as_ref(), is_salvaged).await?;
         }
         // Rewrite the local GC watermark even if there is no source, because it may be corrupt.
@@ -303,12 +308,8 @@ pub(crate) async fn serve(
     if fetched.page.is_damaged {
         registers.cluster.notify_possible_corruption();
     }
-    let durable = if TopologyRule::SyncReport.is_disabled() {
-        Ok(())
-    } else {
-        registers.acceptor.tables.barrier().await
-    };
-    match durable {
+    without_rule!(PersistBeforeReport, return PeerResponse::RegistersFetched(Box::new(fetched)));
+    match registers.acceptor.tables.barrier().await {
         Ok(()) => PeerResponse::RegistersFetched(Box::new(fetched)),
         Err(error) => PeerResponse::Failed(error.to_string()),
     }

@@ -12,8 +12,9 @@ use std::time::Duration;
 use chinwag_membership::NodeId;
 use chinwag_merkle::{Cutoff, Digest, ROOTS_MAX, ReplicaGroup, RootHashes, entry_hash};
 use chinwag_protocol::wire::{ErrorResponse, MemberState, RepairFailure, RepairReport, RepairScope};
+use chinwag_safety::without_rule;
 use chinwag_storage::{DotSet, NodeGeneration, WriteError};
-use chinwag_topology::{EpochTag, TopologyRule};
+use chinwag_topology::EpochTag;
 use futures_util::future::join_all;
 use futures_util::stream::{self, StreamExt};
 use rand::RngExt;
@@ -162,9 +163,9 @@ pub(crate) async fn handle_compare_roots(
     epoch_tag: EpochTag,
     roots: &RootHashes,
 ) -> PeerResponse {
-    if epoch_tag != repair.cluster.view().configuration.id().epoch_tag()
-        && !TopologyRule::SyncInSameEpoch.is_disabled()
-    {
+    let is_same_epoch = epoch_tag == repair.cluster.view().configuration.id().epoch_tag();
+    without_rule!(SyncInSameEpoch, let is_same_epoch = true);
+    if !is_same_epoch {
         return PeerResponse::EpochMismatch;
     }
     let cutoff = roots.cutoff();
@@ -446,15 +447,20 @@ impl RepairService {
     fn other_primary_generations(&self, group: ReplicaGroup) -> Option<Vec<NodeGeneration>> {
         let view = self.cluster.view();
         let me = self.cluster.me;
-        let placement = view.placement(group);
-        let is_awaited = |node: &NodeId| {
-            let is_new = placement.replicas().contains(node)
-                && (placement.old_replicas().is_empty() || !TopologyRule::PurgeNew.is_disabled());
-            *node != me
-                && (is_new
-                    || placement.old_replicas().contains(node) && !TopologyRule::PurgeOld.is_disabled())
+        if !view.is_primary(group, me) {
+            return None;
+        }
+        let is_awaited = |&node: &NodeId| {
+            without_rule!(
+                PurgeAwaitsOldReplicas,
+                return node != me && view.placement(group).replicas().contains(&node)
+            );
+            without_rule!(PurgeAwaitsNewReplicas, {
+                let old = view.placement(group).old_replicas();
+                return node != me && (old.is_empty() || old.contains(&node));
+            });
+            node != me
         };
-        view.is_primary(group, me)
-            .then(|| view.primaries(group).filter(is_awaited).map(|it| self.generation_of(it)).collect())?
+        view.primaries(group).filter(is_awaited).map(|node| self.generation_of(node)).collect()
     }
 }

@@ -14,8 +14,9 @@ use std::time::Duration;
 use chinwag_membership::NodeId;
 use chinwag_merkle::{Cutoff, ReplicaGroup};
 use chinwag_protocol::wire::RepairReport;
+use chinwag_safety::without_rule;
 use chinwag_storage::WriteError;
-use chinwag_topology::{EpochTag, TopologyRule};
+use chinwag_topology::EpochTag;
 use tokio::time::{Instant, timeout};
 
 use super::anti_entropy::{background_cutoff, reconcile};
@@ -127,11 +128,8 @@ impl OwnershipHandoff<'_> {
             self.repair.exchanges.throttle.yield_to_requests().await;
             let mut completed = Vec::new();
             let mut report = RepairReport::default();
-            let cutoff = if TopologyRule::SyncWithoutCutoff.is_disabled() {
-                background_cutoff(self.repair)
-            } else {
-                Cutoff::NONE
-            };
+            let cutoff = Cutoff::NONE;
+            without_rule!(SyncWithoutCutoff, let cutoff = background_cutoff(self.repair));
             if cluster.view().is_reachable(peer)
                 && !self.failed.contains_key(&peer)
                 && let Err(reason) =
@@ -157,15 +155,15 @@ impl OwnershipHandoff<'_> {
         let RepairService { cluster, store, .. } = self.repair;
         let is_primary = view.must_keep(group, cluster.me);
         let has_nothing = store.keys_in(group) == 0 && store.clock(group).is_empty();
-        if !is_primary && (has_nothing || TopologyRule::HandoffBeforeDrop.is_disabled()) {
+        without_rule!(HandoffBeforeDrop, let has_nothing = true);
+        if !is_primary && has_nothing {
             return BTreeSet::new();
         }
-        let others = view.primaries(group).filter(|&node| {
-            node != cluster.me
-                && (view.is_reachable(node) || !TopologyRule::WaitForDownReplicas.is_disabled())
-        });
-        let all = if is_primary { TopologyRule::SyncWithAll } else { TopologyRule::HandoffToAll };
-        others.take(if all.is_disabled() { 1 } else { usize::MAX }).collect()
+        let others = view.primaries(group).filter(|&node| node != cluster.me);
+        without_rule!(WaitForDownReplicas, return others.filter(|&node| view.is_reachable(node)).collect());
+        without_rule!(SyncWithAll if is_primary, return others.take(1).collect());
+        without_rule!(HandoffToAll if !is_primary, return others.take(1).collect());
+        others.collect()
     }
 
     /// Deletes the local data of `group`, and stops if the group's epoch tag is no longer `epoch_tag`.

@@ -13,8 +13,9 @@ use std::time::Duration;
 
 use chinwag_membership::NodeId;
 use chinwag_protocol::wire::MemberState;
+use chinwag_safety::without_rule;
 use chinwag_storage::{KeyState, StoreKey};
-use chinwag_topology::{EpochTag, TopologyRule};
+use chinwag_topology::EpochTag;
 use futures_util::future::join_all;
 use rand::RngExt;
 use tokio::time::{Instant, sleep, timeout};
@@ -161,8 +162,9 @@ impl HintDelivery<'_> {
         let cluster = &self.repair.cluster;
         let group = self.repair.store.group_of(key);
         let view = cluster.view();
-        let primaries = match view.is_primary(group, self.target) || TopologyRule::RerouteHints.is_disabled()
-        {
+        let is_primary = view.is_primary(group, self.target);
+        without_rule!(RerouteHints, let is_primary = true);
+        let primaries = match is_primary {
             true if self.is_alive => vec![self.target],
             true => return Ok(None),
             false => view.primaries(group).collect(),

@@ -31,8 +31,8 @@ use bytes::Bytes;
 use chinwag_membership::NodeId;
 use chinwag_merkle::{Cutoff, ReplicaGroup, TreeKey};
 use chinwag_protocol::frame::{FrameReader, FrameSender};
+use chinwag_safety::without_rule;
 use chinwag_storage::{DotSet, NodeGeneration, Store};
-use chinwag_topology::TopologyRule;
 use tokio::sync::Semaphore;
 
 use crate::cluster::Cluster;
@@ -147,8 +147,8 @@ impl RepairService {
         writer: FrameSender,
     ) -> Option<()> {
         let on_clock = |group, epoch_tag, peer, clock: &DotSet| {
-            let agree = self.cluster.view().epoch_tag(group) == epoch_tag
-                || TopologyRule::SyncInSameEpoch.is_disabled();
+            let agree = self.cluster.view().epoch_tag(group) == epoch_tag;
+            without_rule!(SyncInSameEpoch, let agree = true);
             if agree {
                 self.record_peer_clock(group, peer, clock);
             }

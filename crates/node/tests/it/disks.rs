@@ -12,8 +12,8 @@ use chinwag_node::storage::{
     AdmissionError, CloseError, ColumnFamily, Commit, Engine, EngineHealth, MemoryEngine, ReadError,
     RecordPage, WriteBatch,
 };
-use chinwag_node::topology::TopologyRule;
 use chinwag_node::{Node, NodeFailure};
+use chinwag_safety::SafetyRule;
 
 use super::support::{client, quiet_config, start, until, until_converged};
 
@@ -258,5 +258,5 @@ fn node_reports_only_durable_state() {
             client(&nodes[0]).status().await.unwrap().members[3].holds.is_some()
         })
     };
-    assert!(!reports() && TopologyRule::SyncReport.with_disabled(reports));
+    assert!(!reports() && SafetyRule::PersistBeforeReport.with_disabled(reports));
 }

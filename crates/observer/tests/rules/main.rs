@@ -11,17 +11,17 @@ mod test_cluster;
 
 use chinwag_client::Consistency::{All, One, Quorum};
 use chinwag_client::admin::BucketSettings;
-use chinwag_node::topology::TopologyRule;
+use chinwag_safety::SafetyRule;
 
 use test_cluster::{ALL, ScriptedCluster};
 
 /// Asserts that `goes_wrong` returns false with all rules enabled, and true with any one of `rules` disabled.
-fn assert_rules_needed(rules: &[TopologyRule], goes_wrong: impl AsyncFn(&mut ScriptedCluster) -> bool) {
+fn assert_rules_needed(rules: &[SafetyRule], goes_wrong: impl AsyncFn(&mut ScriptedCluster) -> bool) {
     let play = || {
         let runtime =
             tokio::runtime::Builder::new_current_thread().enable_time().start_paused(true).build().unwrap();
         runtime.block_on(async {
-            goes_wrong(&mut ScriptedCluster::new(rules == [TopologyRule::RerouteHints]).await).await
+            goes_wrong(&mut ScriptedCluster::new(rules == [SafetyRule::RerouteHints]).await).await
         })
     };
     assert!(!play(), "it goes wrong with all rules");
@@ -43,7 +43,7 @@ async fn is_purged_without(cluster: &ScriptedCluster, owner: &str) -> bool {
 
 #[test]
 fn request_with_outdated_epoch_is_rejected() {
-    assert_rules_needed(&[TopologyRule::CheckEpochTag], async |cluster| {
+    assert_rules_needed(&[SafetyRule::CheckEpochTag], async |cluster| {
         cluster.freeze_disks("f");
         cluster.leave("ab").await;
         assert!(cluster.put('d', All).await);
@@ -54,7 +54,7 @@ fn request_with_outdated_epoch_is_rejected() {
 
 #[test]
 fn node_removed_while_down_serves_no_stale_reads() {
-    assert_rules_needed(&[TopologyRule::ConfirmOnStartup], async |cluster| {
+    assert_rules_needed(&[SafetyRule::ConfirmOnStartup], async |cluster| {
         cluster.crash("a").await;
         cluster.change("", "", "a").await;
         assert!(cluster.put('b', All).await);
@@ -66,7 +66,7 @@ fn node_removed_while_down_serves_no_stale_reads() {
 
 #[test]
 fn reads_do_not_wait_for_a_move() {
-    assert_rules_needed(&[TopologyRule::ReadOld], async |cluster| {
+    assert_rules_needed(&[SafetyRule::ReadOldUntilSwitch], async |cluster| {
         assert!(cluster.put('a', All).await);
         cluster.partition("a", "de");
         cluster.leave("ab").await;
@@ -76,7 +76,7 @@ fn reads_do_not_wait_for_a_move() {
 
 #[test]
 fn a_write_needs_the_former_owners() {
-    assert_rules_needed(&[TopologyRule::AckOld], async |cluster| {
+    assert_rules_needed(&[SafetyRule::WriteToOldQuorum], async |cluster| {
         cluster.begin_to_leave("ab").await;
         cluster.partition("ab", "cde");
         cluster.put('d', Quorum).await && cluster.misses('a', Quorum).await
@@ -85,7 +85,7 @@ fn a_write_needs_the_former_owners() {
 
 #[test]
 fn a_write_needs_the_new_owners() {
-    assert_rules_needed(&[TopologyRule::AckNew], async |cluster| {
+    assert_rules_needed(&[SafetyRule::WriteToNewQuorum], async |cluster| {
         cluster.begin_to_leave("ab").await;
         cluster.partition("ab", "cde");
         let is_acknowledged = cluster.put('a', Quorum).await;
@@ -96,22 +96,19 @@ fn a_write_needs_the_new_owners() {
 
 #[test]
 fn wiped_replica_counts_only_after_syncing_with_every_owner() {
-    assert_rules_needed(
-        &[TopologyRule::CountSyncedOnly, TopologyRule::WaitForDownReplicas],
-        async |cluster| {
-            cluster.partition("ab", "c");
-            assert!(cluster.put('a', Quorum).await);
-            cluster.crash("a").await;
-            cluster.wipe("b").await;
-            cluster.partition_only("", "").await;
-            cluster.misses('c', Quorum).await
-        },
-    );
+    assert_rules_needed(&[SafetyRule::CountSyncedOnly, SafetyRule::WaitForDownReplicas], async |cluster| {
+        cluster.partition("ab", "c");
+        assert!(cluster.put('a', Quorum).await);
+        cluster.crash("a").await;
+        cluster.wipe("b").await;
+        cluster.partition_only("", "").await;
+        cluster.misses('c', Quorum).await
+    });
 }
 
 #[test]
 fn new_owner_streams_from_every_owner() {
-    assert_rules_needed(&[TopologyRule::SyncWithAll], async |cluster| {
+    assert_rules_needed(&[SafetyRule::SyncWithAll], async |cluster| {
         cluster.partition("c", "abd");
         assert!(cluster.put('c', One).await);
         cluster.leave("c").await;
@@ -121,7 +118,7 @@ fn new_owner_streams_from_every_owner() {
 
 #[test]
 fn new_owner_streams_only_from_nodes_that_know_of_the_move() {
-    assert_rules_needed(&[TopologyRule::SyncInSameEpoch], async |cluster| {
+    assert_rules_needed(&[SafetyRule::SyncInSameEpoch], async |cluster| {
         cluster.freeze_disks("ab");
         cluster.leave("ab").await;
         cluster.partition_only("ab", "cdef12345").await;
@@ -133,7 +130,7 @@ fn new_owner_streams_only_from_nodes_that_know_of_the_move() {
 
 #[test]
 fn new_owner_streams_recent_writes_too() {
-    assert_rules_needed(&[TopologyRule::SyncWithoutCutoff], async |cluster| {
+    assert_rules_needed(&[SafetyRule::SyncWithoutCutoff], async |cluster| {
         assert!(cluster.put('a', All).await);
         cluster.leave("ab").await;
         cluster.partition("c", "d");
@@ -143,7 +140,7 @@ fn new_owner_streams_recent_writes_too() {
 
 #[test]
 fn returning_owner_streams_again() {
-    assert_rules_needed(&[TopologyRule::ResyncRetained], async |cluster| {
+    assert_rules_needed(&[SafetyRule::ResyncRetained], async |cluster| {
         cluster.client('a').put("another", "to hand over").consistency(All).await.unwrap();
         cluster.begin_to_leave("a").await;
         cluster.partition_only("d", "abc").await;
@@ -155,7 +152,7 @@ fn returning_owner_streams_again() {
 
 #[test]
 fn reads_stay_with_former_owners_until_streaming_ends() {
-    assert_rules_needed(&[TopologyRule::SyncBeforeSwitch, TopologyRule::KeepOldReplicas], async |cluster| {
+    assert_rules_needed(&[SafetyRule::SyncBeforeSwitch, SafetyRule::KeepOldReplicas], async |cluster| {
         cluster.partition("ab", "cdef");
         assert!(cluster.put('a', Quorum).await);
         cluster.leave("ab").await;
@@ -166,7 +163,7 @@ fn reads_stay_with_former_owners_until_streaming_ends() {
 
 #[test]
 fn returning_removed_nodes_hand_off_to_every_owner() {
-    assert_rules_needed(&[TopologyRule::HandoffBeforeDrop, TopologyRule::HandoffToAll], async |cluster| {
+    assert_rules_needed(&[SafetyRule::HandoffBeforeDrop, SafetyRule::HandoffToAll], async |cluster| {
         cluster.partition("ab", "c");
         assert!(cluster.put('a', Quorum).await);
         cluster.crash("ab").await;
@@ -180,14 +177,14 @@ fn returning_removed_nodes_hand_off_to_every_owner() {
 
 #[test]
 fn a_tombstone_waits_for_the_former_owners() {
-    assert_rules_needed(&[TopologyRule::PurgeOld], async |cluster| {
+    assert_rules_needed(&[SafetyRule::PurgeAwaitsOldReplicas], async |cluster| {
         is_purged_without(cluster, "a").await && cluster.finds('a', One).await == Some(true)
     });
 }
 
 #[test]
 fn a_tombstone_waits_for_the_new_owners() {
-    assert_rules_needed(&[TopologyRule::PurgeNew], async |cluster| {
+    assert_rules_needed(&[SafetyRule::PurgeAwaitsNewReplicas], async |cluster| {
         let is_purged = is_purged_without(cluster, "d").await;
         cluster.partition_only("d", "abc").await;
         is_purged && cluster.finds('d', One).await == Some(true)
@@ -196,7 +193,7 @@ fn a_tombstone_waits_for_the_new_owners() {
 
 #[test]
 fn hints_for_a_removed_node_are_rerouted() {
-    assert_rules_needed(&[TopologyRule::RerouteHints], async |cluster| {
+    assert_rules_needed(&[SafetyRule::RerouteHints], async |cluster| {
         cluster.crash("c").await;
         assert!(cluster.put('a', Quorum).await);
         cluster.change("", "", "c").await;
@@ -207,7 +204,7 @@ fn hints_for_a_removed_node_are_rerouted() {
 /// This happens when a node is started once before its volume is mounted.
 #[test]
 fn temporarily_replaced_data_directory_is_streamed_again() {
-    assert_rules_needed(&[TopologyRule::CountSyncedOnly], async |cluster| {
+    assert_rules_needed(&[SafetyRule::CountSyncedOnly], async |cluster| {
         let real = cluster.disks[&'b'].clone();
         cluster.wipe("b").await;
         cluster.partition("ab", "c");
@@ -222,7 +219,7 @@ fn temporarily_replaced_data_directory_is_streamed_again() {
 
 #[test]
 fn former_owners_keep_data_while_they_serve_reads() {
-    assert_rules_needed(&[TopologyRule::DropLate], async |cluster| {
+    assert_rules_needed(&[SafetyRule::KeepDataUntilMoveEnds], async |cluster| {
         assert!(cluster.put('a', All).await);
         cluster.begin_to_leave("ab").await;
         cluster.finds('c', Quorum).await != Some(true)
@@ -231,7 +228,7 @@ fn former_owners_keep_data_while_they_serve_reads() {
 
 #[test]
 fn concurrent_configuration_changes_are_all_applied() {
-    assert_rules_needed(&[TopologyRule::Reevaluate], async |cluster| {
+    assert_rules_needed(&[SafetyRule::RecomputeLostProposal], async |cluster| {
         let create = async |node: char| {
             cluster
                 .client(node)

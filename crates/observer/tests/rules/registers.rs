@@ -8,7 +8,8 @@ use chinwag_client::{
     Client, Consistency, Expectation, Guarantees, OperationId, RegisterError, RequestError,
 };
 use chinwag_node::storage::{ColumnFamily, Engine, WriteBatch};
-use chinwag_node::topology::{MovePhase, ReplicaGroup, TopologyRule};
+use chinwag_node::topology::{MovePhase, ReplicaGroup};
+use chinwag_safety::SafetyRule;
 use tokio::time::sleep;
 
 use crate::test_cluster::{ALL, ScriptedCluster};
@@ -17,7 +18,7 @@ use crate::test_cluster::{ALL, ScriptedCluster};
 const GC_TIME: Duration = Duration::from_secs(120);
 
 /// Like [`crate::assert_rules_needed`], but first creates a bucket of registers.
-fn assert_rules_needed(rules: &[TopologyRule], goes_wrong: impl AsyncFn(&mut ScriptedCluster) -> bool) {
+fn assert_rules_needed(rules: &[SafetyRule], goes_wrong: impl AsyncFn(&mut ScriptedCluster) -> bool) {
     crate::assert_rules_needed(rules, async |cluster| {
         let bucket = BucketSettings {
             name: "r".to_owned(),
@@ -107,7 +108,7 @@ impl ScriptedCluster {
 #[test]
 fn new_and_retained_acceptors_transfer_state_before_voting() {
     assert_rules_needed(
-        &[TopologyRule::NewAcceptorTransfers, TopologyRule::RetainedAcceptorTransfers],
+        &[SafetyRule::NewAcceptorTransfers, SafetyRule::RetainedAcceptorTransfers],
         async |cluster| {
             cluster.write_without("c").await;
             cluster.leave("ab").await;
@@ -119,7 +120,7 @@ fn new_and_retained_acceptors_transfer_state_before_voting() {
 
 #[test]
 fn state_transfer_intersects_every_majority() {
-    assert_rules_needed(&[TopologyRule::TransferFromQuorum], async |cluster| {
+    assert_rules_needed(&[SafetyRule::TransferFromQuorum], async |cluster| {
         cluster.write_without("a").await;
         cluster.leave("abc").await;
         assert_eq!(cluster.disks[&'b'].all(ColumnFamily::Registers), [], "a former acceptor drops its copy");
@@ -129,7 +130,7 @@ fn state_transfer_intersects_every_majority() {
 
 #[test]
 fn state_transfer_reads_only_sealed_acceptors() {
-    assert_rules_needed(&[TopologyRule::TransferFromSealed], async |cluster| {
+    assert_rules_needed(&[SafetyRule::TransferFromSealed], async |cluster| {
         cluster.leave_and_on_read_switch("abc", || cluster.freeze_disks("abc")).await;
         cluster.partition_only("abc", "def12345").await;
         cluster.freeze_disks("");
@@ -140,7 +141,7 @@ fn state_transfer_reads_only_sealed_acceptors() {
 
 #[test]
 fn retained_acceptor_forms_no_majority_with_a_former_one() {
-    assert_rules_needed(&[TopologyRule::AcceptorChecksEpoch], async |cluster| {
+    assert_rules_needed(&[SafetyRule::AcceptorChecksEpoch], async |cluster| {
         cluster.leave_and_on_read_switch("bc", || cluster.freeze_disks("b")).await;
         cluster.write_without("a").await;
         cluster.finds_register('b').await == Some(false)
@@ -149,7 +150,7 @@ fn retained_acceptor_forms_no_majority_with_a_former_one() {
 
 #[test]
 fn former_acceptors_keep_state_until_the_new_ones_vote() {
-    assert_rules_needed(&[TopologyRule::TransferBeforeEnd], async |cluster| {
+    assert_rules_needed(&[SafetyRule::TransferBeforeEnd], async |cluster| {
         cluster.write_without("").await;
         cluster.leave_and_on_read_switch("abc", || cluster.partition("abc", "def")).await;
         cluster.partition_only("", "").await;
@@ -160,7 +161,7 @@ fn former_acceptors_keep_state_until_the_new_ones_vote() {
 #[test]
 fn returning_owner_does_not_resurrect_a_collected_register() {
     assert_rules_needed(
-        &[TopologyRule::DiscardStaleState, TopologyRule::StatusEndsWithOwnership],
+        &[SafetyRule::DiscardStaleState, SafetyRule::StatusEndsWithOwnership],
         async |cluster| {
             cluster.write_without("").await;
             cluster.leave_and_on_read_switch("a", || cluster.partition("a", ALL)).await;
@@ -174,7 +175,7 @@ fn returning_owner_does_not_resurrect_a_collected_register() {
 
 #[test]
 fn seal_is_durable_before_state_transfer() {
-    assert_rules_needed(&[TopologyRule::SyncReport], async |cluster| {
+    assert_rules_needed(&[SafetyRule::PersistBeforeReport], async |cluster| {
         cluster.leave_and_on_read_switch("abc", || cluster.stall("abc", "ledger")).await;
         cluster.finds_register('d').await.is_some()
     });
@@ -182,7 +183,7 @@ fn seal_is_durable_before_state_transfer() {
 
 #[test]
 fn acceptor_status_is_durable_before_the_move_ends() {
-    assert_rules_needed(&[TopologyRule::SyncReport], async |cluster| {
+    assert_rules_needed(&[SafetyRule::PersistBeforeReport], async |cluster| {
         cluster.leave_and_on_read_switch("abc", || cluster.partition("abc", "def")).await;
         cluster.stall("def", "seats");
         cluster.partition_only("", "").await;
@@ -205,7 +206,7 @@ fn vote_is_synced_before_it_counts_or_is_visible() {
 
 #[test]
 fn rolled_back_acceptor_transfers_state_before_voting() {
-    assert_rules_needed(&[TopologyRule::DetectRollback], async |cluster| {
+    assert_rules_needed(&[SafetyRule::DetectRollback], async |cluster| {
         let earlier = cluster.disks[&'b'].snapshot();
         cluster.write_without("c").await;
         cluster.crash("b").await;

@@ -4,7 +4,6 @@
 //! The scrubber looks for corrupt records, and anti-entropy restores them.
 
 use super::replica::{LoadedState, StoreState};
-use super::rule::SafetyRule;
 use super::scan::{RecordCursor, read_state};
 use crate::engine::{ColumnFamily, ReadError, WriteBatch};
 use crate::format::{self, RecordError};
@@ -12,6 +11,7 @@ use crate::key::StoreKey;
 use crate::version::DotSet;
 use bytes::Bytes;
 use chinwag_merkle::ReplicaGroup;
+use chinwag_safety::without_rule;
 
 impl StoreState {
     /// Handles a corrupt record the first time it is found: counts it, and removes it from the replica clock,
@@ -97,9 +97,7 @@ impl StoreState {
     /// The clock is not written here. While the record stays corrupt, the next start finds it again; and the
     /// write that replaces the record is committed together with this clock.
     fn rebuild_clock(&mut self, group: ReplicaGroup) {
-        if !self.obeys(SafetyRule::RebuildClockAfterLoss) {
-            return;
-        }
+        without_rule!(RebuildClockAfterLoss, return);
         self.set_synced_epoch(&[(group, None)]);
         self.renew_actor(&DotSet::EMPTY);
         self.reset_clock(group);

@@ -35,13 +35,13 @@
 //! A record that is found corrupt during the exchange must not be mistaken for a superseded one, so it aborts
 //! the exchange.
 
-use super::rule::SafetyRule;
 use super::scan::PAGE_BYTES_MAX;
 use super::{StatePage, Store, StoreMergeResult, WriteError};
 use crate::engine::{Commit, ReadError};
 use crate::key::StoreKey;
 use crate::version::{DotSet, KeyState};
 use chinwag_merkle::{Cutoff, Digest, ReplicaGroup, TreeSnapshot};
+use chinwag_safety::without_rule;
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
@@ -297,9 +297,7 @@ impl StateExchange {
     ) -> Result<StoreMergeResult, StateExchangeError> {
         store.engine.admit().map_err(WriteError::from)?;
         let mut inner = store.lock();
-        if !inner.obeys(SafetyRule::DropSupersededByPeer) {
-            return Ok(inner.merge(key, state, &DotSet::EMPTY)?);
-        }
+        without_rule!(DropSupersededByPeer, return Ok(inner.merge(key, state, &DotSet::EMPTY)?));
         Ok(inner.merge(key, state, &self.peer_clock)?)
     }
 }

@@ -22,7 +22,6 @@ mod recent_dots;
 mod recovery;
 mod registers;
 mod replica;
-mod rule;
 mod scan;
 mod stored_layout;
 mod tombstone_gc;

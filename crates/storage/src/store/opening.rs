@@ -180,8 +180,6 @@ fn open_with(
         cache: KeyCache::new(options.cache_bytes, rng.next_u64()),
         rng,
         hlc: options.hlc.clone(),
-        #[cfg(test)]
-        disabled_rule: None,
     };
     inner.load_state(losses)?;
     inner.identity.actor = inner.generate_actor();

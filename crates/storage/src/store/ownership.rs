@@ -7,12 +7,12 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use super::identity::{put_identity, put_metadata};
 use super::replica::StoreState;
-use super::rule::SafetyRule;
 use super::{Store, WriteError};
 use crate::engine::{Commit, ReadError, WriteBatch};
 use crate::key::{BucketId, StoreKey};
 
 use chinwag_merkle::ReplicaGroup;
+use chinwag_safety::without_rule;
 
 /// The name of the metadata record that lists the synced replica groups.
 const SYNCED_EPOCHS: &str = "own/filled";
@@ -170,18 +170,23 @@ impl StoreState {
     /// cleared clock.
     fn withdraw_group(&mut self, group: ReplicaGroup) -> WriteBatch {
         self.set_synced_epoch(&[(group, None)]);
-        if self.obeys(SafetyRule::DropAbortsExchanges) {
-            *self.loss_counts.entry(group).or_default() += 1;
-        }
+        self.abort_exchanges(group);
         // The actor's sequence counter is lost with the clock, so the actor must not issue further dots.
-        if self.clock(group).highest(self.identity.actor) > 0 && self.obeys(SafetyRule::DropRenewsActor) {
+        let has_issued_dots = self.clock(group).highest(self.identity.actor) > 0;
+        without_rule!(DropRenewsActor, let has_issued_dots = false);
+        if has_issued_dots {
             self.identity.actor = self.generate_actor();
         }
-        if self.obeys(SafetyRule::DropClockFirst) {
-            self.reset_clock(group);
-        }
+        without_rule!(DropClockFirst, return WriteBatch::default());
+        self.reset_clock(group);
         let mut batch = WriteBatch::default();
         self.put_clock(&mut batch, group, []);
         batch
+    }
+
+    /// Makes the group's running exchanges fail: each compares the loss count with the one at its start.
+    fn abort_exchanges(&mut self, group: ReplicaGroup) {
+        without_rule!(DropAbortsExchanges, return);
+        *self.loss_counts.entry(group).or_default() += 1;
     }
 }

@@ -29,7 +29,6 @@ use super::hints::HintBacklogs;
 use super::index::IndexRebuild;
 use super::merkle_forest::MerkleForest;
 use super::recent_dots::RecentDots;
-use super::rule::SafetyRule;
 use super::scan::entry_hash_of;
 use super::tombstone_gc::TombstoneIndex;
 use super::vote_damage::VoteDamage;
@@ -40,6 +39,7 @@ use crate::key::StoreKey;
 use crate::version::{Actor, Dot, DotSet, HlcSource, KeyState, NewVersion, StoredSibling};
 use bytes::Bytes;
 use chinwag_merkle::{Cutoff, EntryHash, ReplicaGroup};
+use chinwag_safety::without_rule;
 use rand::Rng;
 use rand::rngs::StdRng;
 use smallvec::SmallVec;
@@ -91,9 +91,6 @@ pub(super) struct StoreState {
     pub(super) cache: KeyCache,
     pub(super) rng: StdRng,
     pub(super) hlc: Option<Arc<dyn HlcSource>>,
-    /// The rule that a test disables, to show that the rule is necessary.
-    #[cfg(test)]
-    pub(super) disabled_rule: Option<SafetyRule>,
 }
 
 /// The stored state of a key, read before the key is changed.
@@ -203,9 +200,7 @@ impl StoreState {
             tracing::error!(dots = ?report.reused_dots, "a dot names two values: was a data directory used twice?");
         }
         let mut seen: DotSet = incoming.siblings().iter().map(|sibling| sibling.dot).collect();
-        if !self.obeys(SafetyRule::ClockFromSiblingsOnly) {
-            seen = incoming.context().clone();
-        }
+        without_rule!(ClockFromSiblingsOnly, seen = incoming.context().clone());
         let new_runs = self.clocks.or_default(group).union_new_runs(&seen);
         let has_new_dots = !new_runs.is_empty();
         let future_timestamp =
@@ -301,12 +296,9 @@ impl StoreState {
         ours: Option<&KeyState>,
         incoming: &KeyState,
     ) -> Option<KeyState> {
+        without_rule!(RejectSuperseded, return None);
         let clock = self.clock(group);
-        let is_superseded = |dot| {
-            clock.contains(dot)
-                && !ours.is_some_and(|ours| ours.has(dot))
-                && self.obeys(SafetyRule::RejectSuperseded)
-        };
+        let is_superseded = |dot| clock.contains(dot) && !ours.is_some_and(|ours| ours.has(dot));
         if !incoming.siblings().iter().any(|theirs| is_superseded(theirs.dot)) {
             return None;
         }
@@ -355,11 +347,8 @@ impl StoreState {
 
     /// The dots of a group's replica clock that do not count at a cutoff.
     pub(super) fn recent_dots_at(&self, group: ReplicaGroup, cutoff: Cutoff) -> DotSet {
-        self.recent_dots
-            .get(group)
-            .filter(|_| self.obeys(SafetyRule::MergeClocksAtCutoff))
-            .map(|it| it.at(cutoff))
-            .unwrap_or_default()
+        without_rule!(MergeClocksAtCutoff, return DotSet::default());
+        self.recent_dots.get(group).map(|it| it.at(cutoff)).unwrap_or_default()
     }
 
     /// Adds the replica clock entries of the actors `changed_actors` to `batch`. Only those entries are
@@ -409,9 +398,8 @@ impl StoreState {
         let removed = before.siblings().iter().map(|it| it.dot).filter(|&dot| !after.has(dot));
         let removed: SmallVec<[Actor; 4]> =
             removed.filter(|&dot| unsaved.contains(dot)).map(|dot| dot.actor).collect();
-        if self.obeys(SafetyRule::StoreClockOnRemoval) {
-            self.put_clock(batch, group, removed);
-        }
+        without_rule!(StoreClockOnRemoval, return);
+        self.put_clock(batch, group, removed);
     }
 
     /// Loads the stored state of a key, from the key cache if possible.
@@ -455,14 +443,13 @@ impl StoreState {
 
     /// Resets a group's replica clock. The stored entries are replaced by the next write of the clock.
     pub(super) fn reset_clock(&mut self, group: ReplicaGroup) {
-        // Otherwise the tree could equal a peer's at an earlier cutoff, and this replica would merge a clock
-        // for versions that it no longer stores.
-        if self.obeys(SafetyRule::ResetClearsHistory) {
-            self.forest.clear_history(group);
-        }
         if let Some(clock) = self.clocks.remove(group) {
             self.stale_clock_actors.entry(group).or_default().extend(clock.actors());
         }
+        without_rule!(ResetClearsHistory, return);
+        // With its history, the tree could equal a peer's at an earlier cutoff, and this replica would merge
+        // a clock for versions that it no longer stores.
+        self.forest.clear_history(group);
     }
 
     /// Generates a new actor if `incoming` has a higher dot of the current actor than the replica clock has.

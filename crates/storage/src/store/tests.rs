@@ -17,12 +17,12 @@ mod sstable_corruption;
 mod tombstone_gc;
 mod wal_corruption;
 
-use super::rule::SafetyRule;
 use super::*;
 use crate::engine::{DiskEngine, DiskOptions, MemoryEngine};
 use crate::key::BucketId;
 use crate::version::{Content, StoredSibling};
 use chinwag_merkle::{Cutoff, LeafIndex, TreeKey};
+use chinwag_safety::SafetyRule;
 use std::cell::RefCell;
 use tempfile::TempDir;
 

@@ -34,12 +34,12 @@
 //! memory, and are learned again after a restart.
 
 use super::replica::StoreState;
-use super::rule::SafetyRule;
 use super::{Store, WriteError};
 use crate::engine::{Commit, ReadError, WriteBatch};
 use crate::key::StoreKey;
 use crate::version::{DotSet, KeyState};
 use chinwag_merkle::ReplicaGroup;
+use chinwag_safety::without_rule;
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Bound;
 
@@ -88,9 +88,7 @@ impl Store {
     pub fn record_peer_clock(&self, group: ReplicaGroup, peer: NodeGeneration, clock: &DotSet) {
         let mut inner = self.lock();
         inner.renew_actor_if_behind(group, clock);
-        if !inner.obeys(SafetyRule::MergeClocksOnlyWhenComplete) {
-            drop(inner.merge_clock(group, clock));
-        }
+        without_rule!(MergeClocksOnlyWhenComplete, drop(inner.merge_clock(group, clock)));
         if let Some(tombstones) = inner.tombstones.0.get_mut(&group) {
             tombstones.peer_clocks.insert(peer.node, (peer.generation, clock.clone()));
         }
@@ -141,10 +139,11 @@ impl StoreState {
             let has_seen_all = |clock: &DotSet| clock.includes(state.context());
             let is_purgeable =
                 has_seen_all(self.clock(group)) && peer_clocks.iter().all(has_seen_all) && may_purge(state);
+            without_rule!(PurgeOnlyWhenSeenByAll, let is_purgeable = true);
             if state.dead_since_ms().is_none_or(|end| end > now_ms) {
                 // The index entry was for a record that has since been found corrupt and replaced.
                 self.tombstones.update(group, &key, None, Some(state));
-            } else if is_purgeable || !self.obeys(SafetyRule::PurgeOnlyWhenSeenByAll) {
+            } else if is_purgeable {
                 (purged.commit, _) = self.write(&key, &old, None, WriteBatch::default());
                 purged.keys += 1;
             }

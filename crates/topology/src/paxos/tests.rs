@@ -7,6 +7,7 @@ use std::collections::BTreeMap;
 use chinwag_membership::{
     ClusterParameters, KeySpace, Name, Partitioner, Partitions, ReplicationFactor, Tokens,
 };
+use chinwag_safety::{SafetyRule, without_rule};
 use rand::rngs::StdRng;
 use rand::{RngExt, SeedableRng};
 
@@ -121,12 +122,10 @@ impl Simulation {
                 self.broadcast(number, &request);
             }
             7..17 => {
-                let accepted = self.memory[member]
-                    .accepted()
-                    .filter(|_| TopologyRule::DecidedOnly.is_disabled())
-                    .cloned();
+                let accepted = self.memory[member].accepted();
+                without_rule!(SpreadDecidedOnly, let newest = accepted.cloned().unwrap_or(newest));
                 let learner = self.rng.random_range(0..MEMBERS);
-                self.learn(learner, &accepted.unwrap_or(newest))?;
+                self.learn(learner, &newest)?;
             }
             17..27 => self.memory[member] = self.disks[member].clone(),
             27 => {
@@ -154,13 +153,12 @@ impl Simulation {
         let &mut (proposer, ref after, ref mut attempt) = &mut self.attempts[number];
         match message {
             Message::Request(request) => {
-                let sync = if matches!(request, PaxosRequest::Prepare(_)) {
-                    TopologyRule::SyncPromise
-                } else {
-                    TopologyRule::SyncAccept
-                };
+                let is_prepare = matches!(request, PaxosRequest::Prepare(_));
                 let Some(reply) = self.memory[voter].vote(id, after, request) else { return Ok(()) };
-                if matches!(reply, AcceptorReply::AfterSync(_)) && !sync.is_disabled() {
+                let is_persisted = matches!(reply, AcceptorReply::AfterSync(_));
+                without_rule!(PersistBeforePromise, let is_persisted = is_persisted && !is_prepare);
+                without_rule!(PersistBeforeAccept, let is_persisted = is_persisted && is_prepare);
+                if is_persisted {
                     self.disks[voter] = self.memory[voter].clone();
                 }
                 let (AcceptorReply::Immediate(response) | AcceptorReply::AfterSync(response)) = reply;
@@ -194,19 +192,19 @@ fn each_epoch_decides_one_configuration() {
 
 #[test]
 fn disabling_any_paxos_rule_violates_safety() {
-    use TopologyRule::{
-        AdoptAcceptedValue, CheckStorageId, DecidedOnly, OldVoters, ResetAcceptorState, SyncAccept,
-        SyncPromise, VoteOnNextEpochOnly,
+    use SafetyRule::{
+        AdoptAcceptedValue, CheckStorageId, CurrentVotersDecide, PersistBeforeAccept, PersistBeforePromise,
+        ResetAcceptorState, SpreadDecidedOnly, VoteOnNextEpochOnly,
     };
     for rule in [
         AdoptAcceptedValue,
-        OldVoters,
+        CurrentVotersDecide,
         ResetAcceptorState,
         VoteOnNextEpochOnly,
-        DecidedOnly,
+        SpreadDecidedOnly,
         CheckStorageId,
-        SyncPromise,
-        SyncAccept,
+        PersistBeforePromise,
+        PersistBeforeAccept,
     ] {
         let caught = rule.with_disabled(|| (0..SEEDS).find_map(|seed| Some((seed, run(seed).err()?))));
         println!("{rule:?}: {caught:?}");

@@ -6,12 +6,12 @@ mod simulation;
 
 use std::time::Duration;
 
+use chinwag_safety::SafetyRule;
 use rand::rngs::StdRng;
 use rand::seq::IndexedRandom;
 use rand::{RngExt, SeedableRng};
 
 use super::*;
-use crate::rule::PaxosRule;
 use simulation::{Fault, MEMBERS, Message, Simulation};
 
 const CALLS_MAX: usize = 24;
@@ -174,16 +174,16 @@ fn random_schedules_are_linearizable() {
 #[test]
 fn random_schedules_catch_these_faults() {
     let rules = [
-        PaxosRule::SyncAccept,
-        PaxosRule::ReadSameBallot,
-        PaxosRule::SentMayBeApplied,
-        PaxosRule::Dedup,
-        PaxosRule::RejectEvicted,
-        PaxosRule::RejectAcked,
-        PaxosRule::RecordMismatch,
-        PaxosRule::PurgeNeedsAll,
-        PaxosRule::WatermarkRejects,
-        PaxosRule::StartAboveWatermark,
+        SafetyRule::PersistBeforeAccept,
+        SafetyRule::FastReadNeedsSameBallot,
+        SafetyRule::SentMayBeApplied,
+        SafetyRule::ApplyChangeOnce,
+        SafetyRule::RejectEvicted,
+        SafetyRule::RejectAcked,
+        SafetyRule::RecordMismatch,
+        SafetyRule::PurgeAwaitsAllAcceptors,
+        SafetyRule::WatermarkRejects,
+        SafetyRule::StartAboveWatermark,
     ];
     let shortcuts = [Fault::BallotNotSpent, Fault::BallotRaised, Fault::EarlyMismatch, Fault::NackTrusted];
     let is_missed =
@@ -207,7 +207,7 @@ fn ballot_is_cached_only_after_majority_promised_it() {
 
 #[test]
 fn prepared_ballot_is_invalid_in_later_epoch() {
-    assert_fault_is_caught(Fault::Without(PaxosRule::PreparedInSameEpoch), |sim| {
+    assert_fault_is_caught(Fault::Without(SafetyRule::PreparedInSameEpoch), |sim| {
         sim.write(0, &[0, 1]);
         sim.reconfigure_after_partial_write();
         sim.write(0, &[3, 4]);
@@ -217,7 +217,7 @@ fn prepared_ballot_is_invalid_in_later_epoch() {
 
 #[test]
 fn low_round_of_new_epoch_beats_high_round_of_old_epoch() {
-    assert_fault_is_caught(Fault::Without(PaxosRule::EpochBallot), |sim| {
+    assert_fault_is_caught(Fault::Without(SafetyRule::OrderBallotsByEpoch), |sim| {
         sim.reconfigure_after_partial_write();
         sim.write(4, &[3, 4]);
         sim.read(3, &[2, 3]);
@@ -226,7 +226,7 @@ fn low_round_of_new_epoch_beats_high_round_of_old_epoch() {
 
 #[test]
 fn transferred_ballots_do_not_count_as_read_quorum() {
-    assert_fault_is_caught(Fault::Without(PaxosRule::ReadCurrentEpoch), |sim| {
+    assert_fault_is_caught(Fault::Without(SafetyRule::FastReadNeedsCurrentEpoch), |sim| {
         sim.partial_write(0, &[0, 1], 0);
         sim.reconfigure_after_partial_write();
         sim.read(4, &[3, 4]);
@@ -236,7 +236,7 @@ fn transferred_ballots_do_not_count_as_read_quorum() {
 
 #[test]
 fn restarted_proposer_does_not_reuse_ballots() {
-    assert_fault_is_caught(Fault::Without(PaxosRule::PromiseOnce), |sim| {
+    assert_fault_is_caught(Fault::Without(SafetyRule::PromiseOnce), |sim| {
         sim.partial_write(3, &[0, 1], 2);
         sim.crash(3);
         sim.write(3, &[0, 1]);
@@ -246,7 +246,7 @@ fn restarted_proposer_does_not_reuse_ballots() {
 
 #[test]
 fn a_promise_survives_a_crash() {
-    assert_fault_is_caught(Fault::Without(PaxosRule::SyncPromise), |sim| {
+    assert_fault_is_caught(Fault::Without(SafetyRule::PersistBeforePromise), |sim| {
         sim.prepare(3, &[0, 1]);
         sim.prepare(4, &[1, 2]);
         sim.crash(1);
@@ -257,7 +257,7 @@ fn a_promise_survives_a_crash() {
 
 #[test]
 fn read_sees_only_durable_state() {
-    assert_fault_is_caught(Fault::Without(PaxosRule::SyncRead), |sim| {
+    assert_fault_is_caught(Fault::Without(SafetyRule::PersistBeforeRead), |sim| {
         sim.prepare(3, &[0, 1]);
         sim.begin(4, RegisterOperation::Read);
         while !sim.network.is_empty() {
@@ -271,7 +271,7 @@ fn read_sees_only_durable_state() {
 
 #[test]
 fn promise_survives_garbage_collection() {
-    assert_fault_is_caught(Fault::Without(PaxosRule::WatermarkKeepsPromises), |sim| {
+    assert_fault_is_caught(Fault::Without(SafetyRule::WatermarkKeepsPromises), |sim| {
         sim.begin(0, RegisterOperation::GarbageCollect);
         sim.deliver_all(|it| !matches!(it.request, AcceptorRequest::Purge(_)));
         sim.prepare(3, &[0, 1]);
@@ -284,7 +284,7 @@ fn promise_survives_garbage_collection() {
 
 #[test]
 fn change_is_not_reapplied_after_delete_and_garbage_collection() {
-    assert_fault_is_caught(Fault::Without(PaxosRule::RejectEvicted), |sim| {
+    assert_fault_is_caught(Fault::Without(SafetyRule::RejectEvicted), |sim| {
         let change = sim.partial_write(3, &[0, 1], 0);
         sim.read(4, &[0, 1]);
         sim.run(4, &[0, 1], sim.change(4, None, true));

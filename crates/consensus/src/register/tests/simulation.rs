@@ -5,6 +5,7 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use bytes::Bytes;
+use chinwag_safety::{DisabledRule, SafetyRule, without_rule};
 
 use super::history::History;
 use crate::Ballot;
@@ -14,7 +15,6 @@ use crate::register::{
     ProposerDriver, ProposerResult, RegisterOperation, RegisterOutcome, RegisterRecord, RegisterUpdate,
     handle_request, merge_transferred,
 };
-use crate::rule::{DISABLED, PaxosRule};
 
 pub(super) const MEMBERS: usize = 5;
 const KEY: Key = "key";
@@ -25,7 +25,7 @@ type Key = &'static str;
 /// optimizations by manipulating the proposer's internal state.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Fault {
-    Without(PaxosRule),
+    Without(SafetyRule),
     /// A prepared ballot stays cached after a failed write has used it.
     BallotNotSpent,
     /// The proposer caches its next ballot as promised, although no majority has accepted the current one.
@@ -67,6 +67,7 @@ pub(super) struct SimNode {
 
 pub(super) struct Simulation {
     fault: Option<Fault>,
+    _disabled_rule: Option<DisabledRule>,
     pub(super) members: Vec<SimNode>,
     /// The acceptors of each epoch.
     pub(super) epochs: Vec<Vec<usize>>,
@@ -111,7 +112,8 @@ impl SimNode {
     fn start(member: usize, generation: u64, disk: Disk) -> Self {
         // Two mechanisms each prevent the reuse of a ballot: a new generation at every start, and the rule
         // `PromiseOnce`. A test can show a failure only if both are disabled.
-        let ballot_generation = if PaxosRule::PromiseOnce.is_disabled() { 0 } else { generation };
+        let ballot_generation = generation;
+        without_rule!(PromiseOnce, let ballot_generation = 0);
         let proposer = Proposer::new(member as u64, ballot_generation, 1 << 20);
         Self { proposer, generation, written: disk.clone(), synced: disk, held: Vec::new() }
     }
@@ -120,9 +122,10 @@ impl SimNode {
 impl Simulation {
     /// Creates a simulation in which nodes 0, 1 and 2 are the acceptors.
     pub(super) fn new(fault: Option<Fault>) -> Self {
-        DISABLED.set(if let Some(Fault::Without(rule)) = fault { Some(rule) } else { None });
+        let disabled_rule = if let Some(Fault::Without(rule)) = fault { Some(rule.disable()) } else { None };
         Self {
             fault,
+            _disabled_rule: disabled_rule,
             members: (0..MEMBERS).map(|it| SimNode::start(it, 0, Disk::default())).collect(),
             epochs: vec![vec![0, 1, 2]],
             network: Vec::new(),

@@ -5,10 +5,10 @@
 use std::collections::BTreeSet;
 
 use chinwag_protocol::wire::ErrorResponse;
+use chinwag_safety::without_rule;
 use chinwag_storage::{LossRecovery, RegisterStore, Store, WriteError};
 use chinwag_topology::{
-    AcceptorStatus, AcceptorStatuses, ConfigurationChange, EpochTag, NodeReports, ReplicaGroup, TopologyRule,
-    VoterState,
+    AcceptorStatus, AcceptorStatuses, ConfigurationChange, EpochTag, NodeReports, ReplicaGroup, VoterState,
 };
 use parking_lot::Mutex;
 use tokio::sync::Notify;
@@ -119,7 +119,8 @@ impl Cluster {
     ) -> Result<(u8, T), VoteRejection> {
         let voter_state = self.topology.voter_state.lock();
         let newest = &voter_state.configuration;
-        if newest.epoch_tag(group) != epoch_tag && !TopologyRule::AcceptorChecksEpoch.is_disabled() {
+        without_rule!(AcceptorChecksEpoch, let epoch_tag = newest.epoch_tag(group));
+        if newest.epoch_tag(group) != epoch_tag {
             return Err(VoteRejection::EpochMismatch);
         }
         let (index, _) = (0..)
@@ -144,9 +145,8 @@ impl Cluster {
         read: impl FnOnce() -> T,
     ) -> Result<(AcceptorStatus, T), VoteRejection> {
         let voter_state = self.topology.voter_state.lock();
-        if voter_state.configuration.epoch_tag(group) != epoch_tag
-            && !TopologyRule::TransferFromSealed.is_disabled()
-        {
+        without_rule!(TransferFromSealed, let epoch_tag = voter_state.configuration.epoch_tag(group));
+        if voter_state.configuration.epoch_tag(group) != epoch_tag {
             return Err(VoteRejection::EpochMismatch);
         }
         Ok((

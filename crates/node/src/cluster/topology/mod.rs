@@ -30,10 +30,10 @@ use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
 use std::time::Duration;
 
 use chinwag_membership::NodeId;
+use chinwag_safety::without_rule;
 use chinwag_storage::{Store, WriteError};
 use chinwag_topology::{
-    ClusterConfiguration, ConfigurationId, NodeReport, NodeReports, ReplicaGroup, RingStatus, TopologyRule,
-    VoterState,
+    ClusterConfiguration, ConfigurationId, NodeReport, NodeReports, ReplicaGroup, RingStatus, VoterState,
 };
 use futures_util::future::join_all;
 use parking_lot::Mutex;
@@ -122,12 +122,12 @@ impl Cluster {
         is_strict: bool,
     ) -> Result<bool, String> {
         view.check_no_survivors().map_err(|error| error.message)?;
-        if is_strict && !self.is_confirmed() && !TopologyRule::ConfirmOnStartup.is_disabled() {
+        without_rule!(ConfirmOnStartup, let is_strict = false);
+        if is_strict && !self.is_confirmed() {
             return Err("it has not reached a majority of the voters since its start".to_owned());
         }
-        Ok(self.store.synced_epoch(group).is_some()
-            || !view.is_primary(group, self.me)
-            || TopologyRule::CountSyncedOnly.is_disabled())
+        without_rule!(CountSyncedOnly, return Ok(true));
+        Ok(self.store.synced_epoch(group).is_some() || !view.is_primary(group, self.me))
     }
 
     /// Returns the replica groups that this node owns and must still sync with all other primaries. The value
@@ -137,8 +137,8 @@ impl Cluster {
         for (group, placement) in
             view.configuration.placements().filter(|(group, _)| view.must_keep(*group, self.me))
         {
-            let stays =
-                placement.replicas().contains(&self.me) && !TopologyRule::ResyncRetained.is_disabled();
+            let stays = placement.replicas().contains(&self.me);
+            without_rule!(ResyncRetained, let stays = false);
             let synced_epoch = self.store.synced_epoch(group);
             if synced_epoch.is_none_or(|epoch| stays && epoch < placement.move_epoch()) {
                 incoming.insert(group, synced_epoch.is_some());
@@ -232,9 +232,11 @@ impl Cluster {
         let report = Box::new(self.own_report());
         let own = self.view().configuration.clone();
         let configuration = Some(own).filter(|own| may_be_newer(own.id(), theirs));
-        let durable =
-            if TopologyRule::SyncReport.is_disabled() { Ok(()) } else { self.store.barrier().await };
-        match durable {
+        without_rule!(
+            PersistBeforeReport,
+            return PeerResponse::ConfigurationSynced { member: self.me, report, configuration }
+        );
+        match self.store.barrier().await {
             Ok(()) => PeerResponse::ConfigurationSynced { member: self.me, report, configuration },
             Err(error) => PeerResponse::Failed(error.to_string()),
         }

@@ -7,9 +7,10 @@ use std::time::Duration;
 use chinwag_consensus::{AcceptorReply, Ballot, PaxosRequest, PaxosResponse};
 use chinwag_membership::NodeId;
 use chinwag_protocol::wire::ErrorResponse;
+use chinwag_safety::without_rule;
 use chinwag_topology::{
     BallotAction, ClusterConfiguration, ConfigurationId, NodeReports, ProposedConfiguration,
-    ReconfigurationBallot, RingStatus, TopologyRule,
+    ReconfigurationBallot, RingStatus,
 };
 use futures_util::stream::{FuturesUnordered, StreamExt};
 use rand::RngExt;
@@ -84,10 +85,8 @@ impl Cluster {
                 return Err(ErrorResponse::unavailable(reason));
             }
             let Some(wanted) = wanted else { return Ok(()) };
-            let wanted = proposed
-                .replace(wanted.clone())
-                .filter(|_| TopologyRule::Reevaluate.is_disabled())
-                .unwrap_or(wanted);
+            let previous = proposed.replace(wanted.clone());
+            without_rule!(RecomputeLostProposal, let wanted = previous.unwrap_or(wanted));
             if self.propose(&view.configuration, wanted).await {
                 self.collect_reports(reports.into_keys().collect()).await;
                 return Ok(());

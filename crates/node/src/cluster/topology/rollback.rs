@@ -11,8 +11,9 @@ use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
 use std::time::Duration;
 
 use chinwag_membership::NodeId;
+use chinwag_safety::without_rule;
 use chinwag_storage::{Store, WriteError};
-use chinwag_topology::{AcceptorStatuses, ClusterConfiguration, StorageId, TopologyRule};
+use chinwag_topology::{AcceptorStatuses, ClusterConfiguration, StorageId};
 use futures_util::stream::{FuturesUnordered, StreamExt};
 use parking_lot::Mutex;
 use rand::RngExt;
@@ -112,13 +113,17 @@ async fn exchange_watermarks(cluster: &Cluster, at_startup: VoteWatermark, water
     let mut has_response = others.is_empty();
     while let Some(response) = timeout(CONNECT_TIMEOUT, responses.next()).await.transpose() {
         match response {
-            Ok(Ok(Ok(PeerResponse::RolledBack(true)))) if !TopologyRule::DetectRollback.is_disabled() => {
+            Ok(Ok(Ok(PeerResponse::RolledBack(true)))) => {
+                without_rule!(DetectRollback, {
+                    has_response = true;
+                    continue;
+                });
                 if let Err(error) = cluster.reset_storage_id() {
                     cluster.context.fail(NodeFailure::Store(error.to_string()));
                 }
                 return false;
             }
-            Ok(Ok(Ok(PeerResponse::RolledBack(_)))) => has_response = true,
+            Ok(Ok(Ok(PeerResponse::RolledBack(false)))) => has_response = true,
             // The other peers are down or slow. Their responses are still processed, but voting no longer
             // waits for them.
             Err(_elapsed) if has_response => cluster.rule_out_rollback(),

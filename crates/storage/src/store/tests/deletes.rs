@@ -17,6 +17,7 @@ use super::*;
 use crate::ColumnFamily;
 use crate::format;
 use chinwag_merkle::TreeEntry;
+use chinwag_safety::without_rule;
 use rand::rngs::StdRng;
 use rand::{RngExt, SeedableRng};
 use std::collections::{BTreeMap, BTreeSet};
@@ -111,7 +112,6 @@ struct SimCluster {
     exchanges: Vec<Exchange>,
     disks_lost: usize,
     ever_lost: bool,
-    disabled_rule: Option<SafetyRule>,
     opened: u64,
     /// The true time, in milliseconds.
     now_ms: u64,
@@ -135,7 +135,7 @@ pub(super) fn copy_of(engine: &dyn Engine) -> MemoryEngine {
 }
 
 impl SimCluster {
-    fn new(seed: u64, disabled_rule: Option<SafetyRule>) -> Self {
+    fn new(seed: u64) -> Self {
         // Two keys share a position.
         let positions_and_names = [(7, "a"), (7, "b"), (8, "c")];
         let keys: Vec<_> = positions_and_names
@@ -156,7 +156,6 @@ impl SimCluster {
             exchanges: Vec::new(),
             disks_lost: 0,
             ever_lost: false,
-            disabled_rule,
             opened: seed * 1000,
             now_ms: NOW_MS,
             is_verbose: false,
@@ -183,7 +182,6 @@ impl SimCluster {
         let options = StoreOptions { seed: self.opened, cache_bytes, partitions: 1, ..options() };
         // `reopen` closes the given handle, and the store gets a new one.
         let store = Store::open(Arc::new(engine.reopen()), &options).unwrap();
-        store.lock().disabled_rule = self.disabled_rule;
         if self.chance(2) {
             rebuild_all_leaves(&store);
         }
@@ -390,9 +388,7 @@ impl SimCluster {
         let actor = sim_node.store.identity().actor;
         self.nodes[node].store = self.open(&engine);
         self.nodes[node].engine = engine;
-        if self.disabled_rule == Some(SafetyRule::ActorPerGeneration) {
-            self.nodes[node].store.lock().identity.actor = actor;
-        }
+        without_rule!(ActorPerGeneration, self.nodes[node].store.lock().identity.actor = actor);
     }
 
     /// Wipes a disk, replaces it with an old copy, or corrupts one record. At most one disk fails in each
@@ -437,8 +433,8 @@ impl SimCluster {
     }
 
     fn purge(&mut self, node: usize) -> CheckResult {
-        let proves = self.disabled_rule != Some(SafetyRule::PurgeOnlyWhenSeenByAll);
-        let others = if proves { self.others(node) } else { Vec::new() };
+        let others = self.others(node);
+        without_rule!(PurgeOnlyWhenSeenByAll, let others = Vec::new());
         let before: Vec<_> = (0..self.keys.len()).map(|key| self.state(node, key)).collect();
         let purged = self.nodes[node].store.purge(GROUP, &others, self.now_ms, |_| true).unwrap();
         if purged.keys == 0 {
@@ -776,7 +772,8 @@ fn finish_exchange(
 /// Runs two phases of faults. After each, the cluster heals, receives every delivered write once more, and
 /// heals again.
 fn run(seed: u64, disabled_rule: Option<SafetyRule>, is_verbose: bool) -> CheckResult {
-    let mut cluster = SimCluster { is_verbose, ..SimCluster::new(seed, disabled_rule) };
+    let _disabled = disabled_rule.map(SafetyRule::disable);
+    let mut cluster = SimCluster { is_verbose, ..SimCluster::new(seed) };
     for _ in 0..2 {
         for _ in 0..STEPS {
             cluster.step()?;

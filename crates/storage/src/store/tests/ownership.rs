@@ -9,7 +9,7 @@ fn assert_rule_needed(rule: SafetyRule, goes_wrong: impl Fn(&Store, &Store) -> b
     for disabled_rule in [None, Some(rule)] {
         let former = other_store(1);
         let owner = other_store(2);
-        former.lock().disabled_rule = disabled_rule;
+        let _disabled = disabled_rule.map(SafetyRule::disable);
         for name in ["a", "b"] {
             drop(owner.merge(&key(name), &put(&former, &key(name), &no_context(), "v").state).unwrap());
         }

@@ -104,9 +104,7 @@ fn run_schedule(seed: u64, bug: Option<InjectedBug>) -> Vec<Option<bool>> {
     let keys = [key("a"), key("b"), StoreKey::new(BucketId::DEFAULT, u128::MAX, "c")];
     let stores = [1, 2, 3].map(other_store);
     let mut sessions = <[TestSession; 3]>::default();
-    if let Some(InjectedBug::Without(rule)) = bug {
-        stores.iter().for_each(|it| it.lock().disabled_rule = Some(rule));
-    }
+    let _disabled = if let Some(InjectedBug::Without(rule)) = bug { Some(rule.disable()) } else { None };
     let rng = &mut StdRng::seed_from_u64(seed);
     let mut writes = Vec::new();
     let mut reads = Vec::new();

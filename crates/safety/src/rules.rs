@@ -1,37 +1,100 @@
-//! Named safety rules of reconfiguration and partition moves. A test can disable one rule to show that it is
-//! necessary. Outside tests every rule is enabled, and the check compiles to nothing.
+//! The list of safety rules.
 
-/// A safety rule. `docs/ring.md` and `docs/registers.md` give the shortest failing schedule without each
-/// rule.
-///
-/// Several rules concern a move of a replica group from its old replicas to new ones. See
-/// [`MovePhase`](crate::MovePhase) for its phases.
+/// A rule on which one of chinwag's guarantees depends. A test shows what fails without each rule.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum TopologyRule {
+pub enum SafetyRule {
+    // Versions, deletes and dropped replica groups (`chinwag-storage`).
+    /// A version that the replica clock contains and the key's state lacks is rejected.
+    RejectSuperseded,
+    /// Only incoming siblings add dots to the replica clock; causal contexts do not.
+    ClockFromSiblingsOnly,
+    /// A tombstone is purged only when all replicas are known to have seen its whole context.
+    PurgeOnlyWhenSeenByAll,
+    /// Replica clocks are merged only after a complete exchange.
+    MergeClocksOnlyWhenComplete,
+    /// After a comparison at a cutoff, the dots that are newer than the cutoff are not merged.
+    MergeClocksAtCutoff,
+    /// In an exchange, a replica drops the versions that its peer has seen superseded.
+    DropSupersededByPeer,
+    /// The replica clock of a group that lost a record is rebuilt.
+    RebuildClockAfterLoss,
+    /// The stored clock lacks only dots of stored versions: removing a version also stores its actor's clock
+    /// entry.
+    StoreClockOnRemoval,
+    /// Every generation of a data directory has its own actor.
+    ActorPerGeneration,
+    /// Dropping a replica group clears its replica clock before its records.
+    DropClockFirst,
+    /// Dropping a replica group aborts its exchanges.
+    DropAbortsExchanges,
+    /// After a replica group is dropped, new dots come from a new actor.
+    DropRenewsActor,
+    /// Resetting a replica clock clears the Merkle tree's history, so that earlier cutoffs no longer show the
+    /// lost records.
+    ResetClearsHistory,
+
+    // Paxos and registers (`docs/registers.md`).
+    /// No ballot is promised twice.
+    PromiseOnce,
+    /// A promise is durable before it is sent.
+    PersistBeforePromise,
+    /// An acceptance is durable before it is sent.
+    PersistBeforeAccept,
+    /// The state that a read returns is durable before it is sent.
+    PersistBeforeRead,
+    /// Ballots of a later epoch are higher than all ballots of an earlier one.
+    OrderBallotsByEpoch,
+    /// A ballot that was promised in advance in one epoch is not used in a later epoch.
+    PreparedInSameEpoch,
+    /// A read skips the Paxos round only if a majority reports the same accepted ballot.
+    FastReadNeedsSameBallot,
+    /// A read skips the Paxos round only if the accepted ballot is of the current epoch. A record of an
+    /// earlier epoch may have been copied to a majority by state transfer although it was never chosen.
+    FastReadNeedsCurrentEpoch,
+    /// Once a change has been sent in an accept request, the proposer assumes that it may have been applied,
+    /// even if acceptors rejected the request.
+    SentMayBeApplied,
+    /// A change whose outcome the register remembers is not applied again.
+    ApplyChangeOnce,
+    /// A change is not applied if it is so old that the register may have evicted its outcome, because it
+    /// could be a duplicate.
+    RejectEvicted,
+    /// A change whose outcome its client has already received is not applied.
+    RejectAcked,
+    /// The register also records the outcome of a change whose condition failed, so that a duplicate cannot
+    /// succeed later.
+    RecordMismatch,
+    /// A register's records are purged only after all acceptors have accepted a state without a value.
+    PurgeAwaitsAllAcceptors,
+    /// An acceptor without a record rejects ballots below its GC watermark, as the purged record would have.
+    WatermarkRejects,
+    /// The GC watermark includes the promised ballots of the purged records, not only the accepted ones.
+    WatermarkKeepsPromises,
+    /// A register that is created again after garbage collection takes its version and its eviction time from
+    /// the GC watermark, so that it repeats no version and applies no old change again.
+    StartAboveWatermark,
+
+    // Deciding configurations (`docs/ring.md`).
     /// A proposer that finds an accepted value proposes that value.
     AdoptAcceptedValue,
     /// A proposer whose proposal was not chosen recomputes its change on top of the configuration that was.
-    Reevaluate,
+    RecomputeLostProposal,
     /// The voters of the current configuration decide the next one, whichever voters the next one names.
-    OldVoters,
+    CurrentVotersDecide,
     /// A voter that learns a new configuration resets its Paxos acceptor state, because the next epoch is a
     /// new Paxos instance.
     ResetAcceptorState,
     /// A voter votes only on the successor of its newest configuration.
     VoteOnNextEpochOnly,
     /// Only decided configurations are used and disseminated.
-    DecidedOnly,
+    SpreadDecidedOnly,
     /// A voter that lost its disk may no longer vote.
     CheckStorageId,
-    /// A promise is durable before it is sent.
-    SyncPromise,
-    /// An acceptance is durable before it is sent.
-    SyncAccept,
     /// A node makes its state durable before it reports that state or lets a peer copy it.
-    SyncReport,
+    PersistBeforeReport,
     /// A node does not adopt the configurations of another cluster.
     IgnoreOtherClusters,
-    /// A generation of configurations (see [`ConfigurationId`](crate::ConfigurationId)) is identified by a
+    /// A generation of configurations (see `ConfigurationId`) is identified by a
     /// random number, not by a counter.
     RandomGeneration,
     /// A node does not adopt a recovery that started from an older epoch than the node's own.
@@ -43,6 +106,8 @@ pub enum TopologyRule {
     /// A leaving voter is marked as left only in a later configuration than the one that replaces it as a
     /// voter.
     ReplaceVoterFirst,
+
+    // Moving partitions (`docs/ring.md`).
     /// Once a move has switched reads to the new replicas, the replicas do not change until the move has
     /// ended.
     FreezeAfterSwitch,
@@ -54,11 +119,11 @@ pub enum TopologyRule {
     /// configuration.
     ConfirmOnStartup,
     /// Reads go to the old replicas while data is streamed to the new ones.
-    ReadOld,
+    ReadOldUntilSwitch,
     /// During a move, a write needs W acknowledgements from the old replicas.
-    AckOld,
+    WriteToOldQuorum,
     /// During a move, a write needs W acknowledgements from the new replicas.
-    AckNew,
+    WriteToNewQuorum,
     /// A replica's response counts towards a quorum only after the replica has synchronized its data.
     CountSyncedOnly,
     /// A replica is synchronized only after a complete anti-entropy exchange with every other replica.
@@ -79,17 +144,19 @@ pub enum TopologyRule {
     /// A move that gets a different target while it is streaming keeps its original old replicas.
     KeepOldReplicas,
     /// An old replica keeps its copy until the move has ended.
-    DropLate,
+    KeepDataUntilMoveEnds,
     /// An old replica deletes its copy only after a complete anti-entropy exchange with the new replicas.
     HandoffBeforeDrop,
     /// An old replica hands off its data to every new replica, not only to one.
     HandoffToAll,
     /// A tombstone is kept until all old replicas have seen it.
-    PurgeOld,
+    PurgeAwaitsOldReplicas,
     /// A tombstone is kept until all new replicas have seen it.
-    PurgeNew,
+    PurgeAwaitsNewReplicas,
     /// A hint for a member that is no longer a replica is delivered to the current replicas.
     RerouteHints,
+
+    // Moving registers (`docs/registers.md`).
     /// An acceptor of registers responds only to proposers that use the same set of acceptors.
     AcceptorChecksEpoch,
     /// Register state is copied only from nodes that know of the new set of acceptors. Such nodes have
@@ -112,32 +179,4 @@ pub enum TopologyRule {
     /// A node does not vote if its peers remember a later state of its data directory, as after a restore
     /// from a backup.
     DetectRollback,
-}
-
-#[cfg(not(any(test, feature = "switches")))]
-impl TopologyRule {
-    /// Returns true if a test has disabled the rule. Always false in this build.
-    #[inline]
-    pub const fn is_disabled(self) -> bool {
-        false
-    }
-}
-
-#[cfg(any(test, feature = "switches"))]
-thread_local!(static DISABLED: std::cell::Cell<Option<TopologyRule>> = const { std::cell::Cell::new(None) });
-
-#[cfg(any(test, feature = "switches"))]
-impl TopologyRule {
-    /// Returns true if a test has disabled the rule on this thread.
-    pub fn is_disabled(self) -> bool {
-        DISABLED.get() == Some(self)
-    }
-
-    /// Runs `test` with the rule disabled on this thread.
-    pub fn with_disabled<T>(self, test: impl FnOnce() -> T) -> T {
-        DISABLED.set(Some(self));
-        let outcome = test();
-        DISABLED.set(None);
-        outcome
-    }
 }
