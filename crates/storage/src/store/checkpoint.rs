@@ -1,96 +1,23 @@
-//! Merkle tree checkpoints, their recovery at startup, and the scrubber that continually compares the trees
-//! with the records.
+//! Merkle tree checkpoints, and the recovery of the trees from them at startup.
 //!
 //! The first write to a leaf after a checkpoint stores a dirty mark in its batch. A checkpoint stores the
 //! digests of the changed leaves and deletes the marks, in one batch. Batches become durable in order, so a
 //! stored digest without a mark is correct after any crash. At startup, the leaves that a mark overlaps and
 //! those without a stored digest are dirty. Their tree is not compared with any peer's until they are rebuilt
 //! ([`Store::rebuild_dirty_leaves`]).
-//!
-//! Scanning a leaf also recovers facts that only the records hold: which keys are deleted or will expire, and
-//! the versions that a lost replica clock no longer contains. The caller sets the pace of all scans.
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use bytes::Bytes;
+use chinwag_merkle::{Digest, MerkleLeaf, MerkleTree, PrefixInterval, ReplicaGroup, SCHEME, TreeCheckpoint};
+
 use super::Store;
 use super::replica::StoreState;
-use super::scan::{RecordCursor, entry_hash_of, read_state};
+use super::scan::RecordCursor;
 use crate::engine::{AdmissionError, ColumnFamily, Commit, ReadError, WriteBatch};
 use crate::format::{self, LeafDigestBody, RecordError};
-use crate::version::DotSet;
-use bytes::Bytes;
-use chinwag_merkle::{
-    Digest, MerkleLeaf, MerkleTree, PrefixInterval, RefineOutcome, ReplicaGroup, SCHEME, TreeCheckpoint,
-    TreeEntry,
-};
-
-/// The scrubber's statistics since the store was opened.
-#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
-pub struct ScrubStats {
-    /// The number of Merkle leaves that were scanned.
-    pub leaves: u64,
-    /// The number of keys that were read.
-    pub keys: u64,
-    /// The number of leaves whose digest did not match their records. Each was rebuilt.
-    pub mismatched: u64,
-    /// The number of completed passes over all records.
-    pub passes: u64,
-}
-
-/// The scrubber's position and statistics.
-#[derive(Debug)]
-pub(super) struct ScrubCursor {
-    /// The replica group and ring position at which the scrubber continues.
-    next: (ReplicaGroup, u128),
-    stats: ScrubStats,
-}
-
-const FIRST_LEAF: (ReplicaGroup, u128) = (ReplicaGroup { partition: 0, n: 0 }, 0);
-
-impl ScrubCursor {
-    pub(super) fn new() -> Self {
-        Self { next: FIRST_LEAF, stats: ScrubStats::default() }
-    }
-}
 
 impl Store {
-    /// Rebuilds up to `leaves` dirty Merkle leaves from their records, and returns true if more remain. While
-    /// a group has dirty leaves, [`root`](Self::root) and [`outset`](Self::exchange_snapshot) return `None`
-    /// for it.
-    ///
-    /// # Errors
-    /// See [`ReadError`].
-    pub fn rebuild_dirty_leaves(&self, leaves: usize) -> Result<bool, ReadError> {
-        for _ in 0..leaves {
-            let mut inner = self.lock();
-            let Some((group, leaf)) = inner.forest.next_dirty_leaf() else { return Ok(false) };
-            if inner.rebuild_leaf(group, leaf)?.refined.is_none() {
-                // Another call would fail on the same leaf. The reason has been logged.
-                return Ok(false);
-            }
-        }
-        Ok(self.lock().forest.next_dirty_leaf().is_some())
-    }
-
-    /// Scrubs the next `leaves` Merkle leaves, cycling through all replica groups: reads their records and
-    /// compares them with the digests. Rebuilds the leaves that do not match, and finds corrupt records
-    /// before a client reads them.
-    ///
-    /// # Errors
-    /// See [`ReadError`].
-    pub fn scrub(&self, leaves: usize) -> Result<ScrubStats, ReadError> {
-        for _ in 0..leaves {
-            self.lock().scrub_leaf()?;
-        }
-        Ok(self.scrub_stats())
-    }
-
-    /// The statistics of [`scrub`](Self::scrub).
-    #[must_use]
-    pub fn scrub_stats(&self) -> ScrubStats {
-        self.lock().scrub_cursor.stats
-    }
-
     /// Stores the digests of the Merkle leaves that have changed, so that the next start need not scan them.
     /// Writes one batch for each replica group.
     ///
@@ -205,91 +132,4 @@ impl StoreState {
         }
         Ok(false)
     }
-
-    /// Rebuilds a Merkle leaf from its records, and adds their versions to the replica clock and the
-    /// tombstone index.
-    pub(super) fn rebuild_leaf(
-        &mut self,
-        group: ReplicaGroup,
-        leaf: PrefixInterval,
-    ) -> Result<LeafRebuild, ReadError> {
-        let mut scan = self.read_leaf(group, leaf)?;
-        // Reporting a corrupt record may rewrite it or rebuild this leaf, so it must happen while the tree
-        // still includes the record.
-        while let Some((raw_key, error)) =
-            scan.corrupt.iter().find(|(raw_key, _)| !self.is_known_corrupt(raw_key))
-        {
-            self.report_corrupt(ColumnFamily::Keys, raw_key, error);
-            scan = self.read_leaf(group, leaf)?;
-        }
-        let refined = self.forest.refine(group, leaf, &scan.entries);
-        let new_runs = self.clocks.or_default(group).union_new_runs(&scan.stored_dots);
-        if !new_runs.is_empty() {
-            let mut batch = WriteBatch::default();
-            self.put_clock(&mut batch, group, new_runs.iter().map(|dot| dot.actor));
-            drop(self.engine.commit(batch));
-        }
-        Ok(LeafRebuild { refined, keys: scan.entries.len() as u64 })
-    }
-
-    fn read_leaf(&mut self, group: ReplicaGroup, leaf: PrefixInterval) -> Result<LeafScan, ReadError> {
-        let mut scan = LeafScan::default();
-        for bucket in self.forest.buckets_of(group).collect::<Vec<_>>() {
-            let from = format::position_bound(bucket, leaf.first());
-            let mut records =
-                RecordCursor::new(ColumnFamily::Keys, from, format::after_position(bucket, leaf.last()));
-            while let Some((raw_key, record)) = records.next(&*self.engine)? {
-                match read_state(&raw_key, &record) {
-                    Ok((key, state)) => {
-                        let entry_hash = entry_hash_of(self.forest.tree_key(), &raw_key, &record);
-                        scan.entries.push(TreeEntry { position: key.position, entry_hash });
-                        for sibling in state.siblings() {
-                            scan.stored_dots.insert(sibling.dot);
-                        }
-                        self.tombstones.update(group, &key, Some(&state), Some(&state));
-                    }
-                    Err(error) => scan.corrupt.push((raw_key, error)),
-                }
-            }
-        }
-        scan.entries.sort_unstable();
-        Ok(scan)
-    }
-
-    fn scrub_leaf(&mut self) -> Result<(), ReadError> {
-        let next = self.forest.leaf_from(self.scrub_cursor.next);
-        let next = next.or_else(|| self.forest.leaf_from(FIRST_LEAF));
-        let Some((group, leaf)) = next else { return Ok(()) };
-        let stats = &mut self.scrub_cursor.stats;
-        stats.passes += u64::from(stats.leaves > 0 && (group, leaf.first()) < self.scrub_cursor.next);
-        let LeafRebuild { refined, keys } = self.rebuild_leaf(group, leaf)?;
-        let ScrubCursor { next, stats } = &mut self.scrub_cursor;
-        *next = match leaf.last().checked_add(1) {
-            Some(position) => (group, position),
-            None => (ReplicaGroup { n: group.n.saturating_add(1), ..group }, 0),
-        };
-        stats.leaves += 1;
-        stats.keys += keys;
-        if refined == Some(RefineOutcome::Drifted) {
-            stats.mismatched += 1;
-            let ReplicaGroup { partition, n } = group;
-            tracing::error!(partition, n, "a leaf did not say what the records say; it was set right");
-        }
-        Ok(())
-    }
-}
-
-/// The result of reading the records of one Merkle leaf.
-#[derive(Default)]
-struct LeafScan {
-    entries: Vec<TreeEntry>,
-    /// The dots of the stored versions.
-    stored_dots: DotSet,
-    corrupt: Vec<(Bytes, RecordError)>,
-}
-
-/// The result of rebuilding one Merkle leaf.
-pub(super) struct LeafRebuild {
-    refined: Option<RefineOutcome>,
-    keys: u64,
 }

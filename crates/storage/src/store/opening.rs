@@ -4,7 +4,6 @@
 use super::StoreCounters;
 use super::cache::KeyCache;
 use super::change_log::ChangeLogs;
-use super::checkpoint::ScrubCursor;
 use super::expiry::ExpirySchedule;
 use super::group_map::GroupMap;
 use super::hints::HintBacklogs;
@@ -12,6 +11,7 @@ use super::identity::{StoreIdentity, put_identity};
 use super::merkle_forest::MerkleForest;
 use super::replica::{RecordLookup, StoreState};
 use super::scan::RecordCursor;
+use super::scrub::ScrubCursor;
 use super::stored_layout::{StoredLayout, buckets_of_keys};
 use super::tombstone_gc::TombstoneIndex;
 use super::vote_damage::{self, VoteDamage};

@@ -22,7 +22,6 @@
 
 use super::cache::KeyCache;
 use super::change_log::ChangeLogs;
-use super::checkpoint::ScrubCursor;
 use super::expiry::ExpirySchedule;
 use super::group_map::GroupMap;
 use super::hints::HintBacklogs;
@@ -30,6 +29,7 @@ use super::index::IndexRebuild;
 use super::merkle_forest::MerkleForest;
 use super::recent_dots::RecentDots;
 use super::scan::entry_hash_of;
+use super::scrub::ScrubCursor;
 use super::tombstone_gc::TombstoneIndex;
 use super::vote_damage::VoteDamage;
 use super::{KeyStateChange, StoreCounters, StoreIdentity, StoreMergeResult, StorePutResult, WriteError};
