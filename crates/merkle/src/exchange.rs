@@ -409,7 +409,7 @@ impl MerkleExchange {
 impl std::fmt::Debug for MerkleExchange {
     fn fmt(&self, formatter: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         formatter
-            .debug_struct("Exchange")
+            .debug_struct("MerkleExchange")
             .field("tree", &self.tree)
             .field("role", &self.role)
             .field("turn", &self.turn)

@@ -68,6 +68,6 @@ impl TraceHasher {
 
 impl fmt::Debug for TraceHasher {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_tuple("Trace").field(&self.hash()).finish()
+        f.debug_tuple("TraceHasher").field(&self.hash()).finish()
     }
 }

@@ -29,7 +29,7 @@ pub(super) struct CommitQueue {
 impl fmt::Debug for CommitQueue {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let waiting = self.waiting.lock().as_ref().map(VecDeque::len);
-        f.debug_struct("Durable").field("waiting", &waiting).finish_non_exhaustive()
+        f.debug_struct("CommitQueue").field("waiting", &waiting).finish_non_exhaustive()
     }
 }
 

@@ -70,7 +70,7 @@ impl fmt::Debug for NodeService {
     /// Prints only the name. A derived implementation would print pages of output and take seconds to
     /// compile.
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_struct("Member").field("name", &self.config.name).finish_non_exhaustive()
+        f.debug_struct("NodeService").field("name", &self.config.name).finish_non_exhaustive()
     }
 }
 

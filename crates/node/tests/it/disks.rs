@@ -50,7 +50,7 @@ impl FaultyEngine {
 
 impl fmt::Debug for FaultyEngine {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_struct("Disk").field("state", &self.state).finish_non_exhaustive()
+        f.debug_struct("FaultyEngine").field("state", &self.state).finish_non_exhaustive()
     }
 }
 

@@ -380,7 +380,7 @@ impl fmt::Display for StoreSpec {
 
 impl fmt::Debug for StoreSpec {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "Store({self})")
+        write!(f, "StoreSpec({self})")
     }
 }
 

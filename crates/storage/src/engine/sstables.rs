@@ -291,7 +291,7 @@ impl CurrentTree {
 
 impl fmt::Debug for SsTables {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_struct("Tables").field("root", &self.root).finish_non_exhaustive()
+        f.debug_struct("SsTables").field("root", &self.root).finish_non_exhaustive()
     }
 }
 

@@ -180,7 +180,7 @@ impl KeyCache {
 
 impl fmt::Debug for KeyCache {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_struct("HotStates")
+        f.debug_struct("KeyCache")
             .field("states", &self.states.len())
             .field("bytes", &self.states.weight())
             .finish()

@@ -93,7 +93,7 @@ impl WriterDriver {
 
 impl fmt::Debug for WriterDriver {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_struct("Stepper").finish_non_exhaustive()
+        f.debug_struct("WriterDriver").finish_non_exhaustive()
     }
 }
 

@@ -89,6 +89,6 @@ impl AsyncUdpSocket for MutedSocket {
 
 impl fmt::Debug for MutedSocket {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_tuple("Mute").field(&self.socket).finish()
+        f.debug_tuple("MutedSocket").field(&self.socket).finish()
     }
 }
