@@ -27,33 +27,33 @@
 //! }
 //!
 //! impl Replica {
-//!     fn write(&mut self, position: u128, record: EntryHash, now: u64) {
+//!     fn write(&mut self, position: u128, record: EntryHash, now_ms: u64) {
 //!         let old = self.store.insert(position, record);
-//!         if let Some(overfull) = self.tree.apply(position, old, Some(record), now) {
+//!         if let Some(overfull) = self.tree.apply(position, old, Some(record), now_ms) {
 //!             let _outcome = self.tree.refine(overfull, &self.scan(overfull)).expect("it is a leaf");
 //!         }
 //!     }
 //!
 //!     fn scan(&self, interval: PrefixInterval) -> Vec<TreeEntry> {
-//!         let held = self.store.range(interval.first()..=interval.last());
-//!         held.map(|(&position, &entry_hash)| TreeEntry { position, entry_hash }).collect()
+//!         let stored = self.store.range(interval.first()..=interval.last());
+//!         stored.map(|(&position, &entry_hash)| TreeEntry { position, entry_hash }).collect()
 //!     }
 //! }
 //!
 //! // One replica missed one of last minute's writes. Some of this second's writes are still in flight.
 //! let tree_key = TreeKey::new(*b"cluster's secret");
 //! let record = |key: u128| entry_hash(&tree_key, &key.to_be_bytes(), b"a record");
-//! let minute_ago: u64 = 1_800_000_000_000;
-//! let now = minute_ago + 60_000;
-//! let cutoff = Cutoff::at(now, 5_000);
+//! let minute_ago_ms: u64 = 1_800_000_000_000;
+//! let now_ms = minute_ago_ms + 60_000;
+//! let cutoff = Cutoff::at(now_ms, 5_000);
 //! let mut sides =
 //!     [(); 2].map(|()| Replica { store: BTreeMap::new(), tree: MerkleTree::new(PrefixInterval::WHOLE) });
 //! for (number, replica) in sides.iter_mut().enumerate() {
 //!     replica.tree.set_horizon(cutoff.previous());
 //!     for key in (0..1000_u128).filter(|key| *key != 7 || number == 0) {
-//!         replica.write(key << 100, record(key), minute_ago);
+//!         replica.write(key << 100, record(key), minute_ago_ms);
 //!     }
-//!     (1000..1010 + 5 * number as u128).for_each(|key| replica.write(key << 100, record(key), now));
+//!     (1000..1010 + 5 * number as u128).for_each(|key| replica.write(key << 100, record(key), now_ms));
 //! }
 //!
 //! let id = ReplicaGroup { partition: 0, n: 3 };

@@ -9,8 +9,8 @@ use crate::wire::{MerkleDecodeError, VERSION, decode, encode};
 /// The maximum number of trees in one message.
 pub const ROOTS_MAX: usize = 16_384;
 
-/// The keys of one partition in all buckets with the same replication factor. These keys share one set of
-/// replicas, and each replica keeps one Merkle tree for them.
+/// A replica group: the keys of one partition in all buckets with the same replication factor. These keys
+/// share one set of replicas, and each replica keeps one Merkle tree for them.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug, Serialize, Deserialize)]
 pub struct ReplicaGroup {
     /// The partition of the ring.

@@ -60,9 +60,9 @@ pub use backup::{
 };
 pub use chinwag_merkle::{ReplicaGroup, TreeKey};
 pub use engine::{
-    AdmissionError, CloseError, ColumnFamily, Commit, CommitError, DamagedRecords, DiskEngine, DiskOptions,
-    Durability, Engine, EngineHealth, EngineOpenError, FileDamage, FileKind, IoFault, KeyRange, LossReport,
-    LostRange, MemoryEngine, ReadError, RecordPage, SimulatedDisk, WalAppender, WriteBatch,
+    AdmissionError, CloseError, ColumnFamily, Commit, CommitError, CorruptedRecords, CorruptionKind,
+    DiskEngine, DiskOptions, Durability, Engine, EngineHealth, EngineOpenError, FileKind, IoFault, KeyRange,
+    LossReport, LostRange, MemoryEngine, ReadError, RecordPage, SimulatedDisk, WalAppender, WriteBatch,
 };
 pub use format::RecordError;
 pub use key::{BucketId, RegisterKey, StoreKey};

@@ -6,7 +6,7 @@ use std::sync::Arc;
 
 use chinwag_fuzz_net::{DiskDurability, DiskFault, DiskFile, DiskSettings, FileCorruption, IoFaultKind};
 use chinwag_node::storage::{
-    DamagedRecords, DiskOptions, Durability, Engine, EngineOpenError, FileDamage, FileKind, IoFault,
+    CorruptedRecords, CorruptionKind, DiskOptions, Durability, Engine, EngineOpenError, FileKind, IoFault,
     MemoryEngine, SimulatedDisk,
 };
 use rand::rngs::StdRng;
@@ -25,7 +25,7 @@ pub(super) enum Disks {
 pub(super) struct FaultyDisks {
     disks: BTreeMap<String, SimulatedDisk>,
     /// The replicated records that have been corrupted so far, by node.
-    corrupted: BTreeMap<String, DamagedRecords>,
+    corrupted: BTreeMap<String, CorruptedRecords>,
     options: DiskOptions,
     rng: StdRng,
     /// Dropped last, after the engines have stopped.
@@ -123,16 +123,16 @@ impl FaultyDisks {
     fn damage(
         &mut self,
         node: &str,
-        damage: FileDamage,
+        damage: CorruptionKind,
         kind: FileKind,
         is_distinct: bool,
     ) -> io::Result<()> {
-        let mut protected = DamagedRecords::default();
+        let mut protected = CorruptedRecords::default();
         for (_, records) in self.corrupted.iter().filter(|(other, _)| is_distinct && *other != node) {
             protected.extend(records);
         }
         let flips = [kind, FileKind::SsTable, FileKind::Wal, FileKind::SyncLog]
-            .map(|kind| (FileDamage::FlipBit, kind));
+            .map(|kind| (CorruptionKind::FlipBit, kind));
         for (damage, kind) in std::iter::once((damage, kind)).chain(flips) {
             if let Some(records) = self.disk(node).damage(damage, kind, &protected)? {
                 self.corrupted.entry(node.to_owned()).or_default().extend(&records);
@@ -148,12 +148,12 @@ impl FaultyDisks {
     }
 }
 
-const fn to_corruption(damage: FileCorruption) -> FileDamage {
+const fn to_corruption(damage: FileCorruption) -> CorruptionKind {
     match damage {
-        FileCorruption::FlipBit => FileDamage::FlipBit,
-        FileCorruption::ZeroPage => FileDamage::ZeroPage,
-        FileCorruption::Truncate => FileDamage::Truncate,
-        FileCorruption::Delete => FileDamage::Delete,
+        FileCorruption::FlipBit => CorruptionKind::FlipBit,
+        FileCorruption::ZeroPage => CorruptionKind::ZeroPage,
+        FileCorruption::Truncate => CorruptionKind::Truncate,
+        FileCorruption::Delete => CorruptionKind::Delete,
     }
 }
 

@@ -27,7 +27,7 @@ pub use disk::{DiskEngine, DiskOptions, Durability};
 pub(crate) use faulty_disk::{FaultyDisk, InjectedFault};
 pub use losses::{KeyRange, LossReport, LostRange};
 pub use memory::MemoryEngine;
-pub use simulated::{DamagedRecords, FileDamage, FileKind, IoFault, SimulatedDisk};
+pub use simulated::{CorruptedRecords, CorruptionKind, FileKind, IoFault, SimulatedDisk};
 #[cfg(test)]
 pub(crate) use wal::batch_end_offsets;
 pub use writer::WalAppender;

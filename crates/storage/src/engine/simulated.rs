@@ -5,11 +5,11 @@
 //! a power loss can drop any of the other pages. The SSTable library has no such seam. Its files are durable once
 //! written, and are damaged like all others while the node is down.
 
-mod damage;
+mod corruption;
 #[cfg(test)]
 mod tests;
 
-pub use damage::{DamagedRecords, FileDamage, FileKind};
+pub use corruption::{CorruptedRecords, CorruptionKind, FileKind};
 
 use super::background::maintain;
 use super::device::Device;

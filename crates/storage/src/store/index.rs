@@ -142,7 +142,7 @@ impl StoreState {
         let mut batch = WriteBatch::default();
         let mut records = RecordCursor::new(family, from, None);
         let mut count = 0;
-        let _no_votes_meanwhile = self.vote_damage.lock_records();
+        let _no_votes_meanwhile = self.vote_losses.lock_records();
         while let Some((raw_key, record)) = records.next(&*self.engine)? {
             if count == STEP_RECORDS {
                 next = Some(IndexRebuild { phase, from: raw_key });

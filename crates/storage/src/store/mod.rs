@@ -26,7 +26,7 @@ mod scan;
 mod scrub;
 mod stored_layout;
 mod tombstone_gc;
-mod vote_damage;
+mod vote_losses;
 
 pub use change_log::{ChangeLogOffset, ChangeLogs};
 pub use exchange::{ExchangeSnapshot, OfferResponse, StateExchange, StateExchangeError};
@@ -42,7 +42,7 @@ pub use scan::StatePage;
 pub use scrub::ScrubStats;
 pub use stored_layout::StoredLayout;
 pub use tombstone_gc::{NodeGeneration, PurgeResult};
-pub use vote_damage::VoteIntegrity;
+pub use vote_losses::VoteIntegrity;
 
 use crate::backup::{BackupCursor, BackupPage, backup_page};
 use crate::engine::{AdmissionError, CloseError, ColumnFamily, Commit, Engine, ReadError, WriteBatch};

@@ -14,7 +14,7 @@ use super::scan::RecordCursor;
 use super::scrub::ScrubCursor;
 use super::stored_layout::{StoredLayout, buckets_of_keys};
 use super::tombstone_gc::TombstoneIndex;
-use super::vote_damage::{self, VoteDamage};
+use super::vote_losses::{self, VoteLosses};
 use crate::engine::{ColumnFamily, CommitError, Engine, LossReport, ReadError, WriteBatch};
 use crate::format::{self, IDENTITY, IdentityBody, RecordError};
 use crate::key::GroupLayout;
@@ -174,7 +174,7 @@ fn open_with(
         last_corruption: None,
         recoveries: 0,
         is_recovery_unfinished: false,
-        vote_damage: Arc::new(VoteDamage::new(Arc::clone(engine))),
+        vote_losses: Arc::new(VoteLosses::new(Arc::clone(engine))),
         index_rebuild: None,
         register_has_value: options.register_has_value,
         cache: KeyCache::new(options.cache_bytes, rng.next_u64()),
@@ -198,10 +198,10 @@ impl StoreState {
     /// Reads the state that is kept in memory, responds to `losses`, and completes the index. Blocks.
     fn load_state(&mut self, losses: &LossReport) -> Result<(), StoreOpenError> {
         self.load_synced_epochs()?;
-        match self.read::<Bytes>(ColumnFamily::Meta, &format::metadata_key(vote_damage::METADATA_NAME))? {
+        match self.read::<Bytes>(ColumnFamily::Meta, &format::metadata_key(vote_losses::METADATA_NAME))? {
             RecordLookup::Missing => {}
-            RecordLookup::Corrupt => self.vote_damage.load(None, self.forest.layout()),
-            RecordLookup::Record { body, .. } => self.vote_damage.load(Some(&body), self.forest.layout()),
+            RecordLookup::Corrupt => self.vote_losses.load(None, self.forest.layout()),
+            RecordLookup::Record { body, .. } => self.vote_losses.load(Some(&body), self.forest.layout()),
         }
         let lost = self.recover_clocks()?;
         for bucket in buckets_of_keys(&*self.engine)? {

@@ -86,7 +86,7 @@ impl StoreState {
         self.is_recovery_unfinished = true;
         self.recoveries += 1;
         let plan = self.plan_recovery(losses);
-        self.vote_damage.mark_lost(losses, self.forest.layout());
+        self.vote_losses.mark_lost(losses, self.forest.layout());
         self.withdraw_claims(&plan);
         if losses.is_tail_uncertain || losses.are_keys_rolled_back {
             let groups: Vec<_> = self.synced_epochs.iter().map(|(group, _)| (group, None)).collect();

@@ -3,7 +3,7 @@
 //! Votes are stored apart from key states and are in no Merkle tree, because promises cannot be merged. The
 //! store does not interpret a vote, and never treats a corrupt one as absent.
 
-use super::vote_damage::{VoteDamage, VoteIntegrity};
+use super::vote_losses::{VoteIntegrity, VoteLosses};
 use super::{ChangeLogs, Store, WriteError, admit_from_reserve, index};
 use crate::engine::{ColumnFamily, Commit, Engine, ReadError, RecordPage, WriteBatch};
 use crate::format;
@@ -31,7 +31,7 @@ const SCAN_RECORDS: usize = 16;
 pub struct RegisterStore {
     engine: Arc<dyn Engine>,
     change_logs: Arc<ChangeLogs>,
-    damage: Arc<VoteDamage>,
+    damage: Arc<VoteLosses>,
 }
 
 /// One page of the registers of a replica group, in key order.
@@ -61,7 +61,7 @@ impl Store {
         RegisterStore {
             engine: self.engine.clone(),
             change_logs: inner.change_logs.clone(),
-            damage: inner.vote_damage.clone(),
+            damage: inner.vote_losses.clone(),
         }
     }
 }

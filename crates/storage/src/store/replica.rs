@@ -31,7 +31,7 @@ use super::recent_dots::RecentDots;
 use super::scan::entry_hash_of;
 use super::scrub::ScrubCursor;
 use super::tombstone_gc::TombstoneIndex;
-use super::vote_damage::VoteDamage;
+use super::vote_losses::VoteLosses;
 use super::{KeyStateChange, StoreCounters, StoreIdentity, StoreMergeResult, StorePutResult, WriteError};
 use crate::engine::{ColumnFamily, Commit, Engine, ReadError, WriteBatch};
 use crate::format;
@@ -83,7 +83,7 @@ pub(super) struct StoreState {
     pub(super) recoveries: u64,
     /// True if an error has interrupted the response to losses.
     pub(super) is_recovery_unfinished: bool,
-    pub(super) vote_damage: Arc<VoteDamage>,
+    pub(super) vote_losses: Arc<VoteLosses>,
     /// The progress of the index rebuild. `None` while the index is complete.
     pub(super) index_rebuild: Option<IndexRebuild>,
     /// See [`StoreOptions::register_has_value`](super::StoreOptions::register_has_value).

@@ -111,7 +111,7 @@ fn assert_violates<const N: usize>(results: &ExperimentResults, invariants: [Inv
     );
 }
 
-/// The same experiments violate nothing without a defect.
+/// Without a defect, the experiments of this file violate no invariant.
 #[test]
 fn correct_components_violate_nothing() {
     for (nodes, scenario) in [(1, RESTARTED), (4, NO_FAULTS), (4, socket::MUTE_AFTER_WRITING)] {

@@ -10,8 +10,8 @@ use crate::{
 use std::num::NonZeroUsize;
 use tempfile::TempDir;
 
-const DAMAGE: [FileDamage; 4] =
-    [FileDamage::FlipBit, FileDamage::ZeroPage, FileDamage::Truncate, FileDamage::Delete];
+const DAMAGE: [CorruptionKind; 4] =
+    [CorruptionKind::FlipBit, CorruptionKind::ZeroPage, CorruptionKind::Truncate, CorruptionKind::Delete];
 const FILES: [FileKind; 4] = [FileKind::Wal, FileKind::SyncLog, FileKind::SsTable, FileKind::Manifest];
 
 /// The acknowledged record of each key, or `None` after an acknowledged removal.
@@ -84,7 +84,7 @@ async fn any_single_fault_is_repaired_or_reported_and_never_costs_metadata() {
         if is_clean_shutdown {
             engine.close().unwrap();
         }
-        disk.damage(damage, file, &DamagedRecords::default()).unwrap().expect("there is such a file");
+        disk.damage(damage, file, &CorruptedRecords::default()).unwrap().expect("there is such a file");
 
         let losses = verify(&*start(&disk), &model, &label);
         assert!(!losses.affects(ColumnFamily::Meta), "{label}");

@@ -1,7 +1,7 @@
 //! The record of which votes on registers may be lost on this node.
 //!
-//! The record is kept by key range, so the intact votes of a replica group can still be copied by other acceptors. A
-//! group therefore recovers even if every acceptor has damage, as long as the damaged ranges differ.
+//! The record is kept by key range, so other acceptors can still copy the intact votes of a replica group. A
+//! group therefore recovers even if every acceptor has lost votes, as long as the lost ranges differ.
 
 use super::identity::put_metadata;
 use crate::engine::{ColumnFamily, Engine, KeyRange, LossReport, WriteBatch};
@@ -28,38 +28,38 @@ pub enum VoteIntegrity {
     Lost,
 }
 
-/// The damage to the votes of one replica group.
+/// The votes of one replica group that may be lost.
 #[derive(Debug, Clone, Default, Serialize, Deserialize)]
-struct GroupDamage {
+struct GroupVoteLosses {
     /// Ranges of [`ColumnFamily::Registers`] within the group.
     lost: Vec<KeyRange>,
     is_uncertain: bool,
 }
 
-/// The damage to all votes of a store.
+/// The votes of a store that may be lost.
 #[derive(Debug)]
-pub(super) struct VoteDamage {
+pub(super) struct VoteLosses {
     engine: Arc<dyn Engine>,
-    state: Mutex<DamageState>,
+    state: Mutex<VoteLossState>,
     /// Held while register records are changed, and while the index is rebuilt from them.
     changing: Mutex<()>,
 }
 
 #[derive(Debug, Default)]
-struct DamageState {
-    groups: BTreeMap<ReplicaGroup, GroupDamage>,
-    /// How often damage was added since the store was opened.
+struct VoteLossState {
+    groups: BTreeMap<ReplicaGroup, GroupVoteLosses>,
+    /// How often a loss was added since the store was opened.
     additions: u64,
 }
 
-impl VoteDamage {
+impl VoteLosses {
     pub(super) fn new(engine: Arc<dyn Engine>) -> Self {
         Self { engine, state: Mutex::default(), changing: Mutex::default() }
     }
 
     /// Loads the stored record. `None` means that it is corrupt, and then all votes count as lost.
     pub(super) fn load(&self, metadata: Option<&[u8]>, layout: &GroupLayout) {
-        let all_lost = |group| (group, GroupDamage { lost: vec![keys_of(group)], is_uncertain: false });
+        let all_lost = |group| (group, GroupVoteLosses { lost: vec![keys_of(group)], is_uncertain: false });
         let stored = metadata.and_then(|bytes| postcard::from_bytes(bytes).ok());
         self.state.lock().groups = stored.unwrap_or_else(|| layout.groups().map(all_lost).collect());
     }
@@ -144,14 +144,14 @@ impl VoteDamage {
     }
 
     /// Batches become durable in order, so the record is on disk before anything that depends on it.
-    fn store(&self, state: &DamageState) {
+    fn store(&self, state: &VoteLossState) {
         let mut batch = WriteBatch::default();
         put_metadata(&mut batch, METADATA_NAME, &format::encode_padded(0, &state.groups, 0));
         drop(self.engine.commit(batch.synced()));
     }
 }
 
-impl DamageState {
+impl VoteLossState {
     /// Returns false if the range was already marked.
     fn add(&mut self, group: ReplicaGroup, range: KeyRange) -> bool {
         let lost = &mut self.groups.entry(group).or_default().lost;

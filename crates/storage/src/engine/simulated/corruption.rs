@@ -1,4 +1,4 @@
-//! Damage to the files of a simulated disk, and the records that such damage destroys.
+//! Corruption of the files of a simulated disk, and the records that it destroys.
 
 use super::{PAGE_BYTES, SimulatedDisk};
 use crate::engine::ColumnFamily;
@@ -25,9 +25,9 @@ const ATTEMPTS: usize = 64;
 const TAIL_SHARE: f64 = 0.3;
 const TAIL_BYTES: usize = 256;
 
-/// A way to damage one file.
+/// A way to corrupt one file.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum FileDamage {
+pub enum CorruptionKind {
     /// One bit is inverted.
     FlipBit,
     /// One aligned page of 4 KiB is overwritten with zeros.
@@ -51,16 +51,16 @@ pub enum FileKind {
     Manifest,
 }
 
-/// The replicated records that damage has destroyed, on one disk or on several.
+/// The replicated records that corruption has destroyed, on one disk or on several.
 #[derive(Debug, Clone, Default)]
-pub struct DamagedRecords {
+pub struct CorruptedRecords {
     /// The keys whose states or hints are destroyed.
     keys: BTreeSet<Bytes>,
     /// The ranges of the register column family in which votes may be destroyed.
     registers: Vec<KeyRange>,
 }
 
-impl DamagedRecords {
+impl CorruptedRecords {
     /// Adds the records of `other`.
     pub fn extend(&mut self, other: &Self) {
         self.keys.extend(other.keys.iter().cloned());
@@ -133,10 +133,10 @@ impl SimulatedDisk {
     /// The operating system's error for the temporary files.
     pub fn damage(
         &self,
-        damage: FileDamage,
+        damage: CorruptionKind,
         kind: FileKind,
-        spare: &DamagedRecords,
-    ) -> io::Result<Option<DamagedRecords>> {
+        spare: &CorruptedRecords,
+    ) -> io::Result<Option<CorruptedRecords>> {
         self.kill();
         let files = self.files_of(kind)?;
         let rng = &mut self.device.0.lock().rng;
@@ -146,22 +146,24 @@ impl SimulatedDisk {
             let Some(span) = damage.draw_span(bytes.len(), rng) else { continue };
             let records = match kind {
                 // A WAL that ends between two batches after the last sync on record is an undetectable rollback.
-                FileKind::Wal if damage == FileDamage::Truncate && is_between_frames(&bytes, span.start) => {
+                FileKind::Wal
+                    if damage == CorruptionKind::Truncate && is_between_frames(&bytes, span.start) =>
+                {
                     continue;
                 }
-                FileKind::Wal => DamagedRecords::of_wal(&bytes, &span),
-                FileKind::SsTable => DamagedRecords::of_sstable(&bytes, &span),
-                FileKind::SyncLog | FileKind::Manifest => DamagedRecords::default(),
+                FileKind::Wal => CorruptedRecords::of_wal(&bytes, &span),
+                FileKind::SsTable => CorruptedRecords::of_sstable(&bytes, &span),
+                FileKind::SyncLog | FileKind::Manifest => CorruptedRecords::default(),
             };
             if records.overlaps(spare) {
                 continue;
             }
             tracing::debug!(?damage, path = %path.display(), ?span, "damaging a file");
             match damage {
-                FileDamage::FlipBit => bytes[span.start] ^= 1 << rng.random_range(0..u8::BITS),
-                FileDamage::ZeroPage => bytes[span].fill(0),
-                FileDamage::Truncate => bytes.truncate(span.start),
-                FileDamage::Delete => return fs::remove_file(path).map(|()| Some(records)),
+                CorruptionKind::FlipBit => bytes[span.start] ^= 1 << rng.random_range(0..u8::BITS),
+                CorruptionKind::ZeroPage => bytes[span].fill(0),
+                CorruptionKind::Truncate => bytes.truncate(span.start),
+                CorruptionKind::Delete => return fs::remove_file(path).map(|()| Some(records)),
             }
             return fs::write(path, bytes).map(|()| Some(records));
         }
@@ -195,7 +197,7 @@ impl SimulatedDisk {
     }
 }
 
-impl FileDamage {
+impl CorruptionKind {
     /// The bytes that the damage destroys in a file of this length. `None` if the file has no bytes to destroy.
     fn draw_span(self, length: usize, rng: &mut StdRng) -> Option<Range<usize>> {
         if self == Self::Delete {
