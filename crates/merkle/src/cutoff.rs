@@ -7,8 +7,9 @@ use serde::{Deserialize, Serialize};
 /// period agree on it without coordination.
 pub const CUTOFF_PERIOD_MS: u64 = 5_000;
 
-/// Rounds a time, in milliseconds since the Unix epoch, down to a multiple of [`CUTOFF_PERIOD_MS`]. Rounding
-/// does not affect comparisons: a cutoff includes the rounded time exactly if it includes the original one.
+/// Rounds a time, in milliseconds since the Unix epoch, down to a multiple of [`CUTOFF_PERIOD_MS`]. Cutoffs
+/// are multiples of that period too, so the rounded time is before a cutoff if and only if the original time
+/// is.
 #[must_use]
 pub const fn round_down_to_cutoff(timestamp_ms: u64) -> u64 {
     timestamp_ms - timestamp_ms % CUTOFF_PERIOD_MS
@@ -17,8 +18,8 @@ pub const fn round_down_to_cutoff(timestamp_ms: u64) -> u64 {
 /// The point in time as of which two replicas are compared. The comparison includes versions that were
 /// written before it. It ignores later versions, which may still be in flight to one of the replicas.
 ///
-/// A cutoff is a multiple of [`CUTOFF_PERIOD_MS`] since the Unix epoch. It is compared with the timestamp
-/// that a write's coordinator assigned.
+/// A cutoff is a multiple of [`CUTOFF_PERIOD_MS`] since the Unix epoch. Whether a version was written before
+/// the cutoff is decided by the timestamp that the write's coordinator assigned, not by its time of arrival.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug, Serialize, Deserialize)]
 pub struct Cutoff(u64);
 
@@ -27,21 +28,21 @@ impl Cutoff {
     pub const NONE: Self = Self(u64::MAX);
 
     /// Returns the latest cutoff that leaves writes at least `grace_ms` milliseconds to reach all replicas.
-    /// `now_ms` is the wall time in milliseconds since the Unix epoch. Two replicas use the lower of their
-    /// cutoffs.
+    /// `now_ms` is the wall time in milliseconds since the Unix epoch. If two replicas compute different
+    /// cutoffs, they are compared as of the earlier one.
     #[must_use]
     pub const fn at(now_ms: u64, grace_ms: u64) -> Self {
         Self(now_ms.saturating_sub(grace_ms) / CUTOFF_PERIOD_MS)
     }
 
-    /// Returns the previous cutoff, saturating at the Unix epoch.
+    /// Returns the cutoff that is [`CUTOFF_PERIOD_MS`] earlier, saturating at the Unix epoch.
     #[must_use]
     pub const fn previous(self) -> Self {
         Self(self.0.saturating_sub(1))
     }
 
-    /// Returns true if the cutoff includes a version written at `timestamp_ms`, in milliseconds since the
-    /// Unix epoch.
+    /// Returns true if `timestamp_ms` is before the cutoff, so that a comparison includes a version written
+    /// at that time. The timestamp is in milliseconds since the Unix epoch.
     #[must_use]
     pub const fn includes(self, timestamp_ms: u64) -> bool {
         self.0 == Self::NONE.0 || timestamp_ms / CUTOFF_PERIOD_MS < self.0

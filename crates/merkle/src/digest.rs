@@ -3,8 +3,8 @@
 //!
 //! A digest adds keyed hashes modulo 2^128. XOR would also be independent of order, but has two weaknesses. A
 //! client that learned the hashes could easily choose a set of records whose hashes cancel out. And a record
-//! that was applied twice by mistake would cancel itself. With a secret key, two different sets have the same
-//! sum with a probability of 2^-128.
+//! that was applied twice by mistake would cancel itself. With addition, and a hash function whose key is
+//! secret, two different sets have the same sum with a probability of 2^-128.
 
 use std::fmt;
 use std::hash::Hasher;
@@ -16,9 +16,10 @@ use siphasher::{sip::SipHasher24, sip128, sip128::Hasher128};
 /// It changes whenever the computation of an [`EntryHash`] changes.
 pub const SCHEME: u8 = 3;
 
-/// The cluster's secret key for entry hashes.
+/// The secret key of the keyed hash function with which a cluster hashes its records. See [`entry_hash`].
 ///
-/// All replicas of a tree must use the same key. Its bytes are never printed; show [`TreeKey::id`] instead.
+/// All replicas must use the same secret key, or their hashes are not comparable. The key's bytes are never
+/// printed; show [`TreeKey::id`] instead.
 #[derive(Clone)]
 pub struct TreeKey([u8; 16]);
 
@@ -43,7 +44,8 @@ impl fmt::Debug for TreeKey {
     }
 }
 
-/// The public fingerprint of a [`TreeKey`]: 32 bits that do not reveal the key.
+/// The public fingerprint of the cluster's secret hashing key ([`TreeKey`]). Nodes compare these 32 bits to
+/// check that they use the same key, without revealing it.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug, serde::Serialize, serde::Deserialize)]
 pub struct TreeKeyId(#[serde(with = "postcard::fixint::le")] u32);
 
@@ -71,10 +73,11 @@ pub struct EntryHash(#[serde(with = "postcard::fixint::le")] pub u128);
 ///
 /// The hash covers the record's key and not just its position, because clients can make positions collide. It
 /// covers the whole record, so that any difference between two replicas' states of the key is detected,
-/// including corruption. Each key has one entry hash.
+/// including corruption. A key has one entry hash, however many versions its record holds.
 ///
-/// The input is the record's key, the record, and the key's length as 32 bits. The length fixes the boundary
-/// between key and record. The record's length is not needed, because SipHash includes the total length.
+/// The hashed bytes are `record_key`, then `record`, then the length of `record_key` as 32 bits. The length
+/// fixes the boundary between key and record. The record's length is not needed, because SipHash includes the
+/// total length.
 #[must_use]
 pub fn entry_hash(tree_key: &TreeKey, record_key: &[u8], record: &[u8]) -> EntryHash {
     let mut hasher = sip128::SipHasher13::new_with_key(&tree_key.0);
@@ -149,10 +152,11 @@ impl std::iter::Sum for Digest {
     }
 }
 
-/// Hashes a digest with an exchange's salt. Peers see only these hashes, never the digests.
+/// Hashes a digest with `salt`, a random number that is new for each comparison of two replicas. Nodes send
+/// each other only these hashes, never the digests.
 ///
-/// An exchange truncates these hashes, so two different digests occasionally collide, which hides a
-/// difference. The next exchange uses another salt, and finds the difference.
+/// Most of these hashes are truncated before they are sent, so two different digests occasionally collide,
+/// which hides a difference. The next comparison uses another salt, and finds the difference.
 #[must_use]
 pub fn salted_hash(digest: &Digest, salt: u64) -> u64 {
     let mut bytes = [0; 24];

@@ -27,8 +27,8 @@ pub struct MerkleLeaf {
     pub digest: Digest,
 }
 
-/// An invalid scan. Nothing was changed. The driver should scan again; if that also fails, its store is not
-/// ordered by position.
+/// An error in the entries that the caller read from its store. The operation that received them changed
+/// nothing. The caller should scan again; if that also fails, its store is not ordered by position.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, thiserror::Error)]
 pub enum InvalidScanError {
     /// An entry came after one with a higher position.
@@ -82,7 +82,7 @@ impl<I: Iterator<Item = TreeEntry>> Iterator for ValidatedEntries<I> {
 
 /// Divides an interval into leaves, halving every subinterval that has more than [`LEAF_KEYS_MAX`] keys.
 ///
-/// Reads the entries once, and buffers at most one leaf plus one entry.
+/// Reads the entries once, and holds at most `LEAF_KEYS_MAX + 1` of them in memory.
 pub(crate) fn build_leaves(
     interval: PrefixInterval,
     entries: impl Iterator<Item = TreeEntry>,

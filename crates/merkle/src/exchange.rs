@@ -1,5 +1,5 @@
 //! The Merkle exchange: a sans-IO state machine with which two replicas of a tree find the positions that
-//! differ. The driver sends its messages, runs its scans, and repairs the differences.
+//! differ. Its caller, the *driver*, sends the messages, scans the store, and repairs the differences.
 //!
 //! The exchange follows the anti-entropy protocol in section 4.7 of DeCandia et al., "Dynamo: Amazon's Highly
 //! Available Key-value Store" (2007).
@@ -26,7 +26,8 @@
 //! ```
 //!
 //! At the end, each side knows which of its own positions are missing or different on the peer. The positions
-//! of keys are never sent, because the records sent for repair carry their own.
+//! of keys are never sent, because each side repairs the differences by sending its own records, which
+//! include their keys.
 //!
 //! Hashes on the wire are short and are salted afresh for each exchange. A collision hides a difference about
 //! once in 20,000 times, and the next exchange finds it. A caller that cannot wait for the next exchange can
@@ -63,10 +64,11 @@ pub use error::ExchangeError;
 pub use message::MerkleMessage;
 pub use offers::DIFFERENCES_MAX;
 
-/// The maximum number of outstanding scans in one exchange.
+/// The maximum number of scans of the store that one exchange may have requested but not yet received.
 pub const SCANS_AHEAD_MAX: usize = 64;
-/// The minimum number of keys for which [`MerkleAction::SuggestBulk`] is returned. For a smaller tree, the
-/// hashes of all keys fit in a few messages, so a bulk transfer would save little.
+/// The number of keys that the larger replica must have before an exchange suggests streaming all of them
+/// ([`MerkleAction::SuggestBulk`]). For a smaller tree, the hashes of all keys fit in a few messages, so a
+/// bulk transfer would save little.
 const BULK_KEYS_MIN: u64 = 1_024;
 /// The maximum number of messages in an exchange. Each message divides the differing intervals into about 64
 /// parts, so an exchange that needs more messages is not converging.
@@ -91,8 +93,8 @@ pub struct MerkleExchange {
     state: ExchangeState,
     /// The number of messages sent and received so far, which is also the number of the next message.
     turn: u8,
-    /// The cells that this side asked the peer to compare in its last message. The peer's response refers to
-    /// them by index.
+    /// The intervals of positions that this side asked the peer to compare in its last message. The peer's
+    /// response refers to them by their index in this list.
     offers: Vec<SentOffer>,
     /// The local positions that are missing or different on the peer.
     differing: BTreeSet<u128>,
@@ -105,7 +107,8 @@ pub struct MerkleExchange {
 enum ExchangeState {
     /// Waiting for the peer's message.
     AwaitingPeer,
-    /// Building the response to the peer's offers, possibly waiting for scans.
+    /// Comparing the hashes in the peer's last message with the local keys. The response may have to wait for
+    /// scans of the store.
     Responding(Vec<PeerOffer>),
     /// Done or failed.
     Finished,
@@ -120,9 +123,9 @@ enum ExchangeRole {
 impl MerkleExchange {
     /// Starts an exchange over `tree`. Returns the initiator's state machine and its first actions.
     ///
-    /// `salt` must be random and new for every exchange. To continue an exchange that stopped at a limit,
-    /// pass its [`MerkleDiffResult::resume`] as `start`. Differences below that position are not reported. A
-    /// `start` outside the tree is ignored.
+    /// `salt` must be random and new for every exchange. To continue an exchange that stopped early because
+    /// it reached a limit on its work, pass its [`MerkleDiffResult::resume`] as `start`. Differences below
+    /// that position are not reported. A `start` outside the tree is ignored.
     #[must_use]
     pub fn initiate(
         tree: ReplicaGroup,
@@ -162,8 +165,9 @@ impl MerkleExchange {
         Self::new(ExchangeRole::Responder, tree, snapshot, key_id)
     }
 
-    /// If `is_exact` is true, selects 60-bit hashes, which miss no difference in practice and cost about four
-    /// times the bytes. Both sides must choose the same setting before they handle any event.
+    /// If `is_exact` is true, makes the exchange send 60-bit hashes instead of the default ones of about 15
+    /// bits. The exchange then misses no difference in practice, and sends about four times as many bytes.
+    /// Both sides must choose the same setting before they handle any event.
     #[must_use]
     pub const fn exact(mut self, is_exact: bool) -> Self {
         self.params.is_exact = is_exact;
@@ -284,8 +288,8 @@ impl MerkleExchange {
         let Ok(DecodedTurn { peer_offers, differing, end }) = decoded else {
             return Err(ExchangeError::Malformed(turn));
         };
-        // The next exchange resumes at `end`. Unless `end` is above this exchange's start, the same exchange
-        // would repeat forever.
+        // `end` is the position at which the peer stopped comparing, and the next exchange will start there.
+        // If it were not above this exchange's start, the same exchange would repeat forever.
         if end.is_some_and(|end| end <= self.params.start) {
             return Err(ExchangeError::Malformed(turn));
         }
@@ -302,8 +306,8 @@ impl MerkleExchange {
         Ok(actions)
     }
 
-    /// Suggests a bulk transfer if one side has more than twice as many keys as the other. A resumed exchange
-    /// does not repeat the suggestion.
+    /// Suggests a bulk transfer if one side has more than twice as many keys as the other. An exchange that
+    /// continues an earlier one, and so starts partway through the tree, does not repeat the suggestion.
     fn suggest_bulk(&self) -> Vec<MerkleAction> {
         let leaf_index = self.scan_cache.leaf_index();
         let local_count = leaf_index.total().count;
@@ -334,7 +338,8 @@ impl MerkleExchange {
         }
     }
 
-    /// Sends the response if possible, and otherwise requests the scans that it needs.
+    /// Sends the response to the peer's last message if all the leaves that it depends on have been scanned.
+    /// Otherwise requests more of those scans.
     fn advance(&mut self) -> Vec<MerkleAction> {
         if !self.scan_cache.is_waiting()
             && let ExchangeState::Responding(peer_offers) = &self.state
@@ -366,11 +371,12 @@ impl MerkleExchange {
         differ.into_iter().chain([self.done(false)]).collect()
     }
 
-    /// Returns the differing positions from the exchange's start up to `self.end`, and sets `self.end` to the
-    /// position at which the next exchange must resume.
+    /// Returns the differing positions to report: those from the exchange's start up to `self.end`, where the
+    /// comparison stopped. Also updates `self.end`, which the result reports as the position to resume from:
     ///
-    /// If the initiator has found more differences than it may report, that is the position of the first one
-    /// that it omits. On the responder it is `None`, because only the initiator resumes an exchange.
+    /// - If the initiator has more differences than it may report, `self.end` becomes the first omitted
+    ///   position.
+    /// - On the responder, `self.end` becomes `None`, because only the initiator resumes an exchange.
     fn differences(&mut self) -> Vec<u128> {
         let wanted =
             |position: &u128| *position >= self.params.start && self.end.is_none_or(|end| *position < end);

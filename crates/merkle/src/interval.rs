@@ -78,7 +78,7 @@ impl PrefixInterval {
         self.depth == POSITION_BITS
     }
 
-    /// The lower and the upper half; `None` for a single position.
+    /// Returns the lower and the upper half of the interval, or `None` if the interval is a single position.
     pub(crate) const fn halves(&self) -> Option<(Self, Self)> {
         if self.is_point() {
             return None;
@@ -97,7 +97,7 @@ impl PrefixInterval {
         Some(Self { first: self.first & !low_mask(depth), depth })
     }
 
-    /// The largest interval that begins at `first` and ends at `last` or before.
+    /// Returns the largest prefix interval that begins at `first` and does not extend beyond `last`.
     fn largest(first: u128, last: u128) -> Self {
         let mut largest = Self { first, depth: POSITION_BITS };
         while let Some(parent) = largest.parent()
@@ -116,7 +116,7 @@ impl fmt::Debug for PrefixInterval {
     }
 }
 
-/// The bits below a prefix of `depth` bits.
+/// Returns a mask of the low `128 - depth` bits: those that follow a prefix of `depth` bits.
 const fn low_mask(depth: u8) -> u128 {
     match u128::MAX.checked_shr(depth as u32) {
         Some(mask) => mask,

@@ -1,5 +1,6 @@
-//! The leaf index: the adaptive set of Merkle leaves, and their digests, over one interval of positions. It
-//! stores no keys, and asks the driver for a scan when it needs them.
+//! The leaf index: the leaves of a Merkle tree and their digests, over one interval of positions. Leaves are
+//! split and joined as keys come and go. The index stores no keys, so it asks its caller to scan the store
+//! when it needs them.
 
 mod chunk;
 mod leaf;
@@ -20,8 +21,9 @@ use search::{halves, interpolation_search};
 pub(crate) use leaf::LeafFlags;
 pub use split::LeafIndexJoinError;
 
-/// Two sibling leaves are joined once they hold at most this many keys together. The value is half the split
-/// threshold, so that a leaf near the threshold is not split and joined repeatedly.
+/// Two sibling leaves are joined once they hold at most this many keys together. The value is half of the
+/// size above which a leaf is split, so that a few inserts and deletes cannot split and join the same leaves
+/// repeatedly.
 const JOINED_KEYS_MAX: u64 = LEAF_KEYS_MAX / 2;
 
 /// The digests of all keys that a replica holds in one interval of positions, in leaves of at most
@@ -54,15 +56,16 @@ pub enum RefineOutcome {
     Exact,
     /// The leaf's digest did not match the store. The leaf index now matches the scan.
     Drifted,
-    /// The leaf was dirty after a crash, so its digest was not trusted. The leaf index now matches the scan.
+    /// The leaf's digest was restored after a crash and may have been stale, so it was not compared. The leaf
+    /// index now matches the scan.
     Restored,
 }
 
-/// An error from refining a leaf. The leaf index is unchanged.
+/// An error from [`LeafIndex::refine`], which rebuilds a leaf from a scan. The leaf index is unchanged.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, thiserror::Error)]
 pub enum RefineError {
     /// The interval is not a leaf, because it has since been split or joined. No action is needed: if a leaf
-    /// is still overfull, the next write to it requests another scan.
+    /// still has too many keys, the next write to it requests another scan.
     #[error("{0:?} is no longer a leaf")]
     NotALeaf(PrefixInterval),
     /// The scan was invalid; scan again.
@@ -101,8 +104,8 @@ impl LeafIndex {
         Ok(Self::from_leaves(interval, &leaves))
     }
 
-    /// Rebuilds a leaf index from checkpointed leaves and their flags. The leaves must tile `interval` in
-    /// order.
+    /// Rebuilds a leaf index from checkpointed leaves and their flags. The leaves must be in position order,
+    /// and cover `interval` without gaps or overlaps.
     pub(crate) fn from_checkpoint(
         interval: PrefixInterval,
         leaves: impl Iterator<Item = (MerkleLeaf, LeafFlags)>,
@@ -114,11 +117,12 @@ impl LeafIndex {
     /// Updates the digests for one written key. `old` and `new` are its entry hashes before and after the
     /// write, or `None` if there is no record.
     ///
-    /// Call this after the write is committed, from one writer at a time. Returns the leaf's interval if the
-    /// leaf now has too many keys. The driver should then scan that interval and call
-    /// [`refine`](Self::refine) before the next write, which splits the leaf. Until it does, every write to
-    /// that leaf returns the interval again. The digests stay correct in the meantime, but exchanges read
-    /// more keys.
+    /// Call this after the write is committed, from one writer at a time.
+    ///
+    /// If the key's leaf now has too many keys, returns the leaf's interval. Before the next write, the
+    /// caller should then scan that interval and call [`refine`](Self::refine) to split the leaf. Until the
+    /// leaf is split, every write to it returns the interval again. The digests stay correct in the meantime,
+    /// but comparing the leaf with another replica reads more keys.
     ///
     /// # Panics
     /// Panics if `position` is outside the interval, because this bug in the caller would corrupt the
@@ -133,9 +137,10 @@ impl LeafIndex {
         self.write(position, old, new, &mut Vec::new())
     }
 
-    /// Like [`apply`](Self::apply), but also reports which checkpointed leaves no longer exist. A delete may
-    /// join a leaf into its lower sibling. If a checkpoint contains that leaf, its first position is appended
-    /// to `removed`, so that the next checkpoint can delete it.
+    /// Like [`apply`](Self::apply), but also reports which checkpointed leaves no longer exist. Deleting a
+    /// key may cause two small sibling leaves to be joined, which removes the upper one. If a checkpoint has
+    /// saved the upper leaf, its first position is appended to `removed`, so that the next checkpoint deletes
+    /// the saved copy.
     pub(crate) fn write(
         &mut self,
         position: u128,
@@ -163,7 +168,7 @@ impl LeafIndex {
 
     /// Rebuilds a leaf from a scan, halving it until no part has more than [`LEAF_KEYS_MAX`] keys. `entries`
     /// must be all of the store's entries in `interval`, in position order. If the scan disagrees with the
-    /// leaf's digest, the scan wins.
+    /// leaf's digest, the digest is corrected.
     ///
     /// # Errors
     /// Fails if `interval` is not currently a leaf, or if the entries are out of order or outside it.
@@ -191,8 +196,8 @@ impl LeafIndex {
         };
         self.total += delta;
         let flags = leaf.flags.without(LeafFlags::DIRTY).with(LeafFlags::CHANGED);
-        // A checkpoint stores each leaf under its first position. Only the first new leaf has the same first
-        // position as the old leaf, so only it can inherit `CHECKPOINTED`.
+        // `CHECKPOINTED` means that a saved leaf starts at this leaf's first position. Of the new leaves,
+        // only the first starts where the old leaf did, so only that one can inherit the flag.
         let flags = |index| if index == 0 { flags } else { flags.without(LeafFlags::CHECKPOINTED) };
         let leaves = leaves.into_iter().enumerate().map(|(index, leaf)| PackedLeaf::new(leaf, flags(index)));
         self.chunks[location.chunk].replace(location.leaf, &leaves.collect::<Vec<_>>());
@@ -219,8 +224,9 @@ impl LeafIndex {
         Some(interval)
     }
 
-    /// Returns the leaves that changed since the last call, for a checkpoint. Clears the `CHANGED` and
-    /// `MARKED` flags of all leaves.
+    /// Returns the leaves that changed since the last call, which the caller saves in a checkpoint. Updates
+    /// the flags to match: `CHANGED` and `MARKED` are cleared, and the leaves that had either become
+    /// `CHECKPOINTED`.
     pub(crate) fn take_changed(&mut self) -> Vec<MerkleLeaf> {
         let mut changed = Vec::new();
         let both = LeafFlags::CHANGED.with(LeafFlags::MARKED);
@@ -251,14 +257,15 @@ impl LeafIndex {
         self.interval
     }
 
-    /// Returns the root digest, which covers all keys. Two replicas compare it first.
+    /// Returns the root digest: the digest of all keys in the index.
     #[must_use]
     pub const fn total(&self) -> Digest {
         self.total
     }
 
-    /// Returns the digest of an interval that consists of complete leaves. Returns `None` if the interval is
-    /// outside the index, or strictly inside a leaf, in which case a scan is needed.
+    /// Returns the digest of the keys in `interval`, by adding up the digests of its leaves. Returns `None`
+    /// if `interval` extends outside the index. Also returns `None` if `interval` is only a part of one leaf,
+    /// because only a scan of the store can then give the digest.
     #[must_use]
     pub fn digest_of(&self, interval: PrefixInterval) -> Option<Digest> {
         if !self.interval.covers(&interval) {
@@ -315,7 +322,8 @@ impl LeafIndex {
             .map(PackedLeaf::leaf)
     }
 
-    /// Builds a leaf index from leaves that tile `interval` in order.
+    /// Builds a leaf index from leaves that are in position order and cover `interval` without gaps or
+    /// overlaps.
     fn from_leaves(interval: PrefixInterval, leaves: &[PackedLeaf]) -> Self {
         let chunks: Vec<_> = LeafChunk::pack(leaves).collect();
         let firsts = chunks.iter().map(LeafChunk::first).collect();
@@ -366,8 +374,9 @@ impl LeafIndex {
         (are_siblings && joined.digest().count <= JOINED_KEYS_MAX).then_some((lower, upper, joined))
     }
 
-    /// Updates the per-chunk data after leaves were replaced. Splits chunks that are too long, and joins a
-    /// short chunk with a neighbour.
+    /// Updates `firsts` and `totals` after leaves were replaced in the chunks with the indices `changed`.
+    /// Also splits chunks that now have too many leaves, and merges a chunk that has too few with a
+    /// neighbour.
     fn repack(&mut self, changed: RangeInclusive<usize>) {
         self.last_flagged = None;
         let (mut from, mut to) = changed.into_inner();

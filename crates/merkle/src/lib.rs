@@ -88,8 +88,8 @@
 //!
 //! **Digests.** An entry hash is a keyed hash of a key and its whole record, and a leaf's digest is the sum
 //! of its entry hashes modulo 2^128. A write therefore costs two additions, whatever the size of the tree.
-//! Equal sets have equal digests, regardless of write order and leaf boundaries. Clients can choose keys, but
-//! do not know the cluster's tree key, so they cannot make digests collide.
+//! Equal sets have equal digests, regardless of write order and leaf boundaries. The hash function's key is a
+//! secret of the cluster ([`TreeKey`]), so clients cannot choose records whose digests collide.
 //!
 //! **Leaves.** A leaf covers all positions that share a bit prefix, and the prefix lengths adapt to the
 //! distribution of keys. A leaf with too many keys is scanned and split ([`MerkleTree::refine`]); two small
@@ -98,19 +98,21 @@
 //! [split](LeafIndex::split_off) and [joined](LeafIndex::join) at any position. Clones share leaves
 //! copy-on-write, so snapshots are cheap.
 //!
-//! **Exchanges.** The responder divides the tree into a few hundred ranges and sends a hash of each, which
-//! rules out most of the tree in one message. The ranges that differ are subdivided until they are small
-//! enough to list one hash per key. Each side thus learns which of its own positions are missing or different
-//! on the peer, although no key's position is sent. No leaf is scanned twice.
+//! **Exchanges.** One replica, the *initiator*, sends the hash of its root. If that differs from the root of
+//! the other replica, the *responder*, the responder divides the tree into a few hundred ranges and sends a
+//! hash of each, which rules out most of the tree in one message. The ranges that differ are subdivided until
+//! they are small enough to list one hash per key. Each side thus learns which of its own positions are
+//! missing or different on the peer, although no key's position is sent. No leaf is scanned twice.
 //!
 //! Hashes on the wire are short, mostly 15 bits, so a collision hides a difference about once in 20,000
-//! times. The 64-bit roots then still differ, which causes another exchange. That exchange hashes with a new
-//! salt, and finds the difference.
+//! times. The replicas' 64-bit root hashes then still differ, which causes another exchange. That exchange
+//! hashes with a new salt, and finds the difference.
 //!
 //! **Writes in flight.** Comparing the current state would report every write that has not yet reached one of
-//! the replicas. Both sides therefore compare their state as of a [`Cutoff`] some seconds in the past. Each
-//! tree retains the hashes of recent versions of its keys for this purpose. That includes versions that
-//! arrived after a newer one, and so were never current on this replica ([`MerkleTree::record_superseded`]).
+//! the replicas. Both sides therefore compare their state as of a [`Cutoff`] some seconds in the past. To
+//! reconstruct that earlier state, each tree retains the hashes of recent versions of its keys. A tree also
+//! retains a version that arrived after a newer one, because the other replica may have received the two in
+//! order ([`MerkleTree::record_superseded`]).
 //!
 //! **Crashes.** Digests are kept in memory, and a periodic [`TreeCheckpoint`] saves those that changed. The
 //! first write to a leaf after a checkpoint also stores a [dirty mark](MerkleTree::mark), in the same atomic
@@ -122,9 +124,9 @@
 //!
 //! - Only equal roots prove that replicas are equal ([`MerkleDiffResult::roots_equal`]). An exchange that
 //!   finds no differences may have missed some.
-//! - Reported positions really differ, except for about one key in ten thousand that shares its short hash
-//!   with a differing key. Such a false positive costs only a read, because merging equal records changes
-//!   nothing.
+//! - Reported positions really differ, except for about one key in ten thousand that is equal on both
+//!   replicas, but has the same truncated hash as a differing key. Such a false positive costs only a read,
+//!   because merging equal records changes nothing.
 //! - No incoming message causes a panic, and a lost, duplicated or malformed message never makes an exchange
 //!   report a result.
 //! - Neither hostile messages nor keys with colliding positions can cause unbounded reads, memory use or

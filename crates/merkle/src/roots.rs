@@ -6,7 +6,7 @@ use crate::cutoff::Cutoff;
 use crate::digest::{Digest, SCHEME, TreeKeyId, salted_hash};
 use crate::wire::{MerkleDecodeError, VERSION, decode, encode};
 
-/// The maximum number of trees in one message.
+/// The maximum number of Merkle trees whose roots one [`RootHashes`] message holds.
 pub const ROOTS_MAX: usize = 16_384;
 
 /// A replica group: the keys of one partition in all buckets with the same replication factor. These keys
@@ -49,19 +49,20 @@ pub enum TreeMismatchError {
     /// The peer runs a release with a different hashing scheme.
     #[error("the other member hashes by scheme {0}, this one by {SCHEME}")]
     Scheme(u8),
-    /// The nodes have different cluster secrets.
+    /// The nodes hash their records with different secret keys, because their cluster secrets differ.
     #[error("the other member's tree key is {other}, this one's is {own}")]
     Key {
-        /// The local key's fingerprint.
+        /// The fingerprint of this node's secret hashing key.
         own: TreeKeyId,
-        /// The fingerprint that the peer announced.
+        /// The fingerprint of the peer's secret hashing key.
         other: TreeKeyId,
     },
 }
 
 impl RootHashes {
-    /// Hashes the root digests of up to [`ROOTS_MAX`] trees at one cutoff. Further trees are ignored, and
-    /// need another message.
+    /// Creates a message with the salted hash of each root digest in `totals`. All digests must describe
+    /// their trees as of `cutoff`. Only the first [`ROOTS_MAX`] trees are included; the others need another
+    /// message.
     ///
     /// `salt` must be random and new for every message, so that a hash collision does not repeat.
     #[must_use]
@@ -77,9 +78,9 @@ impl RootHashes {
         Self { version: VERSION, scheme: SCHEME, key_id, cutoff, salt, entries }
     }
 
-    /// Returns the sender's cutoff, at which the receiver must compute its root digests. If the receiver's
-    /// own cutoff is earlier, the receiver responds with its own cutoff instead of comparing, and the sender
-    /// retries with that one.
+    /// Returns the point in time as of which the sender computed its root digests. The receiver must compute
+    /// its digests as of the same time. If that time is too recent for the receiver, the receiver does not
+    /// compare. It responds with its own, earlier cutoff, and the sender retries with that one.
     #[must_use]
     pub const fn cutoff(&self) -> Cutoff {
         self.cutoff
@@ -90,7 +91,8 @@ impl RootHashes {
     /// trees are skipped.
     ///
     /// # Errors
-    /// Fails if the sender uses a different protocol version, hashing scheme or tree key.
+    /// Fails if the sender uses a different protocol version or hashing scheme, or if the fingerprint of its
+    /// secret hashing key is not `key_id`.
     pub fn differing(
         &self,
         key_id: TreeKeyId,
@@ -122,7 +124,9 @@ impl RootHashes {
     }
 }
 
-/// Checks that the peer uses the same hashing scheme and tree key, so that its digests are comparable.
+/// Checks that the peer computes entry hashes as this node does, so that their digests are comparable.
+/// `scheme` is the version of the peer's hashing scheme. `other` and `own` are the fingerprints of the secret
+/// hashing keys of the peer and of this node.
 pub(crate) fn check_hashing(scheme: u8, other: TreeKeyId, own: TreeKeyId) -> Result<(), TreeMismatchError> {
     if scheme != SCHEME {
         return Err(TreeMismatchError::Scheme(scheme));

@@ -1,6 +1,6 @@
 //! A replica's Merkle tree (Merkle, "A Digital Signature Based on a Conventional Encryption Function", 1987):
-//! the current leaf index, the recent versions of keys, and the checkpoint state. The driver writes
-//! checkpoints, scans the store and supplies the time.
+//! the current leaf index, the recent versions of keys, and the checkpoint state. The tree does no I/O: its
+//! caller, the *driver*, writes checkpoints, scans the store and supplies the time.
 
 mod checkpoint;
 mod recent;
@@ -27,22 +27,24 @@ pub use checkpoint::TreeCheckpoint;
 pub struct MerkleTree {
     leaf_index: LeafIndex,
     recent: RecentVersions,
-    /// The dirty marks (see [`Self::mark`]) that are in the store, and that the next checkpoint deletes:
-    /// those issued since the last checkpoint, and those found at startup.
+    /// The intervals that the store has marked as written since the last checkpoint (see [`Self::mark`]),
+    /// including the marks found at startup. The next checkpoint deletes these marks from the store.
     marks: BTreeSet<PrefixInterval>,
-    /// The first positions of checkpointed leaves that have since been joined into another leaf.
+    /// The leaves that an earlier checkpoint saved, but that have since been joined into another leaf. The
+    /// next checkpoint deletes them from the store. Each is identified by its first position.
     removed: BTreeSet<u128>,
-    /// The first position of the first dirty leaf, or `None` if no leaf is dirty. A leaf is dirty if its
-    /// restored digest may be stale after a crash.
+    /// The position at which the lowest dirty leaf starts, or `None` if no leaf is dirty. A leaf is dirty if
+    /// its digest was restored after a crash and may be out of date.
     first_dirty: Option<u128>,
 }
 
-/// A replica's Merkle tree as of a cutoff. An exchange compares two snapshots.
+/// A replica's Merkle tree as it was at a recent point in time, the cutoff. Two replicas find their
+/// differences by comparing snapshots with the same cutoff.
 #[derive(Clone, Debug)]
 pub struct TreeSnapshot {
     /// The leaves and their digests as of the cutoff.
     pub leaf_index: LeafIndex,
-    /// The snapshot's cutoff.
+    /// The point in time that the snapshot shows. Later writes are not included.
     pub cutoff: Cutoff,
 }
 
@@ -62,7 +64,7 @@ impl MerkleTree {
     }
 
     /// Builds the tree from all entries of a replica in `interval`, in one pass in position order. The new
-    /// tree has no checkpoint, so the caller must delete any older one.
+    /// tree assumes that the store holds no checkpoint for it, so the caller must delete any existing one.
     ///
     /// # Errors
     /// Fails if the entries are out of order or outside the interval.
@@ -74,8 +76,8 @@ impl MerkleTree {
     }
 
     /// Restores a tree from the leaves that [`checkpoint`](Self::checkpoint) returned, in position order, and
-    /// all [dirty marks](Self::mark) that are still stored. Do not pass leaves hashed with another
-    /// [`SCHEME`](crate::SCHEME) or [`TreeKeyId`](crate::TreeKeyId).
+    /// all [dirty marks](Self::mark) that are still stored. The leaves must have been hashed with the current
+    /// [`SCHEME`](crate::SCHEME) and [secret key](crate::TreeKey).
     ///
     /// Leaves that overlap a mark, and ranges without a leaf, become *dirty*: their digests are unknown until
     /// they are scanned. Do not compare the tree with a peer's until
@@ -95,9 +97,9 @@ impl MerkleTree {
     }
 
     /// Announces a write to a key at `position`. If this is the first write to its leaf since the last
-    /// checkpoint, returns a *dirty mark*, which the driver must store in the same batch as the write. The
-    /// mark is the leaf's interval. After a crash, it shows that the checkpointed digests in that interval
-    /// may be stale. A driver that writes no checkpoints need not call this.
+    /// checkpoint, returns a *dirty mark*, which the caller must store in the same atomic batch as the write.
+    /// The mark is the leaf's interval. After a crash, it shows that the checkpointed digests in that
+    /// interval may be stale. A caller that writes no checkpoints need not call this.
     ///
     /// # Panics
     /// Panics if `position` is outside the tree's interval.
@@ -111,11 +113,11 @@ impl MerkleTree {
     /// Updates the tree for a written or removed record, after its batch was submitted to the store. `old`
     /// and `new` are the key's entry hashes before and after the write, or `None` if there is no record.
     /// `timestamp_ms` is the write time of the record's newest version, in milliseconds since the Unix epoch
-    /// by its coordinator's clock. Pass 0 to include the write at every cutoff.
+    /// by its coordinator's clock. Pass 0 to make every snapshot include the write, however early its cutoff.
     ///
-    /// Returns the leaf's interval if the leaf now has too many keys. The driver should then scan that
-    /// interval and call [`refine`](Self::refine) before the next write, which splits the leaf. Until it
-    /// does, every write to that leaf returns the interval again.
+    /// If the key's leaf now has too many keys, returns the leaf's interval. Before the next write, the
+    /// caller should then scan that interval and call [`refine`](Self::refine) to split the leaf. Until the
+    /// leaf is split, every write to it returns the interval again.
     ///
     /// # Panics
     /// Panics if `position` is outside the tree's interval, because this bug in the caller would corrupt the
@@ -139,9 +141,9 @@ impl MerkleTree {
     /// a successor. `current` is the record's current entry hash. `arrived` is the entry hash of a record
     /// that holds only the late version, and `timestamp_ms` is that version's write time.
     ///
-    /// Replicas that received the versions in order show the late version at any cutoff between the two
-    /// writes. This call makes the local tree show it too. Otherwise such a cutoff would reveal a false
-    /// difference.
+    /// Replicas are compared as of a past time, the cutoff. If the cutoff falls between the two writes, a
+    /// replica that received them in order reports the older version. This call makes the local tree report
+    /// that version too, so that the comparison finds no false difference.
     ///
     /// If the late version changed the record, call [`apply`](Self::apply) first.
     pub fn record_superseded(
@@ -169,9 +171,10 @@ impl MerkleTree {
         Ok(outcome)
     }
 
-    /// Returns the changes since the last checkpoint, for the driver to persist in one batch. That batch must
-    /// follow the batches of all writes applied so far, and precede those of all later writes. The checkpoint
-    /// is empty while any leaf is [dirty](Self::next_dirty_leaf).
+    /// Returns the changes since the last checkpoint, which the caller must store in one atomic batch. That
+    /// batch must follow the batches of all writes applied so far, and precede those of all later writes. The
+    /// checkpoint is empty until all leaves that [need a scan after a crash](Self::next_dirty_leaf) have been
+    /// refined.
     pub fn checkpoint(&mut self) -> TreeCheckpoint {
         if self.first_dirty.is_some() {
             return TreeCheckpoint::default();
@@ -187,9 +190,10 @@ impl MerkleTree {
         }
     }
 
-    /// Sets the *horizon*, the oldest cutoff at which the tree can be compared, and discards the versions
-    /// that only older cutoffs need. The tree retains no versions before the first call, so call this at
-    /// startup and then once per cutoff period.
+    /// Sets the *horizon*: the earliest cutoff as of which the tree can still be compared. The tree retains
+    /// old versions of keys in order to reconstruct its past state, and this call discards those that only
+    /// earlier cutoffs need. The tree retains no versions before the first call, so call this at startup and
+    /// then every [`CUTOFF_PERIOD_MS`](crate::CUTOFF_PERIOD_MS).
     ///
     /// The horizon may move backwards, for example when the replica's clock is corrected. Discarded versions
     /// do not come back, so a snapshot at such an earlier cutoff may include writes that were made after it.
@@ -197,15 +201,15 @@ impl MerkleTree {
         self.recent.set_horizon(horizon);
     }
 
-    /// Discards all recent versions, so that every cutoff shows the current state. Call this when a replica
-    /// has lost or dropped records. Otherwise a snapshot at an earlier cutoff would show older versions of
-    /// those records, which the replica does not have either.
+    /// Discards the retained old versions of all keys, so that a snapshot shows the current state, however
+    /// early its cutoff. Call this when a replica has lost or dropped records. Otherwise a snapshot at an
+    /// earlier cutoff would show older versions of those records, which the replica does not have either.
     pub fn clear_history(&mut self) {
         self.recent.clear();
     }
 
-    /// Returns the first leaf whose digest may be stale after a crash. The driver must scan and
-    /// [refine](Self::refine) it.
+    /// Returns the first leaf whose digest may be stale after a crash. The caller must scan the leaf's
+    /// interval in the store, and pass the entries to [`refine`](Self::refine).
     #[must_use]
     pub fn next_dirty_leaf(&self) -> Option<PrefixInterval> {
         self.leaf_index.next_flagged(self.first_dirty?, LeafFlags::DIRTY)
@@ -217,8 +221,8 @@ impl MerkleTree {
         &self.leaf_index
     }
 
-    /// Returns the root digest as of a cutoff, or `None` if the cutoff is older than the
-    /// [horizon](Self::set_horizon).
+    /// Returns the digest of all keys as they were at `cutoff`. Returns `None` if the tree no longer retains
+    /// versions that old (see [`set_horizon`](Self::set_horizon)).
     #[must_use]
     pub fn total_at(&self, cutoff: Cutoff) -> Option<Digest> {
         let mut total = self.recent.can_rewind_to(cutoff).then(|| self.leaf_index.total())?;
@@ -229,13 +233,14 @@ impl MerkleTree {
         Some(total)
     }
 
-    /// Returns a snapshot as of a cutoff, or `None` if the cutoff is older than the
-    /// [horizon](Self::set_horizon).
+    /// Returns a snapshot of the tree as it was at `cutoff`. Returns `None` if the tree no longer retains
+    /// versions that old (see [`set_horizon`](Self::set_horizon)).
     #[must_use]
     pub fn snapshot_at(&self, cutoff: Cutoff) -> Option<TreeSnapshot> {
         let mut leaf_index = self.recent.can_rewind_to(cutoff).then(|| self.leaf_index.clone())?;
         self.recent.for_each_change(cutoff, leaf_index.interval(), |position, current, at_cutoff| {
-            // A leaf that becomes overfull here is overfull only in the snapshot, so it needs no split.
+            // Undoing a delete may give a leaf too many keys. That affects only this temporary copy of the
+            // index, so the leaf is not split.
             let _overfull = leaf_index.apply(position, current, at_cutoff);
         });
         Some(TreeSnapshot { leaf_index, cutoff })
@@ -271,25 +276,26 @@ impl MerkleTree {
         entries
     }
 
-    /// Returns the time that a cutoff must exceed in order to include the current record of a key. The key is
-    /// identified by its `position` and its `current` entry hash. The time is in milliseconds since the Unix
-    /// epoch, rounded down to a cutoff period, or 0 if every cutoff includes the record.
+    /// Returns the time from which comparisons see a key's current record: only a cutoff later than this time
+    /// includes the record. The key is identified by its `position` and its `current` entry hash. The time is
+    /// in milliseconds since the Unix epoch, rounded down to a multiple of
+    /// [`CUTOFF_PERIOD_MS`](crate::CUTOFF_PERIOD_MS). It is 0 if every cutoff includes the record.
     ///
-    /// The time is normally the record's own write time. If the record replaced a version with a later
-    /// timestamp, which a faster clock had assigned, it is that later timestamp.
+    /// The time is normally the record's own timestamp. But if clocks differ, a record can replace a version
+    /// that has a later timestamp. The later timestamp is then used.
     #[must_use]
     pub fn included_after_ms(&self, position: u128, current: Option<EntryHash>) -> u64 {
         self.recent.included_after_ms(position, current)
     }
 
-    /// Returns true if a key at `position` was written at or after the cutoff. A difference there may be just
-    /// a write in flight, and is not repaired yet.
+    /// Returns true if a key at `position` was written at or after the cutoff. Such a write may still be on
+    /// its way to another replica, so the caller should not yet repair a difference at that position.
     #[must_use]
     pub fn is_recent(&self, position: u128, cutoff: Cutoff) -> bool {
         self.recent.is_recent(position, cutoff)
     }
 
-    /// Returns the number of keys whose recent versions are retained.
+    /// Returns the number of recently written keys for which the tree retains old versions.
     #[must_use]
     pub fn recent_keys(&self) -> usize {
         self.recent.len()

@@ -12,7 +12,8 @@ pub(crate) const VERSION: u8 = 2;
 /// An error from decoding a message: the sender does not speak this protocol. No local state has changed.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, thiserror::Error)]
 pub enum MerkleDecodeError {
-    /// Longer than [`MESSAGE_BYTES_MAX`].
+    /// The message is longer than [`MESSAGE_BYTES_MAX`] bytes, or holds the roots of more than
+    /// [`ROOTS_MAX`](crate::ROOTS_MAX) trees.
     #[error("{0} bytes are longer than any message")]
     TooLong(usize),
     /// The message has a different format version, so the nodes run different releases.
@@ -27,7 +28,7 @@ pub(crate) fn encode(message: &impl Serialize) -> Vec<u8> {
     postcard::to_stdvec(message).expect("plain structs and sequences of known length always serialize")
 }
 
-/// Decodes anything that begins with [`VERSION`].
+/// Decodes a message of any type, after checking its length and that its first byte is [`VERSION`].
 pub(crate) fn decode<'a, T: Deserialize<'a>>(bytes: &'a [u8]) -> Result<T, MerkleDecodeError> {
     if bytes.len() > MESSAGE_BYTES_MAX {
         return Err(MerkleDecodeError::TooLong(bytes.len()));

@@ -216,9 +216,12 @@ impl ClusterConfiguration {
         }
     }
 
-    /// Returns a smallest set of members whose copies together contain every chosen value, or `None` if there
-    /// are too few. `own_status` is the status of `member`, the node that copies. `status_of` returns the
-    /// status of each member whose copy is usable.
+    /// Returns a smallest set of nodes from which the node `member` must copy the Paxos state before it may
+    /// vote, or `None` if not enough nodes have usable state. `own_status` is the status of `member`.
+    /// `status_of` returns the status of a node, or `None` if that node's state is not usable.
+    ///
+    /// If `own_status` is `New` or `Former`, the returned nodes together hold every value that the old
+    /// acceptors chose. Otherwise they hold every chosen value.
     fn transfer_quorum(
         &self,
         group: ReplicaGroup,

@@ -19,8 +19,9 @@ pub struct ConfigurationId {
     epoch: Epoch,
 }
 
-/// An epoch and the nonce of its generation (see [`ConfigurationId`]), combined into eight bytes. Tags can be
-/// compared only for equality; they have no order.
+/// An eight-byte identifier of a configuration. It combines the epoch with a nonce that tells apart
+/// configurations with the same epoch in different clusters or disaster recoveries (see [`ConfigurationId`]).
+/// Tags can be compared only for equality; they have no order.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct EpochTag(#[serde(with = "postcard::fixint::le")] u64);
 

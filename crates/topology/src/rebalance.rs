@@ -82,8 +82,8 @@ impl ClusterConfiguration {
         }
     }
 
-    /// Returns the members that step 2 waits for: the new replicas that have not reported that their data is
-    /// synchronized.
+    /// Returns the members that keep the reads of `group` from switching to its new replicas: the new
+    /// replicas that have not reported that their data is synchronized.
     fn members_blocking_switch(
         group: ReplicaGroup,
         placement: &Placement,
@@ -95,8 +95,8 @@ impl ClusterConfiguration {
         placement.replicas().iter().copied().filter(is_unsynced).collect()
     }
 
-    /// Returns the members that step 3 waits for: the old replicas that may not know yet that reads have
-    /// switched, and the new replicas that have yet to copy the Paxos state of the registers.
+    /// Returns the members that keep the move of `group` from ending: the old replicas that may not know yet
+    /// that reads have switched, and the new replicas that have yet to copy the Paxos state of the registers.
     fn members_blocking_end(
         &self,
         group: ReplicaGroup,
@@ -117,8 +117,8 @@ impl ClusterConfiguration {
         }
     }
 
-    /// Returns true while step 4 must wait for the leaving `member`: it stores data or hints, is a voter, or
-    /// is a replica.
+    /// Returns true while the leaving `member` cannot be released yet: it stores data or hints, is a voter,
+    /// or is a replica.
     pub(crate) fn still_needs(&self, member: NodeId, report: &NodeReport) -> bool {
         let is_voter = self.voters.contains_key(&member);
         without_rule!(ReplaceVoterFirst, let is_voter = false);

@@ -35,7 +35,7 @@ pub enum Expectation {
 pub enum RegisterOperation {
     /// Reads the value.
     Read,
-    /// Writes, compares and sets, or deletes the value.
+    /// Changes the value with a write, a compare-and-set or a delete.
     RegisterUpdate(RegisterUpdate),
     /// Determines whether the change with this id was applied. If it was not, it is cancelled and never will
     /// be.

@@ -11,7 +11,8 @@ use crate::pair::{ExchangeSource, SplitMix, entry_hash_of};
 pub(crate) enum KeyLayout {
     /// Positions are hashes, and any key may differ.
     Uniform,
-    /// Positions are hashes, and the differing keys are half of the keys in one contiguous range.
+    /// Positions are hashes. The differing keys all lie in one contiguous range, in which half of the keys
+    /// differ.
     Clustered,
     /// Positions are the first 16 bytes of keys with long common prefixes, from three tenants of very
     /// different sizes.

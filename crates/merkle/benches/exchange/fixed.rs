@@ -58,7 +58,7 @@ impl FixedFanoutTree {
     }
 
     /// Returns the cost for the first replica to find every differing key: one round trip per level, then one
-    /// for the leaves' lists.
+    /// to fetch the entries of the differing leaves.
     pub(crate) fn compare(pair: &ReplicaPair, fan_bits: u32, hash_bytes: usize) -> ComparisonCost {
         let trees = pair.replicas.each_ref().map(|replica| Self::from_entries(&replica.entries, fan_bits));
         let differ =

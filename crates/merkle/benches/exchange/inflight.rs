@@ -26,7 +26,7 @@ pub(crate) struct InFlightCase {
     pub(crate) keys: u64,
     /// The maximum delay of a slow delivery.
     pub(crate) delay_max_ms: u64,
-    /// The grace period of the cutoff.
+    /// The time that a write has to reach both replicas. A comparison ignores writes that are more recent.
     pub(crate) grace_ms: u64,
 }
 
@@ -34,16 +34,17 @@ pub(crate) struct InFlightCase {
 #[derive(Default)]
 pub(crate) struct InFlightResults {
     pub(crate) comparisons: u64,
-    /// The number of keys that differed at comparison time, which a comparison without a cutoff would repair.
+    /// The number of keys whose current versions differed, summed over all comparisons. A comparison that did
+    /// not ignore recent writes would repair all of them.
     pub(crate) live: u64,
-    /// The number of comparisons whose roots were equal at the cutoff.
+    /// The number of comparisons that found equal root digests, ignoring recent writes.
     pub(crate) roots_equal: u64,
-    /// The number of differences that exchanges found at the cutoff. Each costs a read.
+    /// The number of differences that exchanges found although they ignored recent writes. Each costs a read.
     pub(crate) false_differences: u64,
-    /// The number of those differences that would be repaired after the read, because the key still differs
-    /// and is not recent.
+    /// The number of `false_differences` that would also cause a repair write, because the key's current
+    /// records differ and neither replica has a recent write to it.
     pub(crate) false_writes: u64,
-    /// The peak number of keys with retained versions on one replica.
+    /// The peak number of recently written keys for which the first replica's tree retained old versions.
     pub(crate) recent_max: usize,
 }
 
@@ -66,7 +67,7 @@ pub(crate) fn run(case: InFlightCase) -> InFlightResults {
                 number: now_ms * case.rate + number,
             };
             for replica in 0..replicas.len() {
-                // Mostly a few milliseconds: 63 % within four, 98 % within sixteen.
+                // A normal delivery takes a few milliseconds: each further 3 ms of delay is half as likely.
                 let quick = u64::from((random.next() | 1 << 63).trailing_zeros()) * 3;
                 let slow = random.next().is_multiple_of(SLOW_ONE_IN);
                 let delay = if slow { random.next() % case.delay_max_ms } else { quick };
@@ -116,7 +117,8 @@ struct SimVersion {
 struct SimReplica {
     tree: MerkleTree,
     store: BTreeMap<u128, EntryHash>,
-    /// For each key, the number of its latest version plus one.
+    /// For each key, the sequence number of its latest version plus one, or 0 if the key has not been
+    /// written.
     latest: Vec<u64>,
 }
 

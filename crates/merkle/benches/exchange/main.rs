@@ -1,5 +1,5 @@
-//! Benchmarks Merkle trees and exchanges against a tree with fixed fan-out and a rateless IBLT, and prints
-//! whether each goal is met.
+//! Benchmarks Merkle trees and exchanges against a tree with fixed fan-out and a rateless invertible Bloom
+//! lookup table (IBLT), and prints whether each goal is met.
 //!
 //! `cargo bench -p chinwag-merkle --bench exchange [-- KEYS]` runs with the given key counts, by default
 //! 100,000 and 1,000,000. Times are the CPU time of one thread, and byte counts include both directions.
@@ -25,8 +25,8 @@ use pair::{PairOutcome, SplitMix, exchange, key_id};
 
 /// The number of exchanges per table row, each with different differing keys and a different salt.
 const EXCHANGES: u64 = 12;
-/// The number of exchange pairs checked for missed differences. Both exchanges of a pair compare the same
-/// replicas.
+/// The number of replica pairs with which `misses` counts missed differences. Each pair is compared twice,
+/// with different salts.
 const MISSES_PAIRS: u64 = 100;
 const TOKENS: u64 = 200;
 

@@ -11,8 +11,8 @@ use crate::data::ReplicaPair;
 
 /// The size of an IBLT cell in bytes: position and hash, a 64-bit checksum, and a count.
 pub(crate) const CELL_BYTES: usize = 24 + 8 + 1;
-/// The smallest plausible size of a cell in bytes: an id that its owner can look up, a 32-bit checksum, and a
-/// count.
+/// The smallest plausible size of a cell in bytes: a 64-bit id that the replica can map back to a key, a
+/// 32-bit checksum, and a count.
 pub(crate) const SMALL_CELL_BYTES: usize = 8 + 4 + 1;
 
 /// An entry's position and 64 bits of its hash.

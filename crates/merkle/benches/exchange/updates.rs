@@ -1,4 +1,5 @@
-//! Measures the cost of maintaining a tree: time per write, memory, recovery, and splitting at tokens.
+//! Measures the cost of maintaining a tree: time per write, memory, recovery, and splitting at arbitrary
+//! positions.
 
 use std::hint::black_box;
 
@@ -16,9 +17,10 @@ const WRITES: usize = 1 << 18;
 pub(crate) struct UpdateTimes {
     pub(crate) fixed: [(u32, f64); 3],
     pub(crate) leaf_index: f64,
-    /// Includes requesting a dirty mark and retaining the recent version.
+    /// The time for a full `MerkleTree`, which also tracks the leaves written since the last checkpoint and
+    /// retains each key's previous version.
     pub(crate) tree: f64,
-    /// The two hashes alone.
+    /// The time to compute the old and new entry hashes, without updating any tree.
     pub(crate) hashes: f64,
 }
 
@@ -62,7 +64,7 @@ pub(crate) fn updates(replica: &SortedReplica) -> UpdateTimes {
     let mut leaf_index = replica.leaf_index.clone();
     let mut tree = MerkleTree::from_entries(PrefixInterval::WHOLE, replica.entries.iter().copied())
         .expect("it is in order");
-    // In tenths of a millisecond.
+    // The simulated time, in tenths of a millisecond.
     let mut now = 1_000_000;
     tree.set_horizon(Cutoff::at(now / 10, 5_000).previous());
     UpdateTimes {
@@ -71,7 +73,7 @@ pub(crate) fn updates(replica: &SortedReplica) -> UpdateTimes {
             black_box(leaf_index.apply(position, old, new));
         })),
         tree: each(Box::new(move |position, old, new| {
-            // Ten thousand writes a second.
+            // Each write advances the time by 0.1 ms, which simulates ten thousand writes a second.
             now += 1;
             if now % 50_000 == 0 {
                 tree.set_horizon(Cutoff::at(now / 10, 5_000).previous());
@@ -118,8 +120,8 @@ pub(crate) fn snapshot_seconds(replica: &SortedReplica) -> f64 {
     nanos_each(&[(); 100], |()| drop(black_box(replica.leaf_index.clone()))) / 1e9
 }
 
-/// Returns the CPU time, in seconds, to restore a tree in which every leaf is dirty, excluding reads from the
-/// store.
+/// Returns the CPU time, in seconds, to restore a tree after a crash that makes every leaf need a scan,
+/// excluding reads from the store.
 pub(crate) fn recovery_seconds(replica: &SortedReplica) -> f64 {
     let (seconds, tree) = seconds(|| {
         let leaves = replica.leaf_index.leaves();
@@ -133,8 +135,8 @@ pub(crate) fn recovery_seconds(replica: &SortedReplica) -> f64 {
     seconds
 }
 
-/// Returns the maximum numbers of leaves scanned to split the index at a token and to rejoin it, over
-/// `tokens` random tokens.
+/// Splits the leaf index at `tokens` random positions, and joins it again each time. Returns the most leaves
+/// that any split had to scan, and the most that any join had to scan.
 pub(crate) fn leaves_scanned_at_tokens(replica: &SortedReplica, tokens: u64) -> (u64, u64) {
     let mut split = 0;
     let mut joined = 0;

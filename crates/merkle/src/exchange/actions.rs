@@ -4,7 +4,7 @@ use super::message::MerkleMessage;
 use crate::entries::TreeEntry;
 use crate::interval::PrefixInterval;
 
-/// An event that the driver passes to an exchange.
+/// An input to an exchange: a message from the peer, or the result of a scan of the local store.
 #[derive(Clone, Debug)]
 pub enum MerkleEvent {
     /// A message from the peer arrived.
@@ -18,7 +18,7 @@ pub enum MerkleEvent {
     },
 }
 
-/// An action that the driver must execute for an exchange, in the order returned.
+/// An action that an exchange asks its caller to execute. Actions must be executed in the order returned.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum MerkleAction {
     /// Send this message to the peer.
@@ -28,8 +28,8 @@ pub enum MerkleAction {
     /// outstanding.
     Scan(PrefixInterval),
     /// The given side has more than twice as many keys as the other, so streaming all its keys in order would
-    /// be cheaper than finding each difference. The driver may drop the exchange and stream, or continue.
-    /// This action precedes any scan, and occurs at most once.
+    /// be cheaper than finding each difference. The caller may either abandon the exchange and stream the
+    /// keys, or ignore this action. This action precedes any scan, and occurs at most once.
     SuggestBulk(ReplicaSide),
     /// The local records at these positions are missing or different on the peer, and should be sent to it.
     /// The positions are sorted, and the initiator gets at most [`DIFFERENCES_MAX`](crate::DIFFERENCES_MAX).
@@ -54,8 +54,9 @@ pub struct MerkleDiffResult {
     /// True if the 64-bit salted root hashes were equal, so both replicas had the same contents. Nothing else
     /// proves equality: an exchange that finds no differences may have missed some.
     pub roots_equal: bool,
-    /// If the exchange stopped early at a limit, the position from which the next exchange should start.
-    /// There may be more differences from this position on. Always `None` on the responder.
+    /// If the exchange reached a limit on its work before it had compared the whole tree, the position at
+    /// which the next exchange should start. There may be more differences from this position on. Always
+    /// `None` on the responder.
     pub resume: Option<u128>,
     /// The cost of the exchange.
     pub stats: MerkleDiffStats,
@@ -66,9 +67,9 @@ pub struct MerkleDiffResult {
 pub struct MerkleDiffStats {
     /// Messages sent and received.
     pub messages: u8,
-    /// The number of leaves examined entry by entry. Each was scanned once, except single-position leaves,
-    /// which need no scan.
+    /// The number of leaves whose keys were compared individually. Each such leaf cost one scan of the store,
+    /// unless it covers only a single position.
     pub leaves: u64,
-    /// The number of keys that the driver read.
+    /// The number of keys that the scans read from the store.
     pub keys_scanned: u64,
 }

@@ -7,7 +7,7 @@ use crate::interval::PrefixInterval;
 use crate::roots::{ReplicaGroup, TreeMismatchError};
 
 /// An error that ends an exchange. The exchange has reported no differences, which does not mean that the
-/// replicas are equal. The driver should start a new exchange with a new salt, unless the variant says that
+/// replicas are equal. The caller should start a new exchange with a new salt, unless the variant says that
 /// retrying will not help.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, thiserror::Error)]
 pub enum ExchangeError {
@@ -17,9 +17,9 @@ pub enum ExchangeError {
     /// The peer divides the ring into a different number of partitions. Retrying will not help.
     #[error("the other member's partition is {other} bits deep, this one's {own}")]
     Depth {
-        /// The depth of the local interval.
+        /// The length, in bits, of the prefix that all positions in the local partition share.
         own: u8,
-        /// The depth that the peer announced.
+        /// The prefix length of the peer's partition, in bits.
         other: u8,
     },
     /// The two snapshots have different cutoffs. The responder must take its snapshot at the cutoff that
@@ -54,10 +54,10 @@ pub enum ExchangeError {
     /// The exchange exceeded the maximum number of messages.
     #[error("no end after {TURNS_MAX} messages")]
     TooManyTurns,
-    /// The driver's scan was invalid.
+    /// The entries that the caller supplied for a scan were out of order or outside the requested interval.
     #[error("scan of {0:?}: {1}")]
     Scan(PrefixInterval, #[source] InvalidScanError),
-    /// The driver supplied a scan that was not requested.
+    /// The caller supplied the result of a scan that the exchange had not requested.
     #[error("a scan of {0:?} that was not asked for")]
     UnexpectedScan(PrefixInterval),
     /// The exchange has already finished or failed.

@@ -7,26 +7,29 @@ use std::collections::BTreeMap;
 use super::scan_cache::PositionDigest;
 use crate::digest::salted_hash;
 
-/// The number of bits of each item's salted hash that a list contains.
+/// Determines the length of the hashes in a hash list, which has one truncated hash for each *item* (the keys
+/// at one position).
 ///
-/// A difference is missed if an item that only one side has gets the same truncated hash as an item that only
-/// the other side has, because the two then appear to match. The more unmatched items there are, the more
-/// likely such a collision is. Hashes are therefore wider in a long list, and wider still if the receiver has
-/// far more keys than the sender.
+/// Suppose that each side has an item that the other lacks. If their truncated hashes collide, the two items
+/// appear to match, and the difference is missed. The more items differ, the more likely such a collision is.
+/// Hashes are therefore wider in a long list, and wider still if the receiver has far more keys than the
+/// sender.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(super) enum HashWidth {
-    /// Both sides have similar key counts. Even if all items differ, at most one in 8,192 is missed.
+    /// The list's receiver does not have far more keys than its sender. Even if all items differ, at most one
+    /// in 8,192 is missed.
     Narrow,
-    /// The peer has far more keys than the local side.
+    /// The list's receiver has far more keys than its sender, so each hash has more chances to collide.
     Wide,
-    /// Full-width hashes, for an exchange that must miss nothing.
+    /// Hashes of `EXACT_BITS` bits, for an exchange that must miss no difference.
     Exact,
 }
 
-/// The width of all hashes in an exact exchange, in bits.
+/// The width, in bits, of all hashes in an exchange that must miss no difference. See
+/// [`MerkleExchange::exact`](super::MerkleExchange::exact).
 pub(super) const EXACT_BITS: u32 = 60;
 
-/// A sender uses wide hashes if the receiver has more than about this many times as many keys.
+/// The ratio of the receiver's key count to the sender's above which a list uses [`HashWidth::Wide`].
 const WIDE_RATIO: u64 = 8;
 
 impl HashWidth {
@@ -35,7 +38,7 @@ impl HashWidth {
         if peer_count / WIDE_RATIO <= local_count { Self::Narrow } else { Self::Wide }
     }
 
-    /// Returns the bits per item in a list of `items` items.
+    /// Returns the width of each hash, in bits, in a list of `items` hashes.
     pub(super) const fn bits(self, items: usize) -> u32 {
         let spare = match self {
             Self::Narrow => 13,
@@ -51,7 +54,8 @@ pub(super) fn short_hash(item: &PositionDigest, salt: u64, bits: u32) -> u64 {
     salted_hash(&item.digest, salt) & (u64::MAX >> (64 - bits))
 }
 
-/// The truncated hashes of all of one side's items in a cell, in position order.
+/// Describes one replica's keys in an interval: one truncated hash for each position that has keys, in
+/// position order.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub(super) struct HashList {
     pub(super) width: HashWidth,
@@ -66,16 +70,17 @@ impl HashList {
     }
 }
 
-/// The items that did not match between the local side and the peer's list.
+/// The result of comparing the local keys in an interval with the peer's list of hashes for that interval.
 #[derive(Clone, PartialEq, Eq, Default, Debug)]
 pub(super) struct ListDiff {
-    /// The positions of the unmatched local items.
+    /// The positions of the local keys whose hashes have no match in the peer's list.
     pub(super) local: Vec<u128>,
-    /// The indices of the unmatched items in the peer's list.
+    /// The indices of the hashes in the peer's list that have no local match.
     pub(super) remote: Vec<usize>,
 }
 
-/// Matches local items against the peer's list.
+/// Compares the hashes of the local `items` with the peer's `list` of hashes for the same interval, and
+/// returns those on each side that have no match.
 ///
 /// If a hash occurs more often on one side than on the other, it is unknown which of the items with that hash
 /// differ, so all of them count as unmatched. Reporting an equal item costs only a read, whereas missing a

@@ -1,9 +1,11 @@
 //! The messages of a Merkle exchange, and their wire format.
 //!
+//! In this layout, the number after a field is its size in bytes. A body begins with a tag byte: 0, 1 or 2.
+//!
 //! ```text
 //! message: version 1 | partition varint | n 1 | salt 8 | turn 1 | body
-//! body:    0 open    scheme 1 | key id 4 | cutoff varint | depth 1 | start 0 or 1 + varint | count varint |
-//! root 8
+//! body:    0 open    scheme 1 | key id 4 | cutoff varint | depth 1 | start (optional varint) |
+//!                    count varint | root 8
 //!          1 equal   (nothing)
 //!          2 turn    count varint | length varint | packed bits
 //! ```
@@ -36,7 +38,7 @@ pub struct MerkleMessage {
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub(super) enum MessageBody {
     Open(OpenPayload),
-    /// The roots were equal.
+    /// The responder's root hash equals the initiator's, so the exchange is finished.
     Equal,
     Turn(TurnPayload),
 }
@@ -46,12 +48,13 @@ pub(super) enum MessageBody {
 pub(super) struct OpenPayload {
     pub(super) scheme: u8,
     pub(super) key_id: TreeKeyId,
-    /// The cutoff at which both sides must take their snapshots.
+    /// The point in time as of which both sides must take their snapshots.
     pub(super) cutoff: Cutoff,
-    /// The depth of the partition's interval. Nodes that divide the ring differently must not compare their
-    /// partitions.
+    /// The length, in bits, of the prefix that all positions in the partition share. Different lengths mean
+    /// that the nodes divide the ring differently, so their partitions must not be compared.
     pub(super) depth: u8,
-    /// Differences below this position are not reported.
+    /// The position at which the comparison starts, if this exchange continues one that stopped early.
+    /// Differences below it are not reported.
     pub(super) start: Option<u128>,
     /// The number of keys that the initiator has.
     pub(super) count: u64,

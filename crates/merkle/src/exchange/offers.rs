@@ -2,8 +2,9 @@
 //! offers. An *offer* describes the sender's keys in an interval of positions (a *cell*), either as one hash
 //! or as a list with one hash per position (an *item*). Malformed input never causes a panic.
 //!
-//! In this grammar, `0` and `1` are single bits. The *end* is the position at which the sender stopped
-//! because of a limit. A *shape* describes how a cell is halved recursively, and gives the hash of each part.
+//! In this grammar, `0` and `1` are single bits. The *start* is the position at which the exchange began
+//! comparing. The *end* is the position at which the sender stopped comparing, if it reached a limit on its
+//! work. A *shape* describes how a cell is halved recursively, and gives the hash of each part.
 //!
 //! ```text
 //! turn:   bit + 128 (the end, if any) | set of the offers with a response | per such offer, in order:
@@ -19,16 +20,18 @@ use crate::interval::{POSITION_BITS, PrefixInterval};
 
 /// The maximum number of differences that one exchange reports.
 pub const DIFFERENCES_MAX: usize = 16_384;
-/// The maximum number of offers in one message.
+/// The maximum number of intervals that one message may ask its receiver to compare.
 pub(super) const OFFERS_MAX: usize = 1 << 18;
-/// The hash width, in bits, of the cells into which the whole tree is first split. It exceeds
-/// `CELL_HASH_BITS` because these cells are large, so one collision can hide many differences.
+/// The width, in bits, of the hashes of the intervals into which an exchange first splits the whole tree. It
+/// exceeds `CELL_HASH_BITS` because these intervals are large, so one collision can hide many differences.
 const FIRST_HASH_BITS: u32 = 18;
-/// The hash width of all other cells, in bits. Each time a differing cell is compared, its hashes collide
-/// with a probability of 1 in 32,768.
+/// The width, in bits, of the hash of an interval that results from any split but the first. If the
+/// interval's keys differ between the replicas, the two hashes still collide with a probability of 1 in
+/// 32,768.
 const CELL_HASH_BITS: u32 = 15;
 
-/// Returns the hash width of the subcells of `cell`. `root` is the interval of the entire tree.
+/// Returns the width, in bits, of the hashes that are sent for the parts of the interval `cell` when it is
+/// split. `root` is the interval of the entire tree.
 pub(super) fn hash_bits(cell: PrefixInterval, root: PrefixInterval, is_exact: bool) -> u32 {
     if is_exact {
         EXACT_BITS
@@ -39,22 +42,23 @@ pub(super) fn hash_bits(cell: PrefixInterval, root: PrefixInterval, is_exact: bo
     }
 }
 
-/// An offer in the last message that the local side sent. The peer responds to an offer only if it finds a
-/// difference.
+/// An interval of positions (`cell`) that the local side asked the peer to compare in its last message. The
+/// peer responds only for the intervals in which it finds a difference.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub(super) enum SentOffer {
-    /// A cell's hash.
+    /// The message had one hash for all keys in `cell`.
     Hash { cell: PrefixInterval },
-    /// The hashes of all items in a cell, possibly none. `positions` records the position of each listed
-    /// item.
+    /// The message had one hash for each position in `cell` that has keys. `positions` holds those positions,
+    /// possibly none, in the order of the hashes.
     List { cell: PrefixInterval, positions: Vec<u128> },
 }
 
-/// An offer in the peer's last message, which the local side must compare with its own keys.
+/// The peer's description of its keys in an interval of positions (`cell`), which the local side must compare
+/// with its own keys. It is usually one hash of the whole interval, or a list with one hash per position.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub(super) enum PeerOffer {
-    /// The cell is already known to differ, and the peer has keys in it. This offer is never sent. The
-    /// responder creates it for the whole tree when the root hashes differ.
+    /// The interval is already known to differ, and the peer has keys in it. No message encodes this variant:
+    /// the responder creates it for the whole tree when the root hashes differ.
     Unequal {
         cell: PrefixInterval,
     },
@@ -80,7 +84,7 @@ impl PeerOffer {
 /// The decoded payload of a message.
 #[derive(Default, Debug)]
 pub(super) struct DecodedTurn {
-    /// The peer's offers, in position order.
+    /// The intervals that the peer asks the local side to compare, with the peer's hashes, in position order.
     pub(super) peer_offers: Vec<PeerOffer>,
     /// The local positions that are missing or different on the peer.
     pub(super) differing: Vec<u128>,
@@ -88,8 +92,9 @@ pub(super) struct DecodedTurn {
     pub(super) end: Option<u128>,
 }
 
-/// Decodes the payload of a message that responds to `offers`. `root` is the interval of the entire tree, and
-/// `start` is the position at which the exchange begins.
+/// Decodes the payload of a message from the peer. `offers` are the intervals that the previous local message
+/// asked the peer to compare. `root` is the interval of the entire tree, and `start` is the position at which
+/// the exchange begins.
 pub(super) fn decode_turn(
     packed: &[u8],
     offers: &[SentOffer],

@@ -19,33 +19,36 @@ use crate::wire::MESSAGE_BYTES_MAX;
 
 /// The approximate number of intervals (cells) into which the first response splits the whole tree.
 const FIRST_CELLS: u64 = 512;
-/// The approximate number of cells into which later responses split a differing cell.
+/// The approximate number of parts into which a differing interval is split, unless it is the whole tree.
 const FANOUT: u64 = 64;
-/// Chooses between fewer messages and fewer bytes. If at most this many of the peer's cells differ, the
-/// response lists the hash of every key in each small cell, which saves a round trip. If more differ, the
-/// response first splits the small cells into parts of `FINE_KEYS` keys. Only the parts that differ are
-/// listed later, which saves bytes.
-const LISTED_AT_ONCE_MAX: usize = 24;
-/// The maximum number of keys in each part, when a small cell is split further to save bytes. See
-/// `LISTED_AT_ONCE_MAX`.
-const FINE_KEYS: u64 = 8;
-/// The maximum number of local keys in a *small* cell: an interval that is small enough to send one hash per
-/// key instead of splitting it again.
+/// The number of differing intervals up to which a response favours fewer messages over fewer bytes.
 ///
-/// The value is higher than `LEAF_KEYS_MAX` on purpose. The peer often offers one of its own leaves, which
-/// has up to `LEAF_KEYS_MAX` keys on the peer, and may have somewhat more here. Splitting such an interval
+/// Up to this number, the response sends one hash per key for each differing interval of at most
+/// `SMALL_KEYS_MAX` keys. Above it, the response splits those intervals once more, into parts of about
+/// `FINE_KEYS` keys. That costs another message, but per-key hashes are then needed only for the parts that
+/// differ.
+const LISTED_AT_ONCE_MAX: usize = 24;
+/// The maximum number of keys in each part, when a small interval is split once more to avoid sending a hash
+/// for each of its keys. See `LISTED_AT_ONCE_MAX`.
+const FINE_KEYS: u64 = 8;
+/// The maximum number of local keys in a differing interval for which a response sends one hash per key. A
+/// larger interval is split instead.
+///
+/// The value is higher than `LEAF_KEYS_MAX` on purpose. The interval is often one of the peer's leaves, so it
+/// has up to `LEAF_KEYS_MAX` keys on the peer, and may have somewhat more locally. Splitting such an interval
 /// once more would cost an extra message.
 const SMALL_KEYS_MAX: u64 = LEAF_KEYS_MAX * 3 / 2;
 /// The limits on the work for one message, and on the differences that one exchange reports.
 ///
-/// A response handles the peer's cells (the intervals to compare) in position order. It stops when it reaches
-/// a limit, and leaves the remaining cells to the next exchange. The first cell is always handled.
+/// The peer's message names intervals to compare, and the response handles them in position order. When it
+/// reaches a limit, it leaves the remaining intervals to the next exchange. The first interval is always
+/// handled.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct ExchangeLimits {
     /// The maximum number of differing positions that an exchange reports.
     pub(super) differences: usize,
-    /// Once a response has this many bytes, it handles no more of the peer's cells. The last cell that it
-    /// handles may add up to as many bytes again.
+    /// Once a response has this many bytes, it handles no more of the intervals that the peer asked to
+    /// compare. The limit is checked between intervals, so a response may grow to twice this size.
     pub(super) turn_bytes: usize,
     /// Once this many local leaves have been examined for one response, the response handles no more of the
     /// intervals that the peer asked to compare. This limit bounds the scans that one message can cause.
@@ -72,7 +75,7 @@ pub(super) struct ExchangeParams {
 /// An encoded response, and the differences found while building it.
 pub(super) struct TurnResponse {
     pub(super) packed: Vec<u8>,
-    /// The cells that the response asks the peer to compare. If there are none, the exchange is finished.
+    /// The intervals that the response asks the peer to compare. If there are none, the exchange is finished.
     pub(super) offers: Vec<SentOffer>,
     /// The local positions that are missing or different on the peer.
     pub(super) found: Vec<u128>,
@@ -80,8 +83,8 @@ pub(super) struct TurnResponse {
     pub(super) end: Option<u128>,
 }
 
-/// Builds the response to the peer's offers, in position order. Returns `None` if `scan_cache` needs scans
-/// first.
+/// Compares the hashes in `peer_offers` with the local keys, in position order, and builds the response.
+/// Returns `None` if some leaves must be scanned first; `scan_cache` then records which ones.
 pub(super) fn build_response(
     peer_offers: &[PeerOffer],
     params: ExchangeParams,
@@ -116,15 +119,16 @@ struct ResponseWriter<'a> {
     scan_cache: &'a mut ScanCache,
     /// The encoded responses to the peer's offers. `finish` puts the message's header before them.
     bits: BitWriter,
-    /// The indices of the peer's offers that have a response.
+    /// Identifies the intervals that `bits` has a response for, by their indices in the peer's message. An
+    /// interval in which nothing differs gets no response.
     responded: Vec<usize>,
     offers: Vec<SentOffer>,
     found: Vec<u128>,
     /// The number of differing positions found so far, on either side.
     differences: usize,
     leaves: LeafCounter,
-    /// True if so many cells differ that small cells are split further before their keys are listed. See
-    /// `LISTED_AT_ONCE_MAX`.
+    /// True if more than `LISTED_AT_ONCE_MAX` of the peer's hashes differ. To save bytes, the response then
+    /// splits even a small interval, instead of sending a hash for each of its keys.
     fine: bool,
     end: Option<u128>,
 }
@@ -143,7 +147,9 @@ impl LeafCounter {
 }
 
 impl ResponseWriter<'_> {
-    /// Returns, for each of the peer's offers, whether it is a hash that differs from the local one.
+    /// Returns one flag for each of `peer_offers`: true if the peer's hash of the whole interval differs from
+    /// the local hash. The flag is false for a list of per-key hashes, which `respond_to_list` compares
+    /// later.
     fn differing_cells(&mut self, peer_offers: &[PeerOffer]) -> Vec<bool> {
         let mut differing = vec![false; peer_offers.len()];
         for (offer, differs) in peer_offers.iter().zip(&mut differing) {
@@ -158,8 +164,8 @@ impl ResponseWriter<'_> {
                     if indexed.is_none() {
                         self.touch_leaf_around(*cell);
                     }
-                    // If the digest needs a scan, treat the cell as equal for now. This response is then
-                    // discarded, and built again after the scan.
+                    // If the local digest is unknown until a leaf is scanned, treat the interval as equal for
+                    // now. `build_response` then discards this response, and is called again after the scan.
                     let digest = indexed.or_else(|| self.scan_cache.digest_of(*cell));
                     digest.is_some_and(|digest| digest.is_empty() || self.cell_hash(digest, *bits) != *hash)
                 }
@@ -170,8 +176,8 @@ impl ResponseWriter<'_> {
     }
 
     /// Returns true if a limit has been reached, so that the response must stop before `cell`. Records the
-    /// position at which it stops. No limit is reached before the first cell, so every exchange makes
-    /// progress.
+    /// position at which it stops. No limit is reached before the first interval of a message, so every
+    /// exchange makes progress.
     fn is_full(&mut self, cell: PrefixInterval) -> bool {
         let full = self.bits.len() >= self.params.limits.turn_bytes
             || self.leaves.count >= self.params.limits.turn_leaves
@@ -195,8 +201,9 @@ impl ResponseWriter<'_> {
         }
     }
 
-    /// Responds to a cell whose hash differs. Splits a large cell and sends a hash of each part. For a small
-    /// cell, sends a hash of each item.
+    /// Encodes the response for the interval `cell`, whose hash differs from the peer's. If the interval has
+    /// many local keys, splits it and sends a hash of each part. Otherwise sends one hash for each position
+    /// that has keys.
     fn respond_to_cell(&mut self, cell: PrefixInterval) {
         let digest = self.scan_cache.leaf_index().digest_of(cell);
         if let Some(digest) = digest
@@ -228,8 +235,9 @@ impl ResponseWriter<'_> {
         }
     }
 
-    /// Compares the peer's hash list for `cell` with the local items. Records the local items that are
-    /// missing or different on the peer, and tells the peer which of its items are missing or different here.
+    /// Compares the local keys in the interval `cell` with the peer's `list`, which has one hash per
+    /// position. Records the local positions that are missing or different on the peer, and tells the peer
+    /// which of its hashes have no local match.
     fn respond_to_list(&mut self, index: usize, cell: PrefixInterval, list: &HashList) {
         let Some(items) = self.items_up_to_limit(cell, list.hashes.len()) else { return };
         let mut diff = compare(&items, list, self.params.salt);
@@ -244,12 +252,12 @@ impl ResponseWriter<'_> {
         }
     }
 
-    /// Returns the local items in `cell`, or `None` if scans are needed first. `listed` is the length of the
-    /// peer's hash list for the cell.
+    /// Returns the local items (one digest per position) in the interval `cell`, or `None` if scans are
+    /// needed first. `listed` is the number of items that the peer has in the interval.
     ///
-    /// At most `listed` local items can match, so every further item is certainly a difference. Once those
-    /// further items reach the limit on reported differences, the function reads no more leaves, and records
-    /// that the exchange ends there.
+    /// If the local side has `n` items, at least `n - listed` of them differ from the peer's. The function
+    /// stops reading leaves once that number would reach the limit on reported differences, or once it has
+    /// examined too many leaves. It then records the position at which the next exchange must resume.
     fn items_up_to_limit(&mut self, cell: PrefixInterval, listed: usize) -> Option<Vec<PositionDigest>> {
         let budget = (self.params.limits.differences - self.differences + listed) as u64;
         let mut items = Vec::new();
@@ -272,15 +280,16 @@ impl ResponseWriter<'_> {
         if complete {
             return Some(items);
         }
-        // The comparison must wait for scans. Count the differences that are already certain, so that later
-        // cells do not request scans that the limit would make useless.
+        // The comparison must wait for scans, but the local keys in excess of the peer's `listed` are certain
+        // to differ. Count them now, so that no scans are requested for intervals that lie beyond the limit
+        // on differences.
         self.differences +=
             usize::try_from(local_count.min(budget)).map_or(0, |count| count.saturating_sub(listed));
         None
     }
 
-    /// Removes the local differences that this exchange must not report: those below its start, and those
-    /// that exceed the limit on their number.
+    /// Removes the positions that this exchange must not report from `diff.local`: those below the position
+    /// at which the exchange started, and those beyond the maximum number of differences.
     fn limit(&mut self, diff: &mut ListDiff) {
         diff.local.retain(|position| *position >= self.params.start);
         let budget = self.params.limits.differences - self.differences;
@@ -290,8 +299,9 @@ impl ResponseWriter<'_> {
         }
     }
 
-    /// Halves `cell` recursively, until each part has at most `keys` keys or is a single leaf, and offers a
-    /// hash of `bits` bits for each part. Uses only the digests of leaves, so it needs no scan.
+    /// Halves `cell` recursively, until each part has at most `keys` keys or is a single leaf, and writes a
+    /// hash of `bits` bits for each part to the response. Uses only the digests of leaves, so it needs no
+    /// scan.
     fn put_halves_of_leaves(&mut self, cell: PrefixInterval, keys: u64, bits: u32) {
         let Some((lower, upper)) = cell.halves() else { return };
         for half in [lower, upper] {
@@ -308,8 +318,8 @@ impl ResponseWriter<'_> {
         }
     }
 
-    /// Halves `cell` recursively, until each part has at most `keys` of the scanned `items`, and offers a
-    /// hash of `bits` bits for each part. The parts may be smaller than a leaf.
+    /// Halves `cell` recursively, until each part has at most `keys` of the scanned `items`, and writes a
+    /// hash of `bits` bits for each part to the response. The parts may be smaller than a leaf.
     fn put_halves_of_items(&mut self, cell: PrefixInterval, items: &[PositionDigest], keys: u64, bits: u32) {
         let Some((lower, upper)) = cell.halves() else { return };
         let middle = items.partition_point(|item| item.position < upper.first());

@@ -13,9 +13,9 @@ use crate::leaf_index::LeafIndex;
 
 /// An *item*: the digest of all keys at one position, which is almost always a single key.
 ///
-/// Items are the smallest unit that an exchange compares, and it sends one hash for each item of a small
-/// interval. A client can create any number of keys at one position, and no split can separate them. With one
-/// hash per key, such a client could make a message arbitrarily long.
+/// An exchange compares a small interval by sending one hash per item, not one per key. The reason is that a
+/// client can create any number of keys at one position, and splitting the interval cannot separate them.
+/// With one hash per key, such a client could make a message arbitrarily long.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(super) struct PositionDigest {
     pub(super) position: u128,
@@ -24,11 +24,12 @@ pub(super) struct PositionDigest {
 
 pub(super) struct ScanCache {
     leaf_index: LeafIndex,
-    /// The items of each leaf scanned so far, by the leaf's first position.
+    /// The contents of each leaf scanned so far, as one digest per position. The map's key is the leaf's
+    /// first position.
     scanned: BTreeMap<u128, Vec<PositionDigest>>,
     /// The leaves that need a scan that has not been requested yet, by first position.
     missing: BTreeMap<u128, PrefixInterval>,
-    /// The leaves whose scans are outstanding, by first position.
+    /// The leaves whose scans were requested but have not completed, by first position.
     outstanding: BTreeMap<u128, PrefixInterval>,
     keys_scanned: u64,
 }
@@ -82,7 +83,8 @@ impl ScanCache {
         Some(self.items_of_leaf(&leaf, cell)?.iter().map(|item| item.digest).sum())
     }
 
-    /// Returns all items in a cell, or `None` if a scan is needed.
+    /// Returns one digest for each position in the interval `cell` that has keys. If some of the interval's
+    /// leaves have not been scanned, records that they need a scan and returns `None`.
     pub(super) fn items_of(&mut self, cell: PrefixInterval) -> Option<Vec<PositionDigest>> {
         let mut items = Vec::new();
         let mut complete = true;
@@ -95,8 +97,8 @@ impl ScanCache {
         complete.then_some(items)
     }
 
-    /// Returns the items of a leaf that lie in `cell`. If the leaf needs a scan, records that and returns
-    /// `None`.
+    /// Returns one digest for each position that has keys and lies in both `leaf` and the interval `cell`. If
+    /// the leaf has not been scanned, records that it needs a scan and returns `None`.
     pub(super) fn items_of_leaf(
         &mut self,
         leaf: &MerkleLeaf,
@@ -107,7 +109,8 @@ impl ScanCache {
             return Some(&[]);
         }
         if leaf.interval.is_point() {
-            // A single position needs no scan, because the leaf's digest is the item's digest.
+            // A leaf that covers a single position needs no scan, because its digest is already the digest of
+            // that position.
             self.scanned
                 .entry(first)
                 .or_insert_with(|| vec![PositionDigest { position: first, digest: leaf.digest }]);
@@ -124,7 +127,7 @@ impl ScanCache {
         &self.leaf_index
     }
 
-    /// Returns the non-empty leaves that overlap a cell.
+    /// Returns the non-empty leaves that overlap the interval `cell`.
     pub(super) fn leaves_of(&self, cell: PrefixInterval) -> Vec<MerkleLeaf> {
         self.leaf_index.leaves_overlapping(cell).filter(|leaf| !leaf.digest.is_empty()).collect()
     }
@@ -141,7 +144,7 @@ impl ScanCache {
     }
 }
 
-/// Groups a scan by position.
+/// Validates the entries of a scan, and combines the entries at each position into one digest.
 fn group_by_position(
     interval: PrefixInterval,
     entries: &[TreeEntry],

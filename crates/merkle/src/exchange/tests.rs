@@ -100,7 +100,8 @@ proptest! {
 
 #[test]
 fn turn_with_too_many_offers_is_rejected() {
-    // Encode more than `OFFERS_MAX` empty intervals, by answering each offer with 128 nested splits.
+    // Build a message that names more than `OFFERS_MAX` intervals. It splits each interval in `offers` 128
+    // levels deep, which yields 129 parts, and declares every part empty.
     let offers = vec![SentOffer::Hash { cell: PrefixInterval::WHOLE }; OFFERS_MAX / 128 + 1];
     let mut bits = BitWriter::default();
     bits.put_bit(false);
@@ -284,8 +285,8 @@ fn run_with(
 proptest! {
     #![proptest_config(ProptestConfig { rng_seed: RngSeed::Fixed(1), failure_persistence: None, ..ProptestConfig::with_cases(64) })]
 
-    /// An exchange may stop early at any limit, on either side. Resuming from the position at which it
-    /// stopped must find the remaining differences.
+    /// Either side may stop an exchange early, because it reaches any of the `ExchangeLimits`. Further
+    /// exchanges, each starting where the previous one stopped, must find the remaining differences.
     #[test]
     fn a_cursor_never_skips_a_difference(
         keys in proptest::collection::btree_map(any::<u128>().prop_map(|bits| bits >> (bits % 90)), 0u8..24, 0..600),
@@ -331,7 +332,7 @@ proptest! {
         for (side, found) in found.iter().enumerate() {
             let missed: Vec<_> = only(side).difference(found).copied().collect();
             prop_assert!(missed.is_empty(), "{:?}", missed);
-            // Two keys may have the same short hash, and then both are reported.
+            // An equal key is reported too if its truncated hash collides with that of a differing key.
             let false_positives: Vec<_> = found.difference(&only(side)).copied().collect();
             prop_assert!(false_positives.len() <= 2, "{:?}", false_positives);
         }
@@ -398,7 +399,8 @@ fn drifted_leaf_index_causes_no_panic() {
         (0..300).map(|key| TreeEntry { position: key << 119, entry_hash: EntryHash(key) }).collect();
     let accurate = leaf_index(&store);
     let mut drifted = accurate.clone();
-    // Remove entries twice, so that counts wrap below zero, and ignore the resulting scan requests.
+    // Corrupt the index: remove entries twice, so that key counts wrap below zero. The affected leaves
+    // request scans that would correct them, and the test ignores those requests.
     let removals = store[100..200].iter().flat_map(|entry| [entry, entry]);
     let scan_requests =
         removals.filter_map(|entry| drifted.apply(entry.position, Some(entry.entry_hash), None)).count();

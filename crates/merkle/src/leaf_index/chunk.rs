@@ -10,9 +10,11 @@ use crate::interval::PrefixInterval;
 /// The maximum number of leaves in a chunk. It bounds the cost of copying a shared chunk on write, and of
 /// searching one.
 const CHUNK_LEAVES_MAX: usize = 32;
-/// The number of leaves in a newly packed chunk, which leaves space for later splits.
+/// The maximum number of leaves in a newly built chunk. It is below `CHUNK_LEAVES_MAX`, so that some leaves
+/// can be split before the chunk overflows.
 const CHUNK_LEAVES_PACKED: usize = CHUNK_LEAVES_MAX * 3 / 4;
-/// A chunk with fewer leaves is repacked together with a neighbour.
+/// The minimum number of leaves in a chunk. A smaller chunk is merged with a neighbouring chunk, if there is
+/// one.
 const CHUNK_LEAVES_MIN: usize = CHUNK_LEAVES_MAX / 4;
 
 /// Adjacent leaves in position order.
@@ -27,8 +29,8 @@ impl LeafChunk {
         leaves.chunks(size).map(|leaves| Self(leaves.into()))
     }
 
-    /// Adds `delta` to a leaf's digest and flags the leaf as changed. Returns its interval if it is now
-    /// overfull.
+    /// Adds `delta` to the digest of the leaf at `index`, and flags the leaf as changed. Returns the leaf's
+    /// interval if the leaf now has too many keys and should be split.
     pub(super) fn add(&mut self, index: usize, delta: Digest) -> Option<PrefixInterval> {
         let leaf = &mut Arc::make_mut(&mut self.0)[index];
         leaf.add(delta);
@@ -57,8 +59,8 @@ impl LeafChunk {
         strided_search(&self.0, PackedLeaf::first, position)
     }
 
-    /// Returns the lowest position of the chunk. A temporarily empty chunk sorts last, and is repacked before
-    /// any search.
+    /// Returns the lowest position of the chunk, or `u128::MAX` if the chunk is empty. No search sees an
+    /// empty chunk, because the leaf index removes it immediately.
     pub(super) fn first(&self) -> u128 {
         self.0.first().map_or(u128::MAX, PackedLeaf::first)
     }

@@ -12,13 +12,14 @@ pub(crate) struct LeafFlags(u8);
 impl LeafFlags {
     /// The leaf has changed since it was last checkpointed.
     pub(crate) const CHANGED: Self = Self(1);
-    /// The store already has a dirty mark that covers the whole leaf, so further writes need none until the
-    /// next checkpoint. See [`MerkleTree::mark`](crate::MerkleTree::mark).
+    /// The store already records that the leaf's whole interval was written after the last checkpoint.
+    /// Further writes to the leaf need not record that again. See
+    /// [`MerkleTree::mark`](crate::MerkleTree::mark).
     pub(crate) const MARKED: Self = Self(2);
     /// The digest was restored after a crash and may be wrong, so the leaf must be scanned.
     pub(crate) const DIRTY: Self = Self(4);
-    /// The stored checkpoint has a leaf with the same first position, which is the key under which a leaf is
-    /// stored.
+    /// A checkpoint has saved this leaf, or an earlier leaf that started at the same position. If a join
+    /// removes this leaf, the next checkpoint must delete that saved copy.
     pub(crate) const CHECKPOINTED: Self = Self(8);
 
     pub(crate) const fn has(self, flags: Self) -> bool {
@@ -42,9 +43,11 @@ impl LeafFlags {
     /// Returns the flags of the leaf that results from joining this leaf with its `upper` sibling:
     ///
     /// - `CHANGED` is always set.
-    /// - `MARKED` is set if both siblings have it, because the marks must cover the whole joined leaf.
+    /// - `MARKED` is set only if both siblings have it, because the flag must hold for the leaf's whole
+    ///   interval.
     /// - `DIRTY` is set if either sibling has it, because one wrong digest makes the sum wrong.
-    /// - `CHECKPOINTED` is taken from the lower sibling, whose first position the joined leaf keeps.
+    /// - `CHECKPOINTED` is taken from the lower sibling, because a leaf is saved under its first position,
+    ///   and the joined leaf starts where the lower sibling did.
     const fn joined(self, upper: Self) -> Self {
         let both = self.0 & upper.0;
         let any = self.0 | upper.0;
@@ -58,7 +61,7 @@ pub(super) struct PackedLeaf {
     first: [u64; 2],
     sum: [u64; 2],
     /// The number of keys. Removing a key that was never added makes the count wrap below zero. The field is
-    /// signed so that widening it then gives the same value as the wrapped 64-bit count of a [`Digest`].
+    /// signed so that such a count, extended to 64 bits, equals the wrapped count of a [`Digest`].
     count: i32,
     depth: u8,
     pub(super) flags: LeafFlags,

@@ -2,7 +2,8 @@
 
 use std::hint::select_unpredictable;
 
-/// The distance around the interpolated index that is searched before falling back to the full list.
+/// The number of list elements that `interpolation_search` examines on each side of its first guess. If the
+/// result is not among them, the function searches the whole list.
 const WINDOW: usize = 8;
 
 /// Searches a short sorted list. Returns the index of the last interval that starts at or below `position`,
@@ -21,8 +22,8 @@ pub(super) fn strided_search<T>(intervals: &[T], first: impl Fn(&T) -> u128, pos
 /// Returns the index of the last interval that starts at or below `position`, among many intervals of mostly
 /// equal size. `firsts` holds their first positions.
 ///
-/// `fraction` / 2^64 says how far `position` lies into the whole range. The search first looks equally far
-/// into the list.
+/// `fraction` / 2^64 is the relative place of `position` in the range that the intervals cover, from 0 to 1.
+/// The search starts at the same relative place in `firsts`.
 pub(super) fn interpolation_search(firsts: &[u128], fraction: u64, position: u128) -> usize {
     let [guess, _] = halves(u128::from(fraction) * firsts.len() as u128);
     let guess = usize::try_from(guess).unwrap_or(firsts.len());

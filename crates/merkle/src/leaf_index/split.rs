@@ -19,8 +19,8 @@ pub enum LeafIndexJoinError {
     /// The indexes cover different intervals.
     #[error("{0:?} is another interval than {1:?}")]
     Interval(PrefixInterval, PrefixInterval),
-    /// The key ranges overlap: the lower index has a non-empty leaf entirely at or above the token, or the
-    /// upper index has one entirely below it.
+    /// The indexes are not separated by the position at which they were to be joined. The lower index has a
+    /// non-empty leaf entirely at or above that position, or the upper index has one entirely below it.
     #[error("there are keys on the wrong side of {0:#034x}")]
     Overlapping(u128),
     /// The scan was invalid.
@@ -29,8 +29,9 @@ pub enum LeafIndexJoinError {
 }
 
 impl LeafIndex {
-    /// Returns the leaf that must be scanned before this index can be split at `token`. Returns `None` if the
-    /// token is on a leaf boundary, in an empty leaf, or outside the index.
+    /// Returns the leaf whose entries [`split_off`](Self::split_off) needs in order to split this index at
+    /// the position `token`. Returns `None` if the token is on a leaf boundary, in an empty leaf, or outside
+    /// the index.
     #[must_use]
     pub fn scan_to_split(&self, token: u128) -> Option<PrefixInterval> {
         let leaf = self.leaf_at(token)?;
@@ -40,7 +41,7 @@ impl LeafIndex {
     /// Splits the index at the position `token`, keeping the keys below it and returning an index of the
     /// other keys. `scanned` must be all of the store's entries in the leaf that
     /// [`scan_to_split`](Self::scan_to_split) returns, in position order. If the scan disagrees with that
-    /// leaf's digest, the scan wins.
+    /// leaf's digest, the digest is corrected.
     ///
     /// # Errors
     /// Fails if the entries are out of order or outside the leaf that contains the token. The index is
@@ -74,9 +75,10 @@ impl LeafIndex {
         Ok(upper)
     }
 
-    /// Returns the positions that must be scanned before this index can be joined with `upper`. This index
-    /// has the keys below `token`, and `upper` has the keys from `token` on. The range lies within one leaf
-    /// of one index. Returns `None` if no scan is needed, for example directly after a split.
+    /// Returns the range of positions whose entries [`join`](Self::join) needs in order to join this index
+    /// with `upper`. This index has the keys below the position `token`, and `upper` has the keys from
+    /// `token` on. The range is never larger than one leaf. Returns `None` if no scan is needed, for example
+    /// directly after a split.
     #[must_use]
     pub fn scan_to_join(&self, token: u128, upper: &Self) -> Option<RangeInclusive<u128>> {
         let lower_last = self.last_nonempty()?;
@@ -91,7 +93,7 @@ impl LeafIndex {
     }
 
     /// Joins this index, with keys below `token`, and `upper`, with keys from `token` on. `scanned` must be
-    /// all entries of both stores in [`scan_to_join`](Self::scan_to_join), in position order.
+    /// all entries in the range that [`scan_to_join`](Self::scan_to_join) returns, in position order.
     ///
     /// # Errors
     /// Fails if the intervals differ, the key ranges overlap, or the scan is invalid.
@@ -108,9 +110,10 @@ impl LeafIndex {
         let below = |first: u128| self.leaves().take_while(move |leaf| leaf.interval.last() < first);
         let above = |last: u128| upper.leaves().skip_while(move |leaf| leaf.interval.first() <= last);
         let mut leaves: Vec<MerkleLeaf>;
-        // The last non-empty leaf of the lower index and the first of the upper index may overlap, and then
-        // one contains the other. The result uses the smaller leaves of the other index in place of the
-        // larger leaf, and the larger leaf's keys are added to them.
+        // The last non-empty leaf of the lower index may overlap the first non-empty leaf of the upper index.
+        // One of the two, `coarser`, then contains the other. Within `coarser`, the result takes its leaves
+        // from the index that divides the interval more finely, and adds the keys of `coarser` to those
+        // leaves.
         let coarser = if lower_last.interval.covers(&upper_first.interval) {
             lower_last.interval
         } else {
@@ -170,7 +173,7 @@ fn add_entries(
     Ok(())
 }
 
-/// Returns empty leaves that tile `from..=to`, or no leaves if either bound is `None`.
+/// Returns empty leaves that cover exactly `from..=to`, or no leaves if either bound is `None`.
 fn empty_leaves(from: Option<u128>, to: Option<u128>) -> impl Iterator<Item = MerkleLeaf> {
     let gap = from.zip(to).into_iter();
     gap.flat_map(|(from, to)| PrefixInterval::tile(from, to))

@@ -48,7 +48,7 @@ pub(crate) fn scan(store: &ModelStore, interval: PrefixInterval) -> Vec<TreeEntr
         .collect()
 }
 
-/// Writes one key, and refines its leaf if the leaf is overfull.
+/// Writes or deletes one key, and splits its leaf if the leaf now has too many keys.
 fn put(leaf_index: &mut LeafIndex, store: &mut ModelStore, at: (u128, u16), new: Option<EntryHash>) {
     let old = match new {
         Some(new) => store.insert(at, new),
@@ -184,8 +184,8 @@ fn scan_overrides_a_drifted_digest() {
     );
     assert_eq!(leaf_index.refine(PrefixInterval::WHOLE, &[entry(2, 21)]), Ok(RefineOutcome::Drifted));
     assert_eq!(leaf_index.total(), Digest { count: 1, sum: 21 });
-    // Removing records that were never added wraps the count. The leaf then requests a scan, which corrects
-    // it.
+    // Removing records that were never added makes the key count wrap below zero. The leaf then appears to
+    // have too many keys and requests a scan, which corrects its digest.
     assert_eq!(leaf_index.apply(3, Some(EntryHash(1)), None), None);
     assert_eq!(leaf_index.apply(3, Some(EntryHash(1)), None), Some(PrefixInterval::WHOLE));
     assert_eq!(leaf_index.refine(PrefixInterval::WHOLE, &[]), Ok(RefineOutcome::Drifted));
@@ -240,7 +240,7 @@ proptest! {
             put(&mut leaf_index, &mut store, (position_of(seed, key), key), Some(EntryHash(scatter(!seed, key))));
         }
         for (token, index, kind) in tokens {
-            // Choose a token that is arbitrary, at a key, or at the start of a leaf.
+            // Choose the position at which to split: an arbitrary one, that of a key, or the start of a leaf.
             let positions: Vec<u128> = match kind {
                 0 => vec![token],
                 1 => store.keys().map(|at| at.0).chain([token]).collect(),
@@ -269,8 +269,8 @@ proptest! {
             prop_assert!(around.len() as u64 <= LEAF_KEYS_MAX);
             leaf_index = leaf_index.join(token, &upper, &around).unwrap();
             prop_assert_eq!(leaf_index.total(), scan(&store, PrefixInterval::WHOLE).into_iter().map(|entry| entry.entry_hash).collect());
-            // The leaf at the boundary may be overfull after the join. The next write to it would request a
-            // scan.
+            // The leaf that contains `token` gets keys from both parts, so it may have too many after the
+            // join. Split it here, as the next write to it would.
             let overfull: Vec<_> = leaf_index.leaves().filter(|leaf| leaf.digest.count > LEAF_KEYS_MAX).map(|leaf| leaf.interval).collect();
             prop_assert!(overfull.len() <= 1);
             for leaf in overfull {

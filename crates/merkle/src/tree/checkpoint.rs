@@ -1,13 +1,13 @@
-//! Checkpoints of a Merkle tree, and recovery from them after a crash. The driver does the reading and
-//! writing.
+//! Checkpoints of a Merkle tree, and recovery from them after a crash. This module does no I/O; the crate's
+//! caller reads and writes the store.
 //!
 //! The persistent state is the leaves as of the last checkpoint, plus a *dirty mark* for every leaf written
 //! since. A mark is the interval of that leaf. It is stored in the same atomic batch as the first write to
 //! the leaf, so no write is durable without a mark.
 //!
 //! After a crash, a checkpointed leaf that overlaps a mark may have a stale digest. It is *dirty*, and must
-//! be scanned. A mark need not equal any checkpointed leaf, because leaves may have been split or joined
-//! since the checkpoint.
+//! be scanned. A mark's interval may be larger or smaller than the checkpointed leaves, because leaves may
+//! have been split or joined since the checkpoint.
 
 use std::collections::BTreeSet;
 
@@ -16,15 +16,17 @@ use crate::entries::MerkleLeaf;
 use crate::interval::PrefixInterval;
 use crate::leaf_index::{LeafFlags, LeafIndex};
 
-/// The changes to persist in one batch, so that recovery from a later crash scans only the leaves written
-/// since.
+/// The changes to a Merkle tree since its last checkpoint, to be stored in one atomic batch. After a crash,
+/// only the leaves written after the latest checkpoint need a scan.
 #[derive(Clone, PartialEq, Eq, Default, Debug)]
 pub struct TreeCheckpoint {
-    /// The leaves to store, each keyed by its first position and replacing any leaf stored there.
+    /// The leaves to store. The storage key of a leaf is the first position of its interval, and the leaf
+    /// replaces any leaf stored under that key.
     pub leaves: Vec<MerkleLeaf>,
-    /// The first positions of stored leaves to delete.
+    /// The stored leaves to delete, each identified by the first position of its interval.
     pub removed: Vec<u128>,
-    /// The dirty marks to delete.
+    /// The [dirty marks](crate::MerkleTree::mark) to delete. They marked stored digests as out of date, and
+    /// this checkpoint updates those digests.
     pub marks: Vec<PrefixInterval>,
 }
 
@@ -36,9 +38,12 @@ impl TreeCheckpoint {
     }
 }
 
-/// Builds a leaf index from checkpointed leaves, in position order, and dirty marks. A range is flagged as
-/// dirty, so that it will be scanned, if it has no leaf, if its leaves contradict each other, or if it
-/// overlaps a mark. Also returns the first positions of the invalid leaves that were dropped.
+/// Builds a leaf index from the `checkpointed` leaves, which are in position order. `marks` are the intervals
+/// that were written after the checkpoint. Also returns the first positions of the leaves that were dropped
+/// as invalid.
+///
+/// A range of positions is flagged as dirty, so that it will be scanned, if it overlaps a mark, or if its
+/// checkpointed leaves are missing or overlap each other.
 pub(super) fn restore(
     interval: PrefixInterval,
     checkpointed: impl IntoIterator<Item = MerkleLeaf>,
@@ -59,7 +64,9 @@ pub(super) fn restore(
     (LeafIndex::from_checkpoint(interval, leaves.into_iter()), invalid)
 }
 
-/// Fills gaps with dirty leaves, and drops leaves that overlap an earlier leaf or lie outside `interval`.
+/// Returns leaves that cover `interval` exactly, and the first positions of the leaves that were dropped. A
+/// checkpointed leaf is dropped if it overlaps an earlier one or lies outside `interval`. Gaps are filled
+/// with empty leaves that are flagged as needing a scan.
 fn tiled(
     interval: PrefixInterval,
     checkpointed: impl IntoIterator<Item = MerkleLeaf>,
@@ -93,7 +100,7 @@ fn tiled(
     (leaves, invalid)
 }
 
-/// Returns the marks that no other mark covers. They are disjoint and sorted.
+/// Returns the intervals in `marks` that do not lie inside another one. They are disjoint and sorted.
 fn outermost(marks: impl IntoIterator<Item = PrefixInterval>) -> Vec<PrefixInterval> {
     let mut marks: Vec<_> = marks.into_iter().collect();
     // Among marks with the same first position, the largest sorts first.

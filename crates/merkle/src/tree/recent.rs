@@ -2,8 +2,8 @@
 //! cutoff. Keys that were not written recently have no history, and are the same at every cutoff.
 //!
 //! Each recently written key has a *history*: its entry hash before the recent writes, and its latest version
-//! in each cutoff period since. The leaf index counts the newest version. To compare at a cutoff, that
-//! version is subtracted from the digests, and the last version before the cutoff is added.
+//! in each cutoff period since. The tree's digests contain only each key's newest version. To compute a
+//! digest as of a cutoff, the tree subtracts that version, and adds the last version before the cutoff.
 //!
 //! Writes are buffered, and applied to the histories in position order when the buffer is full or a query
 //! needs them. Written keys are scattered, so applying writes one by one would cost several cache misses
@@ -17,17 +17,18 @@ use crate::cutoff::{CUTOFF_PERIOD_MS, Cutoff, round_down_to_cutoff};
 use crate::digest::EntryHash;
 use crate::interval::PrefixInterval;
 
-/// The maximum number of superseded versions retained per key; the oldest is discarded first. Only timestamps
-/// far in the future reach this limit.
+/// The maximum number of old versions retained per key; the oldest is discarded first. Old versions normally
+/// expire long before there are this many, unless their timestamps are far in the future.
 pub(super) const VERSIONS_MAX: usize = 16;
-/// The maximum number of keys with a history. Once it is reached, a write to any other key gets no history.
-/// Every cutoff then includes that write, so it may appear as a difference while it is in flight.
+/// The maximum number of keys whose old versions are retained. Beyond this limit, a write to a further key is
+/// not recorded, so a snapshot cannot undo it. The write may then appear as a difference until it has reached
+/// all replicas.
 const HISTORIES_MAX: usize = 1 << 18;
-/// The lower and upper bound on the capacity of the write buffer. Between these bounds, the capacity equals
-/// the current number of histories.
+/// The bounds on the number of writes that are buffered before they are applied to the keys' histories.
+/// Within these bounds, the buffer holds as many writes as there are histories.
 const BUFFERED_WRITES_MAX: RangeInclusive<usize> = 16..=512;
 
-/// The map key of a history.
+/// Identifies the version history of one key in `HistoryTable::histories`.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 #[repr(Rust, packed(4))]
 struct HistoryKey {
@@ -42,8 +43,8 @@ type TimedHash = (u64, Option<EntryHash>);
 #[derive(Debug)]
 pub(super) struct RecentVersions {
     table: RefCell<HistoryTable>,
-    /// The oldest cutoff that can be queried. Of the versions before it, only each key's latest is kept.
-    /// While the horizon is `None`, no versions are retained.
+    /// The earliest cutoff as of which the keys' entry hashes can be computed. Of a key's versions before
+    /// that time, only the latest is kept. While this field is `None`, no versions are retained.
     horizon: Option<Cutoff>,
     /// The highest timestamp of any write.
     latest_ms: u64,
@@ -65,16 +66,18 @@ struct BufferedWrite {
     timestamp_ms: u64,
 }
 
-/// The recent versions of one key. Every key written in the last half minute has a history, so its size
-/// matters.
+/// The recent versions of one key. One of these exists for every key written in about the last half minute,
+/// so the struct must stay small.
 #[derive(Debug)]
 struct KeyHistory {
-    /// The key's entry hash before its recent versions.
+    /// The key's entry hash before the oldest retained version, or `None` if the key had no record then.
     base: Option<EntryHash>,
-    /// Superseded versions in timestamp order, at most one per cutoff period, and none in the period of the
-    /// current version.
+    /// The versions between `base` and `current`, in timestamp order. Time is divided into periods of
+    /// `CUTOFF_PERIOD_MS`, and only the last version of each period is kept. No version here is in the same
+    /// period as `current`.
     earlier: Box<[TimedHash]>,
-    /// The key's current entry hash, which identifies its history among those at the same position.
+    /// The key's current entry hash, or `None` if its record was removed. The key itself is not stored, so
+    /// this hash also tells apart keys that share a position.
     current: Option<EntryHash>,
     /// The timestamp of the current version.
     timestamp_ms: u64,
@@ -123,9 +126,9 @@ impl RecentVersions {
         }
     }
 
-    /// Sets the horizon, and discards the versions that only cutoffs before `horizon` need. Lowering the
-    /// horizon does not restore discarded versions, so the writes that replaced them stay included at every
-    /// cutoff.
+    /// Makes `horizon` the earliest cutoff that can be queried, and discards the versions that only earlier
+    /// cutoffs need. Moving the horizon back does not restore discarded versions: a query then sees the
+    /// versions that replaced them.
     pub(super) fn set_horizon(&mut self, horizon: Cutoff) {
         if self.horizon != Some(horizon) {
             self.histories().retain(|_, history| !history.prune(horizon));
@@ -156,12 +159,14 @@ impl RecentVersions {
             .any(|(_, history)| !cutoff.includes(history.timestamp_ms))
     }
 
-    /// Returns the highest timestamp in the key's history, rounded down to a cutoff period, or 0 if every
-    /// cutoff includes the key's record.
+    /// Returns the highest timestamp of the key's recent versions, rounded down to a multiple of
+    /// `CUTOFF_PERIOD_MS`, or 0 if the key has no recent versions. The key is identified by its `position`
+    /// and its `current` entry hash.
     pub(super) fn included_after_ms(&self, position: u128, current: Option<EntryHash>) -> u64 {
         let timestamp_ms = self.just_written(position, current).unwrap_or_else(|| {
             let histories = self.histories();
-            // Removed keys at the same position cannot be distinguished.
+            // Several histories can match, because all removed keys at this position have `None` as their
+            // current hash. Use the highest of their timestamps.
             let matching = histories
                 .range(key_range(position, position))
                 .filter(|(_, history)| history.current == current);
@@ -171,12 +176,12 @@ impl RecentVersions {
     }
 
     /// A fast path for `included_after_ms` that avoids applying the buffered writes. Returns the timestamp of
-    /// the last buffered write if all of these hold:
+    /// the last write in the buffer if all of these hold:
     ///
-    /// - The write is to this key.
-    /// - The write will be recorded in a history.
-    /// - No write so far has a timestamp in a later cutoff period, so the key's history cannot have one
-    ///   either.
+    /// - The write is to `position`, and produced the entry hash `current`.
+    /// - The write will be recorded in a history: it is recent enough, and the table is not full.
+    /// - No write to any key has a timestamp in a later period of `CUTOFF_PERIOD_MS`. The write's timestamp
+    ///   therefore rounds down to the same value as the key's highest timestamp.
     fn just_written(&self, position: u128, current: Option<EntryHash>) -> Option<u64> {
         let HistoryTable { histories, writes, .. } = &*self.table.borrow();
         let last = writes.last().filter(|write| (write.position, write.new) == (position, current))?;
@@ -186,7 +191,7 @@ impl RecentVersions {
             .then_some(last.timestamp_ms)
     }
 
-    /// Returns true if the cutoff is not below the horizon.
+    /// Returns true if `cutoff` is recent enough that the versions it needs have not been discarded.
     pub(super) fn can_rewind_to(&self, cutoff: Cutoff) -> bool {
         self.horizon.is_none_or(|horizon| horizon <= cutoff)
     }
@@ -256,8 +261,8 @@ impl KeyHistory {
         }
     }
 
-    /// Records a superseded version. Only the latest version of each cutoff period can be queried, so only
-    /// that one is kept.
+    /// Records a version that is older than the current one. Cutoffs are multiples of `CUTOFF_PERIOD_MS`, so
+    /// a query can only ever see the last version of each such period, and only that version is kept.
     fn insert_superseded(&mut self, timestamp_ms: u64, entry_hash: Option<EntryHash>) {
         let period = |timestamp_ms: u64| timestamp_ms / CUTOFF_PERIOD_MS;
         if period(timestamp_ms) == period(self.timestamp_ms) {
@@ -283,13 +288,15 @@ impl KeyHistory {
         }
     }
 
-    /// Returns the key's entry hash as of a cutoff that does not include the current version.
+    /// Returns the entry hash that the key had at `cutoff`. The current version must have been written at or
+    /// after `cutoff`.
     fn at(&self, cutoff: Cutoff) -> Option<EntryHash> {
         let included = self.earlier.partition_point(|(timestamp_ms, _)| cutoff.includes(*timestamp_ms));
         included.checked_sub(1).map_or(self.base, |last| self.earlier[last].1)
     }
 
-    /// Discards versions below the horizon. Returns true if the history is no longer needed.
+    /// Discards the versions written before `horizon`, keeping the last of them as `base`. Returns true if
+    /// the current version was also written before `horizon`, so that the whole history can be dropped.
     fn prune(&mut self, horizon: Cutoff) -> bool {
         self.discard_oldest(
             self.earlier.partition_point(|(timestamp_ms, _)| horizon.includes(*timestamp_ms)),

@@ -115,8 +115,8 @@ impl CrashingReplica {
         }
     }
 
-    /// Loses the memory and some unsynced batches, then restores the tree. Returns the number of dirty
-    /// leaves.
+    /// Simulates a crash that loses the in-memory tree and some unsynced batches, then restores the tree from
+    /// the disk. Returns the number of leaves that need a scan.
     fn crash(&mut self) -> usize {
         let kept = self.below(self.unsynced.len() + 1);
         self.sync(kept);
@@ -153,7 +153,7 @@ impl CrashingReplica {
         dirty.len()
     }
 
-    /// Scans up to `leaves` dirty leaves.
+    /// Continues the recovery from a crash: rescans up to `leaves` of the leaves whose digests may be stale.
     fn recover(&mut self, leaves: usize) {
         for _ in 0..leaves {
             let Some(leaf) = self.tree.next_dirty_leaf() else { return };
@@ -301,7 +301,8 @@ impl LwwReplica {
     }
 }
 
-/// Returns the expected store as of a cutoff, once every version has arrived.
+/// Returns the store that a replica should show as of `cutoff`: for each key, the newest of `versions` before
+/// that time, or else the key's initial record.
 fn store_at(cutoff: Cutoff, versions: &[TestVersion]) -> ModelStore {
     let mut latest: BTreeMap<u16, (u64, EntryHash)> =
         (0..200).map(|key| (key, (0, EntryHash(scatter(4, key))))).collect();
@@ -379,7 +380,9 @@ proptest! {
 }
 
 proptest! {
-    /// `included_after_ms` must give the same result whether or not earlier writes are still buffered.
+    /// After each write, `included_after_ms` must return the highest timestamp of any write to that key,
+    /// rounded down to a multiple of `CUTOFF_PERIOD_MS`. It must return 0 if that timestamp is before
+    /// `horizon`, because the tree does not record such old writes.
     #[test]
     fn write_is_included_after_its_keys_highest_timestamp(
         writes in proptest::collection::vec((0u16..60, 0..3 * CUTOFF_PERIOD_MS), 0..200),
@@ -389,8 +392,8 @@ proptest! {
         let mut keys = BTreeMap::new();
         tree.set_horizon(Cutoff::at(horizon, 0));
         for (number, (key, after)) in (0..).zip(writes) {
-            // Time advances, and clocks differ by up to three cutoff periods, so some early versions are
-            // below the horizon.
+            // Each write is 100 ms after the previous one, and `after` adds a clock skew of up to three
+            // periods. Time starts one period before `horizon`, so some of the first timestamps precede it.
             let timestamp_ms = horizon - CUTOFF_PERIOD_MS + 100 * number + after;
             let (position, _) = at(key);
             let new = Some(EntryHash(number.into()));
@@ -429,7 +432,8 @@ fn deletes_and_inserts_are_rewound_to_the_cutoff() {
     assert_eq!(at(&tree, now, &[6]), [6]);
     assert_eq!(tree.total_at(old), Some([first].into_iter().collect()));
     assert_eq!(tree.total_at(now), Some([second].into_iter().collect()));
-    // Reinsert the key in the cutoff period in which it was deleted.
+    // Reinsert the key at position 5 one millisecond after its deletion, so that no cutoff falls between the
+    // two writes.
     assert_eq!(tree.apply(5, None, Some(first), start + 1), None);
     assert_eq!(tree.total_at(old), Some([first].into_iter().collect()));
     assert_eq!(tree.total_at(now), Some([first, second].into_iter().collect()));

@@ -15,7 +15,8 @@ const CHOSEN: u64 = 10_000;
 /// A record: position, key, value.
 type TestRecord = (u128, u64, u64);
 
-/// Honest keys, of which every 400th differs.
+/// Returns the records of the honest clients. Every 400th record has the value `changed` and the others have
+/// 0, so replicas built with different arguments differ in those records.
 fn honest(changed: u64) -> impl Iterator<Item = TestRecord> {
     (0..HONEST).map(move |key| (SplitMix(key).position(), key, if key % 400 == 0 { changed } else { 0 }))
 }
@@ -39,8 +40,8 @@ fn cost(outcome: &PairOutcome) -> (usize, u64) {
 #[test]
 fn keys_with_one_position_cost_no_more_than_one_key() {
     let (bytes, keys) = cost(&outcome(&replicas(|_| Vec::new())));
-    // Put the chosen keys at one position, at a few positions, or at adjacent positions as in a byte-ordered
-    // ring.
+    // Put the malicious client's keys at one position, at a few positions, or at adjacent positions, as when
+    // a key's position is its leading bytes instead of its hash.
     let placements: [fn(u64) -> u128; 3] =
         [|_| 0x77 << 120, |key| SplitMix(key % 7).position(), |key| (0x77 << 120) + u128::from(key)];
     for placement in placements {
@@ -71,8 +72,8 @@ fn writing_colliding_keys_causes_no_repeated_scans() {
     assert!(read < 100, "{read} keys");
 }
 
-/// Finds at least two records whose hashes under a known key XOR to zero. Any client that knows the hashes of
-/// slightly more than 128 records can do this by Gaussian elimination.
+/// Finds at least two records whose entry hashes XOR to zero, if the secret hashing key is `known`. Any
+/// client that knows the hashes of slightly more than 128 records can do this by Gaussian elimination.
 fn xor_cancelling_keys(known: &TreeKey) -> Option<Vec<u64>> {
     let mut basis: Vec<(u128, BTreeSet<u64>)> = Vec::new();
     for key in 0..CHOSEN {
@@ -105,7 +106,7 @@ fn keys_whose_unkeyed_hashes_cancel_out_hide_nothing() {
     );
     assert!(chosen.len() > 2);
 
-    // One replica lacks exactly the chosen keys.
+    // One replica lacks exactly the keys whose hashes cancel out.
     let missing = |side: u64| -> Vec<TestRecord> {
         let missed = |key: &u64| side == 1 && chosen.binary_search(key).is_ok();
         (0..CHOSEN).filter(|key| !missed(key)).map(|key| (SplitMix(!key).position(), key, 0)).collect()

@@ -13,7 +13,7 @@ use crate::replica::MemoryReplica;
 #[derive(Clone, Copy, Debug)]
 enum KeyLayout {
     Uniform,
-    /// A few dense runs.
+    /// Positions lie in five narrow ranges.
     Clustered,
     /// Positions are the first 16 bytes of ASCII keys with long common prefixes, from three tenants of very
     /// different sizes.
@@ -40,11 +40,11 @@ impl KeyLayout {
 /// The way in which the differing keys differ.
 #[derive(Clone, Copy, Debug)]
 enum Divergence {
-    /// Half changed, a quarter missing on each side.
+    /// Half of the differing keys have different values, and each replica lacks another quarter.
     Mixed,
-    /// The initiator lacks them.
+    /// The initiator lacks all the differing keys.
     InitiatorLacks,
-    /// The responder lacks them.
+    /// The responder lacks all the differing keys.
     ResponderLacks,
 }
 
@@ -78,7 +78,8 @@ fn replicas(
             (true, Divergence::Mixed, _) => initiator.push((position, key, value ^ 1)),
         }
     }
-    // Insert and delete temporary keys, which leave behind the splits that they caused.
+    // Insert and delete temporary keys. Some leaves that the inserts split stay split, which changes the
+    // responder's leaf boundaries but not its contents.
     let temporary: Vec<u128> = (0..200).map(|_| within(layout.position(&mut random))).collect();
     temporary.iter().for_each(|position| write(&mut responder, *position, u64::MAX, Some(0)));
     temporary.iter().for_each(|position| write(&mut responder, *position, u64::MAX, None));
@@ -221,8 +222,8 @@ fn equal_replicas_exchange_two_short_messages_and_read_nothing() {
 
 #[test]
 fn lopsided_replicas_miss_no_difference() {
-    // The small replica has few keys, so each interval that it lists is wide. The large replica has thousands
-    // of keys in such an interval, which makes hash collisions more likely.
+    // The small replica has few keys, so it sends per-key hashes for very wide intervals. The large replica
+    // has thousands of keys in such an interval, which makes hash collisions more likely.
     let large = MemoryReplica::load(
         PrefixInterval::WHOLE,
         (0..12_000).map(|key| (SplitMix(key).position(), key, key)),
@@ -259,7 +260,8 @@ fn cursors_page_through_differences_beyond_the_limit() {
             let outcome = exchange(initiator, responder, 8 + exchanges, start);
             exchanges += 1;
             let sides = [&outcome.initiator, &outcome.responder];
-            // If one side is nearly empty, the other side scans few more keys than one exchange may report.
+            // If one side is nearly empty, the full side must stop scanning soon after it has read as many
+            // keys as one exchange may report.
             let scanned = sides.map(|side| side.done.stats.keys_scanned);
             let lopsided = initiator.store.len() != responder.store.len();
             assert!(
@@ -327,8 +329,9 @@ fn differences_missed_with_one_salt_are_found_with_another() {
         let again = exchange(&initiator, &responder, !salt, None);
         assert!(truth.is_subset(&(&outcome.positions() | &again.positions())), "two in a row miss nothing");
     }
-    // The allowed miss rate is 2e-4. A difference is compared at several levels of the tree, and a hash
-    // collision can hide it at each. For most levels, that probability is 2^-15.
+    // At most one difference in 5,000 may be missed. The exchange compares hashes of several nested intervals
+    // around each differing key, and a collision in any of them hides the key. Most of those hashes collide
+    // with a probability of 2^-15.
     assert!(missed * 5000 <= differences, "{missed} of {differences} missed");
     assert!(
         false_positives <= 1 + differences / FALSE_POSITIVE_ONE_IN,

@@ -11,7 +11,7 @@ use proptest::prelude::*;
 use crate::pair::{ExchangeDriver, SplitMix, TREE, key_id};
 use crate::replica::MemoryReplica;
 
-/// Two replicas whose exchange takes five messages: 40 differences of 3000 keys.
+/// Returns two replicas of 3,000 keys, of which 40 differ. An exchange between them takes five messages.
 fn replicas() -> (MemoryReplica, MemoryReplica) {
     let record = |key: u64, changed: bool| (SplitMix(key).position(), key, u64::from(changed));
     let initiator = MemoryReplica::load(PrefixInterval::WHOLE, (0..3000).map(|key| record(key, false)));

@@ -35,7 +35,7 @@ pub(crate) fn tree_key() -> TreeKey {
     TreeKey::new(*b"a key for trials")
 }
 
-/// Returns the entry hash of a numbered key with a numbered record.
+/// Returns the entry hash of a test record whose key and contents are the bytes of the two numbers.
 pub(crate) fn entry_hash_of(key: u64, record: u64) -> EntryHash {
     entry_hash(&tree_key(), &key.to_le_bytes(), &record.to_le_bytes())
 }

@@ -25,7 +25,8 @@ const FROM_TERMINAL: [Signal; 3] = [Signal::INT, Signal::QUIT, Signal::WINCH];
 /// The job-control signals that stop a process.
 const STOPPING: [Signal; 3] = [Signal::TSTP, Signal::TTIN, Signal::TTOU];
 
-/// A running command. The signals of this process are forwarded to it.
+/// A running command. It runs under a supervisor, which is the direct child of this process. The signals that
+/// this process receives are forwarded to the job.
 pub(super) struct Job {
     child: Child,
     processes: Arc<JobProcesses>,
@@ -60,8 +61,8 @@ impl Job {
     pub(super) async fn wait(&mut self) -> io::Result<Exit> {
         let status = self.child.wait().await?;
         self.forwarding.close();
-        // A supervisor that exits normally has outlived all of the job's processes. A killed supervisor
-        // leaves them to this process.
+        // The child is the supervisor, which normally exits only after all of the job's processes have ended.
+        // If a signal killed the supervisor, some of them may still be running, so kill them here.
         if status.signal().is_some() {
             self.kill().await;
         }

@@ -30,7 +30,8 @@ pub(super) enum Fault {
     BallotNotSpent,
     /// The proposer caches its next ballot as promised, although no majority has accepted the current one.
     PreparedByMinority,
-    /// After a nack, the cached state is proposed under a higher ballot without a prepare phase.
+    /// After a nack, the proposer skips the prepare phase: it raises its ballot, and reuses the register
+    /// state that it last proposed.
     BallotRaised,
     /// A mismatch is returned before its round has completed.
     EarlyMismatch,
