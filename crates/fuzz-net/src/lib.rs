@@ -19,7 +19,7 @@
 //! partition:
 //!
 //! ```
-//! use chinwag_fuzz_net::{FaultTable, FaultySocket, LinkFaults, Selector, SimNet};
+//! use chinwag_fuzz_net::{FaultTable, FaultySocket, LinkFaults, NodeSelector, SimNet};
 //! use quinn::Runtime;
 //!
 //! # #[tokio::main(flavor = "current_thread")]

@@ -208,8 +208,8 @@ impl FaultTable {
     }
 
     /// Returns the loss and delay of packets from one node to another within a time window. Returns `None` if
-    /// a node is unknown, the packet log is not [enabled](Self::packet_log), or entries in the window were
-    /// evicted because of their age or number.
+    /// a node is unknown, the packet log is not [enabled](Self::enable_packet_log), or entries in the window
+    /// were evicted because of their age or number.
     ///
     /// The log records only dropped and delayed packets, so it has no entries for a node without faults.
     #[must_use]
@@ -220,7 +220,7 @@ impl FaultTable {
     }
 
     /// Returns the changes of link conditions since the last call, in time order. The result is empty unless
-    /// the packet log is [enabled](Self::packet_log).
+    /// the packet log is [enabled](Self::enable_packet_log).
     #[must_use]
     pub fn take_link_changes(&self) -> Vec<LinkFaultChange> {
         let mut state = self.0.state.lock();

@@ -26,7 +26,7 @@
 //! (get.sent, get.done, get.outcome) = (30, Some(40), OperationOutcome::NotFound);
 //!
 //! let history = History { operations: vec![put, get], ..History::default() };
-//! let measured = metrics::measure(&CompactHistory::from_history(&history), &Settings::default());
+//! let measured = metrics::measure(&CompactHistory::from_history(&history), &MetricsSettings::default());
 //! assert_eq!(measured.stale.rate.count, 1);
 //! ```
 

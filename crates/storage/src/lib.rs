@@ -26,9 +26,9 @@
 //! // Two clients write, neither having seen the other.
 //! let milk = here.put(&key, &DotSet::default(), says("milk"), 0)?;
 //! let eggs = there.put(&key, &DotSet::default(), says("eggs"), 0)?;
-//! milk.commit.wait()?; // durable: only now may anyone be told
+//! milk.commit.wait()?; // The write may be acknowledged only once it is durable.
 //!
-//! // Replicas pass on whole states. Nothing is lost: the values are siblings.
+//! // Replicas exchange whole key states. Merging keeps both concurrent values as siblings.
 //! let both = here.merge(&key, &eggs.state)?.state;
 //! assert_eq!(both.siblings().len(), 2);
 //!

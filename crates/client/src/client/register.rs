@@ -139,7 +139,7 @@ impl Client {
     ///
     /// # Examples
     /// ```no_run
-    /// # use chinwag_client::{Client, Expect, RegisterError};
+    /// # use chinwag_client::{Client, Expectation, RegisterError};
     /// # async fn example(client: Client) -> Result<(), Box<dyn std::error::Error>> {
     /// // A counter that loses no increment.
     /// let counters = client.bucket("counters");

@@ -39,7 +39,7 @@ const CURSOR_VERSION: u8 = 1;
 /// # Examples
 /// ```no_run
 /// # use std::collections::BTreeMap;
-/// # use chinwag_client::{Client, Keys, RequestError};
+/// # use chinwag_client::{Client, KeySelector, RequestError};
 /// # async fn example(client: Client) -> Result<(), RequestError> {
 /// let mut watch = client.watch(KeySelector::Prefix("flags/".into()));
 /// let mut mirror = BTreeMap::new();
@@ -94,7 +94,7 @@ impl Client {
     ///
     /// # Examples
     /// ```no_run
-    /// # use chinwag_client::{Client, Keys, RequestError};
+    /// # use chinwag_client::{Client, KeySelector, RequestError};
     /// # async fn example(client: Client) -> Result<(), RequestError> {
     /// let mut watch = client.watch(KeySelector::One("config".into()));
     /// loop {

@@ -93,7 +93,7 @@ pub(crate) enum PeerRequest {
     ChangeLogGrew(BucketId),
     /// A write to a primary that omits the siblings which the primary should already have.
     WriteDelta { key: StoreKey, epoch_tag: EpochTag, delta: Box<StateDelta>, trace: Option<u64> },
-    /// Requests the node's [`Settings`]. Since version 0.2.0.
+    /// Requests the node's [settings](NodeSettings). Since version 0.2.0.
     Settings,
 }
 

@@ -102,8 +102,8 @@ pub enum StateExchangeError {
 
 impl Store {
     /// Takes the snapshot of a replica group at a cutoff, with which an exchange starts. Returns `None` if
-    /// the group does not exist, if its dirty leaves are not yet [rebuilt](Self::mend), or if the cutoff is
-    /// too old.
+    /// the group does not exist, if its dirty leaves are not yet [rebuilt](Self::rebuild_dirty_leaves), or if
+    /// the cutoff is too old.
     #[must_use]
     pub fn exchange_snapshot(&self, group: ReplicaGroup, cutoff: Cutoff) -> Option<ExchangeSnapshot> {
         let inner = self.lock();

@@ -389,7 +389,7 @@ impl Store {
 
     /// Returns the replica clock entries of the given groups and actors, and whether those entries contain
     /// every stored version. After a crash they may not, until the dirty Merkle leaves are
-    /// [rebuilt](Self::mend).
+    /// [rebuilt](Self::rebuild_dirty_leaves).
     #[must_use]
     pub fn clocks_of(&self, actors: &[(ReplicaGroup, Actor)]) -> (ReplicaClocks, bool) {
         let inner = self.lock();

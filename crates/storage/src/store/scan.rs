@@ -182,8 +182,8 @@ impl Store {
     }
 
     /// Returns the replica groups whose Merkle trees do not match their records, which indicates a bug or
-    /// corruption. Groups whose dirty leaves are not yet [rebuilt](Self::mend) are skipped. Reads every
-    /// record, one group at a time; intended for tests and experiments.
+    /// corruption. Groups whose dirty leaves are not yet [rebuilt](Self::rebuild_dirty_leaves) are skipped.
+    /// Reads every record, one group at a time; intended for tests and experiments.
     ///
     /// # Errors
     /// See [`ReadError`].

@@ -29,9 +29,9 @@ pub(crate) type NewRuns = SmallVec<[Dot; RUNS_INLINE]>;
 /// use chinwag_storage::{Actor, DotSet, Dot};
 /// let a = Actor(7);
 /// let mut seen = DotSet::default();
-/// seen.insert(Dot::new(a, 2)); // exact: says nothing of 1
+/// seen.insert(Dot::new(a, 2)); // Inserting dot 2 does not imply dot 1.
 /// assert!(!seen.contains(Dot::new(a, 1)));
-/// seen.insert(Dot::new(a, 1)); // closes the gap: the vector now says "up to 2"
+/// seen.insert(Dot::new(a, 1)); // With the gap closed, the version vector covers dots 1 and 2.
 /// assert_eq!(seen.vector().collect::<Vec<_>>(), [(a, 2)]);
 /// ```
 #[derive(Clone, Default, PartialEq, Eq, Hash)]
