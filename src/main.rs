@@ -1,14 +1,12 @@
 //! The `chinwag` binary: parses the command line, sets up logging and the runtime, runs the command, and
 //! reports its outcome.
 
+mod allocator;
 mod cli;
 
-use std::pin::Pin;
 use std::process::ExitCode;
 
-use anyhow::Context;
-
-use crate::cli::failure::{CliError, Exit};
+use crate::cli::failure::{CliError, Exit, RuntimeError};
 use crate::cli::log::{LogFormat, Logger};
 use crate::cli::{Cli, Command, output};
 
@@ -19,65 +17,64 @@ fn main() -> ExitCode {
     }
 }
 
-fn run(command: Command) -> anyhow::Result<Exit> {
+fn run(command: Command) -> Result<Exit, CliError> {
     if let Some(default) = command.default_log_filter() {
-        Logger::start(std::env::var("CHINWAG_LOG").as_deref().unwrap_or(default), LogFormat::Text, None)
-            .map_err(CliError::from)?;
+        Logger::start(std::env::var("CHINWAG_LOG").as_deref().unwrap_or(default), LogFormat::Text, None)?;
     }
-    let runtime = tokio::runtime::Builder::new_current_thread()
-        .enable_all()
-        .build()
-        .context("cannot start the asynchronous runtime")?;
-    // Box the futures, so that the runtime's `block_on` is compiled once rather than for each command.
-    let finish = |running: Pin<Box<dyn Future<Output = Result<Exit, CliError>>>>| runtime.block_on(running);
-    Ok(match command {
-        Command::Secret(command) => command.run()?,
-        Command::Get(command) => finish(Box::pin(command.run()))?,
-        Command::Put(command) => finish(Box::pin(command.run()))?,
-        Command::Delete(command) => finish(Box::pin(command.run()))?,
-        Command::List(command) => finish(Box::pin(command.run()))?,
-        Command::Watch(command) => finish(Box::pin(command.run()))?,
-        Command::Completions(command) => command.run()?,
-        Command::Man(command) => command.run()?,
-        Command::Read(command) => finish(Box::pin(command.run()))?,
-        Command::Write(command) => finish(Box::pin(command.run()))?,
-        Command::Cas(command) => finish(Box::pin(command.run()))?,
-        Command::Resolve(command) => finish(Box::pin(command.run()))?,
-        Command::Lock(command) => finish(Box::pin(command.run()))?,
-        Command::LockHelper(command) => command.run()?,
-        Command::Status(command) => finish(Box::pin(command.run()))?,
-        Command::Join(command) => finish(Box::pin(command.run()))?,
-        Command::Leave(command) => finish(Box::pin(command.run()))?,
-        Command::Remove(command) => finish(Box::pin(command.run()))?,
-        Command::Replace(command) => finish(Box::pin(command.run()))?,
-        Command::Recover(command) => finish(Box::pin(command.run()))?,
-        Command::Bucket(command) => finish(Box::pin(command.run()))?,
-        Command::Members(command) => finish(Box::pin(command.run()))?,
-        Command::Metrics(command) => finish(Box::pin(command.run()))?,
-        Command::Ring(command) => finish(Box::pin(command.run()))?,
-        Command::Bench(command) => finish(Box::pin(command.run()))?,
-        Command::Dump(command) => finish(Box::pin(command.run()))?,
-        Command::Repair(command) => finish(Box::pin(command.run()))?,
-        Command::AntiEntropy(command) => finish(Box::pin(command.run()))?,
-        Command::Backup(command) => finish(Box::pin(command.run()))?,
-        Command::Restore(command) => command.run()?,
-        Command::Store(command) => command.run()?,
-        Command::Console(command) => finish(Box::pin(command.run()))?,
-        Command::Node(command) => command.run(runtime)?,
-        Command::Gateway(command) => finish(Box::pin(command.run()))?,
-        Command::Token(command) => command.run()?,
-        Command::Demo(command) => finish(Box::pin(command.run()))?,
-        Command::Observe(command) => finish(Box::pin(command.run()))?,
-        Command::Soak(command) => finish(Box::pin(command.run()))?,
-        Command::Sweep(command) => finish(Box::pin(command.run()))?,
-        Command::Advise(command) => command.run()?,
-        Command::Report(command) => command.run()?,
-        Command::Check(command) => command.run()?,
-        Command::Explain(command) => command.run()?,
-        Command::Predict(command) => command.run()?,
+    match command {
+        Command::Secret(command) => command.run(),
+        Command::Get(command) => block_on(command.run()),
+        Command::Put(command) => block_on(command.run()),
+        Command::Delete(command) => block_on(command.run()),
+        Command::List(command) => block_on(command.run()),
+        Command::Watch(command) => block_on(command.run()),
+        Command::Completions(command) => command.run(),
+        Command::Man(command) => command.run(),
+        Command::Read(command) => block_on(command.run()),
+        Command::Write(command) => block_on(command.run()),
+        Command::Cas(command) => block_on(command.run()),
+        Command::Resolve(command) => block_on(command.run()),
+        Command::Lock(command) => block_on(command.run()),
+        Command::LockHelper(command) => command.run(),
+        Command::Status(command) => block_on(command.run()),
+        Command::Join(command) => block_on(command.run()),
+        Command::Leave(command) => block_on(command.run()),
+        Command::Remove(command) => block_on(command.run()),
+        Command::Replace(command) => block_on(command.run()),
+        Command::Recover(command) => block_on(command.run()),
+        Command::Bucket(command) => block_on(command.run()),
+        Command::Members(command) => block_on(command.run()),
+        Command::Metrics(command) => block_on(command.run()),
+        Command::Ring(command) => block_on(command.run()),
+        Command::Bench(command) => block_on(command.run()),
+        Command::Dump(command) => block_on(command.run()),
+        Command::Repair(command) => block_on(command.run()),
+        Command::AntiEntropy(command) => block_on(command.run()),
+        Command::Backup(command) => block_on(command.run()),
+        Command::Restore(command) => command.run(),
+        Command::Store(command) => command.run(),
+        Command::Console(command) => block_on(command.run()),
+        Command::Node(command) => command.run(),
+        Command::Gateway(command) => block_on(command.run()),
+        Command::Token(command) => command.run(),
+        Command::Demo(command) => block_on(command.run()),
+        Command::Observe(command) => block_on(command.run()),
+        Command::Soak(command) => block_on(command.run()),
+        Command::Sweep(command) => block_on(command.run()),
+        Command::Advise(command) => command.run(),
+        Command::Report(command) => command.run(),
+        Command::Check(command) => command.run(),
+        Command::Explain(command) => command.run(),
+        Command::Predict(command) => command.run(),
         #[cfg(feature = "parquet")]
-        Command::Export(command) => command.run()?,
-    })
+        Command::Export(command) => command.run(),
+    }
+}
+
+/// Runs an asynchronous command to completion on the calling thread.
+fn block_on(command: impl Future<Output = Result<Exit, CliError>>) -> Result<Exit, CliError> {
+    let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().map_err(RuntimeError)?;
+    runtime.block_on(command)
 }
 
 /// Formats an error with its chain of causes, omitting any cause that the text already contains.
@@ -96,14 +93,10 @@ fn with_sources(error: &dyn std::error::Error) -> String {
 }
 
 /// Prints why the command failed, and returns its exit status.
-fn report(error: &anyhow::Error) -> Exit {
-    let Some(failure) = error.downcast_ref::<CliError>() else {
-        output::print_error(&format!("{error:#}"), None);
-        return Exit::Failed;
-    };
-    if failure.is_broken_pipe() {
+fn report(error: &CliError) -> Exit {
+    if error.is_broken_pipe() {
         return Exit::Success;
     }
-    output::print_error(&with_sources(failure), failure.hint().as_deref());
-    failure.exit()
+    output::print_error(&with_sources(error), error.hint().as_deref());
+    error.exit()
 }

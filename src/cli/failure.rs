@@ -94,6 +94,13 @@ pub(crate) struct RandomnessError(pub(crate) getrandom::Error);
 
 impl Diagnostic for RandomnessError {}
 
+/// The asynchronous runtime cannot be started.
+#[derive(Debug, thiserror::Error)]
+#[error("cannot start the asynchronous runtime: {0}")]
+pub(crate) struct RuntimeError(#[source] pub(crate) std::io::Error);
+
+impl Diagnostic for RuntimeError {}
+
 /// The signal handlers cannot be installed.
 #[derive(Debug, thiserror::Error)]
 #[error("cannot wait for signals: {0}")]

@@ -8,7 +8,7 @@ use crate::documentation::files;
 
 /// The allowed dependencies, as (crate, crates that it may depend on).
 const CRATE_DEPENDENCIES: &[(&str, &[&str])] = &[
-    ("chinwag", &["gateway", "observer", "load", "node", "client", "protocol", "fuzz-net", "allocator"]),
+    ("chinwag", &["gateway", "observer", "load", "node", "client", "protocol", "fuzz-net"]),
     ("observer", &["history", "node", "client", "protocol", "fuzz-net", "safety"]),
     ("gateway", &["client", "protocol"]),
     ("history", &[]),
@@ -22,7 +22,6 @@ const CRATE_DEPENDENCIES: &[(&str, &[&str])] = &[
     ("fuzz-net", &[]),
     ("client", &["membership", "protocol"]),
     ("protocol", &["consensus", "membership"]),
-    ("allocator", &[]),
     ("safety", &[]),
 ];
 

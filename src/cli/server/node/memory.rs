@@ -41,7 +41,7 @@ impl MemoryControl for Node {
     }
 
     fn release_memory(&self) {
-        chinwag_allocator::release_memory();
+        crate::allocator::release_memory();
     }
 
     fn shrink_cache(&self, bytes: u64) -> bool {

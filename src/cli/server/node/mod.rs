@@ -26,7 +26,6 @@ use chinwag_node::storage::{DiskEngine, DiskOptions, EngineOpenError, WalAppende
 use chinwag_node::{
     Config, ConfigError, EndpointError, Environment, Node, NodeFailure, StartError, UdpSockets, WallClock,
 };
-use tokio::runtime::Runtime;
 
 use self::addresses::{AddressesError, PersistedAddresses};
 use self::buckets::BucketTableError;
@@ -34,7 +33,7 @@ use super::panics;
 use crate::cli::admin::backup::persist_client_address;
 use crate::cli::admin::{secret, store};
 use crate::cli::connection::AddressError;
-use crate::cli::failure::{CliError, Diagnostic, Exit, RandomnessError};
+use crate::cli::failure::{CliError, Diagnostic, Exit, RandomnessError, RuntimeError};
 use crate::cli::log::Logger;
 use crate::cli::signals::ServerSignals;
 use http::NodeGateway;
@@ -175,9 +174,11 @@ impl NodeCommand {
         Ok(self.settings.clone().with_fallback(file.unwrap_or_default()))
     }
 
-    pub(crate) fn run(self, runtime: Runtime) -> Result<Exit, CliError> {
+    pub(crate) fn run(self) -> Result<Exit, CliError> {
         panics::exit_on_panic();
-        chinwag_allocator::keep_freed_memory();
+        crate::allocator::keep_freed_memory();
+        let runtime =
+            tokio::runtime::Builder::new_current_thread().enable_all().build().map_err(RuntimeError)?;
         let (mut executor, priority_spawner) = priority::PriorityExecutor::new(runtime);
         let (running, signals, appender) = executor.block_on(self.start(priority_spawner))?;
         Ok(threads::run(executor, appender, running.serve(signals)).map_err(NodeCommandError::Thread)??)

@@ -78,7 +78,7 @@ impl NodeProcess {
                 ServerAction::Refresh => self.refresh(),
             }
             if self.node.is_idle() {
-                chinwag_allocator::release_memory();
+                crate::allocator::release_memory();
             }
         }
     }

@@ -1,7 +1,4 @@
-//! The global allocator of the `chinwag` binary: mimalloc.
-//!
-//! The allocator is declared in this crate because every allocation passes through the declaring crate, and
-//! the binary's own crate is not optimized in every profile.
+//! The global allocator, mimalloc, and its controls.
 
 /// A node allocates for every message, and mimalloc saves a tenth of its CPU time.
 #[global_allocator]
@@ -10,7 +7,7 @@ static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
 /// Returns the calling thread's free memory to the operating system. By itself, mimalloc does so only while
 /// the program is allocating.
 #[expect(unsafe_code, reason = "the library has no safe way to ask for it")]
-pub fn release_memory() {
+pub(crate) fn release_memory() {
     // SAFETY: `mi_collect` takes no pointer, and any thread may call it at any time.
     unsafe { libmimalloc_sys::mi_collect(true) }
 }
@@ -25,7 +22,7 @@ const PURGE_DELAY: libmimalloc_sys::mi_option_t = 15;
 /// A busy node needs the memory of a flushed memtable again within that time, and the kernel would otherwise
 /// have to map and zero every page again. Call this function before starting a second thread.
 #[expect(unsafe_code, reason = "the library has no safe way to set it")]
-pub fn keep_freed_memory() {
+pub(crate) fn keep_freed_memory() {
     // SAFETY: the call sets an integer that mimalloc reads without a lock, and either value is valid.
     unsafe { libmimalloc_sys::mi_option_set_default(PURGE_DELAY, 5000) }
 }
