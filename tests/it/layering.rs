@@ -78,6 +78,7 @@ fn crate_dependencies_match_the_architecture() {
 const NODE_MODULE_DEPENDENCIES: &[(&str, &[&str])] = &[
     ("transport", &[]),
     ("replica", &[]),
+    ("runtime", &[]),
     ("cluster", &["transport"]),
     ("coordinator", &["cluster", "replica"]),
     ("repair", &["cluster", "replica"]),

@@ -14,11 +14,16 @@ use crate::tracer::RequestTracer;
 
 /// Opens UDP sockets: real, faulty or simulated ones.
 pub trait SocketFactory: fmt::Debug + Send + Sync {
-    /// Binds a socket to `address`. Port 0 lets the system choose.
+    /// Binds a socket to `address`. Port 0 lets the system choose. The tasks that use the socket run on
+    /// `runtime`.
     ///
     /// # Errors
     /// Returns the operating system's error if the address cannot be bound.
-    fn bind(&self, address: SocketAddr) -> io::Result<Arc<dyn quinn::AsyncUdpSocket>>;
+    fn bind(
+        &self,
+        address: SocketAddr,
+        runtime: &dyn quinn::Runtime,
+    ) -> io::Result<Arc<dyn quinn::AsyncUdpSocket>>;
 
     /// Returns how many datagrams the socket at this address has dropped because its buffer was full, if that
     /// is known.
@@ -50,8 +55,12 @@ pub trait WallClock: fmt::Debug + Send + Sync {
 pub struct UdpSockets;
 
 impl SocketFactory for UdpSockets {
-    fn bind(&self, address: SocketAddr) -> io::Result<Arc<dyn quinn::AsyncUdpSocket>> {
-        quinn::Runtime::wrap_udp_socket(&quinn::TokioRuntime, chinwag_protocol::socket::bind(address)?)
+    fn bind(
+        &self,
+        address: SocketAddr,
+        runtime: &dyn quinn::Runtime,
+    ) -> io::Result<Arc<dyn quinn::AsyncUdpSocket>> {
+        runtime.wrap_udp_socket(chinwag_protocol::socket::bind(address)?)
     }
 
     fn drops(&self, address: SocketAddr) -> Option<u64> {
@@ -70,8 +79,7 @@ pub struct Environment {
     pub sockets: Arc<dyn SocketFactory>,
     /// The runtime for the node's tasks and for QUIC's timers and tasks.
     pub runtime: Arc<dyn quinn::Runtime>,
-    /// The runtime for gossip tasks. In production they run on the same thread as the other tasks, with
-    /// priority.
+    /// The runtime for gossip tasks. In production it has a thread of its own.
     pub gossip_runtime: Arc<dyn quinn::Runtime>,
     /// The wall clock. It is used for certificates, generations, value expiry and last-writer-wins
     /// timestamps. It never orders versions in other kinds of bucket.

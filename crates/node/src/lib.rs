@@ -4,7 +4,8 @@
 //!
 //! A [`Node`] is started with a [`Config`], the cluster secret and its [`Environment`]. The caller supplies
 //! the sockets, clock, random seed and storage engine, so the same code runs in production, in live
-//! experiments and in deterministic simulation.
+//! experiments and in deterministic simulation. The [`runtime`] module has the threads, the clock and the
+//! memory limit of a node in production.
 //!
 //! Start reading at [`node`], which starts and stops everything else. Five components each own their state:
 //!
@@ -34,6 +35,7 @@ mod registers;
 mod repair;
 mod replica;
 mod reply;
+pub mod runtime;
 mod service;
 pub mod tracer;
 mod transport;

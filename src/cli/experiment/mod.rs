@@ -31,6 +31,7 @@ use std::sync::Arc;
 use std::time::{Duration, Instant, SystemTime};
 
 use chinwag_fuzz_net::{Scenario, ScenarioError, ScenarioLoadError};
+use chinwag_node::runtime::SystemClock;
 use chinwag_node::{ConflictPolicy, WallClock};
 use chinwag_observer::failure_detection::FailureDetectorStats;
 use chinwag_observer::history::History;
@@ -51,7 +52,6 @@ use self::runs::{DEFAULT_RUNS_DIRECTORY, RunFile};
 use self::workload::{WorkloadArgs, WorkloadArgsError};
 use crate::cli::failure::{Diagnostic, Exit};
 use crate::cli::output;
-use crate::cli::server::node::SystemClock;
 use crate::cli::signals::shutdown_signal;
 
 /// The flags that all experiments share: workload, repair mechanisms, bucket kind and output directory.

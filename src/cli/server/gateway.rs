@@ -8,8 +8,8 @@ use std::time::{Duration, SystemTime};
 use chinwag_client::{Client, ClusterSecret};
 use chinwag_gateway::{BearerTokenKey, BindError, Gateway, GatewayListener, GatewaySettings, TokenGrant};
 use chinwag_node::WallClock;
+use chinwag_node::runtime::SystemClock;
 
-use super::node::SystemClock;
 use crate::cli::admin::secret;
 use crate::cli::connection::ConnectionArgs;
 use crate::cli::failure::{CliError, Diagnostic, Exit, SignalError};

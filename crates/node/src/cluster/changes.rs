@@ -106,8 +106,12 @@ impl Cluster {
             }
         }
         let cursor = changes.cursor();
-        match after.and_then(|cursor| changes.after(cursor)) {
-            Some(new_changes) => WatchResponse { cursor, update: WatchUpdate::Changes(new_changes) },
+        match after.and_then(|cursor| Some((cursor, changes.after(cursor)?))) {
+            Some((previous, new_changes)) => {
+                // The gossip thread may have recorded more changes since `cursor` was read.
+                let cursor = WatchCursor { seen: previous.seen + new_changes.len() as u64, ..previous };
+                WatchResponse { cursor, update: WatchUpdate::Changes(new_changes) }
+            }
             // The cursor was read first, so the table is at least as new as the cursor.
             None => WatchResponse { cursor, update: WatchUpdate::Snapshot(self.member_infos()) },
         }

@@ -107,7 +107,11 @@ impl Endpoint {
         let issued_at = environment.clock.now();
         let credential = channel.credential(secret, &environment.tls, issued_at, rng)?;
         let bind = |source| EndpointError::Bind { address, channel: channel.label(), source };
-        let socket = environment.sockets.bind(address).map_err(bind)?;
+        let runtime = match channel {
+            EndpointKind::Gossip => environment.gossip_runtime.clone(),
+            EndpointKind::Data => environment.runtime.clone(),
+        };
+        let socket = environment.sockets.bind(address, &*runtime).map_err(bind)?;
 
         let token_key =
             ring::hkdf::Salt::new(ring::hkdf::HKDF_SHA256, &[]).extract(&rng.random::<[u8; 32]>());
@@ -119,10 +123,6 @@ impl Endpoint {
         let client = client_config(&credential, &server, rng)?;
         let mut config = endpoint_config(channel, name, secret, rng);
         let socket = if has_jumbos { accept_jumbo_datagrams(&mut config, socket) } else { socket };
-        let runtime = match channel {
-            EndpointKind::Gossip => environment.gossip_runtime.clone(),
-            EndpointKind::Data => environment.runtime.clone(),
-        };
         let quic =
             quinn::Endpoint::new_with_abstract_socket(config, Some(server.clone()), socket, runtime.clone())
                 .map_err(bind)?;

@@ -340,8 +340,12 @@ struct LiveSockets {
 }
 
 impl SocketFactory for LiveSockets {
-    fn bind(&self, address: SocketAddr) -> io::Result<Arc<dyn quinn::AsyncUdpSocket>> {
-        Ok(FaultySocket::wrap(UdpSockets.bind(address)?, &self.table, &self.node)?)
+    fn bind(
+        &self,
+        address: SocketAddr,
+        runtime: &dyn quinn::Runtime,
+    ) -> io::Result<Arc<dyn quinn::AsyncUdpSocket>> {
+        Ok(FaultySocket::wrap(UdpSockets.bind(address, runtime)?, &self.table, &self.node)?)
     }
 }
 
@@ -353,7 +357,11 @@ struct SimulatedSockets {
 }
 
 impl SocketFactory for SimulatedSockets {
-    fn bind(&self, address: SocketAddr) -> io::Result<Arc<dyn quinn::AsyncUdpSocket>> {
+    fn bind(
+        &self,
+        address: SocketAddr,
+        _runtime: &dyn quinn::Runtime,
+    ) -> io::Result<Arc<dyn quinn::AsyncUdpSocket>> {
         let socket: Arc<SimSocket> = self.net.bind(address, &self.node)?;
         Ok(socket)
     }

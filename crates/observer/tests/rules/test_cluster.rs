@@ -217,7 +217,11 @@ struct SimulatedHost {
 }
 
 impl SocketFactory for SimulatedHost {
-    fn bind(&self, address: SocketAddr) -> io::Result<Arc<dyn quinn::AsyncUdpSocket>> {
+    fn bind(
+        &self,
+        address: SocketAddr,
+        _runtime: &dyn quinn::Runtime,
+    ) -> io::Result<Arc<dyn quinn::AsyncUdpSocket>> {
         Ok(self.net.bind(address, &self.node.to_string())?)
     }
 }

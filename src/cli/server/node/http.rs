@@ -4,9 +4,9 @@ use std::net::{Ipv4Addr, Ipv6Addr, SocketAddr};
 
 use chinwag_client::{Client, ClusterSecret, Credential, Role, SetupError};
 use chinwag_gateway::{Gateway, GatewayListener, GatewaySettings};
+use chinwag_node::runtime::SystemClock;
 use chinwag_node::{Node, WallClock};
 
-use super::SystemClock;
 use crate::cli::failure::{CliError, RandomnessError};
 use crate::cli::server::gateway;
 

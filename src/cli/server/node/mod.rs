@@ -1,45 +1,40 @@
-//! `chinwag node`: starts a node. Submodules handle its settings, its threads, its memory limit, its HTTP
-//! gateway and its run loop.
+//! `chinwag node`: starts a node. Submodules handle its settings, its addresses, its HTTP gateway and its run
+//! loop.
 
 mod addresses;
 mod buckets;
 mod http;
-mod memory;
-mod priority;
 mod resolver;
 mod running;
 mod settings;
-mod threads;
 
 use std::io::{self, Write};
 use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
-use std::time::{Duration, SystemTime};
 
-use chinwag_client::TlsEnvironment;
 use chinwag_gateway::GatewayListener;
 use chinwag_node::membership::{
     Name, NameError, PartitionerError, PartitionsError, PresetError, ReplicasError, ReplicationFactorError,
 };
+use chinwag_node::runtime::{MemoryGovernor, NodeRuntime};
 use chinwag_node::storage::{DiskEngine, DiskOptions, EngineOpenError, WalAppender};
-use chinwag_node::{
-    Config, ConfigError, EndpointError, Environment, Node, NodeFailure, StartError, UdpSockets, WallClock,
-};
+use chinwag_node::{Config, ConfigError, EndpointError, Node, NodeFailure, StartError};
 
 use self::addresses::{AddressesError, PersistedAddresses};
 use self::buckets::BucketTableError;
+use self::http::NodeGateway;
+use self::running::NodeProcess;
+use self::settings::NodeSettings;
+pub(crate) use self::settings::Switch;
 use super::panics;
+use crate::allocator;
 use crate::cli::admin::backup::persist_client_address;
 use crate::cli::admin::{secret, store};
 use crate::cli::connection::AddressError;
 use crate::cli::failure::{CliError, Diagnostic, Exit, RandomnessError, RuntimeError};
 use crate::cli::log::Logger;
 use crate::cli::signals::ServerSignals;
-use http::NodeGateway;
-use running::NodeProcess;
-use settings::NodeSettings;
-pub(crate) use settings::Switch;
 
 /// Run a cluster node
 ///
@@ -147,27 +142,6 @@ fn bind_error_hint(flag: &str, error: &io::Error) -> Option<String> {
     }
 }
 
-/// The operating system's wall clock: the only source of wall time for a real node.
-#[derive(Debug, Clone, Copy)]
-pub(crate) struct SystemClock;
-
-impl WallClock for SystemClock {
-    fn now(&self) -> Duration {
-        SystemTime::now().duration_since(SystemTime::UNIX_EPOCH).unwrap_or_default()
-    }
-
-    #[cfg(target_os = "linux")]
-    fn time_suspended(&self) -> Duration {
-        use rustix::time::{ClockId, clock_gettime};
-
-        let [awake, since_boot] = [ClockId::Monotonic, ClockId::Boottime].map(|clock| {
-            let time = clock_gettime(clock);
-            Duration::new(time.tv_sec.unsigned_abs(), u32::try_from(time.tv_nsec).unwrap_or(0))
-        });
-        since_boot.saturating_sub(awake)
-    }
-}
-
 impl NodeCommand {
     fn settings(&self) -> Result<NodeSettings, NodeCommandError> {
         let file = self.config.as_deref().map(settings::read_config).transpose()?;
@@ -176,17 +150,15 @@ impl NodeCommand {
 
     pub(crate) fn run(self) -> Result<Exit, CliError> {
         panics::exit_on_panic();
-        crate::allocator::keep_freed_memory();
-        let runtime =
-            tokio::runtime::Builder::new_current_thread().enable_all().build().map_err(RuntimeError)?;
-        let (mut executor, priority_spawner) = priority::PriorityExecutor::new(runtime);
-        let (running, signals, appender) = executor.block_on(self.start(priority_spawner))?;
-        Ok(threads::run(executor, appender, running.serve(signals)).map_err(NodeCommandError::Thread)??)
+        allocator::keep_freed_memory();
+        let runtime = NodeRuntime::new().map_err(RuntimeError)?;
+        let (process, signals, appender) = runtime.block_on(self.start(&runtime))?;
+        Ok(runtime.run(appender, process.serve(signals)).map_err(NodeCommandError::Thread)??)
     }
 
     async fn start(
         self,
-        priority_spawner: priority::PrioritySpawner,
+        runtime: &NodeRuntime,
     ) -> Result<(NodeProcess, ServerSignals, WalAppender), CliError> {
         let initial_settings = self.settings()?;
         let mut settings = initial_settings.clone();
@@ -215,16 +187,7 @@ impl NodeCommand {
         let engine = Arc::new(DiskEngine::open(&directory, options).map_err(NodeCommandError::from)?);
         let mut seed = [0; 32];
         getrandom::fill(&mut seed).map_err(RandomnessError)?;
-        let environment = Environment {
-            sockets: Arc::new(UdpSockets),
-            runtime: Arc::new(quinn::TokioRuntime),
-            gossip_runtime: Arc::new(priority_spawner),
-            clock: Arc::new(SystemClock),
-            tls: TlsEnvironment::default(),
-            engine: engine.clone(),
-            seed,
-            tracer: None,
-        };
+        let environment = runtime.environment(engine.clone(), seed);
         let startup_config = config.clone();
         let node =
             Node::start(config, &secret_file.secret, environment).await.map_err(NodeCommandError::from)?;
@@ -240,8 +203,8 @@ impl NodeCommand {
         };
         let gateway = listener.map(serve).transpose()?;
         log_if_alone(&startup_config, &node);
-        let memory = memory::MemoryGovernor::new(startup_config.limits.memory);
-        let running = NodeProcess {
+        let memory = MemoryGovernor::new(startup_config.limits.memory, allocator::release_memory);
+        let process = NodeProcess {
             command: self,
             initial_settings,
             log,
@@ -251,7 +214,7 @@ impl NodeCommand {
             gateway,
             memory,
         };
-        Ok((running, signals, engine.appender()))
+        Ok((process, signals, engine.appender()))
     }
 }
 

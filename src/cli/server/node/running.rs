@@ -1,19 +1,21 @@
 //! The run loop of a started node: handles signals, tracks DNS names and files, and reports the node's state
 //! to systemd.
 
+use chinwag_node::runtime::MemoryGovernor;
 use chinwag_node::{Node, NodeFailure};
 use sd_notify::NotifyState;
 
 use super::http::NodeGateway;
-use super::memory::MemoryGovernor;
 use super::resolver::AddressResolver;
 use super::settings::NodeSettings;
 use super::{NodeCommand, NodeCommandError};
+use crate::allocator;
 use crate::cli::admin::secret;
 use crate::cli::failure::{CliError, Exit};
 use crate::cli::log::Logger;
 use crate::cli::signals::{ServerAction, ServerSignals};
 
+/// A started node, with everything that its process reloads or stops.
 pub(super) struct NodeProcess {
     pub(super) command: NodeCommand,
     /// The settings at startup, except that the log file is the current one.
@@ -78,7 +80,7 @@ impl NodeProcess {
                 ServerAction::Refresh => self.refresh(),
             }
             if self.node.is_idle() {
-                crate::allocator::release_memory();
+                allocator::release_memory();
             }
         }
     }
@@ -116,7 +118,8 @@ impl NodeProcess {
         let seeds = settings.seeds(&config)?;
         self.log.set_filter(settings.log_filter())?;
         self.node.set_repair_bandwidth(config.limits.repair_bandwidth);
-        (self.resolver.seeds, self.initial_settings.log_file) = (seeds, settings.log_file.clone());
+        self.resolver.seeds = seeds;
+        self.initial_settings.log_file.clone_from(&settings.log_file);
         Ok(settings.without_reloadable() != self.initial_settings.without_reloadable())
     }
 }

@@ -43,8 +43,11 @@ pub(super) fn mute(target: &'static str) -> impl Fn(&str, Environment) -> Enviro
 struct MutedSocketFactory(Arc<dyn SocketFactory>);
 
 impl SocketFactory for MutedSocketFactory {
-    fn bind(&self, address: SocketAddr) -> io::Result<Arc<dyn AsyncUdpSocket>> {
-        Ok(Arc::new(MutedSocket { socket: self.0.bind(address)?, mute_at: Instant::now() + MUTE_AFTER }))
+    fn bind(&self, address: SocketAddr, runtime: &dyn quinn::Runtime) -> io::Result<Arc<dyn AsyncUdpSocket>> {
+        Ok(Arc::new(MutedSocket {
+            socket: self.0.bind(address, runtime)?,
+            mute_at: Instant::now() + MUTE_AFTER,
+        }))
     }
 }
 

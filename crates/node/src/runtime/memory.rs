@@ -1,4 +1,4 @@
-//! Enforces a node's `--memory` limit.
+//! The memory governor, which enforces a node's memory limit.
 //!
 //! Caches and queues have fixed shares of the limit, but the memory of compaction, connections and the
 //! allocator is not accounted for. This module therefore polls the process's resident set size, and shrinks
@@ -8,8 +8,9 @@ use std::convert::Infallible;
 use std::time::Duration;
 
 use bytesize::ByteSize;
-use chinwag_node::Node;
 use tokio::time::sleep;
+
+use crate::Node;
 
 /// The assumed maximum growth rate of memory. The poll interval is chosen so that growth at this rate cannot
 /// reach the limit between two polls.
@@ -23,7 +24,7 @@ const HEADROOM_BYTES: u64 = 32 << 20;
 const REGROWTH_MS: u64 = 10_000;
 
 /// A process whose memory use can be measured and reduced. All sizes are in bytes.
-pub(super) trait MemoryControl {
+trait MemoryControl {
     /// Returns the resident set size, or `None` if the operating system does not report it.
     fn resident_bytes(&self) -> Option<u64>;
     /// Returns the allocator's free memory to the operating system.
@@ -33,7 +34,13 @@ pub(super) trait MemoryControl {
     fn grow_cache(&self, bytes: u64);
 }
 
-impl MemoryControl for Node {
+/// This process, with the node that runs in it.
+struct CurrentProcess<'a> {
+    node: &'a Node,
+    release_memory: fn(),
+}
+
+impl MemoryControl for CurrentProcess<'_> {
     fn resident_bytes(&self) -> Option<u64> {
         let status = std::fs::read_to_string("/proc/self/status").ok()?;
         let kib = status.lines().find_map(|line| line.strip_prefix("VmRSS:")?.split_whitespace().next())?;
@@ -41,20 +48,26 @@ impl MemoryControl for Node {
     }
 
     fn release_memory(&self) {
-        crate::allocator::release_memory();
+        (self.release_memory)();
     }
 
     fn shrink_cache(&self, bytes: u64) -> bool {
-        self.shrink_cache(bytes)
+        self.node.shrink_cache(bytes)
     }
 
     fn grow_cache(&self, bytes: u64) {
-        self.grow_cache(bytes);
+        self.node.grow_cache(bytes);
     }
 }
 
-/// Keeps a process within a memory limit.
-pub(super) struct MemoryGovernor {
+/// Keeps the resident set of the whole process within a limit, by shrinking a node's key cache.
+///
+/// Within 32 MiB of the limit (an eighth of the limit, if that is less), the governor first releases the
+/// allocator's free memory and then shrinks the cache. If the process still exceeds the limit, the governor
+/// logs one warning. The governor has no effect on systems other than Linux.
+#[derive(Debug)]
+pub struct MemoryGovernor {
+    release_memory: fn(),
     limit_bytes: u64,
     /// The resident set size, in bytes, above which memory is reclaimed.
     high_watermark: u64,
@@ -64,15 +77,22 @@ pub(super) struct MemoryGovernor {
 }
 
 impl MemoryGovernor {
-    pub(super) fn new(bytes: u64) -> Self {
-        let high = bytes - HEADROOM_BYTES.min(bytes / 8);
-        Self { limit_bytes: bytes, high_watermark: high, low_watermark: high - bytes / 32, has_warned: false }
+    /// Creates a governor for a limit in bytes, normally [`NodeLimits::memory`](crate::NodeLimits::memory).
+    ///
+    /// `release_memory` makes the global allocator return its free memory to the operating system. Pass
+    /// `|| {}` if the allocator has no such function.
+    pub fn new(limit_bytes: u64, release_memory: fn()) -> Self {
+        let high_watermark = limit_bytes - HEADROOM_BYTES.min(limit_bytes / 8);
+        let low_watermark = high_watermark - limit_bytes / 32;
+        Self { release_memory, limit_bytes, high_watermark, low_watermark, has_warned: false }
     }
 
-    /// Enforces the limit on `process` until the future is dropped. Cancel-safe.
-    pub(super) async fn enforce(&mut self, process: &impl MemoryControl) -> Infallible {
+    /// Enforces the limit until the future is dropped, polling every 20 ms to 1 s. Cancel-safe.
+    pub async fn enforce(&mut self, node: &Node) -> Infallible {
+        let process = CurrentProcess { node, release_memory: self.release_memory };
         loop {
-            sleep(Duration::from_millis(self.poll_once(process).unwrap_or(POLL_INTERVAL_MS_MAX))).await;
+            let interval_ms = self.poll_once(&process).unwrap_or(POLL_INTERVAL_MS_MAX);
+            sleep(Duration::from_millis(interval_ms)).await;
         }
     }
 
@@ -163,7 +183,7 @@ mod tests {
             ([256, 100, 264], [200, 56, 264], POLL_INTERVAL_MS_MIN),
         ] {
             let model = FakeProcess::in_mib(before[0], before[1], before[2]);
-            let mut limit = MemoryGovernor::new(512 * MIB);
+            let mut limit = MemoryGovernor::new(512 * MIB, || {});
             assert_eq!((limit.poll_once(&model), model.mib(), limit.has_warned), (Some(pause), after, false));
         }
     }
@@ -171,7 +191,7 @@ mod tests {
     #[test]
     fn unattainable_limit_warns_and_cache_regrows_slowly() {
         let model = FakeProcess::in_mib(256, 0, 600);
-        let mut limit = MemoryGovernor::new(512 * MIB);
+        let mut limit = MemoryGovernor::new(512 * MIB, || {});
         limit.poll_once(&model);
         assert!(!limit.has_warned, "the cache had something to give");
         limit.poll_once(&model);

@@ -1,0 +1,221 @@
+//! The production runtime of a node: its threads, its wall clock and its memory limit.
+//!
+//! This module is the only part of the crate that uses the machine's threads and clocks. It depends on the
+//! rest of the crate, and nothing depends on it, so a simulated node stays deterministic.
+//!
+//! A [`NodeRuntime`] uses three threads:
+//!
+//! - The *node thread* runs the node's tasks, and appends their writes to the write-ahead log (WAL) between
+//!   two batches of tasks.
+//! - The *watchdog*, which is the thread that calls [`NodeRuntime::run`], runs the node's tasks while a slow
+//!   disk blocks an append.
+//! - The *gossip thread* runs the failure detector, so that a backlog of requests cannot delay a probe.
+//!
+//! # Examples
+//! ```no_run
+//! use std::path::Path;
+//! use std::sync::Arc;
+//!
+//! use chinwag_node::runtime::{MemoryGovernor, NodeRuntime};
+//! use chinwag_node::storage::{DiskEngine, DiskOptions};
+//! use chinwag_node::{Config, Node};
+//! use chinwag_protocol::ClusterSecret;
+//!
+//! fn serve(config: Config, secret: &ClusterSecret, seed: [u8; 32]) -> Result<(), Box<dyn std::error::Error>> {
+//!     let runtime = NodeRuntime::new()?;
+//!     let engine = Arc::new(DiskEngine::open(Path::new("data"), DiskOptions::default())?);
+//!     let mut memory = MemoryGovernor::new(config.limits.memory, || {});
+//!     let environment = runtime.environment(engine.clone(), seed);
+//!     let node = runtime.block_on(Node::start(config, secret, environment))?;
+//!     let shutdown = runtime.run(engine.appender(), async move {
+//!         tokio::select! {
+//!             failure = node.failure() => eprintln!("{failure}"),
+//!             () = node.decommissioned() => {}
+//!             never = memory.enforce(&node) => match never {},
+//!         }
+//!         node.shutdown().await
+//!     })?;
+//!     Ok(shutdown?)
+//! }
+//! ```
+
+mod clock;
+mod memory;
+mod watchdog;
+
+use std::io;
+use std::net::UdpSocket;
+use std::pin::Pin;
+use std::sync::Arc;
+use std::thread;
+use std::time::Instant;
+
+use chinwag_protocol::TlsEnvironment;
+use chinwag_storage::{Engine, WalAppender};
+use futures_util::future::BoxFuture;
+use quinn::{AsyncTimer, AsyncUdpSocket, TokioRuntime};
+use tokio::runtime::{Builder, Handle, Runtime};
+use tokio_util::sync::{CancellationToken, DropGuard};
+
+use crate::environment::{Environment, UdpSockets};
+pub use clock::SystemClock;
+pub use memory::MemoryGovernor;
+
+/// The threads and tokio runtimes of one node. See the [module documentation](self) for an example.
+///
+/// Dropping the runtime drops the node's tasks, and tells the gossip thread to exit.
+#[derive(Debug)]
+pub struct NodeRuntime {
+    node: Runtime,
+    gossip: GossipThread,
+}
+
+impl NodeRuntime {
+    /// Creates the node's runtime and starts the gossip thread. Call this function outside of any tokio
+    /// runtime.
+    ///
+    /// # Errors
+    /// Returns the operating system's error if a runtime or the thread cannot be created.
+    pub fn new() -> io::Result<Self> {
+        Ok(Self { node: single_threaded_runtime()?, gossip: GossipThread::start()? })
+    }
+
+    /// Returns the environment of a node on this runtime: UDP sockets, the [`SystemClock`], the system's TLS
+    /// and no tracer. `seed` must come from the operating system's random number generator.
+    pub fn environment(&self, engine: Arc<dyn Engine>, seed: [u8; 32]) -> Environment {
+        Environment {
+            sockets: Arc::new(UdpSockets),
+            runtime: Arc::new(RuntimeHandle(self.node.handle().clone())),
+            gossip_runtime: Arc::new(RuntimeHandle(self.gossip.runtime.clone())),
+            clock: Arc::new(SystemClock),
+            tls: TlsEnvironment::default(),
+            engine,
+            seed,
+            tracer: None,
+        }
+    }
+
+    /// Runs `future` and the node's tasks on the calling thread until `future` completes. Use this function
+    /// to start the node.
+    ///
+    /// # Panics
+    /// Panics if called within a tokio runtime.
+    pub fn block_on<T>(&self, future: impl Future<Output = T>) -> T {
+        self.node.block_on(future)
+    }
+
+    /// Runs `main_task` and the node's tasks on a new thread until `main_task` completes, with the calling
+    /// thread as the watchdog. `appender` comes from the node's storage engine.
+    ///
+    /// The node thread and the gossip thread then exit. This function does not wait for them, because a
+    /// stalled disk may block the node thread forever.
+    ///
+    /// # Errors
+    /// Returns the operating system's error if the node thread cannot be started.
+    ///
+    /// # Panics
+    /// Resumes a panic of `main_task`.
+    pub fn run<T: Send + 'static>(
+        self,
+        appender: WalAppender,
+        main_task: impl Future<Output = T> + Send + 'static,
+    ) -> io::Result<T> {
+        watchdog::run(self.node, appender, main_task)
+    }
+}
+
+fn single_threaded_runtime() -> io::Result<Runtime> {
+    Builder::new_current_thread().enable_all().build()
+}
+
+/// The thread that runs the gossip tasks. The thread exits when this value is dropped.
+#[derive(Debug)]
+struct GossipThread {
+    runtime: Handle,
+    _stop_on_drop: DropGuard,
+}
+
+impl GossipThread {
+    fn start() -> io::Result<Self> {
+        let runtime = single_threaded_runtime()?;
+        let stop = CancellationToken::new();
+        let gossip = Self { runtime: runtime.handle().clone(), _stop_on_drop: stop.clone().drop_guard() };
+        thread::Builder::new()
+            .name("chinwag-gossip".to_owned())
+            .spawn(move || runtime.block_on(stop.cancelled()))?;
+        Ok(gossip)
+    }
+}
+
+/// Creates tasks, timers and sockets on one particular tokio runtime.
+///
+/// [`TokioRuntime`] uses the caller's runtime instead, so it would move the work that a gossip task starts
+/// for the node onto the gossip thread.
+#[derive(Debug)]
+struct RuntimeHandle(Handle);
+
+impl quinn::Runtime for RuntimeHandle {
+    fn spawn(&self, task: BoxFuture<'static, ()>) {
+        self.0.spawn(task);
+    }
+
+    fn new_timer(&self, deadline: Instant) -> Pin<Box<dyn AsyncTimer>> {
+        let _entered = self.0.enter();
+        TokioRuntime.new_timer(deadline)
+    }
+
+    fn wrap_udp_socket(&self, socket: UdpSocket) -> io::Result<Arc<dyn AsyncUdpSocket>> {
+        let _entered = self.0.enter();
+        TokioRuntime.wrap_udp_socket(socket)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::future::poll_fn;
+    use std::io::IoSliceMut;
+    use std::sync::mpsc;
+    use std::time::Duration;
+
+    use chinwag_storage::MemoryEngine;
+    use quinn::udp::RecvMeta;
+    use tokio::sync::oneshot;
+
+    use super::*;
+
+    fn environment(runtime: &NodeRuntime) -> Environment {
+        runtime.environment(Arc::new(MemoryEngine::default()), [0; 32])
+    }
+
+    #[test]
+    fn gossip_receives_datagrams_while_the_node_thread_is_blocked() {
+        let runtime = NodeRuntime::new().unwrap();
+        let Environment { sockets, gossip_runtime, .. } = environment(&runtime);
+        runtime.block_on(async {
+            let socket = sockets.bind(([127, 0, 0, 1], 0).into(), &*gossip_runtime).unwrap();
+            let address = socket.local_addr().unwrap();
+            let (sender, received) = mpsc::channel();
+            gossip_runtime.spawn(Box::pin(async move {
+                let mut buffer = [0; 16];
+                let mut buffers = [IoSliceMut::new(&mut buffer)];
+                let mut metadata = [RecvMeta::default()];
+                poll_fn(|context| socket.poll_recv(context, &mut buffers, &mut metadata)).await.unwrap();
+                sender.send(metadata[0].len).unwrap();
+            }));
+            UdpSocket::bind("127.0.0.1:0").unwrap().send_to(b"ping", address).unwrap();
+            // This call blocks the thread, so the node's runtime runs no task and polls no socket.
+            assert_eq!(received.recv_timeout(Duration::from_secs(60)), Ok(4));
+        });
+    }
+
+    #[test]
+    fn task_that_gossip_starts_for_the_node_runs_on_the_node_thread() {
+        let runtime = NodeRuntime::new().unwrap();
+        let Environment { runtime: node_runtime, gossip_runtime, .. } = environment(&runtime);
+        let (sender, thread_id) = oneshot::channel();
+        gossip_runtime.spawn(Box::pin(async move {
+            node_runtime.spawn(Box::pin(async move { sender.send(thread::current().id()).unwrap() }));
+        }));
+        assert_eq!(runtime.block_on(thread_id).unwrap(), thread::current().id());
+    }
+}
