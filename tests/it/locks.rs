@@ -1,7 +1,11 @@
-//! Tests that a lock is never released while a process of its command is running.
+//! Tests of the client's locks, and that `chinwag lock` never releases a lock while a process of its command
+//! is running.
 
 use std::path::Path;
 use std::process::Command;
+use std::time::Duration;
+
+use chinwag_client::{Client, LeaseLost, LockError};
 
 use crate::cluster::TestCluster;
 use crate::process::{CommandOutput, Process, WAIT_TIMEOUT, chinwag, satisfied, wait_until};
@@ -38,6 +42,41 @@ async fn kill(signal: &str, pids: &str) {
 fn process_state(pid: &str) -> Option<char> {
     let stat = std::fs::read_to_string(Path::new("/proc").join(pid).join("stat")).ok()?;
     stat.rsplit_once(") ")?.1.chars().next().filter(|&state| state != 'Z')
+}
+
+/// Returns a client of the bucket `locks`, which the first `chinwag lock` creates.
+async fn lock_client(cluster: &TestCluster) -> Client {
+    cluster.run("a", &["lock", "first", "--", "true"]).await.text();
+    cluster.client(&["a"]).bucket("locks")
+}
+
+#[tokio::test]
+async fn a_client_lock_excludes_the_command_until_it_is_released() {
+    let cluster = single_node().await;
+    let client = lock_client(&cluster).await;
+    let first = client.lock("job").lease(Duration::from_secs(600)).holder("the test").await.unwrap();
+    let first_token = first.fencing_token();
+    assert!(matches!(client.lock("job").wait(Duration::ZERO).await, Err(LockError::TimedOut)));
+    let contender = cluster.run("a", &["lock", "job", "--wait", "0s", "--", "true"]).await;
+    contender.assert_failed(1, &["held by the test"]);
+
+    first.release().await.unwrap();
+    let second = client.lock("job").wait(Duration::ZERO).await.unwrap();
+    assert!(second.fencing_token() > first_token);
+}
+
+#[tokio::test]
+async fn an_expired_lease_is_taken_over_and_cannot_release_its_successor() {
+    let cluster = single_node().await;
+    let client = lock_client(&cluster).await;
+    let expired = client.lock("job").lease(Duration::from_secs(1)).await.unwrap();
+    let mut successor = client.lock("job").lease(Duration::from_secs(8)).await.unwrap();
+    assert!(successor.fencing_token() > expired.fencing_token());
+
+    expired.release().await.unwrap();
+    assert!(client.read("job").await.unwrap().is_some());
+    client.delete_register("job").await.unwrap();
+    assert_eq!(successor.keep_alive().await, LeaseLost::Taken);
 }
 
 #[tokio::test]

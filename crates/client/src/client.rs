@@ -1,6 +1,7 @@
 //! The [`Client`]: its requests, their results and their errors.
 
 mod admin;
+mod lock;
 mod multi_key;
 mod register;
 mod request;
@@ -30,6 +31,7 @@ use crate::connections::{ConnectionManager, NodeConnection};
 use crate::context::Context;
 use crate::ids::OperationIdGenerator;
 use crate::system::ConnectConfig;
+pub use lock::{LEASE_DEFAULT, LEASE_RANGE, Lease, LeaseLost, LockError, LockRequest, LockWaitReason};
 pub use multi_key::{KeyEntry, KeyPage, List};
 pub use register::{RegisterChange, RegisterError};
 pub use request::{Get, GetResult, Put, PutResult, Sibling};

@@ -22,7 +22,8 @@
 //!
 //! A [`Session`] provides session guarantees, such as read-your-writes and monotonic reads, whichever node
 //! serves each request. In a bucket of kind `register`, each key is linearizable: see [`Client::cas`].
-//! [`Client::list`] lists keys, and a [`Watch`] follows their changes.
+//! [`Client::list`] lists keys, and a [`Watch`] follows their changes. [`Client::lock`] acquires a
+//! distributed lock.
 //!
 //! A write that times out may still have been applied. It fails with [`RequestError::Unknown`], never with an
 //! error that claims that nothing was changed.
@@ -48,8 +49,9 @@ pub use chinwag_protocol::{
     HandshakeMismatch, Role, SecretError, TlsEnvironment, admin, metrics, staleness, wire,
 };
 pub use client::{
-    ChangeBatch, ChangeCursor, Client, CursorError, Get, GetResult, KeyEntry, KeyPage, List, MergeError, Put,
-    PutResult, RegisterChange, RegisterError, RequestError, Session, SessionToken, SessionTokenError,
-    SetupError, Sibling, TIMEOUT_DEFAULT, UpdateError, Watch,
+    ChangeBatch, ChangeCursor, Client, CursorError, Get, GetResult, KeyEntry, KeyPage, LEASE_DEFAULT,
+    LEASE_RANGE, Lease, LeaseLost, List, LockError, LockRequest, LockWaitReason, MergeError, Put, PutResult,
+    RegisterChange, RegisterError, RequestError, Session, SessionToken, SessionTokenError, SetupError,
+    Sibling, TIMEOUT_DEFAULT, UpdateError, Watch,
 };
 pub use context::{Context, ContextError};

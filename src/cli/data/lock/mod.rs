@@ -1,8 +1,5 @@
-//! `chinwag lock`: runs a command under a lease, which is a register that the lock holder keeps rewriting.
-//!
-//! The protocol never compares two clocks. The holder measures its lease from before it sent a write. A
-//! contender measures the same duration from after it saw that write, and takes over only if no other write
-//! happened since.
+//! `chinwag lock`: runs a command while holding a lock. [`Client::lock`] implements the lease; this module
+//! supervises the command's processes.
 
 mod job;
 mod processes;
@@ -16,23 +13,17 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use chinwag_client::admin::{BucketKind, BucketSettings};
-use chinwag_client::{Client, Expectation, RegisterError, RegisterVersion, RequestError, VersionedValue};
-use serde::{Deserialize, Serialize};
-use tokio::time::{Instant, sleep, sleep_until, timeout_at};
+use chinwag_client::{Client, LEASE_RANGE, Lease, LeaseLost, LockError, LockWaitReason, RequestError};
+use tokio::time::{Instant, timeout_at};
 
 use crate::cli::connection::ConnectionArgs;
-use crate::cli::failure::{CliError, Diagnostic, Exit, RandomnessError};
+use crate::cli::failure::{CliError, Diagnostic, Exit};
 use crate::cli::output;
 use crate::cli::output::text::readable;
 use crate::cli::request::{admin_failed, read_failed};
 use job::Job;
 
 const DEFAULT_BUCKET: &str = "locks";
-/// How often a waiting contender reads the lock.
-const POLL_INTERVAL: Duration = Duration::from_millis(100);
-/// The factor by which a contender extends the lease duration, because its clock may run faster than the
-/// holder's.
-const CLOCK_DRIFT_FACTOR: f64 = 1.02;
 
 /// Run a command while holding a distributed lock
 ///
@@ -69,97 +60,106 @@ pub(crate) struct LockCommand {
     connection: ConnectionArgs,
 }
 
-/// The value of a lock's register, stored as JSON.
-#[derive(Debug, Serialize, Deserialize)]
-struct LockClaim {
-    /// The holder's host and process id, for display.
-    holder: String,
-    lease_ms: u32,
-    /// A random id that makes each claim unique.
-    id: String,
-}
-
+/// The command was not run, or was ended early.
 #[derive(Debug, thiserror::Error)]
-enum LockError {
-    #[error("the register holds something else than a lock: choose another name")]
-    NotALock,
+enum LockCommandError {
+    #[error(transparent)]
+    Acquire(LockError),
     #[error("the lock was not free in time: the command was not run")]
     WaitTimedOut,
     #[error("cannot run {}: {}", .0.display(), .1)]
     Run(OsString, #[source] io::Error),
     #[error("the lock was lost, and the command was ended: {0}")]
-    Lost(String),
+    Lost(LeaseLost),
 }
 
-impl Diagnostic for LockError {
+impl Diagnostic for LockCommandError {
     fn exit(&self) -> Exit {
         match self {
             Self::WaitTimedOut => Exit::NotFound,
-            Self::NotALock | Self::Run(..) => Exit::Failed,
+            Self::Acquire(_) | Self::Run(..) => Exit::Failed,
             Self::Lost(_) => Exit::Unknown,
         }
     }
 }
 
-fn parse_lease(text: &str) -> Result<Duration, &'static str> {
-    let lease = humantime::parse_duration(text).ok();
-    lease.filter(|duration| (1..=86_400).contains(&duration.as_secs())).ok_or("give a time from 1s to 24h")
-}
+#[derive(Debug, thiserror::Error)]
+#[error("give a time from 1s to 24h")]
+struct ParseLeaseError;
 
-/// One process's claim on a lock.
-struct Lease {
-    client: Client,
-    key: Bytes,
-    claim: Bytes,
-    duration: Duration,
+fn parse_lease(text: &str) -> Result<Duration, ParseLeaseError> {
+    humantime::parse_duration(text).ok().filter(|lease| LEASE_RANGE.contains(lease)).ok_or(ParseLeaseError)
 }
 
 impl LockCommand {
     pub(crate) async fn run(self) -> Result<Exit, CliError> {
-        let host = rustix::system::uname();
-        let claim = LockClaim {
-            holder: format!("process {} on {}", std::process::id(), host.nodename().to_string_lossy()),
-            lease_ms: self.lease.as_millis().try_into().unwrap_or(u32::MAX),
-            id: format!("{:016x}", getrandom::u64().map_err(RandomnessError)?),
-        };
-        let lease = Lease {
-            client: self.connection.client()?.bucket(&self.bucket),
-            key: Bytes::copy_from_slice(self.name.as_encoded_bytes()),
-            claim: serde_json::json!(claim).to_string().into(),
-            duration: self.lease,
-        };
-        match lease.client.read(lease.key.clone()).await {
+        let client = self.connection.client()?.bucket(&self.bucket);
+        let key = Bytes::copy_from_slice(self.name.as_encoded_bytes());
+        // The first read fails fast if the cluster is unreachable, and tells whether the bucket exists.
+        match client.read(key.clone()).await {
             Err(RequestError::Invalid(_)) if self.bucket == DEFAULT_BUCKET => {
-                ensure_default_bucket(&lease.client).await?
+                ensure_default_bucket(&client).await?
             }
-            first => drop(first.map_err(read_failed)?),
+            Err(error) => return Err(read_failed(error)),
+            Ok(_) => {}
         }
-        let (token, since) = lease.acquire(self.wait).await?;
-        let exit = self.supervise(&lease, token, since).await;
-        lease.release().await;
-        lease.client.close().await;
-        exit
+        let mut lease = self.acquire(&client, key).await?;
+        let exit = self.supervise(&mut lease).await;
+        if let Err(error) = lease.release().await {
+            output::print_stderr(&format!("warning: the lock stays until its lease is over: {error}"));
+        }
+        client.close().await;
+        Ok(exit?)
+    }
+
+    /// Waits for the lock, and prints the reason for waiting whenever it changes.
+    async fn acquire(&self, client: &Client, key: Bytes) -> Result<Lease, CliError> {
+        let host = rustix::system::uname();
+        let holder = format!("process {} on {}", std::process::id(), host.nodename().to_string_lossy());
+        let mut last_reason = String::new();
+        let report = |reason: &LockWaitReason| {
+            let reason = describe(reason);
+            if reason != last_reason {
+                output::print_stderr(&format!("waiting for {}: {reason}", readable(&key)));
+                last_reason = reason;
+            }
+        };
+        let request =
+            client.lock(key.clone()).lease(self.lease).wait(self.wait).holder(holder).on_wait(report);
+        request.await.map_err(|error| match error {
+            LockError::Request(error) => read_failed(error),
+            LockError::TimedOut => LockCommandError::WaitTimedOut.into(),
+            LockError::NotALock | LockError::InvalidLease(_) => LockCommandError::Acquire(error).into(),
+        })
     }
 
     /// Runs the command for as long as the lease can be renewed.
-    async fn supervise(
-        &self,
-        lease: &Lease,
-        token: RegisterVersion,
-        since: Instant,
-    ) -> Result<Exit, CliError> {
-        let cannot_run = |error| LockError::Run(self.command[0].clone(), error);
-        let mut job = Job::start(&self.command, token).map_err(cannot_run)?;
-        let (reason, lease_end) = tokio::select! {
+    async fn supervise(&self, lease: &mut Lease) -> Result<Exit, LockCommandError> {
+        let cannot_run = |error| LockCommandError::Run(self.command[0].clone(), error);
+        let mut job = Job::start(&self.command, lease.fencing_token()).map_err(cannot_run)?;
+        let lost = tokio::select! {
             biased;
-            lost = lease.renew_until_lost(since) => lost,
-            exit = job.wait() => return Ok(exit.map_err(cannot_run)?),
+            lost = lease.keep_alive() => lost,
+            exit = job.wait() => return exit.map_err(cannot_run),
+        };
+        let kill_at = match lost {
+            LeaseLost::Taken => Instant::now(),
+            LeaseLost::NotRenewed { expires_at } => expires_at,
         };
         job.terminate();
-        if timeout_at(lease_end, job.wait()).await.is_err() {
+        if timeout_at(kill_at, job.wait()).await.is_err() {
             job.kill().await;
         }
-        Err(LockError::Lost(reason).into())
+        Err(LockCommandError::Lost(lost))
+    }
+}
+
+/// Formats the reason for waiting for a terminal.
+fn describe(reason: &LockWaitReason) -> String {
+    match reason {
+        LockWaitReason::Held { holder } => format!("it is held by {}", readable(holder.as_bytes())),
+        LockWaitReason::SlowWrite => "the cluster is too slow for this --lease".to_owned(),
+        LockWaitReason::Read(_) | LockWaitReason::Write(_) => reason.to_string(),
     }
 }
 
@@ -181,93 +181,4 @@ async fn ensure_default_bucket(client: &Client) -> Result<(), CliError> {
         client.create_bucket(bucket).await.map_err(admin_failed)?;
     }
     Ok(())
-}
-
-impl Lease {
-    /// Waits for the lock. Returns the fencing token and the start time of the lease.
-    async fn acquire(&self, wait: Option<Duration>) -> Result<(RegisterVersion, Instant), CliError> {
-        let start = Instant::now();
-        let mut watched = None;
-        let mut last_reason = String::new();
-        loop {
-            let reason = match self.client.read(self.key.clone()).await {
-                Err(error @ (RequestError::Invalid(_) | RequestError::WrongKind(_))) => {
-                    return Err(read_failed(error));
-                }
-                Err(error) => error.to_string(),
-                Ok(current) => match self.acquire_precondition(current, &mut watched)? {
-                    Err(holder) => format!("it is held by {}", readable(holder.as_bytes())),
-                    Ok(expect) => {
-                        let since = Instant::now();
-                        match self.client.cas(self.key.clone(), expect, self.claim.clone()).await {
-                            Ok(token) if since.elapsed() < self.duration / 2 => return Ok((token, since)),
-                            Ok(_) => "the cluster is too slow for this --lease".to_owned(),
-                            Err(RegisterError::Mismatch { .. }) => continue,
-                            Err(error) => error.to_string(),
-                        }
-                    }
-                },
-            };
-            if reason != last_reason {
-                output::print_stderr(&format!("waiting for {}: {reason}", readable(&self.key)));
-                last_reason = reason;
-            }
-            if wait.is_some_and(|limit| start.elapsed() >= limit) {
-                return Err(LockError::WaitTimedOut.into());
-            }
-            sleep(POLL_INTERVAL).await;
-        }
-    }
-
-    /// Returns the CAS precondition with which the lock can be acquired now, or the holder's name if the lock
-    /// is held. `watched` tracks the last version seen and when it was first seen.
-    fn acquire_precondition(
-        &self,
-        current: Option<VersionedValue>,
-        watched: &mut Option<(RegisterVersion, Instant)>,
-    ) -> Result<Result<Expectation, String>, LockError> {
-        let Some(VersionedValue { value, version }) = current else { return Ok(Ok(Expectation::Absent)) };
-        let LockClaim { holder, lease_ms, .. } =
-            serde_json::from_slice(&value).map_err(|_other| LockError::NotALock)?;
-        watched.take_if(|(seen, _)| *seen != version);
-        let (_, since) = watched.get_or_insert_with(|| (version, Instant::now()));
-        let is_expired = since.elapsed() > Duration::from_millis(lease_ms.into()).mul_f64(CLOCK_DRIFT_FACTOR);
-        Ok(if is_expired || value == self.claim { Ok(Expectation::Version(version)) } else { Err(holder) })
-    }
-
-    /// Renews the lease until another process takes the lock, or until only a fifth of the lease is left
-    /// without a successful renewal. Returns the reason and the time at which the lease ends.
-    async fn renew_until_lost(&self, mut since: Instant) -> (String, Instant) {
-        loop {
-            sleep_until((since + self.duration / 4).max(Instant::now() + POLL_INTERVAL)).await;
-            let sent = Instant::now();
-            let deadline = since + self.duration * 4 / 5;
-            let renewal =
-                self.client.cas(self.key.clone(), Expectation::Value(self.claim.clone()), self.claim.clone());
-            match timeout_at(deadline, renewal).await {
-                Ok(Ok(_)) => since = sent,
-                Ok(Err(RegisterError::Mismatch { .. })) => {
-                    return ("somebody has taken or deleted it".to_owned(), Instant::now());
-                }
-                Ok(Err(_)) if Instant::now() + POLL_INTERVAL < deadline => {}
-                Ok(Err(_)) | Err(_) => {
-                    return ("its lease could not be renewed in time".to_owned(), since + self.duration);
-                }
-            }
-        }
-    }
-
-    async fn release(&self) {
-        match self
-            .client
-            .delete_register(self.key.clone())
-            .expecting(Expectation::Value(self.claim.clone()))
-            .await
-        {
-            Ok(_) | Err(RegisterError::Mismatch { .. }) => {}
-            Err(error) => {
-                output::print_stderr(&format!("warning: the lock stays until its lease is over: {error}"))
-            }
-        }
-    }
 }

@@ -20,7 +20,7 @@ use rustix::process::{Pid, Signal, WaitOptions, WaitStatus, getpid, getppid, set
 use signal_hook::iterator::Signals;
 
 use super::processes::{self, ProcessTable};
-use super::{LockError, exit_of};
+use super::{LockCommandError, exit_of};
 use crate::cli::failure::{CliError, Exit};
 use crate::cli::output;
 
@@ -72,7 +72,7 @@ impl LockHelperCommand {
             HelperStage::Supervise => self.supervise(),
             HelperStage::Exec => self.exec(),
         };
-        outcome.map_err(|error| LockError::Run(self.command[0].clone(), error).into())
+        outcome.map_err(|error| LockCommandError::Run(self.command[0].clone(), error).into())
     }
 
     fn is_orphan(&self) -> bool {
