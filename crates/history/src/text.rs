@@ -1,24 +1,34 @@
 //! Formatting of numbers and aligned tables for a terminal. Unknown values are printed as a dash.
 
 use std::fmt;
+use std::iter::once;
+
+use comfy_table::presets::NOTHING;
+use comfy_table::{CellAlignment, ColumnConstraint, Table, Width};
 
 use crate::metrics::{Rate, VisibilityCurve};
 
 /// The minimum width of every column except the first.
-const COLUMN_MIN: usize = 14;
+const COLUMN_MIN: u16 = 14;
+/// The number of spaces between two columns.
+const GAP: u16 = 2;
 
-/// Formats a table with a left-aligned first column and right-aligned other columns.
+/// Formats a table with a left-aligned first column, and right-aligned other columns of equal width.
 pub fn aligned(lines: &[(String, Vec<String>)]) -> String {
-    let width = |text: &String| text.chars().count();
-    let first = lines.iter().map(|(name, _)| width(name)).max().unwrap_or(0);
-    let columns = lines.iter().flat_map(|(_, cells)| cells).map(width).max().unwrap_or(0).max(COLUMN_MIN);
-    let mut text = String::new();
-    for (name, cells) in lines {
-        let row = cells.iter().fold(format!("{name:first$}"), |row, cell| format!("{row}  {cell:>columns$}"));
-        text.push_str(row.trim_end());
-        text.push('\n');
+    let mut table = Table::new();
+    table.load_style(NOTHING).add_rows(lines.iter().map(|(name, cells)| once(name).chain(cells)));
+    let width = table.column_max_content_widths().into_iter().skip(1).fold(COLUMN_MIN, u16::max);
+    let mut columns = table.column_iter_mut();
+    if let Some(names) = columns.next() {
+        names.set_padding((0, 0));
     }
-    text
+    for column in columns {
+        column
+            .set_padding((GAP, 0))
+            .set_constraint(ColumnConstraint::Absolute(Width::Fixed(width.saturating_add(GAP))))
+            .set_cell_alignment(CellAlignment::Right);
+    }
+    table.lines().map(|line| format!("{}\n", line.trim_end())).collect()
 }
 
 /// Formats a fraction as a percentage, with three decimals below 0.1 %, two below 10 %, and one otherwise.
@@ -78,5 +88,19 @@ pub fn threshold_time(curve: &VisibilityCurve, target: usize) -> String {
     match curve.reached.get(target) {
         Some(reached) if reached.t_ms.is_some() => milliseconds(reached.t_ms),
         _ => "never".to_owned(),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn value_columns_share_one_width_and_rows_may_be_short() {
+        let line =
+            |name: &str, cells: &[&str]| (name.to_owned(), cells.iter().map(ToString::to_string).collect());
+        let text =
+            aligned(&[line("", &["one", "fifteen letters"]), line("stale", &["1 %"]), line("end", &[])]);
+        assert_eq!(text, "                   one  fifteen letters\nstale              1 %\nend\n");
     }
 }

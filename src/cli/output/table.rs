@@ -1,52 +1,42 @@
 //! Formats plain text in aligned columns. Performs no I/O.
 
-/// The alignment of text within its column.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum Align {
-    Left,
-    Right,
-}
+pub(crate) use comfy_table::CellAlignment as Align;
+use comfy_table::Table;
+use comfy_table::presets::NOTHING;
 
-/// The space between two columns.
-const GAP: &str = "  ";
+/// The number of spaces between two columns.
+const GAP: u16 = 2;
 
 /// Formats a table with one line for `headings` and one per row. Each column is as wide as its widest cell.
 pub(crate) fn table(headings: &[(&str, Align)], rows: &[Vec<String>]) -> String {
-    let header: Vec<String> = headings.iter().map(|(heading, _)| (*heading).to_owned()).collect();
-    let lines: Vec<&[String]> =
-        std::iter::once(header.as_slice()).chain(rows.iter().map(Vec::as_slice)).collect();
-    let aligns: Vec<Align> = headings.iter().map(|(_, align)| *align).collect();
-    align(&aligns, &lines)
+    let (header, aligns): (Vec<String>, Vec<Align>) =
+        headings.iter().map(|&(heading, align)| (heading.to_owned(), align)).unzip();
+    render(&aligns, &[&[header], rows].concat())
 }
 
 /// Formats name-value pairs in two columns, one pair per line.
 pub(crate) fn fields<N: AsRef<str>>(fields: &[(N, String)]) -> String {
-    let lines: Vec<[String; 2]> =
-        fields.iter().map(|(name, text)| [name.as_ref().to_owned(), text.clone()]).collect();
-    let lines: Vec<&[String]> = lines.iter().map(<[String; 2]>::as_slice).collect();
-    align(&[Align::Left, Align::Left], &lines)
+    let rows: Vec<_> =
+        fields.iter().map(|(name, text)| vec![name.as_ref().to_owned(), text.clone()]).collect();
+    render(&[Align::Left, Align::Left], &rows)
 }
 
-fn align(aligns: &[Align], lines: &[&[String]]) -> String {
-    let width_of = |column: usize| {
-        lines.iter().filter_map(|line| line.get(column)).map(|text| text.chars().count()).max().unwrap_or(0)
-    };
-    let widths: Vec<usize> = (0..aligns.len()).map(width_of).collect();
-    let mut out = String::new();
-    for line in lines {
-        let mut cells = Vec::with_capacity(line.len());
-        for ((text, align), width) in line.iter().zip(aligns).zip(&widths) {
-            // Pad manually, because the width in a format string is limited to 16 bits.
-            let gap = " ".repeat(width - text.chars().count());
-            cells.push(match align {
-                Align::Left => format!("{text}{gap}"),
-                Align::Right => format!("{gap}{text}"),
-            });
-        }
-        out.push_str(cells.join(GAP).trim_end());
-        out.push('\n');
+fn render(aligns: &[Align], rows: &[Vec<String>]) -> String {
+    // comfy-table wraps a cell after 65,535 characters, and a stored value may be longer. Values are in a
+    // left-aligned last column, which needs no padding and is appended to the finished lines.
+    let padded = aligns.strip_suffix(&[Align::Left]).unwrap_or(aligns);
+    let mut table = Table::new();
+    table.load_style(NOTHING).add_rows(rows.iter().map(|row| row.iter().take(padded.len())));
+    for (column, &align) in table.column_iter_mut().zip(padded) {
+        column.set_padding((0, GAP)).set_cell_alignment(align);
     }
-    out
+    let mut text = String::new();
+    for (mut line, row) in table.lines().zip(rows) {
+        line.extend(row.get(padded.len()).map(String::as_str));
+        text.push_str(line.trim_end());
+        text.push('\n');
+    }
+    text
 }
 
 #[cfg(test)]
