@@ -1,11 +1,15 @@
 //! Generic metric types: their wire form, a duration histogram, and the Prometheus text format. The node
 //! defines the individual metrics.
 
-use std::fmt::{Display, Write as _};
+mod prometheus;
+
+use std::fmt::Display;
 use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
+
+pub use prometheus::{SampleValue, prometheus_text};
 
 /// A metric with one sample, or several that differ in their labels. Nodes report integer values.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -28,12 +32,17 @@ impl<V: Display> Metric<V> {
     }
 
     /// Formats a sample's value in the unit of the [display name](Self::display_name).
-    pub fn display_value(&self, MetricSample { labels, value }: &MetricSample<V>) -> String {
+    pub fn display_value(&self, sample: &MetricSample<V>) -> String {
+        let value = &sample.value;
         match self.kind {
-            MetricKind::Histogram if labels.iter().all(|(name, _)| name != "le") => format!("{value}e-6"),
-            _ if self.name.contains("_milliseconds") => format!("{value}e-3"),
+            MetricKind::Histogram if sample.bucket_bound().is_none() => format!("{value}e-6"),
+            _ if self.is_in_milliseconds() => format!("{value}e-3"),
             _ => value.to_string(),
         }
+    }
+
+    fn is_in_milliseconds(&self) -> bool {
+        self.name.contains("_milliseconds")
     }
 }
 
@@ -129,94 +138,10 @@ pub struct MetricSample<V = u64> {
     pub value: V,
 }
 
-/// Formats metrics in the Prometheus text exposition format, version 0.0.4.
-pub fn prometheus_text<V: Display>(metrics: &[Metric<V>]) -> String {
-    let mut text = String::new();
-    for metric @ Metric { help, kind, samples, .. } in metrics {
-        let help = help.replace('\\', r"\\").replace('\n', r"\n");
-        let name = metric.display_name();
-        // Writing to a string cannot fail.
-        writeln!(text, "# HELP {name} {help}\n# TYPE {name} {}", kind.name()).ok();
-        for sample @ MetricSample { labels, .. } in samples {
-            let value = metric.display_value(sample);
-            let mut line =
-                |suffix, labels| writeln!(text, "{name}{suffix}{} {value}", format_labels(labels)).ok();
-            match (kind, labels.split_last()) {
-                (MetricKind::Counter | MetricKind::Gauge, _) => line("", labels),
-                (MetricKind::Histogram, Some(((last, bound), rest))) if last == "le" => {
-                    line("_bucket", labels).filter(|()| bound == "+Inf").and_then(|()| line("_count", rest))
-                }
-                (MetricKind::Histogram, _) => line("_sum", labels),
-            };
-        }
-    }
-    text
-}
-
-fn format_labels(labels: &[(String, String)]) -> String {
-    let labels: Vec<String> =
-        labels.iter().map(|(label, value)| format!("{label}=\"{}\"", escape_label(value))).collect();
-    if labels.is_empty() { String::new() } else { format!("{{{}}}", labels.join(",")) }
-}
-
-fn escape_label(label: &str) -> String {
-    label.replace('\\', r"\\").replace('"', "\\\"").replace('\n', r"\n")
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn output_matches_prometheus_text_format() {
-        let sample = |labels: &[(&str, &str)], value| MetricSample {
-            labels: labels.iter().map(|&(name, value)| (name.to_owned(), value.to_owned())).collect(),
-            value,
-        };
-        let metrics = [
-            Metric {
-                name: "chinwag_storage_keys".to_owned(),
-                help: "Keys.".to_owned(),
-                kind: MetricKind::Gauge,
-                samples: vec![sample(&[], 7)],
-            },
-            Metric {
-                name: "chinwag_x_total".to_owned(),
-                help: "Two\nlines \\ one.".to_owned(),
-                kind: MetricKind::Counter,
-                samples: vec![sample(&[("a", "1"), ("b", "say \"hi\"\\\n")], 2), sample(&[("a", "2")], 3)],
-            },
-        ];
-        assert_eq!(
-            prometheus_text(&metrics),
-            r#"# HELP chinwag_storage_keys Keys.
-# TYPE chinwag_storage_keys gauge
-chinwag_storage_keys 7
-# HELP chinwag_x_total Two\nlines \\ one.
-# TYPE chinwag_x_total counter
-chinwag_x_total{a="1",b="say \"hi\"\\\n"} 2
-chinwag_x_total{a="2"} 3
-"#
-        );
-    }
-
-    #[test]
-    fn histogram_buckets_are_cumulative_and_sum_is_in_seconds() {
-        let histogram = Histogram::default();
-        [100, 101, 700_000_000].into_iter().for_each(|it| histogram.observe(Duration::from_micros(it)));
-        let text = prometheus_text(&[Metric {
-            name: "h".into(),
-            help: String::new(),
-            kind: MetricKind::Histogram,
-            samples: histogram.samples(&[]),
-        }]);
-        assert!(
-            text.contains("histogram\nh_bucket{le=\"0.0001\"} 1\nh_bucket{le=\"0.00025\"} 2\n"),
-            "{text}"
-        );
-        assert!(
-            text.ends_with("\"600\"} 2\nh_bucket{le=\"+Inf\"} 3\nh_count 3\nh_sum 700000201e-6\n"),
-            "{text}"
-        );
+impl<V> MetricSample<V> {
+    /// Returns the upper bound in seconds, if the sample is a bucket of a histogram.
+    fn bucket_bound(&self) -> Option<f64> {
+        let (_, bound) = self.labels.iter().find(|(name, _)| name == "le")?;
+        bound.parse().ok()
     }
 }
