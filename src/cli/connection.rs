@@ -230,12 +230,20 @@ pub(crate) fn with_port(address: &str) -> Result<String, AddressError> {
     }
 }
 
-fn parse_timeout(text: &str) -> Result<Duration, String> {
-    match humantime::parse_duration(text) {
-        Ok(timeout) if timeout >= Duration::from_millis(1) => Ok(timeout),
-        Ok(_) => Err("a member needs at least 1ms".to_owned()),
-        Err(error) => Err(format!("{error}; give a number and a unit, e.g. 5s")),
+#[derive(Debug, PartialEq, thiserror::Error)]
+enum ParseTimeoutError {
+    #[error("a member needs at least 1ms")]
+    TooShort,
+    #[error("{0}; give a number and a unit, e.g. 5s")]
+    Malformed(#[from] humantime::DurationError),
+}
+
+fn parse_timeout(text: &str) -> Result<Duration, ParseTimeoutError> {
+    let timeout = humantime::parse_duration(text)?;
+    if timeout < Duration::from_millis(1) {
+        return Err(ParseTimeoutError::TooShort);
     }
+    Ok(timeout)
 }
 
 #[cfg(test)]

@@ -70,12 +70,16 @@ pub(crate) struct BucketRequestArgs {
     connection: ConnectionArgs,
 }
 
-fn parse_ttl(text: &str) -> Result<Duration, String> {
+#[derive(Debug, thiserror::Error)]
+#[error("give a number above 0 and a unit, e.g. 1h, or `off`")]
+struct ParseTtlError;
+
+fn parse_ttl(text: &str) -> Result<Duration, ParseTtlError> {
     if text == "off" {
         return Ok(Duration::ZERO);
     }
     let ttl = humantime::parse_duration(text).ok().filter(|it| !it.is_zero());
-    ttl.ok_or_else(|| "give a number above 0 and a unit, e.g. 1h, or `off`".to_owned())
+    ttl.ok_or(ParseTtlError)
 }
 
 impl BucketLimitArgs {

@@ -76,24 +76,28 @@ pub(crate) struct AdviseCommand {
     output: OutputArgs,
 }
 
-fn parse_fraction(text: &str) -> Result<f64, String> {
+#[derive(Debug, thiserror::Error)]
+#[error("give a share from 50% to 99.9999%, such as 99.9%")]
+struct ParseFractionError;
+
+fn parse_fraction(text: &str) -> Result<f64, ParseFractionError> {
     let share = match text.strip_suffix('%') {
         Some(percent) => percent.trim().parse::<f64>().map(|it| it / 100.0),
         None => text.parse(),
     };
     let share = share.ok().filter(|share| (0.5..=0.999_999).contains(share));
-    share.ok_or_else(|| "give a share from 50% to 99.9999%, such as 99.9%".to_owned())
+    share.ok_or(ParseFractionError)
 }
 
-fn parse_choice(text: &str) -> Result<[u8; 3], String> {
+#[derive(Debug, thiserror::Error)]
+#[error("give N, R and W, such as 3,1,2: N is at most 7, and R + W at most N + 1, as more add nothing")]
+struct ParseChoiceError;
+
+fn parse_choice(text: &str) -> Result<[u8; 3], ParseChoiceError> {
     let numbers: Option<Vec<u8>> = text.split(',').map(|number| number.trim().parse().ok()).collect();
     let choice = numbers.and_then(|numbers| <[u8; 3]>::try_from(numbers).ok());
     let is_useful = |&[n, r, w]: &[u8; 3]| r.min(w) > 0 && r.max(w) <= n && r + w <= n + 1;
-    let valid = choice.filter(|choice| (1..=7).contains(&choice[0]) && is_useful(choice));
-    valid.ok_or_else(|| {
-        "give N, R and W, such as 3,1,2: N is at most 7, and R + W at most N + 1, as more add nothing"
-            .to_owned()
-    })
+    choice.filter(|choice| (1..=7).contains(&choice[0]) && is_useful(choice)).ok_or(ParseChoiceError)
 }
 
 /// The result of simulating one choice of N, R and W.

@@ -94,13 +94,17 @@ pub(crate) struct ObserveCommand {
     output: ResultsOutputArgs,
 }
 
-fn parse_seeds(text: &str) -> Result<RangeInclusive<u64>, String> {
+#[derive(Debug, PartialEq, Eq, thiserror::Error)]
+#[error("give the first seed and the last one, e.g. 1..200")]
+struct ParseSeedsError;
+
+fn parse_seeds(text: &str) -> Result<RangeInclusive<u64>, ParseSeedsError> {
     let bounds = text.split_once("..").and_then(|(first, last)| {
         Some((first.parse::<u64>().ok()?, last.trim_start_matches('=').parse::<u64>().ok()?))
     });
     match bounds {
         Some((first, last)) if first <= last => Ok(first..=last),
-        _ => Err("give the first seed and the last one, e.g. 1..200".to_owned()),
+        _ => Err(ParseSeedsError),
     }
 }
 

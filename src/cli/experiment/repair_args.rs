@@ -40,14 +40,15 @@ impl std::fmt::Display for AntiEntropyInterval {
     }
 }
 
-fn parse_interval(text: &str) -> Result<AntiEntropyInterval, String> {
+#[derive(Debug, PartialEq, thiserror::Error)]
+#[error("{0}; give `off`, or a time such as 5s")]
+struct ParseIntervalError(#[from] humantime::DurationError);
+
+fn parse_interval(text: &str) -> Result<AntiEntropyInterval, ParseIntervalError> {
     if text == "off" {
         return Ok(AntiEntropyInterval(None));
     }
-    let interval = humantime::parse_duration(text);
-    interval
-        .map(|duration| AntiEntropyInterval(Some(duration)))
-        .map_err(|error| format!("{error}; give `off`, or a time such as 5s"))
+    Ok(AntiEntropyInterval(Some(humantime::parse_duration(text)?)))
 }
 
 impl RepairArgs {
@@ -139,7 +140,10 @@ mod tests {
     #[test]
     fn invalid_interval_is_rejected() {
         for text in ["5", "never", ""] {
-            assert!(parse_interval(text).is_err_and(|error| error.contains("such as 5s")), "{text}");
+            assert!(
+                parse_interval(text).is_err_and(|error| error.to_string().contains("such as 5s")),
+                "{text}"
+            );
         }
     }
 }

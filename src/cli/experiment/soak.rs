@@ -56,10 +56,14 @@ pub(crate) struct SoakCommand {
     load: ExperimentArgs,
 }
 
-fn parse_minutes(text: &str) -> Result<Duration, String> {
+#[derive(Debug, PartialEq, Eq, thiserror::Error)]
+#[error("give a number of minutes above 0, e.g. 10 or 0.5")]
+struct ParseMinutesError;
+
+fn parse_minutes(text: &str) -> Result<Duration, ParseMinutesError> {
     let minutes = text.parse::<f64>().ok().filter(|minutes| *minutes > 0.0);
     let duration = minutes.and_then(|minutes| Duration::try_from_secs_f64(minutes * 60.0).ok());
-    duration.ok_or_else(|| "give a number of minutes above 0, e.g. 10 or 0.5".to_owned())
+    duration.ok_or(ParseMinutesError)
 }
 
 /// The state shared by the worker threads of a soak run.

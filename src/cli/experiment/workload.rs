@@ -154,16 +154,26 @@ impl OperationMix {
     }
 }
 
-impl FromStr for OperationMix {
-    type Err = &'static str;
+#[derive(Debug, PartialEq, Eq, thiserror::Error)]
+enum ParseOperationMixError {
+    #[error(
+        "workload e scans ranges of keys; keys have no order here and there are no scans: use c for reads \
+         alone, or d for reads with inserts"
+    )]
+    Scans,
+    #[error("write mixed, probe, registers, or a, b, c, d or f for that of YCSB")]
+    Unknown,
+}
 
-    fn from_str(text: &str) -> Result<Self, &'static str> {
+impl FromStr for OperationMix {
+    type Err = ParseOperationMixError;
+
+    fn from_str(text: &str) -> Result<Self, Self::Err> {
         if text == "e" {
-            return Err("workload e scans ranges of keys; keys have no order here and there are no scans: \
-                        use c for reads alone, or d for reads with inserts");
+            return Err(ParseOperationMixError::Scans);
         }
         let found = Self::ALL.iter().find(|(name, _)| *name == text);
-        found.map(|(_, mix)| *mix).ok_or("write mixed, probe, registers, or a, b, c, d or f for that of YCSB")
+        found.map(|(_, mix)| *mix).ok_or(ParseOperationMixError::Unknown)
     }
 }
 
@@ -227,9 +237,14 @@ fn duration_flag(duration_flag: Duration) -> String {
     humantime::format_duration(duration_flag).to_string().replace(' ', "")
 }
 
-fn parse_value_bytes(text: &str) -> Result<ValueSize, String> {
-    /// The largest value size, 1 MiB, that nodes accept together with the rest of the request.
-    const VALUE_BYTES_MAX: u32 = 1 << 20;
+/// The largest value size, 1 MiB, that nodes accept together with the rest of the request.
+const VALUE_BYTES_MAX: u32 = 1 << 20;
+
+#[derive(Debug, PartialEq, Eq, thiserror::Error)]
+#[error("give a number of bytes from 1 to {VALUE_BYTES_MAX}, or two such as 10..1000")]
+struct ParseValueSizeError;
+
+fn parse_value_bytes(text: &str) -> Result<ValueSize, ParseValueSizeError> {
     let number =
         |text: &str| text.parse::<u32>().ok().filter(|&bytes| (1..=VALUE_BYTES_MAX).contains(&bytes));
     let sizes = match text.split_once("..") {
@@ -239,8 +254,7 @@ fn parse_value_bytes(text: &str) -> Result<ValueSize, String> {
             _ => None,
         },
     };
-    sizes
-        .ok_or_else(|| format!("give a number of bytes from 1 to {VALUE_BYTES_MAX}, or two such as 10..1000"))
+    sizes.ok_or(ParseValueSizeError)
 }
 
 /// The workload flags conflict with each other or with the cluster. Nothing was run.

@@ -86,11 +86,15 @@ pub(crate) enum TokenCommand {
 
 impl Diagnostic for BindError {}
 
-fn parse_lifetime(text: &str) -> Result<Duration, &'static str> {
+#[derive(Debug, thiserror::Error)]
+#[error("give a time from 1s to 100y, such as 30d")]
+struct ParseLifetimeError;
+
+fn parse_lifetime(text: &str) -> Result<Duration, ParseLifetimeError> {
     let lifetime = humantime::parse_duration(text).ok();
     lifetime
         .filter(|duration| (1..=100 * 366 * 86_400).contains(&duration.as_secs()))
-        .ok_or("give a time from 1s to 100y, such as 30d")
+        .ok_or(ParseLifetimeError)
 }
 
 /// Returns the settings of a standalone gateway, which sends all requests through `client` and uses this

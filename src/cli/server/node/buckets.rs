@@ -95,9 +95,9 @@ mod tests {
         buckets: BTreeMap<String, toml::Table>,
     }
 
-    fn read(toml: &str) -> Result<Buckets, String> {
-        let file: File = toml::from_str(toml).map_err(|error| error.to_string())?;
-        parse_buckets(&file.buckets, false).map_err(|error| error.to_string())
+    fn read(toml: &str) -> anyhow::Result<Buckets> {
+        let file: File = toml::from_str(toml)?;
+        Ok(parse_buckets(&file.buckets, false)?)
     }
 
     #[test]
@@ -134,7 +134,7 @@ mod tests {
             ("[buckets.carts]\nttl = 5", "[buckets.carts]: invalid type"),
             ("[buckets.carts]\ntll = \"1h\"", "[buckets.carts]: unknown field `tll`"),
         ] {
-            let error = read(toml).unwrap_err();
+            let error = read(toml).unwrap_err().to_string();
             assert!(error.contains(expected), "{error}");
         }
     }

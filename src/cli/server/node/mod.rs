@@ -90,8 +90,8 @@ pub(crate) enum NodeCommandError {
     ReplicationFactor(#[from] ReplicationFactorError),
     #[error(transparent)]
     Buckets(#[from] BucketTableError),
-    #[error("--{flag} {text}: {reason}")]
-    Time { flag: &'static str, text: String, reason: String },
+    #[error("--{flag} {text}: {source}; give a number and a unit, e.g. 5s")]
+    Time { flag: &'static str, text: String, source: humantime::DurationError },
     #[error("--{flag} {text}: a size is a number and a unit, e.g. 512MiB")]
     Size { flag: &'static str, text: String },
     #[error(transparent)]

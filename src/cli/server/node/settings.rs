@@ -146,9 +146,13 @@ pub(super) struct NodeSettings {
     buckets: BTreeMap<String, toml::Table>,
 }
 
+#[derive(Debug, thiserror::Error)]
+#[error("an address is IP:PORT, such as 127.0.0.1:7001")]
+struct ParseListenAddressError;
+
 /// Parses an address to listen on. Host names are rejected, because a name may resolve to several addresses.
-fn parse_listen_address(text: &str) -> Result<SocketAddr, String> {
-    text.parse().map_err(|_malformed| "an address is IP:PORT, such as 127.0.0.1:7001".to_owned())
+fn parse_listen_address(text: &str) -> Result<SocketAddr, ParseListenAddressError> {
+    text.parse().map_err(|_malformed| ParseListenAddressError)
 }
 
 /// The values of `--join`: when a new node joins the ring.
@@ -338,10 +342,10 @@ impl NodeSettings {
 }
 
 fn parse_time(flag: &'static str, text: &str) -> Result<Duration, NodeCommandError> {
-    humantime::parse_duration(text).map_err(|error| NodeCommandError::Time {
+    humantime::parse_duration(text).map_err(|source| NodeCommandError::Time {
         flag,
         text: text.to_owned(),
-        reason: format!("{error}; give a number and a unit, e.g. 5s"),
+        source,
     })
 }
 
