@@ -261,3 +261,33 @@ async fn offline_backup_reads_the_data_directory() {
         run_with_secret(&cluster, &["restore", "--from", path_str(&file), "--data", path_str(&new)]).await;
     full.assert_failed(2, &["exists already"]);
 }
+
+#[tokio::test]
+async fn backup_to_a_directory_is_rejected_and_leaves_no_partial_file() {
+    let cluster = TestCluster::start(&["a"], &["--n", "1"]).await;
+    let data = cluster.data_dir("a");
+    let directory = cluster.path("backups");
+    std::fs::create_dir(&directory).unwrap();
+    for out in [path_str(&directory), &format!("{}/", directory.display())] {
+        let rejected = run_with_secret(&cluster, &["backup", "--data", path_str(&data), "--out", out]).await;
+        rejected.assert_failed(2, &["exists already"]);
+        assert!(!cluster.path("backups.partial").exists());
+        assert_eq!(std::fs::read_dir(&directory).unwrap().count(), 0);
+    }
+}
+
+#[tokio::test]
+async fn restore_accepts_a_directory_with_a_trailing_slash() {
+    let cluster = TestCluster::start(&["a"], &["--n", "1"]).await;
+    cluster.run("a", &["put", "key", "value"]).await.text();
+    let data = cluster.data_dir("a");
+    let file = cluster.path("a.backup");
+    run_with_secret(&cluster, &["backup", "--data", path_str(&data), "--out", path_str(&file)]).await.text();
+    std::fs::create_dir(cluster.path("empty")).unwrap();
+    for name in ["new", "empty"] {
+        let target = format!("{}/", cluster.path(name).display());
+        run_with_secret(&cluster, &["restore", "--from", path_str(&file), "--data", &target]).await.text();
+        let dump = run_with_secret(&cluster, &["store", "dump", "--data", &target]).await;
+        assert!(dump.text().contains("key"), "{dump:?}");
+    }
+}

@@ -118,17 +118,21 @@ pub(crate) fn persist_client_address(data: &Path, address: SocketAddr) {
 
 impl BackupCommand {
     pub(crate) async fn run(self) -> Result<Exit, CliError> {
+        // The final rename would replace a file, a device or a symbolic link, and would fail on a directory.
+        ensure_absent(&self.out)?;
         let partial = partial_path(&self.out)?;
         let file_error = |source| BackupCommandError::File { path: partial.clone(), source };
         let out = File::create(&partial).map_err(file_error)?;
-        let written = self.write(BufWriter::new(out), &partial).await;
+        let written = self.write(BufWriter::new(out), &partial).await.and_then(|summary| {
+            fs::rename(&partial, &self.out).map_err(file_error)?;
+            Ok(summary)
+        });
         if written.is_err() {
             // Remove the incomplete backup. If removal fails, the `.partial` suffix still marks the file as
             // incomplete.
             fs::remove_file(&partial).ok();
         }
         let summary = written?;
-        fs::rename(&partial, &self.out).map_err(file_error)?;
         sync_parent_directory(&self.out)?;
         self.report(summary)
     }
@@ -224,40 +228,47 @@ impl RestoreCommand {
         };
         let open = || File::open(&self.from).map(BufReader::new).map_err(file_error(&self.from));
         verify_backup(open()?).map_err(invalid_backup)?;
-        if self.data.try_exists().map_err(file_error(&self.data))?
-            && fs::read_dir(&self.data).map_err(file_error(&self.data))?.next().is_some()
+        let data = without_trailing_slash(&self.data);
+        // The final rename can replace an empty directory, but not a symbolic link to one.
+        if let Ok(found) = data.symlink_metadata()
+            && (!found.is_dir() || fs::read_dir(data).map_err(file_error(data))?.next().is_some())
         {
             return Err(BackupCommandError::Exists(self.data).into());
         }
         // Restore under a temporary name, so that a node can never start on a partial store.
-        let partial = partial_path(&self.data)?;
+        let partial = partial_path(data)?;
         let restored = restore_backup(open()?, &partial);
         let summary = restored.map_err(|source| {
             fs::remove_dir_all(&partial).ok();
             BackupCommandError::Restore { path: partial.clone(), source }
         })?;
-        fs::rename(&partial, &self.data).map_err(file_error(&self.data))?;
-        sync_parent_directory(&self.data)?;
+        fs::rename(&partial, data).map_err(file_error(data))?;
+        sync_parent_directory(data)?;
         print_summary(&self.output, &self.data, summary, "restored to")?;
         output::print_stderr(RESTORE_HINT);
         Ok(Exit::Success)
     }
 }
 
-/// Returns the temporary name that `path` has until it is complete. Fails if that name exists, or if `path`
-/// exists and is not a directory.
+/// Returns the temporary name, beside `path`, that `path` has until it is complete. Fails if that name exists.
 fn partial_path(path: &Path) -> Result<PathBuf, BackupCommandError> {
-    let mut name = path.as_os_str().to_owned();
+    let mut name = without_trailing_slash(path).as_os_str().to_owned();
     name.push(".partial");
     let partial = PathBuf::from(name);
-    for path in [path, &partial] {
-        // The final rename would replace any non-directory, including a device or a symbolic link.
-        let found = path.symlink_metadata();
-        if found.is_ok_and(|found| path == partial || !found.is_dir()) {
-            return Err(BackupCommandError::Exists(path.to_owned()));
-        }
-    }
+    ensure_absent(&partial)?;
     Ok(partial)
+}
+
+fn without_trailing_slash(path: &Path) -> &Path {
+    path.components().as_path()
+}
+
+/// Fails if anything exists at `path`, including a dangling symbolic link.
+fn ensure_absent(path: &Path) -> Result<(), BackupCommandError> {
+    match path.symlink_metadata() {
+        Ok(_) => Err(BackupCommandError::Exists(path.to_owned())),
+        Err(_absent) => Ok(()),
+    }
 }
 
 /// Fsyncs the parent directory of `path`, so that the new directory entry survives a power loss.
