@@ -1,6 +1,8 @@
 //! Tests of single requests from the command line: bytes round-trip unchanged, and exit codes report the
 //! outcome.
 
+use std::time::Duration;
+
 use crate::cluster::TestCluster;
 use crate::process::{CommandOutput, chinwag};
 
@@ -86,4 +88,13 @@ async fn nodes_are_tried_in_order_until_one_responds() {
     CommandOutput::run(&mut command("127.0.0.1:port"), b"")
         .await
         .assert_failed(2, &["not an address", "HOST:PORT"]);
+}
+
+#[tokio::test]
+async fn the_longest_client_timeout_does_not_overflow() {
+    let cluster = TestCluster::start(&["a"], &["--n", "1"]).await;
+    let client = cluster.client(&["a"]).with_timeout(Duration::MAX);
+    client.put("key", "value").await.unwrap();
+    assert_eq!(client.get("key").await.unwrap().siblings.len(), 1);
+    client.watch_members(None, Duration::MAX).await.unwrap();
 }

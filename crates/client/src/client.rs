@@ -42,6 +42,9 @@ pub use watch::{ChangeBatch, ChangeCursor, CursorError, Watch};
 /// The default request timeout: 5 s. Override it with [`Client::with_timeout`], or for one request with
 /// [`Get::timeout`] or [`Put::timeout`].
 pub const TIMEOUT_DEFAULT: Duration = Duration::from_secs(5);
+/// The longest timeout that a request can carry: about 49 days. Capping timeouts at this value also keeps
+/// deadlines from overflowing.
+const TIMEOUT_MAX: Duration = Duration::from_millis(u32::MAX as u64);
 /// How long the client waits for a response after the coordinator's own timeout has expired.
 const RESPONSE_GRACE: Duration = Duration::from_millis(500);
 /// Long, because a repair may transfer a node's entire data set.
@@ -277,11 +280,11 @@ impl Client {
         Ok(())
     }
 
-    /// Returns this client with `timeout` for requests that do not set their own. The default is 5 s. Repairs
-    /// and administrative changes have fixed, longer timeouts.
+    /// Returns this client with `timeout` for requests that do not set their own. The default is 5 s, and
+    /// the timeout is capped at 49 days. Repairs and administrative changes have fixed timeouts.
     #[must_use]
     pub fn with_timeout(self, timeout: Duration) -> Self {
-        Self { timeout, ..self }
+        Self { timeout: timeout.min(TIMEOUT_MAX), ..self }
     }
 
     /// Returns a client for the bucket `name` that shares this client's connections. Each bucket is a
@@ -542,7 +545,7 @@ impl Client {
         timeout: Duration,
     ) -> Result<WatchResponse, RequestError> {
         let request = Request::Watch { after, wait_ms: to_timeout_ms(timeout) };
-        match self.send(request, timeout + self.timeout).await? {
+        match self.send(request, timeout.min(TIMEOUT_MAX) + self.timeout).await? {
             Response::Watch(watched) => Ok(watched),
             other => Err(unexpected_response(other)),
         }
