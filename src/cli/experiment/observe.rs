@@ -41,8 +41,7 @@ use crate::cli::output;
 /// Exits with 1 if an invariant was violated.
 #[derive(Debug, clap::Args)]
 pub(crate) struct ObserveCommand {
-    /// The scenario, a TOML file or the name of a shipped one: calm, churn, halves, nemesis, one-way, quickstart, quiet,
-    /// registers, rolling-restart, sessions, slow-replica or storm
+    #[arg(help = format!("The scenario, a TOML file or the name of a shipped one: {}", scenario::built_in_names()))]
     scenario: PathBuf,
 
     /// Run a deterministic simulation (the default)

@@ -48,7 +48,7 @@ pub(crate) fn is_scenario(path_or_name: &Path) -> bool {
         || (is_built_in() && !path_or_name.exists())
 }
 
-/// Returns the names of the built-in scenarios, for error messages.
+/// Returns the names of the built-in scenarios, for help texts and error messages.
 pub(crate) fn built_in_names() -> String {
     BUILT_IN.map(|(name, _)| name).join(", ")
 }
@@ -63,7 +63,10 @@ pub(crate) fn topology(scenario: &Scenario, members: Option<u16>) -> ClusterShap
 mod tests {
     use std::path::PathBuf;
 
+    use clap::CommandFactory;
+
     use super::*;
+    use crate::cli::Cli;
 
     #[test]
     fn every_scenario_is_built_in_and_fits_its_cluster() {
@@ -80,6 +83,14 @@ mod tests {
             let members = topology(&scenario, None).names();
             scenario.check_nodes(members.iter().map(|it| it.as_str())).unwrap();
         }
+    }
+
+    #[test]
+    fn help_of_observe_lists_every_built_in_scenario() {
+        let cli = Cli::command();
+        let observe = cli.find_subcommand("observe").unwrap();
+        let help = observe.get_positionals().next().unwrap().get_help().unwrap().to_string();
+        assert!(BUILT_IN.iter().all(|(name, _)| help.contains(name)), "{help}");
     }
 
     #[test]
