@@ -250,7 +250,7 @@ impl RestoreCommand {
     }
 }
 
-/// Returns the temporary name, beside `path`, that `path` has until it is complete. Fails if that name exists.
+/// Returns the temporary name that `path` has until it is complete. Fails if that name exists.
 fn partial_path(path: &Path) -> Result<PathBuf, BackupCommandError> {
     let mut name = without_trailing_slash(path).as_os_str().to_owned();
     name.push(".partial");

@@ -41,7 +41,10 @@ use crate::cli::output;
 /// Exits with 1 if an invariant was violated.
 #[derive(Debug, clap::Args)]
 pub(crate) struct ObserveCommand {
-    #[arg(help = format!("The scenario, a TOML file or the name of a shipped one: {}", scenario::built_in_names()))]
+    #[arg(help = format!(
+        "The scenario, a TOML file or the name of a shipped one: {}",
+        scenario::built_in_names()
+    ))]
     scenario: PathBuf,
 
     /// Run a deterministic simulation (the default)

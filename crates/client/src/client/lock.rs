@@ -107,8 +107,8 @@ pub struct LockRequest<'a> {
 /// A lock that this client holds.
 ///
 /// Nothing renews the lease in the background: run [`keep_alive`](Self::keep_alive) concurrently with the
-/// guarded work, and call [`release`](Self::release) afterwards. A lease that is dropped stays in the register
-/// until a contender has seen it unchanged for its whole duration.
+/// guarded work, and call [`release`](Self::release) afterwards. A lease that is dropped stays in the
+/// register until a contender has seen it unchanged for its whole duration.
 #[derive(Debug)]
 #[must_use = "a lease expires unless it is kept alive"]
 pub struct Lease {
@@ -269,7 +269,7 @@ impl Contender<'_> {
                     serde_json::from_slice(&value).map_err(|_other| LockError::NotALock)?;
                 let lease = Duration::from_millis(current.lease_ms.into());
                 let is_expired = self.unchanged_for(version) > lease.mul_f64(CLOCK_DRIFT_FACTOR);
-                // The register holds this contender's own claim after a write that was slow or seemed to fail.
+                // A write that was slow or seemed to fail leaves this contender's own claim behind.
                 if !is_expired && value != self.claim {
                     return Ok(AttemptOutcome::Wait(LockWaitReason::Held { holder: current.holder }));
                 }

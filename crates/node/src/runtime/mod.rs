@@ -13,7 +13,7 @@
 //!
 //! # Examples
 //! ```no_run
-//! use std::path::Path;
+//! use std::error::Error;
 //! use std::sync::Arc;
 //!
 //! use chinwag_node::runtime::{MemoryGovernor, NodeRuntime};
@@ -21,9 +21,9 @@
 //! use chinwag_node::{Config, Node};
 //! use chinwag_protocol::ClusterSecret;
 //!
-//! fn serve(config: Config, secret: &ClusterSecret, seed: [u8; 32]) -> Result<(), Box<dyn std::error::Error>> {
+//! fn serve(config: Config, secret: &ClusterSecret, seed: [u8; 32]) -> Result<(), Box<dyn Error>> {
 //!     let runtime = NodeRuntime::new()?;
-//!     let engine = Arc::new(DiskEngine::open(Path::new("data"), DiskOptions::default())?);
+//!     let engine = Arc::new(DiskEngine::open("data", DiskOptions::default())?);
 //!     let mut memory = MemoryGovernor::new(config.limits.memory, || {});
 //!     let environment = runtime.environment(engine.clone(), seed);
 //!     let node = runtime.block_on(Node::start(config, secret, environment))?;
