@@ -42,7 +42,7 @@ use crate::cli::output;
 #[derive(Debug, clap::Args)]
 pub(crate) struct ObserveCommand {
     #[arg(help = format!(
-        "The scenario, a TOML file or the name of a shipped one: {}",
+        "Scenario to run: a TOML file or the name of a built-in scenario ({})",
         scenario::built_in_names()
     ))]
     scenario: PathBuf,
