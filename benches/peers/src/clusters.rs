@@ -13,6 +13,7 @@ use bytes::BytesMut;
 use chinwag_client::admin::{BucketKind, BucketSettings};
 use chinwag_client::wire::MemberState;
 use chinwag_client::{Client, ClusterSecret, Credential, Role};
+use chinwag_load::LoadSession;
 use tempfile::TempDir;
 use tokio::net::TcpStream;
 use tokio::time::{sleep, timeout};
