@@ -62,7 +62,7 @@ impl DirectoryImage {
 struct WalFixture {
     /// The data directory. Its only WAL segment ends with `ZEROS` zero bytes.
     image: DirectoryImage,
-    /// The same directory with its sync log, which `image` lacks.
+    /// A copy of `image` that also has the sync log.
     with_sync_log: DirectoryImage,
     /// The number of that segment. `ends` has the offset at which each of its batches ends.
     file: u64,
