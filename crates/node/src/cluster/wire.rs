@@ -98,18 +98,17 @@ pub(crate) enum PeerRequest {
 }
 
 impl PeerRequest {
-    /// Returns the key whose state the request reads or writes.
-    pub(crate) const fn key(&self) -> Option<&StoreKey> {
-        match self {
-            Self::Read { key, .. } | Self::Write { key, .. } | Self::WriteDelta { key, .. } => Some(key),
-            _ => None,
-        }
-    }
-
     /// Returns true for foreground requests on a key or register, and false for background and administrative
     /// requests.
     pub(crate) const fn is_foreground(&self) -> bool {
-        self.key().is_some() || matches!(self, Self::Coordinate(..) | Self::Register { .. })
+        matches!(
+            self,
+            Self::Read { .. }
+                | Self::Write { .. }
+                | Self::WriteDelta { .. }
+                | Self::Coordinate(..)
+                | Self::Register { .. }
+        )
     }
 }
 

@@ -111,7 +111,6 @@ impl StreamService for NodeService {
         }
         if requests.iter().any(|(_, request)| request.is_foreground()) {
             self.context.foreground_load.record_request(Instant::now());
-            self.store.prefetch(requests.iter().filter_map(|(_, request)| request.key()));
         }
         for (call, request) in requests {
             replies.wait_for_capacity().await;

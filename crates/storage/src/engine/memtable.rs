@@ -3,13 +3,10 @@
 //! Entries are never evicted. The whole memtable is dropped after it is flushed.
 
 use super::{BatchEntry, ColumnFamily, RawKey, WriteBatch};
-use crate::memory::{fits, prefetch};
+use crate::memory::fits;
 use bytes::Bytes;
 use indexmap::IndexMap;
-use indexmap::map::RawEntryApiV1;
-use smallvec::SmallVec;
 use std::cmp::Ordering;
-use std::hash::BuildHasher;
 
 /// The overhead of one entry in the hash map and the sorted runs, in bytes.
 const ENTRY_BYTES: usize = 112;
@@ -46,7 +43,6 @@ impl ActiveMemtable {
 
     /// Inserts the buffered changes, and returns the up-to-date memtable.
     pub(super) fn up_to_date(&mut self) -> &mut Memtable {
-        self.memtable.prefetch(&self.buffered);
         for BatchEntry { family, key, record } in self.buffered.drain(..) {
             self.memtable.set(family, key, record);
         }
@@ -112,18 +108,6 @@ struct SortKey {
 }
 
 impl Memtable {
-    /// Prefetches the records that `changes` will overwrite into the CPU cache.
-    fn prefetch(&self, changes: &[BatchEntry]) {
-        let records = |change: &BatchEntry| &self.families[change.family.index()].records;
-        let hashes: SmallVec<[u64; 64]> =
-            changes.iter().map(|change| records(change).hasher().hash_one(&change.key)).collect();
-        // Keys are not compared, because prefetching the wrong record is harmless.
-        let overwritten = changes.iter().zip(hashes).filter_map(|(change, hash)| {
-            *records(change).raw_entry_v1().from_hash(hash, |key| key.len() == change.key.len())?.1
-        });
-        prefetch(overwritten.filter(|it| !it.has_own_block()).map(|it| self.arena.short(it)));
-    }
-
     /// Stores a record, or a deletion if `record` is `None`.
     pub(super) fn set(&mut self, family: ColumnFamily, key: RawKey, record: Option<Bytes>) {
         let FamilyEntries { records, runs } = &mut self.families[family.index()];

@@ -2,13 +2,12 @@
 //! the engine.
 
 use crate::key::StoreKey;
-use crate::memory::{fits, prefetch};
+use crate::memory::fits;
 use crate::version::KeyState;
 use chinwag_merkle::EntryHash;
 use quick_cache::unsync::{Cache, DefaultLifecycle};
 use quick_cache::{OptionsBuilder, Weighter};
 use siphasher::sip128::{Hasher128, SipHasher13};
-use smallvec::SmallVec;
 use std::fmt;
 use std::hash::{BuildHasherDefault, Hasher};
 
@@ -159,14 +158,6 @@ impl KeyCache {
 
     pub(super) fn get(&self, key: &StoreKey) -> Option<&CacheEntry> {
         self.states.get(&self.hash(key))
-    }
-
-    pub(super) fn prefetch<'a>(&self, keys: impl Iterator<Item = &'a StoreKey>) {
-        let hashes: SmallVec<[u128; 64]> = keys.map(|key| self.hash(key)).collect();
-        prefetch(hashes.iter().filter_map(|hash| match &self.states.peek(hash)?.stored {
-            CachedState::Encoded(body) => Some(&**body),
-            CachedState::Decoded(_) => None,
-        }));
     }
 
     fn hash(&self, key: &StoreKey) -> u128 {

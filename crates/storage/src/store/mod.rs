@@ -257,12 +257,6 @@ impl Store {
         inner.cache.get(key).is_some_and(|it| it.entry_hash == entry_hash) && inner.backlogs.all().is_empty()
     }
 
-    /// Prefetches the cached states of keys that are about to be read or written into the CPU cache. Affects
-    /// only performance.
-    pub fn prefetch<'a>(&self, keys: impl Iterator<Item = &'a StoreKey>) {
-        self.lock().cache.prefetch(keys);
-    }
-
     /// Coordinates a write: assigns it the next dot of this store's actor, adds it to the key's state, and
     /// drops the siblings that `seen`, the client's causal context, contains. `now_ms` is the wall time in
     /// milliseconds since 1970.
