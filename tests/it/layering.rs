@@ -77,7 +77,7 @@ fn crate_dependencies_match_the_architecture() {
 /// node may use everything.
 const NODE_MODULE_DEPENDENCIES: &[(&str, &[&str])] = &[
     ("transport", &[]),
-    ("replica", &[]),
+    ("replica", &["cluster"]),
     ("runtime", &[]),
     ("cluster", &["transport"]),
     ("coordinator", &["cluster", "replica"]),

@@ -35,7 +35,7 @@ use crate::counters::QueueLoad;
 use crate::environment::Environment;
 use crate::registers::{self, RegisterService, state_transfer};
 use crate::repair::{RepairService, anti_entropy, handoff, hints, on_demand, recovery, scrubber};
-use crate::replica::Replica;
+use crate::replica::{Replica, ReplicaHandler};
 use crate::service::{Listeners, NodeService, WatchRegistry};
 use crate::transport::admission::MemoryLimiter;
 use crate::transport::data::ConnectionPool;
@@ -364,6 +364,7 @@ fn run(
     };
     let service = Arc::new(NodeService {
         watches: WatchRegistry::new(store.change_logs()),
+        replica_handler: ReplicaHandler::new(cluster.clone(), replica.clone()),
         config,
         context,
         store,

@@ -583,6 +583,13 @@ impl ErrorResponse {
         Self::new(ErrorCode::Unavailable, message)
     }
 
+    /// Creates the error for a request that admission control rejects. Its code is
+    /// [`ErrorCode::Unavailable`], because clients of version 0.1.1 cannot decode a new code. The word that
+    /// begins the message is for people: programs retry it like any other unavailable request.
+    pub fn overloaded(reason: impl fmt::Display) -> Self {
+        Self::unavailable(format!("overloaded: {reason}"))
+    }
+
     /// Creates an error with the code [`ErrorCode::Unknown`].
     pub fn unknown(message: impl Into<String>) -> Self {
         Self::new(ErrorCode::Unknown, message)

@@ -16,6 +16,7 @@ pub(crate) mod view;
 pub(crate) mod wire;
 
 pub(crate) use rpc::{PEER_TIMEOUT, ResponseHandler, RootComparison, RpcError};
+pub(crate) use topology::NotServingError;
 
 use std::net::SocketAddr;
 use std::sync::Arc;

@@ -11,8 +11,7 @@ use smallvec::smallvec;
 use tokio::time::Instant;
 
 use super::outcomes::Responder;
-use super::pending::{CoordinatedRequest, RequestKind, WaitingClient};
-use super::quorum::ReadQuorum;
+use super::pending::{CoordinatedRequest, PendingGet, RequestKind, WaitingClient};
 use super::session::SessionRead;
 use super::session_tokens::check_token_size;
 use super::{Coordinator, deadline, names};
@@ -20,7 +19,7 @@ use crate::buckets::ConflictPolicy;
 use crate::cluster::view::{ClusterView, ReplicaTarget};
 use crate::key_location::KeyLocation;
 
-/// A client's get. The fields are documented in `chinwag_protocol::wire::StreamRequest`.
+/// A client's get. The fields are documented in `chinwag_protocol::wire::Request::Get`.
 #[derive(Debug)]
 pub(crate) struct ClientGet {
     pub(crate) bucket: Option<String>,
@@ -98,15 +97,13 @@ impl Coordinator {
         match plan {
             Err(error) => responder.reject(&self.outcomes, error),
             Ok((needed, targets)) => {
-                let client = WaitingClient { responder: Some(responder), options, allow_fallbacks };
-                let read_repair = self.config.repair.read_repair;
-                let kind = RequestKind::Get {
+                let client = WaitingClient::new(responder, options, allow_fallbacks);
+                let kind = RequestKind::Get(PendingGet::new(
                     client,
-                    read_quorum: ReadQuorum::default(),
                     needed,
-                    read_repair,
+                    self.config.repair.read_repair,
                     session,
-                };
+                ));
                 self.begin(
                     CoordinatedRequest { location, view, trace: options.trace, deadline, kind },
                     &targets,

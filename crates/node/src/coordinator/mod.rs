@@ -9,6 +9,7 @@
 //! Session guarantees are implemented in `session`, `session_wait` and `session_tokens`. Registers use
 //! CASPaxos instead of quorum reads and writes: see the `registers` module.
 
+mod error;
 mod get;
 pub(crate) mod outcomes;
 mod pending;
@@ -25,10 +26,10 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use chinwag_membership::NodeId;
-use chinwag_merkle::{EntryHash, ReplicaGroup};
+use chinwag_merkle::ReplicaGroup;
 use chinwag_protocol::codec;
 use chinwag_protocol::wire::{ErrorResponse, GetResponse, RequestOptions};
-use chinwag_storage::{ContextKey, KeyState, StoreKey};
+use chinwag_storage::{ContextKey, KeyState};
 use chinwag_topology::QuorumRequirement;
 use parking_lot::Mutex;
 use tokio::sync::{Notify, Semaphore};
@@ -36,19 +37,20 @@ use tokio::time::{Instant, sleep_until};
 
 use crate::buckets::ConflictPolicy;
 use crate::cluster::view::{ClusterView, PerReplica, PreferenceList, ReplicaTarget};
-use crate::cluster::wire::{PeerRequest, PeerResponse, ReadOptions};
+use crate::cluster::wire::{PeerRequest, PeerResponse};
 use crate::cluster::{Cluster, PEER_TIMEOUT, ResponseHandler, RpcError};
 use crate::config::Config;
 use crate::context::NodeContext;
 use crate::counters::Counter;
 use crate::key_location::KeyLocation;
-use crate::replica::Replica;
+use crate::replica::{Replica, ReplicaHandler, ReplicaWriteError};
 use crate::tracer::TraceEvent;
+use error::ReplicaError;
 pub(crate) use get::ClientGet;
 use outcomes::{RequestOutcomes, Responder};
 use pending::{
-    CoordinatedRequest, CoordinatorAction, CoordinatorActions, CoordinatorContext, PendingRequests,
-    ReplicaRequest, ReplicaResponse, RequestKind, WaitingClient,
+    CoordinatedRequest, CoordinatorAction, CoordinatorActions, CoordinatorContext, PendingGet, PendingPut,
+    PendingRequests, ReplicaRequest, ReplicaResponse, RequestKind,
 };
 use session_tokens::SessionTokens;
 pub(crate) use staleness::StalenessCounts;
@@ -67,6 +69,7 @@ pub(crate) struct Coordinator {
     context: Arc<NodeContext>,
     cluster: Arc<Cluster>,
     replica: Arc<Replica>,
+    replica_handler: ReplicaHandler,
     context_key: ContextKey,
     pending: Mutex<PendingRequests<Responder>>,
     /// Notified when a new request has the earliest deadline.
@@ -89,6 +92,7 @@ impl Coordinator {
             outcomes: RequestOutcomes::default(),
             non_primary_requests: Counter::default(),
             session_tokens,
+            replica_handler: ReplicaHandler::new(cluster.clone(), replica.clone()),
             this: this.clone(),
             config,
             context,
@@ -143,8 +147,13 @@ impl Coordinator {
     }
 
     /// Records a replica's response or failure.
-    fn record_response(&self, tag: u64, result: Result<ReplicaResponse, String>) {
+    fn record_response(&self, tag: u64, result: Result<ReplicaResponse, ReplicaError>) {
         self.handle_event(|pending, context, actions| pending.record_response(tag, result, context, actions));
+    }
+
+    /// Records the result of a write to this node's own replica.
+    fn record_local_write(&self, tag: u64, result: Result<(), ReplicaWriteError>) {
+        self.record_response(tag, result.map(|()| ReplicaResponse::Stored).map_err(ReplicaError::from));
     }
 
     fn handle_event(
@@ -232,18 +241,15 @@ impl Coordinator {
     /// Restarts a request under the newest configuration.
     fn restart(&self, CoordinatedRequest { location, deadline, kind, .. }: CoordinatedRequest<Responder>) {
         match kind {
-            RequestKind::Get {
-                client: WaitingClient { responder: Some(responder), options, .. },
-                session,
-                ..
-            } => self.start_get(location, self.cluster.view(), options, deadline, session, responder),
-            RequestKind::Put {
-                client: WaitingClient { responder: Some(responder), options, .. },
-                state,
-                written,
-                ..
-            } => self.restart_put(location, state, written, options, deadline, responder),
-            RequestKind::Get { .. } | RequestKind::Put { .. } | RequestKind::ReadRepair { .. } => {}
+            RequestKind::Get(PendingGet { client, session, .. }) => {
+                let Some(responder) = client.responder else { return };
+                self.start_get(location, self.cluster.view(), client.options, deadline, session, responder);
+            }
+            RequestKind::Put(PendingPut { client, state, written, .. }) => {
+                let Some(responder) = client.responder else { return };
+                self.restart_put(location, state, written, client.options, deadline, responder);
+            }
+            RequestKind::ReadRepair { .. } => {}
         }
     }
 
@@ -272,12 +278,14 @@ impl Coordinator {
         let mut known_hash = None;
         for (tag, target) in own {
             self.replica.trace_message(trace, target.replica, TraceEvent::RequestSent);
-            let result = self.read_local(view, location.group, &location.key, options, trace).and_then(
-                |(response, entry_hash)| {
+            let result = match self.replica_handler.read(view, location.group, &location.key, options, trace)
+            {
+                Ok((response, entry_hash)) => {
                     known_hash = entry_hash.filter(|_| target.hint_for.is_none());
-                    to_replica_response(response).map_err(|error| error.to_string())
-                },
-            );
+                    to_replica_response(response).map_err(ReplicaError::from)
+                }
+                Err(error) => Err(error.into()),
+            };
             self.replica.trace_message(trace, target.replica, TraceEvent::ResponseReceived);
             self.record_response(tag, result);
         }
@@ -289,36 +297,6 @@ impl Coordinator {
                 .into_iter()
                 .for_each(|tagged_target| self.send_to_replica(replica_request, tagged_target, &request));
         }
-    }
-
-    /// Serves a read from the local replica. Also returns the record's entry hash if the replica is complete.
-    pub(crate) fn read_local(
-        &self,
-        view: &ClusterView,
-        group: ReplicaGroup,
-        key: &StoreKey,
-        options: ReadOptions,
-        trace: Option<u64>,
-    ) -> Result<(PeerResponse, Option<EntryHash>), String> {
-        let result = if options.is_session_read {
-            self.replica
-                .read_with_clock(key, trace)
-                .map(|(state, entry_hash, clock)| (state, entry_hash, Some(clock)))
-        } else {
-            self.replica.read(key, trace).map(|(state, entry_hash)| (state, entry_hash, None))
-        };
-        let (state, entry_hash, clock) = result.map_err(|error| error.to_string())?;
-        // Check completeness after the read, which may have found the record corrupt.
-        if !self.cluster.is_complete(view, group, options.is_strict)? {
-            return Ok((PeerResponse::Incomplete(state), None));
-        }
-        if options.requests_repair {
-            self.replica.request_repair(group);
-        }
-        Ok(match clock {
-            Some(clock) => (PeerResponse::StateWithClock(Some(state), clock), entry_hash),
-            None => (PeerResponse::State(state), entry_hash),
-        })
     }
 
     /// Sends a key's state to the replicas.
@@ -371,7 +349,7 @@ impl Coordinator {
             let this = self.this.clone();
             self.replica.write_with_callback(&location.key, state, target.hint_for, trace, move |stored| {
                 if let Some(this) = this.upgrade() {
-                    this.record_response(tag, stored.map(|()| ReplicaResponse::Stored));
+                    this.record_local_write(tag, stored);
                 }
             });
         }
@@ -386,7 +364,7 @@ impl Coordinator {
         self.replica.trace_message(replica_request.trace, target.replica, TraceEvent::RequestSent);
         match replica_request.view.address(target.replica) {
             Some(address) => self.cluster.send_request(address, tag, replica_request.deadline, request),
-            None => self.record_response(tag, Err(format!("{} has never been met", target.replica))),
+            None => self.record_response(tag, Err(ReplicaError::UnknownAddress(target.replica))),
         }
     }
 
@@ -462,7 +440,7 @@ impl ResponseHandler for Coordinator {
             Err(RpcError::NoSpace(reason)) => self.cluster.record_full_peer(target.replica, reason),
             Err(_) => {}
         }
-        self.record_response(tag, result.map_err(|error| error.to_string()));
+        self.record_response(tag, result.map_err(ReplicaError::from));
     }
 }
 

@@ -1,16 +1,23 @@
 //! The coordinator's sans-IO state machine. It tracks the requests in flight: the replicas that each was sent
 //! to, and the responses so far. It has no tasks, sockets or clock. The driver feeds it events and executes
-//! the [`CoordinatorAction`]s that it returns. The `request` module holds the logic for a single request.
+//! the [`CoordinatorAction`]s that it returns.
+//!
+//! `request` tracks the replicas of a single request, and passes their responses to the handler for the
+//! request's kind: `get`, `put` or `read_repair`. `session` holds a get back until the responses satisfy its
+//! session.
 //!
 //! A request stays in the table after the client has its response, until all replicas have responded or the
 //! deadline passes. Late responses drive read repair and hinted handoff, and show whether the response was
 //! stale.
 
+mod get;
+mod put;
+mod read_repair;
 mod request;
+mod session;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
-use std::time::Duration;
 
 use bytes::Bytes;
 use chinwag_membership::{N_MAX, NodeId};
@@ -20,12 +27,14 @@ use chinwag_storage::{Dot, DotSet, HlcTimestamp, KeyState};
 use smallvec::{SmallVec, smallvec};
 use tokio::time::Instant;
 
-use super::quorum::{ReadQuorum, WriteQuorum};
+use super::error::ReplicaError;
 use super::session::SessionRead;
 use super::staleness::StalenessCounts;
 use crate::cluster::view::{ClusterView, PerReplica, ReplicaTarget};
 use crate::cluster::wire::ReadOptions;
 use crate::key_location::KeyLocation;
+pub(super) use get::PendingGet;
+pub(super) use put::PendingPut;
 use request::PendingRequest;
 
 /// The number of tag bits for the index of a replica within a request. A request can contact the old and new
@@ -47,29 +56,12 @@ pub(super) struct CoordinatedRequest<A> {
 /// The kind of a request, with the state specific to that kind.
 #[derive(Debug)]
 pub(super) enum RequestKind<A> {
-    /// Reads the key from the replicas.
-    Get {
-        client: WaitingClient<A>,
-        read_quorum: ReadQuorum,
-        /// The number of responses required (R).
-        needed: usize,
-        /// Whether read repair is enabled.
-        read_repair: bool,
-        /// The session's read state, until the client has its response.
-        session: Option<Box<SessionRead>>,
-    },
-    /// Writes `state` to the replicas. `local_replica` is the coordinator, which is the first target: it has
-    /// already written the state and responds once that is durable. `local_replica` is `None` for a put that
-    /// was restarted under a new configuration.
-    Put {
-        client: WaitingClient<A>,
-        write_quorum: WriteQuorum,
-        state: Arc<KeyState>,
-        local_replica: Option<NodeId>,
-        written: WrittenVersion,
-    },
+    Get(PendingGet<A>),
+    Put(PendingPut<A>),
     /// Read repair: writes the merged state to stale replicas.
-    ReadRepair { state: Arc<KeyState> },
+    ReadRepair {
+        state: Arc<KeyState>,
+    },
 }
 
 /// The client that waits for a request's result, and its options.
@@ -81,6 +73,22 @@ pub(super) struct WaitingClient<A> {
     /// Whether fallbacks may still be contacted in place of primaries that fail to respond. They are
     /// contacted at most once.
     pub(super) allow_fallbacks: bool,
+}
+
+impl<A> WaitingClient<A> {
+    pub(super) const fn new(responder: A, options: RequestOptions, allow_fallbacks: bool) -> Self {
+        Self { responder: Some(responder), options, allow_fallbacks }
+    }
+
+    /// Returns true until the client has its response.
+    const fn is_waiting(&self) -> bool {
+        self.responder.is_some()
+    }
+
+    /// Responds with `error`, unless the client already has its response.
+    fn reject(&mut self, error: ErrorResponse, actions: &mut CoordinatorActions<A>) {
+        actions.extend(self.responder.take().map(|responder| CoordinatorAction::Reject { responder, error }));
+    }
 }
 
 /// The version that a put created.
@@ -227,13 +235,8 @@ impl<A> PendingRequests<A> {
         }
         self.last_id += 1;
         self.deadlines.insert((request.deadline, self.last_id));
-        let mut pending = Box::new(PendingRequest {
-            request,
-            contacted: PerReplica::new(),
-            waiting: 0,
-            deferred_response: None,
-        });
-        actions.push(pending.send_to(self.last_id, targets));
+        let mut pending = Box::new(PendingRequest::new(self.last_id, request));
+        actions.push(pending.send_to(targets));
         self.requests.insert(self.last_id, pending);
         Some(self.last_id << REPLICA_INDEX_BITS)
     }
@@ -243,26 +246,24 @@ impl<A> PendingRequests<A> {
     pub(super) fn awaited_target(&self, tag: u64) -> Option<(ReplicaTarget, Option<u64>)> {
         let (id, index) = split_tag(tag);
         let pending = self.requests.get(&id)?;
-        let is_waiting = pending.waiting >> index & 1 == 1;
-        Some((*pending.contacted.get(index).filter(|_| is_waiting)?, pending.request.trace))
+        Some((pending.awaited_target(index)?, pending.request.trace))
     }
 
     /// Records the response or failure of the replica that `tag` refers to.
     pub(super) fn record_response(
         &mut self,
         tag: u64,
-        result: Result<ReplicaResponse, String>,
+        result: Result<ReplicaResponse, ReplicaError>,
         context: &CoordinatorContext<'_>,
         actions: &mut CoordinatorActions<A>,
     ) {
         let (id, index) = split_tag(tag);
         let Some(pending) = self.requests.get_mut(&id) else { return };
-        let Some(&target) = pending.contacted.get(index).filter(|_| pending.waiting >> index & 1 == 1) else {
+        if pending.awaited_target(index).is_none() {
             return;
-        };
-        pending.waiting &= !(1 << index);
-        pending.record_response(target, result, actions);
-        if pending.advance(id, context, actions) {
+        }
+        pending.record_response(index, result, actions);
+        if pending.advance(context, actions) {
             self.finish(id, context, actions);
         }
     }
@@ -288,7 +289,7 @@ impl<A> PendingRequests<A> {
         } else if agree && !is_outdated {
             self.resend(tag, actions);
         } else {
-            self.record_response(tag, Err("it goes by other owners".to_owned()), context, actions);
+            self.record_response(tag, Err(ReplicaError::EpochMismatch), context, actions);
         }
     }
 
@@ -331,8 +332,8 @@ impl<A> PendingRequests<A> {
     fn time_out(&mut self, id: u64, context: &CoordinatorContext<'_>, actions: &mut CoordinatorActions<A>) {
         if let Some(pending) = self.requests.get_mut(&id) {
             pending.time_out(actions);
-            let is_finished = pending.advance(id, context, actions);
-            debug_assert!(is_finished, "nobody is left to answer");
+            let is_finished = pending.advance(context, actions);
+            debug_assert!(is_finished, "a request finishes once no replica is awaited");
         }
         self.finish(id, context, actions);
     }
@@ -343,43 +344,7 @@ impl<A> PendingRequests<A> {
         if pending.is_awaited() {
             return actions.push(CoordinatorAction::RetryLater(Box::new(pending.request)));
         }
-        let verdict = self.record_staleness(&pending.request, context);
-        if let Some(CoordinatorAction::RespondToGet { staleness, .. }) =
-            pending.deferred_response.as_deref_mut()
-        {
-            *staleness = verdict;
-            actions.extend(pending.deferred_response.map(|action| *action));
-        }
-    }
-
-    /// Determines and counts the staleness of a finished get. Not inlined, so that profiles show its cost.
-    #[inline(never)]
-    fn record_staleness(
-        &mut self,
-        request: &CoordinatedRequest<A>,
-        context: &CoordinatorContext<'_>,
-    ) -> Option<Staleness> {
-        let CoordinatedRequest {
-            location,
-            view,
-            deadline,
-            kind: RequestKind::Get { client, read_quorum, .. },
-            ..
-        } = request
-        else {
-            return None;
-        };
-        let began_ms = || {
-            let since = (context.now)() + Duration::from_millis(client.options.timeout_ms.into()) - *deadline;
-            (context.cluster_time_ms)().saturating_sub(since.as_millis().try_into().unwrap_or(u64::MAX))
-        };
-        let verdict = read_quorum.staleness(
-            view.placement(location.group).read_replicas().len(),
-            (context.max_timestamp)(location),
-            began_ms,
-        )?;
-        self.staleness.count(location, client.options.consistency, verdict);
-        Some(verdict)
+        pending.finish(context, &mut self.staleness, actions);
     }
 
     /// Returns the earliest deadline of any request.

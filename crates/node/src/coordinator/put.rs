@@ -13,7 +13,7 @@ use tokio::time::{Instant, sleep, timeout_at};
 use tracing::Instrument;
 
 use super::outcomes::Responder;
-use super::pending::{CoordinatedRequest, ReplicaResponse, RequestKind, WaitingClient, WrittenVersion};
+use super::pending::{CoordinatedRequest, PendingPut, RequestKind, WaitingClient, WrittenVersion};
 use super::quorum::WriteQuorum;
 use super::session_tokens::check_token_size;
 use super::{Coordinator, deadline, names, quorum_unavailable};
@@ -22,6 +22,7 @@ use crate::cluster::RpcError;
 use crate::cluster::view::{ClusterView, PerReplica, ReplicaTarget};
 use crate::cluster::wire::ForwardedPut;
 use crate::key_location::KeyLocation;
+use crate::replica::ReplicaWriteError;
 use crate::tracer::TraceEvent;
 
 /// How long a put waits for this node to learn cluster time before another primary is tried.
@@ -259,12 +260,14 @@ impl Coordinator {
         let view = self.cluster.view();
         match self.plan_write(&view, &location, options) {
             Ok((write_quorum, targets)) => {
-                let client = WaitingClient {
-                    responder: Some(responder),
-                    options,
-                    allow_fallbacks: self.is_sloppy(options),
-                };
-                let kind = RequestKind::Put { client, write_quorum, state, local_replica: None, written };
+                let client = WaitingClient::new(responder, options, self.is_sloppy(options));
+                let kind = RequestKind::Put(PendingPut {
+                    client,
+                    write_quorum,
+                    state,
+                    local_replica: None,
+                    written,
+                });
                 self.begin(
                     CoordinatedRequest { location, view, trace: options.trace, deadline, kind },
                     &targets,
@@ -327,15 +330,14 @@ impl Coordinator {
         self.replica.trace_message(options.trace, me, TraceEvent::Served);
         let context = self.seal_context(&location, &written.context);
         let version = WrittenVersion { dot: (written.dot.actor.0, written.dot.seq), context, session };
-        let client =
-            WaitingClient { responder: Some(responder), options, allow_fallbacks: self.is_sloppy(options) };
-        let kind = RequestKind::Put {
+        let client = WaitingClient::new(responder, options, self.is_sloppy(options));
+        let kind = RequestKind::Put(PendingPut {
             client,
             write_quorum,
             state: written.state,
             local_replica: Some(me),
             written: version,
-        };
+        });
         targets.retain(|target| target.replica != me);
         targets.insert(0, ReplicaTarget { replica: me, hint_for: None });
         let deadline = deadline(options.timeout_ms);
@@ -349,7 +351,7 @@ impl Coordinator {
         self.replica.on_durable(written.commit, move |durable| {
             let Some(this) = this.upgrade() else { return };
             this.replica.trace_message(trace, me, TraceEvent::ResponseReceived);
-            this.record_response(tag, durable.map(|()| ReplicaResponse::Stored));
+            this.record_local_write(tag, durable.map_err(ReplicaWriteError::from));
         });
     }
 }

@@ -11,13 +11,14 @@ use chinwag_protocol::staleness::Staleness;
 use chinwag_storage::{DotSet, HlcTimestamp, KeyState};
 use chinwag_topology::QuorumRequirement;
 
+use super::error::ReplicaError;
 use crate::cluster::view::{ClusterView, PerReplica, PreferenceList, ReplicaTarget, count_in_quorum};
 
 /// One replica's result for a read or write.
 #[derive(Debug)]
 pub(super) struct ReplicaResult<T> {
     pub(super) target: ReplicaTarget,
-    pub(super) result: Result<T, String>,
+    pub(super) result: Result<T, ReplicaError>,
 }
 
 /// The write quorum of one put: tracks the replicas that have stored the write.
@@ -33,7 +34,7 @@ pub(super) struct WriteQuorum {
     /// The primaries known to have missed the write, with no fallback storing it for them.
     pub(super) missed: Vec<NodeId>,
     /// The errors that the replicas reported.
-    pub(super) reasons: Vec<String>,
+    pub(super) errors: Vec<ReplicaError>,
 }
 
 impl WriteQuorum {
@@ -77,7 +78,7 @@ impl WriteQuorum {
                 if !self.missed.contains(&primary) {
                     self.missed.push(primary);
                 }
-                self.reasons.push(reason);
+                self.errors.push(reason);
             }
         }
     }
@@ -106,7 +107,7 @@ pub(super) struct ReadQuorum {
     /// The responses of primaries that are still streaming the partition. A version that they lack may still
     /// exist.
     incomplete: Vec<(NodeId, Arc<KeyState>)>,
-    pub(super) failed: Vec<(NodeId, String)>,
+    pub(super) failed: Vec<(NodeId, ReplicaError)>,
     /// The merged replica clock of the replicas that responded to a session read.
     pub(super) clock: DotSet,
     /// Whether enough replicas have responded but the session's dependencies are still not met.
@@ -218,7 +219,7 @@ impl ReadQuorum {
     /// Records the response of a primary that is still streaming the partition. The response does not count
     /// yet.
     pub(super) fn record_incomplete(&mut self, primary: NodeId, state: Arc<KeyState>) {
-        self.failed.push((primary, "it is still being filled".to_owned()));
+        self.failed.push((primary, ReplicaError::Incomplete));
         self.incomplete.push((primary, state));
     }
 
@@ -259,7 +260,7 @@ mod tests {
     }
 
     fn failed<T>(target: ReplicaTarget) -> ReplicaResult<T> {
-        ReplicaResult { target, result: Err("no".to_owned()) }
+        ReplicaResult { target, result: Err(ReplicaError::TimedOut) }
     }
 
     fn quorum(owners: [u64; 3], needed: usize) -> QuorumRequirement {

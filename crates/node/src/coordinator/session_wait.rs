@@ -9,7 +9,7 @@ use tokio::time::{Instant, sleep, sleep_until, timeout_at};
 
 use super::Coordinator;
 use super::outcomes::Responder;
-use super::pending::{CoordinatedRequest, RequestKind};
+use super::pending::{CoordinatedRequest, PendingGet, RequestKind};
 
 /// The maximum number of waiting reads; further ones are rejected. The limit leaves some of a stream's
 /// request permits for writes.
@@ -43,7 +43,9 @@ impl Coordinator {
 
     async fn pause_and_retry(&self, mut request: CoordinatedRequest<Responder>) {
         let CoordinatedRequest { location, view, deadline, kind, .. } = &mut request;
-        let RequestKind::Get { client, read_quorum, session: Some(read), .. } = kind else { return };
+        let RequestKind::Get(PendingGet { client, read_quorum, session: Some(read), .. }) = kind else {
+            return;
+        };
         let Some((_, missing)) = &read.waiting else { return };
         let partition = location.group.partition;
         let unresponsive = read_quorum.missed(view, location.group);
@@ -89,13 +91,12 @@ impl Coordinator {
                     .filter(|&&node| !read.is_local || node == self.cluster.me)
                 {
                     let failed = read_quorum.failed.iter().find(|(node, _)| node == primary);
-                    let otherwise =
-                        if unresponsive.contains(primary) { "it cannot be reached" } else { "it is behind" };
-                    message += &format!(
-                        "; {}: {}",
-                        view.name(*primary),
-                        failed.map_or(otherwise, |(_, reason)| reason)
-                    );
+                    let reason = match failed {
+                        Some((_, error)) => &error.to_string(),
+                        None if unresponsive.contains(primary) => "it cannot be reached",
+                        None => "it is behind",
+                    };
+                    message += &format!("; {}: {reason}", view.name(*primary));
                 }
                 ErrorResponse::new(ErrorCode::DependencyNotMet, message)
             }

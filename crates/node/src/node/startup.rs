@@ -138,7 +138,7 @@ async fn load_membership(
         storage_id,
     );
     check_buckets(config, store, &before.configuration, &voter_state.configuration)
-        .map_err(StartError::Bucket)?;
+        .map_err(|error| StartError::Bucket(error.to_string()))?;
     let membership = Membership::new(
         settings,
         record,

@@ -244,14 +244,12 @@ impl PaxosDriver {
     ) {
         let vote = || self.acceptor.handle_request(key, request, self.context.now_ms());
         match self.cluster.as_acceptor(key.group(), epoch_tag, vote) {
-            Ok((acceptor, Ok((response, commit)))) => {
-                self.replica.on_durable(commit, move |durable| {
-                    on_response(durable.map_or_else(PeerResponse::Failed, |()| PeerResponse::Register {
-                        acceptor,
-                        response,
-                    }));
-                })
-            }
+            Ok((acceptor, Ok((response, commit)))) => self.replica.on_durable(commit, move |durable| {
+                on_response(match durable {
+                    Ok(()) => PeerResponse::Register { acceptor, response },
+                    Err(error) => PeerResponse::Failed(error.to_string()),
+                });
+            }),
             Ok((_, Err(error))) => {
                 if matches!(error, WriteError::Read(ReadError::Corrupt { .. })) {
                     self.cluster.notify_possible_corruption();

@@ -13,7 +13,7 @@ use chinwag_membership::NodeId;
 use chinwag_merkle::{Cutoff, Digest, ROOTS_MAX, ReplicaGroup, RootHashes, entry_hash};
 use chinwag_protocol::wire::{ErrorResponse, MemberState, RepairFailure, RepairReport, RepairScope};
 use chinwag_safety::without_rule;
-use chinwag_storage::{DotSet, NodeGeneration, WriteError};
+use chinwag_storage::{CommitError, DotSet, NodeGeneration, WriteError};
 use chinwag_topology::EpochTag;
 use futures_util::future::join_all;
 use futures_util::stream::{self, StreamExt};
@@ -26,7 +26,7 @@ use super::exchange::{ExchangeError, ExchangeOutcome};
 use super::scrubber;
 use crate::cluster::view::ClusterView;
 use crate::cluster::wire::PeerResponse;
-use crate::cluster::{PEER_TIMEOUT, RootComparison};
+use crate::cluster::{PEER_TIMEOUT, RootComparison, RpcError};
 
 /// The maximum number of concurrent exchanges with the peer of a round, each for a different replica group.
 pub(crate) const CONCURRENT_EXCHANGES_MAX: usize = 8;
@@ -40,6 +40,33 @@ const PING_TIMEOUT: Duration = Duration::from_secs(3);
 /// Background rounds ignore versions younger than this, which may still be in flight to a replica. Writes and
 /// timely hints arrive within this time.
 const IN_FLIGHT_GRACE_MS: u64 = 5_000;
+
+/// The reason why a round with one peer did not compare or repair all its replica groups.
+#[derive(Debug, thiserror::Error)]
+pub(super) enum RoundError {
+    #[error("it has left")]
+    PeerLeft,
+    #[error("it is down")]
+    PeerDown,
+    #[error("it was never met")]
+    PeerUnknown,
+    #[error("it did not respond to this node within {} s", PING_TIMEOUT.as_secs())]
+    PingTimedOut,
+    /// The peer did not respond to the root comparison.
+    #[error("no answer in time")]
+    TimedOut,
+    /// The peer asked for an earlier cutoff twice in a row.
+    #[error("its clock goes back")]
+    CutoffMovedBack,
+    #[error("the member is stopping")]
+    Stopping,
+    #[error(transparent)]
+    Commit(#[from] CommitError),
+    #[error(transparent)]
+    Rpc(#[from] RpcError),
+    #[error(transparent)]
+    Exchange(#[from] ExchangeError),
+}
 
 /// The delay between a value's expiry and the purge of its record. A purge on one node takes effect on all
 /// replicas, so the delay keeps a clock that is ahead by less than this from ending a value early.
@@ -120,38 +147,36 @@ pub(crate) async fn repair(
     for ((other, groups), ping) in peers.into_iter().zip(pings) {
         let compared = match ping {
             Ok(()) => run_round(repair, other, Cutoff::NONE, &groups, &mut report).await,
-            Err(reason) => Err(reason),
+            Err(error) => Err(error),
         };
-        if let Err(reason) = compared {
+        if let Err(error) = compared {
             let partitions: BTreeSet<u16> = groups.iter().map(|group| group.partition).collect();
             let member = repair.cluster.view().name(other);
             let partitions = partitions.len() as u64;
-            report.failed.push(RepairFailure { member, partitions, reason });
+            report.failed.push(RepairFailure { member, partitions, reason: error.to_string() });
         }
     }
     purge_tombstones(repair).await;
     Ok(report)
 }
 
-/// Fails with the reason if `peer` is down or does not respond to this node.
-async fn check_reachable(repair: &RepairService, peer: NodeId) -> Result<(), String> {
-    if let Some(reason) = why_unreachable(&repair.cluster.view(), peer) {
-        return Err(reason.to_owned());
+/// Fails if `peer` is down or does not respond to this node.
+async fn check_reachable(repair: &RepairService, peer: NodeId) -> Result<(), RoundError> {
+    if let Some(error) = why_unreachable(&repair.cluster.view(), peer) {
+        return Err(error);
     }
-    match timeout(PING_TIMEOUT, repair.cluster.ping(peer)).await {
-        Ok(response) => response.map_err(|error| error.to_string()),
-        Err(_elapsed) => Err(format!("it did not respond to this node within {} s", PING_TIMEOUT.as_secs())),
-    }
+    let response = timeout(PING_TIMEOUT, repair.cluster.ping(peer)).await;
+    Ok(response.map_err(|_elapsed| RoundError::PingTimedOut)??)
 }
 
-fn why_unreachable(view: &ClusterView, peer: NodeId) -> Option<&'static str> {
+fn why_unreachable(view: &ClusterView, peer: NodeId) -> Option<RoundError> {
     if view.is_reachable(peer) {
         return None;
     }
     Some(match view.members.get(&peer).map(|it| it.info.state) {
-        Some(MemberState::Left) => "it has left",
-        Some(MemberState::Alive | MemberState::Suspect | MemberState::Down) => "it is down",
-        None => "it was never met",
+        Some(MemberState::Left) => RoundError::PeerLeft,
+        Some(MemberState::Alive | MemberState::Suspect | MemberState::Down) => RoundError::PeerDown,
+        None => RoundError::PeerUnknown,
     })
 }
 
@@ -243,9 +268,8 @@ async fn run_round(
     cutoff: Cutoff,
     groups: &[ReplicaGroup],
     report: &mut RepairReport,
-) -> Result<(), String> {
-    let _permit =
-        repair.round_permit.acquire().await.map_err(|_closed| "the member is stopping".to_owned())?;
+) -> Result<(), RoundError> {
+    let _permit = repair.round_permit.acquire().await.map_err(|_closed| RoundError::Stopping)?;
     report.exchanges += 1;
     repair.counters.rounds.increment();
     reconcile(repair, peer, cutoff, groups, report, &mut Vec::new()).await
@@ -261,7 +285,7 @@ pub(super) async fn reconcile(
     groups: &[ReplicaGroup],
     report: &mut RepairReport,
     completed: &mut Vec<ReplicaGroup>,
-) -> Result<(), String> {
+) -> Result<(), RoundError> {
     let mut first_error = None;
     for groups in groups.chunks(ROOTS_MAX) {
         let (cutoff, differing) = match find_differing(repair, peer, cutoff, groups, completed).await? {
@@ -269,7 +293,7 @@ pub(super) async fn reconcile(
             RootComparison::EarlierCutoff(cutoff) => {
                 match find_differing(repair, peer, cutoff, groups, completed).await? {
                     RootComparison::Groups { differing, .. } => (cutoff, differing),
-                    RootComparison::EarlierCutoff(_) => return Err("its clock goes back".to_owned()),
+                    RootComparison::EarlierCutoff(_) => return Err(RoundError::CutoffMovedBack),
                 }
             }
         };
@@ -296,7 +320,7 @@ pub(super) async fn reconcile(
             }
         }
     }
-    first_error.map_or(Ok(()), |error| Err(error.to_string()))
+    first_error.map_or(Ok(()), |error| Err(error.into()))
 }
 
 /// Asks `peer` which of `groups` differ as of `cutoff`. Appends the other groups to `equal`.
@@ -306,17 +330,16 @@ async fn find_differing(
     cutoff: Cutoff,
     groups: &[ReplicaGroup],
     equal: &mut Vec<ReplicaGroup>,
-) -> Result<RootComparison, String> {
+) -> Result<RootComparison, RoundError> {
     let salt = repair.context.with_rng(|rng| rng.random());
     let mut compared_clocks = ComparedClocks::new(repair);
     let digests =
         groups.iter().filter_map(|&group| Some((group, repair.root(group, cutoff, &mut compared_clocks)?)));
     let digests: Vec<(ReplicaGroup, Digest)> = digests.collect();
     let roots = RootHashes::new(repair.exchanges.tree_key.id(), cutoff, salt, digests.iter().copied());
-    repair.store.barrier().await.map_err(|error| error.to_string())?;
+    repair.store.barrier().await?;
     let response = timeout(PEER_TIMEOUT, repair.cluster.compare_roots(peer, roots)).await;
-    let response = response.map_err(|_elapsed| "no answer in time".to_owned())?;
-    let compared = response.map_err(|error| error.to_string())?;
+    let compared = response.map_err(|_elapsed| RoundError::TimedOut)??;
     if let RootComparison::Groups { differing, unknown } = &compared {
         let known = digests.iter().map(|(group, _)| *group).filter(|group| !unknown.contains(group));
         equal.extend(known.clone().filter(|group| !differing.contains(group)));

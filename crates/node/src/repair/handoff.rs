@@ -136,7 +136,7 @@ impl OwnershipHandoff<'_> {
                     reconcile(self.repair, peer, cutoff, &groups, &mut report, &mut completed).await
             {
                 tracing::debug!(member = %view.name(peer), %reason, "a handover broke off");
-                self.failed.insert(peer, reason);
+                self.failed.insert(peer, reason.to_string());
             }
             for group in completed {
                 self.groups.entry(group).and_modify(|it| it.remaining.retain(|&it| it != peer));

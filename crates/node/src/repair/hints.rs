@@ -14,7 +14,7 @@ use std::time::Duration;
 use chinwag_membership::NodeId;
 use chinwag_protocol::wire::MemberState;
 use chinwag_safety::without_rule;
-use chinwag_storage::{KeyState, StoreKey};
+use chinwag_storage::{CommitError, KeyState, ReadError, StoreKey, WriteError};
 use chinwag_topology::EpochTag;
 use futures_util::future::join_all;
 use rand::RngExt;
@@ -23,6 +23,7 @@ use tokio::time::{Instant, sleep, timeout};
 use super::RepairService;
 
 use crate::cluster::{PEER_TIMEOUT, RpcError};
+use crate::replica::ReplicaWriteError;
 
 /// The mean interval between delivery attempts when no peer has come back. A peer can miss a write without
 /// ever being suspected.
@@ -112,6 +113,25 @@ struct DeliveryOutcome {
     stuck: bool,
 }
 
+/// The reason why a pass over a target's hints ended early. The remaining hints are kept.
+#[derive(Debug, thiserror::Error)]
+enum DeliveryError {
+    #[error(transparent)]
+    Read(#[from] ReadError),
+    /// This node is now a primary of a hint's key, and could not store it.
+    #[error(transparent)]
+    LocalWrite(#[from] ReplicaWriteError),
+    #[error(transparent)]
+    Rpc(#[from] RpcError),
+    #[error("no answer in time")]
+    TimedOut,
+    /// A delivered hint could not be deleted.
+    #[error(transparent)]
+    Delete(#[from] WriteError),
+    #[error(transparent)]
+    Commit(#[from] CommitError),
+}
+
 /// One pass over a target's hints, in key order.
 #[derive(Debug)]
 struct HintDelivery<'a> {
@@ -126,12 +146,11 @@ struct HintDelivery<'a> {
 impl HintDelivery<'_> {
     /// Tries to deliver every hint. A hint that a primary cannot store is kept. If a primary is unreachable,
     /// the pass ends and all remaining hints are kept.
-    async fn run(mut self) -> Result<DeliveryOutcome, String> {
+    async fn run(mut self) -> Result<DeliveryOutcome, DeliveryError> {
         let mut outcome = DeliveryOutcome::default();
         let mut after = None;
         loop {
-            let page = self.repair.store.hints(self.target.0, after.as_ref(), PAGE_HINTS);
-            let page = page.map_err(|error| error.to_string())?;
+            let page = self.repair.store.hints(self.target.0, after.as_ref(), PAGE_HINTS)?;
             let mut rest = &page.states[..];
             while !rest.is_empty() {
                 let (batch, later) = rest.split_at(rest.len().min(self.pacer.window));
@@ -158,7 +177,7 @@ impl HintDelivery<'_> {
 
     /// Delivers one hint and deletes it. Returns `Some(true)` on success, `Some(false)` if the delivery
     /// failed, and `None` if the hint must wait for its target to come back.
-    async fn deliver(&self, key: &StoreKey, state: &Arc<KeyState>) -> Result<Option<bool>, String> {
+    async fn deliver(&self, key: &StoreKey, state: &Arc<KeyState>) -> Result<Option<bool>, DeliveryError> {
         let cluster = &self.repair.cluster;
         let group = self.repair.store.group_of(key);
         let view = cluster.view();
@@ -186,14 +205,14 @@ impl HintDelivery<'_> {
                     tracing::debug!(%reason, "a hint stays parked");
                     return Ok(Some(false));
                 }
-                Ok(Err(error)) => return Err(error.to_string()),
-                Err(_elapsed) => return Err("no answer in time".to_owned()),
+                Ok(Err(error)) => return Err(error.into()),
+                Err(_elapsed) => return Err(DeliveryError::TimedOut),
             }
         }
         // If a concurrent put has updated the hint, the hint is kept for the next pass.
         let deletion = self.repair.store.delete_hint(self.target.0, key, state);
-        if let Some(commit) = deletion.map_err(|error| error.to_string())? {
-            commit.await.map_err(|error| error.to_string())?;
+        if let Some(commit) = deletion? {
+            commit.await?;
         }
         self.repair.counters.hints_delivered.increment();
         Ok(Some(true))

@@ -5,7 +5,7 @@ use std::collections::VecDeque;
 use std::fmt;
 use std::time::Duration;
 
-use chinwag_storage::{AdmissionError, Commit};
+use chinwag_storage::{AdmissionError, Commit, CommitError};
 use parking_lot::Mutex;
 use tokio::sync::Notify;
 use tokio::time::sleep;
@@ -15,8 +15,19 @@ use super::Replica;
 /// The interval at which a waiting write checks whether the disk has stalled.
 const STALL_CHECK_INTERVAL: Duration = Duration::from_millis(250);
 
+/// The reason why a write is not known to be durable.
+#[derive(Debug, thiserror::Error)]
+pub(crate) enum DurabilityError {
+    /// The commit failed.
+    #[error(transparent)]
+    Commit(#[from] CommitError),
+    /// The disk has stalled. The write may still become durable later.
+    #[error(transparent)]
+    Stalled(AdmissionError),
+}
+
 /// A callback that is told that a write is durable, or why it failed.
-type CommitCallback = Box<dyn FnOnce(Result<(), String>) + Send>;
+type CommitCallback = Box<dyn FnOnce(Result<(), DurabilityError>) + Send>;
 
 /// The pending commits, each with its callback.
 #[derive(Default)]
@@ -49,10 +60,10 @@ impl Replica {
     pub(crate) fn on_durable(
         &self,
         commit: Commit,
-        callback: impl FnOnce(Result<(), String>) + Send + 'static,
+        callback: impl FnOnce(Result<(), DurabilityError>) + Send + 'static,
     ) {
         if let Some(outcome) = commit.outcome() {
-            return callback(outcome.map_err(|error| error.to_string()));
+            return callback(outcome.map_err(DurabilityError::from));
         }
         if let Some(waiting) = &mut *self.commit_queue.waiting.lock() {
             if waiting.is_empty() {
@@ -82,19 +93,19 @@ impl Replica {
 
     /// Waits until a write is durable. Fails if the disk stalls, although the write may still become durable
     /// later.
-    pub(crate) async fn until_durable(&self, commit: Commit) -> Result<(), String> {
+    pub(crate) async fn until_durable(&self, commit: Commit) -> Result<(), DurabilityError> {
         tokio::select! {
             biased;
-            outcome = commit => outcome.map_err(|error| error.to_string()),
-            reason = self.disk_stalled() => Err(reason),
+            outcome = commit => outcome.map_err(DurabilityError::from),
+            error = self.disk_stalled() => Err(DurabilityError::Stalled(error)),
         }
     }
 
-    /// Waits until the disk has stalled, and returns the error message.
-    async fn disk_stalled(&self) -> String {
+    /// Waits until the disk has stalled, and returns the error that says so.
+    async fn disk_stalled(&self) -> AdmissionError {
         loop {
             if let Err(error @ AdmissionError::Stalled { .. }) = self.store.admit() {
-                return error.to_string();
+                return error;
             }
             sleep(STALL_CHECK_INTERVAL).await;
         }

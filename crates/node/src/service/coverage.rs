@@ -10,16 +10,36 @@ use chinwag_membership::{KeySpace, NodeId};
 use chinwag_merkle::ReplicaGroup;
 use chinwag_protocol::listing::{Coverage, PAGE_KEYS_MAX};
 use chinwag_protocol::wire::{Consistency, ErrorResponse};
-use chinwag_storage::BucketId;
+use chinwag_storage::{BucketId, ReadError};
 use chinwag_topology::{EpochTag, Placement};
 use futures_util::future::join_all;
 use tokio::time::timeout;
 
 use super::NodeService;
 use crate::buckets::{Bucket, ConflictPolicy};
+use crate::cluster::RpcError;
 use crate::cluster::view::ClusterView;
 use crate::cluster::wire::{PeerResponse, ScanRequest, ScanResponse};
 use crate::key_location::required_replicas;
+use crate::replica::DurabilityError;
+
+/// The reason why a primary contributed nothing to a coverage query.
+#[derive(Debug, thiserror::Error)]
+pub(super) enum ScanError {
+    /// The primary does not know the bucket, or serves no requests.
+    #[error("{}", .0.message)]
+    Bucket(ErrorResponse),
+    #[error(transparent)]
+    Read(#[from] ReadError),
+    #[error(transparent)]
+    NotDurable(#[from] DurabilityError),
+    #[error(transparent)]
+    Rpc(#[from] RpcError),
+    #[error("it cannot be reached")]
+    Unreachable,
+    #[error("no answer in time")]
+    TimedOut,
+}
 
 /// The responses to a coverage query.
 pub(super) struct CoverageResult {
@@ -28,7 +48,7 @@ pub(super) struct CoverageResult {
     /// The number of responses required for each partition.
     required: usize,
     /// Each primary's response, with the partitions of which its replica is incomplete.
-    pub(super) responses: BTreeMap<NodeId, Result<(ScanResponse, Vec<u16>), String>>,
+    pub(super) responses: BTreeMap<NodeId, Result<(ScanResponse, Vec<u16>), ScanError>>,
 }
 
 impl CoverageResult {
@@ -106,10 +126,8 @@ impl NodeService {
         let scans = primaries
             .iter()
             .map(|&primary| timeout(scan_timeout, self.scan_at(&view, primary, &bucket.name, scan(primary))));
-        let responses = join_all(scans)
-            .await
-            .into_iter()
-            .map(|result| result.unwrap_or_else(|_| Err("no answer in time".to_owned())));
+        let responses =
+            join_all(scans).await.into_iter().map(|result| result.unwrap_or(Err(ScanError::TimedOut)));
         Ok(CoverageResult {
             responses: primaries.into_iter().zip(responses).collect(),
             view,
@@ -124,17 +142,14 @@ impl NodeService {
         primary: NodeId,
         bucket: &str,
         scan: ScanRequest,
-    ) -> Result<(ScanResponse, Vec<u16>), String> {
+    ) -> Result<(ScanResponse, Vec<u16>), ScanError> {
         if primary == self.cluster.me {
             self.scan_local(view, bucket, scan).await
         } else if view.is_reachable(primary) && self.cluster.voting_address(view, primary).is_some() {
             let epoch_tag = view.configuration.id().epoch_tag();
-            self.cluster
-                .scan(primary, epoch_tag, bucket.to_owned(), scan)
-                .await
-                .map_err(|error| error.to_string())
+            Ok(self.cluster.scan(primary, epoch_tag, bucket.to_owned(), scan).await?)
         } else {
-            Err("it cannot be reached".to_owned())
+            Err(ScanError::Unreachable)
         }
     }
 
@@ -150,7 +165,7 @@ impl NodeService {
         }
         match self.scan_local(&view, bucket, scan).await {
             Ok((scanned, incomplete)) => PeerResponse::Scanned(Box::new(scanned), incomplete),
-            Err(reason) => PeerResponse::Failed(reason),
+            Err(error) => PeerResponse::Failed(error.to_string()),
         }
     }
 
@@ -159,8 +174,8 @@ impl NodeService {
         view: &ClusterView,
         bucket: &str,
         scan: ScanRequest,
-    ) -> Result<(ScanResponse, Vec<u16>), String> {
-        let bucket = view.buckets().and_then(|it| it.bucket(Some(bucket))).map_err(|it| it.message)?;
+    ) -> Result<(ScanResponse, Vec<u16>), ScanError> {
+        let bucket = view.buckets().and_then(|it| it.bucket(Some(bucket))).map_err(ScanError::Bucket)?;
         let is_complete = |group| match bucket.kind {
             ConflictPolicy::Register => self.cluster.has_all_votes(group, view.epoch_tag(group)),
             ConflictPolicy::Siblings | ConflictPolicy::Lww => {
@@ -177,13 +192,15 @@ impl NodeService {
             ScanRequest::Index { prefix, after, limit } => {
                 let page =
                     self.store.list(id, &prefix, &after, limit.min(PAGE_KEYS_MAX), self.context.now_ms());
-                ScanResponse::Index(page.map_err(|error| error.to_string())?)
+                ScanResponse::Index(page?)
             }
             ScanRequest::ChangeLog { keys, after, reader } => {
-                let excerpt = self
-                    .watches
-                    .read(id, &keys, after, view.members.contains_key(&reader).then_some(reader))
-                    .map_err(|error| error.to_string())?;
+                let excerpt = self.watches.read(
+                    id,
+                    &keys,
+                    after,
+                    view.members.contains_key(&reader).then_some(reader),
+                )?;
                 // Wait for durability: if a crash took back the returned offset, the watcher would have to
                 // start over.
                 self.replica.until_durable(self.store.barrier()).await?;

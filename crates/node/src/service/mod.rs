@@ -1,15 +1,16 @@
 //! The request dispatcher for clients and peers. This is the only place that decides which role may send
 //! which request.
 //!
-//! `pages` serves dumps and backups. `metrics` reports on this node and `status` on the cluster. `admin`
-//! executes operators' changes. `listing` and `watches` cover many keys, and query all primaries through
-//! `coverage`.
+//! `peer` dispatches the requests of other nodes. `pages` serves dumps and backups. `metrics` reports on this
+//! node and `status` on the cluster. `admin` executes operators' changes. `listing` and `watches` cover many
+//! keys, and query all primaries through `coverage`.
 
 mod admin;
 mod coverage;
 mod listing;
 pub(crate) mod metrics;
 mod pages;
+mod peer;
 mod status;
 mod watches;
 
@@ -22,13 +23,11 @@ use std::vec::Drain;
 
 use bytes::Bytes;
 use chinwag_membership::KeySpace;
-use chinwag_merkle::EntryHash;
 use chinwag_protocol::Role;
 use chinwag_protocol::frame::{Frame, FrameReader, FrameSender};
 use chinwag_protocol::register::OperationId;
 use chinwag_protocol::wire::{ErrorResponse, LocateResponse, Request, RequestHandler, Response, RingInfo};
-use chinwag_storage::{AdmissionError as StoreRefusal, Store, StoreKey};
-use chinwag_topology::EpochTag;
+use chinwag_storage::Store;
 use rand::RngExt;
 use tokio::sync::oneshot;
 use tokio::time::Instant;
@@ -36,18 +35,16 @@ use tokio_util::sync::CancellationToken;
 use tracing::Instrument;
 
 use crate::buckets::ConflictPolicy;
-use crate::cluster::gossip::PushPullOutcome;
-use crate::cluster::wire::{ForwardedPut, PeerRequest, PeerResponse, ReadOptions};
+use crate::cluster::wire::{ForwardedPut, PeerRequest, PeerResponse};
 use crate::cluster::{Cluster, ResponseHandler, RpcError};
 use crate::config::Config;
 use crate::context::{NodeContext, TaskGroup};
 use crate::coordinator::outcomes::Responder;
-use crate::coordinator::{ClientGet, Coordinator, StalenessCounts};
-use crate::registers::{RegisterService, is_paxos_tag, state_transfer};
+use crate::coordinator::{ClientGet, Coordinator};
+use crate::registers::{RegisterService, is_paxos_tag};
 use crate::repair::{RepairService, anti_entropy};
-use crate::replica::Replica;
+use crate::replica::{Replica, ReplicaHandler};
 use crate::reply::{ClientReply, ReplyBatch, ReplyHandle};
-use crate::tracer::TraceEvent;
 use crate::transport::endpoint::Endpoint;
 use crate::transport::gossip::DatagramCounters;
 use crate::transport::serve::StreamService;
@@ -59,6 +56,7 @@ pub(crate) struct NodeService {
     pub(crate) store: Arc<Store>,
     pub(crate) cluster: Arc<Cluster>,
     pub(crate) replica: Arc<Replica>,
+    pub(crate) replica_handler: ReplicaHandler,
     pub(crate) coordinator: Arc<Coordinator>,
     pub(crate) registers: Arc<RegisterService>,
     pub(crate) repair: Arc<RepairService>,
@@ -114,16 +112,7 @@ impl StreamService for NodeService {
         }
         for (call, request) in requests {
             replies.wait_for_capacity().await;
-            match request {
-                PeerRequest::Read { key, epoch_tag, options, known_hash, trace } => {
-                    replies.stream.send(
-                        call,
-                        &self.handle_read(&key, epoch_tag, options, known_hash, trace),
-                        PeerResponse::failed,
-                    );
-                }
-                request => self.handle_peer_request(request, replies.defer(call, None)),
-            }
+            self.dispatch_peer_request(request, call, &mut replies);
         }
         Some(())
     }
@@ -133,8 +122,9 @@ impl StreamService for NodeService {
     }
 
     fn reject_overloaded(&self, reply: ReplyHandle) {
-        let error = ErrorResponse::unavailable(
-            "overloaded: as much is under way at this member as its memory allows: try again a little later, or another member",
+        let error = ErrorResponse::overloaded(
+            "as much is under way at this member as its memory allows: try again a little later, or another \
+             member",
         );
         ClientReply::from(reply).send(Err(error));
     }
@@ -167,192 +157,6 @@ impl RequestHandler for NodeService {
 }
 
 impl NodeService {
-    /// Handles a peer request that cannot be served immediately. Data requests are completed by the commit
-    /// queue or the coordinator. Every other request gets its own task.
-    fn handle_peer_request(self: &Arc<Self>, request: PeerRequest, reply: ReplyHandle) {
-        let me = self.cluster.me;
-        match request {
-            PeerRequest::Write { key, epoch_tag, state, hint_for, trace } => {
-                let view = self.cluster.view();
-                let Some(group) =
-                    view.group_if_epoch_matches(&key, epoch_tag, hint_for.is_none().then_some(me))
-                else {
-                    return respond(reply, &PeerResponse::EpochMismatch);
-                };
-                if let Some(reason) = self.write_rejection_reason() {
-                    return respond(reply, &PeerResponse::NoSpace(reason));
-                }
-                if hint_for.is_some() && !view.configuration.is_current_member(me) {
-                    return respond(
-                        reply,
-                        &PeerResponse::Failed("it is no member, and may end at any time".to_owned()),
-                    );
-                }
-                let cluster = self.cluster.clone();
-                let epoch_tag = view.epoch_tag(group);
-                self.replica.write_with_callback(&key, &state, hint_for, trace, move |stored| {
-                    let response = match stored {
-                        // The write may have waited for cluster time, and so may have been stored after a new
-                        // primary finished streaming.
-                        Ok(()) if cluster.view().epoch_tag(group) != epoch_tag => PeerResponse::EpochMismatch,
-                        Ok(()) => PeerResponse::Stored,
-                        Err(reason) => PeerResponse::Failed(reason),
-                    };
-                    respond(reply, &response);
-                });
-            }
-            PeerRequest::WriteDelta { key, epoch_tag, delta, trace } => {
-                match self.replica.expand_delta(&key, *delta) {
-                    Some(state) => self.handle_peer_request(
-                        PeerRequest::Write { key, epoch_tag, state: state.into(), hint_for: None, trace },
-                        reply,
-                    ),
-                    None => respond(reply, &PeerResponse::NeedFullState),
-                }
-            }
-            PeerRequest::Coordinate(put, epoch_tag) => {
-                let view = self.cluster.view();
-                let agree = view
-                    .locate(put.bucket.as_deref(), &put.key)
-                    .is_ok_and(|location| view.epoch_tag(location.group) == epoch_tag);
-                match self.write_rejection_reason() {
-                    _ if !agree => respond(reply, &PeerResponse::EpochMismatch),
-                    Some(reason) => respond(reply, &PeerResponse::NoSpace(reason)),
-                    None => self.coordinator.put_forwarded(put, Responder::Peer { reply }),
-                }
-            }
-            PeerRequest::Register { key, epoch_tag, request: paxos_request } => {
-                self.registers.paxos.handle_request(&key, epoch_tag, paxos_request, move |response| {
-                    respond(reply, &response)
-                });
-            }
-            request => {
-                let this = self.clone();
-                let task = async move {
-                    match this.handle_control_request(request).await {
-                        Some(response) => respond(reply, &response),
-                        None => reply.close_for_protocol_error(),
-                    }
-                };
-                self.context.tasks.spawn(task.in_current_span());
-            }
-        }
-    }
-
-    /// Serves a [`PeerRequest::Read`].
-    fn handle_read(
-        &self,
-        key: &StoreKey,
-        epoch_tag: EpochTag,
-        options: ReadOptions,
-        known_hash: Option<EntryHash>,
-        trace: Option<u64>,
-    ) -> PeerResponse {
-        let view = self.cluster.view();
-        let as_primary = options.is_strict || options.is_session_read;
-        let Some(group) = view.group_if_epoch_matches(key, epoch_tag, as_primary.then_some(self.cluster.me))
-        else {
-            return PeerResponse::EpochMismatch;
-        };
-        if !options.is_session_read
-            && known_hash.is_some_and(|hash| self.store.has_only_cached_record(key, hash))
-            && self.cluster.is_complete(&view, group, options.is_strict) == Ok(true)
-        {
-            self.replica.trace_message(trace, self.cluster.me, TraceEvent::Served);
-            return PeerResponse::Same;
-        }
-        match self.coordinator.read_local(&view, group, key, options, trace) {
-            Ok((PeerResponse::State(_), local_hash @ Some(_))) if local_hash == known_hash => {
-                PeerResponse::Same
-            }
-            Ok((PeerResponse::StateWithClock(_, clock), local_hash @ Some(_)))
-                if local_hash == known_hash =>
-            {
-                PeerResponse::StateWithClock(None, clock)
-            }
-            Ok((response, _)) => response,
-            Err(reason) => PeerResponse::Failed(reason),
-        }
-    }
-
-    /// Serves a peer request that is not for data. Returns `None` on a protocol error.
-    async fn handle_control_request(&self, request: PeerRequest) -> Option<PeerResponse> {
-        Some(match request {
-            PeerRequest::Time => PeerResponse::Time(self.cluster.time_response()),
-            PeerRequest::CheckWritable => {
-                self.write_rejection_reason().map_or(PeerResponse::Stored, PeerResponse::NoSpace)
-            }
-            PeerRequest::Membership(bytes) => match self.cluster.handle_push_pull(bytes).await {
-                PushPullOutcome::Reply(bytes) => PeerResponse::Membership(bytes),
-                PushPullOutcome::NoReply => {
-                    PeerResponse::Failed("the member is stopping or has nothing to say".to_owned())
-                }
-                PushPullOutcome::Malformed => return None,
-            },
-            PeerRequest::CompareRoots { from, epoch_tag, roots } => {
-                anti_entropy::handle_compare_roots(&self.repair, from, epoch_tag, &roots).await
-            }
-            PeerRequest::SyncConfiguration { version, configuration } => {
-                self.cluster.handle_sync_configuration(&version, configuration).await
-            }
-            PeerRequest::Vote { voter, after, request: paxos_request } if voter == self.cluster.me => {
-                self.cluster.vote(&after, paxos_request).await
-            }
-            PeerRequest::ReplicaClocks { member, epoch_tag, actors } if member == self.cluster.me => {
-                self.cluster.handle_replica_clocks(epoch_tag, &actors).await
-            }
-            PeerRequest::FetchRegisters { member, group, epoch_tag, after } if member == self.cluster.me => {
-                state_transfer::serve(&self.registers, group, epoch_tag, after).await
-            }
-            PeerRequest::Scan { member, epoch_tag, bucket, scan } if member == self.cluster.me => {
-                self.handle_scan(epoch_tag, &bucket, scan).await
-            }
-            PeerRequest::ChangeLogGrew(bucket) => {
-                self.watches.wake(bucket);
-                PeerResponse::Stored
-            }
-            PeerRequest::Scan { .. }
-            | PeerRequest::Vote { .. }
-            | PeerRequest::ReplicaClocks { .. }
-            | PeerRequest::FetchRegisters { .. } => PeerResponse::Failed("this is another member".to_owned()),
-            PeerRequest::AbandonVersions { versions, epoch } => {
-                self.coordinator.session_tokens.abandon(versions, epoch);
-                PeerResponse::Stored
-            }
-            PeerRequest::Salvage(groups) => {
-                self.cluster.accept_loss(&groups);
-                PeerResponse::Stored
-            }
-            PeerRequest::VoteWatermark { member, storage_id, at_startup, watermark } => {
-                PeerResponse::RolledBack(
-                    self.cluster.handle_watermark(member, storage_id, at_startup, watermark),
-                )
-            }
-            PeerRequest::Staleness => {
-                PeerResponse::Staleness(self.coordinator.staleness(StalenessCounts::reads))
-            }
-            PeerRequest::Settings => PeerResponse::Settings(self.settings()),
-            PeerRequest::StorageUsage => PeerResponse::StorageUsage(self.storage_usage()),
-            PeerRequest::Read { .. }
-            | PeerRequest::Write { .. }
-            | PeerRequest::WriteDelta { .. }
-            | PeerRequest::Coordinate(..)
-            | PeerRequest::Register { .. } => {
-                return None;
-            }
-        })
-    }
-
-    /// Returns the reason for rejecting writes if the disk is full or stalled.
-    fn write_rejection_reason(&self) -> Option<String> {
-        match self.store.admit() {
-            Err(error @ (StoreRefusal::NoSpace { .. } | StoreRefusal::Stalled { .. })) => {
-                Some(error.to_string())
-            }
-            Err(StoreRefusal::Busy | StoreRefusal::Poisoned | StoreRefusal::Closed) | Ok(()) => None,
-        }
-    }
-
     /// Handles a client request. Gets, puts and register operations go to the coordinator. Every other
     /// request gets its own task.
     fn handle_client_request(self: &Arc<Self>, request: Request, mut reply: ClientReply) {
@@ -490,9 +294,4 @@ impl NodeService {
                 .collect(),
         })
     }
-}
-
-/// Sends a response to a peer.
-fn respond(reply: ReplyHandle, response: &PeerResponse) {
-    reply.send(response, PeerResponse::failed);
 }

@@ -182,9 +182,7 @@ impl NodeService {
         mut request: ChangesRequest,
     ) -> Result<ChangesResponse, ErrorResponse> {
         let _permit = self.watches.wait_permits.try_acquire().map_err(|_full| {
-            ErrorResponse::unavailable(format!(
-                "overloaded: {WAITING_MAX} watches wait at this member: ask another"
-            ))
+            ErrorResponse::overloaded(format_args!("{WAITING_MAX} watches wait at this member: ask another"))
         })?;
         let deadline = Instant::now() + WAIT_MAX.min(Duration::from_millis(request.wait_ms.into()));
         let bucket =

@@ -30,6 +30,7 @@ use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
 use std::time::Duration;
 
 use chinwag_membership::NodeId;
+use chinwag_protocol::wire::ErrorResponse;
 use chinwag_safety::without_rule;
 use chinwag_storage::{Store, WriteError};
 use chinwag_topology::{
@@ -106,6 +107,17 @@ impl TopologyState {
     }
 }
 
+/// The reason why this node must reject a read, whatever its replica holds.
+#[derive(Debug, PartialEq, Eq, thiserror::Error)]
+pub(crate) enum NotServingError {
+    /// Another node holds data of an earlier cluster to which this node belonged.
+    #[error("{}", .0.message)]
+    Survivors(ErrorResponse),
+    /// The read is strict, and this node may have missed a configuration while it was down.
+    #[error("it has not reached a majority of the voters since its start")]
+    Unconfirmed,
+}
+
 impl Cluster {
     /// Returns true once this node has verified that it missed no configuration, such as its own removal,
     /// while it was down.
@@ -120,11 +132,11 @@ impl Cluster {
         view: &ClusterView,
         group: ReplicaGroup,
         is_strict: bool,
-    ) -> Result<bool, String> {
-        view.check_no_survivors().map_err(|error| error.message)?;
+    ) -> Result<bool, NotServingError> {
+        view.check_no_survivors().map_err(NotServingError::Survivors)?;
         without_rule!(ConfirmOnStartup, let is_strict = false);
         if is_strict && !self.is_confirmed() {
-            return Err("it has not reached a majority of the voters since its start".to_owned());
+            return Err(NotServingError::Unconfirmed);
         }
         without_rule!(CountSyncedOnly, return Ok(true));
         Ok(self.store.synced_epoch(group).is_some() || !view.is_primary(group, self.me))
@@ -205,8 +217,8 @@ impl Cluster {
         let before = voter_state.configuration.clone();
         let version = decided.id();
         if version.cluster_id() != before.id().cluster_id() {
-            if let Err(reason) = check_buckets(&self.config, &self.store, &before, decided) {
-                self.context.fail(NodeFailure::Rejected(reason));
+            if let Err(error) = check_buckets(&self.config, &self.store, &before, decided) {
+                self.context.fail(NodeFailure::Rejected(error.to_string()));
                 return Ok(());
             }
             tracing::info!("follows the cluster {:016x}", version.cluster_id().unwrap_or_default());

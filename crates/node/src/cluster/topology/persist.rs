@@ -1,7 +1,7 @@
 //! Applies a new configuration to the data directory, and checks that the directory is compatible with it.
 
 use chinwag_membership::NodeId;
-use chinwag_storage::{Store, WriteError};
+use chinwag_storage::{ReadError, Store, WriteError};
 use chinwag_topology::{ClusterConfiguration, VoterState};
 
 use crate::buckets::{Bucket, DEFAULT};
@@ -53,6 +53,29 @@ pub(crate) fn persist_configuration(
     store.set_synced_epoch(&first.map(|(group, _)| (group, Some(0))).collect::<Vec<_>>())
 }
 
+/// The reason why this node cannot adopt a cluster's buckets. The texts `stored`, `cluster` and `configured`
+/// each describe a bucket's kind and N.
+#[derive(Debug, thiserror::Error)]
+pub(crate) enum BucketCheckError {
+    #[error(
+        "the data directory has registers of another cluster, which cannot be merged: use another directory"
+    )]
+    ForeignRegisters,
+    #[error(
+        "the data directory has keys of the bucket {name}, written with {stored}, and the cluster has no \
+         such bucket: use another directory"
+    )]
+    StoredKeys { name: String, stored: String },
+    #[error(
+        "the cluster has the bucket {name} with {cluster}, and this member is started with {configured}: \
+         these never change, so leave [buckets.{name}]{} out",
+        if .name == DEFAULT { " and --last-write-wins" } else { "" }
+    )]
+    Settings { name: String, cluster: String, configured: String },
+    #[error(transparent)]
+    Read(#[from] ReadError),
+}
+
 /// Fails if a bucket of the cluster has a different kind or N than this node's settings or stored keys
 /// require, or if the data directory holds registers of another cluster.
 pub(crate) fn check_buckets(
@@ -60,7 +83,7 @@ pub(crate) fn check_buckets(
     store: &Store,
     before: &ClusterConfiguration,
     after: &ClusterConfiguration,
-) -> Result<(), String> {
+) -> Result<(), BucketCheckError> {
     if after.members().is_empty() {
         return Ok(());
     }
@@ -69,13 +92,10 @@ pub(crate) fn check_buckets(
     let buckets = buckets_of(after);
     let describe = |bucket: &Bucket| format!("kind {} and n {}", bucket.kind, bucket.replication_factor(n));
     let is_continuation = after.id() == before.id() || after.id().descends_from(before.id());
-    if !is_continuation
-        && before.id().epoch() > 0
-        && !store.registers().groups().map_err(|error| error.to_string())?.is_empty()
-    {
-        return Err("the data directory has registers of another cluster, which cannot be merged: use another directory".to_owned());
+    if !is_continuation && before.id().epoch() > 0 && !store.registers().groups()?.is_empty() {
+        return Err(BucketCheckError::ForeignRegisters);
     }
-    let with_keys = store.stored_layout().map_err(|error| error.to_string())?.buckets_in_use;
+    let with_keys = store.stored_layout()?.buckets_in_use;
     for stored in
         with_keys.iter().filter_map(|&it| written.by_id(it)).filter(|_| !before.members().is_empty())
     {
@@ -83,26 +103,18 @@ pub(crate) fn check_buckets(
             .by_name(&stored.name)
             .is_none_or(|current| current.immutable_settings(n) != stored.immutable_settings(n))
         {
-            return Err(format!(
-                "the data directory has keys of the bucket {}, written with {}, and the cluster \
-                 has no such bucket: use another directory",
-                stored.name,
-                describe(stored)
-            ));
+            return Err(BucketCheckError::StoredKeys { name: stored.name.clone(), stored: describe(stored) });
         }
     }
     for configured in config.buckets.to_vec().iter().filter(|bucket| **bucket != Bucket::new(DEFAULT)) {
         match buckets.by_name(&configured.name) {
             Some(current) if **current == *configured => {}
             Some(current) if current.immutable_settings(n) != configured.immutable_settings(n) => {
-                let setting = if configured.name == DEFAULT { " and --last-write-wins" } else { "" };
-                return Err(format!(
-                    "the cluster has the bucket {name} with {}, and this member is started with {}: these never change, so leave \
-                     [buckets.{name}]{setting} out",
-                    describe(current),
-                    describe(configured),
-                    name = configured.name
-                ));
+                return Err(BucketCheckError::Settings {
+                    name: configured.name.clone(),
+                    cluster: describe(current),
+                    configured: describe(configured),
+                });
             }
             Some(_) | None => tracing::warn!(
                 "[buckets.{}] is not what the cluster has, and counts at a founding alone: see `chinwag bucket --help`",

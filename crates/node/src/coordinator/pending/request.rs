@@ -1,78 +1,99 @@
-//! The state machine of one request in flight: records replica responses, checks the read quorum or write
-//! quorum, and decides on fallbacks, read repair and hints.
+//! One request in flight: the replicas that it was sent to, and those that have yet to respond. The handler
+//! for the request's kind decides what the responses mean.
 
 use std::sync::Arc;
 
-use chinwag_protocol::wire::ErrorResponse;
-use chinwag_storage::{Actor, Dot};
-
 use super::{
     CoordinatedRequest, CoordinatorAction, CoordinatorActions, CoordinatorContext, REPLICA_INDEX_BITS,
-    ReplicaRequest, ReplicaResponse, RequestKind,
+    ReplicaRequest, ReplicaResponse, RequestKind, read_repair,
 };
 use crate::cluster::view::{ClusterView, PerReplica, ReplicaTarget};
 use crate::cluster::wire::ReadOptions;
-use crate::coordinator::quorum::{ReadQuorum, ReplicaResult};
-use crate::coordinator::session::MissingDependencies;
+use crate::coordinator::error::ReplicaError;
+use crate::coordinator::staleness::StalenessCounts;
 use crate::key_location::KeyLocation;
-
-const NO_PRIMARY_RESPONDED: &str = "none of the key's owners answered from a complete copy, and whoever stands in for them \
-    has only what was written since they are gone: nobody can say whether it has a value";
-const TIMED_OUT: &str = "no answer in time";
 
 /// A request in flight and the replicas that it was sent to.
 #[derive(Debug)]
 pub(super) struct PendingRequest<A> {
+    id: u64,
     pub(super) request: CoordinatedRequest<A>,
-    pub(super) contacted: PerReplica<ReplicaTarget>,
+    contacted: PerReplica<ReplicaTarget>,
     /// A bit mask of the replicas in `contacted` that have not responded.
-    pub(super) waiting: u32,
-    /// The response to a client that waits for the staleness verdict.
-    pub(super) deferred_response: Option<Box<CoordinatorAction<A>>>,
+    waiting: u64,
+}
+
+/// The parts of a request that do not depend on its kind, as the handlers see them.
+pub(super) struct RequestInfo<'a> {
+    pub(super) id: u64,
+    pub(super) location: &'a KeyLocation,
+    pub(super) view: &'a Arc<ClusterView>,
+    pub(super) trace: Option<u64>,
+    pub(super) contacted: &'a [ReplicaTarget],
+    /// Whether every contacted replica has responded, failed or timed out.
+    pub(super) all_responded: bool,
+}
+
+/// A handler's decision on how its request continues.
+pub(super) enum NextStep {
+    /// Wait for the replicas that have not responded.
+    Wait,
+    /// Send the request to these fallbacks, and wait for them.
+    ContactFallbacks(Vec<ReplicaTarget>),
+    Finish,
+}
+
+impl RequestInfo<'_> {
+    /// Returns the next step of a request that contacts no further replica.
+    pub(super) const fn wait_or_finish(&self) -> NextStep {
+        if self.all_responded { NextStep::Finish } else { NextStep::Wait }
+    }
 }
 
 impl<A> PendingRequest<A> {
-    pub(super) fn is_awaited(&self) -> bool {
-        matches!(&self.request.kind, RequestKind::Get { client, .. } | RequestKind::Put { client, .. } if client.responder.is_some())
+    pub(super) fn new(id: u64, request: CoordinatedRequest<A>) -> Self {
+        Self { id, request, contacted: PerReplica::new(), waiting: 0 }
     }
 
-    pub(super) fn send_to(&mut self, id: u64, targets: &[ReplicaTarget]) -> CoordinatorAction<A> {
-        let first = self.contacted.len();
-        let tagged = (first..1 << REPLICA_INDEX_BITS).zip(targets);
-        let tagged: PerReplica<_> =
-            tagged.map(|(index, &target)| (id << REPLICA_INDEX_BITS | index as u64, target)).collect();
-        self.contacted.extend(tagged.iter().map(|(_, target)| *target));
-        self.waiting |= (1 << self.contacted.len()) - (1 << first);
+    /// Returns true if a client still waits for the result.
+    pub(super) const fn is_awaited(&self) -> bool {
+        match &self.request.kind {
+            RequestKind::Get(get) => get.client.is_waiting(),
+            RequestKind::Put(put) => put.client.is_waiting(),
+            RequestKind::ReadRepair { .. } => false,
+        }
+    }
+
+    /// Returns the replica that was contacted at position `index`, unless it has responded.
+    pub(super) fn awaited_target(&self, index: usize) -> Option<ReplicaTarget> {
+        self.contacted.get(index).copied().filter(|_| self.waiting >> index & 1 == 1)
+    }
+
+    /// Adds `targets` to the awaited replicas, and returns the action that sends the request to them.
+    pub(super) fn send_to(&mut self, targets: &[ReplicaTarget]) -> CoordinatorAction<A> {
+        let mut tagged = PerReplica::new();
+        for (index, &target) in (self.contacted.len()..1 << REPLICA_INDEX_BITS).zip(targets) {
+            self.contacted.push(target);
+            self.waiting |= 1 << index;
+            tagged.push((self.id << REPLICA_INDEX_BITS | index as u64, target));
+        }
         CoordinatorAction::Send(self.replica_request(tagged))
     }
 
+    /// Builds the read or write for `targets`.
     pub(super) fn replica_request(&self, mut targets: PerReplica<(u64, ReplicaTarget)>) -> ReplicaRequest {
         let CoordinatedRequest { location, view, trace, deadline, kind } = &self.request;
-        let mut read_options = ReadOptions::default();
-        let mut new_dot = None;
-        let state = match kind {
-            RequestKind::Get { client, session, .. } => {
-                let requests_repair =
-                    session.as_ref().is_some_and(|read| read.attempts > 0 && !read.is_local);
-                read_options = ReadOptions {
-                    is_strict: client.options.primaries,
-                    is_session_read: session.is_some(),
-                    requests_repair,
-                };
-                None
+        let (read_options, state, new_dot) = match kind {
+            RequestKind::Get(get) => (get.read_options(), None, None),
+            RequestKind::Put(put) => {
+                targets.retain(|(_, target)| !put.is_local(*target));
+                (ReadOptions::default(), Some(put.state.clone()), Some(put.dot()))
             }
-            RequestKind::ReadRepair { state } => Some(state.clone()),
-            RequestKind::Put { state, local_replica, written, .. } => {
-                new_dot = Some(Dot::new(Actor(written.dot.0), written.dot.1));
-                targets.retain(|(_, target)| Some(target.replica) != *local_replica);
-                Some(state.clone())
-            }
+            RequestKind::ReadRepair { state } => (ReadOptions::default(), Some(state.clone()), None),
         };
-        let location = location.clone();
-        let view = view.clone();
         ReplicaRequest {
-            location,
-            view,
+            location: location.clone(),
+            view: view.clone(),
             trace: *trace,
             deadline: *deadline,
             read_options,
@@ -82,77 +103,31 @@ impl<A> PendingRequest<A> {
         }
     }
 
+    /// Records the result of the replica that was contacted at position `index`. Does nothing if that
+    /// replica has already responded.
     pub(super) fn record_response(
         &mut self,
-        target: ReplicaTarget,
-        result: Result<ReplicaResponse, String>,
+        index: usize,
+        result: Result<ReplicaResponse, ReplicaError>,
         actions: &mut CoordinatorActions<A>,
     ) {
+        let Some(target) = self.awaited_target(index) else { return };
+        self.waiting &= !(1 << index);
         match &mut self.request.kind {
-            RequestKind::Get { read_quorum, .. } => {
-                let unexpected = || "the member answered another question".to_owned();
-                let result = match result {
-                    Ok(ReplicaResponse::State(state)) => Ok(state),
-                    Ok(ReplicaResponse::SameState) => read_quorum.first().ok_or_else(unexpected),
-                    Ok(ReplicaResponse::IncompleteState(state)) => {
-                        return read_quorum.record_incomplete(target.replica, state);
-                    }
-                    Ok(ReplicaResponse::StateWithClock(state, clock)) => state
-                        .or_else(|| read_quorum.first())
-                        .inspect(|_| {
-                            read_quorum.clock.union_with(&clock);
-                        })
-                        .ok_or_else(unexpected),
-                    Ok(ReplicaResponse::Stored) => Err(unexpected()),
-                    Err(reason) => Err(reason),
-                };
-                read_quorum.record(ReplicaResult { target, result });
-            }
-            RequestKind::Put { client, local_replica, .. }
-                if Some(target.replica) == *local_replica && result.is_err() =>
-            {
-                // If the coordinator cannot store the write itself, the put fails whatever the other replicas
-                // respond.
-                let reason = result.err().unwrap_or_default();
-                let error = ErrorResponse::internal(reason);
-                actions.extend(
-                    client.responder.take().map(|responder| CoordinatorAction::Reject { responder, error }),
-                );
-            }
-            RequestKind::Put { write_quorum, .. } => {
-                write_quorum.record(ReplicaResult { target, result: result.map(drop) })
-            }
-            RequestKind::ReadRepair { .. } => match result {
-                Ok(_) => actions.push(CoordinatorAction::CountReadRepair),
-                Err(reason) => {
-                    tracing::debug!(%reason, "read repair did not reach a replica; anti-entropy will");
-                }
-            },
+            RequestKind::Get(get) => get.record_response(target, result),
+            RequestKind::Put(put) => put.record_response(target, result, actions),
+            RequestKind::ReadRepair { .. } => read_repair::record_response(result, actions),
         }
     }
 
-    /// Treats every replica that has not responded as failed.
+    /// Treats every replica that has not responded as failed. No fallbacks are contacted afterwards.
     pub(super) fn time_out(&mut self, actions: &mut CoordinatorActions<A>) {
-        for (index, target) in self.contacted.clone().into_iter().enumerate() {
-            if self.waiting >> index & 1 == 0 {
-                continue;
-            }
-            if let RequestKind::Put { client, local_replica, .. } = &mut self.request.kind
-                && Some(target.replica) == *local_replica
-            {
-                let error = ErrorResponse::unknown("this member's disk did not store it in time");
-                actions.extend(
-                    client.responder.take().map(|responder| CoordinatorAction::Reject { responder, error }),
-                );
-            } else {
-                self.record_response(target, Err(TIMED_OUT.to_owned()), actions);
-            }
+        for index in 0..self.contacted.len() {
+            self.record_response(index, Err(ReplicaError::TimedOut), actions);
         }
-        self.waiting = 0;
         match &mut self.request.kind {
-            RequestKind::Get { client, .. } | RequestKind::Put { client, .. } => {
-                client.allow_fallbacks = false
-            }
+            RequestKind::Get(get) => get.client.allow_fallbacks = false,
+            RequestKind::Put(put) => put.client.allow_fallbacks = false,
             RequestKind::ReadRepair { .. } => {}
         }
     }
@@ -160,217 +135,46 @@ impl<A> PendingRequest<A> {
     /// Emits the actions that follow from the responses so far. Returns true if the request is finished.
     pub(super) fn advance(
         &mut self,
-        id: u64,
         context: &CoordinatorContext<'_>,
         actions: &mut CoordinatorActions<A>,
     ) -> bool {
-        let all_responded = self.waiting == 0;
-        if self.must_wait(id, context, actions) {
-            return all_responded;
-        }
         let CoordinatedRequest { location, view, trace, kind, .. } = &mut self.request;
-        let fallbacks = match kind {
-            RequestKind::ReadRepair { .. } => return all_responded,
-            RequestKind::Get { client, read_quorum, needed, read_repair, session } => {
-                if all_responded && !client.options.primaries && session.is_none() {
-                    read_quorum.count_incomplete();
-                }
-                if let Some(responder) = client.responder.take_if(|_| read_quorum.counted() >= *needed) {
-                    let state = read_quorum.merged((context.max_timestamp)(location));
-                    if state.siblings().is_empty() && read_quorum.has_only_fallbacks() {
-                        actions.push(CoordinatorAction::Reject {
-                            responder,
-                            error: ErrorResponse::unavailable(NO_PRIMARY_RESPONDED),
-                        });
-                        return true;
-                    }
-                    let location = location.clone();
-                    let view = view.clone();
-                    let state = read_quorum.visible(state);
-                    let replicas = read_quorum.replicas().collect();
-                    let session = session.take().map(|read| (read, std::mem::take(&mut read_quorum.clock)));
-                    read_quorum.returned = Some(state.clone());
-                    let response = CoordinatorAction::RespondToGet {
-                        responder,
-                        location,
-                        view,
-                        state,
-                        replicas,
-                        session,
-                        staleness: None,
-                    };
-                    match client.options.staleness {
-                        true => self.deferred_response = Some(Box::new(response)),
-                        false => actions.push(response),
-                    }
-                }
-                if client.responder.is_none() {
-                    if all_responded && *read_repair {
-                        actions.extend(CoordinatorAction::read_repair(
-                            location,
-                            view,
-                            *trace,
-                            read_quorum,
-                            context,
-                        ));
-                    }
-                    return all_responded;
-                }
-
-                if all_responded && std::mem::take(&mut client.allow_fallbacks) {
-                    view.extra_fallbacks(
-                        location.group,
-                        &read_quorum.missed(view, location.group),
-                        &self.contacted,
-                        |_| true,
-                    )
-                } else {
-                    Vec::new()
-                }
-            }
-            RequestKind::Put { client, write_quorum, state, local_replica, written } => {
-                let is_stored_locally = local_replica.is_none_or(|local_replica| {
-                    write_quorum.acknowledged().any(|replica| replica == local_replica)
-                });
-                let has_quorum = is_stored_locally && write_quorum.shortfall().is_none();
-                if let Some(responder) = client.responder.take_if(|_| has_quorum) {
-                    let view = view.clone();
-                    let version = written.clone();
-                    actions.push(CoordinatorAction::RespondToPut {
-                        responder,
-                        view,
-                        version,
-                        replicas: write_quorum.acknowledged().collect(),
-                    });
-                }
-                if client.responder.is_none() {
-                    if all_responded && is_stored_locally && !write_quorum.missed.is_empty() {
-                        let missed = std::mem::take(&mut write_quorum.missed);
-                        actions.push(CoordinatorAction::StoreHints {
-                            location: location.clone(),
-                            state: state.clone(),
-                            missed,
-                        });
-                    }
-                    return all_responded;
-                }
-                if all_responded && std::mem::take(&mut client.allow_fallbacks) {
-                    write_quorum.allow_fallbacks();
-                    view.extra_fallbacks(
-                        location.group,
-                        &write_quorum.missed,
-                        &self.contacted,
-                        context.accepts_writes,
-                    )
-                } else {
-                    Vec::new()
-                }
-            }
+        let request = RequestInfo {
+            id: self.id,
+            location,
+            view,
+            trace: *trace,
+            contacted: &self.contacted,
+            all_responded: self.waiting == 0,
         };
-        if !fallbacks.is_empty() {
-            actions.push(self.send_to(id, &fallbacks));
-        } else if all_responded {
-            // The request has failed, but hints must still be stored for the replicas that missed it.
-            self.reject(actions);
-            return self.advance(id, context, actions);
-        }
-        false
-    }
-
-    /// Returns true for a session's read that the responses so far do not satisfy, but later ones may.
-    fn must_wait(
-        &mut self,
-        id: u64,
-        context: &CoordinatorContext<'_>,
-        actions: &mut CoordinatorActions<A>,
-    ) -> bool {
-        let CoordinatedRequest { location, view, kind, .. } = &mut self.request;
-        let RequestKind::Get { client, read_quorum, needed, session: Some(read), .. } = kind else {
-            return false;
+        let next_step = match kind {
+            RequestKind::Get(get) => get.advance(&request, context, actions),
+            RequestKind::Put(put) => put.advance(&request, context, actions),
+            RequestKind::ReadRepair { .. } => request.wait_or_finish(),
         };
-        if client.responder.is_none() {
-            return false;
-        }
-        if !read_quorum.will_count(*needed) {
-            return read.waiting.is_some();
-        }
-        let missing = if read_quorum.counted() < *needed {
-            Ok(Some(MissingDependencies::default()))
-        } else {
-            let max_timestamp = (context.max_timestamp)(location);
-            let state = read_quorum.visible(read_quorum.merged(max_timestamp));
-            read.check_dependencies(
-                location.group,
-                &state,
-                &read_quorum.clock,
-                view.configuration.id().epoch(),
-                max_timestamp,
-            )
-        };
-        match missing {
-            Ok(None) => false,
-            Ok(Some(missing)) => {
-                let since = read.wait_for(missing, (context.now)());
-                if !std::mem::replace(&mut read_quorum.is_behind, true) && self.waiting != 0 {
-                    actions.push(CoordinatorAction::WaitForReplicas { id, since });
-                }
-                true
-            }
-            Err(error) => {
-                actions.extend(
-                    client.responder.take().map(|responder| CoordinatorAction::Reject { responder, error }),
-                );
+        match next_step {
+            NextStep::Wait => false,
+            NextStep::ContactFallbacks(fallbacks) => {
+                actions.push(self.send_to(&fallbacks));
                 false
             }
+            NextStep::Finish => true,
         }
     }
 
-    /// Fails the request because too few replicas responded.
-    fn reject(&mut self, actions: &mut CoordinatorActions<A>) {
-        let CoordinatedRequest { view, kind, .. } = &mut self.request;
-        let (client, error) = match kind {
-            RequestKind::ReadRepair { .. } => return,
-            RequestKind::Get { client, read_quorum, needed, read_repair, .. } => {
-                *read_repair = false;
-                let reasons =
-                    read_quorum.failed.iter().map(|(node, reason)| format!("{}: {reason}", view.name(*node)));
-                let have = read_quorum.counted();
-                let reasons = reasons.collect::<Vec<_>>().join("; ");
-                (client, format!("{have} of {needed} replicas answered in time ({reasons})"))
-            }
-            RequestKind::Put { client, write_quorum, .. } => {
-                let (have, needed) = write_quorum.shortfall().unwrap_or_default();
-                let replicas: PerReplica<_> = write_quorum.acknowledged().map(|it| view.name(it)).collect();
-                let reasons: String =
-                    write_quorum.reasons.iter().map(|reason| format!("; {reason}")).collect();
-                let replicas = replicas.join(", ");
-                (client, format!("{have} of {needed} replicas stored it in time ({replicas}){reasons}"))
-            }
-        };
-        let error = ErrorResponse::unknown(error);
-        actions
-            .extend(client.responder.take().map(|responder| CoordinatorAction::Reject { responder, error }));
-    }
-}
-
-impl<A> CoordinatorAction<A> {
-    /// Returns the read repair for the primaries that responded to a get with a stale state, if there are
-    /// any.
-    fn read_repair(
-        location: &KeyLocation,
-        view: &Arc<ClusterView>,
-        trace: Option<u64>,
-        read_quorum: &ReadQuorum,
+    /// Ends a finished request. A get's staleness is counted, and reported to a client that waits for it.
+    pub(super) fn finish(
+        &mut self,
         context: &CoordinatorContext<'_>,
-    ) -> Option<Self> {
-        let state = read_quorum.merged((context.max_timestamp)(location));
-        let stale = read_quorum.stale_primaries(&state);
-        (!stale.is_empty()).then(|| Self::ReadRepair {
-            location: location.clone(),
-            view: view.clone(),
-            trace,
-            state,
-            stale,
-        })
+        counts: &mut StalenessCounts,
+        actions: &mut CoordinatorActions<A>,
+    ) {
+        let CoordinatedRequest { location, view, deadline, kind, .. } = &mut self.request;
+        let RequestKind::Get(get) = kind else { return };
+        let verdict = get.staleness(location, view, *deadline, context);
+        if let Some(verdict) = verdict {
+            counts.count(location, get.client.options.consistency, verdict);
+        }
+        actions.extend(get.take_deferred_response(verdict));
     }
 }

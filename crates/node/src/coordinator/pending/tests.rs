@@ -8,8 +8,10 @@ use chinwag_storage::{Actor, Content, Dot, DotSet};
 use proptest::prelude::*;
 
 use super::*;
+use crate::cluster::RpcError;
 use crate::cluster::view::PreferenceList;
 use crate::cluster::view::tests::{GROUP, view};
+use crate::coordinator::quorum::WriteQuorum;
 
 const TIMEOUT: Duration = Duration::from_secs(1);
 const OPTIONS: RequestOptions = RequestOptions {
@@ -64,13 +66,7 @@ impl Fixture {
 
     fn get(needed: usize) -> Self {
         let client = WaitingClient { responder: Some(()), options: OPTIONS, allow_fallbacks: true };
-        Self::begin(|_| RequestKind::Get {
-            client,
-            read_quorum: ReadQuorum::default(),
-            needed,
-            read_repair: true,
-            session: None,
-        })
+        Self::begin(|_| RequestKind::Get(PendingGet::new(client, needed, true, None)))
     }
 
     fn put(needed: usize) -> Self {
@@ -79,13 +75,13 @@ impl Fixture {
         Self::begin(|view| {
             let write_quorum =
                 WriteQuorum::new(view.placement(GROUP).write_quorums(needed), &PreferenceList::default());
-            RequestKind::Put {
+            RequestKind::Put(PendingPut {
                 client,
                 write_quorum,
                 state: state(1),
                 local_replica: view.primaries(GROUP).next(),
                 written,
-            }
+            })
         })
     }
 
@@ -117,8 +113,9 @@ impl Fixture {
     /// Delivers the response of the replica that was contacted at position `index`.
     fn respond(&mut self, index: usize, response: Result<ReplicaResponse, &str>) {
         let tag = self.contacted[index].0;
+        let response = response.map_err(|reason| RpcError::Failed(reason.to_owned()).into());
         self.handle_event(|pending, context, actions| {
-            pending.record_response(tag, response.map_err(str::to_owned), context, actions);
+            pending.record_response(tag, response, context, actions);
         });
     }
 
@@ -185,13 +182,7 @@ async fn late_responses_determine_staleness_without_changing_the_result() {
             options: RequestOptions { staleness: true, ..OPTIONS },
             allow_fallbacks: true,
         };
-        let mut get = Fixture::begin(|_| RequestKind::Get {
-            client,
-            read_quorum: ReadQuorum::default(),
-            needed: 1,
-            read_repair: false,
-            session: None,
-        });
+        let mut get = Fixture::begin(|_| RequestKind::Get(PendingGet::new(client, 1, false, None)));
         get.respond(0, holds(2));
         tokio::time::advance(Duration::from_millis(10)).await;
         (1..).zip(late).for_each(|(index, response)| get.respond(index, response));
@@ -333,13 +324,7 @@ fn no_request_starts_after_close() {
     get.respond(0, Ok(ReplicaResponse::State(state(1))));
     assert!(get.take_actions().is_empty());
     let client = WaitingClient { responder: Some(()), options: OPTIONS, allow_fallbacks: false };
-    let kind = RequestKind::Get {
-        client,
-        read_quorum: ReadQuorum::default(),
-        needed: 1,
-        read_repair: false,
-        session: None,
-    };
+    let kind = RequestKind::Get(PendingGet::new(client, 1, false, None));
     let location = get.view.locate(None, &Bytes::from_static(b"key")).unwrap();
     let request =
         CoordinatedRequest { location, view: get.view.clone(), trace: None, deadline: get.begun, kind };

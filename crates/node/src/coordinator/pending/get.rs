@@ -1,0 +1,222 @@
+//! The handler of a get in flight: responds once the read quorum is reached, tries fallbacks if it is not,
+//! and starts read repair once all replicas have responded.
+
+use std::mem;
+use std::sync::Arc;
+use std::time::Duration;
+
+use chinwag_protocol::staleness::Staleness;
+use chinwag_protocol::wire::ErrorResponse;
+use chinwag_storage::KeyState;
+use tokio::time::Instant;
+
+use super::request::{NextStep, RequestInfo};
+use super::{
+    CoordinatorAction, CoordinatorActions, CoordinatorContext, ReplicaResponse, WaitingClient, read_repair,
+};
+use crate::cluster::view::{ClusterView, ReplicaTarget};
+use crate::cluster::wire::ReadOptions;
+use crate::coordinator::error::ReplicaError;
+use crate::coordinator::quorum::{ReadQuorum, ReplicaResult};
+use crate::coordinator::session::SessionRead;
+use crate::key_location::KeyLocation;
+
+const NO_PRIMARY_RESPONDED: &str = "none of the key's owners answered from a complete copy, and whoever \
+    stands in for them has only what was written since they are gone: nobody can say whether it has a value";
+
+/// The state of a get in flight.
+#[derive(Debug)]
+pub(in crate::coordinator) struct PendingGet<A> {
+    pub(in crate::coordinator) client: WaitingClient<A>,
+    pub(in crate::coordinator) read_quorum: ReadQuorum,
+    /// The session's read state, until the client has its response.
+    pub(in crate::coordinator) session: Option<Box<SessionRead>>,
+    /// The number of responses required (R).
+    pub(super) needed: usize,
+    /// Whether read repair is enabled.
+    read_repair: bool,
+    /// The response to a client that waits for the staleness verdict.
+    deferred_response: Option<Box<CoordinatorAction<A>>>,
+}
+
+impl<A> PendingGet<A> {
+    /// Creates a get that responds once `needed` replicas have responded.
+    pub(in crate::coordinator) fn new(
+        client: WaitingClient<A>,
+        needed: usize,
+        read_repair: bool,
+        session: Option<Box<SessionRead>>,
+    ) -> Self {
+        Self {
+            client,
+            read_quorum: ReadQuorum::default(),
+            session,
+            needed,
+            read_repair,
+            deferred_response: None,
+        }
+    }
+
+    /// Returns the options of the reads that are sent to the replicas.
+    pub(super) fn read_options(&self) -> ReadOptions {
+        ReadOptions {
+            is_strict: self.client.options.primaries,
+            is_session_read: self.session.is_some(),
+            requests_repair: self.session.as_ref().is_some_and(|read| read.attempts > 0 && !read.is_local),
+        }
+    }
+
+    /// Records one replica's result in the read quorum.
+    pub(super) fn record_response(
+        &mut self,
+        target: ReplicaTarget,
+        result: Result<ReplicaResponse, ReplicaError>,
+    ) {
+        let read_quorum = &mut self.read_quorum;
+        let result = match result {
+            Ok(ReplicaResponse::State(state)) => Ok(state),
+            Ok(ReplicaResponse::SameState) => read_quorum.first().ok_or(ReplicaError::UnexpectedResponse),
+            Ok(ReplicaResponse::IncompleteState(state)) => {
+                return read_quorum.record_incomplete(target.replica, state);
+            }
+            Ok(ReplicaResponse::StateWithClock(state, clock)) => {
+                match state.or_else(|| read_quorum.first()) {
+                    Some(state) => {
+                        read_quorum.clock.union_with(&clock);
+                        Ok(state)
+                    }
+                    None => Err(ReplicaError::UnexpectedResponse),
+                }
+            }
+            Ok(ReplicaResponse::Stored) => Err(ReplicaError::UnexpectedResponse),
+            Err(error) => Err(error),
+        };
+        read_quorum.record(ReplicaResult { target, result });
+    }
+
+    /// Emits the actions that follow from the responses so far.
+    pub(super) fn advance(
+        &mut self,
+        request: &RequestInfo<'_>,
+        context: &CoordinatorContext<'_>,
+        actions: &mut CoordinatorActions<A>,
+    ) -> NextStep {
+        if self.wait_for_session(request, context, actions) {
+            return request.wait_or_finish();
+        }
+        if request.all_responded && !self.client.options.primaries && self.session.is_none() {
+            self.read_quorum.count_incomplete();
+        }
+        let has_quorum = self.read_quorum.counted() >= self.needed;
+        if let Some(responder) = self.client.responder.take_if(|_| has_quorum) {
+            let merged = self.read_quorum.merged((context.max_timestamp)(request.location));
+            if merged.siblings().is_empty() && self.read_quorum.has_only_fallbacks() {
+                let error = ErrorResponse::unavailable(NO_PRIMARY_RESPONDED);
+                actions.push(CoordinatorAction::Reject { responder, error });
+                return NextStep::Finish;
+            }
+            self.respond(responder, merged, request, actions);
+        }
+        if !request.all_responded {
+            return NextStep::Wait;
+        }
+        if self.client.is_waiting() {
+            return self.try_fallbacks_or_reject(request, actions);
+        }
+        if self.read_repair {
+            actions.extend(read_repair::plan(request, &self.read_quorum, context));
+        }
+        NextStep::Finish
+    }
+
+    /// Responds with the `merged` state, or defers the response if the client waits for the staleness verdict.
+    fn respond(
+        &mut self,
+        responder: A,
+        merged: Arc<KeyState>,
+        request: &RequestInfo<'_>,
+        actions: &mut CoordinatorActions<A>,
+    ) {
+        let state = self.read_quorum.visible(merged);
+        self.read_quorum.returned = Some(state.clone());
+        let response = CoordinatorAction::RespondToGet {
+            responder,
+            location: request.location.clone(),
+            view: request.view.clone(),
+            state,
+            replicas: self.read_quorum.replicas().collect(),
+            session: self.session.take().map(|read| (read, mem::take(&mut self.read_quorum.clock))),
+            staleness: None,
+        };
+        if self.client.options.staleness {
+            self.deferred_response = Some(Box::new(response));
+        } else {
+            actions.push(response);
+        }
+    }
+
+    /// Handles a read quorum that the contacted replicas did not reach. Fallbacks are tried at most once.
+    fn try_fallbacks_or_reject(
+        &mut self,
+        request: &RequestInfo<'_>,
+        actions: &mut CoordinatorActions<A>,
+    ) -> NextStep {
+        let RequestInfo { location, view, contacted, .. } = request;
+        if mem::take(&mut self.client.allow_fallbacks) {
+            let missed = self.read_quorum.missed(view, location.group);
+            let fallbacks = view.extra_fallbacks(location.group, &missed, contacted, |_| true);
+            if !fallbacks.is_empty() {
+                return NextStep::ContactFallbacks(fallbacks);
+            }
+        }
+        self.client.reject(self.quorum_error(view), actions);
+        NextStep::Finish
+    }
+
+    /// Builds the error for a get to which too few replicas responded.
+    fn quorum_error(&self, view: &ClusterView) -> ErrorResponse {
+        let failures: Vec<_> = self
+            .read_quorum
+            .failed
+            .iter()
+            .map(|(node, error)| format!("{}: {error}", view.name(*node)))
+            .collect();
+        ErrorResponse::unknown(format!(
+            "{} of {} replicas answered in time ({})",
+            self.read_quorum.counted(),
+            self.needed,
+            failures.join("; ")
+        ))
+    }
+
+    /// Compares the state that the client was given with all responses. Returns `None` if the get failed.
+    /// Not inlined, so that profiles show its cost.
+    #[inline(never)]
+    pub(super) fn staleness(
+        &self,
+        location: &KeyLocation,
+        view: &ClusterView,
+        deadline: Instant,
+        context: &CoordinatorContext<'_>,
+    ) -> Option<Staleness> {
+        let began_ms = || {
+            let timeout = Duration::from_millis(self.client.options.timeout_ms.into());
+            let elapsed = (context.now)() + timeout - deadline;
+            (context.cluster_time_ms)().saturating_sub(elapsed.as_millis().try_into().unwrap_or(u64::MAX))
+        };
+        let primary_count = view.placement(location.group).read_replicas().len();
+        self.read_quorum.staleness(primary_count, (context.max_timestamp)(location), began_ms)
+    }
+
+    /// Returns the deferred response, if there is one, completed with the staleness `verdict`.
+    pub(super) fn take_deferred_response(
+        &mut self,
+        verdict: Option<Staleness>,
+    ) -> Option<CoordinatorAction<A>> {
+        let mut response = *self.deferred_response.take()?;
+        if let CoordinatorAction::RespondToGet { staleness, .. } = &mut response {
+            *staleness = verdict;
+        }
+        Some(response)
+    }
+}

@@ -1,0 +1,157 @@
+//! The replica's side of reads and writes: checks a coordinator's request against this node's configuration,
+//! serves it from the local replica, and builds the response.
+
+use std::sync::Arc;
+
+use chinwag_membership::NodeId;
+use chinwag_merkle::{EntryHash, ReplicaGroup};
+use chinwag_storage::{KeyState, ReadError, StateDelta, StoreKey};
+use chinwag_topology::EpochTag;
+
+use super::Replica;
+use crate::cluster::view::ClusterView;
+use crate::cluster::wire::{PeerResponse, ReadOptions};
+use crate::cluster::{Cluster, NotServingError};
+use crate::tracer::TraceEvent;
+
+/// The reason why the local replica cannot serve a read.
+#[derive(Debug, thiserror::Error)]
+pub(crate) enum ReplicaReadError {
+    #[error(transparent)]
+    Store(#[from] ReadError),
+    #[error(transparent)]
+    NotServing(#[from] NotServingError),
+}
+
+/// Serves the reads and writes that coordinators send to this node's replica.
+#[derive(Debug)]
+pub(crate) struct ReplicaHandler {
+    cluster: Arc<Cluster>,
+    replica: Arc<Replica>,
+}
+
+impl ReplicaHandler {
+    pub(crate) const fn new(cluster: Arc<Cluster>, replica: Arc<Replica>) -> Self {
+        Self { cluster, replica }
+    }
+
+    /// Serves a peer's read. The response omits a state that has the coordinator's entry hash, `known_hash`.
+    pub(crate) fn handle_read(
+        &self,
+        key: &StoreKey,
+        epoch_tag: EpochTag,
+        options: ReadOptions,
+        known_hash: Option<EntryHash>,
+        trace: Option<u64>,
+    ) -> PeerResponse {
+        let me = self.replica.me;
+        let view = self.cluster.view();
+        let as_primary = options.is_strict || options.is_session_read;
+        let Some(group) = view.group_if_epoch_matches(key, epoch_tag, as_primary.then_some(me)) else {
+            return PeerResponse::EpochMismatch;
+        };
+        if !options.is_session_read
+            && known_hash.is_some_and(|hash| self.replica.store.has_only_cached_record(key, hash))
+            && self.cluster.is_complete(&view, group, options.is_strict) == Ok(true)
+        {
+            self.replica.trace_message(trace, me, TraceEvent::Served);
+            return PeerResponse::Same;
+        }
+        let (response, entry_hash) = match self.read(&view, group, key, options, trace) {
+            Ok(read) => read,
+            Err(error) => return PeerResponse::Failed(error.to_string()),
+        };
+        let is_known = entry_hash.is_some() && entry_hash == known_hash;
+        match response {
+            PeerResponse::State(_) if is_known => PeerResponse::Same,
+            PeerResponse::StateWithClock(_, clock) if is_known => PeerResponse::StateWithClock(None, clock),
+            response => response,
+        }
+    }
+
+    /// Serves a read whose coordinator has the same `view` of the key's replicas, such as this node itself.
+    /// Also returns the record's entry hash if the replica is complete.
+    pub(crate) fn read(
+        &self,
+        view: &ClusterView,
+        group: ReplicaGroup,
+        key: &StoreKey,
+        options: ReadOptions,
+        trace: Option<u64>,
+    ) -> Result<(PeerResponse, Option<EntryHash>), ReplicaReadError> {
+        let (state, entry_hash, clock) = if options.is_session_read {
+            let (state, entry_hash, clock) = self.replica.read_with_clock(key, trace)?;
+            (state, entry_hash, Some(clock))
+        } else {
+            let (state, entry_hash) = self.replica.read(key, trace)?;
+            (state, entry_hash, None)
+        };
+        // Check completeness after the read, which may have found the record corrupt.
+        if !self.cluster.is_complete(view, group, options.is_strict)? {
+            return Ok((PeerResponse::Incomplete(state), None));
+        }
+        if options.requests_repair {
+            self.replica.request_repair(group);
+        }
+        Ok(match clock {
+            Some(clock) => (PeerResponse::StateWithClock(Some(state), clock), entry_hash),
+            None => (PeerResponse::State(state), entry_hash),
+        })
+    }
+
+    /// Serves a peer's write, and calls `respond` once the write is durable or has failed.
+    pub(crate) fn handle_write(
+        &self,
+        key: &StoreKey,
+        epoch_tag: EpochTag,
+        state: &Arc<KeyState>,
+        hint_for: Option<NodeId>,
+        trace: Option<u64>,
+        respond: impl FnOnce(PeerResponse) + Send + 'static,
+    ) {
+        let me = self.replica.me;
+        let view = self.cluster.view();
+        let Some(group) = view.group_if_epoch_matches(key, epoch_tag, hint_for.is_none().then_some(me))
+        else {
+            return respond(PeerResponse::EpochMismatch);
+        };
+        if let Some(rejection) = self.write_rejection() {
+            return respond(rejection);
+        }
+        if hint_for.is_some() && !view.configuration.is_current_member(me) {
+            return respond(PeerResponse::failed("it is no member, and may end at any time"));
+        }
+        let cluster = self.cluster.clone();
+        let epoch_tag = view.epoch_tag(group);
+        self.replica.write_with_callback(key, state, hint_for, trace, move |stored| {
+            respond(match stored {
+                // The write may have waited for cluster time, and so may have been stored after a new primary
+                // finished streaming.
+                Ok(()) if cluster.view().epoch_tag(group) != epoch_tag => PeerResponse::EpochMismatch,
+                Ok(()) => PeerResponse::Stored,
+                Err(error) => PeerResponse::Failed(error.to_string()),
+            });
+        });
+    }
+
+    /// Serves a peer's delta write like a write of the full state, unless this replica lacks the siblings
+    /// that the delta omits.
+    pub(crate) fn handle_delta_write(
+        &self,
+        key: &StoreKey,
+        epoch_tag: EpochTag,
+        delta: StateDelta,
+        trace: Option<u64>,
+        respond: impl FnOnce(PeerResponse) + Send + 'static,
+    ) {
+        match self.replica.expand_delta(key, delta) {
+            Some(state) => self.handle_write(key, epoch_tag, &Arc::new(state), None, trace, respond),
+            None => respond(PeerResponse::NeedFullState),
+        }
+    }
+
+    /// Returns the response with which this node rejects writes, if its disk is full or stalled.
+    pub(crate) fn write_rejection(&self) -> Option<PeerResponse> {
+        self.replica.check_writable().err().map(|error| PeerResponse::NoSpace(error.to_string()))
+    }
+}

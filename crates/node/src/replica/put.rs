@@ -1,0 +1,89 @@
+//! The creation of a new version on the replica that coordinates a put.
+
+use bytes::Bytes;
+use chinwag_protocol::wire::ErrorResponse;
+use chinwag_storage::{DotSet, KeyState, NewVersion, StorePutResult, WriteError};
+
+use super::Replica;
+use crate::buckets::{ConflictPolicy, SIBLINGS_MAX, content};
+use crate::config::VALUE_BYTES_LIMIT;
+use crate::key_location::KeyLocation;
+
+/// An upper bound on the size of a sibling's overhead: its dot and its length.
+const SIBLING_OVERHEAD_BYTES: usize = 32;
+/// The sibling count at which the node warns that some client does not resolve siblings.
+const SIBLING_WARNING_THRESHOLD: u64 = 25;
+
+impl Replica {
+    /// Creates the new version for a put, according to the bucket's kind.
+    pub(crate) fn put(
+        &self,
+        location: &KeyLocation,
+        context: &DotSet,
+        value: Option<Bytes>,
+        dependencies: Bytes,
+    ) -> Result<StorePutResult, ErrorResponse> {
+        let now_ms = self.context.cluster_time.now_ms();
+        let version =
+            NewVersion { content: content(&location.bucket, value, self.context.now_ms()), dependencies };
+        if location.bucket.kind == ConflictPolicy::Siblings {
+            let value_bytes = version.content.value_bytes();
+            let check = |state: &KeyState| check_siblings(location, state, context, value_bytes);
+            let written = self.store.put_if(&location.key, context, version, now_ms, check);
+            let written = written.map_err(|error| cannot_write(&error))??;
+            self.record_sibling_count(&location.bucket.name, written.state.siblings().len());
+            return Ok(written);
+        }
+        let written = self.store.put_lww(&location.key, version).map_err(|error| cannot_write(&error))?;
+        if let Some(timestamp) = written.state.timestamp() {
+            self.hlc.observe(timestamp);
+        }
+        Ok(written)
+    }
+
+    /// Records a key's sibling count, and warns the first time that any key reaches
+    /// `SIBLING_WARNING_THRESHOLD`.
+    fn record_sibling_count(&self, bucket: &str, siblings: usize) {
+        let previous_peak = self.peak_siblings.value();
+        self.peak_siblings.record(siblings);
+        if previous_peak < SIBLING_WARNING_THRESHOLD
+            && self.peak_siblings.value() >= SIBLING_WARNING_THRESHOLD
+        {
+            tracing::warn!(
+                bucket,
+                siblings,
+                "a key's siblings pile up: some program puts without the context of what it got"
+            );
+        }
+    }
+}
+
+/// Rejects a put that would leave more siblings than the bucket allows, or more bytes than fit into one
+/// message. A put that supersedes all siblings is always accepted.
+fn check_siblings(
+    location: &KeyLocation,
+    state: &KeyState,
+    context: &DotSet,
+    value_bytes: usize,
+) -> Result<(), ErrorResponse> {
+    let remaining = state.siblings().iter().filter(|sibling| !context.contains(sibling.dot));
+    let (count, bytes) = remaining.fold((0, 0), |(count, bytes), sibling| {
+        (
+            count + 1,
+            bytes + SIBLING_OVERHEAD_BYTES + sibling.content.value_bytes() + sibling.dependencies.len(),
+        )
+    });
+    let is_below_limit = count < location.bucket.siblings_max.unwrap_or(SIBLINGS_MAX);
+    if count == 0 || is_below_limit && bytes + value_bytes <= VALUE_BYTES_LIMIT {
+        return Ok(());
+    }
+    Err(ErrorResponse::invalid(format!(
+        "the key already has {count} siblings of {bytes} bytes that this put has not seen: reconcile first, that is get the \
+         key and put one value with the context you got"
+    )))
+}
+
+/// Converts a store's write error to `Unavailable`, because a rejected write has changed nothing.
+fn cannot_write(error: &WriteError) -> ErrorResponse {
+    ErrorResponse::unavailable(format!("the coordinating member cannot write: {error}"))
+}

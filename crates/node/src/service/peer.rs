@@ -1,0 +1,183 @@
+//! The dispatch of the requests that other nodes send.
+
+use std::sync::Arc;
+
+use bytes::Bytes;
+use chinwag_membership::NodeId;
+use chinwag_topology::EpochTag;
+use tracing::Instrument;
+
+use super::NodeService;
+use crate::cluster::gossip::PushPullOutcome;
+use crate::cluster::wire::{ForwardedPut, PeerRequest, PeerResponse};
+use crate::coordinator::StalenessCounts;
+use crate::coordinator::outcomes::Responder;
+use crate::registers::state_transfer;
+use crate::repair::anti_entropy;
+use crate::reply::{ReplyBatch, ReplyHandle};
+
+impl NodeService {
+    /// Serves the peer request with the number `call`. A read is served immediately. Other data requests are
+    /// completed by the commit queue or the coordinator. Every remaining request gets its own task.
+    pub(super) fn dispatch_peer_request(
+        self: &Arc<Self>,
+        request: PeerRequest,
+        call: u64,
+        replies: &mut ReplyBatch<'_>,
+    ) {
+        let stream = replies.stream;
+        let mut reply = || replies.defer(call, None);
+        match request {
+            PeerRequest::Read { key, epoch_tag, options, known_hash, trace } => {
+                let response = self.replica_handler.handle_read(&key, epoch_tag, options, known_hash, trace);
+                stream.send(call, &response, PeerResponse::failed);
+            }
+            PeerRequest::Write { key, epoch_tag, state, hint_for, trace } => {
+                self.replica_handler.handle_write(
+                    &key,
+                    epoch_tag,
+                    &state,
+                    hint_for,
+                    trace,
+                    responder(reply()),
+                );
+            }
+            PeerRequest::WriteDelta { key, epoch_tag, delta, trace } => {
+                self.replica_handler.handle_delta_write(&key, epoch_tag, *delta, trace, responder(reply()));
+            }
+            PeerRequest::Coordinate(put, epoch_tag) => self.handle_forwarded_put(put, epoch_tag, reply()),
+            PeerRequest::Register { key, epoch_tag, request } => {
+                self.registers.paxos.handle_request(&key, epoch_tag, request, responder(reply()));
+            }
+            PeerRequest::Membership(bytes) => self.handle_push_pull(bytes, reply()),
+            PeerRequest::Time => {
+                self.spawn_handler(reply(), async |node| PeerResponse::Time(node.cluster.time_response()));
+            }
+            PeerRequest::CheckWritable => self.spawn_handler(reply(), async |node| {
+                node.replica_handler.write_rejection().unwrap_or(PeerResponse::Stored)
+            }),
+            PeerRequest::CompareRoots { from, epoch_tag, roots } => {
+                self.spawn_handler(reply(), async move |node| {
+                    anti_entropy::handle_compare_roots(&node.repair, from, epoch_tag, &roots).await
+                })
+            }
+            PeerRequest::SyncConfiguration { version, configuration } => self
+                .spawn_handler(reply(), async move |node| {
+                    node.cluster.handle_sync_configuration(&version, configuration).await
+                }),
+            PeerRequest::Vote { voter, after, request } => {
+                self.spawn_handler_as(voter, reply(), async move |node| {
+                    node.cluster.vote(&after, request).await
+                })
+            }
+            PeerRequest::ReplicaClocks { member, epoch_tag, actors } => {
+                self.spawn_handler_as(member, reply(), async move |node| {
+                    node.cluster.handle_replica_clocks(epoch_tag, &actors).await
+                })
+            }
+            PeerRequest::FetchRegisters { member, group, epoch_tag, after } => {
+                self.spawn_handler_as(member, reply(), async move |node| {
+                    state_transfer::serve(&node.registers, group, epoch_tag, after).await
+                })
+            }
+            PeerRequest::Scan { member, epoch_tag, bucket, scan } => {
+                self.spawn_handler_as(member, reply(), async move |node| {
+                    node.handle_scan(epoch_tag, &bucket, scan).await
+                })
+            }
+            PeerRequest::ChangeLogGrew(bucket) => self.spawn_handler(reply(), async move |node| {
+                node.watches.wake(bucket);
+                PeerResponse::Stored
+            }),
+            PeerRequest::AbandonVersions { versions, epoch } => {
+                self.spawn_handler(reply(), async move |node| {
+                    node.coordinator.session_tokens.abandon(versions, epoch);
+                    PeerResponse::Stored
+                })
+            }
+            PeerRequest::Salvage(groups) => self.spawn_handler(reply(), async move |node| {
+                node.cluster.accept_loss(&groups);
+                PeerResponse::Stored
+            }),
+            PeerRequest::VoteWatermark { member, storage_id, at_startup, watermark } => {
+                self.spawn_handler(reply(), async move |node| {
+                    PeerResponse::RolledBack(
+                        node.cluster.handle_watermark(member, storage_id, at_startup, watermark),
+                    )
+                })
+            }
+            PeerRequest::Staleness => self.spawn_handler(reply(), async |node| {
+                PeerResponse::Staleness(node.coordinator.staleness(StalenessCounts::reads))
+            }),
+            PeerRequest::Settings => {
+                self.spawn_handler(reply(), async |node| PeerResponse::Settings(node.settings()))
+            }
+            PeerRequest::StorageUsage => {
+                self.spawn_handler(reply(), async |node| PeerResponse::StorageUsage(node.storage_usage()))
+            }
+        }
+    }
+
+    /// Runs `handler` in a task of its own, and sends its response.
+    fn spawn_handler<F: Future<Output = PeerResponse> + Send + 'static>(
+        self: &Arc<Self>,
+        reply: ReplyHandle,
+        handler: impl FnOnce(Arc<Self>) -> F,
+    ) {
+        let response = handler(self.clone());
+        let task = async move { respond(reply, &response.await) };
+        self.context.tasks.spawn(task.in_current_span());
+    }
+
+    /// Like [`Self::spawn_handler`], but rejects the request unless this node is `addressee`. Another node may
+    /// have had this node's address before.
+    fn spawn_handler_as<F: Future<Output = PeerResponse> + Send + 'static>(
+        self: &Arc<Self>,
+        addressee: NodeId,
+        reply: ReplyHandle,
+        handler: impl FnOnce(Arc<Self>) -> F,
+    ) {
+        if addressee == self.cluster.me {
+            self.spawn_handler(reply, handler);
+        } else {
+            self.spawn_handler(reply, async |_| PeerResponse::failed("this is another member"));
+        }
+    }
+
+    /// Coordinates a put on behalf of a peer that has the same configuration.
+    fn handle_forwarded_put(&self, put: ForwardedPut, epoch_tag: EpochTag, reply: ReplyHandle) {
+        let view = self.cluster.view();
+        let location = view.locate(put.bucket.as_deref(), &put.key);
+        let epoch_matches = location.is_ok_and(|location| view.epoch_tag(location.group) == epoch_tag);
+        match self.replica_handler.write_rejection() {
+            _ if !epoch_matches => respond(reply, &PeerResponse::EpochMismatch),
+            Some(rejection) => respond(reply, &rejection),
+            None => self.coordinator.put_forwarded(put, Responder::Peer { reply }),
+        }
+    }
+
+    /// Serves a membership push/pull in a task of its own. A malformed message closes the connection.
+    fn handle_push_pull(self: &Arc<Self>, bytes: Bytes, reply: ReplyHandle) {
+        let this = self.clone();
+        let task = async move {
+            match this.cluster.handle_push_pull(bytes).await {
+                PushPullOutcome::Reply(bytes) => respond(reply, &PeerResponse::Membership(bytes)),
+                PushPullOutcome::NoReply => {
+                    respond(reply, &PeerResponse::failed("the member is stopping or has nothing to say"));
+                }
+                PushPullOutcome::Malformed => reply.close_for_protocol_error(),
+            }
+        };
+        self.context.tasks.spawn(task.in_current_span());
+    }
+}
+
+/// Sends a response to a peer.
+fn respond(reply: ReplyHandle, response: &PeerResponse) {
+    reply.send(response, PeerResponse::failed);
+}
+
+/// Returns a callback that sends its argument as the response to a peer.
+fn responder(reply: ReplyHandle) -> impl FnOnce(PeerResponse) + Send + 'static {
+    move |response| respond(reply, &response)
+}
