@@ -7,6 +7,7 @@
 //! membership changes for watchers.
 
 mod changes;
+mod features;
 mod full_disks;
 pub(crate) mod gossip;
 mod rpc;
@@ -15,6 +16,7 @@ pub(crate) mod topology;
 pub(crate) mod view;
 pub(crate) mod wire;
 
+pub(crate) use features::Feature;
 pub(crate) use rpc::{PEER_TIMEOUT, ResponseHandler, RootComparison, RpcError};
 pub(crate) use topology::NotServingError;
 

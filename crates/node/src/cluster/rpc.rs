@@ -18,6 +18,7 @@ use tokio::time::{Instant, timeout_at};
 
 use super::Cluster;
 
+use super::features::Feature;
 use super::wire::{
     FetchRegistersResponse, ForwardedPut, NodeSettings, PeerRequest, PeerResponse, ReplicaClocksResponse,
     ScanRequest, ScanResponse, StorageUsage,
@@ -217,9 +218,7 @@ impl Cluster {
         bucket: String,
         scan: ScanRequest,
     ) -> Result<(ScanResponse, Vec<u16>), RpcError> {
-        // Version 0.0.0 cannot decode this request and would close the connection, failing all other requests
-        // in flight.
-        if self.view().runs_version(node, &["0.0.0"]) {
+        if !self.view().supports(node, Feature::Scan) {
             return Err(RpcError::NotSent("it runs 0.0.0, which neither lists nor watches".to_owned()));
         }
         match self.send_and_wait(node, &PeerRequest::Scan { member: node, epoch_tag, bucket, scan }).await? {
@@ -241,7 +240,7 @@ impl Cluster {
 
     /// Fetches a peer's settings.
     pub(crate) async fn settings(&self, node: NodeId) -> Result<NodeSettings, RpcError> {
-        if self.view().runs_version(node, &["0.0.0", "0.1.0", "0.1.1"]) {
+        if !self.view().supports(node, Feature::SettingsReport) {
             return Err(RpcError::NotSent("its version does not report settings".to_owned()));
         }
         match self.send_and_wait(node, &PeerRequest::Settings).await? {

@@ -19,6 +19,7 @@ use chinwag_topology::{ClusterConfiguration, EpochTag, Placement, QuorumRequirem
 use smallvec::SmallVec;
 use tokio::time::Instant;
 
+use super::features::{Feature, FeatureLevel};
 use super::topology::survivors::{self, Survivors};
 use crate::buckets::Buckets;
 use crate::key_location::KeyLocation;
@@ -36,6 +37,8 @@ pub(crate) struct KnownMember {
     pub(crate) is_unconfirmed: bool,
     /// Another live member has the same address, so one node's response could be counted for both.
     is_shadowed: bool,
+    /// The feature level of the version that the member announces.
+    feature_level: FeatureLevel,
     pub(crate) record: Arc<MemberRecord>,
 }
 
@@ -152,7 +155,13 @@ impl ClusterView {
                 && live_at.get(&record.address).is_some_and(|&live| live > usize::from(member.is_live()));
             members.insert(
                 member.id(),
-                KnownMember { info, is_unconfirmed: member.is_restored(), is_shadowed, record },
+                KnownMember {
+                    info,
+                    is_unconfirmed: member.is_restored(),
+                    is_shadowed,
+                    feature_level: FeatureLevel::of_version(&record.version),
+                    record,
+                },
             );
         }
         Self { members, ..self.clone() }
@@ -240,9 +249,9 @@ impl ClusterView {
         })
     }
 
-    /// Returns true if `node` runs one of these versions of chinwag.
-    pub(crate) fn runs_version(&self, node: NodeId, versions: &[&str]) -> bool {
-        self.members.get(&node).is_some_and(|member| versions.contains(&&*member.record.version))
+    /// Returns false if `node` is known to run a release that lacks `feature`.
+    pub(crate) fn supports(&self, node: NodeId, feature: Feature) -> bool {
+        self.members.get(&node).is_none_or(|member| member.feature_level.supports(feature))
     }
 
     /// Returns the address at which `node` accepts requests.
@@ -385,6 +394,7 @@ pub(crate) mod tests {
             },
             is_unconfirmed: false,
             is_shadowed: false,
+            feature_level: FeatureLevel::Current,
             record: record("any", 1, 1),
         };
         let members = nodes.iter().copied().zip(states.map(member)).collect();

@@ -38,7 +38,7 @@ use tokio::time::{Instant, sleep_until};
 use crate::buckets::ConflictPolicy;
 use crate::cluster::view::{ClusterView, PerReplica, PreferenceList, ReplicaTarget};
 use crate::cluster::wire::{PeerRequest, PeerResponse};
-use crate::cluster::{Cluster, PEER_TIMEOUT, ResponseHandler, RpcError};
+use crate::cluster::{Cluster, Feature, PEER_TIMEOUT, ResponseHandler, RpcError};
 use crate::config::Config;
 use crate::context::NodeContext;
 use crate::counters::Counter;
@@ -320,9 +320,9 @@ impl Coordinator {
         // All primaries receive the same bytes, so encode them once.
         let to_primaries = LazyCell::new(|| {
             let supports_deltas = || {
-                others.iter().all(|(_, target)| {
-                    !replica_request.view.runs_version(target.replica, &["0.0.0", "0.1.0"])
-                })
+                others
+                    .iter()
+                    .all(|(_, target)| replica_request.view.supports(target.replica, Feature::DeltaWrite))
             };
             codec::encode(&match replica_request
                 .new_dot
