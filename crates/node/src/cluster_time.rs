@@ -10,7 +10,8 @@
 //! A comparison over the network is only as exact as half its round trip. A node whose wall clock agrees with its peers' wall
 //! clocks within that error therefore follows its own, so that cluster time is never worse than synchronised clocks.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, VecDeque};
+use std::net::SocketAddr;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
@@ -77,6 +78,10 @@ pub(crate) struct ClusterTime {
     /// The total time for which the machine had been suspended at `origin`.
     suspended_at_origin: Duration,
     estimate: Mutex<TimeEstimate>,
+    /// The addresses of the last few peers that connected to this node, collected while cluster time is
+    /// unknown. A node that lost its disk and cannot reach its seeds knows no members, but can still learn
+    /// the time from these peers.
+    inbound_peers: Mutex<VecDeque<SocketAddr>>,
     /// Whether HLC timestamps may be issued: cluster time is known, the node is alone, or `FALLBACK_AFTER`
     /// has passed.
     is_ready: AtomicBool,
@@ -116,11 +121,35 @@ impl ClusterTime {
             wall_clock,
             origin: Instant::now(),
             estimate: Mutex::default(),
+            inbound_peers: Mutex::default(),
             is_ready: AtomicBool::new(false),
             became_ready: Notify::new(),
             sync_requested: Notify::new(),
             confirmed: Notify::new(),
         }
+    }
+
+    /// Records that a peer has connected from `address`, at which it also accepts requests. Starts a round if
+    /// cluster time is unknown.
+    pub(crate) fn record_inbound_peer(&self, address: SocketAddr) {
+        if self.agreed_ms().is_some() {
+            return;
+        }
+        let mut peers = self.inbound_peers.lock();
+        peers.retain(|known| *known != address);
+        peers.push_front(address);
+        peers.truncate(SAMPLED_PEERS_MAX);
+        drop(peers);
+        self.sync_requested.notify_one();
+    }
+
+    /// Returns the addresses to ask for the time besides the members: while cluster time is unknown, the
+    /// peers that connected recently.
+    pub(crate) fn extra_sources(&self) -> Vec<SocketAddr> {
+        if self.agreed_ms().is_some() {
+            return Vec::new();
+        }
+        self.inbound_peers.lock().iter().copied().collect()
     }
 
     /// Returns true if a round confirmed cluster time within the last `CONFIRMED_FOR`. Otherwise marks the

@@ -9,7 +9,7 @@
 //!
 //! Start reading at [`node`], which starts and stops everything else. Five components each own their state:
 //!
-//! - `cluster`: membership, the cluster configuration, preference lists, and RPCs to peers.
+//! - `cluster`: `Peers` (membership, preference lists and RPCs) and `Topology` (the agreed configuration).
 //! - `replica`: the node's local copy of the data.
 //! - `coordinator`: runs client requests, with read and write quorums and read repair.
 //! - `repair`: hinted handoff, anti-entropy, and ownership handoff during a rebalance.

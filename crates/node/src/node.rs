@@ -26,7 +26,7 @@ use tracing::Instrument;
 use crate::cluster::gossip::{self, GossipTask};
 use crate::cluster::topology::survivors;
 use crate::cluster::view::ClusterView;
-use crate::cluster::{Cluster, time_sync, topology};
+use crate::cluster::{Peers, Topology, time_sync, topology};
 use crate::config::{Config, ConfigError};
 use crate::context::{NodeContext, NodeFailure, TaskGroup};
 use crate::coordinator::Coordinator;
@@ -167,7 +167,7 @@ impl Node {
 
     /// Returns the known members, including this node, sorted by name.
     pub fn members(&self) -> Vec<MemberInfo> {
-        self.service.cluster.member_infos()
+        self.service.member_infos()
     }
 
     /// Returns true if the node has received no request for data in the last minute. An idle node frees its
@@ -195,12 +195,15 @@ impl Node {
     /// Replaces the node's seeds. The order matters for bootstrap. `None` stands for a host name that has not
     /// been resolved.
     pub async fn join(&self, seeds: Vec<Option<SocketAddr>>) {
-        self.service.cluster.join(seeds).await;
+        let NodeService { peers, topology, .. } = &*self.service;
+        peers.set_seeds(seeds.clone());
+        topology.wake();
+        peers.join(seeds.into_iter().flatten().collect()).await;
     }
 
     /// Changes the address that peers use to reach this node.
     pub async fn advertise(&self, address: SocketAddr) {
-        self.service.cluster.advertise(address).await;
+        self.service.peers.advertise(address).await;
     }
 
     /// Uses a [rotated](ClusterSecret::rotated) cluster secret for all future handshakes.
@@ -219,7 +222,7 @@ impl Node {
     /// Waits until the node's decommission or removal is complete: it is no longer a member and has handed
     /// off all its data.
     pub async fn decommissioned(&self) {
-        self.service.cluster.decommissioned.cancelled().await;
+        self.service.topology.decommissioned.cancelled().await;
     }
 
     /// Waits for a fatal error. Never completes while the node is healthy.
@@ -237,7 +240,7 @@ impl Node {
     /// # Errors
     /// Returns [`CloseError`] if the store could not make all accepted writes durable.
     pub async fn shutdown(self) -> Result<(), CloseError> {
-        let NodeService { store, cluster, listeners, .. } = &*self.service;
+        let NodeService { store, peers, listeners, .. } = &*self.service;
         let has_disk_failed = matches!(store.admit(), Err(AdmissionError::Poisoned));
 
         // Stop accepting requests, and let those in flight finish.
@@ -247,7 +250,7 @@ impl Node {
         }
         // Peers disconnect from a node that has left, so flush their responses first.
         timeout(DRAIN_TIMEOUT, listeners.streams.wait()).await.ok();
-        if timeout(LEAVE_TIMEOUT, cluster.leave(has_disk_failed)).await.is_err() {
+        if timeout(LEAVE_TIMEOUT, peers.leave(has_disk_failed)).await.is_err() {
             tracing::debug!("nobody heard the goodbye");
         }
         self.stop().await;
@@ -318,20 +321,22 @@ fn run(
     let view = ClusterView::new(voter_state.configuration.clone())
         .with_membership(&membership)
         .with_survivors(Arc::new(survivors));
-    let cluster =
-        Cluster::new(config.clone(), context.clone(), store.clone(), connections, inputs, view, voter_state);
-    let cluster = Arc::new(cluster);
+    let peers = Arc::new(Peers::new(&config, context.clone(), connections, inputs, view));
+    let topology =
+        Arc::new(Topology::new(config.clone(), context.clone(), peers.clone(), store.clone(), voter_state));
     let tracer = environment.tracer.clone();
-    let replica = Arc::new(Replica::new(cluster.me, context.clone(), store.clone(), hlc, tracer));
+    let replica = Arc::new(Replica::new(peers.me, context.clone(), store.clone(), hlc, tracer));
     let coordinator = Coordinator::new(
         config.clone(),
         context.clone(),
-        cluster.clone(),
+        peers.clone(),
+        topology.clone(),
         replica.clone(),
         ContextKey::new(stable_key(secret, "context")),
         SessionTokens::new(
             ContextKey::new(stable_key(secret, "session")),
-            cluster.clone(),
+            peers.clone(),
+            topology.clone(),
             store.clone(),
             replica.stable_versions.clone(),
         ),
@@ -339,7 +344,8 @@ fn run(
     let registers = RegisterService::new(
         config.clone(),
         context.clone(),
-        cluster.clone(),
+        peers.clone(),
+        topology.clone(),
         replica.clone(),
         coordinator.clone(),
         store.registers(),
@@ -348,7 +354,7 @@ fn run(
     let repair = RepairService::new(
         config.clone(),
         context.clone(),
-        cluster.clone(),
+        topology.clone(),
         replica.clone(),
         store.clone(),
         tree_key(secret),
@@ -362,23 +368,31 @@ fn run(
         streams: new_tasks(),
         closing: context.stop.child_token(),
     };
+    let gossip_task = GossipTask::new(
+        config.clone(),
+        context.clone(),
+        peers.clone(),
+        topology.clone(),
+        store.clone(),
+        membership,
+        gossip,
+    );
     let service = Arc::new(NodeService {
         watches: WatchRegistry::new(store.change_logs()),
-        replica_handler: ReplicaHandler::new(cluster.clone(), replica.clone()),
+        replica_handler: ReplicaHandler::new(peers.clone(), topology.clone(), replica.clone()),
         config,
         context,
         store,
-        cluster,
+        peers,
+        topology,
         replica,
         coordinator,
         registers: Arc::new(registers),
         repair: Arc::new(repair),
         listeners,
     });
-    service.cluster.set_response_handler(Arc::<NodeService>::downgrade(&service));
-    let gossip_task =
-        GossipTask::new(service.cluster.clone(), membership, gossip).run(input_receiver, datagram_receiver);
-    start_tasks(&service, gossip_task, data, environment);
+    service.peers.set_response_handler(Arc::<NodeService>::downgrade(&service));
+    start_tasks(&service, gossip_task.run(input_receiver, datagram_receiver), data, environment);
     service
 }
 
@@ -398,8 +412,8 @@ fn start_tasks(
     let replica = service.replica.clone();
     tasks.spawn(async move { coordinator.run().await }.instrument(span.clone()));
     tasks.spawn(async move { replica.run_commit_queue().await }.instrument(span.clone()));
-    tasks.spawn(time_sync::run(service.cluster.clone()).instrument(span.clone()));
-    tasks.spawn(topology::run(service.cluster.clone()).instrument(span.clone()));
+    tasks.spawn(time_sync::run(service.context.clone(), service.peers.clone()).instrument(span.clone()));
+    tasks.spawn(topology::run(service.topology.clone()).instrument(span.clone()));
     tasks.spawn(handoff::run(service.repair.clone()).instrument(span.clone()));
     tasks.spawn(hints::run(service.repair.clone()).instrument(span.clone()));
     tasks.spawn(anti_entropy::run(service.repair.clone()).instrument(span.clone()));
@@ -410,7 +424,7 @@ fn start_tasks(
     tasks.spawn(registers::gc::run(service.registers.clone()).instrument(span.clone()));
     tasks.spawn(state_transfer::run(service.registers.clone()).instrument(span.clone()));
     tasks.spawn(
-        watch_store(service.cluster.clone(), service.context.clone(), environment.engine.clone())
+        watch_store(service.peers.clone(), service.context.clone(), environment.engine.clone())
             .instrument(span.clone()),
     );
     tasks.spawn(service.clone().notify_readers().instrument(span.clone()));
@@ -452,7 +466,8 @@ async fn serve(service: Arc<NodeService>, endpoint: Endpoint) {
     };
     let handle = move |role, connection: quinn::Connection| {
         if role == Role::Member {
-            service.cluster.record_inbound_peer(connection.remote_address());
+            service.peers.inbound_connections.increment();
+            service.context.cluster_time.record_inbound_peer(connection.remote_address());
         }
         serve_connection(service.clone(), role, connection, server_context.clone())
     };
@@ -461,7 +476,7 @@ async fn serve(service: Arc<NodeService>, endpoint: Endpoint) {
 
 /// Fails the node if the store stalls or is poisoned, because a silent hang is worse than a crash. A full
 /// disk is not fatal: reads continue, and the start and end of the condition are logged.
-async fn watch_store(cluster: Arc<Cluster>, context: Arc<NodeContext>, engine: Arc<dyn Engine>) {
+async fn watch_store(peers: Arc<Peers>, context: Arc<NodeContext>, engine: Arc<dyn Engine>) {
     const INTERVAL: Duration = Duration::from_secs(1);
     let mut full = false;
     while context.run_until_cancelled(sleep(INTERVAL)).await.is_some() {
@@ -486,7 +501,7 @@ async fn watch_store(cluster: Arc<Cluster>, context: Arc<NodeContext>, engine: A
         context.fail(NodeFailure::Store(failure));
         // Announce the failure to speed up detection. If the announcement is lost, the failure detector still
         // notices.
-        timeout(LEAVE_TIMEOUT, cluster.leave(true)).await.ok();
+        timeout(LEAVE_TIMEOUT, peers.leave(true)).await.ok();
         return;
     }
 }

@@ -5,13 +5,13 @@ use std::collections::{BTreeMap, VecDeque};
 use std::pin::pin;
 use std::time::Duration;
 
-use chinwag_protocol::wire::{MemberChange, MemberChangeKind, WatchCursor, WatchResponse, WatchUpdate};
+use chinwag_protocol::wire::{
+    MemberChange, MemberChangeKind, MemberInfo, WatchCursor, WatchResponse, WatchUpdate,
+};
 use parking_lot::Mutex;
 use tokio::sync::Notify;
 use tokio::time::{Instant, timeout_at};
 use tokio_util::sync::CancellationToken;
-
-use super::Cluster;
 
 /// The number of changes retained. A watcher that is further behind receives the whole member table.
 const RETAINED_MAX: usize = 1024;
@@ -79,23 +79,22 @@ impl MembershipChanges {
         let first = log.retained.len().checked_sub(usize::try_from(missed).ok()?)?;
         Some(log.retained.range(first..).map(|(_, change)| change.clone()).collect())
     }
-}
 
-impl Cluster {
     /// Serves a membership watch. Responds immediately if the watcher is behind. Otherwise waits for a
-    /// change, for `wait` to pass, or for the node to shut down.
+    /// change, for `wait` to pass, or for the node to shut down. `snapshot` builds the member table for a
+    /// watcher that is new or too far behind.
     pub(crate) async fn watch(
         &self,
         after: Option<WatchCursor>,
         wait: Duration,
         closing: &CancellationToken,
+        snapshot: impl FnOnce() -> Vec<MemberInfo>,
     ) -> WatchResponse {
-        let changes = &self.changes;
         let deadline = Instant::now() + wait.min(WAIT_MAX);
         // Register before checking the log, so that no later change is missed.
-        let mut appended = pin!(changes.appended.notified());
+        let mut appended = pin!(self.appended.notified());
         appended.as_mut().enable();
-        if let Some(new_changes) = after.and_then(|cursor| changes.after(cursor))
+        if let Some(new_changes) = after.and_then(|cursor| self.after(cursor))
             && new_changes.is_empty()
         {
             tokio::select! {
@@ -105,15 +104,15 @@ impl Cluster {
                 _ = timeout_at(deadline, appended) => {}
             }
         }
-        let cursor = changes.cursor();
-        match after.and_then(|cursor| Some((cursor, changes.after(cursor)?))) {
+        let cursor = self.cursor();
+        match after.and_then(|cursor| Some((cursor, self.after(cursor)?))) {
             Some((previous, new_changes)) => {
                 // The gossip thread may have recorded more changes since `cursor` was read.
                 let cursor = WatchCursor { seen: previous.seen + new_changes.len() as u64, ..previous };
                 WatchResponse { cursor, update: WatchUpdate::Changes(new_changes) }
             }
             // The cursor was read first, so the table is at least as new as the cursor.
-            None => WatchResponse { cursor, update: WatchUpdate::Snapshot(self.member_infos()) },
+            None => WatchResponse { cursor, update: WatchUpdate::Snapshot(snapshot()) },
         }
     }
 }

@@ -4,32 +4,24 @@
 use std::collections::BTreeMap;
 
 use chinwag_membership::NodeId;
-use chinwag_protocol::wire::MemberInfo;
 use parking_lot::Mutex;
 use tokio::time::timeout;
 
-use super::view::KnownMember;
-use super::{Cluster, PEER_TIMEOUT, RpcError};
+use super::{PEER_TIMEOUT, Peers, RpcError};
 
 /// The peers that reject writes, each with its reason.
 #[derive(Debug, Default)]
 pub(super) struct FullPeers(Mutex<BTreeMap<NodeId, String>>);
 
-impl Cluster {
-    /// Returns the reason why `node` rejects writes, or `None` if it is not known to reject them.
-    pub(crate) fn write_rejection_reason(&self, node: NodeId) -> Option<String> {
-        if node == self.me {
-            return self.store.admit().err().map(|error| error.to_string());
-        }
-        self.full_peers.0.lock().get(&node).cloned()
+impl Peers {
+    /// Returns true if `peer` has reported a full disk, and does not accept writes again yet.
+    pub(crate) fn is_full(&self, peer: NodeId) -> bool {
+        self.full_peers.0.lock().contains_key(&peer)
     }
 
-    pub(crate) fn accepts_writes(&self, node: NodeId) -> bool {
-        if node == self.me {
-            self.store.admit().is_ok()
-        } else {
-            !self.full_peers.0.lock().contains_key(&node)
-        }
+    /// Returns the reason why `peer` rejects writes, or `None` if it is not known to reject them.
+    pub(crate) fn write_rejection_reason(&self, peer: NodeId) -> Option<String> {
+        self.full_peers.0.lock().get(&peer).cloned()
     }
 
     /// Records that a peer rejected a write. Writes skip the peer until it accepts them again.
@@ -52,17 +44,5 @@ impl Cluster {
                 tracing::info!(member = %self.view().name(node), "a member is given writes again");
             }
         }
-    }
-
-    /// Returns the member list as shown to clients, sorted by name.
-    pub(crate) fn member_infos(&self) -> Vec<MemberInfo> {
-        let view = self.view();
-        let info = |(node, known): (NodeId, &KnownMember)| MemberInfo {
-            refuses_writes: self.write_rejection_reason(node),
-            ..known.info.clone()
-        };
-        let mut infos: Vec<_> = view.listed().map(info).collect();
-        infos.sort_unstable_by(|a, b| a.name.cmp(&b.name));
-        infos
     }
 }

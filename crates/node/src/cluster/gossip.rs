@@ -12,12 +12,14 @@ use chinwag_membership::{
     MonotonicTime, NodeId, Partitions, PersistedMember, SwimCounters, SwimInput, SwimOutput, WireError,
 };
 use chinwag_protocol::wire::{MemberChange, MemberChangeKind, MemberState};
+use chinwag_storage::Store;
 use tokio::sync::{mpsc, oneshot};
 use tokio::time::{Instant, sleep_until, timeout};
 use tracing::Instrument;
 
-use super::{Cluster, PEER_TIMEOUT, RpcError};
-use crate::context::NodeFailure;
+use super::{PEER_TIMEOUT, Peers, RpcError, Topology};
+use crate::config::Config;
+use crate::context::{NodeContext, NodeFailure};
 use crate::metadata;
 use crate::transport::gossip::{GossipTransport, ReceivedDatagram};
 
@@ -66,7 +68,7 @@ pub(crate) struct GossipStats {
     pub(crate) counters: SwimCounters,
 }
 
-impl Cluster {
+impl Peers {
     /// Sends `input` to the membership state machine, waiting while its queue is full. Returns false if the
     /// gossip task has exited.
     async fn send_gossip_input(&self, input: GossipInput) -> bool {
@@ -96,11 +98,9 @@ impl Cluster {
         timeout(PEER_TIMEOUT, receiver).await.ok()?.ok()
     }
 
-    /// Replaces the seed list and contacts the seeds.
-    pub(crate) async fn join(&self, seeds: Vec<Option<SocketAddr>>) {
-        self.seeds.lock().clone_from(&seeds);
-        self.topology.wake();
-        self.send_gossip_input(GossipInput::Join { seeds: seeds.into_iter().flatten().collect() }).await;
+    /// Joins the cluster through `seeds`.
+    pub(crate) async fn join(&self, seeds: Vec<SocketAddr>) {
+        self.send_gossip_input(GossipInput::Join { seeds }).await;
     }
 
     /// Announces a new address for this node to its peers.
@@ -150,7 +150,12 @@ fn member_incarnation(record: &MemberRecord, incarnation: Incarnation) -> Member
 /// The task that owns the membership state machine.
 #[derive(Debug)]
 pub(crate) struct GossipTask {
-    cluster: Arc<Cluster>,
+    config: Arc<Config>,
+    context: Arc<NodeContext>,
+    peers: Arc<Peers>,
+    topology: Arc<Topology>,
+    /// The store in which the member list is persisted.
+    store: Arc<Store>,
     membership: Membership,
     gossip: GossipTransport,
     started: Instant,
@@ -167,9 +172,21 @@ pub(crate) struct GossipTask {
 }
 
 impl GossipTask {
-    pub(crate) fn new(cluster: Arc<Cluster>, membership: Membership, gossip: GossipTransport) -> Self {
+    pub(crate) fn new(
+        config: Arc<Config>,
+        context: Arc<NodeContext>,
+        peers: Arc<Peers>,
+        topology: Arc<Topology>,
+        store: Arc<Store>,
+        membership: Membership,
+        gossip: GossipTransport,
+    ) -> Self {
         Self {
-            cluster,
+            config,
+            context,
+            peers,
+            topology,
+            store,
             membership,
             gossip,
             started: Instant::now(),
@@ -187,12 +204,12 @@ impl GossipTask {
         mut inputs: mpsc::Receiver<GossipInput>,
         mut received: mpsc::Receiver<ReceivedDatagram>,
     ) {
-        let seeds = self.cluster.config.seeds.clone();
+        let seeds = self.config.seeds.clone();
         if !seeds.is_empty() {
             self.feed(SwimInput::Join { seeds });
         }
         self.execute_outputs(GossipTrigger::Input);
-        let stop = self.cluster.context.stop.clone();
+        let stop = self.context.stop.clone();
         loop {
             self.report_client_activity();
             let deadline = self.membership.deadline().map(|it| self.instant(it));
@@ -238,7 +255,7 @@ impl GossipTask {
     /// Tells the state machine if any client request has arrived since the last check.
     fn report_client_activity(&mut self) {
         let (before, at) = self.client_requests;
-        let requests = self.cluster.context.foreground_load.client_requests.value();
+        let requests = self.context.foreground_load.client_requests.value();
         self.client_requests = (requests, self.now());
         if requests != before {
             self.feed(SwimInput::ClientActivity { at });
@@ -288,7 +305,7 @@ impl GossipTask {
                 let is_new = self.rejected_addresses.insert(address);
                 if self.membership.members().count() == 1 && self.is_rejected_by_all_seeds() {
                     // This node has never met a peer, so its own settings must be wrong.
-                    self.cluster.context.fail(NodeFailure::Rejected(format!("cannot join: {reason}")));
+                    self.context.fail(NodeFailure::Rejected(format!("cannot join: {reason}")));
                 } else if is_new {
                     tracing::warn!(%reason, "no handshake with a known address");
                 }
@@ -297,12 +314,12 @@ impl GossipTask {
                 self.feed(if failed { SwimInput::Fail } else { SwimInput::Leave });
                 self.execute_outputs(GossipTrigger::Input);
                 let gossip = self.gossip.clone();
-                let context = self.cluster.context.clone();
+                let context = self.context.clone();
                 let announce = async move {
                     context.run_until_cancelled(gossip.flush()).await;
                     drop(done);
                 };
-                self.cluster.context.tasks.spawn(announce.in_current_span());
+                self.context.tasks.spawn(announce.in_current_span());
             }
             GossipInput::Join { seeds } => {
                 self.feed(SwimInput::Join { seeds });
@@ -332,7 +349,7 @@ impl GossipTask {
     /// Tells the state machine to stop reconnecting to nodes that are down and no longer in the
     /// configuration.
     fn forget_former_members(&mut self) {
-        let view = self.cluster.view();
+        let view = self.peers.view();
         for (&member, _) in view.configuration.members().iter().filter(|(_, entry)| entry.has_departed()) {
             self.feed(SwimInput::MemberRemoved(member));
         }
@@ -340,7 +357,7 @@ impl GossipTask {
 
     /// Returns true if the handshake was rejected at every seed other than this node's own address.
     fn is_rejected_by_all_seeds(&self) -> bool {
-        self.cluster
+        self.peers
             .other_seeds()
             .iter()
             .all(|seed| seed.is_some_and(|it| self.rejected_addresses.contains(&it)))
@@ -363,15 +380,15 @@ impl GossipTask {
         }
         if !changes.is_empty() {
             self.publish();
-            self.cluster.changes.record(changes);
+            self.peers.changes.record(changes);
         }
     }
 
     /// Runs one push/pull over a data connection. The result comes back as an input.
     fn start_push_pull(&self, exchange: ExchangeId, to: SocketAddr, bytes: Bytes) {
-        let cluster = self.cluster.clone();
+        let peers = self.peers.clone();
         let call = async move {
-            let input = match timeout(PEER_TIMEOUT, cluster.push_pull(to, bytes)).await {
+            let input = match timeout(PEER_TIMEOUT, peers.push_pull(to, bytes)).await {
                 Ok(Ok(bytes)) => GossipInput::PushPullResponse { exchange, response: Some(bytes) },
                 Err(_elapsed) => GossipInput::PushPullResponse { exchange, response: None },
                 Ok(Err(RpcError::Rejected(reason))) => {
@@ -383,9 +400,9 @@ impl GossipTask {
                 }
             };
             // The task may have ended meanwhile.
-            cluster.send_gossip_input(input).await;
+            peers.send_gossip_input(input).await;
         };
-        self.cluster.context.tasks.spawn(call.in_current_span());
+        self.context.tasks.spawn(call.in_current_span());
     }
 
     /// Logs and handles an event. Returns the membership change that the event represents, if any.
@@ -404,7 +421,7 @@ impl GossipTask {
             }
             MembershipEvent::SelfAccused { accused_state: as_state, incarnation: member_incarnation } => {
                 tracing::debug!(%as_state, "was accused");
-                let times = self.cluster.changes.count(MemberChangeKind::Accused) + 1;
+                let times = self.peers.changes.count(MemberChangeKind::Accused) + 1;
                 if times >= SUSPICION_WARNING_THRESHOLD && times.is_power_of_two() {
                     let MemberRecord { address, gossip, .. } = &**self.membership.me().record();
                     tracing::warn!(
@@ -416,7 +433,7 @@ impl GossipTask {
                 (MemberChangeKind::Accused, member_incarnation)
             }
             MembershipEvent::Rejected(rejection) => {
-                self.cluster.context.fail(NodeFailure::Rejected(rejection.to_string()));
+                self.context.fail(NodeFailure::Rejected(rejection.to_string()));
                 return None;
             }
             MembershipEvent::SeedUnreachable { address, attempts } => {
@@ -441,7 +458,7 @@ impl GossipTask {
         let member = self.membership.member(member_incarnation.name.id())?;
         let by = match (kind, trigger) {
             (MemberChangeKind::Suspect, _) => member.accuser().map(|it| self.name(it)),
-            (MemberChangeKind::Down, GossipTrigger::Deadline) => Some(self.cluster.config.name.to_string()),
+            (MemberChangeKind::Down, GossipTrigger::Deadline) => Some(self.config.name.to_string()),
             _ => None,
         };
         let MemberIncarnation { name, generation, incarnation } = member_incarnation;
@@ -449,7 +466,7 @@ impl GossipTask {
         let by_whom = by.as_deref().map(tracing::field::display);
         tracing::info!(member = %name, %address, %generation, %incarnation, by = by_whom, "{kind}");
         Some(MemberChange {
-            at_ms: self.cluster.context.now_ms(),
+            at_ms: self.context.now_ms(),
             kind,
             name: name.to_string(),
             address,
@@ -466,12 +483,12 @@ impl GossipTask {
     /// Publishes the state machine's member list as the view, and closes connections to peers that went down,
     /// left or restarted.
     fn publish(&mut self) {
-        let old = self.cluster.view();
-        let view = self.cluster.update_view(|it| it.with_membership(&self.membership));
+        let old = self.peers.view();
+        let view = self.topology.update_view(|it| it.with_membership(&self.membership));
         let mut returned = false;
         for (id, current) in &view.members {
             let Some(before) = old.members.get(id) else {
-                self.cluster.connections.reset_failures(current.info.address);
+                self.peers.connections.reset_failures(current.info.address);
                 returned = true;
                 continue;
             };
@@ -479,7 +496,7 @@ impl GossipTask {
             if (gone && before.info.state != current.info.state)
                 || before.info.generation != current.info.generation
             {
-                self.cluster.connections.disconnect(before.info.address);
+                self.peers.connections.disconnect(before.info.address);
                 self.gossip.disconnect(before.record.gossip);
             }
             returned |= current.info.state == MemberState::Alive && before.info.state != MemberState::Alive;
@@ -487,16 +504,16 @@ impl GossipTask {
         self.warn_if_too_few_partitions(view.listed().count());
 
         if returned {
-            self.cluster.peer_returned.notify_one();
-            self.cluster.topology.disseminate();
-            self.cluster.context.cluster_time.sync_requested.notify_one();
+            self.peers.peer_returned.notify_one();
+            self.topology.disseminate();
+            self.context.cluster_time.sync_requested.notify_one();
         }
         self.persist_members();
     }
 
     /// Warns, once per cluster size, if there are too few partitions to distribute evenly among the members.
     fn warn_if_too_few_partitions(&mut self, members: usize) {
-        let partitions = self.cluster.config.parameters.partitions;
+        let partitions = self.config.parameters.partitions;
         if members > self.peak_members && !partitions.is_enough_for(members) {
             let advised = Partitions::recommended(members);
             tracing::warn!(members, %partitions, %advised, "too few partitions for a balanced ring");
@@ -506,7 +523,7 @@ impl GossipTask {
 
     /// Persists the member list, so that the node finds its peers after a restart without a seed.
     fn persist_members(&mut self) {
-        let me = self.cluster.me;
+        let me = self.peers.me;
         let known: Vec<PersistedMember> = self
             .membership
             .members()
@@ -517,7 +534,7 @@ impl GossipTask {
         if bytes == self.persisted_members {
             return;
         }
-        if let Err(error) = self.cluster.store.put_metadata(metadata::MEMBERS, &bytes) {
+        if let Err(error) = self.store.put_metadata(metadata::MEMBERS, &bytes) {
             tracing::warn!(%error, "the members could not be noted");
             return;
         }

@@ -1,5 +1,5 @@
 //! Typed RPCs to peers, with one method per request. The methods decode responses and classify errors;
-//! callers choose the peer.
+//! callers choose the peer. Requests that carry an epoch tag are in `replica_rpc`.
 
 use std::net::SocketAddr;
 use std::sync::{Arc, Weak};
@@ -7,22 +7,15 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use chinwag_membership::NodeId;
-use chinwag_merkle::{Cutoff, RootHashes};
 use chinwag_protocol::codec;
 use chinwag_protocol::frame::{FrameReader, FrameSender};
 use chinwag_protocol::staleness::StaleReads;
-use chinwag_protocol::wire::{ErrorResponse, PutResponse};
-use chinwag_storage::{Actor, BucketId, KeyState, ReplicaClocks, StoreKey};
-use chinwag_topology::{Epoch, EpochTag, ReplicaGroup};
+use chinwag_storage::{BucketId, ReplicaClocks};
+use chinwag_topology::{Epoch, ReplicaGroup};
 use tokio::time::{Instant, timeout_at};
 
-use super::Cluster;
-
-use super::features::Feature;
-use super::wire::{
-    FetchRegistersResponse, ForwardedPut, NodeSettings, PeerRequest, PeerResponse, ReplicaClocksResponse,
-    ScanRequest, ScanResponse, StorageUsage,
-};
+use super::wire::{NodeSettings, PeerRequest, PeerResponse, StorageUsage};
+use super::{Feature, Peers};
 use crate::cluster_time::TimeResponse;
 use crate::transport::data::{CONNECT_TIMEOUT, PeerConnectionError, RawResponseHandler};
 
@@ -99,17 +92,6 @@ impl From<PeerConnectionError> for RpcError {
     }
 }
 
-/// The result of comparing Merkle roots with a peer.
-#[derive(Debug)]
-pub(crate) enum RootComparison {
-    /// The replica groups whose roots differ, and those for which the peer cannot compute a root as of the
-    /// cutoff.
-    Groups { differing: Vec<ReplicaGroup>, unknown: Vec<ReplicaGroup> },
-    /// Writes after this cutoff may still be in flight to the peer. The caller should compare again with this
-    /// cutoff.
-    EarlierCutoff(Cutoff),
-}
-
 /// Receives the responses to requests that no task awaits.
 pub(crate) trait ResponseHandler: Send + Sync {
     /// Handles the result of the request that was sent with `tag`.
@@ -134,7 +116,7 @@ fn decode_response(bytes: &[u8]) -> Result<PeerResponse, RpcError> {
     })
 }
 
-impl Cluster {
+impl Peers {
     /// Sets the handler for responses to [`Self::send_request`]. Must be called once, before the first such
     /// request.
     pub(crate) fn set_response_handler(&self, handler: Weak<dyn ResponseHandler>) {
@@ -148,35 +130,6 @@ impl Cluster {
         self.connections.send(address, tag, deadline, request);
     }
 
-    /// Sends a key's state to the primary `primary` and waits until it is stored there.
-    pub(crate) async fn write(
-        &self,
-        primary: NodeId,
-        epoch_tag: EpochTag,
-        key: StoreKey,
-        state: &Arc<KeyState>,
-    ) -> Result<(), RpcError> {
-        let request =
-            PeerRequest::Write { key, epoch_tag, state: state.clone(), hint_for: None, trace: None };
-        match self.request_write(primary, &request).await? {
-            PeerResponse::Stored => Ok(()),
-            other => Err(RpcError::from_response(other)),
-        }
-    }
-
-    /// Forwards a put to `node`, a replica of the key, which then coordinates it.
-    pub(crate) async fn forward_put(
-        &self,
-        node: NodeId,
-        epoch_tag: EpochTag,
-        put: ForwardedPut,
-    ) -> Result<Result<PutResponse, ErrorResponse>, RpcError> {
-        match self.request_write(node, &PeerRequest::Coordinate(put, epoch_tag)).await? {
-            PeerResponse::Coordinated(outcome) => Ok(outcome),
-            other => Err(RpcError::from_response(other)),
-        }
-    }
-
     /// Asks a peer whose disk was full whether it accepts writes again.
     pub(super) async fn check_writable(&self, node: NodeId) -> Result<(), RpcError> {
         match self.send_and_wait(node, &PeerRequest::CheckWritable).await? {
@@ -185,44 +138,10 @@ impl Cluster {
         }
     }
 
-    /// Compares Merkle roots with a peer to find the replica groups that differ.
-    pub(crate) async fn compare_roots(
-        &self,
-        node: NodeId,
-        roots: RootHashes,
-    ) -> Result<RootComparison, RpcError> {
-        let epoch_tag = self.view().configuration.id().epoch_tag();
-        match self.send_and_wait(node, &PeerRequest::CompareRoots { from: self.me, epoch_tag, roots }).await?
-        {
-            PeerResponse::RootsCompared { differing, unknown: unsure } => {
-                Ok(RootComparison::Groups { differing, unknown: unsure })
-            }
-            PeerResponse::EarlierCutoff(cutoff) => Ok(RootComparison::EarlierCutoff(cutoff)),
-            other => Err(RpcError::from_response(other)),
-        }
-    }
-
     /// Fetches a peer's statistics on stale reads.
     pub(crate) async fn staleness(&self, node: NodeId) -> Result<Vec<StaleReads>, RpcError> {
         match self.send_and_wait(node, &PeerRequest::Staleness).await? {
             PeerResponse::Staleness(reads) => Ok(reads),
-            other => Err(RpcError::from_response(other)),
-        }
-    }
-
-    /// Runs `scan` on a peer. Also returns the partitions of which the peer's replica is incomplete.
-    pub(crate) async fn scan(
-        &self,
-        node: NodeId,
-        epoch_tag: EpochTag,
-        bucket: String,
-        scan: ScanRequest,
-    ) -> Result<(ScanResponse, Vec<u16>), RpcError> {
-        if !self.view().supports(node, Feature::Scan) {
-            return Err(RpcError::NotSent("it runs 0.0.0, which neither lists nor watches".to_owned()));
-        }
-        match self.send_and_wait(node, &PeerRequest::Scan { member: node, epoch_tag, bucket, scan }).await? {
-            PeerResponse::Scanned(scanned, incomplete) => Ok((*scanned, incomplete)),
             other => Err(RpcError::from_response(other)),
         }
     }
@@ -262,42 +181,6 @@ impl Cluster {
         }
     }
 
-    /// Fetches the replica clock entries for `actors` from `node`, which may be this node. Fails unless that
-    /// node's configuration matches `epoch_tag`.
-    pub(crate) async fn fetch_replica_clocks(
-        &self,
-        node: NodeId,
-        epoch_tag: EpochTag,
-        actors: Vec<(ReplicaGroup, Actor)>,
-    ) -> Result<ReplicaClocksResponse, RpcError> {
-        let response = if node == self.me {
-            self.handle_replica_clocks(epoch_tag, &actors).await
-        } else {
-            self.send_and_wait(node, &PeerRequest::ReplicaClocks { member: node, epoch_tag, actors }).await?
-        };
-        match response {
-            PeerResponse::ReplicaClocks(clocks) => Ok(clocks),
-            other => Err(RpcError::from_response(other)),
-        }
-    }
-
-    /// Handles a request for replica clocks. Responds once everything that the clocks cover is durable.
-    pub(crate) async fn handle_replica_clocks(
-        &self,
-        epoch_tag: EpochTag,
-        actors: &[(ReplicaGroup, Actor)],
-    ) -> PeerResponse {
-        if epoch_tag != self.view().configuration.id().epoch_tag() {
-            return PeerResponse::EpochMismatch;
-        }
-        let (seen, is_sure) = self.store.clocks_of(actors);
-        let clocks = ReplicaClocksResponse { seen, is_complete: is_sure && self.store.backlogs().is_empty() };
-        match self.store.barrier().await {
-            Ok(()) => PeerResponse::ReplicaClocks(clocks),
-            Err(error) => PeerResponse::Failed(error.to_string()),
-        }
-    }
-
     /// Tells a peer that `versions` are lost, so that sessions stop waiting for them.
     pub(crate) async fn abandon_versions(&self, node: NodeId, versions: ReplicaClocks, epoch: Epoch) {
         if let Err(error) = self.send_and_wait(node, &PeerRequest::AbandonVersions { versions, epoch }).await
@@ -306,30 +189,8 @@ impl Cluster {
         }
     }
 
-    /// Fetches one page of a peer's acceptor state for the registers of `group`.
-    pub(crate) async fn fetch_registers(
-        &self,
-        node: NodeId,
-        group: ReplicaGroup,
-        epoch_tag: EpochTag,
-        after: Option<Bytes>,
-    ) -> Result<FetchRegistersResponse, RpcError> {
-        match self
-            .send_and_wait(node, &PeerRequest::FetchRegisters { member: node, group, epoch_tag, after })
-            .await?
-        {
-            PeerResponse::RegistersFetched(fetched) => Ok(*fetched),
-            other => Err(RpcError::from_response(other)),
-        }
-    }
-
-    /// Tells `node`, which may be this node, that an operator accepts the loss of register state in the
-    /// replica groups `groups`.
+    /// Tells a peer that an operator accepts the loss of register state in the replica groups `groups`.
     pub(crate) async fn salvage(&self, node: NodeId, groups: &[ReplicaGroup]) -> Result<(), RpcError> {
-        if node == self.me {
-            self.accept_loss(groups);
-            return Ok(());
-        }
         self.send_and_wait(node, &PeerRequest::Salvage(groups.to_vec())).await.map(drop)
     }
 
@@ -374,33 +235,17 @@ impl Cluster {
         }
     }
 
-    fn address(&self, node: NodeId) -> Result<SocketAddr, RpcError> {
+    pub(super) fn address(&self, node: NodeId) -> Result<SocketAddr, RpcError> {
         let address = self.view().address(node);
         address.ok_or_else(|| RpcError::NotSent(format!("{node} has never been met")))
     }
 
-    /// Sends a request that needs disk space, and records the peer as full if it has none.
-    async fn request_write(&self, node: NodeId, request: &PeerRequest) -> Result<PeerResponse, RpcError> {
-        let response = self.send_and_wait(node, request).await?;
-        if let PeerResponse::NoSpace(reason) = &response {
-            self.record_full_peer(node, reason);
-        }
-        Ok(response)
+    /// Sends a request to `node` and waits as long as the connection lives; callers add a timeout.
+    async fn send_and_wait(&self, node: NodeId, request: &PeerRequest) -> Result<PeerResponse, RpcError> {
+        self.call(self.address(node)?, request).await
     }
 
-    /// Sends a request and waits as long as the connection lives; callers add a timeout. On an epoch
-    /// mismatch, the node that is behind catches up and the request is retried once.
-    pub(super) async fn send_and_wait(
-        &self,
-        node: NodeId,
-        request: &PeerRequest,
-    ) -> Result<PeerResponse, RpcError> {
-        let address = self.address(node)?;
-        let response = self.call(address, request).await?;
-        let has_caught_up = matches!(response, PeerResponse::EpochMismatch) && self.catch_up(node).await;
-        if has_caught_up { self.call(address, request).await } else { Ok(response) }
-    }
-
+    /// Sends a request to the node at `address` and waits as long as the connection lives.
     pub(super) async fn call(
         &self,
         address: SocketAddr,

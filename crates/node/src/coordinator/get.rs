@@ -33,13 +33,13 @@ pub(crate) struct ClientGet {
 impl Coordinator {
     /// Coordinates a get.
     pub(crate) fn get(&self, get: &ClientGet, responder: Responder) {
-        let view = self.cluster.view();
+        let view = self.peers.view();
         let session = get.session.as_ref().map(|token| self.session_tokens.open(token)).transpose();
         match (view.locate(get.bucket.as_deref(), &get.key).and_then(KeyLocation::reject_register), session) {
             (Err(error), _) | (_, Err(error)) => responder.reject(&self.outcomes, error),
             (Ok(location), Ok(None)) if get.local => self.get_local(&location, &view, responder),
             (Ok(location), Ok(session)) => {
-                if !view.is_primary(location.group, self.cluster.me) {
+                if !view.is_primary(location.group, self.peers.me) {
                     self.non_primary_requests.increment();
                 }
                 let read = session.map(|session| {
@@ -119,7 +119,7 @@ impl Coordinator {
         view: &ClusterView,
         location: &KeyLocation,
     ) -> Result<ReplicaTarget, ErrorResponse> {
-        let me = self.cluster.me;
+        let me = self.peers.me;
         let primaries = view.placement(location.group).read_replicas();
         if primaries.contains(&me) && view.is_primary(location.group, me) {
             return Ok(ReplicaTarget { replica: me, hint_for: None });
@@ -132,7 +132,7 @@ impl Coordinator {
 
     /// Serves a get from the local replica only.
     fn get_local(&self, location: &KeyLocation, view: &ClusterView, responder: Responder) {
-        let me = responder.replica_names(view, [self.cluster.me]);
+        let me = responder.replica_names(view, [self.peers.me]);
         let state = self
             .replica
             .read_without_hints(&location.key)

@@ -38,7 +38,7 @@ use tokio::time::{Instant, sleep_until};
 use crate::buckets::ConflictPolicy;
 use crate::cluster::view::{ClusterView, PerReplica, PreferenceList, ReplicaTarget};
 use crate::cluster::wire::{PeerRequest, PeerResponse};
-use crate::cluster::{Cluster, Feature, PEER_TIMEOUT, ResponseHandler, RpcError};
+use crate::cluster::{Feature, PEER_TIMEOUT, Peers, ResponseHandler, RpcError, Topology};
 use crate::config::Config;
 use crate::context::NodeContext;
 use crate::counters::Counter;
@@ -67,7 +67,8 @@ pub(crate) struct Coordinator {
     this: Weak<Self>,
     config: Arc<Config>,
     context: Arc<NodeContext>,
-    cluster: Arc<Cluster>,
+    peers: Arc<Peers>,
+    topology: Arc<Topology>,
     replica: Arc<Replica>,
     replica_handler: ReplicaHandler,
     context_key: ContextKey,
@@ -82,7 +83,8 @@ impl Coordinator {
     pub(crate) fn new(
         config: Arc<Config>,
         context: Arc<NodeContext>,
-        cluster: Arc<Cluster>,
+        peers: Arc<Peers>,
+        topology: Arc<Topology>,
         replica: Arc<Replica>,
         context_key: ContextKey,
         session_tokens: SessionTokens,
@@ -92,11 +94,12 @@ impl Coordinator {
             outcomes: RequestOutcomes::default(),
             non_primary_requests: Counter::default(),
             session_tokens,
-            replica_handler: ReplicaHandler::new(cluster.clone(), replica.clone()),
+            replica_handler: ReplicaHandler::new(peers.clone(), topology.clone(), replica.clone()),
             this: this.clone(),
             config,
             context,
-            cluster,
+            peers,
+            topology,
             replica,
             context_key,
             pending: Mutex::default(),
@@ -169,7 +172,7 @@ impl Coordinator {
             max_timestamp: &|location| {
                 (location.bucket.kind == ConflictPolicy::Lww).then(|| self.replica.max_timestamp())?
             },
-            accepts_writes: &|node| self.cluster.accepts_writes(node),
+            accepts_writes: &|node| self.accepts_writes(node),
             now: &Instant::now,
             cluster_time_ms: &|| self.context.cluster_time.now_ms(),
         };
@@ -181,7 +184,7 @@ impl Coordinator {
         for action in actions.drain(..) {
             match action {
                 CoordinatorAction::Send(replica_request) => {
-                    let is_own = |(_, target): &(u64, ReplicaTarget)| target.replica == self.cluster.me;
+                    let is_own = |(_, target): &(u64, ReplicaTarget)| target.replica == self.peers.me;
                     let (own, others) = replica_request.targets.iter().copied().partition(is_own);
                     match &replica_request.state {
                         None => self.send_read(&replica_request, own, others),
@@ -243,7 +246,7 @@ impl Coordinator {
         match kind {
             RequestKind::Get(PendingGet { client, session, .. }) => {
                 let Some(responder) = client.responder else { return };
-                self.start_get(location, self.cluster.view(), client.options, deadline, session, responder);
+                self.start_get(location, self.peers.view(), client.options, deadline, session, responder);
             }
             RequestKind::Put(PendingPut { client, state, written, .. }) => {
                 let Some(responder) = client.responder else { return };
@@ -258,8 +261,8 @@ impl Coordinator {
     fn catch_up(&self, tag: u64, replica: NodeId) {
         let Some(this) = self.this.upgrade() else { return };
         self.context.tasks.spawn(async move {
-            let agree = this.cluster.catch_up(replica).await;
-            let view = this.cluster.view();
+            let agree = this.topology.catch_up(replica).await;
+            let view = this.peers.view();
             this.handle_event(|pending, context, actions| {
                 pending.handle_catch_up(tag, &view, agree, context, actions)
             });
@@ -363,7 +366,7 @@ impl Coordinator {
     ) {
         self.replica.trace_message(replica_request.trace, target.replica, TraceEvent::RequestSent);
         match replica_request.view.address(target.replica) {
-            Some(address) => self.cluster.send_request(address, tag, replica_request.deadline, request),
+            Some(address) => self.peers.send_request(address, tag, replica_request.deadline, request),
             None => self.record_response(tag, Err(ReplicaError::UnknownAddress(target.replica))),
         }
     }
@@ -400,7 +403,7 @@ impl Coordinator {
         };
         let connectable = || {
             view.preference_list(group, quorums, sloppy, |node| {
-                is_eligible(node) && !self.cluster.is_connection_failing(view, node)
+                is_eligible(node) && !self.peers.is_connection_failing(view, node)
             })
         };
         let connectable = sloppy.then(connectable).filter(|connectable| unmet_quorum(connectable).is_none());
@@ -437,7 +440,7 @@ impl ResponseHandler for Coordinator {
         };
         match &result {
             Ok(_) => self.replica.trace_message(trace, target.replica, TraceEvent::ResponseReceived),
-            Err(RpcError::NoSpace(reason)) => self.cluster.record_full_peer(target.replica, reason),
+            Err(RpcError::NoSpace(reason)) => self.peers.record_full_peer(target.replica, reason),
             Err(_) => {}
         }
         self.record_response(tag, result.map_err(ReplicaError::from));

@@ -39,19 +39,19 @@ const CLUSTER_TIME_UNKNOWN: &str = "this member has just started and has not yet
 impl Coordinator {
     /// Coordinates a put if this node is a primary of the key, and forwards it to a primary otherwise.
     pub(crate) fn put(&self, mut put: ForwardedPut, responder: Responder) {
-        let view = self.cluster.view();
+        let view = self.peers.view();
         let (location, context) = match self.validate_put(&view, &put) {
             Ok(checked) => checked,
             Err(error) => return responder.reject(&self.outcomes, error),
         };
-        let me = self.cluster.me;
+        let me = self.peers.me;
         let is_primary = view.is_primary(location.group, me);
         if !is_primary {
             self.non_primary_requests.increment();
         }
         // Forward to another primary if this node's disk is full or, in an LWW bucket, cluster time is not
         // known yet.
-        let is_primary = is_primary && self.cluster.accepts_writes(me);
+        let is_primary = is_primary && self.accepts_writes(me);
         if is_primary && self.knows_time(&location) {
             return self.coordinate(view, location, &context, put, responder);
         }
@@ -60,7 +60,7 @@ impl Coordinator {
             let time = if is_primary { this.await_time(&location).await } else { Ok(()) };
             match time {
                 Ok(()) if is_primary => {
-                    this.coordinate(this.cluster.view(), location, &context, put, responder)
+                    this.coordinate(this.peers.view(), location, &context, put, responder)
                 }
                 time => match this.forward(&location, &mut put, time.err()).await {
                     Some(Err(error)) => this.reject_validated(responder, error, put.options),
@@ -74,7 +74,7 @@ impl Coordinator {
 
     /// Coordinates or rejects a put that a peer has forwarded. The put is never forwarded again.
     pub(crate) fn put_forwarded(&self, put: ForwardedPut, responder: Responder) {
-        let view = self.cluster.view();
+        let view = self.peers.view();
         let (location, context) = match self.validate_put(&view, &put) {
             Ok(checked) => checked,
             Err(error) => return responder.reject(&self.outcomes, error),
@@ -85,7 +85,7 @@ impl Coordinator {
         let Some(this) = self.this.upgrade() else { return };
         let putting = async move {
             match this.await_time(&location).await {
-                Ok(()) => this.coordinate(this.cluster.view(), location, &context, put, responder),
+                Ok(()) => this.coordinate(this.peers.view(), location, &context, put, responder),
                 Err(error) => responder.reject(&this.outcomes, error),
             }
         };
@@ -150,28 +150,28 @@ impl Coordinator {
         put: &mut ForwardedPut,
         mut last_error: Option<ErrorResponse>,
     ) -> Option<Result<PutResponse, ErrorResponse>> {
-        let cluster = &self.cluster;
+        let Self { peers, topology, .. } = self;
         let deadline = deadline(put.options.timeout_ms);
         let remaining_ms = || {
             u32::try_from(deadline.saturating_duration_since(Instant::now()).as_millis()).unwrap_or(u32::MAX)
         };
-        let view = cluster.view();
-        for primary in cluster.primaries_by_responsiveness(&view, location.group) {
-            let is_candidate = primary != cluster.me && cluster.accepts_writes(primary);
-            if !is_candidate || !cluster.wait_for_connection(primary, deadline).await {
+        let view = peers.view();
+        for primary in peers.primaries_by_responsiveness(&view, location.group) {
+            let is_candidate = primary != peers.me && !peers.is_full(primary);
+            if !is_candidate || !peers.wait_for_connection(primary, deadline).await {
                 continue;
             }
             put.options.timeout_ms = remaining_ms().max(1);
             match timeout_at(
                 deadline,
-                cluster.forward_put(primary, view.epoch_tag(location.group), put.clone()),
+                topology.replica_rpc().forward_put(primary, view.epoch_tag(location.group), put.clone()),
             )
             .await
             {
                 Ok(Ok(Err(error))) if error.code == ErrorCode::Unavailable => last_error = Some(error),
                 Ok(Ok(outcome)) => return Some(outcome),
                 Ok(Err(RpcError::EpochMismatch))
-                    if cluster.view().epoch_tag(location.group) != view.epoch_tag(location.group) =>
+                    if peers.view().epoch_tag(location.group) != view.epoch_tag(location.group) =>
                 {
                     put.options.timeout_ms = remaining_ms().max(1);
                     return None;
@@ -204,11 +204,24 @@ impl Coordinator {
         mut error: ErrorResponse,
     ) -> ErrorResponse {
         for primary in view.primaries(location.group) {
-            if let Some(reason) = self.cluster.write_rejection_reason(primary) {
+            if let Some(reason) = self.write_rejection_reason(primary) {
                 error.message.push_str(&format!("; {} takes no writes: {reason}", view.name(primary)));
             }
         }
         error
+    }
+
+    /// Returns true unless `node`, which may be this node, is known to reject writes.
+    pub(super) fn accepts_writes(&self, node: NodeId) -> bool {
+        if node == self.peers.me { self.replica.admit().is_ok() } else { !self.peers.is_full(node) }
+    }
+
+    /// Returns the reason why `node`, which may be this node, is known to reject writes.
+    fn write_rejection_reason(&self, node: NodeId) -> Option<String> {
+        if node == self.peers.me {
+            return self.replica.admit().err().map(|error| error.to_string());
+        }
+        self.peers.write_rejection_reason(node)
     }
 
     /// Returns true if this node can timestamp a write to the key. Only last-writer-wins buckets need cluster
@@ -237,7 +250,7 @@ impl Coordinator {
             view.placement(location.group).write_quorums(location.required_replicas(options.consistency)?);
         let preference_list =
             self.preference_list(view, location.group, self.is_sloppy(options), &quorums, |node| {
-                self.cluster.accepts_writes(node)
+                self.accepts_writes(node)
             });
         let mut preference_list =
             preference_list.map_err(|error| self.with_rejection_reasons(view, location, error))?;
@@ -257,7 +270,7 @@ impl Coordinator {
         deadline: Instant,
         responder: Responder,
     ) {
-        let view = self.cluster.view();
+        let view = self.peers.view();
         match self.plan_write(&view, &location, options) {
             Ok((write_quorum, targets)) => {
                 let client = WaitingClient::new(responder, options, self.is_sloppy(options));
@@ -313,7 +326,7 @@ impl Coordinator {
         put: ForwardedPut,
         responder: Responder,
     ) {
-        let me = self.cluster.me;
+        let me = self.peers.me;
         let options = put.options;
         let started = self.plan_write(&view, &location, options).and_then(|(write_quorum, targets)| {
             // The configuration may have changed while the put waited for cluster time.

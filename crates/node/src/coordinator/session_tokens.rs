@@ -16,15 +16,15 @@ use chinwag_merkle::ReplicaGroup;
 use chinwag_protocol::session::{Guarantees, TOKEN_BYTES_MAX, WireSessionToken};
 use chinwag_protocol::wire::{ErrorCode, ErrorResponse};
 use chinwag_storage::{Actor, ContextKey, Dependencies, ReplicaClocks, SessionState, Store};
-use chinwag_topology::Epoch;
+use chinwag_topology::{Epoch, EpochTag};
 use futures_util::future::join_all;
 use parking_lot::Mutex;
 use tokio::time::{sleep, timeout};
 
 use super::session::{ActiveSession, MissingDependencies};
-use crate::cluster::Cluster;
 use crate::cluster::view::ClusterView;
-use crate::cluster::wire::ReplicaClocksResponse;
+use crate::cluster::wire::{PeerResponse, ReplicaClocksResponse};
+use crate::cluster::{Peers, Topology};
 use crate::metadata;
 use crate::replica::stability::{StableVersions, union_clocks};
 
@@ -40,7 +40,8 @@ const ROUNDS: usize = 2;
 #[derive(Debug)]
 pub(crate) struct SessionTokens {
     key: ContextKey,
-    cluster: Arc<Cluster>,
+    peers: Arc<Peers>,
+    topology: Arc<Topology>,
     store: Arc<Store>,
     stable_versions: Arc<StableVersions>,
     abandoned: Mutex<Arc<MissingDependencies>>,
@@ -49,7 +50,8 @@ pub(crate) struct SessionTokens {
 impl SessionTokens {
     pub(crate) fn new(
         key: ContextKey,
-        cluster: Arc<Cluster>,
+        peers: Arc<Peers>,
+        topology: Arc<Topology>,
         store: Arc<Store>,
         stable_versions: Arc<StableVersions>,
     ) -> Self {
@@ -61,7 +63,7 @@ impl SessionTokens {
             .and_then(|it| postcard::from_bytes(&it).ok());
         let abandoned: Arc<MissingDependencies> = stored.unwrap_or_default();
         stable_versions.add(&abandoned.versions);
-        Self { key, cluster, store, stable_versions, abandoned: Mutex::new(abandoned) }
+        Self { key, peers, topology, store, stable_versions, abandoned: Mutex::new(abandoned) }
     }
 
     pub(crate) fn open(
@@ -73,7 +75,7 @@ impl SessionTokens {
         } else {
             self.key.open_session(sealed, guarantees.into())
         };
-        let cluster = self.cluster.view().configuration.id().cluster_id();
+        let cluster = self.peers.view().configuration.id().cluster_id();
         match state {
             Ok(state) if state.cluster.zip(cluster).is_none_or(|(theirs, ours)| theirs == ours) => {
                 Ok(ActiveSession {
@@ -97,7 +99,7 @@ impl SessionTokens {
         } else {
             self.stable_versions.prune(before_writes);
         }
-        let epoch = self.cluster.view().configuration.id().epoch();
+        let epoch = self.peers.view().configuration.id().epoch();
         for dependencies in [before_reads, before_writes] {
             dependencies.epoch = dependencies.epoch.max(epoch);
         }
@@ -123,7 +125,7 @@ impl SessionTokens {
 
     /// Returns the dots that all primaries have seen of the actors in `dependencies`.
     async fn query_stable(&self, dependencies: &Dependencies) -> ReplicaClocks {
-        let view = self.cluster.view();
+        let view = self.peers.view();
         let mut requests = BTreeMap::<NodeId, Vec<_>>::new();
         for (group, actor) in dependencies
             .actors()
@@ -151,7 +153,7 @@ impl SessionTokens {
     /// Returns the part of `missing` that no node has or will ever have. Returns `None` if nothing is lost,
     /// or if some node cannot tell.
     pub(super) async fn find_lost(&self, mut missing: MissingDependencies) -> Option<MissingDependencies> {
-        let view = self.cluster.view();
+        let view = self.peers.view();
         if missing.epoch <= view.configuration.id().epoch() {
             missing.epoch = 0;
         }
@@ -183,22 +185,48 @@ impl SessionTokens {
         actors: &[(ReplicaGroup, Actor)],
     ) -> Option<ReplicaClocksResponse> {
         let epoch_tag = view.configuration.id().epoch_tag();
-        timeout(CLOCK_REQUEST_TIMEOUT, self.cluster.fetch_replica_clocks(node, epoch_tag, actors.to_vec()))
-            .await
-            .ok()?
-            .ok()
+        let fetch = async {
+            if node != self.peers.me {
+                let rpc = self.topology.replica_rpc();
+                return rpc.fetch_replica_clocks(node, epoch_tag, actors.to_vec()).await.ok();
+            }
+            let PeerResponse::ReplicaClocks(clocks) = self.handle_replica_clocks(epoch_tag, actors).await
+            else {
+                return None;
+            };
+            Some(clocks)
+        };
+        timeout(CLOCK_REQUEST_TIMEOUT, fetch).await.ok()?
+    }
+
+    /// Handles a request for replica clocks. Responds once everything that the clocks cover is durable.
+    pub(crate) async fn handle_replica_clocks(
+        &self,
+        epoch_tag: EpochTag,
+        actors: &[(ReplicaGroup, Actor)],
+    ) -> PeerResponse {
+        if epoch_tag != self.peers.view().configuration.id().epoch_tag() {
+            return PeerResponse::EpochMismatch;
+        }
+        let (seen, is_complete) = self.store.clocks_of(actors);
+        let clocks =
+            ReplicaClocksResponse { seen, is_complete: is_complete && self.store.backlogs().is_empty() };
+        match self.store.barrier().await {
+            Ok(()) => PeerResponse::ReplicaClocks(clocks),
+            Err(error) => PeerResponse::Failed(error.to_string()),
+        }
     }
 
     /// Tells all reachable nodes to abandon the `lost` dependencies. A node that misses the message keeps
     /// reporting the loss.
     pub(super) async fn abandon_everywhere(&self, lost: &MissingDependencies) {
-        let view = self.cluster.view();
-        let others = view.reachable().filter(|&it| it != self.cluster.me);
+        let view = self.peers.view();
+        let others = view.reachable().filter(|&it| it != self.peers.me);
         self.abandon(lost.versions.clone(), lost.epoch);
         join_all(others.map(|peer| {
             timeout(
                 CLOCK_REQUEST_TIMEOUT,
-                self.cluster.abandon_versions(peer, lost.versions.clone(), lost.epoch),
+                self.peers.abandon_versions(peer, lost.versions.clone(), lost.epoch),
             )
         }))
         .await;

@@ -88,7 +88,7 @@ impl Coordinator {
                     .placement(location.group)
                     .read_replicas()
                     .iter()
-                    .filter(|&&node| !read.is_local || node == self.cluster.me)
+                    .filter(|&&node| !read.is_local || node == self.peers.me)
                 {
                     let failed = read_quorum.failed.iter().find(|(node, _)| node == primary);
                     let reason = match failed {

@@ -50,25 +50,25 @@ impl AddAssign for NodeActivity {
 impl Node {
     /// Returns the last 1024 membership changes, each with the instant at which this node learned of it.
     pub fn membership_changes(&self) -> Vec<(Instant, MemberChange)> {
-        self.service.cluster.changes.retained()
+        self.service.peers.changes.retained()
     }
 
     /// Returns the newest configuration that this node knows.
     pub fn configuration(&self) -> Arc<ClusterConfiguration> {
-        self.service.cluster.view().configuration.clone()
+        self.service.peers.view().configuration.clone()
     }
 
     /// Returns true if this node knows of no rebalance in progress, stores exactly the partitions that it
     /// owns, and can serve any read.
     pub fn is_stable(&self) -> bool {
-        let cluster = &self.service.cluster;
-        let report = self.service.cluster.own_report();
+        let topology = &self.service.topology;
+        let report = topology.own_report();
         self.configuration().phase() == MovePhase::Stable
-            && cluster.is_confirmed()
+            && topology.is_confirmed()
             && report.incoming.is_empty()
             && report.outgoing == 0
-            && cluster.pending_acceptors().is_empty()
-            && !cluster.is_checking_for_rollback()
+            && topology.pending_acceptors().is_empty()
+            && !topology.is_checking_for_rollback()
     }
 
     /// Returns the node's activity counters since it started.
@@ -82,7 +82,7 @@ impl Node {
             .for_each(|reads| verdicts += reads.verdicts);
         NodeActivity {
             verdicts,
-            peer_requests: self.service.cluster.rpcs_sent.value(),
+            peer_requests: self.service.peers.rpcs_sent.value(),
             read_repairs: self.service.coordinator.read_repairs.value(),
             hints_delivered: counters.hints_delivered.value(),
             exchanges: counters.rounds.value(),
@@ -93,7 +93,7 @@ impl Node {
 
     /// Returns the last 1024 anti-entropy exchanges that changed data on this node.
     pub fn repair_log(&self) -> Vec<RepairLogEntry> {
-        let view = self.service.cluster.view();
+        let view = self.service.peers.view();
         self.service.repair.log().entries(|peer| view.name(peer))
     }
 
@@ -104,7 +104,7 @@ impl Node {
     /// # Errors
     /// Returns [`ReadError`] if the record cannot be read.
     pub fn versions(&self, key: &str) -> Result<BTreeSet<WireDot>, ReadError> {
-        let Ok(location) = self.service.cluster.view().locate(None, &Bytes::copy_from_slice(key.as_bytes()))
+        let Ok(location) = self.service.peers.view().locate(None, &Bytes::copy_from_slice(key.as_bytes()))
         else {
             return Ok(BTreeSet::new());
         };

@@ -59,9 +59,9 @@ async fn collect_group(registers: &RegisterService, group: ReplicaGroup) -> Resu
     let mut after = None;
     let mut is_clean = true;
     loop {
-        let view = registers.cluster.view();
+        let view = registers.peers.view();
         let acceptors = view.placement(group).read_replicas();
-        let Some(rank) = acceptors.iter().position(|&node| node == registers.cluster.me) else {
+        let Some(rank) = acceptors.iter().position(|&node| node == registers.peers.me) else {
             return Ok(true);
         };
         // Collect nothing while an acceptor is unreachable, because it could resurrect the register.

@@ -23,7 +23,7 @@ use std::sync::Arc;
 
 use chinwag_storage::RegisterStore;
 
-use crate::cluster::Cluster;
+use crate::cluster::{Peers, Topology};
 use crate::config::Config;
 use crate::context::NodeContext;
 use crate::coordinator::Coordinator;
@@ -38,7 +38,8 @@ pub(crate) struct RegisterService {
     pub(crate) acceptor: Arc<RegisterAcceptor>,
     config: Arc<Config>,
     context: Arc<NodeContext>,
-    cluster: Arc<Cluster>,
+    peers: Arc<Peers>,
+    topology: Arc<Topology>,
     /// The owner of the session tokens and request counters, which registers share with other requests.
     coordinator: Arc<Coordinator>,
 }
@@ -47,14 +48,22 @@ impl RegisterService {
     pub(crate) fn new(
         config: Arc<Config>,
         context: Arc<NodeContext>,
-        cluster: Arc<Cluster>,
+        peers: Arc<Peers>,
+        topology: Arc<Topology>,
         replica: Arc<Replica>,
         coordinator: Arc<Coordinator>,
         tables: RegisterStore,
     ) -> Self {
         let acceptor = Arc::new(RegisterAcceptor::new(tables));
         let memory = config.limits.memory / 16;
-        let paxos = PaxosDriver::new(context.clone(), cluster.clone(), replica, acceptor.clone(), memory);
-        Self { paxos: Arc::new(paxos), acceptor, config, context, cluster, coordinator }
+        let paxos = PaxosDriver::new(
+            context.clone(),
+            peers.clone(),
+            topology.clone(),
+            replica,
+            acceptor.clone(),
+            memory,
+        );
+        Self { paxos: Arc::new(paxos), acceptor, config, context, peers, topology, coordinator }
     }
 }

@@ -20,7 +20,7 @@ use tokio::time::{Instant, timeout_at};
 use super::acceptor::RegisterAcceptor;
 use crate::cluster::view::ClusterView;
 use crate::cluster::wire::{PeerRequest, PeerResponse};
-use crate::cluster::{Cluster, PEER_TIMEOUT};
+use crate::cluster::{PEER_TIMEOUT, Peers, Topology};
 use crate::context::NodeContext;
 use crate::counters::Counter;
 use crate::replica::Replica;
@@ -49,7 +49,8 @@ pub(crate) struct PaxosDriver {
     /// The number of times that the proposer has sent a request to a register's acceptors.
     pub(crate) rounds: Counter,
     context: Arc<NodeContext>,
-    cluster: Arc<Cluster>,
+    peers: Arc<Peers>,
+    topology: Arc<Topology>,
     replica: Arc<Replica>,
     acceptor: Arc<RegisterAcceptor>,
     /// `None` once the node has stopped.
@@ -99,17 +100,18 @@ impl PaxosDriver {
     /// Creates the driver. `memory` is the number of bytes available for caching prepared ballots.
     pub(super) fn new(
         context: Arc<NodeContext>,
-        cluster: Arc<Cluster>,
+        peers: Arc<Peers>,
+        topology: Arc<Topology>,
         replica: Arc<Replica>,
         acceptor: Arc<RegisterAcceptor>,
         memory: u64,
     ) -> Self {
-        let proposer =
-            Proposer::new(cluster.me.0, replica.boot_id(), memory.try_into().unwrap_or(usize::MAX));
+        let proposer = Proposer::new(peers.me.0, replica.boot_id(), memory.try_into().unwrap_or(usize::MAX));
         Self {
             rounds: Counter::default(),
             context,
-            cluster,
+            peers,
+            topology,
             replica,
             acceptor,
             proposer: Mutex::new(Some(proposer)),
@@ -169,12 +171,12 @@ impl PaxosDriver {
     fn catch_up(&self, call: u64, acceptor: u8) {
         let group =
             self.proposer.lock().as_ref().and_then(|proposer| proposer.key_of(call)).map(RegisterKey::group);
-        let cluster = self.cluster.clone();
         if let Some(node) = group.and_then(|group| {
-            cluster.view().placement(group).read_replicas().get(usize::from(acceptor)).copied()
+            self.peers.view().placement(group).read_replicas().get(usize::from(acceptor)).copied()
         }) {
+            let topology = self.topology.clone();
             self.context.tasks.spawn(async move {
-                cluster.catch_up(node).await;
+                topology.catch_up(node).await;
             });
         }
     }
@@ -185,7 +187,7 @@ impl PaxosDriver {
     ) {
         let mut locked = self.proposer.lock();
         let Some(proposer) = locked.as_mut() else { return };
-        let view = self.cluster.view();
+        let view = self.peers.view();
         let now = self.origin.elapsed();
         let deadline = proposer.deadline();
         let mut step = ProposerContext {
@@ -221,13 +223,13 @@ impl PaxosDriver {
         for (tag, &acceptor) in
             (PAXOS_TAG_BIT | call << u8::BITS..).zip(view.placement(key.group()).read_replicas().iter())
         {
-            if acceptor == self.cluster.me {
+            if acceptor == self.peers.me {
                 let this = self.clone();
                 self.handle_request(key, epoch_tag, request.clone(), move |response| {
                     this.handle_response(tag, Some(response))
                 });
-            } else if let Some(address) = self.cluster.voting_address(view, acceptor) {
-                self.cluster.send_request(address, tag, deadline, &encoded);
+            } else if let Some(address) = self.peers.voting_address(view, acceptor) {
+                self.peers.send_request(address, tag, deadline, &encoded);
             } else {
                 self.handle_response(tag, None);
             }
@@ -243,7 +245,7 @@ impl PaxosDriver {
         on_response: impl FnOnce(PeerResponse) + Send + 'static,
     ) {
         let vote = || self.acceptor.handle_request(key, request, self.context.now_ms());
-        match self.cluster.as_acceptor(key.group(), epoch_tag, vote) {
+        match self.topology.as_acceptor(key.group(), epoch_tag, vote) {
             Ok((acceptor, Ok((response, commit)))) => self.replica.on_durable(commit, move |durable| {
                 on_response(match durable {
                     Ok(()) => PeerResponse::Register { acceptor, response },
@@ -252,7 +254,7 @@ impl PaxosDriver {
             }),
             Ok((_, Err(error))) => {
                 if matches!(error, WriteError::Read(ReadError::Corrupt { .. })) {
-                    self.cluster.notify_possible_corruption();
+                    self.topology.notify_possible_corruption();
                 }
                 on_response(PeerResponse::Failed(error.to_string()));
             }

@@ -50,7 +50,7 @@ impl RegisterService {
         &self,
         request: &mut RegisterRequest,
     ) -> Result<(RegisterKey, Option<Box<ActiveSession>>), ErrorResponse> {
-        let view = self.cluster.view();
+        let view = self.peers.view();
         let location = view.locate(request.bucket.as_deref(), &request.key)?;
         if location.bucket.kind != ConflictPolicy::Register {
             return Err(ErrorResponse::wrong_kind(format!(
@@ -79,7 +79,7 @@ impl RegisterService {
             RegisterOperation::Read | RegisterOperation::Resolve(_) => {}
         }
         self.check_majority(&view, &location)?;
-        if !view.is_primary(location.group, self.cluster.me) {
+        if !view.is_primary(location.group, self.peers.me) {
             self.coordinator.non_primary_requests.increment();
         }
         Ok((RegisterKey::new(location.group, &location.key), session))
@@ -93,7 +93,7 @@ impl RegisterService {
         let unreachable: Vec<_> = acceptors
             .iter()
             .copied()
-            .filter(|&node| self.cluster.voting_address(view, node).is_none())
+            .filter(|&node| self.peers.voting_address(view, node).is_none())
             .collect();
         if acceptors.len() - unreachable.len() >= needed {
             return Ok(());
@@ -101,7 +101,7 @@ impl RegisterService {
         let reason = if acceptors.len() < needed {
             format!("it has {} so far: start more members with --seed", acceptors.len())
         } else {
-            format!("{} cannot reach {}", view.name(self.cluster.me), names(view, unreachable).join(", "))
+            format!("{} cannot reach {}", view.name(self.peers.me), names(view, unreachable).join(", "))
         };
         Err(ErrorResponse::unavailable(format!(
             "{needed} of the register's owners must answer, and {reason}"

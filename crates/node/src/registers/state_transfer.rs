@@ -78,22 +78,22 @@ impl TransferFailures {
 
 /// Transfers and drops acceptor state until the node stops.
 pub(crate) async fn run(registers: Arc<RegisterService>) {
-    let cluster = &registers.cluster;
+    let RegisterService { peers, topology, .. } = &*registers;
     let working = async {
         let mut pause = PAUSE_FIRST;
         let mut cleaned_up = None;
         let mut failed = TransferFailures::default();
         loop {
-            let pending = cluster.pending_acceptors();
-            let version = cluster.view().configuration.id().clone();
+            let pending = topology.pending_acceptors();
+            let version = peers.view().configuration.id().clone();
             if pending.is_empty() {
                 if cleaned_up.as_ref() != Some(&version) {
                     cleaned_up = (drop_unowned(&registers).await == Ok(true)).then_some(version);
                 }
                 pause = PAUSE_FIRST;
                 match cleaned_up {
-                    Some(_) => cluster.pending_acceptors_changed().await,
-                    None => drop(timeout(PAUSE_MAX, cluster.pending_acceptors_changed()).await),
+                    Some(_) => topology.pending_acceptors_changed().await,
+                    None => drop(timeout(PAUSE_MAX, topology.pending_acceptors_changed()).await),
                 }
                 continue;
             }
@@ -104,10 +104,10 @@ pub(crate) async fn run(registers: Arc<RegisterService>) {
                 );
             }
             transfer_pending(&registers, pending, &mut failed).await;
-            if cluster.pending_acceptors().is_empty() {
+            if topology.pending_acceptors().is_empty() {
                 tracing::info!("votes on all the registers that it owns");
             }
-            timeout(pause, cluster.pending_acceptors_changed()).await.ok();
+            timeout(pause, topology.pending_acceptors_changed()).await.ok();
             pause = PAUSE_MAX.min(pause * 2);
         }
     };
@@ -122,24 +122,24 @@ async fn transfer_pending(
     mut pending: Vec<PendingAcceptor>,
     failed: &mut TransferFailures,
 ) {
-    let cluster = &registers.cluster;
-    let view = registers.cluster.view();
+    let RegisterService { peers, topology, .. } = registers;
+    let view = peers.view();
     let needs_epoch = pending.extract_if(.., |it| it.needs_epoch).count() > 0;
     pending.retain(|it| !failed.is_backing_off(it));
-    let reports = cluster
+    let reports = topology
         .collect_reports(pending.iter().flat_map(|acceptor| view.primaries(acceptor.group)).collect())
         .await;
     let mut reliable = reports.clone();
     reliable.retain(|node, _| !failed.sources.remove(node));
     let sources = |acceptor: &PendingAcceptor| {
-        let all = || view.primaries(acceptor.group).filter(|&it| it != cluster.me).collect();
+        let all = || view.primaries(acceptor.group).filter(|&it| it != peers.me).collect();
         let uses_all = acceptor.is_salvaged;
         without_rule!(TransferFromSealed, let uses_all = true);
         let sources = if uses_all {
             Some(all())
         } else {
             let group = acceptor.group;
-            let intact_copies = |among| view.configuration.transfer_sources(group, cluster.me, among);
+            let intact_copies = |among| view.configuration.transfer_sources(group, peers.me, among);
             let partial_copies = || view.configuration.have_all_replicas_reported(group, &reports).then(all);
             intact_copies(&reliable).or_else(|| intact_copies(&reports)).or_else(partial_copies)
         };
@@ -147,7 +147,7 @@ async fn transfer_pending(
     };
     let mut due: Vec<(PendingAcceptor, Vec<NodeId>)> = pending.iter().filter_map(sources).collect();
     while !due.is_empty() {
-        due.sort_by_key(|(acceptor, _)| cluster.is_vote_requested(acceptor.group));
+        due.sort_by_key(|(acceptor, _)| topology.is_vote_requested(acceptor.group));
         let batch = due.split_off(due.len().saturating_sub(CONCURRENT_TRANSFERS_MAX));
         let mut transferred = Vec::new();
         let outcomes =
@@ -161,10 +161,10 @@ async fn transfer_pending(
                 Err(StateTransferError::Store(_)) => {}
             }
         }
-        cluster.promote_to_acceptor(&transferred);
+        topology.promote_to_acceptor(&transferred);
         due.retain(|(_, sources)| !sources.iter().any(|it| failed.sources.contains(it)));
     }
-    if needs_epoch && let Err(error) = cluster.renew_epoch().await {
+    if needs_epoch && let Err(error) = topology.renew_epoch().await {
         tracing::debug!(reason = %error.message, "registers cannot be refilled yet");
     }
 }
@@ -178,8 +178,8 @@ async fn transfer_group(
 ) -> Result<(), StateTransferError> {
     let PendingAcceptor { group, status, is_salvaged, .. } = pending;
     let acceptor = &registers.acceptor;
-    let me = registers.cluster.me;
-    let view = registers.cluster.view();
+    let me = registers.peers.me;
+    let view = registers.peers.view();
     let mut after = None;
     loop {
         let fetches = sources.iter().map(|&source| fetch_page(registers, pending, source, after.clone()));
@@ -238,7 +238,7 @@ async fn fetch_page(
 ) -> Result<FetchRegistersResponse, StateTransferError> {
     match timeout(
         PAGE_TIMEOUT,
-        registers.cluster.fetch_registers(source, pending.group, pending.epoch_tag, after),
+        registers.topology.replica_rpc().fetch_registers(source, pending.group, pending.epoch_tag, after),
     )
     .await
     {
@@ -262,24 +262,22 @@ fn to_response(
 
 /// Drops the registers that other nodes now own. Returns false if some must be kept for now.
 async fn drop_unowned(registers: &RegisterService) -> Result<bool, WriteError> {
-    let cluster = &registers.cluster;
+    let RegisterService { peers, topology, .. } = registers;
     let acceptor = &registers.acceptor;
     let groups = acceptor.tables.groups()?;
     // The cluster did not wait for a removed node, so that node may hold the last copy. It first checks that
     // the primaries have theirs.
-    let is_removed = cluster.view().configuration.ring_status(cluster.me) == Some(RingStatus::Removed);
-    let primaries = groups
-        .iter()
-        .filter(|_| is_removed)
-        .flat_map(|&group| Vec::from_iter(cluster.view().primaries(group)));
-    let reports = cluster.collect_reports(primaries.collect()).await;
+    let is_removed = peers.view().configuration.ring_status(peers.me) == Some(RingStatus::Removed);
+    let primaries =
+        groups.iter().filter(|_| is_removed).flat_map(|&group| Vec::from_iter(peers.view().primaries(group)));
+    let reports = topology.collect_reports(primaries.collect()).await;
     let mut is_done = true;
     for group in groups {
-        let view = cluster.view();
+        let view = peers.view();
         let is_replicated = || view.configuration.catching_up(group, &reports).next().is_none();
-        match view.configuration.ring_status(cluster.me) {
+        match view.configuration.ring_status(peers.me) {
             None => {}
-            Some(_) if view.placement(group).contains(cluster.me) => {}
+            Some(_) if view.placement(group).contains(peers.me) => {}
             Some(RingStatus::Removed) if !is_replicated() => is_done = false,
             Some(RingStatus::Active | RingStatus::Leaving | RingStatus::Left | RingStatus::Removed) => {
                 acceptor.drop_group(group).await?
@@ -298,7 +296,7 @@ pub(crate) async fn serve(
     after: Option<Bytes>,
 ) -> PeerResponse {
     let fetched = match registers
-        .cluster
+        .topology
         .as_transfer_source(group, epoch_tag, || registers.acceptor.page(group, after))
     {
         Ok((status, Ok(page))) => to_response(status, page),
@@ -306,7 +304,7 @@ pub(crate) async fn serve(
         Err(rejection) => return rejection.into(),
     };
     if fetched.page.is_damaged {
-        registers.cluster.notify_possible_corruption();
+        registers.topology.notify_possible_corruption();
     }
     without_rule!(PersistBeforeReport, return PeerResponse::RegistersFetched(Box::new(fetched)));
     match registers.acceptor.tables.barrier().await {

@@ -80,8 +80,8 @@ pub(crate) async fn run(repair: Arc<RepairService>) {
         let pause = context.with_rng(|rng| interval.mul_f64(rng.random_range(0.5..1.5)));
         let Some(()) = context.run_until_cancelled(sleep(pause)).await else { return };
         let mut peers = repair_peers(&repair);
-        let view = repair.cluster.view();
-        peers.retain(|&peer| !repair.cluster.is_connection_failing(&view, peer));
+        let view = repair.peers.view();
+        peers.retain(|&peer| !repair.peers.is_connection_failing(&view, peer));
         let behind = repair.replica.first_with_missed_writes(&peers);
         let peer = behind.or_else(|| context.with_rng(|rng| peers.choose(rng).copied()));
         let Some(peer) = peer else { continue };
@@ -90,7 +90,7 @@ pub(crate) async fn run(repair: Arc<RepairService>) {
 }
 
 async fn background_round(repair: &RepairService, peer: NodeId) {
-    let name = repair.cluster.view().name(peer);
+    let name = repair.peers.view().name(peer);
     let mut report = RepairReport::default();
     let cutoff = background_cutoff(repair);
     let groups = shared_groups(repair, peer);
@@ -112,14 +112,14 @@ pub(crate) async fn repair(
     repair: &RepairService,
     scope: &RepairScope,
 ) -> Result<RepairReport, ErrorResponse> {
-    let view = repair.cluster.view();
-    if !view.configuration.is_current_member(repair.cluster.me) {
+    let view = repair.peers.view();
+    if !view.configuration.is_current_member(repair.peers.me) {
         return Err(ErrorResponse::unavailable(
             "this member is not admitted, and owns nothing: `chinwag status` says more",
         ));
     }
     let mut others: Vec<NodeId> =
-        view.configuration.current_members().filter(|&it| it != repair.cluster.me).collect();
+        view.configuration.current_members().filter(|&it| it != repair.peers.me).collect();
     if let Some(name) = &scope.with {
         others.retain(|&peer| view.name(peer) == *name);
         if others.is_empty() {
@@ -151,7 +151,7 @@ pub(crate) async fn repair(
         };
         if let Err(error) = compared {
             let partitions: BTreeSet<u16> = groups.iter().map(|group| group.partition).collect();
-            let member = repair.cluster.view().name(other);
+            let member = repair.peers.view().name(other);
             let partitions = partitions.len() as u64;
             report.failed.push(RepairFailure { member, partitions, reason: error.to_string() });
         }
@@ -162,10 +162,10 @@ pub(crate) async fn repair(
 
 /// Fails if `peer` is down or does not respond to this node.
 async fn check_reachable(repair: &RepairService, peer: NodeId) -> Result<(), RoundError> {
-    if let Some(error) = why_unreachable(&repair.cluster.view(), peer) {
+    if let Some(error) = why_unreachable(&repair.peers.view(), peer) {
         return Err(error);
     }
-    let response = timeout(PING_TIMEOUT, repair.cluster.ping(peer)).await;
+    let response = timeout(PING_TIMEOUT, repair.peers.ping(peer)).await;
     Ok(response.map_err(|_elapsed| RoundError::PingTimedOut)??)
 }
 
@@ -188,7 +188,7 @@ pub(crate) async fn handle_compare_roots(
     epoch_tag: EpochTag,
     roots: &RootHashes,
 ) -> PeerResponse {
-    let is_same_epoch = epoch_tag == repair.cluster.view().configuration.id().epoch_tag();
+    let is_same_epoch = epoch_tag == repair.peers.view().configuration.id().epoch_tag();
     without_rule!(SyncInSameEpoch, let is_same_epoch = true);
     if !is_same_epoch {
         return PeerResponse::EpochMismatch;
@@ -206,11 +206,11 @@ pub(crate) async fn handle_compare_roots(
         return PeerResponse::Failed(error.to_string());
     }
     let mut compared_clocks = ComparedClocks::new(repair);
-    let view = repair.cluster.view();
+    let view = repair.peers.view();
     let mut known = Vec::new();
     let mut unknown = Vec::new();
     let compared = roots.differing(repair.exchanges.tree_key.id(), |group| {
-        let root = if view.is_primary(group, repair.cluster.me) {
+        let root = if view.is_primary(group, repair.peers.me) {
             repair.root(group, cutoff, &mut compared_clocks)
         } else {
             None
@@ -232,22 +232,22 @@ pub(crate) async fn handle_compare_roots(
 
 /// Returns the reachable peers that share at least one replica group with this node.
 fn repair_peers(repair: &RepairService) -> Vec<NodeId> {
-    let view = repair.cluster.view();
+    let view = repair.peers.view();
     let others =
-        view.members.keys().copied().filter(|&node| node != repair.cluster.me && view.is_reachable(node));
+        view.members.keys().copied().filter(|&node| node != repair.peers.me && view.is_reachable(node));
     others.filter(|&peer| !shared_groups(repair, peer).is_empty()).collect()
 }
 
 /// Returns the replica groups of which both this node and `peer` are primaries.
 fn shared_groups(repair: &RepairService, peer: NodeId) -> Vec<ReplicaGroup> {
-    let view = repair.cluster.view();
-    groups_of(&view, repair.cluster.me).filter(|&group| view.is_primary(group, peer)).collect()
+    let view = repair.peers.view();
+    groups_of(&view, repair.peers.me).filter(|&group| view.is_primary(group, peer)).collect()
 }
 
 /// Returns every pair of a replica group that this node owns and another primary of that group.
 pub(crate) fn owned_pairs(repair: &RepairService) -> Vec<(ReplicaGroup, NodeId)> {
-    let view = repair.cluster.view();
-    let me = repair.cluster.me;
+    let view = repair.peers.view();
+    let me = repair.peers.me;
     let others = |group| view.primaries(group).filter(move |&peer| peer != me).map(move |peer| (group, peer));
     groups_of(&view, me).flat_map(others).collect()
 }
@@ -338,7 +338,7 @@ async fn find_differing(
     let digests: Vec<(ReplicaGroup, Digest)> = digests.collect();
     let roots = RootHashes::new(repair.exchanges.tree_key.id(), cutoff, salt, digests.iter().copied());
     repair.store.barrier().await?;
-    let response = timeout(PEER_TIMEOUT, repair.cluster.compare_roots(peer, roots)).await;
+    let response = timeout(PEER_TIMEOUT, repair.topology.replica_rpc().compare_roots(peer, roots)).await;
     let compared = response.map_err(|_elapsed| RoundError::TimedOut)??;
     if let RootComparison::Groups { differing, unknown } = &compared {
         let known = digests.iter().map(|(group, _)| *group).filter(|group| !unknown.contains(group));
@@ -468,8 +468,8 @@ impl RepairService {
     /// Returns the generations of the other primaries of `group`, reachable or not. Returns `None` if one of
     /// them is unknown or this node is not a primary.
     fn other_primary_generations(&self, group: ReplicaGroup) -> Option<Vec<NodeGeneration>> {
-        let view = self.cluster.view();
-        let me = self.cluster.me;
+        let view = self.peers.view();
+        let me = self.peers.me;
         if !view.is_primary(group, me) {
             return None;
         }

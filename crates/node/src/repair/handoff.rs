@@ -49,12 +49,12 @@ pub(crate) async fn run(repair: Arc<RepairService>) {
                 let failed = std::mem::take(&mut handoff.failed).pop_first();
                 failed_passes = if failed.is_some() { failed_passes + 1 } else { 0 };
                 let blocker = failed.filter(|_| failed_passes >= FAILED_PASSES_MAX);
-                let view = repair.cluster.view();
-                repair.cluster.set_move_blocker(blocker.map(|(peer, reason)| {
+                let view = repair.peers.view();
+                repair.topology.set_move_blocker(blocker.map(|(peer, reason)| {
                     format!("its exchanges with {} break off: {reason}", view.name(peer))
                 }));
                 let pause = if handoff.groups.is_empty() { IDLE } else { RETRY };
-                timeout(pause, repair.cluster.view_changed.notified()).await.ok();
+                timeout(pause, repair.peers.view_changed.notified()).await.ok();
             }
         };
     repair.context.run_until_cancelled(working).await;
@@ -80,10 +80,10 @@ struct HandoffProgress {
 impl OwnershipHandoff<'_> {
     /// Makes as much progress as possible with the reachable peers.
     async fn run_pass(&mut self) -> Result<(), WriteError> {
-        let RepairService { cluster, store, .. } = self.repair;
-        let view = cluster.view();
+        let RepairService { peers, topology, store, .. } = self.repair;
+        let view = peers.view();
         let groups: Vec<ReplicaGroup> =
-            cluster.incoming_groups(&view).into_keys().chain(cluster.outgoing_groups(&view)).collect();
+            topology.incoming_groups(&view).into_keys().chain(topology.outgoing_groups(&view)).collect();
         if groups.is_empty() {
             self.groups.clear();
             return Ok(());
@@ -92,15 +92,15 @@ impl OwnershipHandoff<'_> {
         let mut keys = 0;
         let mut bytes = 0;
         for batch in groups.chunks(BATCH_GROUPS_MIN.max(groups.len() / BATCHES)) {
-            if cluster.view().configuration.id() != view.configuration.id() {
+            if peers.view().configuration.id() != view.configuration.id() {
                 break;
             }
             let done = self.exchange(&view, batch).await;
             let synced_epoch = |&group: &ReplicaGroup| {
-                (group, view.must_keep(group, cluster.me).then(|| view.placement(group).move_epoch()))
+                (group, view.must_keep(group, peers.me).then(|| view.placement(group).move_epoch()))
             };
             store.set_synced_epoch(&done.iter().map(synced_epoch).collect::<Vec<_>>())?;
-            for group in done.into_iter().filter(|&group| !view.must_keep(group, cluster.me)) {
+            for group in done.into_iter().filter(|&group| !view.must_keep(group, peers.me)) {
                 let dropped = self.drop_group(group, view.epoch_tag(group)).await?;
                 (keys, bytes) = (keys + dropped.0, bytes + dropped.1);
             }
@@ -113,8 +113,8 @@ impl OwnershipHandoff<'_> {
 
     /// Exchanges `groups` with their primaries. Returns the groups that are finished.
     async fn exchange(&mut self, view: &ClusterView, groups: &[ReplicaGroup]) -> Vec<ReplicaGroup> {
-        let RepairService { cluster, store, .. } = self.repair;
-        let mut peers: BTreeMap<NodeId, Vec<ReplicaGroup>> = BTreeMap::new();
+        let RepairService { peers, store, .. } = self.repair;
+        let mut groups_by_peer: BTreeMap<NodeId, Vec<ReplicaGroup>> = BTreeMap::new();
         // A group without a primary cannot be handed off.
         for &group in groups.iter().filter(|&&group| view.primaries(group).next().is_some()) {
             let baseline = (view.epoch_tag(group), store.loss_count(group));
@@ -122,15 +122,17 @@ impl OwnershipHandoff<'_> {
                 self.groups
                     .insert(group, HandoffProgress { baseline, remaining: self.required_peers(view, group) });
             }
-            self.groups[&group].remaining.iter().for_each(|&peer| peers.entry(peer).or_default().push(group));
+            for &peer in &self.groups[&group].remaining {
+                groups_by_peer.entry(peer).or_default().push(group);
+            }
         }
-        for (peer, groups) in peers {
+        for (peer, groups) in groups_by_peer {
             self.repair.exchanges.throttle.yield_to_requests().await;
             let mut completed = Vec::new();
             let mut report = RepairReport::default();
             let cutoff = Cutoff::NONE;
             without_rule!(SyncWithoutCutoff, let cutoff = background_cutoff(self.repair));
-            if cluster.view().is_reachable(peer)
+            if peers.view().is_reachable(peer)
                 && !self.failed.contains_key(&peer)
                 && let Err(reason) =
                     reconcile(self.repair, peer, cutoff, &groups, &mut report, &mut completed).await
@@ -142,7 +144,7 @@ impl OwnershipHandoff<'_> {
                 self.groups.entry(group).and_modify(|it| it.remaining.retain(|&it| it != peer));
             }
         }
-        let current_view = cluster.view();
+        let current_view = peers.view();
         let is_done = |group: &ReplicaGroup, progress: &mut HandoffProgress| {
             progress.remaining.is_empty()
                 && progress.baseline == (current_view.epoch_tag(*group), store.loss_count(*group))
@@ -152,14 +154,14 @@ impl OwnershipHandoff<'_> {
 
     /// Returns the peers with which `group` must be exchanged: all other primaries, reachable or not.
     fn required_peers(&self, view: &ClusterView, group: ReplicaGroup) -> BTreeSet<NodeId> {
-        let RepairService { cluster, store, .. } = self.repair;
-        let is_primary = view.must_keep(group, cluster.me);
+        let RepairService { peers, store, .. } = self.repair;
+        let is_primary = view.must_keep(group, peers.me);
         let has_nothing = store.keys_in(group) == 0 && store.clock(group).is_empty();
         without_rule!(HandoffBeforeDrop, let has_nothing = true);
         if !is_primary && has_nothing {
             return BTreeSet::new();
         }
-        let others = view.primaries(group).filter(|&node| node != cluster.me);
+        let others = view.primaries(group).filter(|&node| node != peers.me);
         without_rule!(WaitForDownReplicas, return others.filter(|&node| view.is_reachable(node)).collect());
         without_rule!(SyncWithAll if is_primary, return others.take(1).collect());
         without_rule!(HandoffToAll if !is_primary, return others.take(1).collect());
@@ -172,7 +174,7 @@ impl OwnershipHandoff<'_> {
         let mut keys = 0;
         let mut bytes = 0;
         let mut after = None;
-        while self.repair.cluster.view().epoch_tag(group) == epoch_tag {
+        while self.repair.peers.view().epoch_tag(group) == epoch_tag {
             let began = Instant::now();
             let dropped = self.repair.store.drop_page(group, after.as_ref(), 4 * KEYS_PER_STEP)?;
             self.repair.counters.keys_dropped.add(dropped.keys);

@@ -41,25 +41,30 @@ pub(crate) async fn run(repair: Arc<RepairService>) {
     // no longer owns.
     let mut rerouted = BTreeMap::new();
     let context = &repair.context;
-    let cluster = &repair.cluster;
+    let peers = &repair.peers;
     loop {
         let pause = context.with_rng(|rng| RETRY.mul_f64(rng.random_range(0.5..1.5)));
         tokio::select! {
             biased;
             () = context.stop.cancelled() => return,
-            () = cluster.peer_returned.notified() => {}
+            () = peers.peer_returned.notified() => {}
             () = sleep(pause) => {}
         }
-        let Some(()) = context.run_until_cancelled(cluster.poll_full_peers()).await else { return };
+        let Some(()) = context.run_until_cancelled(peers.poll_full_peers()).await else { return };
         let Some(()) = context.run_until_cancelled(deliver_all(&repair, &mut rerouted)).await else { return };
     }
 }
 
 impl RepairService {
+    /// Returns true unless `node`, which may be this node, is known to reject writes.
+    fn accepts_writes(&self, node: NodeId) -> bool {
+        if node == self.peers.me { self.store.admit().is_ok() } else { !self.peers.is_full(node) }
+    }
+
     /// Returns the number of hints that can be delivered now, because their target is believed to be alive or
     /// is no longer a member.
     pub(crate) fn deliverable_hints(&self) -> u64 {
-        let view = self.cluster.view();
+        let view = self.peers.view();
         let alive = |target| {
             view.members.get(&NodeId(target)).is_some_and(|member| member.info.state == MemberState::Alive)
         };
@@ -79,11 +84,11 @@ async fn deliver_all(repair: &RepairService, rerouted: &mut BTreeMap<NodeId, Epo
     rerouted.retain(|target, _| backlogs.iter().any(|backlog| backlog.target == target.0));
     for backlog in backlogs {
         let target = NodeId(backlog.target);
-        let view = repair.cluster.view();
+        let view = repair.peers.view();
         let is_alive =
             view.members.get(&target).is_some_and(|member| member.info.state == MemberState::Alive)
-                && repair.cluster.accepts_writes(target)
-                && !repair.cluster.is_connection_failing(&view, target);
+                && repair.accepts_writes(target)
+                && !repair.peers.is_connection_failing(&view, target);
         if !is_alive && rerouted.get(&target) == Some(&view.configuration.id().epoch_tag()) {
             continue;
         }
@@ -178,9 +183,9 @@ impl HintDelivery<'_> {
     /// Delivers one hint and deletes it. Returns `Some(true)` on success, `Some(false)` if the delivery
     /// failed, and `None` if the hint must wait for its target to come back.
     async fn deliver(&self, key: &StoreKey, state: &Arc<KeyState>) -> Result<Option<bool>, DeliveryError> {
-        let cluster = &self.repair.cluster;
+        let RepairService { peers, topology, .. } = self.repair;
         let group = self.repair.store.group_of(key);
-        let view = cluster.view();
+        let view = peers.view();
         let is_primary = view.is_primary(group, self.target);
         without_rule!(RerouteHints, let is_primary = true);
         let primaries = match is_primary {
@@ -189,16 +194,19 @@ impl HintDelivery<'_> {
             false => view.primaries(group).collect(),
         };
         if primaries.is_empty()
-            || !primaries.iter().all(|&node| view.is_reachable(node) && cluster.accepts_writes(node))
+            || !primaries.iter().all(|&node| view.is_reachable(node) && self.repair.accepts_writes(node))
         {
             return Ok(Some(false));
         }
-        if primaries.contains(&cluster.me) {
+        if primaries.contains(&peers.me) {
             self.repair.replica.write(key, state, None, None).await?;
         }
-        for primary in primaries.into_iter().filter(|&it| it != cluster.me) {
-            match timeout(PEER_TIMEOUT, cluster.write(primary, view.epoch_tag(group), key.clone(), state))
-                .await
+        for primary in primaries.into_iter().filter(|&it| it != peers.me) {
+            match timeout(
+                PEER_TIMEOUT,
+                topology.replica_rpc().write(primary, view.epoch_tag(group), key.clone(), state),
+            )
+            .await
             {
                 Ok(Ok(())) => {}
                 Ok(Err(RpcError::Failed(reason))) => {

@@ -35,7 +35,7 @@ use chinwag_safety::without_rule;
 use chinwag_storage::{DotSet, NodeGeneration, Store};
 use tokio::sync::Semaphore;
 
-use crate::cluster::Cluster;
+use crate::cluster::{Peers, Topology};
 use crate::config::Config;
 use crate::context::{NodeContext, TaskGroup};
 use crate::counters::Counter;
@@ -52,7 +52,8 @@ pub(crate) struct RepairService {
     pub(crate) exchange_status: ExchangeStatus,
     config: Arc<Config>,
     context: Arc<NodeContext>,
-    cluster: Arc<Cluster>,
+    peers: Arc<Peers>,
+    topology: Arc<Topology>,
     replica: Arc<Replica>,
     store: Arc<Store>,
     exchanges: ExchangeContext,
@@ -81,15 +82,16 @@ impl RepairService {
     pub(crate) fn new(
         config: Arc<Config>,
         context: Arc<NodeContext>,
-        cluster: Arc<Cluster>,
+        topology: Arc<Topology>,
         replica: Arc<Replica>,
         store: Arc<Store>,
         tree_key: TreeKey,
         request_tasks: TaskGroup,
     ) -> Self {
+        let peers = topology.peers.clone();
         let counters = Arc::new(RepairCounters::default());
         let exchanges = ExchangeContext::new(
-            cluster.me,
+            peers.me,
             context.clone(),
             replica.clone(),
             store.clone(),
@@ -104,7 +106,8 @@ impl RepairService {
             exchange_status,
             config,
             context,
-            cluster,
+            peers,
+            topology,
             replica,
             store,
             exchanges,
@@ -132,9 +135,9 @@ impl RepairService {
         start: Option<u128>,
     ) -> Result<ExchangeOutcome, ExchangeError> {
         let _initial_copy = self.exchanges.admit(group)?;
-        let epoch_tag = self.cluster.view().epoch_tag(group);
+        let epoch_tag = self.peers.view().epoch_tag(group);
         let opening = self.exchanges.prepare(group, cutoff).await?;
-        let (reader, writer) = self.cluster.open_exchange(peer, opening.opening_frame(epoch_tag)).await?;
+        let (reader, writer) = self.peers.open_exchange(peer, opening.opening_frame(epoch_tag)).await?;
         let on_clock = |clock: &DotSet| self.record_peer_clock(group, peer, clock);
         self.exchanges.initiate(peer, opening, stream::frames(reader), writer, start, on_clock).await
     }
@@ -147,7 +150,7 @@ impl RepairService {
         writer: FrameSender,
     ) -> Option<()> {
         let on_clock = |group, epoch_tag, peer, clock: &DotSet| {
-            let agree = self.cluster.view().epoch_tag(group) == epoch_tag;
+            let agree = self.peers.view().epoch_tag(group) == epoch_tag;
             without_rule!(SyncInSameEpoch, let agree = true);
             if agree {
                 self.record_peer_clock(group, peer, clock);
@@ -171,7 +174,7 @@ impl RepairService {
     }
 
     fn generation_of(&self, peer: NodeId) -> Option<NodeGeneration> {
-        let generation = self.cluster.view().members.get(&peer)?.info.generation;
+        let generation = self.peers.view().members.get(&peer)?.info.generation;
         Some(NodeGeneration { node: peer.0, generation })
     }
 }

@@ -36,8 +36,8 @@ async fn serve(repair: &RepairService) {
             }
             groups = repair.replica.next_repair_requests() => groups,
         };
-        let view = repair.cluster.view();
-        let me = repair.cluster.me;
+        let view = repair.peers.view();
+        let me = repair.peers.me;
         for group in groups {
             for primary in view.reachable_primaries(group).into_iter().filter(|&it| it != me) {
                 // If this request is skipped, the waiting read repeats it.

@@ -40,7 +40,7 @@ pub(crate) async fn run(repair: Arc<RepairService>) {
 
 async fn recover(repair: &RepairService) -> Result<(), WriteError> {
     loop {
-        if let Some(LossRecovery { losses, commit }) = repair.cluster.recover_store()?
+        if let Some(LossRecovery { losses, commit }) = repair.topology.recover_store()?
             && commit.await.is_ok()
         {
             repair.store.finish_recovery(&losses);

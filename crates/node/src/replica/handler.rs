@@ -11,7 +11,7 @@ use chinwag_topology::EpochTag;
 use super::Replica;
 use crate::cluster::view::ClusterView;
 use crate::cluster::wire::{PeerResponse, ReadOptions};
-use crate::cluster::{Cluster, NotServingError};
+use crate::cluster::{NotServingError, Peers, Topology};
 use crate::tracer::TraceEvent;
 
 /// The reason why the local replica cannot serve a read.
@@ -26,13 +26,14 @@ pub(crate) enum ReplicaReadError {
 /// Serves the reads and writes that coordinators send to this node's replica.
 #[derive(Debug)]
 pub(crate) struct ReplicaHandler {
-    cluster: Arc<Cluster>,
+    peers: Arc<Peers>,
+    topology: Arc<Topology>,
     replica: Arc<Replica>,
 }
 
 impl ReplicaHandler {
-    pub(crate) const fn new(cluster: Arc<Cluster>, replica: Arc<Replica>) -> Self {
-        Self { cluster, replica }
+    pub(crate) const fn new(peers: Arc<Peers>, topology: Arc<Topology>, replica: Arc<Replica>) -> Self {
+        Self { peers, topology, replica }
     }
 
     /// Serves a peer's read. The response omits a state that has the coordinator's entry hash, `known_hash`.
@@ -45,14 +46,14 @@ impl ReplicaHandler {
         trace: Option<u64>,
     ) -> PeerResponse {
         let me = self.replica.me;
-        let view = self.cluster.view();
+        let view = self.peers.view();
         let as_primary = options.is_strict || options.is_session_read;
         let Some(group) = view.group_if_epoch_matches(key, epoch_tag, as_primary.then_some(me)) else {
             return PeerResponse::EpochMismatch;
         };
         if !options.is_session_read
             && known_hash.is_some_and(|hash| self.replica.store.has_only_cached_record(key, hash))
-            && self.cluster.is_complete(&view, group, options.is_strict) == Ok(true)
+            && self.topology.is_complete(&view, group, options.is_strict) == Ok(true)
         {
             self.replica.trace_message(trace, me, TraceEvent::Served);
             return PeerResponse::Same;
@@ -87,7 +88,7 @@ impl ReplicaHandler {
             (state, entry_hash, None)
         };
         // Check completeness after the read, which may have found the record corrupt.
-        if !self.cluster.is_complete(view, group, options.is_strict)? {
+        if !self.topology.is_complete(view, group, options.is_strict)? {
             return Ok((PeerResponse::Incomplete(state), None));
         }
         if options.requests_repair {
@@ -110,7 +111,7 @@ impl ReplicaHandler {
         respond: impl FnOnce(PeerResponse) + Send + 'static,
     ) {
         let me = self.replica.me;
-        let view = self.cluster.view();
+        let view = self.peers.view();
         let Some(group) = view.group_if_epoch_matches(key, epoch_tag, hint_for.is_none().then_some(me))
         else {
             return respond(PeerResponse::EpochMismatch);
@@ -121,13 +122,13 @@ impl ReplicaHandler {
         if hint_for.is_some() && !view.configuration.is_current_member(me) {
             return respond(PeerResponse::failed("it is no member, and may end at any time"));
         }
-        let cluster = self.cluster.clone();
+        let peers = self.peers.clone();
         let epoch_tag = view.epoch_tag(group);
         self.replica.write_with_callback(key, state, hint_for, trace, move |stored| {
             respond(match stored {
                 // The write may have waited for cluster time, and so may have been stored after a new primary
                 // finished streaming.
-                Ok(()) if cluster.view().epoch_tag(group) != epoch_tag => PeerResponse::EpochMismatch,
+                Ok(()) if peers.view().epoch_tag(group) != epoch_tag => PeerResponse::EpochMismatch,
                 Ok(()) => PeerResponse::Stored,
                 Err(error) => PeerResponse::Failed(error.to_string()),
             });

@@ -30,6 +30,11 @@ pub(crate) enum ReplicaWriteError {
 }
 
 impl Replica {
+    /// Fails if the store would reject a write now, for any reason.
+    pub(crate) fn admit(&self) -> Result<(), AdmissionError> {
+        self.store.admit()
+    }
+
     /// Fails if the disk is full or stalled, so that coordinators should avoid this node for writes.
     pub(super) fn check_writable(&self) -> Result<(), AdmissionError> {
         match self.store.admit() {

@@ -33,13 +33,13 @@ impl NodeService {
             planned = Some((next.as_ref().unwrap_or(newest).clone(), endangered, reports.clone()));
             Ok(next.filter(|_| !request.dry_run))
         };
-        self.cluster.decide(&mut proposal_fn).await?;
+        self.topology.decide(&mut proposal_fn).await?;
         let Some((next, endangered, reports)) = planned else { return Ok(RebalancePlan::default()) };
         let usage = reports.into_keys().map(|node| async move {
-            if node == self.cluster.me {
+            if node == self.peers.me {
                 return Some(self.storage_usage());
             }
-            timeout(PEER_TIMEOUT, self.cluster.storage_usage(node)).await.ok()?.ok()
+            timeout(PEER_TIMEOUT, self.peers.storage_usage(node)).await.ok()?.ok()
         });
         Ok(RebalancePlan {
             epoch: next.id().epoch(),
@@ -51,11 +51,13 @@ impl NodeService {
     /// Lets registers that have lost too many copies continue from the remaining state. Returns their
     /// partitions.
     pub(super) async fn salvage(&self, dry_run: bool) -> Result<Vec<u16>, ErrorResponse> {
-        let (view, reports) = self.cluster.collect_all_reports().await;
+        let (view, reports) = self.topology.collect_all_reports().await;
         let lost = view.configuration.lost_registers(&reports);
         let primaries: BTreeSet<_> = lost.iter().flat_map(|&group| view.primaries(group)).collect();
         for primary in primaries.into_iter().filter(|_| !dry_run) {
-            if !matches!(timeout(PEER_TIMEOUT, self.cluster.salvage(primary, &lost)).await, Ok(Ok(()))) {
+            if primary == self.peers.me {
+                self.topology.accept_loss(&lost);
+            } else if !matches!(timeout(PEER_TIMEOUT, self.peers.salvage(primary, &lost)).await, Ok(Ok(()))) {
                 return Err(ErrorResponse::unknown(format!(
                     "{} did not answer: ask again",
                     view.name(primary)
@@ -94,7 +96,7 @@ impl NodeService {
                 .filter(|_| bucket.kind == ConflictPolicy::Siblings),
             name: bucket.name,
         };
-        Ok(Response::Buckets(self.cluster.view().buckets()?.to_vec().into_iter().map(settings).collect()))
+        Ok(Response::Buckets(self.peers.view().buckets()?.to_vec().into_iter().map(settings).collect()))
     }
 
     pub(super) async fn create_bucket(&self, settings: &BucketSettings) -> Result<(), ErrorResponse> {
@@ -109,7 +111,7 @@ impl NodeService {
             ))),
             Some(_) | None => with_bucket(view, reports, bucket.clone()),
         };
-        self.cluster.decide(&mut proposal_fn).await
+        self.topology.decide(&mut proposal_fn).await
     }
 
     pub(super) async fn set_bucket(&self, settings: &BucketSettings) -> Result<(), ErrorResponse> {
@@ -120,7 +122,7 @@ impl NodeService {
                 with_settings(view.buckets()?.bucket(Some(&settings.name))?, settings)?,
             )
         };
-        self.cluster.decide(&mut proposal_fn).await
+        self.topology.decide(&mut proposal_fn).await
     }
 }
 

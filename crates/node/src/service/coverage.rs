@@ -110,7 +110,7 @@ impl NodeService {
         coverage: &Coverage,
         scan: impl Fn(NodeId) -> ScanRequest,
     ) -> Result<CoverageResult, ErrorResponse> {
-        let view = self.cluster.view();
+        let view = self.peers.view();
         let bucket = view.buckets()?.bucket(coverage.bucket.as_deref())?.clone();
         let consistency =
             if bucket.kind == ConflictPolicy::Register { Consistency::Quorum } else { coverage.consistency };
@@ -143,11 +143,11 @@ impl NodeService {
         bucket: &str,
         scan: ScanRequest,
     ) -> Result<(ScanResponse, Vec<u16>), ScanError> {
-        if primary == self.cluster.me {
+        if primary == self.peers.me {
             self.scan_local(view, bucket, scan).await
-        } else if view.is_reachable(primary) && self.cluster.voting_address(view, primary).is_some() {
+        } else if view.is_reachable(primary) && self.peers.voting_address(view, primary).is_some() {
             let epoch_tag = view.configuration.id().epoch_tag();
-            Ok(self.cluster.scan(primary, epoch_tag, bucket.to_owned(), scan).await?)
+            Ok(self.topology.replica_rpc().scan(primary, epoch_tag, bucket.to_owned(), scan).await?)
         } else {
             Err(ScanError::Unreachable)
         }
@@ -159,7 +159,7 @@ impl NodeService {
         bucket: &str,
         scan: ScanRequest,
     ) -> PeerResponse {
-        let view = self.cluster.view();
+        let view = self.peers.view();
         if epoch_tag != view.configuration.id().epoch_tag() {
             return PeerResponse::EpochMismatch;
         }
@@ -177,14 +177,14 @@ impl NodeService {
     ) -> Result<(ScanResponse, Vec<u16>), ScanError> {
         let bucket = view.buckets().and_then(|it| it.bucket(Some(bucket))).map_err(ScanError::Bucket)?;
         let is_complete = |group| match bucket.kind {
-            ConflictPolicy::Register => self.cluster.has_all_votes(group, view.epoch_tag(group)),
+            ConflictPolicy::Register => self.topology.has_all_votes(group, view.epoch_tag(group)),
             ConflictPolicy::Siblings | ConflictPolicy::Lww => {
-                view.is_primary(group, self.cluster.me)
-                    && self.cluster.is_complete(view, group, true) == Ok(true)
+                view.is_primary(group, self.peers.me)
+                    && self.topology.is_complete(view, group, true) == Ok(true)
             }
         };
         let incomplete = placements(view, bucket).filter(|(group, placement)| {
-            placement.read_replicas().contains(&self.cluster.me) && !is_complete(*group)
+            placement.read_replicas().contains(&self.peers.me) && !is_complete(*group)
         });
         let incomplete = incomplete.map(|(group, _)| group.partition).collect();
         let id = BucketId::of(&bucket.name);

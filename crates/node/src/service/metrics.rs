@@ -110,7 +110,7 @@ fn staleness(service: &NodeService, metrics: &mut MetricsBuilder) {
 }
 
 fn membership(service: &NodeService, metrics: &mut MetricsBuilder) {
-    let view = service.cluster.view();
+    let view = service.peers.view();
     let states = [MemberState::Alive, MemberState::Suspect, MemberState::Down, MemberState::Left];
     let members = states.map(|state| {
         let count = view.members.values().filter(|it| it.info.state == state).count();
@@ -122,13 +122,13 @@ fn membership(service: &NodeService, metrics: &mut MetricsBuilder) {
         members.into(),
     );
     let events = MemberChangeKind::ALL
-        .map(|kind| sample(&[("event", &kind.to_string())], service.cluster.changes.count(kind)));
+        .map(|kind| sample(&[("event", &kind.to_string())], service.peers.changes.count(kind)));
     metrics.counters(
         "chinwag_membership_events_total",
         "What became of members in this one's view; accused: others gave this member up, and it refuted that.",
         events.into(),
     );
-    if let Some(me) = view.members.get(&service.cluster.me) {
+    if let Some(me) = view.members.get(&service.peers.me) {
         metrics.gauge(
             "chinwag_membership_incarnation",
             "How often this member has refuted a rumour of its death since its start.",
@@ -143,9 +143,9 @@ fn clocks(service: &NodeService, metrics: &mut MetricsBuilder) {
         "Whether this member goes by a time that it agreed on with others (1), or by its own clock (0).",
         u64::from(service.context.cluster_time.agreed_ms().is_some()),
     );
-    let view = service.cluster.view();
+    let view = service.peers.view();
     let samples =
-        service.context.cluster_time.offsets_ms(service.cluster.me).into_iter().map(|(node, ahead_ms)| {
+        service.context.cluster_time.offsets_ms(service.peers.me).into_iter().map(|(node, ahead_ms)| {
             let way = if ahead_ms > 0 { "ahead" } else { "behind" };
             sample(&[("member", &view.name(node)), ("way", way)], ahead_ms.unsigned_abs())
         });
@@ -164,7 +164,7 @@ fn clocks(service: &NodeService, metrics: &mut MetricsBuilder) {
 
 async fn membership_rejections(service: &NodeService, metrics: &mut MetricsBuilder) {
     // The gossip task has already exited if the node is stopping.
-    let Some(stats) = service.cluster.gossip_stats().await else { return };
+    let Some(stats) = service.peers.gossip_stats().await else { return };
     metrics.gauge(
         "chinwag_membership_health",
         "Doubts this member has of itself, from 0 (none): it misses answers that others get.",
@@ -241,7 +241,7 @@ fn transport(service: &NodeService, metrics: &mut MetricsBuilder) {
 }
 
 fn ring(service: &NodeService, metrics: &mut MetricsBuilder) {
-    let report = service.cluster.own_report();
+    let report = service.topology.own_report();
     metrics.gauge(
         "chinwag_ring_epoch",
         "Of the newest configuration that this member knows.",
@@ -274,7 +274,7 @@ fn registers(service: &NodeService, metrics: &mut MetricsBuilder) {
     metrics.gauge(
         "chinwag_register_partitions_to_refill",
         "Partitions on whose registers this member does not vote until it has copied them.",
-        service.cluster.pending_acceptors().len() as u64,
+        service.topology.pending_acceptors().len() as u64,
     );
 }
 
@@ -298,7 +298,7 @@ fn repair(service: &NodeService, metrics: &mut MetricsBuilder) {
 }
 
 fn hints(service: &NodeService, metrics: &mut MetricsBuilder) {
-    let view = service.cluster.view();
+    let view = service.peers.view();
     let backlogs = service.store.backlogs();
     let now_ms = service.context.now_ms();
     let each = |value: &dyn Fn(&HintBacklog) -> u64| {

@@ -26,7 +26,9 @@ use chinwag_membership::KeySpace;
 use chinwag_protocol::Role;
 use chinwag_protocol::frame::{Frame, FrameReader, FrameSender};
 use chinwag_protocol::register::OperationId;
-use chinwag_protocol::wire::{ErrorResponse, LocateResponse, Request, RequestHandler, Response, RingInfo};
+use chinwag_protocol::wire::{
+    ErrorResponse, LocateResponse, MemberInfo, Request, RequestHandler, Response, RingInfo,
+};
 use chinwag_storage::Store;
 use rand::RngExt;
 use tokio::sync::oneshot;
@@ -36,7 +38,7 @@ use tracing::Instrument;
 
 use crate::buckets::ConflictPolicy;
 use crate::cluster::wire::{ForwardedPut, PeerRequest, PeerResponse};
-use crate::cluster::{Cluster, ResponseHandler, RpcError};
+use crate::cluster::{Peers, ResponseHandler, RpcError, Topology};
 use crate::config::Config;
 use crate::context::{NodeContext, TaskGroup};
 use crate::coordinator::outcomes::Responder;
@@ -54,7 +56,8 @@ pub(crate) struct NodeService {
     pub(crate) config: Arc<Config>,
     pub(crate) context: Arc<NodeContext>,
     pub(crate) store: Arc<Store>,
-    pub(crate) cluster: Arc<Cluster>,
+    pub(crate) peers: Arc<Peers>,
+    pub(crate) topology: Arc<Topology>,
     pub(crate) replica: Arc<Replica>,
     pub(crate) replica_handler: ReplicaHandler,
     pub(crate) coordinator: Arc<Coordinator>,
@@ -157,6 +160,22 @@ impl RequestHandler for NodeService {
 }
 
 impl NodeService {
+    /// Returns the member list as shown to clients, sorted by name.
+    pub(crate) fn member_infos(&self) -> Vec<MemberInfo> {
+        let view = self.peers.view();
+        let mut infos = Vec::new();
+        for (node, member) in view.listed() {
+            let refuses_writes = if node == self.peers.me {
+                self.store.admit().err().map(|error| error.to_string())
+            } else {
+                self.peers.write_rejection_reason(node)
+            };
+            infos.push(MemberInfo { refuses_writes, ..member.info.clone() });
+        }
+        infos.sort_unstable_by(|a, b| a.name.cmp(&b.name));
+        infos
+    }
+
     /// Handles a client request. Gets, puts and register operations go to the coordinator. Every other
     /// request gets its own task.
     fn handle_client_request(self: &Arc<Self>, request: Request, mut reply: ClientReply) {
@@ -209,10 +228,10 @@ impl NodeService {
             Request::Get { .. } | Request::Put { .. } | Request::Register(_) | Request::Changes(_) => {
                 Err(ErrorResponse::internal("this is no such request"))
             }
-            Request::Members => Ok(Response::Members(self.cluster.member_infos())),
+            Request::Members => Ok(Response::Members(self.member_infos())),
             Request::Ring { bucket } => self.ring_info(bucket.as_deref()).map(Response::Ring),
             Request::Locate { bucket, key } => {
-                let view = self.cluster.view();
+                let view = self.peers.view();
                 let location = view.locate(bucket.as_deref(), &key)?;
                 Ok(Response::Locate(LocateResponse {
                     position: location.key.position,
@@ -231,7 +250,7 @@ impl NodeService {
             Request::Status => Ok(self.status().await),
             Request::ChangeRing(change) => self.change_ring(&change).await.map(Response::Plan),
             Request::Recover { dry_run } => {
-                self.cluster.recover(dry_run).await?;
+                self.topology.recover(dry_run).await?;
                 Ok(self.status().await)
             }
             Request::FirstId => Ok(Response::FirstId(OperationId {
@@ -248,7 +267,7 @@ impl NodeService {
             Request::Backup { after } => self.backup(after).await,
             Request::Repair(scope) => anti_entropy::repair(&self.repair, &scope).await.map(Response::Repair),
             Request::AntiEntropy { partition } => {
-                let view = self.cluster.view();
+                let view = self.peers.view();
                 let owned = anti_entropy::owned_pairs(&self.repair);
                 let status = self.repair.exchange_status.status(owned, partition, |member| view.name(member));
                 Ok(Response::AntiEntropy(status))
@@ -256,7 +275,11 @@ impl NodeService {
             Request::Metrics => Ok(Response::Metrics(metrics::metrics(self).await)),
             Request::Watch { after, wait_ms: timeout_ms } => {
                 let timeout = Duration::from_millis(timeout_ms.into());
-                let watched = self.cluster.watch(after, timeout, &self.listeners.closing).await;
+                let watched = self
+                    .peers
+                    .changes
+                    .watch(after, timeout, &self.listeners.closing, || self.member_infos())
+                    .await;
                 Ok(Response::Watch(watched))
             }
         }
@@ -264,9 +287,9 @@ impl NodeService {
 
     /// Fails unless this node is a member, knows the newest configuration, and serves requests.
     fn check_ready(&self) -> Result<(), ErrorResponse> {
-        let view = self.cluster.view();
+        let view = self.peers.view();
         view.check_no_survivors()?;
-        if self.cluster.is_confirmed() && view.configuration.is_current_member(self.cluster.me) {
+        if self.topology.is_confirmed() && view.configuration.is_current_member(self.peers.me) {
             return Ok(());
         }
         Err(ErrorResponse::unavailable(
@@ -276,7 +299,7 @@ impl NodeService {
 
     /// Returns the read replicas of every partition of a bucket.
     fn ring_info(&self, bucket: Option<&str>) -> Result<RingInfo, ErrorResponse> {
-        let view = self.cluster.view();
+        let view = self.peers.view();
         let parameters = &self.config.parameters;
         let bucket = view.buckets()?.bucket(bucket)?;
         let n = bucket.replication_factor(parameters.n).get();

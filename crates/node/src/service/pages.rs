@@ -51,7 +51,7 @@ impl NodeService {
         let Some(target) = targets.next() else { return Ok(DumpPage { entries: Vec::new(), next: None }) };
         let after = after_key.as_ref().filter(|_| target == first);
         let page = self.store.hints(target, after, DUMP_PAGE)?;
-        let name = self.cluster.view().name(NodeId(target));
+        let name = self.peers.view().name(NodeId(target));
         let entries =
             page.states.iter().map(|(key, state)| self.entry(key, state, Some(name.clone()))).collect();
         let next = match page.next {
@@ -65,7 +65,7 @@ impl NodeService {
         let parameters = &self.config.parameters;
         let now_ms = self.context.now_ms();
         DumpEntry {
-            bucket: self.cluster.view().bucket_name(key),
+            bucket: self.peers.view().bucket_name(key),
             key: parameters.key_space.display(&key.key).into(),
             partition: parameters.partitions.of(Position(key.position)).0,
             hint_for,

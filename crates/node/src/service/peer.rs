@@ -9,6 +9,7 @@ use tracing::Instrument;
 
 use super::NodeService;
 use crate::cluster::gossip::PushPullOutcome;
+use crate::cluster::time_sync;
 use crate::cluster::wire::{ForwardedPut, PeerRequest, PeerResponse};
 use crate::coordinator::StalenessCounts;
 use crate::coordinator::outcomes::Responder;
@@ -51,7 +52,9 @@ impl NodeService {
             }
             PeerRequest::Membership(bytes) => self.handle_push_pull(bytes, reply()),
             PeerRequest::Time => {
-                self.spawn_handler(reply(), async |node| PeerResponse::Time(node.cluster.time_response()));
+                self.spawn_handler(reply(), async |node| {
+                    PeerResponse::Time(time_sync::time_response(&node.context.cluster_time, &node.peers))
+                });
             }
             PeerRequest::CheckWritable => self.spawn_handler(reply(), async |node| {
                 node.replica_handler.write_rejection().unwrap_or(PeerResponse::Stored)
@@ -63,16 +66,16 @@ impl NodeService {
             }
             PeerRequest::SyncConfiguration { version, configuration } => self
                 .spawn_handler(reply(), async move |node| {
-                    node.cluster.handle_sync_configuration(&version, configuration).await
+                    node.topology.handle_sync_configuration(&version, configuration).await
                 }),
             PeerRequest::Vote { voter, after, request } => {
                 self.spawn_handler_as(voter, reply(), async move |node| {
-                    node.cluster.vote(&after, request).await
+                    node.topology.vote(&after, request).await
                 })
             }
             PeerRequest::ReplicaClocks { member, epoch_tag, actors } => {
                 self.spawn_handler_as(member, reply(), async move |node| {
-                    node.cluster.handle_replica_clocks(epoch_tag, &actors).await
+                    node.coordinator.session_tokens.handle_replica_clocks(epoch_tag, &actors).await
                 })
             }
             PeerRequest::FetchRegisters { member, group, epoch_tag, after } => {
@@ -96,13 +99,13 @@ impl NodeService {
                 })
             }
             PeerRequest::Salvage(groups) => self.spawn_handler(reply(), async move |node| {
-                node.cluster.accept_loss(&groups);
+                node.topology.accept_loss(&groups);
                 PeerResponse::Stored
             }),
             PeerRequest::VoteWatermark { member, storage_id, at_startup, watermark } => {
                 self.spawn_handler(reply(), async move |node| {
                     PeerResponse::RolledBack(
-                        node.cluster.handle_watermark(member, storage_id, at_startup, watermark),
+                        node.topology.handle_watermark(member, storage_id, at_startup, watermark),
                     )
                 })
             }
@@ -137,7 +140,7 @@ impl NodeService {
         reply: ReplyHandle,
         handler: impl FnOnce(Arc<Self>) -> F,
     ) {
-        if addressee == self.cluster.me {
+        if addressee == self.peers.me {
             self.spawn_handler(reply, handler);
         } else {
             self.spawn_handler(reply, async |_| PeerResponse::failed("this is another member"));
@@ -146,7 +149,7 @@ impl NodeService {
 
     /// Coordinates a put on behalf of a peer that has the same configuration.
     fn handle_forwarded_put(&self, put: ForwardedPut, epoch_tag: EpochTag, reply: ReplyHandle) {
-        let view = self.cluster.view();
+        let view = self.peers.view();
         let location = view.locate(put.bucket.as_deref(), &put.key);
         let epoch_matches = location.is_ok_and(|location| view.epoch_tag(location.group) == epoch_tag);
         match self.replica_handler.write_rejection() {
@@ -160,7 +163,7 @@ impl NodeService {
     fn handle_push_pull(self: &Arc<Self>, bytes: Bytes, reply: ReplyHandle) {
         let this = self.clone();
         let task = async move {
-            match this.cluster.handle_push_pull(bytes).await {
+            match this.peers.handle_push_pull(bytes).await {
                 PushPullOutcome::Reply(bytes) => respond(reply, &PeerResponse::Membership(bytes)),
                 PushPullOutcome::NoReply => {
                     respond(reply, &PeerResponse::failed("the member is stopping or has nothing to say"));

@@ -29,15 +29,15 @@ const DETAILS_TIMEOUT: Duration = Duration::from_secs(1);
 
 impl NodeService {
     pub(super) async fn status(&self) -> Response {
-        let (view, reports) = self.cluster.collect_all_reports().await;
+        let (view, reports) = self.topology.collect_all_reports().await;
         let newest = &*view.configuration;
         let (diverged, reports) =
             reports.into_iter().partition(|(_, report)| has_diverged(newest.id(), &report.configuration_id));
         let (staleness, settings) =
             tokio::join!(biased; self.staleness(&reports), self.settings_of(&reports));
-        let clock_offsets_ms = self.context.cluster_time.skewed_offsets_ms(self.cluster.me);
+        let clock_offsets_ms = self.context.cluster_time.skewed_offsets_ms(self.peers.me);
         let snapshot = StatusSnapshot { view: &view, newest, reports, diverged, settings, clock_offsets_ms };
-        Response::Status(Box::new(snapshot.status(self.cluster.me, staleness)))
+        Response::Status(Box::new(snapshot.status(self.peers.me, staleness)))
     }
 
     /// This node's settings that should be equal on all nodes.
@@ -62,19 +62,19 @@ impl NodeService {
     /// Fetches the settings of each node in `reports` that responds in time.
     async fn settings_of(&self, reports: &NodeReports) -> BTreeMap<NodeId, NodeSettings> {
         let requests = reports.keys().map(|&node| async move {
-            if node == self.cluster.me {
+            if node == self.peers.me {
                 return Some((node, self.settings()));
             }
-            Some((node, timeout(DETAILS_TIMEOUT, self.cluster.settings(node)).await.ok()?.ok()?))
+            Some((node, timeout(DETAILS_TIMEOUT, self.peers.settings(node)).await.ok()?.ok()?))
         });
         join_all(requests).await.into_iter().flatten().collect()
     }
 
     /// Sums the staleness statistics of the nodes in `reports`.
     async fn staleness(&self, reports: &NodeReports) -> Vec<StaleReads> {
-        let others = reports.keys().filter(|&&it| it != self.cluster.me);
+        let others = reports.keys().filter(|&&it| it != self.peers.me);
         let responses =
-            join_all(others.map(|&peer| timeout(DETAILS_TIMEOUT, self.cluster.staleness(peer)))).await;
+            join_all(others.map(|&peer| timeout(DETAILS_TIMEOUT, self.peers.staleness(peer)))).await;
         let mut sums = BTreeMap::<_, FreshnessCounts>::new();
         for reads in responses
             .into_iter()

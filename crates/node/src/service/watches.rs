@@ -135,13 +135,13 @@ impl NodeService {
                 .extract_if(.., |(bucket, _), read| change_logs.head(*bucket) > Some(*read))
                 .collect();
             for ((bucket, reader), _) in due {
-                if reader == self.cluster.me {
+                if reader == self.peers.me {
                     self.watches.wake(bucket);
                 } else {
-                    let cluster = self.cluster.clone();
+                    let peers = self.peers.clone();
                     self.context
                         .tasks
-                        .spawn(async move { cluster.notify_change_log_grew(reader, bucket).await });
+                        .spawn(async move { peers.notify_change_log_grew(reader, bucket).await });
                 }
             }
         }
@@ -168,8 +168,7 @@ impl NodeService {
     fn record_some_expiries(&self) -> Result<bool, WriteError> {
         let mut has_more =
             self.store.record_expiries(self.context.now_ms().saturating_sub(EXPIRY_DELAY_MS))?;
-        for bucket in self.cluster.view().configuration.buckets().iter().filter(|bucket| bucket.ttl.is_some())
-        {
+        for bucket in self.peers.view().configuration.buckets().iter().filter(|bucket| bucket.ttl.is_some()) {
             has_more |= self.store.schedule_stored_expiries(BucketId::of(&bucket.name))?;
         }
         Ok(has_more)
@@ -186,7 +185,7 @@ impl NodeService {
         })?;
         let deadline = Instant::now() + WAIT_MAX.min(Duration::from_millis(request.wait_ms.into()));
         let bucket =
-            BucketId::of(&self.cluster.view().buckets()?.bucket(request.coverage.bucket.as_deref())?.name);
+            BucketId::of(&self.peers.view().buckets()?.bucket(request.coverage.bucket.as_deref())?.name);
         let waiting = self.watches.waiting.lock().entry(bucket).or_default().clone();
         let mut linger = LINGER;
         loop {
@@ -232,14 +231,14 @@ impl NodeService {
         let (keys, only) = match keys {
             KeySelector::Prefix(prefix) => (KeySelector::Prefix(self.stored_prefix(prefix)?), None),
             KeySelector::One(key) => {
-                let location = self.cluster.view().locate(coverage.bucket.as_deref(), key)?;
+                let location = self.peers.view().locate(coverage.bucket.as_deref(), key)?;
                 (KeySelector::One(location.key.key), Some(location.group.partition))
             }
         };
         let scan = |primary: NodeId| ScanRequest::ChangeLog {
             keys: keys.clone(),
             after: after.get(&primary.0).copied(),
-            reader: self.cluster.me,
+            reader: self.peers.me,
         };
         let result = self.coverage_query(coverage, scan).await?;
         if let Some(reason) = result.shortfall(only) {

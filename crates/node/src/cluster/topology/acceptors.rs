@@ -13,7 +13,7 @@ use chinwag_topology::{
 use parking_lot::Mutex;
 use tokio::sync::Notify;
 
-use crate::cluster::Cluster;
+use super::Topology;
 use crate::cluster::view::ClusterView;
 use crate::cluster::wire::PeerResponse;
 use crate::metadata;
@@ -65,7 +65,7 @@ pub(crate) struct PendingAcceptor {
     pub(crate) status: AcceptorStatus,
     /// See [`RegisterStore::damage_count`].
     corruption_count: u64,
-    /// Whether [`Cluster::renew_epoch`] must be called before the state transfer.
+    /// Whether [`Topology::renew_epoch`] must be called before the state transfer.
     pub(crate) needs_epoch: bool,
     /// Whether an operator has accepted the loss of state, so that any remaining copy is enough.
     pub(crate) is_salvaged: bool,
@@ -87,13 +87,13 @@ impl From<VoteRejection> for PeerResponse {
     }
 }
 
-impl Cluster {
+impl Topology {
     /// Returns this node's acceptor statuses, provided that the configuration lists this data directory and a
     /// rollback has been ruled out.
     fn verified_statuses<'a>(&self, voter_state: &'a VoterState) -> Option<&'a AcceptorStatuses> {
         let is_verified =
             voter_state.configuration.is_member_with_storage_id(self.me, voter_state.storage_id)
-                && self.topology.rollback.is_ruled_out();
+                && self.rollback.is_ruled_out();
         is_verified.then_some(&voter_state.acceptor_statuses)
     }
 
@@ -102,7 +102,7 @@ impl Cluster {
     pub(super) fn reported_statuses(&self, voter_state: &VoterState) -> Option<AcceptorStatuses> {
         let mut statuses = self.verified_statuses(voter_state)?.clone();
         for (group, _) in voter_state.configuration.register_placements() {
-            if self.topology.acceptors.status(voter_state, group) == AcceptorStatus::NoState {
+            if self.acceptors.status(voter_state, group) == AcceptorStatus::NoState {
                 statuses.demote(group);
             }
         }
@@ -117,7 +117,7 @@ impl Cluster {
         epoch_tag: EpochTag,
         vote: impl FnOnce() -> T,
     ) -> Result<(u8, T), VoteRejection> {
-        let voter_state = self.topology.voter_state.lock();
+        let voter_state = self.voter_state.lock();
         let newest = &voter_state.configuration;
         without_rule!(AcceptorChecksEpoch, let epoch_tag = newest.epoch_tag(group));
         if newest.epoch_tag(group) != epoch_tag {
@@ -128,11 +128,11 @@ impl Cluster {
             .find(|(_, node)| **node == self.me)
             .ok_or(VoteRejection::NotAcceptor)?;
         self.verified_statuses(&voter_state).ok_or(VoteRejection::NotAcceptor)?;
-        if self.topology.acceptors.status(&voter_state, group) != AcceptorStatus::Voting {
-            self.topology.acceptors.requested.lock().insert(group);
+        if self.acceptors.status(&voter_state, group) != AcceptorStatus::Voting {
+            self.acceptors.requested.lock().insert(group);
             return Err(VoteRejection::NotAcceptor);
         }
-        self.topology.rollback.due.notify_one();
+        self.rollback.due.notify_one();
         Ok((index, vote()))
     }
 
@@ -144,7 +144,7 @@ impl Cluster {
         epoch_tag: EpochTag,
         read: impl FnOnce() -> T,
     ) -> Result<(AcceptorStatus, T), VoteRejection> {
-        let voter_state = self.topology.voter_state.lock();
+        let voter_state = self.voter_state.lock();
         without_rule!(TransferFromSealed, let epoch_tag = voter_state.configuration.epoch_tag(group));
         if voter_state.configuration.epoch_tag(group) != epoch_tag {
             return Err(VoteRejection::EpochMismatch);
@@ -159,20 +159,20 @@ impl Cluster {
 
     /// Returns true if this node votes on `group` under `epoch_tag` and its disk has lost none of the votes.
     pub(crate) fn has_all_votes(&self, group: ReplicaGroup, epoch_tag: EpochTag) -> bool {
-        let voter_state = self.topology.voter_state.lock();
+        let voter_state = self.voter_state.lock();
         voter_state.configuration.epoch_tag(group) == epoch_tag
             && self.verified_statuses(&voter_state).is_some()
-            && self.topology.acceptors.status(&voter_state, group) == AcceptorStatus::Voting
+            && self.acceptors.status(&voter_state, group) == AcceptorStatus::Voting
     }
 
     /// Waits until the set of pending acceptors may have changed.
     pub(crate) async fn pending_acceptors_changed(&self) {
-        self.topology.acceptors.due.notified().await;
+        self.acceptors.due.notified().await;
     }
 
     /// Returns the replica groups for which this node is waiting to become an acceptor.
     pub(crate) fn pending_acceptors(&self) -> Vec<PendingAcceptor> {
-        let voter_state = self.topology.voter_state.lock();
+        let voter_state = self.voter_state.lock();
         voter_state
             .configuration
             .register_placements()
@@ -182,7 +182,7 @@ impl Cluster {
 
     fn pending_acceptor(&self, voter_state: &VoterState, group: ReplicaGroup) -> Option<PendingAcceptor> {
         let VoterState { configuration, acceptor_statuses, .. } = voter_state;
-        let tracker = &self.topology.acceptors;
+        let tracker = &self.acceptors;
         let status = tracker.status(voter_state, group);
         let is_acceptor = configuration.is_current_member(self.me)
             && configuration.placement(group).read_replicas().contains(&self.me);
@@ -198,7 +198,7 @@ impl Cluster {
 
     /// Returns true if this node had to reject a vote request for `group` because it is not an acceptor yet.
     pub(crate) fn is_vote_requested(&self, group: ReplicaGroup) -> bool {
-        self.topology.acceptors.requested.lock().contains(&group)
+        self.acceptors.requested.lock().contains(&group)
     }
 
     /// Has the voters decide a new epoch for all replica groups of this node. This invalidates any ballots
@@ -212,10 +212,10 @@ impl Cluster {
                 .next(&change, reports)
                 .map_err(|error| ErrorResponse::invalid(error.to_string()))
         };
-        let storage_id = self.topology.voter_state.lock().storage_id;
+        let storage_id = self.voter_state.lock().storage_id;
         self.decide(&mut proposal_fn).await?;
-        if self.topology.voter_state.lock().configuration.is_member_with_storage_id(self.me, storage_id) {
-            self.topology.acceptors.renewed.lock().extend(without_state);
+        if self.voter_state.lock().configuration.is_member_with_storage_id(self.me, storage_id) {
+            self.acceptors.renewed.lock().extend(without_state);
         }
         Ok(())
     }
@@ -223,8 +223,8 @@ impl Cluster {
     /// Promotes this node to acceptor of the replica groups in `transferred`, except those whose state has
     /// changed during the transfer.
     pub(crate) fn promote_to_acceptor(&self, transferred: &[PendingAcceptor]) {
-        let voter_state = &mut *self.topology.voter_state.lock();
-        let AcceptorTracker { registers, requested, salvaged, renewed, .. } = &self.topology.acceptors;
+        let voter_state = &mut *self.voter_state.lock();
+        let AcceptorTracker { registers, requested, salvaged, renewed, .. } = &self.acceptors;
         let mut statuses = voter_state.acceptor_statuses.clone();
         let groups = transferred
             .iter()
@@ -244,13 +244,13 @@ impl Cluster {
 
     /// Wakes the state transfer task to look for replica groups whose votes must be transferred again.
     pub(crate) fn notify_possible_corruption(&self) {
-        self.topology.acceptors.due.notify_one();
+        self.acceptors.due.notify_one();
     }
 
     /// Lets the store recover from newly detected corruption, while no vote is cast or transferred. See
     /// [`Store::recover`].
     pub(crate) fn recover_store(&self) -> Result<Option<LossRecovery>, WriteError> {
-        let _no_votes_meanwhile = self.topology.voter_state.lock();
+        let _no_votes_meanwhile = self.voter_state.lock();
         let recovery = self.store.recover();
         if !matches!(recovery, Ok(None)) {
             self.notify_possible_corruption();
@@ -261,13 +261,13 @@ impl Cluster {
     /// Records that an operator allows the replica groups `groups` to continue from whatever register state
     /// is left.
     pub(crate) fn accept_loss(&self, groups: &[ReplicaGroup]) {
-        let voter_state = self.topology.voter_state.lock();
+        let voter_state = self.voter_state.lock();
         let own = groups
             .iter()
             .copied()
             .filter(|&group| self.pending_acceptor(&voter_state, group).is_some())
             .collect();
-        *self.topology.acceptors.salvaged.lock() = own;
-        self.topology.acceptors.due.notify_one();
+        *self.acceptors.salvaged.lock() = own;
+        self.acceptors.due.notify_one();
     }
 }

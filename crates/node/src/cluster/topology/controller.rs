@@ -11,7 +11,7 @@ use chinwag_membership::{Name, NodeId, Tokens};
 use chinwag_topology::{ConfigurationChange, NodeReports, RingStatus};
 use tokio::time::Instant;
 
-use crate::cluster::Cluster;
+use super::Topology;
 use crate::cluster::view::ClusterView;
 
 /// A new node is joined only after it has been up this long, so that a node started by mistake receives no
@@ -29,25 +29,26 @@ pub(super) struct TopologyController {
 
 impl TopologyController {
     /// Proposes any change that is due, if this node is the controller. Returns true if no work is pending.
-    pub(super) async fn reconcile(&mut self, cluster: &Cluster) -> bool {
-        let view = cluster.view();
+    pub(super) async fn reconcile(&mut self, topology: &Topology) -> bool {
+        let view = topology.peers.view();
         let newest = &view.configuration;
-        if newest.voters().find(|&voter| view.is_reachable(voter)) != Some(cluster.me) {
+        if newest.voters().find(|&voter| view.is_reachable(voter)) != Some(topology.me) {
             *self = Self::default();
             return true;
         }
         let awaited = self.awaited(&view);
         let is_done = awaited.is_empty();
-        let mut reports = cluster.collect_reports(awaited.into_iter().chain(newest.voters()).collect()).await;
+        let mut reports =
+            topology.collect_reports(awaited.into_iter().chain(newest.voters()).collect()).await;
 
         reports.retain(|_, report| report.configuration_id == *newest.id());
-        if !newest.has_majority(&reports) || cluster.view().configuration.id() != newest.id() {
+        if !newest.has_majority(&reports) || topology.peers.view().configuration.id() != newest.id() {
             return false;
         }
         let change =
             ConfigurationChange { join: self.due_joins(&view, &reports), ..ConfigurationChange::default() };
         if let Ok(Some(wanted)) = newest.next(&change, &reports) {
-            cluster.propose(newest, wanted).await;
+            topology.propose(newest, wanted).await;
             return false;
         }
         let reconciled = reports.into_keys().filter(|node| !self.waiting.contains_key(node));

@@ -5,10 +5,10 @@
 //! Batches become durable in order, so nothing is acknowledged or reported under a configuration before that
 //! configuration is durable.
 //!
-//! Reading order: the `chinwag-topology` crate (the rules), this module, `propose`, `lifecycle` (bootstrap and
-//! decommission), and `controller` (automatic joins and rebalancing). `acceptors` decides when this node may
-//! vote on registers, `rollback` detects a rolled-back data directory, and `survivors` detects a cluster that
-//! was bootstrapped twice.
+//! Reading order: the `chinwag-topology` crate (the rules), this module, `propose`, `lifecycle` (bootstrap
+//! and decommission), and `controller` (automatic joins and rebalancing). `acceptors` decides when this node
+//! may vote on registers, `rollback` detects a rolled-back data directory, and `survivors` detects a cluster
+//! that was bootstrapped twice.
 
 mod acceptors;
 mod controller;
@@ -40,72 +40,18 @@ use futures_util::future::join_all;
 use parking_lot::Mutex;
 use tokio::sync::Notify;
 use tokio::time::timeout;
+use tokio_util::sync::CancellationToken;
 
-use super::Cluster;
+use super::Peers;
 use super::view::ClusterView;
 use super::wire::{PeerRequest, PeerResponse};
-use crate::context::NodeFailure;
+use crate::config::Config;
+use crate::context::{NodeContext, NodeFailure};
 use acceptors::AcceptorTracker;
 use rollback::RollbackDetector;
 
 /// The timeout of configuration sync and vote requests.
 const RPC_TIMEOUT: Duration = Duration::from_secs(2);
-
-/// This node's state for reconfiguration.
-#[derive(Debug)]
-pub(super) struct TopologyState {
-    voter_state: Mutex<VoterState>,
-    /// Whether this node has verified, since its start, that it missed no decided configuration.
-    is_confirmed: AtomicBool,
-    /// The round of this node's last ballot. The lock is held during a proposal, so that the node does not
-    /// preempt its own ballot.
-    round: tokio::sync::Mutex<u64>,
-    /// For each peer, whether the last catch-up succeeded. The inner lock is held during a catch-up, so
-    /// concurrent requests share one.
-    catching_up: Mutex<BTreeMap<NodeId, Arc<tokio::sync::Mutex<bool>>>>,
-    /// The peers whose configuration has diverged from this node's. Each is logged only once.
-    diverged_peers: Mutex<BTreeSet<NodeId>>,
-    /// See [`NodeReport::problem`].
-    trouble: Mutex<Option<String>>,
-    acceptors: AcceptorTracker,
-    rollback: RollbackDetector,
-    /// Notified when a peer turns out to follow another cluster.
-    other_cluster_seen: Notify,
-    /// Notified when the configuration should be disseminated again.
-    dissemination_due: Notify,
-    reconcile_due: Notify,
-}
-
-impl TopologyState {
-    pub(super) fn new(voter_state: VoterState, me: NodeId, store: &Store) -> Self {
-        let is_confirmed = AtomicBool::new(voter_state.configuration.current_members().eq([me]));
-        Self {
-            voter_state: Mutex::new(voter_state),
-            is_confirmed,
-            round: tokio::sync::Mutex::default(),
-            catching_up: Mutex::default(),
-            diverged_peers: Mutex::default(),
-            trouble: Mutex::default(),
-            acceptors: AcceptorTracker::new(store),
-            rollback: RollbackDetector::new(store),
-            other_cluster_seen: Notify::new(),
-            dissemination_due: Notify::new(),
-            reconcile_due: Notify::new(),
-        }
-    }
-
-    /// Wakes the lifecycle, state transfer and rollback detection tasks.
-    pub(super) fn wake(&self) {
-        self.reconcile_due.notify_one();
-        self.acceptors.due.notify_one();
-        self.rollback.due.notify_one();
-    }
-
-    /// Restarts the dissemination of this node's configuration.
-    pub(super) fn disseminate(&self) {
-        self.dissemination_due.notify_one();
-    }
-}
 
 /// The reason why this node must reject a read, whatever its replica holds.
 #[derive(Debug, PartialEq, Eq, thiserror::Error)]
@@ -118,11 +64,96 @@ pub(crate) enum NotServingError {
     Unconfirmed,
 }
 
-impl Cluster {
+/// This node's part in the agreed cluster configuration: its votes on the next configuration, its progress
+/// under the current one, and its acceptor status for registers.
+#[derive(Debug)]
+pub(crate) struct Topology {
+    /// Cancelled once this node has left or was removed, and holds no more data.
+    pub(crate) decommissioned: CancellationToken,
+    /// The peers with which configurations are decided. Their view holds the newest configuration.
+    pub(crate) peers: Arc<Peers>,
+    me: NodeId,
+    config: Arc<Config>,
+    context: Arc<NodeContext>,
+    /// The local store, which persists the voter state and knows the progress of each move.
+    store: Arc<Store>,
+    voter_state: Mutex<VoterState>,
+    /// Whether this node has verified, since its start, that it missed no decided configuration.
+    is_confirmed: AtomicBool,
+    /// The round of this node's last ballot. The lock is held during a proposal, so that the node does not
+    /// preempt its own ballot.
+    round: tokio::sync::Mutex<u64>,
+    /// For each peer, whether the last catch-up succeeded. The inner lock is held during a catch-up, so
+    /// concurrent requests share one.
+    catching_up: Mutex<BTreeMap<NodeId, Arc<tokio::sync::Mutex<bool>>>>,
+    /// The peers whose configuration has diverged from this node's. Each is logged only once.
+    diverged_peers: Mutex<BTreeSet<NodeId>>,
+    /// The reason why this node cannot make progress with a move.
+    move_blocker: Mutex<Option<String>>,
+    acceptors: AcceptorTracker,
+    rollback: RollbackDetector,
+    /// Notified when a peer turns out to follow another cluster.
+    other_cluster_seen: Notify,
+    /// Notified when the configuration should be disseminated again.
+    dissemination_due: Notify,
+    reconcile_due: Notify,
+}
+
+impl Topology {
+    /// Creates the topology from the `voter_state` that was loaded from `store`.
+    pub(crate) fn new(
+        config: Arc<Config>,
+        context: Arc<NodeContext>,
+        peers: Arc<Peers>,
+        store: Arc<Store>,
+        voter_state: VoterState,
+    ) -> Self {
+        let me = peers.me;
+        let is_confirmed = AtomicBool::new(voter_state.configuration.current_members().eq([me]));
+        Self {
+            decommissioned: CancellationToken::new(),
+            voter_state: Mutex::new(voter_state),
+            is_confirmed,
+            round: tokio::sync::Mutex::default(),
+            catching_up: Mutex::default(),
+            diverged_peers: Mutex::default(),
+            move_blocker: Mutex::default(),
+            acceptors: AcceptorTracker::new(&store),
+            rollback: RollbackDetector::new(&store),
+            other_cluster_seen: Notify::new(),
+            dissemination_due: Notify::new(),
+            reconcile_due: Notify::new(),
+            peers,
+            me,
+            config,
+            context,
+            store,
+        }
+    }
+
+    /// Wakes the lifecycle, state transfer and rollback detection tasks.
+    pub(crate) fn wake(&self) {
+        self.reconcile_due.notify_one();
+        self.acceptors.due.notify_one();
+        self.rollback.due.notify_one();
+    }
+
+    /// Restarts the dissemination of this node's configuration.
+    pub(super) fn disseminate(&self) {
+        self.dissemination_due.notify_one();
+    }
+
+    /// Replaces the view with the result of `next`, and wakes the tasks that depend on the view.
+    pub(super) fn update_view(&self, next: impl FnOnce(&ClusterView) -> ClusterView) -> Arc<ClusterView> {
+        let view = self.peers.update_view(next);
+        self.wake();
+        view
+    }
+
     /// Returns true once this node has verified that it missed no configuration, such as its own removal,
     /// while it was down.
     pub(crate) fn is_confirmed(&self) -> bool {
-        self.topology.is_confirmed.load(Relaxed)
+        self.is_confirmed.load(Relaxed)
     }
 
     /// Returns whether this node's replica of `group` is complete enough to serve reads, or the reason why
@@ -166,8 +197,8 @@ impl Cluster {
 
     /// Returns this node's report of its state. Parts of that state may not be durable yet.
     pub(crate) fn own_report(&self) -> NodeReport {
-        let voter_state = self.topology.voter_state.lock();
-        let view = self.view();
+        let voter_state = self.voter_state.lock();
+        let view = self.peers.view();
         let placement = &self.config.placement;
         NodeReport {
             storage_id: voter_state.storage_id,
@@ -181,12 +212,12 @@ impl Cluster {
             outgoing: self.outgoing_groups(&view).len() as u64,
             keys: self.store.len(),
             hints: self.store.backlogs().iter().map(|it| it.hints).sum(),
-            problem: self.trouble(),
+            problem: self.problem(),
         }
     }
 
     /// See [`NodeReport::problem`].
-    fn trouble(&self) -> Option<String> {
+    fn problem(&self) -> Option<String> {
         let corruption = self.store.last_corruption().map(|last| {
             let count = self.store.counters().corrupt_records;
             format!(
@@ -194,12 +225,8 @@ impl Cluster {
                  copied from other replicas automatically. Check the disk"
             )
         });
-        let obstacle = self
-            .store
-            .admit()
-            .err()
-            .map(|it| it.to_string())
-            .or_else(|| self.topology.trouble.lock().clone());
+        let obstacle =
+            self.store.admit().err().map(|it| it.to_string()).or_else(|| self.move_blocker.lock().clone());
         let obstacle = obstacle.map(|reason| format!("holds moves up: {reason}"));
         corruption.into_iter().chain(obstacle).reduce(|first, second| format!("{first}. It also {second}"))
     }
@@ -207,12 +234,12 @@ impl Cluster {
     /// Sets the reason why this node cannot make progress with a move, for its reports. `None` clears the
     /// reason.
     pub(crate) fn set_move_blocker(&self, reason: Option<String>) {
-        *self.topology.trouble.lock() = reason;
+        *self.move_blocker.lock() = reason;
     }
 
     /// Adopts and persists a decided configuration, if it supersedes the current one.
     fn learn(&self, decided: &Arc<ClusterConfiguration>) -> Result<(), WriteError> {
-        let mut voter_state = self.topology.voter_state.lock();
+        let mut voter_state = self.voter_state.lock();
         let Some(learned) = voter_state.after_learning(decided, self.me) else { return Ok(()) };
         let before = voter_state.configuration.clone();
         let version = decided.id();
@@ -226,7 +253,7 @@ impl Cluster {
         persist_configuration(&self.store, self.me, &before, &learned)?;
         *voter_state = learned;
         self.update_view(|view| view.with_configuration(decided.clone()));
-        self.topology.disseminate();
+        self.disseminate();
         log_changes(&before, decided);
         Ok(())
     }
@@ -242,7 +269,7 @@ impl Cluster {
         }
         self.notice_other_cluster(theirs);
         let report = Box::new(self.own_report());
-        let own = self.view().configuration.clone();
+        let own = self.peers.view().configuration.clone();
         let configuration = Some(own).filter(|own| may_be_newer(own.id(), theirs));
         without_rule!(
             PersistBeforeReport,
@@ -259,9 +286,10 @@ impl Cluster {
     async fn sync_configuration_at(&self, address: SocketAddr) -> Option<(NodeId, NodeReport)> {
         let mut offer = None;
         loop {
-            let version = self.view().configuration.id().clone();
+            let version = self.peers.view().configuration.id().clone();
             let is_last = offer.is_some();
             let response = self
+                .peers
                 .call(address, &PeerRequest::SyncConfiguration { version, configuration: offer })
                 .await
                 .ok()?;
@@ -270,10 +298,9 @@ impl Cluster {
             };
             configuration.as_ref().map(|it| self.learn(it)).transpose().ok()?;
             self.check_for_survivor(node, &report, configuration.as_deref());
-            let own = self.view().configuration.clone();
+            let own = self.peers.view().configuration.clone();
             if is_last || !may_be_newer(own.id(), &report.configuration_id) {
-                if has_diverged(own.id(), &report.configuration_id)
-                    && self.topology.diverged_peers.lock().insert(node)
+                if has_diverged(own.id(), &report.configuration_id) && self.diverged_peers.lock().insert(node)
                 {
                     tracing::warn!(%address, "a member follows another cluster: see `chinwag status`");
                 }
@@ -292,7 +319,7 @@ impl Cluster {
                 let report = self.own_report();
                 return self.store.barrier().await.ok().map(|()| report);
             }
-            let (responder, report) = self.sync_configuration_at(self.view().address(node)?).await?;
+            let (responder, report) = self.sync_configuration_at(self.peers.view().address(node)?).await?;
             (responder == node).then_some(report)
         };
         timeout(RPC_TIMEOUT, sync).await.ok()?
@@ -300,7 +327,7 @@ impl Cluster {
 
     /// Syncs configurations concurrently with all reachable nodes in `members`, and returns their reports.
     pub(crate) async fn collect_reports(&self, members: BTreeSet<NodeId>) -> NodeReports {
-        let view = self.view();
+        let view = self.peers.view();
         let reachable = members.into_iter().filter(|&it| view.is_reachable(it));
         let syncs = reachable.map(|node| async move { Some((node, self.sync_configuration(node).await?)) });
         join_all(syncs).await.into_iter().flatten().collect()
@@ -310,9 +337,9 @@ impl Cluster {
     /// meanwhile. Returns the view and the reports.
     pub(crate) async fn collect_all_reports(&self) -> (Arc<ClusterView>, NodeReports) {
         loop {
-            let view = self.view();
+            let view = self.peers.view();
             let reports = self.collect_reports(view.reachable().collect()).await;
-            if self.view().configuration.id() == view.configuration.id() {
+            if self.peers.view().configuration.id() == view.configuration.id() {
                 return (view, reports);
             }
         }
@@ -321,12 +348,12 @@ impl Cluster {
     /// Brings this node or `node`, whichever is behind, up to the newer configuration. Returns true if both
     /// then have the same one.
     pub(crate) async fn catch_up(&self, node: NodeId) -> bool {
-        let shared = self.topology.catching_up.lock().entry(node).or_default().clone();
+        let shared = self.catching_up.lock().entry(node).or_default().clone();
         let Ok(mut agree) = shared.try_lock() else { return *shared.lock().await };
         *agree = self
             .sync_configuration(node)
             .await
-            .is_some_and(|report| report.configuration_id == *self.view().configuration.id());
+            .is_some_and(|report| report.configuration_id == *self.peers.view().configuration.id());
         *agree
     }
 }

@@ -17,7 +17,7 @@ use rand::RngExt;
 use tokio::time::{Instant, sleep, timeout};
 
 use super::RPC_TIMEOUT;
-use crate::cluster::Cluster;
+use super::Topology;
 use crate::cluster::view::ClusterView;
 use crate::cluster::wire::{PeerRequest, PeerResponse};
 use crate::metadata;
@@ -32,7 +32,7 @@ const BACKOFF_MAX: Duration = Duration::from_millis(200);
 type ProposalFn<'a> =
     dyn FnMut(&ClusterView, &NodeReports) -> Result<Option<ClusterConfiguration>, ErrorResponse> + Send + 'a;
 
-impl Cluster {
+impl Topology {
     /// Handles a proposer's request. Responds once the vote is durable.
     pub(crate) async fn vote(
         &self,
@@ -40,13 +40,13 @@ impl Cluster {
         request: PaxosRequest<ProposedConfiguration>,
     ) -> PeerResponse {
         let (response, commit) = {
-            let mut voter_state = self.topology.voter_state.lock();
-            if voter_state.configuration.voters().count() > 1 && !self.topology.rollback.is_ruled_out() {
+            let mut voter_state = self.voter_state.lock();
+            if voter_state.configuration.voters().count() > 1 && !self.rollback.is_ruled_out() {
                 return PeerResponse::Failed(
                     "it has yet to check its data directory for a rollback".to_owned(),
                 );
             }
-            self.topology.rollback.due.notify_one();
+            self.rollback.due.notify_one();
             match voter_state.vote(self.me, after, request) {
                 None => return PeerResponse::EpochMismatch,
                 Some(AcceptorReply::Immediate(response)) => return PeerResponse::Voted(response),
@@ -98,9 +98,9 @@ impl Cluster {
 
     /// Runs one ballot. Returns true if the ballot decided `wanted`.
     pub(super) async fn propose(&self, newest: &ClusterConfiguration, wanted: ClusterConfiguration) -> bool {
-        let mut round = self.topology.round.lock().await;
+        let mut round = self.round.lock().await;
         *round = round.saturating_add(1);
-        let member = self.topology.voter_state.lock().storage_id;
+        let member = self.voter_state.lock().storage_id;
         let boot = self.store.identity().generation;
         let ballot = Ballot { epoch: newest.id().epoch(), round: *round, member, generation: boot };
         let wanted = Arc::new(wanted);
@@ -141,7 +141,9 @@ impl Cluster {
             if voter == self.me {
                 return Ok(self.vote(after, request).await);
             }
-            self.send_and_wait(voter, &PeerRequest::Vote { voter, after: after.clone(), request }).await
+            self.replica_rpc()
+                .send_and_wait(voter, &PeerRequest::Vote { voter, after: after.clone(), request })
+                .await
         };
         let Ok(Ok(PeerResponse::Voted(response))) = timeout(RPC_TIMEOUT, rpc).await else { return None };
         Some((voter, response))
@@ -152,7 +154,7 @@ impl Cluster {
     pub(crate) async fn recover(&self, dry_run: bool) -> Result<(), ErrorResponse> {
         let (view, reports) = self.collect_all_reports().await;
         let newest = &view.configuration;
-        let identity = self.topology.voter_state.lock().storage_id;
+        let identity = self.voter_state.lock().storage_id;
         if newest.has_majority(&reports) {
             return Err(ErrorResponse::invalid(
                 "a majority of the voters answers: there is nothing to recover",

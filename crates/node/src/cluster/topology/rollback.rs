@@ -21,7 +21,7 @@ use tokio::sync::Notify;
 use tokio::time::{sleep, timeout};
 
 use super::RPC_TIMEOUT;
-use crate::cluster::Cluster;
+use super::Topology;
 use crate::cluster::wire::{PeerRequest, PeerResponse, VoteWatermark};
 use crate::context::NodeFailure;
 use crate::metadata;
@@ -73,26 +73,26 @@ fn voting_nodes(configuration: &ClusterConfiguration) -> Vec<NodeId> {
 }
 
 /// Exchanges watermarks with peers forever, starting once this node votes on anything.
-pub(super) async fn run_detector(cluster: &Cluster) {
-    let rollback = &cluster.topology.rollback;
-    while !voting_nodes(&cluster.view().configuration).contains(&cluster.me) {
+pub(super) async fn run_detector(topology: &Topology) {
+    let rollback = &topology.rollback;
+    while !voting_nodes(&topology.peers.view().configuration).contains(&topology.me) {
         rollback.due.notified().await;
     }
     let at_startup = rollback
         .watermarks
         .lock()
-        .get(&cluster.me)
+        .get(&topology.me)
         .map_or_else(VoteWatermark::default, |(_, watermark)| *watermark);
-    while !exchange_watermarks(cluster, at_startup, at_startup).await {
+    while !exchange_watermarks(topology, at_startup, at_startup).await {
         sleep(RETRY).await;
     }
-    let generation = cluster.store.identity().generation;
+    let generation = topology.store.identity().generation;
     for watermark in (0..).map(|count| VoteWatermark { generation, count }) {
-        let storage_id = cluster.topology.voter_state.lock().storage_id;
-        if cluster.record_watermark(cluster.me, storage_id, watermark).is_ok()
-            && cluster.store.barrier().await.is_ok()
+        let storage_id = topology.voter_state.lock().storage_id;
+        if topology.record_watermark(topology.me, storage_id, watermark).is_ok()
+            && topology.store.barrier().await.is_ok()
         {
-            exchange_watermarks(cluster, at_startup, watermark).await;
+            exchange_watermarks(topology, at_startup, watermark).await;
         }
         sleep(INTERVAL).await;
         rollback.due.notified().await;
@@ -101,15 +101,19 @@ pub(super) async fn run_detector(cluster: &Cluster) {
 
 /// Sends the current watermark `watermark` and the startup watermark `at_startup` to the peers. Returns true
 /// if a rollback has been ruled out.
-async fn exchange_watermarks(cluster: &Cluster, at_startup: VoteWatermark, watermark: VoteWatermark) -> bool {
-    let view = cluster.view();
-    let storage_id = cluster.topology.voter_state.lock().storage_id;
-    let request = PeerRequest::VoteWatermark { member: cluster.me, storage_id, at_startup, watermark };
+async fn exchange_watermarks(
+    topology: &Topology,
+    at_startup: VoteWatermark,
+    watermark: VoteWatermark,
+) -> bool {
+    let view = topology.peers.view();
+    let storage_id = topology.voter_state.lock().storage_id;
+    let request = PeerRequest::VoteWatermark { member: topology.me, storage_id, at_startup, watermark };
     let others: Vec<_> =
-        voting_nodes(&view.configuration).into_iter().filter(|&node| node != cluster.me).collect();
-    let addresses = others.iter().filter_map(|&it| cluster.voting_address(&view, it));
+        voting_nodes(&view.configuration).into_iter().filter(|&node| node != topology.me).collect();
+    let addresses = others.iter().filter_map(|&it| topology.peers.voting_address(&view, it));
     let mut responses: FuturesUnordered<_> =
-        addresses.map(|address| timeout(RPC_TIMEOUT, cluster.call(address, &request))).collect();
+        addresses.map(|address| timeout(RPC_TIMEOUT, topology.peers.call(address, &request))).collect();
     let mut has_response = others.is_empty();
     while let Some(response) = timeout(CONNECT_TIMEOUT, responses.next()).await.transpose() {
         match response {
@@ -118,29 +122,29 @@ async fn exchange_watermarks(cluster: &Cluster, at_startup: VoteWatermark, water
                     has_response = true;
                     continue;
                 });
-                if let Err(error) = cluster.reset_storage_id() {
-                    cluster.context.fail(NodeFailure::Store(error.to_string()));
+                if let Err(error) = topology.reset_storage_id() {
+                    topology.context.fail(NodeFailure::Store(error.to_string()));
                 }
                 return false;
             }
             Ok(Ok(Ok(PeerResponse::RolledBack(false)))) => has_response = true,
             // The other peers are down or slow. Their responses are still processed, but voting no longer
             // waits for them.
-            Err(_elapsed) if has_response => cluster.rule_out_rollback(),
+            Err(_elapsed) if has_response => topology.rule_out_rollback(),
             _ => {}
         }
     }
     if has_response {
-        cluster.rule_out_rollback();
+        topology.rule_out_rollback();
     }
-    cluster.topology.rollback.is_ruled_out()
+    topology.rollback.is_ruled_out()
 }
 
-impl Cluster {
+impl Topology {
     /// Returns true if this node is to vote on anything and has not yet asked its peers whether its data
     /// directory was rolled back.
     pub(crate) fn is_checking_for_rollback(&self) -> bool {
-        !self.topology.rollback.is_ruled_out() && voting_nodes(&self.view().configuration).contains(&self.me)
+        !self.rollback.is_ruled_out() && voting_nodes(&self.peers.view().configuration).contains(&self.me)
     }
 
     /// Handles a peer's watermark. Returns true if the peer's directory was rolled back, and then keeps the
@@ -152,7 +156,7 @@ impl Cluster {
         at_startup: VoteWatermark,
         watermark: VoteWatermark,
     ) -> bool {
-        let known = self.topology.rollback.watermarks.lock().get(&node).copied();
+        let known = self.rollback.watermarks.lock().get(&node).copied();
         let is_ahead = |known: VoteWatermark| {
             known > watermark || known > at_startup && known.generation != watermark.generation
         };
@@ -170,14 +174,14 @@ impl Cluster {
         storage_id: StorageId,
         watermark: VoteWatermark,
     ) -> Result<(), WriteError> {
-        let mut watermarks = self.topology.rollback.watermarks.lock();
+        let mut watermarks = self.rollback.watermarks.lock();
         watermarks.insert(node, (storage_id, watermark));
         self.store.put_metadata(metadata::VOTE_WATERMARKS, &metadata::encode(&*watermarks)).map(drop)
     }
 
     fn rule_out_rollback(&self) {
-        if !self.topology.rollback.is_ruled_out.swap(true, Relaxed) {
-            self.topology.acceptors.due.notify_one();
+        if !self.rollback.is_ruled_out.swap(true, Relaxed) {
+            self.acceptors.due.notify_one();
         }
     }
 
@@ -187,11 +191,11 @@ impl Cluster {
         tracing::error!(
             "the data directory is older than other members remember it: this member does not vote until it is refilled"
         );
-        let mut voter_state = self.topology.voter_state.lock();
+        let mut voter_state = self.voter_state.lock();
         (voter_state.storage_id, voter_state.acceptor_statuses) =
             (self.context.with_rng(|rng| rng.random()), AcceptorStatuses::default());
-        self.topology.acceptors.renewed.lock().clear();
-        self.topology.wake();
+        self.acceptors.renewed.lock().clear();
+        self.wake();
         self.store.set_synced_epoch(
             &self.store.stored_groups().into_iter().map(|group| (group, None)).collect::<Vec<_>>(),
         )?;

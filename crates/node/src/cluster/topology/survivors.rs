@@ -15,7 +15,7 @@ use chinwag_topology::{ClusterConfiguration, ConfigurationId, NodeReport};
 use serde::{Deserialize, Serialize};
 use tokio::time::sleep;
 
-use crate::cluster::Cluster;
+use super::Topology;
 use crate::cluster::view::ClusterView;
 use crate::metadata;
 
@@ -51,33 +51,33 @@ pub(crate) fn remaining(mut survivors: Survivors, configuration: &ClusterConfigu
 }
 
 /// Writes the known survivors to disk if they have changed. [`watch`] repeats a write that failed.
-fn save(cluster: &Cluster) {
-    let known = cluster.view().survivors.clone();
-    if *known != load(&cluster.store)
-        && let Err(error) = cluster.store.put_metadata(metadata::SURVIVORS, &metadata::encode(&*known))
+fn save(topology: &Topology) {
+    let known = topology.peers.view().survivors.clone();
+    if *known != load(&topology.store)
+        && let Err(error) = topology.store.put_metadata(metadata::SURVIVORS, &metadata::encode(&*known))
     {
         tracing::debug!(%error, "the list of survivors was not written");
     }
 }
 
 /// Polls all nodes whenever another cluster was seen, and for as long as a survivor is known.
-pub(super) async fn watch(cluster: &Cluster) {
+pub(super) async fn watch(topology: &Topology) {
     loop {
-        if load(&cluster.store).is_empty() && cluster.view().survivors.is_empty() {
-            cluster.topology.other_cluster_seen.notified().await;
+        if load(&topology.store).is_empty() && topology.peers.view().survivors.is_empty() {
+            topology.other_cluster_seen.notified().await;
         }
-        cluster.collect_reports(cluster.view().reachable().collect()).await;
-        save(cluster);
+        topology.collect_reports(topology.peers.view().reachable().collect()).await;
+        save(topology);
         sleep(POLL_INTERVAL).await;
     }
 }
 
-impl Cluster {
+impl Topology {
     /// Starts a poll of all nodes if `theirs`, a peer's version, belongs to another cluster.
     pub(super) fn notice_other_cluster(&self, theirs: &ConfigurationId) {
-        let own = self.view().configuration.id().cluster_id();
+        let own = self.peers.view().configuration.id().cluster_id();
         if own.zip(theirs.cluster_id()).is_some_and(|(own, theirs)| own != theirs) {
-            self.topology.other_cluster_seen.notify_one();
+            self.other_cluster_seen.notify_one();
         }
     }
 
@@ -90,8 +90,8 @@ impl Cluster {
         theirs: Option<&ClusterConfiguration>,
     ) {
         self.notice_other_cluster(&report.configuration_id);
-        let storage_id = self.topology.voter_state.lock().storage_id;
-        let view = self.view();
+        let storage_id = self.voter_state.lock().storage_id;
+        let view = self.peers.view();
         let earlier = theirs.filter(|theirs| {
             let may_have_data = report.keys > 0 || theirs.register_placements().next().is_some();
             may_have_data && theirs.has_other_storage_id(self.me, storage_id)

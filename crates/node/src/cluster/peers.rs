@@ -1,0 +1,122 @@
+//! This node's peers: the current view of the cluster, and the connections to the other nodes.
+
+use std::net::SocketAddr;
+use std::sync::Arc;
+
+use chinwag_membership::NodeId;
+use chinwag_merkle::ReplicaGroup;
+use parking_lot::Mutex;
+use rand::RngExt;
+use tokio::sync::{Notify, mpsc};
+
+use super::changes::MembershipChanges;
+use super::full_disks::FullPeers;
+use super::gossip::GossipInput;
+use super::view::ClusterView;
+use crate::config::Config;
+use crate::context::NodeContext;
+use crate::counters::Counter;
+use crate::transport::data::ConnectionPool;
+
+/// The cluster as seen by this node, and the means to send requests to its peers.
+#[derive(Debug)]
+pub(crate) struct Peers {
+    pub(crate) me: NodeId,
+    /// The log of membership changes.
+    pub(crate) changes: MembershipChanges,
+    /// Notified when a peer comes back, so that its hints can be delivered.
+    pub(crate) peer_returned: Notify,
+    /// Notified when the view changes, because there may be partitions to stream in or hand off.
+    pub(crate) view_changed: Notify,
+    /// The number of RPCs sent to peers, excluding anti-entropy exchanges.
+    pub(crate) rpcs_sent: Counter,
+    /// The number of connections that peers have opened to this node.
+    pub(crate) inbound_connections: Counter,
+    pub(super) context: Arc<NodeContext>,
+    pub(super) connections: ConnectionPool,
+    pub(super) gossip: mpsc::Sender<GossipInput>,
+    view: Mutex<Arc<ClusterView>>,
+    /// The peers whose disks are full.
+    pub(super) full_peers: FullPeers,
+    /// The seed addresses known so far. `None` stands for a host name that has not been resolved.
+    seeds: Mutex<Vec<Option<SocketAddr>>>,
+}
+
+impl Peers {
+    /// Creates the peer state with the initial `view`. `gossip` sends inputs to the membership state machine.
+    pub(crate) fn new(
+        config: &Config,
+        context: Arc<NodeContext>,
+        connections: ConnectionPool,
+        gossip: mpsc::Sender<GossipInput>,
+        view: ClusterView,
+    ) -> Self {
+        let seeds =
+            config.more_seeds.then_some(None).into_iter().chain(config.seeds.iter().copied().map(Some));
+        Self {
+            me: config.name.id(),
+            seeds: Mutex::new(seeds.collect()),
+            changes: MembershipChanges::new(context.with_rng(|rng| rng.random())),
+            view_changed: Notify::new(),
+            inbound_connections: Counter::default(),
+            peer_returned: Notify::new(),
+            rpcs_sent: Counter::default(),
+            context,
+            connections,
+            gossip,
+            view: Mutex::new(Arc::new(view)),
+            full_peers: FullPeers::default(),
+        }
+    }
+
+    /// Returns an immutable snapshot of the current view.
+    pub(crate) fn view(&self) -> Arc<ClusterView> {
+        self.view.lock().clone()
+    }
+
+    /// Replaces the view with the result of `next`, and notifies `view_changed`. Other modules use
+    /// `Topology::update_view`, which also wakes the topology's tasks.
+    pub(super) fn update_view(&self, next: impl FnOnce(&ClusterView) -> ClusterView) -> Arc<ClusterView> {
+        let mut view = self.view.lock();
+        *view = Arc::new(next(&view));
+        self.view_changed.notify_one();
+        view.clone()
+    }
+
+    /// Replaces the seed list. `None` stands for a host name that has not been resolved.
+    pub(crate) fn set_seeds(&self, seeds: Vec<Option<SocketAddr>>) {
+        *self.seeds.lock() = seeds;
+    }
+
+    /// Returns true if this node's own address is the first seed.
+    pub(super) fn is_first_seed(&self) -> bool {
+        let own = self.view().address(self.me);
+        self.seeds.lock().first() == Some(&own)
+    }
+
+    /// Returns the known seeds, except this node's own address.
+    pub(super) fn other_seeds(&self) -> Vec<Option<SocketAddr>> {
+        let own = self.view().address(self.me);
+        self.seeds.lock().iter().copied().filter(|seed| *seed != own).collect()
+    }
+
+    /// Returns true if attempts to connect to `node` have been failing for a while. The attempts continue.
+    pub(crate) fn is_connection_failing(&self, view: &ClusterView, node: NodeId) -> bool {
+        node != self.me && view.address(node).is_some_and(|address| self.connections.is_failing(address))
+    }
+
+    /// Returns the address at which to request `node`'s vote, or `None` if it is not a current member or
+    /// connections to it are failing. Connection state is used because it reacts sooner than the failure
+    /// detector.
+    pub(crate) fn voting_address(&self, view: &ClusterView, node: NodeId) -> Option<SocketAddr> {
+        view.address(node)
+            .filter(|_| view.configuration.is_current_member(node) && !self.is_connection_failing(view, node))
+    }
+
+    /// Returns the reachable primaries of `group`, with those most likely to respond first.
+    pub(crate) fn primaries_by_responsiveness(&self, view: &ClusterView, group: ReplicaGroup) -> Vec<NodeId> {
+        let mut primaries = view.reachable_primaries(group);
+        primaries.sort_by_key(|&it| self.is_connection_failing(view, it));
+        primaries
+    }
+}
