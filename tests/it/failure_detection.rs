@@ -29,7 +29,7 @@ fn run_scenario(scenario: &str) -> ExperimentResults {
             anti_entropy: Some(Duration::from_secs(2)),
             read_repair: true,
             hinted_handoff: true,
-            kind: chinwag_node::ConflictPolicy::Siblings,
+            kind: chinwag_node::BucketKind::Siblings,
         },
         scenario: Scenario::load(path).unwrap(),
         workload,

@@ -21,7 +21,7 @@ const CRATE_DEPENDENCIES: &[(&str, &[&str])] = &[
     ("merkle", &[]),
     ("fuzz-net", &[]),
     ("client", &["membership", "protocol"]),
-    ("protocol", &["consensus", "membership"]),
+    ("protocol", &["consensus", "membership", "topology"]),
     ("safety", &[]),
 ];
 

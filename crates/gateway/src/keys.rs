@@ -119,7 +119,7 @@ impl BucketClient {
                 )
             })
         });
-        Ok(Self { session: session.transpose()?, client, is_register: kind == BucketKind::Register })
+        Ok(Self { session: session.transpose()?, client, is_register: kind.has_registers() })
     }
 
     fn with_session(&self, mut response: Response) -> Response {

@@ -10,7 +10,7 @@ use std::time::Duration;
 use bytes::Bytes;
 
 use chinwag_storage::{BucketId, Content};
-pub use chinwag_topology::{Bucket, ConflictPolicy};
+pub use chinwag_topology::{Bucket, BucketKind};
 
 use crate::config::{ConfigError, VALUE_BYTES_LIMIT};
 
@@ -52,12 +52,12 @@ fn validate(bucket: &Bucket) -> Result<(), InvalidBucketReason> {
         return Err(InvalidBucketReason::ValueBytes(bytes));
     }
     match (bucket.kind, bucket.siblings_max) {
-        (ConflictPolicy::Siblings, Some(0)) => Err(InvalidBucketReason::ZeroSiblingLimit),
-        (kind @ (ConflictPolicy::Lww | ConflictPolicy::Register), Some(_)) => {
+        (BucketKind::Siblings, Some(0)) => Err(InvalidBucketReason::ZeroSiblingLimit),
+        (kind @ (BucketKind::Lww | BucketKind::Register), Some(_)) => {
             Err(InvalidBucketReason::SiblingLimitUnsupported(kind))
         }
-        (ConflictPolicy::Register, None) if bucket.ttl.is_some() => Err(InvalidBucketReason::RegisterWithTtl),
-        _ => Ok(()),
+        (BucketKind::Register, None) if bucket.ttl.is_some() => Err(InvalidBucketReason::RegisterWithTtl),
+        (BucketKind::Siblings, _) | (BucketKind::Lww | BucketKind::Register, None) => Ok(()),
     }
 }
 
@@ -105,7 +105,7 @@ pub enum InvalidBucketReason {
     ZeroSiblingLimit,
     /// A sibling limit is set for a bucket kind that has no siblings.
     #[error("keys of kind {0} have no siblings: leave siblings-max out")]
-    SiblingLimitUnsupported(ConflictPolicy),
+    SiblingLimitUnsupported(BucketKind),
     /// A register bucket has a TTL. Nodes could not agree on the moment at which a value expires.
     #[error("registers go by no clock, and so do not expire: leave ttl out")]
     RegisterWithTtl,
@@ -207,7 +207,7 @@ mod tests {
             (Bucket { ttl: Some(Duration::ZERO), ..bucket() }, "[buckets.carts]: a ttl is 1ms at least"),
             (Bucket { value_bytes_max: Some(VALUE_BYTES_LIMIT + 1), ..bucket() }, "1 to 2097152"),
             (Bucket { siblings_max: Some(0), ..bucket() }, "1 at least"),
-            (Bucket { siblings_max: Some(1), kind: ConflictPolicy::Lww, ..bucket() }, "have no siblings"),
+            (Bucket { siblings_max: Some(1), kind: BucketKind::Lww, ..bucket() }, "have no siblings"),
         ] {
             assert!(error_message(bucket.clone()).contains(expected), "{}", error_message(bucket));
         }

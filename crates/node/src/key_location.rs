@@ -9,7 +9,7 @@ use chinwag_protocol::wire::{Consistency, ErrorResponse};
 use chinwag_storage::{BucketId, StoreKey};
 use chinwag_topology::ReplicaGroup;
 
-use crate::buckets::{self, Bucket, Buckets, ConflictPolicy};
+use crate::buckets::{self, Bucket, Buckets};
 
 /// A key with its bucket and replica group.
 #[derive(Debug, Clone)]
@@ -56,13 +56,15 @@ impl Buckets {
 impl KeyLocation {
     /// Fails if the key is a register, which does not support get and put.
     pub(crate) fn reject_register(self) -> Result<Self, ErrorResponse> {
-        if self.bucket.kind != ConflictPolicy::Register {
-            return Ok(self);
-        }
-        Err(ErrorResponse::wrong_kind(format!(
+        if self.bucket.kind.has_registers() { Err(self.register_error()) } else { Ok(self) }
+    }
+
+    /// Returns the error for a get or put of a key that is a register.
+    pub(crate) fn register_error(&self) -> ErrorResponse {
+        ErrorResponse::wrong_kind(format!(
             "the keys of the bucket {} are registers: use read, write and cas",
             self.bucket.name
-        )))
+        ))
     }
 
     /// Fails if `value` exceeds the bucket's size limit, or `node_limit` if the bucket has none.

@@ -40,7 +40,7 @@ mod service;
 pub mod tracer;
 mod transport;
 
-pub use buckets::{Bucket, Buckets, BucketsError, ConflictPolicy, SIBLINGS_MAX};
+pub use buckets::{Bucket, BucketKind, Buckets, BucketsError, SIBLINGS_MAX};
 pub use chinwag_membership as membership;
 pub use chinwag_storage as storage;
 pub use chinwag_topology as topology;

@@ -13,7 +13,7 @@
 use std::time::Duration;
 
 use chinwag_fuzz_net::Scenario;
-use chinwag_node::ConflictPolicy as BucketKind;
+use chinwag_node::BucketKind;
 use chinwag_observer::history::ConsistencyLevel;
 use chinwag_observer::lab::{ClusterPlan, ClusterShape, Experiment};
 use chinwag_observer::workload::{Workload, WorkloadKeys};

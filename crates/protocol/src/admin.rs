@@ -3,6 +3,7 @@
 use std::fmt;
 use std::time::Duration;
 
+pub use chinwag_topology::BucketKind;
 use serde::{Deserialize, Serialize};
 
 use crate::staleness::StaleReads;
@@ -160,17 +161,4 @@ pub struct BucketSettings {
     pub value_bytes_max: Option<usize>,
     /// The maximum number of siblings that a put may leave.
     pub siblings_max: Option<usize>,
-}
-
-/// How a bucket resolves concurrent writes to a key.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
-#[serde(rename_all = "kebab-case")]
-#[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
-pub enum BucketKind {
-    /// Concurrent writes are kept as siblings until a write whose causal context covers them replaces them.
-    Siblings,
-    /// The last writer wins, by the timestamps that the nodes assign.
-    Lww,
-    /// Each key is a linearizable register: a majority of its replicas agrees on the order of writes.
-    Register,
 }

@@ -22,8 +22,7 @@ use chinwag_safety::without_rule;
 use serde::{Deserialize, Serialize};
 
 use crate::{
-    ClusterConfiguration, ConflictPolicy, Epoch, MovePhase, NodeReport, NodeReports, Placement, ReplicaGroup,
-    StorageId,
+    ClusterConfiguration, Epoch, MovePhase, NodeReport, NodeReports, Placement, ReplicaGroup, StorageId,
 };
 use chinwag_membership::NodeId;
 
@@ -162,8 +161,7 @@ impl ClusterConfiguration {
     /// Returns true if a register bucket has the replication factor of this replica group.
     pub fn has_registers(&self, group: ReplicaGroup) -> bool {
         self.buckets.iter().any(|bucket| {
-            bucket.kind == ConflictPolicy::Register
-                && bucket.replication_factor(self.parameters.n).get() == group.n
+            bucket.kind.has_registers() && bucket.replication_factor(self.parameters.n).get() == group.n
         })
     }
 
@@ -318,7 +316,7 @@ impl ClusterConfiguration {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::{Bucket, ChangeError, ConfigurationChange};
+    use crate::{Bucket, BucketKind, ChangeError, ConfigurationChange};
     use chinwag_membership::{
         ClusterParameters, KeySpace, Name, Partitioner, Partitions, ReplicationFactor, Tokens,
     };
@@ -341,7 +339,7 @@ mod tests {
     /// Returns a cluster of `nodes` with a register bucket, and reports in which each node is a voting
     /// acceptor.
     fn cluster(nodes: &str) -> (ClusterConfiguration, NodeReports) {
-        let bucket = Bucket { kind: ConflictPolicy::Register, ..Bucket::new("registers") };
+        let bucket = Bucket { kind: BucketKind::Register, ..Bucket::new("registers") };
         let members = nodes.chars().map(|node| (name(node), Tokens::default()));
         let configuration = ClusterConfiguration::from_member_list(parameters(), vec![bucket], members);
         let empty = ClusterConfiguration::empty(parameters());

@@ -37,7 +37,7 @@ mod tests;
 mod voters;
 
 pub use acceptors::{AcceptorStatus, AcceptorStatuses, RangeCopy};
-pub use bucket::{Bucket, ConflictPolicy};
+pub use bucket::{Bucket, BucketKind};
 pub use change::{ChangeError, ConfigurationChange, NodeReport, NodeReports};
 pub use chinwag_merkle::ReplicaGroup;
 pub use configuration::{ClusterConfiguration, ConfiguredMember, RingStatus, StorageId};

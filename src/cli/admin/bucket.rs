@@ -3,6 +3,7 @@
 use std::time::Duration;
 
 use chinwag_client::admin::{BucketKind, BucketSettings};
+use clap::builder::{PossibleValuesParser, TypedValueParser};
 use serde_json::{Value as Json, json};
 
 use crate::cli::connection::{ConnectionArgs, OutputArgs};
@@ -22,8 +23,8 @@ pub(crate) enum BucketCommand {
     Create {
         /// How concurrent writes are handled: `siblings` keeps all of them, `lww` keeps the last one
         /// (last-writer-wins), and `register` makes each key linearizable [default: siblings]
-        #[arg(long, value_parser = ["siblings", "lww", "register"])]
-        kind: Option<String>,
+        #[arg(long, value_parser = bucket_kind_parser())]
+        kind: Option<BucketKind>,
         /// Replication factor, from 1 to 7 [default: the cluster's replication factor]
         #[arg(long)]
         n: Option<u8>,
@@ -89,18 +90,20 @@ impl BucketLimitArgs {
     }
 }
 
+/// Returns the parser of the `--kind` flag.
+pub(crate) fn bucket_kind_parser() -> impl TypedValueParser<Value = BucketKind> {
+    PossibleValuesParser::new(BucketKind::ALL.map(BucketKind::name)).try_map(|name| {
+        BucketKind::ALL.into_iter().find(|kind| kind.name() == name).ok_or("unknown bucket kind")
+    })
+}
+
 impl BucketCommand {
     pub(crate) async fn run(self) -> Result<Exit, CliError> {
         let (Self::Create { asking, .. } | Self::Set { asking, .. } | Self::List(asking)) = &self;
         let client = asking.connection.client()?;
         let buckets = match &self {
             Self::Create { kind, n, limits, .. } => {
-                let kind = kind.as_deref().map(|kind| match kind {
-                    "lww" => BucketKind::Lww,
-                    "register" => BucketKind::Register,
-                    _ => BucketKind::Siblings,
-                });
-                client.create_bucket(BucketSettings { kind, n: *n, ..limits.settings() }).await
+                client.create_bucket(BucketSettings { kind: *kind, n: *n, ..limits.settings() }).await
             }
             Self::Set { limits, .. } => client.set_bucket(limits.settings()).await,
             Self::List(_) => client.buckets().await,

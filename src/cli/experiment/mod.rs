@@ -32,7 +32,7 @@ use std::time::{Duration, Instant, SystemTime};
 
 use chinwag_fuzz_net::{Scenario, ScenarioError, ScenarioLoadError};
 use chinwag_node::runtime::SystemClock;
-use chinwag_node::{ConflictPolicy, WallClock};
+use chinwag_node::{BucketKind, WallClock};
 use chinwag_observer::failure_detection::FailureDetectorStats;
 use chinwag_observer::history::History;
 use chinwag_observer::lab::{
@@ -50,6 +50,7 @@ use self::display::{ExperimentDisplay, ProgressMode};
 use self::repair_args::RepairArgs;
 use self::runs::{DEFAULT_RUNS_DIRECTORY, RunFile};
 use self::workload::{WorkloadArgs, WorkloadArgsError};
+use crate::cli::admin::bucket::bucket_kind_parser;
 use crate::cli::failure::{Diagnostic, Exit};
 use crate::cli::output;
 use crate::cli::signals::shutdown_signal;
@@ -68,20 +69,12 @@ pub(crate) struct ExperimentArgs {
     ///
     /// With `register`, a write that is based on an earlier read is a compare-and-set, and the history must
     /// be linearizable.
-    #[arg(long, value_name = "KIND", value_enum, default_value_t = BucketKindArg::Siblings)]
-    kind: BucketKindArg,
+    #[arg(long, value_name = "KIND", value_parser = bucket_kind_parser(), default_value_t)]
+    kind: BucketKind,
 
     /// Directory in which each run creates a subdirectory for its results
     #[arg(long, help_heading = "Results", value_name = "DIR", default_value = DEFAULT_RUNS_DIRECTORY)]
     out: PathBuf,
-}
-
-/// The values of `--kind`: the kind of bucket that an experiment uses.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, clap::ValueEnum)]
-enum BucketKindArg {
-    Siblings,
-    Lww,
-    Register,
 }
 
 /// An experiment could not be set up or completed.
@@ -131,13 +124,12 @@ impl ExperimentArgs {
         let scenario = scenario.with_nemesis(seed, names.iter().map(|name| name.as_str()));
         scenario.check_nodes(names.iter().map(|name| name.as_str()))?;
         let kind = match (self.kind, self.settings.is_register_workload()) {
-            (BucketKindArg::Siblings, false) => ConflictPolicy::Siblings,
-            (BucketKindArg::Lww, false) => ConflictPolicy::Lww,
-            (BucketKindArg::Lww, true) => return Err(WorkloadArgsError::NotForRegisters("--kind lww").into()),
-            (BucketKindArg::Register, _) | (BucketKindArg::Siblings, true) => ConflictPolicy::Register,
+            (BucketKind::Siblings, false) => BucketKind::Siblings,
+            (BucketKind::Lww, false) => BucketKind::Lww,
+            (BucketKind::Lww, true) => return Err(WorkloadArgsError::NotForRegisters("--kind lww").into()),
+            (BucketKind::Register, _) | (BucketKind::Siblings, true) => BucketKind::Register,
         };
-        let settings =
-            if kind == ConflictPolicy::Register { &self.settings.for_registers()? } else { &self.settings };
+        let settings = if kind.has_registers() { &self.settings.for_registers()? } else { &self.settings };
         let keys = settings.initial_keys(topology);
         let workload = settings.workload(topology, seed)?;
         let mut configuration = json!({
@@ -154,7 +146,7 @@ impl ExperimentArgs {
             configuration[name] = value;
         }
         let mut cluster = self.repairs.cluster(topology);
-        if kind != ConflictPolicy::Siblings {
+        if kind != BucketKind::default() {
             (configuration["kind"], cluster.kind) = (json!(kind), kind);
         }
         Ok(Experiment { cluster, scenario, workload, keys, seed, configuration })
@@ -168,9 +160,9 @@ impl ExperimentArgs {
     /// Returns the command-line flags that reproduce these settings.
     pub(crate) fn flags(&self) -> String {
         let kind = match self.kind {
-            BucketKindArg::Siblings => "",
-            BucketKindArg::Lww => " --kind lww",
-            BucketKindArg::Register => " --kind register",
+            BucketKind::Siblings => "",
+            BucketKind::Lww => " --kind lww",
+            BucketKind::Register => " --kind register",
         };
         self.settings.flags() + &self.repairs.flags() + kind
     }

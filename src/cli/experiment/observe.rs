@@ -4,7 +4,6 @@ use std::ops::RangeInclusive;
 use std::path::{Path, PathBuf};
 
 use chinwag_fuzz_net::Scenario;
-use chinwag_node::ConflictPolicy;
 use chinwag_observer::failure_detection::FailureDetectorStats;
 use chinwag_observer::invariants::InvariantViolation;
 use chinwag_observer::lab::{ClusterShape, Experiment, ExperimentError, ExperimentResults, HistoryStorage};
@@ -126,7 +125,7 @@ impl ObserveCommand {
         }
         let mut experiment = self.load.experiment(self.topology(&scenario), scenario, seed)?;
         if let Some(store) = &self.store {
-            if experiment.cluster.kind == ConflictPolicy::Register {
+            if experiment.cluster.kind.has_registers() {
                 return Err(ExperimentCommandError::StoreRegisters.into());
             }
             describe_store(store, &mut experiment.configuration);

@@ -15,7 +15,6 @@ use super::pending::{CoordinatedRequest, PendingGet, RequestKind, WaitingClient}
 use super::session::SessionRead;
 use super::session_tokens::check_token_size;
 use super::{Coordinator, deadline, names};
-use crate::buckets::ConflictPolicy;
 use crate::cluster::view::{ClusterView, ReplicaTarget};
 use crate::key_location::KeyLocation;
 
@@ -148,9 +147,10 @@ impl Coordinator {
     /// Seals the causal context for the client. The context is empty in last-writer-wins and register
     /// buckets, which do not use one.
     pub(super) fn seal_context(&self, location: &KeyLocation, context: &DotSet) -> Bytes {
-        match location.bucket.kind {
-            ConflictPolicy::Siblings => self.context_key.seal(context, &location.key),
-            ConflictPolicy::Lww | ConflictPolicy::Register => Bytes::new(),
+        if location.bucket.kind.has_siblings() {
+            self.context_key.seal(context, &location.key)
+        } else {
+            Bytes::new()
         }
     }
 

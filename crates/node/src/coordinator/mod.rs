@@ -35,7 +35,6 @@ use parking_lot::Mutex;
 use tokio::sync::{Notify, Semaphore};
 use tokio::time::{Instant, sleep_until};
 
-use crate::buckets::ConflictPolicy;
 use crate::cluster::view::{ClusterView, PerReplica, PreferenceList, ReplicaTarget};
 use crate::cluster::wire::{PeerRequest, PeerResponse};
 use crate::cluster::{Feature, PEER_TIMEOUT, Peers, ResponseHandler, RpcError, Topology};
@@ -170,7 +169,7 @@ impl Coordinator {
         let mut actions = CoordinatorActions::new();
         let context = CoordinatorContext {
             max_timestamp: &|location| {
-                (location.bucket.kind == ConflictPolicy::Lww).then(|| self.replica.max_timestamp())?
+                location.bucket.kind.uses_timestamps().then(|| self.replica.max_timestamp())?
             },
             accepts_writes: &|node| self.accepts_writes(node),
             now: &Instant::now,

@@ -17,7 +17,7 @@ use super::pending::{CoordinatedRequest, PendingPut, RequestKind, WaitingClient,
 use super::quorum::WriteQuorum;
 use super::session_tokens::check_token_size;
 use super::{Coordinator, deadline, names, quorum_unavailable};
-use crate::buckets::ConflictPolicy;
+use crate::buckets::BucketKind;
 use crate::cluster::RpcError;
 use crate::cluster::view::{ClusterView, PerReplica, ReplicaTarget};
 use crate::cluster::wire::ForwardedPut;
@@ -101,25 +101,27 @@ impl Coordinator {
         let location = view.locate(put.bucket.as_deref(), &put.key)?.reject_register()?;
         location.required_replicas(put.options.consistency)?;
         location.check_value(put.value.as_ref(), self.config.limits.value_bytes)?;
-        let context = match &put.context {
-            Some(_) if location.bucket.kind == ConflictPolicy::Lww => {
-                return Err(ErrorResponse::wrong_kind(format!(
-                    "the last writer wins in the bucket {}, whatever it has seen: give no context",
-                    location.bucket.name
-                )));
-            }
-            Some(sealed) => {
-                let opened = self.context_key.open(sealed, &location.key);
-                opened.map_err(|error| ErrorResponse::invalid(error.to_string()))?
-            }
-            None if put.value.is_none() && location.bucket.kind == ConflictPolicy::Siblings => {
-                return Err(ErrorResponse::wrong_kind(
-                    "a delete needs the context of what it deletes: get the key first",
-                ));
-            }
-            None => DotSet::default(),
-        };
+        let context = self.open_context(&location, put)?;
         Ok((location, context))
+    }
+
+    /// Unseals a put's causal context. Fails if the bucket's kind forbids a context or requires one.
+    fn open_context(&self, location: &KeyLocation, put: &ForwardedPut) -> Result<DotSet, ErrorResponse> {
+        match (location.bucket.kind, &put.context) {
+            (BucketKind::Siblings, Some(sealed)) => {
+                let opened = self.context_key.open(sealed, &location.key);
+                opened.map_err(|error| ErrorResponse::invalid(error.to_string()))
+            }
+            (BucketKind::Siblings, None) if put.value.is_none() => Err(ErrorResponse::wrong_kind(
+                "a delete needs the context of what it deletes: get the key first",
+            )),
+            (BucketKind::Siblings | BucketKind::Lww, None) => Ok(DotSet::default()),
+            (BucketKind::Lww, Some(_)) => Err(ErrorResponse::wrong_kind(format!(
+                "the last writer wins in the bucket {}, whatever it has seen: give no context",
+                location.bucket.name
+            ))),
+            (BucketKind::Register, _) => Err(location.register_error()),
+        }
     }
 
     /// Rejects a put that has passed validation. An `Invalid` error at this stage means too many siblings,
@@ -227,7 +229,7 @@ impl Coordinator {
     /// Returns true if this node can timestamp a write to the key. Only last-writer-wins buckets need cluster
     /// time.
     fn knows_time(&self, location: &KeyLocation) -> bool {
-        location.bucket.kind != ConflictPolicy::Lww || self.context.cluster_time.is_ready()
+        !location.bucket.kind.uses_timestamps() || self.context.cluster_time.is_ready()
     }
 
     /// Waits until this node can timestamp a write to the key, for at most `CLUSTER_TIME_TIMEOUT`.
@@ -307,8 +309,8 @@ impl Coordinator {
             self.replica.observe_timestamp(timestamp);
         }
         let dependencies = match location.bucket.kind {
-            ConflictPolicy::Lww => session.lww_dependencies(location.group),
-            ConflictPolicy::Siblings | ConflictPolicy::Register => session.dependencies(),
+            BucketKind::Lww => session.lww_dependencies(location.group),
+            BucketKind::Siblings | BucketKind::Register => session.dependencies(),
         };
         let written = self.replica.put(location, context, put.value, dependencies)?;
         for version in written.state.siblings().iter().filter(|sibling| sibling.dot == written.dot) {

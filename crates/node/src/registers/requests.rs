@@ -12,7 +12,6 @@ use chinwag_protocol::wire::{ErrorResponse, Response};
 use chinwag_storage::RegisterKey;
 
 use super::RegisterService;
-use crate::buckets::ConflictPolicy;
 use crate::cluster::view::ClusterView;
 use crate::coordinator::session::ActiveSession;
 use crate::coordinator::session_tokens::check_token_size;
@@ -52,7 +51,7 @@ impl RegisterService {
     ) -> Result<(RegisterKey, Option<Box<ActiveSession>>), ErrorResponse> {
         let view = self.peers.view();
         let location = view.locate(request.bucket.as_deref(), &request.key)?;
-        if location.bucket.kind != ConflictPolicy::Register {
+        if !location.bucket.kind.has_registers() {
             return Err(ErrorResponse::wrong_kind(format!(
                 "the bucket {} is of kind {}: use get and put, or a bucket made with `chinwag bucket create NAME --kind register`",
                 location.bucket.name, location.bucket.kind

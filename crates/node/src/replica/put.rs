@@ -5,7 +5,7 @@ use chinwag_protocol::wire::ErrorResponse;
 use chinwag_storage::{DotSet, KeyState, NewVersion, StorePutResult, WriteError};
 
 use super::Replica;
-use crate::buckets::{ConflictPolicy, SIBLINGS_MAX, content};
+use crate::buckets::{BucketKind, SIBLINGS_MAX, content};
 use crate::config::VALUE_BYTES_LIMIT;
 use crate::key_location::KeyLocation;
 
@@ -26,19 +26,25 @@ impl Replica {
         let now_ms = self.context.cluster_time.now_ms();
         let version =
             NewVersion { content: content(&location.bucket, value, self.context.now_ms()), dependencies };
-        if location.bucket.kind == ConflictPolicy::Siblings {
-            let value_bytes = version.content.value_bytes();
-            let check = |state: &KeyState| check_siblings(location, state, context, value_bytes);
-            let written = self.store.put_if(&location.key, context, version, now_ms, check);
-            let written = written.map_err(|error| cannot_write(&error))??;
-            self.record_sibling_count(&location.bucket.name, written.state.siblings().len());
-            return Ok(written);
+        match location.bucket.kind {
+            BucketKind::Siblings => {
+                let value_bytes = version.content.value_bytes();
+                let check = |state: &KeyState| check_siblings(location, state, context, value_bytes);
+                let written = self.store.put_if(&location.key, context, version, now_ms, check);
+                let written = written.map_err(|error| cannot_write(&error))??;
+                self.record_sibling_count(&location.bucket.name, written.state.siblings().len());
+                Ok(written)
+            }
+            BucketKind::Lww => {
+                let written =
+                    self.store.put_lww(&location.key, version).map_err(|error| cannot_write(&error))?;
+                if let Some(timestamp) = written.state.timestamp() {
+                    self.hlc.observe(timestamp);
+                }
+                Ok(written)
+            }
+            BucketKind::Register => Err(location.register_error()),
         }
-        let written = self.store.put_lww(&location.key, version).map_err(|error| cannot_write(&error))?;
-        if let Some(timestamp) = written.state.timestamp() {
-            self.hlc.observe(timestamp);
-        }
-        Ok(written)
     }
 
     /// Records a key's sibling count, and warns the first time that any key reaches

@@ -5,14 +5,14 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use chinwag_membership::{Name, ReplicationFactor};
-use chinwag_protocol::admin::{BucketKind, BucketSettings, MemberMove, RebalancePlan, RingChange};
+use chinwag_protocol::admin::{BucketSettings, MemberMove, RebalancePlan, RingChange};
 use chinwag_protocol::wire::{ErrorResponse, Response};
 use chinwag_topology::{ChangeError, ClusterConfiguration, ConfigurationChange, NodeReports};
 use futures_util::future::join_all;
 use tokio::time::timeout;
 
 use super::NodeService;
-use crate::buckets::{Bucket, Buckets, ConflictPolicy, SIBLINGS_MAX};
+use crate::buckets::{Bucket, Buckets, SIBLINGS_MAX};
 use crate::cluster::PEER_TIMEOUT;
 use crate::cluster::view::ClusterView;
 use crate::cluster::wire::StorageUsage;
@@ -82,18 +82,11 @@ impl NodeService {
 
     pub(super) fn buckets(&self) -> Result<Response, ErrorResponse> {
         let settings = |bucket: Bucket| BucketSettings {
-            kind: Some(match bucket.kind {
-                ConflictPolicy::Siblings => BucketKind::Siblings,
-                ConflictPolicy::Lww => BucketKind::Lww,
-                ConflictPolicy::Register => BucketKind::Register,
-            }),
+            kind: Some(bucket.kind),
             n: Some(bucket.replication_factor(self.config.parameters.n).get()),
             ttl: bucket.ttl,
             value_bytes_max: bucket.value_bytes_max.or(Some(self.config.limits.value_bytes)),
-            siblings_max: bucket
-                .siblings_max
-                .or(Some(SIBLINGS_MAX))
-                .filter(|_| bucket.kind == ConflictPolicy::Siblings),
+            siblings_max: bucket.siblings_max.or(Some(SIBLINGS_MAX)).filter(|_| bucket.kind.has_siblings()),
             name: bucket.name,
         };
         Ok(Response::Buckets(self.peers.view().buckets()?.to_vec().into_iter().map(settings).collect()))
@@ -197,11 +190,7 @@ fn plan_moves(next: &ClusterConfiguration, usage: impl Iterator<Item = StorageUs
 fn with_settings(bucket: &Bucket, settings: &BucketSettings) -> Result<Bucket, ErrorResponse> {
     Ok(Bucket {
         name: bucket.name.clone(),
-        kind: settings.kind.map_or(bucket.kind, |kind| match kind {
-            BucketKind::Siblings => ConflictPolicy::Siblings,
-            BucketKind::Lww => ConflictPolicy::Lww,
-            BucketKind::Register => ConflictPolicy::Register,
-        }),
+        kind: settings.kind.unwrap_or(bucket.kind),
         n: settings.n.map(ReplicationFactor::new).transpose().map_err(invalid)?.or(bucket.n),
         ttl: settings.ttl.or(bucket.ttl).filter(|it| !it.is_zero()),
         value_bytes_max: settings.value_bytes_max.or(bucket.value_bytes_max),

@@ -16,7 +16,7 @@ use futures_util::future::join_all;
 use tokio::time::timeout;
 
 use super::NodeService;
-use crate::buckets::{Bucket, ConflictPolicy};
+use crate::buckets::{Bucket, BucketKind};
 use crate::cluster::RpcError;
 use crate::cluster::view::ClusterView;
 use crate::cluster::wire::{PeerResponse, ScanRequest, ScanResponse};
@@ -113,7 +113,7 @@ impl NodeService {
         let view = self.peers.view();
         let bucket = view.buckets()?.bucket(coverage.bucket.as_deref())?.clone();
         let consistency =
-            if bucket.kind == ConflictPolicy::Register { Consistency::Quorum } else { coverage.consistency };
+            if bucket.kind.has_registers() { Consistency::Quorum } else { coverage.consistency };
         let required = required_replicas(
             consistency,
             bucket.replication_factor(self.config.parameters.n).get(),
@@ -177,8 +177,8 @@ impl NodeService {
     ) -> Result<(ScanResponse, Vec<u16>), ScanError> {
         let bucket = view.buckets().and_then(|it| it.bucket(Some(bucket))).map_err(ScanError::Bucket)?;
         let is_complete = |group| match bucket.kind {
-            ConflictPolicy::Register => self.topology.has_all_votes(group, view.epoch_tag(group)),
-            ConflictPolicy::Siblings | ConflictPolicy::Lww => {
+            BucketKind::Register => self.topology.has_all_votes(group, view.epoch_tag(group)),
+            BucketKind::Siblings | BucketKind::Lww => {
                 view.is_primary(group, self.peers.me)
                     && self.topology.is_complete(view, group, true) == Ok(true)
             }

@@ -7,7 +7,6 @@ use chinwag_protocol::wire::ErrorResponse;
 use chinwag_storage::IndexPage;
 
 use super::NodeService;
-use crate::buckets::ConflictPolicy;
 use crate::cluster::wire::{ScanRequest, ScanResponse};
 
 impl NodeService {
@@ -36,7 +35,7 @@ impl NodeService {
                 .collect(),
             next: next.map(|key| self.client_key(key)),
             incomplete: result.shortfall(None),
-            has_registers: result.bucket.kind == ConflictPolicy::Register,
+            has_registers: result.bucket.kind.has_registers(),
         })
     }
 }

@@ -36,7 +36,6 @@ use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
 use tracing::Instrument;
 
-use crate::buckets::ConflictPolicy;
 use crate::cluster::wire::{ForwardedPut, PeerRequest, PeerResponse};
 use crate::cluster::{Peers, ResponseHandler, RpcError, Topology};
 use crate::config::Config;
@@ -310,7 +309,7 @@ impl NodeService {
             partitioner: parameters.partitioner.to_string(),
             n,
             integer_keys: parameters.key_space == KeySpace::Integers,
-            has_registers: bucket.kind == ConflictPolicy::Register,
+            has_registers: bucket.kind.has_registers(),
             members: nodes.iter().map(|&node| view.name(node)).collect(),
             owners: placements
                 .map(|(_, placement)| placement.read_replicas().iter().filter_map(index).collect())

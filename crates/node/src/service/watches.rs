@@ -18,7 +18,6 @@ use tokio::sync::{Notify, Semaphore};
 use tokio::time::{Instant, sleep, timeout_at};
 
 use super::NodeService;
-use crate::buckets::ConflictPolicy;
 use crate::cluster::wire::{ScanRequest, ScanResponse};
 
 /// The maximum number of watch requests that wait at one node.
@@ -251,7 +250,7 @@ impl NodeService {
         });
         Ok(ChangesResponse {
             change_logs: change_logs.collect(),
-            has_registers: result.bucket.kind == ConflictPolicy::Register,
+            has_registers: result.bucket.kind.has_registers(),
         })
     }
 }

@@ -11,7 +11,7 @@ use chinwag_client::wire::DumpEntry;
 use chinwag_client::{Client, Consistency, RequestError};
 use chinwag_node::membership::ReplicationFactor;
 use chinwag_node::storage::MemoryEngine;
-use chinwag_node::{Bucket, Buckets, Config, ConflictPolicy, Node, SIBLINGS_MAX, StartError};
+use chinwag_node::{Bucket, BucketKind, Buckets, Config, Node, SIBLINGS_MAX, StartError};
 
 use super::support::{
     ManualClock, client, environment_with, quiet_config, secret, start, start_with_clock, until_converged,
@@ -40,7 +40,7 @@ fn bucket_with_n(name: &str, n: u8) -> Bucket {
 }
 
 fn lww() -> Bucket {
-    Bucket { kind: ConflictPolicy::Lww, ..Bucket::new("seen") }
+    Bucket { kind: BucketKind::Lww, ..Bucket::new("seen") }
 }
 
 fn at_least(count: u8) -> Consistency {
@@ -384,14 +384,14 @@ async fn node_settings_cannot_change_existing_buckets() {
     put_and_stop(&first, "carts").await;
     for (buckets, expected_message) in [
         (
-            bucket_table([Bucket { kind: ConflictPolicy::Lww, ..bucket_with_n("carts", 2) }]),
+            bucket_table([Bucket { kind: BucketKind::Lww, ..bucket_with_n("carts", 2) }]),
             "started with kind lww and n 2",
         ),
         (bucket_table([bucket_with_n("carts", 5)]), "started with kind siblings and n 5"),
         (
             bucket_table([
                 bucket_with_n("carts", 2),
-                Bucket { kind: ConflictPolicy::Lww, ..Bucket::new("default") },
+                Bucket { kind: BucketKind::Lww, ..Bucket::new("default") },
             ]),
             "bucket default",
         ),

@@ -14,7 +14,7 @@ use chinwag_fuzz_net::{ClockOffset, DiskFault, NodeSupervisor, RingAction};
 use chinwag_node::membership::{KeySpace, Name, NodeId, Preset, ReplicationFactor, Tokens};
 use chinwag_node::topology::{ClusterConfiguration, ReplicaGroup};
 use chinwag_node::{
-    Bucket, Buckets, Config, ConflictPolicy, CrashReport, Node, NodeActivity, QueueLoad, RepairConfig,
+    Bucket, BucketKind, Buckets, Config, CrashReport, Node, NodeActivity, QueueLoad, RepairConfig,
     RepairLogEntry, buckets,
 };
 use futures_util::FutureExt as _;
@@ -52,7 +52,7 @@ pub struct ClusterPlan {
     /// Whether hinted handoff is enabled.
     pub hinted_handoff: bool,
     /// The kind of the default bucket, which determines how concurrent writes are resolved.
-    pub kind: ConflictPolicy,
+    pub kind: BucketKind,
 }
 
 impl ClusterPlan {
@@ -64,20 +64,20 @@ impl ClusterPlan {
     /// become siblings.
     pub const fn new(shape: ClusterShape) -> Self {
         let anti_entropy = Some(Self::ANTI_ENTROPY_INTERVAL);
-        Self { shape, anti_entropy, read_repair: true, hinted_handoff: true, kind: ConflictPolicy::Siblings }
+        Self { shape, anti_entropy, read_repair: true, hinted_handoff: true, kind: BucketKind::Siblings }
     }
 
     /// Returns the data model of the default bucket.
     pub(super) const fn data_model(&self) -> DataModel {
         match self.kind {
-            ConflictPolicy::Siblings => DataModel::Siblings,
-            ConflictPolicy::Lww | ConflictPolicy::Register => DataModel::Register,
+            BucketKind::Siblings => DataModel::Siblings,
+            BucketKind::Lww | BucketKind::Register => DataModel::Register,
         }
     }
 
     /// Returns true if the keys are registers, which are written by compare-and-set.
     pub(super) fn has_registers(&self) -> bool {
-        self.kind == ConflictPolicy::Register
+        self.kind == BucketKind::Register
     }
 
     /// Returns the nodes' bucket table.

@@ -14,7 +14,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use chinwag_fuzz_net::Scenario;
-use chinwag_node::ConflictPolicy as BucketKind;
+use chinwag_node::BucketKind;
 use chinwag_node::membership::Preset;
 
 use super::cluster::{ClusterPlan, ClusterShape};

@@ -17,7 +17,7 @@ use std::time::Duration;
 
 use chinwag_client::{Client, RequestError};
 use chinwag_fuzz_net::{FaultTable, Latency, LinkFaults, NodeSelector};
-use chinwag_node::ConflictPolicy as BucketKind;
+use chinwag_node::BucketKind;
 use rand::rngs::StdRng;
 use rand::{RngExt as _, SeedableRng as _};
 use tokio::task::JoinSet;

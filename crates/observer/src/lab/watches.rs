@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use chinwag_client::{ChangeCursor, Client, Consistency, KeySelector, RequestError};
-use chinwag_node::ConflictPolicy as BucketKind;
+use chinwag_node::BucketKind;
 use parking_lot::Mutex;
 use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep};
@@ -184,11 +184,11 @@ impl Listing {
                 .then(|| violation(Invariant::ListingComplete, key, what));
         }
         let is_visible = |put: &&Operation| {
-            let is_at_quorum = kind == BucketKind::Register
-                || matches!(put.level, ConsistencyLevel::Quorum | ConsistencyLevel::All);
+            let is_at_quorum =
+                kind.has_registers() || matches!(put.level, ConsistencyLevel::Quorum | ConsistencyLevel::All);
             // With last-writer-wins, a delete from a clock that is ahead can win over a later put.
             let is_earlier = |delete: &Operation| {
-                kind != BucketKind::Lww && delete.is_acknowledged_write() && delete.done < Some(put.sent)
+                !kind.uses_timestamps() && delete.is_acknowledged_write() && delete.done < Some(put.sent)
             };
             let is_done = put.is_acknowledged_write() && put.done < Some(self.sent_ns);
             is_done && is_at_quorum && may_have_applied(OperationKind::Delete).all(is_earlier)

@@ -4,14 +4,14 @@ use std::collections::BTreeMap;
 
 use chinwag_node::buckets::DEFAULT;
 use chinwag_node::membership::{ReplicationFactor, ReplicationFactorError};
-use chinwag_node::{Bucket, Buckets, BucketsError, ConflictPolicy};
+use chinwag_node::{Bucket, BucketKind, Buckets, BucketsError};
 use serde::Deserialize;
 
 /// The contents of one `[buckets.NAME]` table.
 #[derive(Debug, Default, Deserialize)]
 #[serde(rename_all = "kebab-case", deny_unknown_fields, default)]
 struct BucketTable {
-    kind: ConflictPolicy,
+    kind: BucketKind,
     n: Option<u8>,
     ttl: Option<String>,
     value_bytes_max: Option<usize>,
@@ -120,7 +120,7 @@ mod tests {
             siblings_max: Some(3),
             ..Bucket::new("carts")
         };
-        let seen = Bucket { kind: ConflictPolicy::Lww, ..Bucket::new("seen") };
+        let seen = Bucket { kind: BucketKind::Lww, ..Bucket::new("seen") };
         assert_eq!(read(toml).unwrap(), Buckets::new([carts, seen]).unwrap());
     }
 

@@ -4,7 +4,7 @@
 use std::collections::BTreeSet;
 
 use chinwag_fuzz_net::{Scenario, ScenarioAction};
-use chinwag_node::ConflictPolicy as BucketKind;
+use chinwag_node::BucketKind;
 use chinwag_node::membership::Preset;
 use proptest::collection::{btree_set, vec};
 use proptest::prelude::{any, proptest};

@@ -7,7 +7,7 @@ use super::{ClusterShape, run_on};
 use crate::history::{ConsistencyLevel, Operation};
 use crate::lab::{ClusterPlan, MAX_READ_DELAY_MS, ModelValidation, ReadSchedule};
 use crate::predict::{ComparisonSettings, MeasuredDelays, TimeBinning};
-use chinwag_node::ConflictPolicy as BucketKind;
+use chinwag_node::BucketKind;
 
 const MS: u64 = 1_000_000;
 

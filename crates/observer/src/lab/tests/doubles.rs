@@ -11,7 +11,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use chinwag_fuzz_net::{FaultTable, Scenario};
-use chinwag_node::ConflictPolicy as BucketKind;
+use chinwag_node::BucketKind;
 use chinwag_node::{Environment, WallClock};
 
 use super::super::cluster::{ClusterPlan, ClusterShape};

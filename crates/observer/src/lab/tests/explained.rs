@@ -9,7 +9,7 @@ use crate::explain::{CauseKind, StaleReadExplanation, WritePropagation, explain}
 use crate::history::{History, RepairMechanism};
 use crate::lab::{ClusterPlan, ClusterShape};
 use crate::metrics::{StalenessChecker, VisibilityEvidence, WriteOrder};
-use chinwag_node::ConflictPolicy as BucketKind;
+use chinwag_node::BucketKind;
 
 fn simulate(step: &str) -> History {
     let scenario = format!(
