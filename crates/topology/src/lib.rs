@@ -15,7 +15,7 @@
 //! Suggested reading order:
 //!
 //! - `configuration`: the state that all nodes agree on.
-//! - `placement`: the replicas and quorums of one replica group.
+//! - `placement`: the replicas of one replica group. `quorum` says how many of them must respond.
 //! - `change`: reconfiguration, which computes the next configuration.
 //! - `rebalance`: the steps of a rebalance, in order. `balance` computes the assignment that they move to.
 //! - `paxos`: how a configuration is decided. `voters` chooses the members that decide.
@@ -30,6 +30,7 @@ mod configuration;
 mod configuration_id;
 mod paxos;
 mod placement;
+mod quorum;
 mod rebalance;
 mod rumor;
 #[cfg(test)]
@@ -43,6 +44,7 @@ pub use chinwag_merkle::ReplicaGroup;
 pub use configuration::{ClusterConfiguration, ConfiguredMember, RingStatus, StorageId};
 pub use configuration_id::{ConfigurationId, Epoch, EpochTag};
 pub use paxos::{BallotAction, ProposedConfiguration, ReconfigurationBallot, VoterState};
-pub use placement::{Placement, QuorumRequirement};
+pub use placement::Placement;
+pub use quorum::{Quorum, QuorumRequirement, QuorumShortfall};
 pub use rebalance::MovePhase;
 pub use rumor::RumorSchedule;

@@ -11,7 +11,7 @@ use chinwag_merkle::ReplicaGroup;
 use chinwag_safety::without_rule;
 use serde::{Deserialize, Serialize};
 
-use crate::{Epoch, MovePhase};
+use crate::{Epoch, MovePhase, Quorum, QuorumRequirement};
 use chinwag_membership::{N_MAX, NodeId};
 
 /// The replicas of a replica group. `M` is the type that identifies a member.
@@ -24,15 +24,6 @@ pub struct Placement<M = NodeId> {
     reads_switched: bool,
     move_epoch: Epoch,
     epoch: Epoch,
-}
-
-/// A set of replicas, and the number of them that must respond.
-#[derive(Debug, Clone, PartialEq, Eq)]
-pub struct QuorumRequirement {
-    /// The replicas, in preference order.
-    pub replicas: Arc<[NodeId]>,
-    /// The number of responses required. If it exceeds the number of replicas, the request cannot succeed.
-    pub needed: usize,
 }
 
 impl Placement {
@@ -71,28 +62,28 @@ impl Placement {
     }
 
     /// Returns the quorum for a read that needs `r` responses.
-    pub fn read_quorum(&self, r: usize) -> QuorumRequirement {
+    pub fn read_quorum(&self, r: usize) -> Quorum {
         without_rule!(ReadOldUntilSwitch, return self.quorum(&self.replicas, r));
         self.quorum(self.read_replicas(), r)
     }
 
     /// Returns the quorums for a write that needs `w` acknowledgements: that of the new replicas and, during
     /// a move, that of the old replicas.
-    pub fn write_quorums(&self, w: usize) -> [Option<QuorumRequirement>; 2] {
+    pub fn write_quorums(&self, w: usize) -> QuorumRequirement {
         let new = Some(&self.replicas);
         let old = self.old_replicas.as_ref();
         without_rule!(WriteToNewQuorum, let new = new.filter(|_| old.is_none()));
         without_rule!(WriteToOldQuorum, let old = None);
-        [new, old].map(|replicas| Some(self.quorum(replicas?, w)))
+        [new, old].into_iter().flatten().map(|replicas| self.quorum(replicas, w)).collect()
     }
 
-    /// Returns the requirement that `level` of `replicas` respond.
+    /// Returns the quorum of `level` of `replicas`.
     ///
     /// While a cluster grows to N members, a move may have fewer than `level` old replicas. If there are at
-    /// least `level` new replicas, the requirement is then lowered to all of the old ones.
-    fn quorum(&self, replicas: &Arc<[NodeId]>, level: usize) -> QuorumRequirement {
+    /// least `level` new replicas, the quorum is then lowered to all of the old ones.
+    fn quorum(&self, replicas: &Arc<[NodeId]>, level: usize) -> Quorum {
         let needed = if level <= self.replicas.len() { level.min(replicas.len()) } else { level };
-        QuorumRequirement { replicas: replicas.clone(), needed }
+        Quorum { replicas: replicas.clone(), needed }
     }
 
     /// Returns the epoch in which the latest move started, which is when [`replicas`](Self::replicas) were

@@ -15,7 +15,7 @@ use chinwag_merkle::ReplicaGroup;
 use chinwag_protocol::wire::{ErrorResponse, MemberInfo, MemberState};
 use chinwag_safety::without_rule;
 use chinwag_storage::StoreKey;
-use chinwag_topology::{ClusterConfiguration, EpochTag, Placement, QuorumRequirement};
+use chinwag_topology::{ClusterConfiguration, EpochTag, Placement, Quorum, QuorumRequirement};
 use smallvec::SmallVec;
 use tokio::time::Instant;
 
@@ -83,7 +83,7 @@ impl PreferenceList {
     /// Returns how many fallbacks may count towards `quorum`: only as many as there are primaries missing
     /// from it. While enough primaries are reachable, read and write quorums therefore intersect at
     /// primaries.
-    pub(crate) fn countable_fallbacks(&self, quorum: &QuorumRequirement) -> usize {
+    pub(crate) fn countable_fallbacks(&self, quorum: &Quorum) -> usize {
         quorum
             .needed
             .saturating_sub(count_in_quorum(&self.primaries, quorum))
@@ -91,17 +91,14 @@ impl PreferenceList {
     }
 
     /// Returns how many responses can count towards `quorum`.
-    pub(crate) fn countable(&self, quorum: &QuorumRequirement) -> usize {
+    pub(crate) fn countable(&self, quorum: &Quorum) -> usize {
         count_in_quorum(&self.primaries, quorum) + self.countable_fallbacks(quorum)
     }
 }
 
 /// Returns how many of `targets` are primaries of `quorum` or fallbacks for one.
-pub(crate) fn count_in_quorum(targets: &[ReplicaTarget], quorum: &QuorumRequirement) -> usize {
-    targets
-        .iter()
-        .filter(|target| quorum.replicas.contains(&target.hint_for.unwrap_or(target.replica)))
-        .count()
+pub(crate) fn count_in_quorum(targets: &[ReplicaTarget], quorum: &Quorum) -> usize {
+    quorum.count(targets.iter().map(|target| target.hint_for.unwrap_or(target.replica)))
 }
 
 /// Returns a configuration's bucket table, which was validated before the configuration was decided.
@@ -312,12 +309,12 @@ impl ClusterView {
         primaries
     }
 
-    /// Builds the preference list for a request that needs `quorums`. A node for which `is_eligible` returns
+    /// Builds the preference list for a request that has `requirement`. A node for which `is_eligible` returns
     /// false is treated as unreachable. If `sloppy` is set, fallbacks replace unreachable primaries.
     pub(crate) fn preference_list(
         &self,
         group: ReplicaGroup,
-        quorums: &[Option<QuorumRequirement>],
+        requirement: &QuorumRequirement,
         sloppy: bool,
         is_eligible: impl Fn(NodeId) -> bool,
     ) -> PreferenceList {
@@ -325,9 +322,7 @@ impl ClusterView {
         let can_serve =
             |node| self.is_reachable(node) && self.configuration.is_current_member(node) && is_eligible(node);
         let mut fallbacks = self.fallbacks(group).filter(|&it| can_serve(it));
-        let is_in_quorum =
-            |primary: &NodeId| quorums.iter().flatten().any(|quorum| quorum.replicas.contains(primary));
-        for primary in self.placement(group).write_replicas().filter(is_in_quorum) {
+        for primary in self.placement(group).write_replicas().filter(|&it| requirement.includes(it)) {
             if can_serve(primary) {
                 list.primaries.push(ReplicaTarget { replica: primary, hint_for: None });
             } else if let Some(replica) = fallbacks.next().filter(|_| sloppy) {

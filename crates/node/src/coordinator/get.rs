@@ -7,6 +7,7 @@ use bytes::Bytes;
 use chinwag_protocol::session::WireSessionToken;
 use chinwag_protocol::wire::{CausalMetadata, ErrorResponse, GetResponse, RequestOptions, WireSibling};
 use chinwag_storage::{Dot, DotSet, KeyState};
+use chinwag_topology::QuorumRequirement;
 use smallvec::smallvec;
 use tokio::time::Instant;
 
@@ -86,7 +87,7 @@ impl Coordinator {
                 &view,
                 location.group,
                 allow_fallbacks,
-                &[Some(quorum.clone())],
+                &QuorumRequirement::from_iter([quorum.clone()]),
                 |_| true,
             )?;
             let fallback_count = preference_list.countable_fallbacks(&quorum);

@@ -30,7 +30,7 @@ use chinwag_merkle::ReplicaGroup;
 use chinwag_protocol::codec;
 use chinwag_protocol::wire::{ErrorResponse, GetResponse, RequestOptions};
 use chinwag_storage::{ContextKey, KeyState};
-use chinwag_topology::QuorumRequirement;
+use chinwag_topology::{QuorumRequirement, QuorumShortfall};
 use parking_lot::Mutex;
 use tokio::sync::{Notify, Semaphore};
 use tokio::time::{Instant, sleep_until};
@@ -385,7 +385,7 @@ impl Coordinator {
         }
     }
 
-    /// Builds the preference list for a request that needs `quorums`, from the nodes that `is_eligible`
+    /// Builds the preference list for a request that has `requirement`, from the nodes that `is_eligible`
     /// accepts. With a sloppy quorum, a node to which connections have been failing counts as unreachable
     /// whatever gossip says, as long as the quorums can be met without it. Fails if too few replicas are
     /// reachable.
@@ -394,28 +394,21 @@ impl Coordinator {
         view: &ClusterView,
         group: ReplicaGroup,
         sloppy: bool,
-        quorums: &[Option<QuorumRequirement>],
+        requirement: &QuorumRequirement,
         is_eligible: impl Fn(NodeId) -> bool,
     ) -> Result<PreferenceList, ErrorResponse> {
-        let unmet_quorum = |preference_list: &PreferenceList| {
-            quorums.iter().flatten().find(|quorum| preference_list.countable(quorum) < quorum.needed)
-        };
+        let shortfall = |list: &PreferenceList| requirement.shortfall(|_, quorum| list.countable(quorum));
         let connectable = || {
-            view.preference_list(group, quorums, sloppy, |node| {
+            view.preference_list(group, requirement, sloppy, |node| {
                 is_eligible(node) && !self.peers.is_connection_failing(view, node)
             })
         };
-        let connectable = sloppy.then(connectable).filter(|connectable| unmet_quorum(connectable).is_none());
+        let connectable = sloppy.then(connectable).filter(|connectable| shortfall(connectable).is_none());
         let preference_list =
-            connectable.unwrap_or_else(|| view.preference_list(group, quorums, sloppy, &is_eligible));
-        if let Some(quorum) = unmet_quorum(&preference_list) {
+            connectable.unwrap_or_else(|| view.preference_list(group, requirement, sloppy, &is_eligible));
+        if let Some(QuorumShortfall { counted, needed }) = shortfall(&preference_list) {
             let what = if sloppy { "replicas" } else { "primaries" };
-            return Err(quorum_unavailable(
-                preference_list.countable(quorum),
-                quorum.needed,
-                what,
-                view.members.len(),
-            ));
+            return Err(quorum_unavailable(counted, needed, what, view.members.len()));
         }
         Ok(preference_list)
     }

@@ -248,15 +248,15 @@ impl Coordinator {
         location: &KeyLocation,
         options: RequestOptions,
     ) -> Result<(WriteQuorum, PerReplica<ReplicaTarget>), ErrorResponse> {
-        let quorums =
+        let requirement =
             view.placement(location.group).write_quorums(location.required_replicas(options.consistency)?);
         let preference_list =
-            self.preference_list(view, location.group, self.is_sloppy(options), &quorums, |node| {
+            self.preference_list(view, location.group, self.is_sloppy(options), &requirement, |node| {
                 self.accepts_writes(node)
             });
         let mut preference_list =
             preference_list.map_err(|error| self.with_rejection_reasons(view, location, error))?;
-        let write_quorum = WriteQuorum::new(quorums, &preference_list);
+        let write_quorum = WriteQuorum::new(requirement, &preference_list);
         preference_list.primaries.extend(preference_list.fallbacks);
         Ok((write_quorum, preference_list.primaries))
     }

@@ -9,7 +9,8 @@ use chinwag_membership::NodeId;
 use chinwag_merkle::ReplicaGroup;
 use chinwag_protocol::staleness::Staleness;
 use chinwag_storage::{DotSet, HlcTimestamp, KeyState};
-use chinwag_topology::QuorumRequirement;
+use chinwag_topology::{QuorumRequirement, QuorumShortfall};
+use smallvec::SmallVec;
 
 use super::error::ReplicaError;
 use crate::cluster::view::{ClusterView, PerReplica, PreferenceList, ReplicaTarget, count_in_quorum};
@@ -29,8 +30,9 @@ pub(super) struct WriteQuorum {
     /// The fallbacks that have stored the write as a hint.
     fallbacks: Vec<ReplicaTarget>,
     /// The quorum of the current primaries and, during a move, that of the old primaries (a joint quorum).
-    /// Each comes with the number of fallbacks that may count towards it.
-    quorums: [Option<(QuorumRequirement, usize)>; 2],
+    requirement: QuorumRequirement,
+    /// For each quorum of the requirement, the number of fallbacks that may count towards it.
+    allowed_fallbacks: SmallVec<[usize; 2]>,
     /// The primaries known to have missed the write, with no fallback storing it for them.
     pub(super) missed: Vec<NodeId>,
     /// The errors that the replicas reported.
@@ -40,13 +42,14 @@ pub(super) struct WriteQuorum {
 impl WriteQuorum {
     /// Creates the quorum for a write to `preference_list`. Fallbacks count only as far as too few primaries
     /// are reachable.
-    pub(super) fn new(quorums: [Option<QuorumRequirement>; 2], preference_list: &PreferenceList) -> Self {
-        let with_fallbacks = |quorum| {
-            let counted = preference_list.countable_fallbacks(&quorum);
-            (quorum, counted)
-        };
+    pub(super) fn new(requirement: QuorumRequirement, preference_list: &PreferenceList) -> Self {
         Self {
-            quorums: quorums.map(|it| it.map(with_fallbacks)),
+            allowed_fallbacks: requirement
+                .quorums()
+                .iter()
+                .map(|it| preference_list.countable_fallbacks(it))
+                .collect(),
+            requirement,
             missed: preference_list.uncovered.clone(),
             ..Self::default()
         }
@@ -54,7 +57,8 @@ impl WriteQuorum {
 
     /// Lets fallbacks count in place of the primaries that failed to store the write.
     pub(super) fn allow_fallbacks(&mut self) {
-        for (quorum, allowed_fallbacks) in self.quorums.iter_mut().flatten() {
+        for (quorum, allowed_fallbacks) in self.requirement.quorums().iter().zip(&mut self.allowed_fallbacks)
+        {
             *allowed_fallbacks = quorum.needed.saturating_sub(count_in_quorum(&self.primaries, quorum));
         }
     }
@@ -83,17 +87,12 @@ impl WriteQuorum {
         }
     }
 
-    /// Returns the counted and the required responses of a quorum that has not been reached, or `None` once
-    /// all quorums are reached.
-    pub(super) fn shortfall(&self) -> Option<(usize, usize)> {
-        let count = |(quorum, allowed_fallbacks): &(QuorumRequirement, usize)| {
-            (
-                count_in_quorum(&self.primaries, quorum)
-                    + count_in_quorum(&self.fallbacks, quorum).min(*allowed_fallbacks),
-                quorum.needed,
-            )
-        };
-        self.quorums.iter().flatten().map(count).find(|(counted, needed)| counted < needed)
+    /// Returns the shortfall of a quorum that has not been reached, or `None` once all quorums are reached.
+    pub(super) fn shortfall(&self) -> Option<QuorumShortfall> {
+        self.requirement.shortfall(|index, quorum| {
+            let fallbacks = count_in_quorum(&self.fallbacks, quorum).min(self.allowed_fallbacks[index]);
+            count_in_quorum(&self.primaries, quorum) + fallbacks
+        })
     }
 }
 
@@ -248,6 +247,7 @@ impl ReadQuorum {
 #[cfg(test)]
 mod tests {
     use chinwag_storage::{Actor, Content, Dot};
+    use chinwag_topology::Quorum;
 
     use super::*;
 
@@ -263,15 +263,15 @@ mod tests {
         ReplicaResult { target, result: Err(ReplicaError::TimedOut) }
     }
 
-    fn quorum(owners: [u64; 3], needed: usize) -> QuorumRequirement {
-        QuorumRequirement { replicas: owners.map(NodeId).into(), needed }
+    fn quorum(owners: [u64; 3], needed: usize) -> Quorum {
+        Quorum { replicas: owners.map(NodeId).into(), needed }
     }
 
     #[test]
     fn write_during_a_move_needs_a_joint_quorum_of_old_and_new_primaries() {
         let is_enough = |primaries: &[u64]| {
             let mut write_quorum = WriteQuorum::new(
-                [Some(quorum([2, 3, 4], 2)), Some(quorum([1, 2, 3], 2))],
+                QuorumRequirement::from_iter([quorum([2, 3, 4], 2), quorum([1, 2, 3], 2)]),
                 &PreferenceList::default(),
             );
             primaries
@@ -288,7 +288,8 @@ mod tests {
         results: impl IntoIterator<Item = ReplicaResult<()>>,
     ) -> WriteQuorum {
         let mut write_quorum = WriteQuorum {
-            quorums: [Some((quorum([1, 2, 3], 3), allowed_fallbacks)), None],
+            requirement: QuorumRequirement::from_iter([quorum([1, 2, 3], 3)]),
+            allowed_fallbacks: SmallVec::from_slice(&[allowed_fallbacks]),
             ..WriteQuorum::default()
         };
         results.into_iter().for_each(|result| write_quorum.record(result));
@@ -302,7 +303,8 @@ mod tests {
                 .map(|target| ReplicaResult { target, result: Ok(()) })
         };
         let counted = [0, 1, 2].map(|most| write_quorum_after(most, results()).shortfall());
-        assert_eq!(counted, [Some((1, 3)), Some((2, 3)), None]);
+        let short = |counted| Some(QuorumShortfall { counted, needed: 3 });
+        assert_eq!(counted, [short(1), short(2), None]);
         assert_eq!(
             write_quorum_after(0, results()).acknowledged().collect::<Vec<_>>(),
             [1, 4, 5].map(NodeId),

@@ -7,6 +7,7 @@ use std::sync::Arc;
 use chinwag_membership::NodeId;
 use chinwag_protocol::wire::ErrorResponse;
 use chinwag_storage::{Actor, Dot, KeyState};
+use chinwag_topology::QuorumShortfall;
 
 use super::request::{NextStep, RequestInfo};
 use super::{
@@ -121,7 +122,7 @@ impl<A> PendingPut<A> {
 
     /// Builds the error for a put that too few replicas stored.
     fn quorum_error(&self, view: &ClusterView) -> ErrorResponse {
-        let (counted, needed) = self.write_quorum.shortfall().unwrap_or_default();
+        let QuorumShortfall { counted, needed } = self.write_quorum.shortfall().unwrap_or_default();
         let replicas: PerReplica<_> = self.write_quorum.acknowledged().map(|it| view.name(it)).collect();
         let replicas = replicas.join(", ");
         let errors: String = self.write_quorum.errors.iter().map(|error| format!("; {error}")).collect();

@@ -1,0 +1,86 @@
+//! Quorums: the replicas that must respond before a request succeeds (Gifford, "Weighted Voting for
+//! Replicated Data", 1979).
+//!
+//! A request's [`QuorumRequirement`] is a list of quorums, all of which must be reached. Most requests have
+//! one. A write during a move has two, of the new and of the old replicas: a joint quorum.
+
+use std::sync::Arc;
+
+use chinwag_membership::NodeId;
+use smallvec::SmallVec;
+
+/// A set of replicas, and the number of them that must respond.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct Quorum {
+    /// The replicas, in preference order.
+    pub replicas: Arc<[NodeId]>,
+    /// The number of responses required. If it exceeds the number of replicas, the request cannot succeed.
+    pub needed: usize,
+}
+
+impl Quorum {
+    /// Returns how many of `nodes` are replicas of this quorum.
+    pub fn count(&self, nodes: impl IntoIterator<Item = NodeId>) -> usize {
+        nodes.into_iter().filter(|node| self.replicas.contains(node)).count()
+    }
+}
+
+/// The quorums that a request must all reach. A replica counts towards every quorum that contains it. Up to
+/// two quorums need no heap allocation.
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+pub struct QuorumRequirement(SmallVec<[Quorum; 2]>);
+
+/// The state of a quorum that has not been reached.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
+pub struct QuorumShortfall {
+    /// The number of responses that count towards the quorum.
+    pub counted: usize,
+    /// The number of responses required.
+    pub needed: usize,
+}
+
+impl QuorumRequirement {
+    /// Returns the quorums.
+    pub fn quorums(&self) -> &[Quorum] {
+        &self.0
+    }
+
+    /// Returns true if `node` is a replica of any quorum.
+    pub fn includes(&self, node: NodeId) -> bool {
+        self.0.iter().any(|quorum| quorum.replicas.contains(&node))
+    }
+
+    /// Returns the shortfall of the first quorum that is not reached, or `None` if the requirement is met.
+    /// `count` is given each quorum with its index, and returns the responses that count towards it.
+    pub fn shortfall(&self, count: impl Fn(usize, &Quorum) -> usize) -> Option<QuorumShortfall> {
+        self.0.iter().enumerate().find_map(|(index, quorum)| {
+            let counted = count(index, quorum);
+            (counted < quorum.needed).then_some(QuorumShortfall { counted, needed: quorum.needed })
+        })
+    }
+}
+
+impl FromIterator<Quorum> for QuorumRequirement {
+    fn from_iter<I: IntoIterator<Item = Quorum>>(quorums: I) -> Self {
+        Self(quorums.into_iter().collect())
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn requirement_is_met_once_every_quorum_is_reached() {
+        let quorum = |replicas: [u64; 3], needed| Quorum { replicas: replicas.map(NodeId).into(), needed };
+        let requirement =
+            QuorumRequirement::from_iter([quorum([1, 2, 3], 2), quorum([3, 4, 5], 2), quorum([6, 7, 8], 1)]);
+        let shortfall = |responded: &[u64]| {
+            requirement.shortfall(|_, quorum| quorum.count(responded.iter().copied().map(NodeId)))
+        };
+        assert_eq!(shortfall(&[1, 4, 5, 9]), Some(QuorumShortfall { counted: 1, needed: 2 }));
+        assert_eq!(shortfall(&[1, 3, 4]), Some(QuorumShortfall { counted: 0, needed: 1 }));
+        assert_eq!(shortfall(&[1, 3, 4, 8]), None);
+        assert!(requirement.includes(NodeId(8)) && !requirement.includes(NodeId(9)));
+    }
+}
