@@ -203,7 +203,7 @@ async fn invalid_settings_are_rejected_with_their_location() {
     let mistyped = file("mistyped.toml", "listen = \"127.0.0.1:0\"\n\nn = \"three\"\n");
     let broken = file("broken.toml", "listen = \n");
     let bucket = file("bucket.toml", "[buckets.carts]\ntll = \"1h\"\n");
-    let buckets = file("buckets.toml", "[buckets.carts]\nn = 8\n");
+    let buckets = file("buckets.toml", "[buckets.carts]\nn = 16\n");
     let replicas = file("replicas.txt", "replica0 127.0.0.1 7000\nreplica1 127.0.0.1\n");
     let others = file("others.txt", "replica0 127.0.0.1 7000\n");
     let not_a_directory = file("file", "");
@@ -215,7 +215,7 @@ async fn invalid_settings_are_rejected_with_their_location() {
         (&["--config", &mistyped], &["mistyped.toml", "line 3", "three"]),
         (&["--config", &broken], &["broken.toml", "line 1"]),
         (&["--config", &bucket], &["[buckets.carts]", "unknown field `tll`"]),
-        (&["--config", &buckets], &["[buckets.carts]", "1 to 7", "8"]),
+        (&["--config", &buckets], &["[buckets.carts]", "1 to 15", "16"]),
         (&["--config", &absent], &["cannot read", &absent]),
         (&["--replicas", &replicas], &["replicas.txt", "line 2"]),
         (&["--replicas", &others], &["others.txt", "no line for a member named x"]),
@@ -224,7 +224,7 @@ async fn invalid_settings_are_rejected_with_their_location() {
         (&["--data", &nowhere], &["cannot use", &nowhere]),
         (&["--partitions", "100"], &["100", "power of two"]),
         (&["--partitioner", "sha"], &["sha", "md5"]),
-        (&["--n", "8"], &["8", "1 to 7"]),
+        (&["--n", "16"], &["16", "1 to 15"]),
         (&["--anti-entropy", "5"], &["--anti-entropy 5", "e.g. 5s"]),
         (&["--preset", "five-node"], &["five-node", "four-node"]),
         (&["--preset", "four-node"], &["replica0"]),

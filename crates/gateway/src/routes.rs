@@ -123,7 +123,8 @@ const KEY_IN_QUERY: Parameter = Parameter {
 const CONSISTENCY: Parameter = parameter(
     ParameterLocation::Query,
     "consistency",
-    r#"{"type": "string", "enum": ["one", "quorum", "all", "1", "2", "3", "4", "5", "6", "7"], "default": "quorum"}"#,
+    r#"{"type": "string", "default": "quorum", "enum": ["one", "quorum", "all",
+        "1", "2", "3", "4", "5", "6", "7", "8", "9", "10", "11", "12", "13", "14", "15"]}"#,
     "How many replicas must answer. A register always asks a majority.",
 );
 const TIMEOUT: Parameter = parameter(

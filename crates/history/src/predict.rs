@@ -33,7 +33,7 @@ pub use fits::{DelayMixture, LatencyFit, MixtureComponent, ParseFitError};
 pub use measured_delays::{ExcludedReads, MISSED_MAX, MeasuredDelays};
 
 /// The largest supported replication factor.
-pub const N_MAX: usize = 7;
+pub const N_MAX: usize = 15;
 
 /// The probabilities of a fresh read whose times are reported.
 const TARGET_PROBABILITIES: [f64; 3] = [0.9, 0.99, 0.999];

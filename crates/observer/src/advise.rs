@@ -233,7 +233,7 @@ fn ceil_to_u64(number: f64) -> u64 {
     libm::ceil(number) as u64
 }
 
-/// Converts N, R or W, which are at most 7.
+/// Converts N, R or W, which are at most [`N_MAX`].
 fn to_u8(number: usize) -> u8 {
     u8::try_from(number).unwrap_or(N_MAX)
 }

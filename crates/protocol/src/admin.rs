@@ -153,7 +153,7 @@ pub struct BucketSettings {
     pub name: String,
     /// How concurrent writes are resolved. It cannot be changed later.
     pub kind: Option<BucketKind>,
-    /// The replication factor, 1 to 7. It cannot be changed later.
+    /// The replication factor, 1 to 15. It cannot be changed later.
     pub n: Option<u8>,
     /// The time to live of values that are written from now on. Zero means that they never expire.
     pub ttl: Option<Duration>,

@@ -10,6 +10,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 pub use chinwag_membership::MemberState;
+use chinwag_membership::N_MAX;
 use serde::{Deserialize, Serialize};
 use tokio::sync::oneshot;
 
@@ -62,7 +63,7 @@ impl fmt::Display for Consistency {
 
 /// The string is not a consistency level.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
-#[error("`{0}` is not a consistency level: give one, quorum, all or a number of replicas from 1 to 7")]
+#[error("`{0}` is not a consistency level: give one, quorum, all or a number of replicas from 1 to {N_MAX}")]
 pub struct ConsistencyError(String);
 
 impl FromStr for Consistency {
@@ -74,7 +75,7 @@ impl FromStr for Consistency {
             "quorum" => Ok(Self::Quorum),
             "all" => Ok(Self::All),
             number => match number.parse::<NonZeroU8>() {
-                Ok(count) if count.get() <= 7 => Ok(Self::Count(count)),
+                Ok(count) if count.get() <= N_MAX => Ok(Self::Count(count)),
                 Ok(_) | Err(_) => Err(ConsistencyError(text.to_owned())),
             },
         }
@@ -631,11 +632,11 @@ mod tests {
 
     #[test]
     fn consistency_levels_round_trip_through_text() {
-        for text in ["one", "quorum", "all", "1", "7"] {
+        for text in ["one", "quorum", "all", "1", "7", "15"] {
             assert_eq!(text.parse::<Consistency>().unwrap().to_string(), text);
         }
         assert_eq!("Quorum".parse(), Ok(Consistency::Quorum));
-        for text in ["", "0", "8", "-1", "two", "1.5"] {
+        for text in ["", "0", "16", "-1", "two", "1.5"] {
             assert!(
                 text.parse::<Consistency>().unwrap_err().to_string().contains("one, quorum, all"),
                 "{text}"
@@ -645,7 +646,7 @@ mod tests {
 
     #[test]
     fn quorums_overlap_and_count_above_n_is_rejected() {
-        for n in 1..=7 {
+        for n in 1..=N_MAX {
             let needed = |level: Consistency| level.needed(n);
             let quorum = needed(Consistency::Quorum).unwrap();
             assert!(2 * quorum > n && quorum <= n);

@@ -223,7 +223,7 @@ impl From<Placements> for Packed {
         let pack = |placement: &Placement| {
             placement
                 .map_members(|id| owners.binary_search(&id).ok())
-                .expect("a slot has 1 to 7 owners, all listed")
+                .expect("a replica group has 1 to N_MAX replicas, all listed")
         };
         let tables = placements.0.iter().map(|(&n, all)| (n, all.iter().map(pack).collect())).collect();
         Self { owners, tables }

@@ -25,7 +25,7 @@ pub(crate) enum BucketCommand {
         /// (last-writer-wins), and `register` makes each key linearizable [default: siblings]
         #[arg(long, value_parser = bucket_kind_parser())]
         kind: Option<BucketKind>,
-        /// Replication factor, from 1 to 7 [default: the cluster's replication factor]
+        /// Replication factor, from 1 to 15 [default: the cluster's replication factor]
         #[arg(long)]
         n: Option<u8>,
         #[command(flatten)]

@@ -6,6 +6,7 @@ use std::time::Duration;
 
 use chinwag_client::Guarantees;
 use chinwag_fuzz_net::{Scenario, ScenarioError};
+use chinwag_node::membership::N_MAX;
 use chinwag_observer::advise::{AdviceQuery, ProbeResults, QuorumCandidate};
 use chinwag_observer::predict::{DelaySamples, LatencyFit};
 use serde::Serialize;
@@ -59,7 +60,7 @@ pub(crate) struct AdviseCommand {
 
     /// Minimum replication factor to consider. With 1, reads are always fresh, but one disk failure loses
     /// data
-    #[arg(long, value_name = "N", default_value_t = 3, value_parser = clap::value_parser!(u8).range(1..=7))]
+    #[arg(long, value_name = "N", default_value_t = 3, value_parser = clap::value_parser!(u8).range(1..=i64::from(N_MAX)))]
     copies: u8,
 
     /// Read in the writer's session with these guarantees, e.g. causal or read-your-writes
@@ -90,14 +91,14 @@ fn parse_fraction(text: &str) -> Result<f64, ParseFractionError> {
 }
 
 #[derive(Debug, thiserror::Error)]
-#[error("give N, R and W, such as 3,1,2: N is at most 7, and R + W at most N + 1, as more add nothing")]
+#[error("give N, R and W, such as 3,1,2: N is at most {N_MAX}, and R + W at most N + 1, as more add nothing")]
 struct ParseChoiceError;
 
 fn parse_choice(text: &str) -> Result<[u8; 3], ParseChoiceError> {
     let numbers: Option<Vec<u8>> = text.split(',').map(|number| number.trim().parse().ok()).collect();
     let choice = numbers.and_then(|numbers| <[u8; 3]>::try_from(numbers).ok());
     let is_useful = |&[n, r, w]: &[u8; 3]| r.min(w) > 0 && r.max(w) <= n && r + w <= n + 1;
-    choice.filter(|choice| (1..=7).contains(&choice[0]) && is_useful(choice)).ok_or(ParseChoiceError)
+    choice.filter(|choice| (1..=N_MAX).contains(&choice[0]) && is_useful(choice)).ok_or(ParseChoiceError)
 }
 
 /// The result of simulating one choice of N, R and W.

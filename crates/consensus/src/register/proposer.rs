@@ -38,7 +38,7 @@ const PREEMPTION_MARGIN: u64 = 16;
 pub struct AcceptorSet {
     /// The epoch, which increases whenever the set changes.
     pub epoch: u64,
-    /// The number of acceptors, at most 8.
+    /// The number of acceptors, at most 16.
     pub count: u8,
 }
 
@@ -97,8 +97,8 @@ pub(super) struct ActiveRegister<K, A> {
     phase: RoundPhase,
     acceptors: AcceptorSet,
     /// Bitmaps of the acceptors that have responded to the call, and of those that will not respond.
-    responded: u8,
-    failed: u8,
+    responded: u16,
+    failed: u16,
     /// The deadline of the current phase.
     phase_deadline: Duration,
     /// The number of consecutive failed rounds.
@@ -335,7 +335,7 @@ impl<K: Ord + Clone + AsRef<[u8]>, A> Proposer<K, A> {
         reported: Option<GcWatermark>,
         driver: &mut impl ProposerDriver<K, A>,
     ) {
-        register.responded |= u8::from(matches!(paxos_response, crate::PaxosResponse::Accepted)) << from;
+        register.responded |= u16::from(matches!(paxos_response, crate::PaxosResponse::Accepted)) << from;
         if let RoundPhase::Voting(proposal, watermark) = &mut register.phase {
             watermark.raise(reported.unwrap_or_default());
             let ballot = proposal.ballot();

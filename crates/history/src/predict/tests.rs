@@ -76,7 +76,7 @@ fn strict_quorums_are_fresh_and_partial_quorums_match_overlap_probability() {
 #[test]
 fn invalid_parameters_are_rejected() {
     let fit = LatencyFit::exponential(1.0, 1.0);
-    assert_eq!(predict(&fit, 8, &[], 1, 1).unwrap_err(), PredictError::Replicas(8));
+    assert_eq!(predict(&fit, 16, &[], 1, 1).unwrap_err(), PredictError::Replicas(16));
     let error = predict(&fit, 3, &[(1, 4)], 1, 1).unwrap_err();
     assert_eq!(error.to_string(), "W is 4; it must be 1 to N, which is 3");
     assert_eq!(predict(&fit, 3, &[(1, 1)], 0, 1).unwrap_err(), PredictError::NoTrials);

@@ -13,11 +13,15 @@ use super::position::Position;
 use crate::identity::NodeId;
 
 /// The maximum replication factor.
-pub const N_MAX: u8 = 7;
+pub const N_MAX: u8 = 15;
 
-/// The number of fallbacks that the ring keeps per partition beyond [`N_MAX`] primaries. It is enough to
-/// replace every primary twice.
-pub const FALLBACKS_MAX: usize = 16;
+/// The length at which the ring cuts off a partition's preference list. The length must not change: the nodes
+/// of a static cluster each compute their first placement from these lists, whichever release they run.
+const PREFERENCE_LIST_MAX: usize = 23;
+
+/// The number of fallbacks that the ring keeps per partition beyond [`N_MAX`] primaries. A smaller N leaves
+/// more: 20 for the default of 3.
+pub const FALLBACKS_MAX: usize = PREFERENCE_LIST_MAX - N_MAX as usize;
 
 /// The replication factor N: the number of replicas of each partition, 1 to [`N_MAX`]. The default is 3.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
@@ -123,7 +127,7 @@ impl Ring {
         members.sort_unstable();
         members.dedup();
 
-        let stride = members.len().min(usize::from(N_MAX) + FALLBACKS_MAX);
+        let stride = members.len().min(PREFERENCE_LIST_MAX);
         let preference_lists = preference_lists(partitions, &tokens, &members, stride);
 
         Self { partitions, n, members, preference_lists, stride }

@@ -13,6 +13,8 @@ pub(crate) enum Feature {
     DeltaWrite,
     /// Requests for a node's settings.
     SettingsReport,
+    /// Configurations with a replication factor above 7, which earlier releases cannot decode.
+    HighReplicationFactor,
 }
 
 impl Feature {
@@ -21,7 +23,7 @@ impl Feature {
         match self {
             Self::Scan => FeatureLevel::V0_1_0,
             Self::DeltaWrite => FeatureLevel::V0_1_1,
-            Self::SettingsReport => FeatureLevel::Current,
+            Self::SettingsReport | Self::HighReplicationFactor => FeatureLevel::Current,
         }
     }
 }

@@ -10,7 +10,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
-use chinwag_membership::{MemberRecord, Membership, NodeId, PartitionId, Position, Ring};
+use chinwag_membership::{MemberRecord, Membership, NodeId, PartitionId, Position, ReplicationFactor, Ring};
 use chinwag_merkle::ReplicaGroup;
 use chinwag_protocol::wire::{ErrorResponse, MemberInfo, MemberState};
 use chinwag_safety::without_rule;
@@ -28,6 +28,9 @@ use crate::key_location::KeyLocation;
 /// it has not heard from them yet. Otherwise it would consider them down, act as their fallback without
 /// having their data, and report keys as missing.
 const STARTUP_GRACE: Duration = Duration::from_secs(1);
+
+/// The highest replication factor that releases without [`Feature::HighReplicationFactor`] accept.
+const N_MAX_IN_ALL_RELEASES: u8 = 7;
 
 /// One member in the view.
 #[derive(Debug, Clone)]
@@ -251,6 +254,17 @@ impl ClusterView {
         self.members.get(&node).is_none_or(|member| member.feature_level.supports(feature))
     }
 
+    /// Returns a node that may be unable to decode a configuration with the replication factor `n`. Members
+    /// that are down count too, as do members whose version is unknown and nodes that wait to join.
+    pub(crate) fn node_rejecting_replication_factor(&self, n: ReplicationFactor) -> Option<NodeId> {
+        if n.get() <= N_MAX_IN_ALL_RELEASES {
+            return None;
+        }
+        let is_upgraded =
+            |node| self.members.contains_key(&node) && self.supports(node, Feature::HighReplicationFactor);
+        self.configuration.current_members().chain(self.reachable()).find(|&node| !is_upgraded(node))
+    }
+
     /// Returns the address at which `node` accepts requests.
     pub(crate) fn address(&self, node: NodeId) -> Option<SocketAddr> {
         self.members.get(&node).map(|it| it.info.address)
@@ -358,9 +372,7 @@ impl ClusterView {
 
 #[cfg(test)]
 pub(crate) mod tests {
-    use chinwag_membership::{
-        Generation, MonotonicTime, Name, Partitions, PersistedMember, ReplicationFactor, Tokens,
-    };
+    use chinwag_membership::{Generation, MonotonicTime, Name, Partitions, PersistedMember, Tokens};
 
     use super::*;
     use crate::buckets::Bucket;
@@ -512,6 +524,20 @@ pub(crate) mod tests {
         assert!(view.is_primary(four, nodes[3]) && !view.is_primary(GROUP, nodes[3]));
         assert_eq!(preference_list(&view, four, true).fallbacks[0].replica, nodes[4]);
         assert_eq!(view.primaries(ReplicaGroup { n: 7, ..GROUP }).count(), 5, "no more than there are");
+    }
+
+    #[test]
+    fn replication_factor_above_7_requires_that_all_members_are_upgraded() {
+        use MemberState::{Alive, Down};
+        let (mut view, nodes) = view([Alive, Alive, Alive, Alive, Down]);
+        let rejecting = |view: &ClusterView| {
+            [7, 8, 15].map(|n| view.node_rejecting_replication_factor(ReplicationFactor::new(n).unwrap()))
+        };
+        assert_eq!(rejecting(&view), [None; 3]);
+        view.members.get_mut(&nodes[4]).unwrap().feature_level = FeatureLevel::of_version("0.1.1");
+        assert_eq!(rejecting(&view), [None, Some(nodes[4]), Some(nodes[4])]);
+        view.members.remove(&nodes[4]);
+        assert_eq!(rejecting(&view), [None, Some(nodes[4]), Some(nodes[4])], "its version is unknown");
     }
 
     #[test]

@@ -39,7 +39,7 @@ use request::PendingRequest;
 
 /// The number of tag bits for the index of a replica within a request. A request can contact the old and new
 /// primaries, and a fallback for each.
-const REPLICA_INDEX_BITS: u32 = 5;
+const REPLICA_INDEX_BITS: u32 = 6;
 const _: () = assert!((4 * N_MAX as usize) < 1 << REPLICA_INDEX_BITS);
 
 /// A request that the coordinator runs against a key's replicas.

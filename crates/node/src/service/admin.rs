@@ -102,7 +102,11 @@ impl NodeService {
                 "the bucket {} is there with other settings: `chinwag bucket list` shows them, `chinwag bucket set` changes limits",
                 bucket.name
             ))),
-            Some(_) | None => with_bucket(view, reports, bucket.clone()),
+            Some(_) => with_bucket(view, reports, bucket.clone()),
+            None => {
+                check_replication_factor(view, &bucket)?;
+                with_bucket(view, reports, bucket.clone())
+            }
         };
         self.topology.decide(&mut proposal_fn).await
     }
@@ -196,6 +200,19 @@ fn with_settings(bucket: &Bucket, settings: &BucketSettings) -> Result<Bucket, E
         value_bytes_max: settings.value_bytes_max.or(bucket.value_bytes_max),
         siblings_max: settings.siblings_max.or(bucket.siblings_max),
     })
+}
+
+/// Fails if some node runs a release that does not support the replication factor of a new bucket.
+fn check_replication_factor(view: &ClusterView, bucket: &Bucket) -> Result<(), ErrorResponse> {
+    let Some(n) = bucket.n else { return Ok(()) };
+    match view.node_rejecting_replication_factor(n) {
+        None => Ok(()),
+        Some(node) => Err(ErrorResponse::invalid(format!(
+            "n = {n} requires version 0.2.0 or later on all nodes, and {} is not known to run it: upgrade \
+             that node first",
+            view.name(node)
+        ))),
+    }
 }
 
 /// Returns the next configuration with `bucket` added or replaced. Fails if the resulting bucket table is

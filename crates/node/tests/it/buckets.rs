@@ -6,6 +6,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
+use chinwag_client::admin::BucketSettings;
 use chinwag_client::metrics::MetricSample;
 use chinwag_client::wire::DumpEntry;
 use chinwag_client::{Client, Consistency, RequestError};
@@ -405,4 +406,36 @@ async fn node_settings_cannot_change_existing_buckets() {
         );
     }
     put_and_stop(&config(Buckets::default()), "carts").await;
+}
+
+#[tokio::test]
+async fn buckets_can_have_more_than_8_replicas() {
+    const N: u8 = 9;
+    let mut nodes = vec![start(quiet_config("n0", 3, &[]), memory()).await];
+    for number in 1..N {
+        let config = quiet_config(&format!("n{number}"), 3, &[&nodes[0]]);
+        nodes.push(start(config, memory()).await);
+    }
+    let nodes: Vec<&Node> = nodes.iter().collect();
+    until_converged(&nodes).await;
+    for kind in [BucketKind::Siblings, BucketKind::Register] {
+        let settings = BucketSettings {
+            name: kind.to_string(),
+            kind: Some(kind),
+            n: Some(N),
+            ..BucketSettings::default()
+        };
+        client(nodes[0]).create_bucket(settings).await.unwrap();
+    }
+    until_converged(&nodes).await;
+
+    let siblings = client(nodes[0]).bucket("siblings");
+    let put = siblings.put("key", "value").consistency(at_least(N)).await.unwrap();
+    assert_eq!(put.replicas.len(), usize::from(N));
+    siblings.get("key").consistency(Consistency::All).await.unwrap();
+
+    // Every node proposes once, so the proposer's own acceptor has each index in turn.
+    for node in nodes {
+        client(node).bucket("register").write("key", "value").await.unwrap();
+    }
 }

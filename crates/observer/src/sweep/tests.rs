@@ -38,7 +38,7 @@ fn impossible_combinations_are_skipped_and_counted() {
 fn errors_report_their_line() {
     let cases = [
         ("n = 3\nm = 4\n", 2, "no setting \"m\": there are seeds, nodes"),
-        ("\n\nn = [1,\n  9]", 3, "n: 9 is no whole number from 1 to 7"),
+        ("\n\nn = [1,\n  16]", 3, "n: 16 is no whole number from 1 to 15"),
         ("drop = '1%'", 1, "drop: \"1%\" is no number from 0 to 0.9"),
         ("gets = 100\ndelay = 5", 2, "delay: "),
         ("r = 0", 1, "r: `0` is not a consistency level"),

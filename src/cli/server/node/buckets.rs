@@ -127,7 +127,7 @@ mod tests {
     #[test]
     fn error_names_the_invalid_table() {
         for (toml, expected) in [
-            ("[buckets.carts]\nn = 8", "[buckets.carts]: n, the number of copies, is 1 to 7, not 8"),
+            ("[buckets.carts]\nn = 16", "[buckets.carts]: n, the number of copies, is 1 to 15, not 16"),
             ("[buckets.carts]\nttl = \"1\"", "[buckets.carts]: ttl 1:"),
             ("[buckets.default]\nn = 3", "[buckets.default]: the bucket that is always there"),
             ("[buckets.carts]\nkind = \"sibling\"", "[buckets.carts]: unknown variant `sibling`"),

@@ -85,7 +85,7 @@ pub(super) struct NodeSettings {
     /// [default: md5]
     #[arg(long, env = "CHINWAG_PARTITIONER")]
     partitioner: Option<String>,
-    /// Replication factor, from 1 to 7; must be the same on all nodes [default: 3]
+    /// Replication factor, from 1 to 15; must be the same on all nodes [default: 3]
     #[arg(long, env = "CHINWAG_N")]
     n: Option<u8>,
     /// Make the `default` bucket last-writer-wins instead of keeping concurrent writes as siblings; applies

@@ -112,8 +112,8 @@ fn a_hundred_members_get_even_shares_and_bounded_fallbacks() {
 
 #[test]
 fn invalid_replication_factor_is_rejected() {
-    for text in ["0", "8", "-1", "three"] {
+    for text in ["0", "16", "-1", "three"] {
         let error = text.parse::<ReplicationFactor>().unwrap_err().to_string();
-        assert!(error.contains("1 to 7") && error.contains(text), "{error}");
+        assert!(error.contains("1 to 15") && error.contains(text), "{error}");
     }
 }

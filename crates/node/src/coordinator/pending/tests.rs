@@ -318,6 +318,30 @@ fn duplicate_and_unknown_responses_are_ignored() {
 }
 
 #[test]
+fn request_awaits_old_and_new_primaries_and_their_fallbacks_at_the_highest_n() {
+    let mut fixture = Fixture::get(1);
+    let targets: Vec<_> =
+        (0..4 * u64::from(N_MAX)).map(|id| ReplicaTarget { replica: NodeId(id), hint_for: None }).collect();
+    let request = CoordinatedRequest {
+        location: fixture.view.locate(None, &Bytes::from_static(b"key")).unwrap(),
+        view: fixture.view.clone(),
+        trace: None,
+        deadline: fixture.begun,
+        kind: RequestKind::ReadRepair { state: state(1) },
+    };
+    let first_tag = fixture.pending.begin(request, &targets, &mut CoordinatorActions::new()).unwrap();
+    for (tag, &target) in (first_tag..).zip(&targets) {
+        assert_eq!(fixture.pending.next_deadline(), Some(fixture.begun), "the request is in flight");
+        assert_eq!(fixture.pending.awaited_target(tag), Some((target, None)));
+        fixture.handle_event(|pending, context, actions| {
+            pending.record_response(tag, Ok(ReplicaResponse::Stored), context, actions);
+        });
+    }
+    assert_eq!(fixture.take_actions().len(), targets.len());
+    assert_eq!(fixture.pending.next_deadline(), Some(fixture.begun + TIMEOUT), "only the get is left");
+}
+
+#[test]
 fn no_request_starts_after_close() {
     let mut get = Fixture::get(1);
     get.pending.close();
