@@ -60,7 +60,8 @@ pub(crate) struct AdviseCommand {
 
     /// Minimum replication factor to consider. With 1, reads are always fresh, but one disk failure loses
     /// data
-    #[arg(long, value_name = "N", default_value_t = 3, value_parser = clap::value_parser!(u8).range(1..=i64::from(N_MAX)))]
+    #[arg(long, value_name = "N", default_value_t = 3)]
+    #[arg(value_parser = clap::value_parser!(u8).range(1..=i64::from(N_MAX)))]
     copies: u8,
 
     /// Read in the writer's session with these guarantees, e.g. causal or read-your-writes

@@ -323,8 +323,8 @@ impl ClusterView {
         primaries
     }
 
-    /// Builds the preference list for a request that has `requirement`. A node for which `is_eligible` returns
-    /// false is treated as unreachable. If `sloppy` is set, fallbacks replace unreachable primaries.
+    /// Builds the preference list for a request that has `requirement`. A node for which `is_eligible`
+    /// returns false is treated as unreachable. If `sloppy` is set, fallbacks replace unreachable primaries.
     pub(crate) fn preference_list(
         &self,
         group: ReplicaGroup,

@@ -84,8 +84,8 @@ fn check_siblings(
         return Ok(());
     }
     Err(ErrorResponse::invalid(format!(
-        "the key already has {count} siblings of {bytes} bytes that this put has not seen: reconcile first, that is get the \
-         key and put one value with the context you got"
+        "the key already has {count} siblings of {bytes} bytes that this put has not seen: reconcile \
+         first, that is get the key and put one value with the context you got"
     )))
 }
 

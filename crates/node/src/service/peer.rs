@@ -132,8 +132,8 @@ impl NodeService {
         self.context.tasks.spawn(task.in_current_span());
     }
 
-    /// Like [`Self::spawn_handler`], but rejects the request unless this node is `addressee`. Another node may
-    /// have had this node's address before.
+    /// Like [`Self::spawn_handler`], but rejects the request unless this node is `addressee`. Another node
+    /// may have had this node's address before.
     fn spawn_handler_as<F: Future<Output = PeerResponse> + Send + 'static>(
         self: &Arc<Self>,
         addressee: NodeId,

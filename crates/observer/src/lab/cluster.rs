@@ -77,7 +77,7 @@ impl ClusterPlan {
 
     /// Returns true if the keys are registers, which are written by compare-and-set.
     pub(super) fn has_registers(&self) -> bool {
-        self.kind == BucketKind::Register
+        self.kind.has_registers()
     }
 
     /// Returns the nodes' bucket table.

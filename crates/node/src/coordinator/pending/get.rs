@@ -129,7 +129,8 @@ impl<A> PendingGet<A> {
         NextStep::Finish
     }
 
-    /// Responds with the `merged` state, or defers the response if the client waits for the staleness verdict.
+    /// Responds with the `merged` state, or defers the response if the client waits for the staleness
+    /// verdict.
     fn respond(
         &mut self,
         responder: A,
