@@ -19,16 +19,16 @@ def undo(number, path, fixed, undone):
     is_selected = f'std::env::var("UNDO").is_ok_and(|undo| undo == "{number}")'
     file.write_text(text.replace(fixed, undone.replace("UNDONE", is_selected)))
 
-# Salvage leaves out the two tables of registers.
-undo(1, "storage/src/engine/tables/file.rs", "entries.extend(block.entries);",
+# Salvage leaves out the two column families of registers.
+undo(1, "storage/src/engine/sstables/file.rs", "entries.extend(block.entries);",
      "entries.extend(block.entries.into_iter().filter(|it| !(UNDONE && matches!(it.key.user_key[0], 6 | 7))));")
-# A damaged end of the WAL is always taken for a torn write.
-undo(2, "storage/src/engine/log/recovery.rs", "replay.end(is_last_segment_missing);",
+# A corrupt end of the WAL is always taken for a torn write.
+undo(2, "storage/src/engine/wal/recovery.rs", "replay.end(is_last_segment_missing);",
      "if !UNDONE { replay.end(is_last_segment_missing); }")
 # A hole in unsynced data is taken for corruption.
-undo(3, "storage/src/engine/log/recovery.rs", "if self.history.exists { self.history.synced }",
+undo(3, "storage/src/engine/wal/recovery.rs", "if self.history.exists { self.history.synced }",
      "if self.history.exists && !UNDONE { self.history.synced }")
-# Start-up does not get past a damaged block. It gives up here, where it used to loop.
+# Start-up does not get past a corrupt block. It gives up here, where it used to loop.
 undo(4, "storage/src/store/opening.rs", "engine.salvage()?;", "if !UNDONE { engine.salvage()?; }")
 # The nodes' reports are compared with the next epoch.
 undo(5, "topology/src/change.rs", "let at_risk = self.partitions_at_risk(",

@@ -12,7 +12,8 @@ git ls-files '*.md' | while read -r page; do
   top=$(dirname "$page" | sed 's,[^/.][^/]*,..,g')
   mkdir -p "$(dirname "$to")"
   pandoc "$page" --from gfm --to html5 --standalone --lua-filter docs/site/page.lua --css "$top/docs/site/style.css" \
-    --variable "include-before=<nav><a href=\"$top/index.html\">chinwag</a> <a href=\"$top/docs/index.html\">Documentation</a></nav>" \
+    --variable "include-before=<nav><a href=\"$top/index.html\">chinwag</a> <a href=\"$top/docs/index.html\">Documentation</a> \
+<a href=\"$top/docs/glossary.html\">Glossary</a></nav>" \
     --output "$to"
 done
 

@@ -53,7 +53,8 @@ fn command_lines(text: &str) -> Vec<String> {
     }
     let command = |part: &str| {
         let part = part.trim().trim_start_matches("$ ");
-        let rest = ["chinwag ", "cargo run --release -- "].iter().find_map(|it| part.strip_prefix(it))?;
+        let prefixes = ["chinwag ", "cargo run -- ", "cargo run --release -- "];
+        let rest = prefixes.iter().find_map(|prefix| part.strip_prefix(prefix))?;
         let (line, _comment) = rest.split_once(" #").unwrap_or((rest, ""));
         // A table column with the heading "chinwag" is not a command.
         (!rest.starts_with(' ')).then(|| line.trim_end().trim_end_matches('&').to_owned())

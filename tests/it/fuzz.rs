@@ -2,7 +2,7 @@
 //! client and peer frames, gossip, and HTTP with its tokens, contexts and sessions. A well-behaved client
 //! sends requests in between.
 //!
-//! `CHINWAG_FUZZ=1h cargo test --test caller fuzz -- --nocapture` runs for an hour.
+//! `CHINWAG_FUZZ=1h cargo test --test it fuzz -- --nocapture` runs for an hour.
 
 use std::net::{SocketAddr, UdpSocket};
 use std::sync::Arc;
