@@ -223,8 +223,8 @@ async fn schemathesis_finds_nothing() {
     if is_installed("schemathesis") {
         let cluster = single_node_with_http(&[]).await;
         let mut command = Command::new("schemathesis");
-        // Schemathesis sends back the cursors that it gets, and would wait out each long poll. On writes it would also expect
-        // an unknown header to be rejected, which RFC 9110, section 5.1, advises against.
+        // Schemathesis sends back the cursors that it gets, and would wait out each long poll. On writes it
+        // would also expect an unknown header to be rejected, which RFC 9110, section 5.1, advises against.
         let settings = "parameters = { 'query.wait' = '10ms' }
             [[operations]]
             include-method = ['PUT', 'DELETE']

@@ -268,8 +268,9 @@ impl Client {
         }
     }
 
-    /// Presents `credential` in all later handshakes of this client and its clones. Open connections stay open. A client from
-    /// [`Client::new`] needs this call before its certificate expires, and when the cluster's secret changes.
+    /// Presents `credential` in all later handshakes of this client and its clones. Open connections stay
+    /// open. A client from [`Client::new`] needs this call before its certificate expires, and when the
+    /// cluster's secret changes.
     ///
     /// # Errors
     /// [`CredentialError`] if the credential cannot be used. The client then keeps its previous credential.

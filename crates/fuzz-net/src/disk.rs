@@ -9,14 +9,15 @@ use std::time::Duration;
 
 /// The settings of the simulated disks: the table `[disk]` of a scenario.
 ///
-/// Nodes run the real storage engine if a scenario has this table or any disk fault. Otherwise they keep their data in
-/// memory.
+/// Nodes run the real storage engine if a scenario has this table or any disk fault. Otherwise they keep
+/// their data in memory.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields, default)]
 pub struct DiskSettings {
     /// When a write of a key is acknowledged. Default: `"fsync"`.
     pub durability: DiskDurability,
-    /// The size in bytes at which a memtable is flushed. The default of 32,768 lets short runs reach compaction.
+    /// The size in bytes at which a memtable is flushed. The default of 32,768 lets short runs reach
+    /// compaction.
     pub memtable_bytes: NonZeroUsize,
 }
 

@@ -297,7 +297,8 @@ impl Scenario {
         self.nemesis.as_ref()
     }
 
-    /// The settings of the simulated disks. `None` if the scenario has neither a table `[disk]` nor a disk fault.
+    /// The settings of the simulated disks. `None` if the scenario has neither a table `[disk]` nor a disk
+    /// fault.
     #[must_use]
     pub fn disk(&self) -> Option<DiskSettings> {
         let has_faults = self.nemesis.as_ref().is_some_and(Nemesis::has_disk_faults)

@@ -81,8 +81,8 @@ impl ApiCall {
         }
     }
 
-    /// Rejects a request that is addressed to an unknown name. A web page can make its own name resolve to this machine (DNS
-    /// rebinding), but it cannot send another name.
+    /// Rejects a request that is addressed to an unknown name. A web page can make its own name resolve to
+    /// this machine (DNS rebinding), but it cannot send another name.
     fn check_host(&self) -> Result<(), Problem> {
         let is_allowed = |authority: Authority| {
             let allowed = self.gateway.settings.allowed_hosts.iter();

@@ -62,7 +62,8 @@ struct BucketClient {
     is_register: bool,
 }
 
-/// A register's version in quotes. A proxy that compresses a response marks its ETag as weak with `W/`, which is ignored.
+/// A register's version in quotes. A proxy that compresses a response marks its ETag as weak with `W/`, which
+/// is ignored.
 struct EntityTag(RegisterVersion);
 
 impl FromStr for EntityTag {
@@ -261,7 +262,8 @@ impl WriteRequest {
         }
     }
 
-    /// Turns "unavailable" into "outcome unknown" if an earlier attempt at this change of a register may have been applied.
+    /// Turns "unavailable" into "outcome unknown" if an earlier attempt at this change of a register may have
+    /// been applied.
     fn unknown_if_retried(&self, call: &ApiCall, problem: Problem) -> Problem {
         let id = match &self.retry {
             _ if problem.code != Code::Unavailable => return problem,
@@ -278,7 +280,8 @@ impl WriteRequest {
         Problem::unknown_outcome(id, problem.detail)
     }
 
-    /// The hash by which a register recognises this change. A key that is reused for another change gives another hash.
+    /// The hash by which a register recognises this change. A key that is reused for another change gives
+    /// another hash.
     fn fingerprint(&self, idempotency_key: &str) -> u64 {
         let condition = match &self.expect {
             None => Vec::new(),
@@ -300,8 +303,8 @@ enum RetryIdentity {
     None,
     /// The `operation` of an earlier response.
     Operation(OperationId),
-    /// An `Idempotency-Key`, and the time since the first attempt if the client knows of one. A proxy may have made attempts
-    /// that the client does not know of.
+    /// An `Idempotency-Key`, and the time since the first attempt if the client knows of one. A proxy may
+    /// have made attempts that the client does not know of.
     Keyed {
         key: String,
         age: Option<Duration>,

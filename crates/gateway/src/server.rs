@@ -36,11 +36,11 @@ const ACCEPT_RETRY_DELAY: Duration = Duration::from_millis(100);
 pub struct GatewaySettings {
     /// The client through which the gateway reaches the cluster.
     pub client: Client,
-    /// The client for register buckets. It should send each register's operations to the same replica as other clients do,
-    /// because proposers on several nodes keep aborting each other's rounds.
+    /// The client for register buckets. It should send each register's operations to the same replica as
+    /// other clients do, because proposers on several nodes keep aborting each other's rounds.
     pub register_client: Client,
-    /// Names in the `Host` header that are served without a token on a listener without TLS, besides loopback addresses and
-    /// `localhost`. They are compared without regard to case or port.
+    /// Names in the `Host` header that are served without a token on a listener without TLS, besides loopback
+    /// addresses and `localhost`. They are compared without regard to case or port.
     pub allowed_hosts: Vec<String>,
     /// Whether the gateway runs inside a node, to which `client` is connected. It then serves that node's
     /// metrics with its own.

@@ -209,7 +209,7 @@ impl LeafIndex {
     /// already set.
     ///
     /// # Panics
-    /// Panics if `position` is outside the interval.
+    /// Panics if `position` is outside the interval of the whole index.
     pub(crate) fn flag(&mut self, position: u128, flags: LeafFlags) -> Option<PrefixInterval> {
         assert!(self.interval.contains(position), "{position:#034x} is not in {:?}", self.interval);
         let location = self.locate(position);

@@ -7,8 +7,9 @@
 //! adopt the time that a majority of their wall clocks show. Nodes that start later adopt the cluster time
 //! from their peers.
 //!
-//! A comparison over the network is only as exact as half its round trip. A node whose wall clock agrees with its peers' wall
-//! clocks within that error therefore follows its own, so that cluster time is never worse than synchronised clocks.
+//! A comparison over the network is only as exact as half its round trip. A node whose wall clock agrees with
+//! its peers' wall clocks within that error therefore follows its own, so that cluster time is never worse
+//! than synchronised clocks.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::net::SocketAddr;
@@ -29,8 +30,8 @@ use crate::environment::WallClock;
 pub(crate) const SKEW_MAX: Duration = Duration::from_secs(1);
 /// This node's cluster time is corrected if it differs from the majority's by more than this.
 const DRIFT_MAX: Duration = Duration::from_millis(250);
-/// The most by which cluster time is moved to follow synchronised wall clocks: the largest error of a comparison. Wall clocks
-/// that jump further together are not followed.
+/// The most by which cluster time is moved to follow synchronised wall clocks: the largest error of a
+/// comparison. Wall clocks that jump further together are not followed.
 const CORRECTION_MAX: Duration = Duration::from_millis(500);
 /// The resolution of the times in [`TimeResponse`].
 const RESOLUTION: Duration = Duration::from_millis(1);
@@ -360,8 +361,8 @@ fn is_skewed(offset_ms: i64) -> bool {
     Duration::from_millis(offset_ms.unsigned_abs()) > SKEW_MAX
 }
 
-/// Whether the wall clock with the offset `own` agrees, as exactly as can be measured, with most of the wall clocks that were
-/// compared, its own included.
+/// Whether the wall clock with the offset `own` agrees, as exactly as can be measured, with most of the wall
+/// clocks that were compared, its own included.
 fn is_synchronised(own: i64, responses: &BTreeMap<NodeId, ClockOffsets>) -> bool {
     let agreeing = responses.values().filter(|heard| distance(heard.wall_us, own) <= heard.error).count();
     agreeing > 0 && 2 * (agreeing + 1) > responses.len() + 1

@@ -253,7 +253,8 @@ impl HandshakeMismatch {
             quinn::ConnectionError::VersionMismatch => return Some(Self::Protocol),
             _ => return None,
         };
-        // TLS alerts arrive as QUIC errors 0x100 + alert (RFC 9001 section 4.8); RFC 8446 section 6 has their numbers.
+        // TLS alerts arrive as QUIC errors 0x100 + alert (RFC 9001 section 4.8); RFC 8446 section 6 has their
+        // numbers.
         match u64::from(code).checked_sub(0x100)? {
             // certificate_expired is also sent for a certificate that is not valid yet.
             45 => Some(Self::Clock),

@@ -18,8 +18,8 @@
 //! Rules can be disabled only with the Cargo feature `switches`, which only dev-dependencies enable. Without
 //! that feature, the statements compile to nothing.
 //!
-//! A rule is disabled for one thread, so parallel tests do not affect each other. A simulated cluster runs all
-//! its nodes on the test's thread.
+//! A rule is disabled for one thread, so parallel tests do not affect each other. A simulated cluster runs
+//! all its nodes on the test's thread.
 
 mod rules;
 #[cfg(any(test, feature = "switches"))]

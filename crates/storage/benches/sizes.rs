@@ -97,7 +97,8 @@ fn resident_bytes() -> Result<f64> {
     Ok(kib * 1024.0)
 }
 
-/// CPU time this process has used, in seconds, as the kernel counts it (proc(5): fields 14 and 15, in ticks of 10 ms).
+/// CPU time this process has used, in seconds, as the kernel counts it (proc(5): fields 14 and 15, in ticks
+/// of 10 ms).
 fn cpu_seconds() -> Result<f64> {
     let stat = fs::read_to_string("/proc/self/stat")?;
     let fields = stat.rsplit(')').next().unwrap_or_default().split_whitespace();

@@ -86,7 +86,8 @@ pub struct BackupCursor {
 }
 
 impl BackupCursor {
-    /// This cursor with `tag` added. The tag is part of an existing field, because clients of 0.1.1 decode cursors.
+    /// This cursor with `tag` added. The tag is part of an existing field, because clients of 0.1.1 decode
+    /// cursors.
     pub(crate) fn with_tag(self, tag: u64) -> Self {
         Self { from: [&tag.to_be_bytes(), &self.from[..]].concat().into(), ..self }
     }

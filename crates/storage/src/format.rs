@@ -307,7 +307,8 @@ pub(crate) fn predecessor(key: &[u8]) -> Bytes {
     }
 }
 
-/// The lowest key above `key` that can be stored. For a result of [`predecessor`], that is the key it was made from.
+/// The lowest key above `key` that can be stored. For a result of [`predecessor`], that is the key it was
+/// made from.
 pub(crate) fn next_possible_key(key: &[u8]) -> Bytes {
     after_prefix(key).filter(|_| key.len() >= KEY_BYTES_BOUND).unwrap_or_else(|| successor(key))
 }

@@ -9,8 +9,8 @@ const EXIT_CODE: i32 = 101;
 /// Installs a hook that logs a panic in any thread or task and exits the process, whether or not the build
 /// unwinds.
 ///
-/// A server that has lost a task would otherwise keep running and report itself healthy. Exiting at once is safe,
-/// because the storage engine recovers from a crash at any point.
+/// A server that has lost a task would otherwise keep running and report itself healthy. Exiting at once is
+/// safe, because the storage engine recovers from a crash at any point.
 pub(super) fn exit_on_panic() {
     panic::set_hook(Box::new(|panic| {
         let message = panic.payload_as_str().unwrap_or("no message");

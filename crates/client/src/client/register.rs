@@ -239,9 +239,9 @@ impl<'a> RegisterChange<'a> {
     /// remembers it. The key must be random, or a hash, and must never be used for another change of the
     /// register. By default, a change gets a new id instead.
     ///
-    /// `age` is the time since the first attempt was sent, if the caller knows of one. With it, a change that the register may have
-    /// forgotten ends as [`RegisterError::Unknown`]. Without it, such a change is carried out again, and
-    /// [`RegisterError::NotApplied`] describes this attempt only.
+    /// `age` is the time since the first attempt was sent, if the caller knows of one. With it, a change that
+    /// the register may have forgotten ends as [`RegisterError::Unknown`]. Without it, such a change is
+    /// carried out again, and [`RegisterError::NotApplied`] describes this attempt only.
     pub fn idempotency_key(self, key: u64, age: Option<Duration>) -> Self {
         Self { identity: ChangeIdentity::Keyed { key, age }, ..self }
     }

@@ -23,8 +23,8 @@ use super::{Client, KeyEntry, RequestError, to_timeout_ms, unexpected_response};
 
 /// A batch of changes takes no more keys once its keys and values reach this size.
 const BATCH_BYTES: usize = 1 << 20;
-/// The longest wait that one request asks for. A node that accepts the request and never responds is noticed after this
-/// time plus the client's timeout.
+/// The longest wait that one request asks for. A node that accepts the request and never responds is noticed
+/// after this time plus the client's timeout.
 const REQUEST_WAIT_MAX: Duration = Duration::from_secs(10);
 /// The first byte of a cursor.
 const CURSOR_VERSION: u8 = 1;

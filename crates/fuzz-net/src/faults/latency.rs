@@ -14,7 +14,8 @@ pub(crate) const LATENCY_MAX: Duration = Duration::from_secs(3600);
 /// The distribution of a packet's latency. The default is zero; the maximum is one hour.
 ///
 /// In TOML: `"2ms"`, `{ fixed = "2ms" }`, `{ uniform = { min = "1ms", max = "3ms" } }`,
-/// `{ log_normal = { median = "3ms", sigma = 0.5, cap = "50ms" } }` or `{ exponential = { mean = "5ms", cap = "100ms" } }`.
+/// `{ log_normal = { median = "3ms", sigma = 0.5, cap = "50ms" } }` or
+/// `{ exponential = { mean = "5ms", cap = "100ms" } }`.
 // `remote = "Self"` derives inherent functions of the same names, which the two impls below wrap.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 #[serde(remote = "Self", rename_all = "snake_case", deny_unknown_fields)]

@@ -172,7 +172,8 @@ impl ClusterView {
         Self { survivors, ..self.clone() }
     }
 
-    /// The cluster's buckets. Every request for data starts here, and is rejected if this node cannot serve any.
+    /// The cluster's buckets. Every request for data starts here, and is rejected if this node cannot serve
+    /// any.
     pub(crate) fn buckets(&self) -> Result<&Buckets, ErrorResponse> {
         self.check_has_cluster()?;
         self.check_no_survivors()?;

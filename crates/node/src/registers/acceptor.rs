@@ -115,7 +115,8 @@ impl RegisterAcceptor {
             let (page, ..) = self.page(group, after)?;
             let raise = |(key, record)| Some((key, register::raise_version(&record, version, epoch)?));
             let raised = page.records.into_iter().filter_map(raise).collect();
-            // After a failed commit the store rejects every later write, including the one that lets this node vote.
+            // After a failed commit the store rejects every later write, including the one that lets this
+            // node vote.
             self.merge_records(group, raised, GcWatermark::of_version(version), now_ms)?.await.ok();
             after = page.next;
             if after.is_none() {

@@ -1,11 +1,11 @@
 //! State transfer for registers. A node that becomes an acceptor, or has lost its acceptor state, copies the
 //! state of other acceptors before it votes. A former acceptor drops its copy.
-//! `ClusterConfiguration::transfer_sources` chooses the acceptors to copy from. This is the membership change of
-//! Rystsov, "CASPaxos: Replicated State Machines without logs" (2018), applied per replica group.
+//! `ClusterConfiguration::transfer_sources` chooses the acceptors to copy from. This is the membership change
+//! of Rystsov, "CASPaxos: Replicated State Machines without logs" (2018), applied per replica group.
 //!
 //! An acceptor with a corrupt disk recovers in the same way. If too few acceptors are intact, it fetches from
-//! all of them, and `ClusterConfiguration::copies_to_merge` decides for each key range whether their partial copies
-//! are enough.
+//! all of them, and `ClusterConfiguration::copies_to_merge` decides for each key range whether their partial
+//! copies are enough.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -221,7 +221,8 @@ async fn transfer_group(
         }
     }
     if is_salvaged {
-        // The lost votes may have had any version that was issued. No register changes as often as once per microsecond.
+        // The lost votes may have had any version that was issued. No register changes as often as once per
+        // microsecond.
         let version = registers.context.cluster_time.now_ms().saturating_mul(1000);
         acceptor
             .raise_versions(group, version, view.placement(group).epoch(), registers.context.now_ms())

@@ -82,7 +82,8 @@ impl NodeService {
     }
 }
 
-/// Calls `read`, and again while it fails because a corrupt file is being salvaged, for up to [`SALVAGE_TIMEOUT`].
+/// Calls `read`, and again while it fails because a corrupt file is being salvaged, for up to
+/// [`SALVAGE_TIMEOUT`].
 async fn after_salvage<T>(read: impl Fn() -> Result<T, ReadError>) -> Result<T, ErrorResponse> {
     let deadline = Instant::now() + SALVAGE_TIMEOUT;
     loop {

@@ -38,7 +38,8 @@ const EXCERPT_BYTES: usize = 64 << 10;
 
 /// How often expired values are added to the change logs.
 const EXPIRY_INTERVAL: Duration = Duration::from_millis(500);
-/// An expiry is logged this many milliseconds late. The watcher then reads the key through a node whose clock may be behind.
+/// An expiry is logged this many milliseconds late. The watcher then reads the key through a node whose clock
+/// may be behind.
 const EXPIRY_DELAY_MS: u64 = 1000;
 
 /// The watch state of a node, both as a coordinator and as a primary.

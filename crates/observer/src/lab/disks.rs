@@ -63,7 +63,8 @@ impl Disks {
     ) -> Result<Arc<dyn Engine>, EngineOpenError> {
         match self {
             Self::InMemory(engines) => {
-                // The reopened engine keeps the data of the previous process, whose handle can no longer write.
+                // The reopened engine keeps the data of the previous process, whose handle can no longer
+                // write.
                 let engine = Arc::new(engines.get(node).map_or_else(MemoryEngine::new, |it| it.reopen()));
                 engines.insert(node.to_owned(), engine.clone());
                 Ok(engine)

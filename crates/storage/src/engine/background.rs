@@ -16,7 +16,8 @@ use std::thread::{self, JoinHandle, Thread};
 use std::time::Duration;
 use tokio::time::Instant;
 
-/// The pause after a failed flush or salvage. A memtable stays in memory and in the WAL until its flush succeeds.
+/// The pause after a failed flush or salvage. A memtable stays in memory and in the WAL until its flush
+/// succeeds.
 const RETRY_PAUSE: Duration = Duration::from_secs(1);
 /// The shortest time between the starts of two scrubber passes.
 const SCRUB_PASS_INTERVAL: Duration = Duration::from_secs(600);
@@ -32,7 +33,8 @@ pub(super) struct FlushJob {
     pub(super) on_flushed: Box<dyn FnOnce() + Send>,
 }
 
-/// The handle through which the writer gives work to the workers. Dropping it stops their threads after their current step.
+/// The handle through which the writer gives work to the workers. Dropping it stops their threads after their
+/// current step.
 pub(super) struct BackgroundWorkers {
     files: Arc<EngineFiles>,
     jobs: Option<Sender<FlushJob>>,
@@ -134,7 +136,8 @@ pub(super) struct PendingMaintenance {
 /// The progress of the scrubber, which verifies the checksum of each SSTable file in turn.
 #[derive(Debug, Default)]
 pub(super) struct FileScrubState {
-    /// The bytes that the scrubber may still verify. Negative after a file that was larger than the allowance.
+    /// The bytes that the scrubber may still verify. Negative after a file that was larger than the
+    /// allowance.
     allowance: i64,
     /// The id from which the scrubber continues. `None` between two passes.
     next_file: Option<u64>,

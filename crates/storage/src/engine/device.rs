@@ -1,4 +1,5 @@
-//! The operations through which the write-ahead log (WAL) reaches its disk. A simulation replaces them to inject faults.
+//! The operations through which the write-ahead log (WAL) reaches its disk. A simulation replaces them to
+//! inject faults.
 
 use std::fmt::Debug;
 use std::fs::{self, File};
@@ -10,13 +11,15 @@ pub(super) trait Device: Send + Sync + Debug {
     /// Reads a whole file.
     fn read(&self, path: &Path) -> io::Result<Vec<u8>>;
 
-    /// Appends `bytes` to `file`, which was opened at `path`. The bytes survive the process, but not a power loss.
+    /// Appends `bytes` to `file`, which was opened at `path`. The bytes survive the process, but not a power
+    /// loss.
     fn append(&self, file: &File, path: &Path, bytes: &[u8]) -> io::Result<()>;
 
     /// Makes the contents of `file`, which was opened at `path`, survive a power loss.
     fn sync(&self, file: &File, path: &Path) -> io::Result<()>;
 
-    /// The free space of the file system that holds `directory`, in bytes. `None` if the system does not report it.
+    /// The free space of the file system that holds `directory`, in bytes. `None` if the system does not
+    /// report it.
     fn free_bytes(&self, directory: &Path) -> Option<u64>;
 }
 

@@ -1,7 +1,8 @@
 //! The engine's report of data that was lost to disk corruption.
 //!
-//! The engine knows key ranges, not their meaning. The store decides what a loss means for replica clocks, Merkle trees,
-//! votes and indexes. The engine keeps each report in a file until the store has made those decisions durable.
+//! The engine knows key ranges, not their meaning. The store decides what a loss means for replica clocks,
+//! Merkle trees, votes and indexes. The engine keeps each report in a file until the store has made those
+//! decisions durable.
 
 use super::ColumnFamily;
 use crate::format;
@@ -11,15 +12,16 @@ use serde::{Deserialize, Serialize};
 /// The corruption that an engine has found, and the key ranges that are lost with it.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct LossReport {
-    /// One sentence for each corruption that was found, including corruption that the engine repaired without loss.
+    /// One sentence for each corruption that was found, including corruption that the engine repaired without
+    /// loss.
     pub corruptions: Vec<String>,
     /// The key ranges in which a record may be missing, or may have reverted to an older value.
     pub ranges: Vec<LostRange>,
     /// True if the write-ahead log is incomplete after the last sync that is on record. The cause is either a
     /// power loss, which drops only unacknowledged writes, or corruption, which may drop acknowledged ones.
     pub is_tail_uncertain: bool,
-    /// True if any key may have reverted to an older state, and the replica clocks were rolled back to a state
-    /// from before the first lost write. Unlike after the loss of a range, the clocks are still valid.
+    /// True if any key may have reverted to an older state, and the replica clocks were rolled back to a
+    /// state from before the first lost write. Unlike after the loss of a range, the clocks are still valid.
     pub are_keys_rolled_back: bool,
 }
 

@@ -201,17 +201,18 @@ pub trait Engine: Send + Sync + Debug {
     /// Returns all corruption that the engine has found, in this process or an earlier one, and was not told
     /// to forget.
     ///
-    /// Reads in a newly lost range fail with [`ReadError::Salvaging`] until this call, and succeed after it. The caller
-    /// must therefore stop relying on the lost ranges before it reads again.
+    /// Reads in a newly lost range fail with [`ReadError::Salvaging`] until this call, and succeed after it.
+    /// The caller must therefore stop relying on the lost ranges before it reads again.
     fn take_losses(&self) -> LossReport {
         LossReport::default()
     }
 
-    /// Forgets `handled`, a result of [`take_losses`](Self::take_losses) whose consequences the caller has made durable.
+    /// Forgets `handled`, a result of [`take_losses`](Self::take_losses) whose consequences the caller has
+    /// made durable.
     fn forget_losses(&self, _handled: &LossReport) {}
 
-    /// Salvages the data at which a read last failed with [`ReadError::Salvaging`], and blocks until that is done. The
-    /// engine otherwise does it in the background.
+    /// Salvages the data at which a read last failed with [`ReadError::Salvaging`], and blocks until that is
+    /// done. The engine otherwise does it in the background.
     ///
     /// # Errors
     /// [`ReadError::Io`] if the disk cannot be read or has no space for the salvaged file.
@@ -327,7 +328,8 @@ pub enum ReadError {
         /// A description of the corruption.
         reason: String,
     },
-    /// The read met a corrupt file, which the engine is salvaging. Try again in a few seconds, or at another replica.
+    /// The read met a corrupt file, which the engine is salvaging. Try again in a few seconds, or at another
+    /// replica.
     #[error("corrupt data in table {} is being salvaged ({reason}); try again in a few seconds", .family.name())]
     Salvaging {
         /// The column family that was read.

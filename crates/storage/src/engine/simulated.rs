@@ -1,9 +1,9 @@
 //! A simulated disk under the real storage engine, for deterministic fault injection.
 //!
-//! The engine runs unchanged on real temporary files, but without threads: a task on the caller's runtime steps the WAL
-//! writer, flushes, compaction and salvage. The disk tracks which bytes of the WAL and the sync log are synced, so that
-//! a power loss can drop any of the other pages. The SSTable library has no such seam. Its files are durable once
-//! written, and are damaged like all others while the node is down.
+//! The engine runs unchanged on real temporary files, but without threads: a task on the caller's runtime
+//! steps the WAL writer, flushes, compaction and salvage. The disk tracks which bytes of the WAL and the sync
+//! log are synced, so that a power loss can drop any of the other pages. The SSTable library has no such
+//! seam. Its files are durable once written, and are damaged like all others while the node is down.
 
 mod corruption;
 #[cfg(test)]
@@ -62,7 +62,8 @@ pub enum IoFault {
 
 /// One node's disk in a simulation. The disk outlives the engines that are opened on it.
 ///
-/// The files depend only on the seed and on the sequence of calls. The caller's tokio runtime should have a paused clock.
+/// The files depend only on the seed and on the sequence of calls. The caller's tokio runtime should have a
+/// paused clock.
 ///
 /// # Examples
 /// ```
@@ -123,7 +124,8 @@ struct SimulatedEngine {
 }
 
 impl SimulatedDisk {
-    /// A disk whose files are in `directory`, which must be empty or missing. `seed` decides all its faults' details.
+    /// A disk whose files are in `directory`, which must be empty or missing. `seed` decides all its faults'
+    /// details.
     #[must_use]
     pub fn new(directory: &Path, seed: u64) -> Self {
         let state = DeviceState {
@@ -138,8 +140,8 @@ impl SimulatedDisk {
         }
     }
 
-    /// Opens an engine, after killing the previous one. The caller must spawn the returned future, which does the engine's
-    /// disk work and ends with the engine.
+    /// Opens an engine, after killing the previous one. The caller must spawn the returned future, which does
+    /// the engine's disk work and ends with the engine.
     ///
     /// # Errors
     /// See [`EngineOpenError`].
@@ -173,7 +175,8 @@ impl SimulatedDisk {
         *current = ends.max(*current);
     }
 
-    /// Kills the engine and drops a random subset of the unsynced pages. Each file may also lose unsynced length.
+    /// Kills the engine and drops a random subset of the unsynced pages. Each file may also lose unsynced
+    /// length.
     ///
     /// # Errors
     /// The operating system's error for the temporary files.
@@ -206,7 +209,8 @@ impl SimulatedDisk {
         replace_directory(&self.data(), &self.root.join("snapshot"))
     }
 
-    /// Kills the engine and replaces the data directory with its last snapshot. Does nothing more if there is none.
+    /// Kills the engine and replaces the data directory with its last snapshot. Does nothing more if there is
+    /// none.
     ///
     /// # Errors
     /// The operating system's error for the temporary files.

@@ -67,8 +67,8 @@ struct CurrentTree {
 }
 
 impl SsTables {
-    /// Opens the SSTables in the data directory `root`, creating them if there are none. `cache_bytes` is the size of the
-    /// block cache.
+    /// Opens the SSTables in the data directory `root`, creating them if there are none. `cache_bytes` is the
+    /// size of the block cache.
     pub(super) fn open(root: &Path, cache_bytes: u64) -> lsm_tree::Result<Self> {
         let (inventory, tree) = SsTableInventory::open(root, cache_bytes)?;
         Ok(Self {
@@ -147,7 +147,8 @@ impl SsTables {
         })
     }
 
-    /// Runs one step of compaction, given the disk's `free` bytes. Returns false if there was nothing to compact.
+    /// Runs one step of compaction, given the disk's `free` bytes. Returns false if there was nothing to
+    /// compact.
     pub(super) fn compact(&self, free: u64) -> lsm_tree::Result<bool> {
         let l0_threshold =
             if free < LOW_SPACE_BYTES { L0_COMPACTION_THRESHOLD_LOW_SPACE } else { L0_COMPACTION_THRESHOLD };

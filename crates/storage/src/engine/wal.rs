@@ -1,7 +1,7 @@
 //! The write-ahead log (WAL): the batches that were written since the last memtable flush.
 //!
-//! The WAL is a sequence of batches, divided into segment files: `7.log` is followed by `8.log`. Each batch is one frame
-//! (integers are little-endian):
+//! The WAL is a sequence of batches, divided into segment files: `7.log` is followed by `8.log`. Each batch
+//! is one frame (integers are little-endian):
 //!
 //! ```text
 //! | length u32 | checksum u64 | number u64 | change | change | ... |     length of what follows the checksum
@@ -10,8 +10,9 @@
 //!          | table u8 + 128 | key length u32 | key |                      removes a record
 //! ```
 //!
-//! Batches are numbered without gaps, across all segments and restarts, so a missing batch is noticed. The [`sync_log`]
-//! tells [`recovery`] whether that batch had been synced. A segment is removed once the SSTables have all its batches.
+//! Batches are numbered without gaps, across all segments and restarts, so a missing batch is noticed. The
+//! [`sync_log`] tells [`recovery`] whether that batch had been synced. A segment is removed once the SSTables
+//! have all its batches.
 
 mod recovery;
 mod sync_log;
@@ -124,7 +125,8 @@ impl Segment {
 }
 
 impl Wal {
-    /// Starts the segment `segment`. The SSTables have all batches up to `last`, and `metadata` is the result of those.
+    /// Starts the segment `segment`. The SSTables have all batches up to `last`, and `metadata` is the result
+    /// of those.
     pub(super) fn begin(
         device: Arc<dyn Device>,
         directories: WalDirectories,
@@ -174,7 +176,8 @@ impl Wal {
         batches.pieces().try_for_each(|piece| self.device.append(file, path, piece))
     }
 
-    /// Makes all batches survive a power loss, including those in earlier segments, and records that in the sync log.
+    /// Makes all batches survive a power loss, including those in earlier segments, and records that in the
+    /// sync log.
     pub(super) fn sync(&mut self) -> io::Result<()> {
         if !self.are_earlier_synced {
             for (_, path) in files_of(&self.directories.wal)?.range(..self.segment.number) {

@@ -1,7 +1,7 @@
 //! Adds an entry to a bucket's change log when a value expires.
 //!
-//! An expiry changes what a read returns without any write, and the record is removed only much later. The schedule is kept
-//! in memory, and only for buckets that have a change log.
+//! An expiry changes what a read returns without any write, and the record is removed only much later. The
+//! schedule is kept in memory, and only for buckets that have a change log.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -43,8 +43,9 @@ fn expiry_times_ms(state: Option<&KeyState>) -> impl Iterator<Item = u64> {
 }
 
 impl Store {
-    /// Schedules the expiry of some of the values that `bucket` held before the store was opened, or before the bucket was first
-    /// watched. Returns true if the caller should call again. Does nothing for a bucket that has no change log.
+    /// Schedules the expiry of some of the values that `bucket` held before the store was opened, or before
+    /// the bucket was first watched. Returns true if the caller should call again. Does nothing for a bucket
+    /// that has no change log.
     ///
     /// # Errors
     /// See [`ReadError`]. The next call continues at the same key.
@@ -72,8 +73,8 @@ impl Store {
         Ok(true)
     }
 
-    /// Adds keys to their change logs of which a value has expired by `time_ms`, in milliseconds since 1970. Returns true if the
-    /// caller should call again.
+    /// Adds keys to their change logs of which a value has expired by `time_ms`, in milliseconds since 1970.
+    /// Returns true if the caller should call again.
     ///
     /// # Errors
     /// See [`WriteError`]. The expiries stay scheduled.

@@ -25,8 +25,8 @@ const STEPS_PER_SYNC: usize = 8;
 /// A rebuild at start-up logs its progress after this many steps.
 const STEPS_PER_LOG_LINE: usize = 256;
 
-/// The progress of an index rebuild. The rebuild empties the index, and then reads the keys and the registers. Writes
-/// continue meanwhile and maintain their own entries.
+/// The progress of an index rebuild. The rebuild empties the index, and then reads the keys and the
+/// registers. Writes continue meanwhile and maintain their own entries.
 #[derive(Debug, Clone)]
 pub(super) struct IndexRebuild {
     phase: RebuildPhase,

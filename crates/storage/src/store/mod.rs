@@ -330,13 +330,14 @@ impl Store {
         self.engine.admit()
     }
 
-    /// Like [`admit`](Self::admit), for changes that free space and may therefore use the reserve of a full disk.
+    /// Like [`admit`](Self::admit), for changes that free space and may therefore use the reserve of a full
+    /// disk.
     fn admit_from_reserve(&self) -> Result<(), AdmissionError> {
         admit_from_reserve(&*self.engine)
     }
 
-    /// Like [`admit`](Self::admit), for metadata. Metadata changes are small and rare, and callers cannot postpone them,
-    /// so they are queued even while the disk is full, busy or stalled.
+    /// Like [`admit`](Self::admit), for metadata. Metadata changes are small and rare, and callers cannot
+    /// postpone them, so they are queued even while the disk is full, busy or stalled.
     fn admit_metadata(&self) -> Result<(), AdmissionError> {
         match self.engine.admit() {
             Ok(())
@@ -350,8 +351,8 @@ impl Store {
     /// Reads one page of all stored records, for a backup.
     ///
     /// # Errors
-    /// See [`ReadError`]. If records were lost since the first page, the backup must be started again: its replica clocks
-    /// would cover writes that it lacks.
+    /// See [`ReadError`]. If records were lost since the first page, the backup must be started again: its
+    /// replica clocks would cover writes that it lacks.
     pub fn backup_page(&self, cursor: Option<&BackupCursor>) -> Result<BackupPage, ReadError> {
         let recoveries = || {
             let inner = self.lock();

@@ -51,8 +51,8 @@ pub struct StoreOptions {
     /// The hybrid logical clock for last-writer-wins buckets. Without one, timestamps only count up from that
     /// of the stored version, and no timestamp is treated as too far in the future.
     pub hlc: Option<Arc<dyn HlcSource>>,
-    /// Tells from the encoded record of a register whether the register holds a value. The store needs that to rebuild
-    /// its index. Default: every register does.
+    /// Tells from the encoded record of a register whether the register holds a value. The store needs that
+    /// to rebuild its index. Default: every register does.
     pub register_has_value: fn(&[u8]) -> bool,
 }
 

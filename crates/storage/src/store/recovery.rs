@@ -1,4 +1,5 @@
-//! The store's response to data that the engine has lost: it withdraws every claim that the lost records supported.
+//! The store's response to data that the engine has lost: it withdraws every claim that the lost records
+//! supported.
 //!
 //! | Lost column family | Response |
 //! |---|---|
@@ -10,7 +11,8 @@
 //! | index, register tombstones | Both are rebuilt from the keys and the registers. |
 //! | change logs | A gap is recorded, so that watches start again from a listing. |
 //!
-//! The engine restores metadata by itself. Each step may be repeated, which happens if a crash or an error interrupts it.
+//! The engine restores metadata by itself. Each step may be repeated, which happens if a crash or an error
+//! interrupts it.
 
 use std::collections::BTreeSet;
 
@@ -24,7 +26,8 @@ use crate::key::{BucketId, RegisterKey};
 use crate::version::DotSet;
 use chinwag_merkle::{MerkleTree, ReplicaGroup};
 
-/// Losses that the store has responded to. Pass them to [`Store::finish_recovery`] once `commit` has resolved.
+/// Losses that the store has responded to. Pass them to [`Store::finish_recovery`] once `commit` has
+/// resolved.
 #[derive(Debug)]
 pub struct LossRecovery {
     /// The losses that the engine reported.
@@ -81,7 +84,8 @@ impl Store {
 }
 
 impl StoreState {
-    /// Withdraws the claims that `losses` affect. Nothing in memory relies on a lost range afterwards, even after an error.
+    /// Withdraws the claims that `losses` affect. Nothing in memory relies on a lost range afterwards, even
+    /// after an error.
     pub(super) fn recover(&mut self, losses: &LossReport) -> Result<Commit, ReadError> {
         self.is_recovery_unfinished = true;
         self.recoveries += 1;
@@ -147,7 +151,8 @@ impl StoreState {
     /// The replica groups that may have had a key in `keys`, a range of [`ColumnFamily::Keys`].
     fn groups_of_keys(&self, keys: &KeyRange) -> Vec<ReplicaGroup> {
         let layout = self.forest.layout();
-        // A range that spans buckets may have held all keys of a bucket, which leaves no trace of that bucket here.
+        // A range that spans buckets may have held all keys of a bucket, which leaves no trace of that bucket
+        // here.
         let bucket =
             keys.from.first_chunk().filter(|id| keys.to.as_ref().is_some_and(|to| to.starts_with(*id)));
         let Some(bucket) = bucket.map(|id| BucketId(u32::from_be_bytes(*id))) else {

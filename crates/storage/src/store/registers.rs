@@ -152,15 +152,16 @@ impl RegisterStore {
         Ok((page, integrity))
     }
 
-    /// True if votes of this replica group may be lost. The node must not vote there until it has copied the group from
-    /// other acceptors and has called [`mark_repaired`](Self::mark_repaired). The mark survives restarts.
+    /// True if votes of this replica group may be lost. The node must not vote there until it has copied the
+    /// group from other acceptors and has called [`mark_repaired`](Self::mark_repaired). The mark survives
+    /// restarts.
     #[must_use]
     pub fn is_damaged(&self, group: ReplicaGroup) -> bool {
         self.damage.is_damaged(group)
     }
 
-    /// How often damage to votes was found since the store was opened. A copy is complete only if the count has not
-    /// changed since the copy began.
+    /// How often damage to votes was found since the store was opened. A copy is complete only if the count
+    /// has not changed since the copy began.
     #[must_use]
     pub fn damage_count(&self) -> u64 {
         self.damage.additions()

@@ -22,7 +22,8 @@ pub(super) const METADATA_NAME: &str = "own/lost-votes";
 pub enum VoteIntegrity {
     /// The node has every vote that it has acknowledged.
     Intact,
-    /// The end of the write-ahead log was incomplete. Votes are missing only if that was corruption and not a power loss.
+    /// The end of the write-ahead log was incomplete. Votes are missing only if that was corruption and not a
+    /// power loss.
     Uncertain,
     /// Corruption may have destroyed votes, or uncovered older ones.
     Lost,
@@ -117,8 +118,8 @@ impl VoteLosses {
         self.state.lock().additions
     }
 
-    /// The integrity of the first keys of `group` beyond `after`, and the last key that has the same integrity. The key is
-    /// `None` if the rest of the group has it.
+    /// The integrity of the first keys of `group` beyond `after`, and the last key that has the same
+    /// integrity. The key is `None` if the rest of the group has it.
     pub(super) fn extent(
         &self,
         group: ReplicaGroup,

@@ -16,8 +16,8 @@ const NOT_FORWARDED: [Signal; 7] =
 /// An upper bound on signal numbers on all systems.
 const SIGNAL_MAX: c_int = 127;
 
-/// The numbers of all signals that are forwarded. A signal that this process ignores, as under `nohup`, is left out, so that the
-/// command inherits that setting.
+/// The numbers of all signals that are forwarded. A signal that this process ignores, as under `nohup`, is
+/// left out, so that the command inherits that setting.
 pub(super) fn forwarded_signals() -> Vec<c_int> {
     let signals = (1..=SIGNAL_MAX).filter_map(signal_of).filter(|signal| !NOT_FORWARDED.contains(signal));
     signals.map(Signal::as_raw).filter(|&number| !is_ignored(SignalKind::from_raw(number))).collect()

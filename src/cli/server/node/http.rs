@@ -10,8 +10,8 @@ use chinwag_node::{Node, WallClock};
 use crate::cli::failure::{CliError, RandomnessError};
 use crate::cli::server::gateway;
 
-/// A node's gateway. It hands requests for keys to the node directly. Requests for registers go through a QUIC client, which
-/// sends them to the replica that all other clients use.
+/// A node's gateway. It hands requests for keys to the node directly. Requests for registers go through a
+/// QUIC client, which sends them to the replica that all other clients use.
 pub(super) struct NodeGateway {
     gateway: Gateway,
     register_client: Client,

@@ -111,7 +111,8 @@ impl Membership {
     ) {
         let mine = self.me.record_version();
         if update.record_version < mine {
-            // The accuser has missed this node's current record, and an acknowledged probe does not end a suspicion.
+            // The accuser has missed this node's current record, and an acknowledged probe does not end a
+            // suspicion.
             if matches!(update.claim, ClaimedState::Suspect { .. } | ClaimedState::Down) {
                 self.enqueue(now, self.me.update);
             }

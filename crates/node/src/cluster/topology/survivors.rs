@@ -1,9 +1,10 @@
 //! Detects that this node's cluster has replaced an earlier one by accident.
 //!
-//! If most seeds lose their data directories while the other nodes are down, they bootstrap a new, empty cluster. A node that
-//! later returns with the earlier cluster's data is a *survivor*. A node that knows of a survivor rejects requests, because it
-//! would otherwise report the earlier cluster's keys as absent. It serves again once the survivor has joined this cluster or
-//! was removed from it. `docs/disaster-recovery.md` has the operator's steps.
+//! If most seeds lose their data directories while the other nodes are down, they bootstrap a new, empty
+//! cluster. A node that later returns with the earlier cluster's data is a *survivor*. A node that knows of a
+//! survivor rejects requests, because it would otherwise report the earlier cluster's keys as absent. It
+//! serves again once the survivor has joined this cluster or was removed from it. `docs/disaster-recovery.md`
+//! has the operator's steps.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -35,7 +36,8 @@ pub(crate) struct Survivor {
 /// All survivors that this node knows of.
 pub(crate) type Survivors = BTreeMap<NodeId, Survivor>;
 
-/// The survivors that were known when the node last ran. If the record is unreadable, they are found again when they respond.
+/// The survivors that were known when the node last ran. If the record is unreadable, they are found again
+/// when they respond.
 pub(crate) fn load(store: &Store) -> Survivors {
     let record = store.metadata(metadata::SURVIVORS).ok().flatten();
     record.and_then(|bytes| postcard::from_bytes(&bytes).ok()).unwrap_or_default()

@@ -1,6 +1,7 @@
 //! The warnings of `chinwag status`: problems that last until an operator acts.
 //!
-//! No warning advises deleting a data directory. A node that does not respond may hold data, and registers are not counted.
+//! No warning advises deleting a data directory. A node that does not respond may hold data, and registers
+//! are not counted.
 
 use std::collections::{BTreeMap, BTreeSet};
 

@@ -345,7 +345,8 @@ impl Fixture {
                 self.wait_for("all hints are delivered", async |fixture| fixture.hints(None).await == 0).await
             }
             StoredState::Registers => {
-                // Without this node, the subject or its successor is needed for the majority of some registers.
+                // Without this node, the subject or its successor is needed for the majority of some
+                // registers.
                 self.stop("node3").await;
                 for index in 0..KEYS {
                     let found =

@@ -20,8 +20,8 @@ use std::path::PathBuf;
 
 /// The number of random places that are tried before [`SimulatedDisk::damage`] gives up.
 const ATTEMPTS: usize = 64;
-/// The share of damage that is placed in the last [`TAIL_BYTES`] of a file. The end holds the newest WAL record or the
-/// footer of an SSTable, which uniformly placed damage would rarely hit.
+/// The share of damage that is placed in the last [`TAIL_BYTES`] of a file. The end holds the newest WAL
+/// record or the footer of an SSTable, which uniformly placed damage would rarely hit.
 const TAIL_SHARE: f64 = 0.3;
 const TAIL_BYTES: usize = 256;
 
@@ -103,7 +103,8 @@ impl CorruptedRecords {
         records
     }
 
-    /// The records in the bytes `span` of an SSTable. A lost block may have held any register between its neighbours.
+    /// The records in the bytes `span` of an SSTable. A lost block may have held any register between its
+    /// neighbours.
     fn of_sstable(file: &[u8], span: &Range<usize>) -> Self {
         let mut records = Self::default();
         let blocks: Vec<_> = intact_blocks(file).collect();
@@ -126,8 +127,9 @@ impl CorruptedRecords {
 }
 
 impl SimulatedDisk {
-    /// Kills the engine and damages a random file of `kind` at a random place that holds none of the records in `spare`.
-    /// Returns the destroyed records, or `None` if no such place was found and nothing was damaged.
+    /// Kills the engine and damages a random file of `kind` at a random place that holds none of the records
+    /// in `spare`. Returns the destroyed records, or `None` if no such place was found and nothing was
+    /// damaged.
     ///
     /// # Errors
     /// The operating system's error for the temporary files.
@@ -145,7 +147,8 @@ impl SimulatedDisk {
             let mut bytes = fs::read(path)?;
             let Some(span) = damage.draw_span(bytes.len(), rng) else { continue };
             let records = match kind {
-                // A WAL that ends between two batches after the last sync on record is an undetectable rollback.
+                // A WAL that ends between two batches after the last sync on record is an undetectable
+                // rollback.
                 FileKind::Wal
                     if damage == CorruptionKind::Truncate && is_between_frames(&bytes, span.start) =>
                 {
@@ -198,7 +201,8 @@ impl SimulatedDisk {
 }
 
 impl CorruptionKind {
-    /// The bytes that the damage destroys in a file of this length. `None` if the file has no bytes to destroy.
+    /// The bytes that the damage destroys in a file of this length. `None` if the file has no bytes to
+    /// destroy.
     fn draw_span(self, length: usize, rng: &mut StdRng) -> Option<Range<usize>> {
         if self == Self::Delete {
             return Some(0..length);

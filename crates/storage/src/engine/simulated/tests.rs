@@ -47,7 +47,8 @@ async fn fill(engine: &dyn Engine, rng: &mut StdRng, model: &mut Model, batches:
     }
 }
 
-/// Reads all of `model`, salvaging as needed. Panics if a record is wrong and not reported. Returns the report.
+/// Reads all of `model`, salvaging as needed. Panics if a record is wrong and not reported. Returns the
+/// report.
 fn verify(engine: &dyn Engine, model: &Model, label: &str) -> LossReport {
     let mut losses = engine.take_losses();
     for ((family, key), expected) in model {

@@ -1,8 +1,9 @@
-//! The catalog: a second copy of the library's manifest, with the key range and checksum of each SSTable file.
+//! The catalog: a second copy of the library's manifest, with the key range and checksum of each SSTable
+//! file.
 //!
-//! The manifest alone says which files are live and in which order, and the library does not verify it. The catalog
-//! restores a damaged manifest, and bounds the loss when a file is truncated or missing. A damaged catalog is rebuilt
-//! from the manifest and the files.
+//! The manifest alone says which files are live and in which order, and the library does not verify it. The
+//! catalog restores a damaged manifest, and bounds the loss when a file is truncated or missing. A damaged
+//! catalog is rebuilt from the manifest and the files.
 
 use super::file::FileSummary;
 use crate::engine::files::{self, if_present};
@@ -45,7 +46,8 @@ impl Catalog {
             }
         };
         let summary = |sstable: &lsm_tree::Table| {
-            // A known file is not described again: it may be damaged by now, or rewritten with another checksum.
+            // A known file is not described again: it may be damaged by now, or rewritten with another
+            // checksum.
             let known = self.files.binary_search_by_key(&sstable.id(), |file| file.id).ok();
             known.map_or_else(|| FileSummary::of(sstable), |index| self.files[index].clone())
         };
@@ -76,7 +78,8 @@ impl Manifest {
         format!("v{version}")
     }
 
-    /// The contents of the file that names the current manifest: its version, its checksum and the checksum's type.
+    /// The contents of the file that names the current manifest: its version, its checksum and the checksum's
+    /// type.
     fn pointer(&self) -> Vec<u8> {
         [&self.version.to_le_bytes()[..], &xxh3_128(&self.bytes).to_le_bytes(), &[0]].concat()
     }

@@ -1,7 +1,7 @@
 //! Reads one SSTable file block by block, without its index, and rewrites it without its corrupt blocks.
 //!
-//! This is the only module that depends on the file format of `lsm-tree` 3: a sequence of checksummed data blocks in key
-//! order, then index, filter and metadata blocks, then a table of contents and a footer.
+//! This is the only module that depends on the file format of `lsm-tree` 3: a sequence of checksummed data
+//! blocks in key order, then index, filter and metadata blocks, then a table of contents and a footer.
 
 use crate::engine::ColumnFamily;
 use crate::engine::files::if_present;
@@ -85,8 +85,8 @@ impl FileSummary {
         Ok(hasher.digest128() == self.checksum)
     }
 
-    /// Copies the intact records of the file at `corrupt`, which may be missing, to a new file at `target`. Returns the
-    /// summary of the new file, and the key ranges of the blocks that were left out.
+    /// Copies the intact records of the file at `corrupt`, which may be missing, to a new file at `target`.
+    /// Returns the summary of the new file, and the key ranges of the blocks that were left out.
     pub(super) fn salvage(&self, corrupt: &Path, target: &Path) -> lsm_tree::Result<(Self, Vec<KeyRange>)> {
         let bytes = if_present(fs::read(corrupt))?.unwrap_or_default();
         let mut lost = Vec::new();
@@ -108,7 +108,8 @@ impl FileSummary {
         }
         lost.extend(remaining.intersection(&KeyRange::ALL));
         if entries.is_empty() {
-            // The manifest requires a file, and the library writes no empty one. No real key is as long as this one.
+            // The manifest requires a file, and the library writes no empty one. No real key is as long as
+            // this one.
             let key = [&self.first_key[..], &[0; format::KEY_BYTES_BOUND]].concat();
             entries.push(InternalValue::new_tombstone(&key[..key.len().min(usize::from(u16::MAX))], 0));
         }
@@ -157,8 +158,9 @@ pub(in crate::engine) fn intact_blocks(bytes: &[u8]) -> impl Iterator<Item = Int
     })
 }
 
-/// True if the file has a footer that does not match its table of contents. The library must not open such a file,
-/// because it may abort the process. A file without a footer, which a crash can leave, gives an ordinary error.
+/// True if the file has a footer that does not match its table of contents. The library must not open such a
+/// file, because it may abort the process. A file without a footer, which a crash can leave, gives an
+/// ordinary error.
 pub(super) fn has_corrupt_footer(path: &Path) -> io::Result<bool> {
     let file = File::open(path)?;
     let length = file.metadata()?.len();

@@ -42,8 +42,8 @@ pub(in crate::engine) const CATALOG: &str = "catalog";
 pub(in crate::engine) const LOSSES: &str = "losses";
 
 impl SsTableInventory {
-    /// Opens the SSTables in the data directory `root`, creating them if there are none. Repairs the manifest, and
-    /// salvages the files that would keep the library from opening.
+    /// Opens the SSTables in the data directory `root`, creating them if there are none. Repairs the
+    /// manifest, and salvages the files that would keep the library from opening.
     pub(super) fn open(root: &Path, cache_bytes: u64) -> lsm_tree::Result<(Self, AnyTree)> {
         let mut inventory =
             Self { root: root.to_owned(), catalog: Catalog::default(), losses: LossReport::default() };
@@ -149,7 +149,8 @@ impl SsTableInventory {
         files::store(&self.root.join(CATALOG), &self.catalog)
     }
 
-    /// Records the losses of a damaged file durably, and then replaces the file. The tree must be reopened afterwards.
+    /// Records the losses of a damaged file durably, and then replaces the file. The tree must be reopened
+    /// afterwards.
     pub(super) fn replace(&mut self, SalvagedFile { summary, losses }: SalvagedFile) -> io::Result<()> {
         self.add_losses(losses)?;
         files::rename(&SalvagedFile::path(&self.root), &path_of(&self.root, &summary))?;
@@ -184,8 +185,8 @@ impl SsTableInventory {
 }
 
 impl SalvagedFile {
-    /// Verifies `file` and, if it is damaged, copies its intact blocks. `None` if the file is intact. Only one
-    /// replacement can be prepared at a time.
+    /// Verifies `file` and, if it is damaged, copies its intact blocks. `None` if the file is intact. Only
+    /// one replacement can be prepared at a time.
     pub(super) fn prepare(root: &Path, file: &FileSummary) -> lsm_tree::Result<Option<Self>> {
         let path = path_of(root, file);
         if file.matches(&path)? {
@@ -197,7 +198,8 @@ impl SalvagedFile {
         let mut families: Vec<&str> = losses.ranges.iter().map(|range| range.family.name()).collect();
         families.dedup();
         let finding = match families.as_slice() {
-            // An intact file that was salvaged earlier also comes here, if the catalog with its new checksum was lost.
+            // An intact file that was salvaged earlier also comes here, if the catalog with its new checksum
+            // was lost.
             [] => "does not match its recorded checksum, but no record is lost".to_owned(),
             families => format!("is corrupt or missing; records may be lost in: {}", families.join(", ")),
         };

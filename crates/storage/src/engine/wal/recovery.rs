@@ -6,12 +6,14 @@
 //! | after that sync | a power loss, or corruption after one | the tail is *uncertain*: votes may be lost, metadata is not |
 //! | not described, because the sync log is lost too | two faults | all votes and the node's identity count as lost |
 //!
-//! Intact batches that follow a missing one are kept in every case, because they may be the last copy of a write.
+//! Intact batches that follow a missing one are kept in every case, because they may be the last copy of a
+//! write.
 //!
 //! The replica clocks are an exception. A clock from after a gap contains the versions that were lost, which
 //! would then count as superseded. Yet a clock is the only proof of a delete whose tombstone was purged, so
-//! recovery does not discard the clocks: it rolls them back to the gap, and keeps the tombstones that were purged
-//! after it. Only if a clock was reset in the meantime, and so was no longer true, are all clocks lost.
+//! recovery does not discard the clocks: it rolls them back to the gap, and keeps the tombstones that were
+//! purged after it. Only if a clock was reset in the meantime, and so was no longer true, are all clocks
+//! lost.
 
 use super::sync_log::{SyncHistory, TrackedChange};
 use super::{HEADER_BYTES, WalDirectories, WalFrame, files_of, next_frame, read_change};
@@ -103,7 +105,8 @@ impl WalReplay {
         let mut position = 0;
         while position < bytes.len() {
             let last = self.recovered.last_batch;
-            // A stored value may itself contain frames, so a frame counts only if its number can occur at its offset.
+            // A stored value may itself contain frames, so a frame counts only if its number can occur at its
+            // offset.
             let is_plausible = |offset: usize, number: u64| match number.checked_sub(last + 1) {
                 None => offset == position,
                 Some(skipped) => offset == 0 || skipped <= ((offset - position) / SHORTEST_FRAME) as u64,
@@ -132,7 +135,8 @@ impl WalReplay {
             };
             let record = record.map(Bytes::copy_from_slice);
             if family == ColumnFamily::Meta {
-                // A change after the last sync on record was never acknowledged, and may depend on a missing batch.
+                // A change after the last sync on record was never acknowledged, and may depend on a missing
+                // batch.
                 if !self.recovered.losses.is_tail_uncertain {
                     self.metadata_changes.push((frame.number, Bytes::copy_from_slice(key), record));
                 }
@@ -227,7 +231,8 @@ impl WalReplay {
         self.recovered
     }
 
-    /// Rebuilds the metadata from whichever copy is intact, and adds the difference from the SSTables to the memtable.
+    /// Rebuilds the metadata from whichever copy is intact, and adds the difference from the SSTables to the
+    /// memtable.
     fn recover_metadata(&mut self, flushed: FlushedState) {
         let copy = self.history.metadata.take();
         let copy = copy.filter(|(batch, _)| flushed.is_metadata_corrupt && *batch >= flushed.last_batch);
@@ -241,7 +246,8 @@ impl WalReplay {
         }
         if is_lost {
             self.recovered.losses.report("both copies of the node's metadata are damaged".to_owned());
-            // Without these records the node takes a new identity, and claims neither votes nor complete partitions.
+            // Without these records the node takes a new identity, and claims neither votes nor complete
+            // partitions.
             metadata.retain(|key, _| !format::is_local_metadata(ColumnFamily::Meta, key));
         }
         for key in flushed.metadata.keys().chain(metadata.keys()) {

@@ -1,11 +1,13 @@
-//! The sync log: the record of how far the write-ahead log (WAL) was synced, and of what the synced batches changed.
+//! The sync log: the record of how far the write-ahead log (WAL) was synced, and of what the synced batches
+//! changed.
 //!
-//! Each WAL segment has a sync log file with the same name in another directory, so that one fault cannot damage both.
-//! The sync log holds the "persist records" and the second copy of the "metainfo" of *Protocol-Aware Recovery for
-//! Consensus-Based Storage* (Alagappan et al., FAST 2018):
+//! Each WAL segment has a sync log file with the same name in another directory, so that one fault cannot
+//! damage both. The sync log holds the "persist records" and the second copy of the "metainfo" of
+//! *Protocol-Aware Recovery for Consensus-Based Storage* (Alagappan et al., FAST 2018):
 //!
-//! - After each WAL sync, and before the synced batches are acknowledged, an [`SyncLogEntry::Synced`] is appended. The entry
-//!   names the registers that the batches changed, so that recovery knows which votes a corrupt batch held.
+//! - After each WAL sync, and before the synced batches are acknowledged, an [`SyncLogEntry::Synced`] is
+//!   appended. The entry names the registers that the batches changed, so that recovery knows which votes a
+//!   corrupt batch held.
 //! - The sync log has a full copy of the node's metadata. No other replica could restore that data.
 //! - A reset of a replica clock is announced before its batch is written, so that recovery knows whether the
 //!   clocks from before a gap in the WAL are still valid.
@@ -21,7 +23,8 @@ use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
 use std::ops::RangeInclusive;
 
-/// One entry of the sync log. It is stored in a WAL frame, whose number is that of the last batch written so far.
+/// One entry of the sync log. It is stored in a WAL frame, whose number is that of the last batch written so
+/// far.
 #[derive(Debug, Serialize, Deserialize)]
 pub(super) enum SyncLogEntry {
     /// The first entry of a file: all metadata.

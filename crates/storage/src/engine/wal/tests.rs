@@ -26,8 +26,8 @@ fn concat_pieces(batches: &WalBuffer) -> Vec<u8> {
     Vec::from_iter(batches.pieces()).concat()
 }
 
-/// Recovers segments with these bytes, numbered from 1, beside SSTables that have the first `flushed` batches. There is no
-/// sync log, as in a directory of version 0.1.1.
+/// Recovers segments with these bytes, numbered from 1, beside SSTables that have the first `flushed`
+/// batches. There is no sync log, as in a directory of version 0.1.1.
 fn recover_segments(files: &[&[u8]], flushed: u64) -> RecoveredWal {
     let directory = TempDir::new().unwrap();
     let directories = WalDirectories::within(directory.path());

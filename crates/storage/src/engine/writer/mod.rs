@@ -60,7 +60,8 @@ pub(super) trait WalSink: Send + 'static {
     fn free_bytes(&mut self) -> Option<u64>;
     /// True if a flush is due, given that the active memtable holds `memtable_bytes` bytes.
     fn is_flush_due(&self, memtable_bytes: usize) -> bool;
-    /// Starts the flush of a memtable that holds all batches written so far. `on_flushed` is called once it is flushed.
+    /// Starts the flush of a memtable that holds all batches written so far. `on_flushed` is called once it
+    /// is flushed.
     fn start_flush(
         &mut self,
         frozen: FrozenMemtable,
@@ -132,7 +133,8 @@ impl StallDetector {
 }
 
 impl WalWriter {
-    /// Creates a writer. Nothing is written until the returned stepper is called, or given to [`spawn`](Self::spawn).
+    /// Creates a writer. Nothing is written until the returned stepper is called, or given to
+    /// [`spawn`](Self::spawn).
     pub(super) fn new(
         sink: impl WalSink,
         policy: SyncPolicy,

@@ -59,11 +59,13 @@ pub(in crate::engine) enum WriterStep {
     Ended,
 }
 
-/// Runs the writer, on its own thread or step by step. Dropping it ends the writer without writing anything more.
+/// Runs the writer, on its own thread or step by step. Dropping it ends the writer without writing anything
+/// more.
 pub(in crate::engine) struct WriterDriver(pub(super) Arc<Mutex<WriterCore>>);
 
 impl WriterDriver {
-    /// Takes one step. A write and its sync are separate steps, so that a simulated crash can come between them.
+    /// Takes one step. A write and its sync are separate steps, so that a simulated crash can come between
+    /// them.
     pub(in crate::engine) fn step(&self) -> WriterStep {
         self.0.lock().step()
     }

@@ -70,7 +70,8 @@ struct WalFixture {
     other: Store,
 }
 
-/// The findings that a corrupt WAL causes without a sync log: the lost batches, and the metadata that they may have held.
+/// The findings that a corrupt WAL causes without a sync log: the lost batches, and the metadata that they
+/// may have held.
 const FINDINGS: u64 = 2;
 
 impl WalFixture {
@@ -246,7 +247,8 @@ fn a_flipped_bit_anywhere_in_a_batch_is_survived() {
     }
 }
 
-/// A replica clock is the only proof of a delete whose tombstone was purged, so it must outlive a corrupt batch.
+/// A replica clock is the only proof of a delete whose tombstone was purged, so it must outlive a corrupt
+/// batch.
 #[test]
 fn a_corrupt_batch_leaves_the_replica_clocks_as_they_were_before_it() {
     let fixture = &FIXTURES[1];
