@@ -18,8 +18,8 @@ impl LeafFlags {
     pub(crate) const MARKED: Self = Self(2);
     /// The digest was restored after a crash and may be wrong, so the leaf must be scanned.
     pub(crate) const DIRTY: Self = Self(4);
-    /// A checkpoint has saved this leaf, or an earlier leaf that started at the same position. If a join
-    /// removes this leaf, the next checkpoint must delete that saved copy.
+    /// A checkpoint has saved this leaf, or an earlier leaf that started at the same position. If this leaf
+    /// is merged into another, the next checkpoint must delete that saved copy.
     pub(crate) const CHECKPOINTED: Self = Self(8);
 
     pub(crate) const fn has(self, flags: Self) -> bool {

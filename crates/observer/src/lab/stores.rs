@@ -426,7 +426,7 @@ mod tests {
         }
         assert_eq!(shown("redis://:hunter2@a:1,b:2").unwrap(), "redis://:PASSWORD@a:1,b:2");
         let store: StoreSpec = "etcd://root:hunter2@a:1".parse().unwrap();
-        assert_eq!(format!("{store:?}"), "Store(etcd://root:PASSWORD@a:1)");
+        assert_eq!(format!("{store:?}"), "StoreSpec(etcd://root:PASSWORD@a:1)");
         assert_eq!(shown("rediss"), Err(ParseStoreError::UnknownKind), "what is started here needs no TLS");
         assert_eq!(shown("redis://:a@b@c:1"), Err(ParseStoreError::InvalidAddress("b@c:1".to_owned())));
         assert_eq!(shown("redis://a"), Err(ParseStoreError::InvalidAddress("a".to_owned())));
