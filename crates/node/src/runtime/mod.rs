@@ -10,6 +10,7 @@
 //! - The *watchdog*, which is the thread that calls [`NodeRuntime::run`], runs the node's tasks while a slow
 //!   disk blocks an append.
 //! - The *gossip thread* runs the failure detector, so that a backlog of requests cannot delay a probe.
+//!   Gossip pauses while the node's tasks do not run at all, so that the peers mark a hung node as down.
 //!
 //! # Examples
 //! ```no_run
@@ -46,9 +47,9 @@ mod watchdog;
 use std::io;
 use std::net::UdpSocket;
 use std::pin::Pin;
-use std::sync::Arc;
+use std::sync::{Arc, mpsc};
 use std::thread;
-use std::time::Instant;
+use std::time::{Duration, Instant};
 
 use chinwag_protocol::TlsEnvironment;
 use chinwag_storage::{Engine, WalAppender};
@@ -60,6 +61,9 @@ use tokio_util::sync::{CancellationToken, DropGuard};
 use crate::environment::{Environment, UdpSockets};
 pub use clock::SystemClock;
 pub use memory::MemoryGovernor;
+
+/// Gossip pauses once the node's runtime has run no task for between one and two times this long.
+const HANG_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// The threads and tokio runtimes of one node. See the [module documentation](self) for an example.
 ///
@@ -77,7 +81,13 @@ impl NodeRuntime {
     /// # Errors
     /// Returns the operating system's error if a runtime or the thread cannot be created.
     pub fn new() -> io::Result<Self> {
-        Ok(Self { node: single_threaded_runtime()?, gossip: GossipThread::start()? })
+        Self::with_hang_timeout(HANG_TIMEOUT)
+    }
+
+    fn with_hang_timeout(hang_timeout: Duration) -> io::Result<Self> {
+        let node = single_threaded_runtime()?;
+        let gossip = GossipThread::start(node.handle().clone(), hang_timeout)?;
+        Ok(Self { node, gossip })
     }
 
     /// Returns the environment of a node on this runtime: UDP sockets, the [`SystemClock`], the system's TLS
@@ -136,14 +146,26 @@ struct GossipThread {
 }
 
 impl GossipThread {
-    fn start() -> io::Result<Self> {
+    fn start(node: Handle, hang_timeout: Duration) -> io::Result<Self> {
         let runtime = single_threaded_runtime()?;
         let stop = CancellationToken::new();
         let gossip = Self { runtime: runtime.handle().clone(), _stop_on_drop: stop.clone().drop_guard() };
-        thread::Builder::new()
-            .name("chinwag-gossip".to_owned())
-            .spawn(move || runtime.block_on(stop.cancelled()))?;
+        thread::Builder::new().name("chinwag-gossip".to_owned()).spawn(move || {
+            runtime.block_on(stop.run_until_cancelled(block_while_hung(node, hang_timeout)))
+        })?;
         Ok(gossip)
+    }
+}
+
+/// Blocks the calling thread, and with it all gossip tasks, whenever the runtime `node` has not run a task
+/// within `hang_timeout`. Never returns.
+async fn block_while_hung(node: Handle, hang_timeout: Duration) {
+    loop {
+        let (heartbeat, received) = mpsc::channel();
+        node.spawn(async move { heartbeat.send(()) });
+        tokio::time::sleep(hang_timeout).await;
+        // An error means that the node's runtime was dropped, so nothing is left to wait for.
+        received.recv().ok();
     }
 }
 
@@ -174,8 +196,6 @@ impl quinn::Runtime for RuntimeHandle {
 mod tests {
     use std::future::poll_fn;
     use std::io::IoSliceMut;
-    use std::sync::mpsc;
-    use std::time::Duration;
 
     use chinwag_storage::MemoryEngine;
     use quinn::udp::RecvMeta;
@@ -189,7 +209,7 @@ mod tests {
 
     #[test]
     fn gossip_receives_datagrams_while_the_node_thread_is_blocked() {
-        let runtime = NodeRuntime::new().unwrap();
+        let runtime = NodeRuntime::with_hang_timeout(Duration::from_secs(3600)).unwrap();
         let Environment { sockets, gossip_runtime, .. } = environment(&runtime);
         runtime.block_on(async {
             let socket = sockets.bind(([127, 0, 0, 1], 0).into(), &*gossip_runtime).unwrap();
@@ -206,6 +226,20 @@ mod tests {
             // This call blocks the thread, so the node's runtime runs no task and polls no socket.
             assert_eq!(received.recv_timeout(Duration::from_secs(60)), Ok(4));
         });
+    }
+
+    #[test]
+    fn gossip_pauses_until_a_hung_node_runs_tasks_again() {
+        let hang_timeout = Duration::from_millis(1);
+        let runtime = NodeRuntime::with_hang_timeout(hang_timeout).unwrap();
+        let (sender, received) = mpsc::channel();
+        let gossip_task = runtime.gossip.runtime.spawn(async move {
+            tokio::time::sleep(10 * hang_timeout).await;
+            sender.send(()).unwrap();
+        });
+        // No thread drives the node's runtime until `block_on`.
+        assert_eq!(received.recv_timeout(200 * hang_timeout), Err(mpsc::RecvTimeoutError::Timeout));
+        runtime.block_on(gossip_task).unwrap();
     }
 
     #[test]
