@@ -281,16 +281,16 @@ pub fn restore_backup(input: impl Read, path: &Path) -> Result<BackupSummary, Re
                 if format::is_local_metadata(family, &key) {
                     continue;
                 }
-                if family == ColumnFamily::Clocks {
-                    clocks.remove(family, key.clone());
-                }
-                batch.put(family, key, record);
+                let target = if family == ColumnFamily::Clocks { &mut clocks } else { &mut batch };
+                target.put(family, key, record);
             }
         }
         // Waiting for each commit keeps at most one chunk in the write queue.
         Ok::<_, RestoreError>(engine.commit(batch).wait()?)
     })?;
-    if summary.corrupt > 0 {
+    // A replica clock must not contain a version that the store lacks. The clocks are therefore written after
+    // the keys, and not at all if the backup skipped corrupt records.
+    if summary.corrupt == 0 {
         engine.commit(clocks).wait()?;
     }
     engine.close()?;

@@ -77,14 +77,36 @@ fn concurrent_writes_leave_no_clock_ahead_of_the_backup() {
     restore_backup(&file[..], directory.path()).unwrap();
     let restored = Arc::new(DiskEngine::open(directory.path(), DiskOptions::default()).unwrap());
     let restored = Store::open(restored, &options()).unwrap();
-    let stored_dots: DotSet = {
-        let states = restored.scan(None, 9999).unwrap().states;
-        states.iter().flat_map(|(_, state)| state.siblings().iter().map(|sibling| sibling.dot)).collect()
-    };
+    assert_clocks_contain_only_stored_versions(&restored);
+}
+
+fn assert_clocks_contain_only_stored_versions(store: &Store) {
+    let states = store.scan(None, 9999).unwrap().states;
+    let stored_dots: DotSet =
+        states.iter().flat_map(|(_, state)| state.siblings().iter().map(|sibling| sibling.dot)).collect();
     for partition in 0..4 {
         let group = ReplicaGroup { partition, n: 3 };
-        assert!(stored_dots.includes(&restored.clock(group)), "partition {partition}");
+        assert!(stored_dots.includes(&store.clock(group)), "partition {partition}");
     }
+}
+
+#[test]
+fn a_corrupt_wal_batch_after_a_restore_leaves_no_clock_ahead_of_the_keys() {
+    let engine = Arc::new(MemoryEngine::new());
+    let store = Store::open(engine.clone(), &options()).unwrap();
+    (0..3000).for_each(|index| put(&store, index));
+    let directory = tempfile::TempDir::new().unwrap();
+    restore_backup(&write_backup(&*engine, || ())[..], directory.path()).unwrap();
+    let segment = directory.path().join("log/1.log");
+    let mut bytes = std::fs::read(&segment).unwrap();
+    let middle = bytes.len() / 2;
+    bytes[middle] ^= 1;
+    std::fs::write(segment, bytes).unwrap();
+
+    let restored = Arc::new(DiskEngine::open(directory.path(), DiskOptions::default()).unwrap());
+    let restored = Store::open(restored, &options()).unwrap();
+    assert!(restored.scan(None, 9999).unwrap().states.len() < 3000, "the corrupt batch held keys");
+    assert_clocks_contain_only_stored_versions(&restored);
 }
 
 #[test]

@@ -167,9 +167,6 @@ impl Wal {
                 "the data directory was deleted under the member",
             ));
         }
-        if let Some(batch) = batches.last_clock_reset {
-            self.record(&SyncLogEntry::ClockReset { batch })?;
-        }
         self.segment.bytes += batches.len() as u64;
         self.written = batches.last_batch;
         self.unsynced_changes.extend_from_slice(&batches.tracked);
@@ -262,8 +259,6 @@ pub(super) struct WalBuffer {
     last_batch: u64,
     /// The changes that the sync log records, each with its batch's number.
     tracked: Vec<(u64, TrackedChange)>,
-    /// The number of the last batch that removes an entry of a replica clock.
-    last_clock_reset: Option<u64>,
 }
 
 impl WalBuffer {
@@ -276,9 +271,6 @@ impl WalBuffer {
         self.last_batch = number;
         for change in &batch.changes {
             self.tracked.extend(TrackedChange::of(change).map(|tracked| (number, tracked)));
-            if change.family == ColumnFamily::Clocks && change.record.is_none() {
-                self.last_clock_reset = Some(number);
-            }
             let deletion_flag = if change.record.is_none() { DELETION_FLAG } else { 0 };
             self.bytes.push(change.family.number() | deletion_flag);
             self.bytes.extend(length(change.key.len()));

@@ -11,9 +11,12 @@
 //!
 //! The replica clocks are an exception. A clock from after a gap contains the versions that were lost, which
 //! would then count as superseded. Yet a clock is the only proof of a delete whose tombstone was purged, so
-//! recovery does not discard the clocks: it rolls them back to the gap, and keeps the tombstones that were
-//! purged after it. Only if a clock was reset in the meantime, and so was no longer true, are all clocks
-//! lost.
+//! recovery rolls the clocks back to the gap, and keeps the tombstones that were purged after it. This relies
+//! on two conditions:
+//!
+//! - A clock is never written before the versions that it contains.
+//! - No clock was reset since the gap. If a clock was reset, or the sync log does not describe the missing
+//!   batches, all clocks count as lost.
 
 use super::sync_log::{SyncHistory, TrackedChange};
 use super::{HEADER_BYTES, WalDirectories, WalFrame, files_of, next_frame, read_change};
@@ -170,7 +173,7 @@ impl WalReplay {
             return;
         }
         self.has_lost_batch = true;
-        self.may_have_reset_clock |= self.history.may_reset_clock_from(*missing.start());
+        self.may_have_reset_clock |= !self.history.describes(&missing);
         let last_synced = if self.history.exists { self.history.synced } else { u64::MAX };
         self.recovered.losses.is_tail_uncertain |= *missing.end() > last_synced;
         let corrupt = *missing.start()..=last_synced.min(*missing.end());
@@ -192,6 +195,7 @@ impl WalReplay {
                         self.metadata_changes.push((batch, key, record))
                     }
                     TrackedChange::Vote { key } => drop(self.lost_votes.insert(key)),
+                    TrackedChange::ClockReset => self.may_have_reset_clock = true,
                 }
             }
         }

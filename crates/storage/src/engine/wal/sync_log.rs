@@ -9,15 +9,15 @@
 //!   appended. The entry names the registers that the batches changed, so that recovery knows which votes a
 //!   corrupt batch held.
 //! - The sync log has a full copy of the node's metadata. No other replica could restore that data.
-//! - A reset of a replica clock is announced before its batch is written, so that recovery knows whether the
-//!   clocks from before a gap in the WAL are still valid.
+//! - The entry also marks the batches that reset a replica clock, so that recovery knows whether the clocks
+//!   from before a corrupt batch are still valid.
 //!
-//! The sync log itself is synced only after a metadata change, before a clock reset and at shutdown, so a
-//! vote on a register costs one sync. After a power loss the sync log may therefore understate how far the
-//! WAL was synced. It never overstates it, and it has every metadata change that was acknowledged.
+//! The sync log itself is synced only after a metadata change and at shutdown, so a vote on a register costs
+//! one sync. After a power loss the sync log may therefore understate how far the WAL was synced. It never
+//! overstates it, and it has every metadata change that was acknowledged.
 
 use super::{frame_at, next_frame};
-use crate::engine::{BatchEntry, Metadata, RecoverySource};
+use crate::engine::{BatchEntry, ColumnFamily, Metadata, RecoverySource};
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
@@ -38,8 +38,6 @@ pub(super) enum SyncLogEntry {
     },
     /// The engine was closed: no batch follows the frame's number.
     Closed,
-    /// The batch with this number, which is about to be written, removes an entry of a replica clock.
-    ClockReset { batch: u64 },
 }
 
 /// A change that the sync log records.
@@ -49,12 +47,17 @@ pub(super) enum TrackedChange {
     Metadata { key: Bytes, record: Option<Bytes> },
     /// The record at this key of the register column family was written or removed.
     Vote { key: Bytes },
+    /// An entry of a replica clock was removed.
+    ClockReset,
 }
 
 impl TrackedChange {
     /// The sync log's record of `change`. `None` if other replicas can restore the column family without
     /// knowing the key.
     pub(super) fn of(change: &BatchEntry) -> Option<Self> {
+        if change.family == ColumnFamily::Clocks && change.record.is_none() {
+            return Some(Self::ClockReset);
+        }
         let key = || Bytes::copy_from_slice(&change.key);
         match change.family.recovery_source() {
             RecoverySource::SyncLog => Some(Self::Metadata { key: key(), record: change.record.clone() }),
@@ -68,7 +71,7 @@ impl SyncLogEntry {
     /// True if the sync log is synced after this entry.
     pub(super) fn needs_sync(&self) -> bool {
         match self {
-            Self::Start(_) | Self::Closed | Self::ClockReset { .. } => true,
+            Self::Start(_) | Self::Closed => true,
             Self::Synced { changes, .. } => {
                 changes.iter().any(|(_, change)| matches!(change, TrackedChange::Metadata { .. }))
             }
@@ -91,10 +94,6 @@ pub(super) struct SyncHistory {
     pub(super) changes: BTreeMap<u64, Vec<TrackedChange>>,
     /// The batches whose tracked changes are all known, in ascending order.
     described: Vec<RangeInclusive<u64>>,
-    /// The number of the last batch that resets a replica clock, or 0.
-    last_clock_reset: u64,
-    /// True if a part of a file that was synced is corrupt.
-    is_corrupt: bool,
 }
 
 impl SyncHistory {
@@ -116,7 +115,6 @@ impl SyncHistory {
                 Err(_) => is_intact = false,
             }
         }
-        self.is_corrupt |= !is_intact;
         is_intact
     }
 
@@ -134,13 +132,7 @@ impl SyncHistory {
                 self.synced = self.synced.max(number);
                 self.is_closed = true;
             }
-            SyncLogEntry::ClockReset { batch } => self.last_clock_reset = self.last_clock_reset.max(batch),
         }
-    }
-
-    /// True unless the sync log shows that neither `batch` nor a later batch resets a replica clock.
-    pub(super) const fn may_reset_clock_from(&self, batch: u64) -> bool {
-        !self.exists || self.is_corrupt || self.last_clock_reset >= batch
     }
 
     /// True if the tracked changes of all these batches are known.

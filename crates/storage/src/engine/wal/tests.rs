@@ -213,7 +213,7 @@ fn a_hole_in_unsynced_data_costs_neither_metadata_nor_votes() {
     let recovery =
         votes.write(ColumnFamily::Meta, "note/own/identity", "never acknowledged").flip("torn").recover();
     assert_eq!((recovery.losses.corruptions.len(), lost_votes(&recovery)), (0, Vec::new()));
-    assert!(recovery.losses.is_tail_uncertain && recovery.losses.are_keys_rolled_back);
+    assert!(recovery.losses.is_tail_uncertain && recovery.losses.affects(ColumnFamily::Clocks));
     assert_eq!(recovery.metadata.get(&b"note/own/identity"[..]), Some(&"acknowledged".into()));
     assert_eq!(recovery.memtable.get(ColumnFamily::Keys, b"b"), Some(Some("kept".into())));
 }
