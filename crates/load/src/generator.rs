@@ -142,7 +142,9 @@ impl LoadGenerator {
         }
         tasks.join_all().await;
         let stats = std::mem::take(&mut *run.stats.lock());
-        LoadStats { elapsed: run.start.elapsed(), ..stats }
+        // In an open loop, the last operation may complete long before the end of the run.
+        let elapsed = run.start.elapsed();
+        LoadStats { elapsed: if self.stop.is_cancelled() { elapsed } else { elapsed.max(duration) }, ..stats }
     }
 }
 

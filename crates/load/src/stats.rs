@@ -15,7 +15,8 @@ pub struct LoadStats {
     pub gets: OperationStats,
     /// The measurements of the puts.
     pub puts: OperationStats,
-    /// The time from the start of the run until its last operation completed.
+    /// The time from the start of the run until its last operation completed. Unless the run was stopped, this
+    /// is at least its duration.
     pub elapsed: Duration,
 }
 

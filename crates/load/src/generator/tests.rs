@@ -111,3 +111,9 @@ async fn stop_does_not_wait_for_operations_that_are_not_due() {
     assert_eq!(generator.completed(), 1);
     assert!(stats.elapsed < SECOND);
 }
+
+#[tokio::test(start_paused = true)]
+async fn throughput_at_a_low_rate_is_measured_over_the_whole_duration() {
+    let stats = run(Load { arrivals: Arrivals::Periodic { rate: 1.0 }, ..LOAD }, 4, SECOND).await;
+    assert_eq!(stats.total().per_second(stats.elapsed), 1.0);
+}
