@@ -92,6 +92,9 @@ pub(crate) enum BackupCommandError {
     /// The output path already exists.
     #[error("{} exists already", .0.display())]
     Exists(PathBuf),
+    /// The output path ends in `.` or `..`, so the finished output cannot be renamed to it.
+    #[error("{} cannot be replaced; run the command in the parent directory and give the name", .0.display())]
+    Unnamed(PathBuf),
     /// A file cannot be read or written.
     #[error("{}: {source}", path.display())]
     File { path: PathBuf, source: io::Error },
@@ -237,12 +240,13 @@ impl RestoreCommand {
         }
         // Restore under a temporary name, so that a node can never start on a partial store.
         let partial = partial_path(data)?;
-        let restored = restore_backup(open()?, &partial);
-        let summary = restored.map_err(|source| {
+        let restored = restore_backup(open()?, &partial)
+            .map_err(|source| BackupCommandError::Restore { path: partial.clone(), source })
+            .and_then(|summary| fs::rename(&partial, data).map(|()| summary).map_err(file_error(data)));
+        if restored.is_err() {
             fs::remove_dir_all(&partial).ok();
-            BackupCommandError::Restore { path: partial.clone(), source }
-        })?;
-        fs::rename(&partial, data).map_err(file_error(data))?;
+        }
+        let summary = restored?;
         sync_parent_directory(data)?;
         print_summary(&self.output, &self.data, summary, "restored to")?;
         output::print_stderr(RESTORE_HINT);
@@ -252,6 +256,9 @@ impl RestoreCommand {
 
 /// Returns the temporary name that `path` has until it is complete. Fails if that name exists.
 fn partial_path(path: &Path) -> Result<PathBuf, BackupCommandError> {
+    if path.file_name().is_none() {
+        return Err(BackupCommandError::Unnamed(path.to_owned()));
+    }
     let mut name = without_trailing_slash(path).as_os_str().to_owned();
     name.push(".partial");
     let partial = PathBuf::from(name);
@@ -296,4 +303,16 @@ fn print_summary(
         line.push_str(&format!("what was stored in {damaged} is damaged, and not in it\n"));
     }
     output::print(&line)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn output_path_without_a_name_is_rejected() {
+        for path in [".", "./", "..", "data/.."] {
+            assert!(matches!(partial_path(Path::new(path)), Err(BackupCommandError::Unnamed(_))), "{path}");
+        }
+    }
 }
