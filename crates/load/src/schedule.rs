@@ -83,7 +83,7 @@ pub(crate) struct ScheduledOperation {
 pub(crate) struct Schedule {
     load: Load,
     rng: StdRng,
-    /// The bytes that overlapping values are slices of.
+    /// With `ValueContents::Overlapping`, every value is a slice of this buffer.
     buffer: Bytes,
     next_number: u64,
     last_due: Duration,

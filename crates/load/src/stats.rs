@@ -21,7 +21,8 @@ pub struct LoadStats {
 }
 
 impl LoadStats {
-    /// Returns the measurements of the gets and the puts together. A get's error comes before a put's.
+    /// Returns the measurements of the gets and the puts together. If both have failed, the result has the
+    /// first error of the gets.
     pub fn total(&self) -> OperationStats {
         OperationStats {
             latencies_us: self.gets.latencies_us.clone() + &self.puts.latencies_us,

@@ -1,110 +1,135 @@
 //! The list of safety rules.
+//!
+//! The rules use these terms:
+//!
+//! - A *dot* identifies one version of a key. It consists of an *actor*, which stands for the node that
+//!   created the version, and a counter.
+//! - A *replica clock* is the set of all dots that a replica has seen in one partition.
+//! - A *configuration* lists the cluster's members and the replicas of each partition. A few nodes, the
+//!   *voters*, decide each configuration with Paxos, and its *epoch* is its sequence number.
+//! - A *move* hands a partition from its old replicas to its new ones.
 
 /// A rule on which one of chinwag's guarantees depends. A test shows what fails without each rule.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum SafetyRule {
     // Versions, deletes and dropped replica groups (`chinwag-storage`).
-    /// A version that the replica clock contains and the key's state lacks is rejected.
+    /// A replica rejects an incoming version that it has seen before and no longer stores, because that
+    /// version was superseded.
     RejectSuperseded,
-    /// Only incoming siblings add dots to the replica clock; causal contexts do not.
+    /// A replica adds a dot to its replica clock when it receives that version, but not when the dot only
+    /// occurs in a causal context.
     ClockFromSiblingsOnly,
-    /// A tombstone is purged only when all replicas are known to have seen its whole context.
+    /// A tombstone is purged only when every replica is known to have seen the delete and all versions that
+    /// it superseded.
     PurgeOnlyWhenSeenByAll,
-    /// Replica clocks are merged only after a complete exchange.
+    /// A replica merges a peer's replica clock into its own only after an anti-entropy exchange that compared
+    /// all keys.
     MergeClocksOnlyWhenComplete,
-    /// After a comparison at a cutoff, the dots that are newer than the cutoff are not merged.
+    /// If an anti-entropy exchange ignored the most recent writes, the replica also leaves their dots out
+    /// when it merges the peer's replica clock.
     MergeClocksAtCutoff,
-    /// In an exchange, a replica drops the versions that its peer has seen superseded.
+    /// In an anti-entropy exchange, a replica drops a version that the peer has seen and no longer stores.
     DropSupersededByPeer,
-    /// The replica clock of a group that lost a record is rebuilt.
+    /// A replica that has lost a record rebuilds its replica clock from the remaining records, so that it
+    /// accepts the lost versions again.
     RebuildClockAfterLoss,
-    /// The stored clock lacks only dots of stored versions: removing a version also stores its actor's clock
-    /// entry.
+    /// The write that removes a version also persists its dot in the replica clock. A restart could not
+    /// recover that dot from the records.
     StoreClockOnRemoval,
-    /// Every generation of a data directory has its own actor.
+    /// Every start of a node uses a new actor for its dots.
     ActorPerGeneration,
-    /// Dropping a replica group clears its replica clock before its records.
+    /// A node that deletes its copy of a partition clears the partition's replica clock first. Otherwise the
+    /// deleted versions would count as superseded.
     DropClockFirst,
-    /// Dropping a replica group aborts its exchanges.
+    /// A node that deletes its copy of a partition aborts that partition's running anti-entropy exchanges.
     DropAbortsExchanges,
-    /// After a replica group is dropped, new dots come from a new actor.
+    /// A node that deletes its copy of a partition switches to a new actor, because it no longer knows which
+    /// dots the old actor has issued there.
     DropRenewsActor,
-    /// Resetting a replica clock clears the Merkle tree's history, so that earlier cutoffs no longer show the
-    /// lost records.
+    /// A replica that resets its replica clock also discards the earlier states of its Merkle tree, which
+    /// still include the lost records.
     ResetClearsHistory,
 
     // Paxos and registers (`docs/registers.md`).
     /// No ballot is promised twice.
     PromiseOnce,
-    /// A promise is durable before it is sent.
+    /// An acceptor persists a promise before it responds.
     PersistBeforePromise,
-    /// An acceptance is durable before it is sent.
+    /// An acceptor persists an accepted value before it responds.
     PersistBeforeAccept,
-    /// The state that a read returns is durable before it is sent.
+    /// An acceptor responds to a read only once the state that it returns is durable.
     PersistBeforeRead,
     /// Ballots of a later epoch are higher than all ballots of an earlier one.
     OrderBallotsByEpoch,
-    /// A ballot that was promised in advance in one epoch is not used in a later epoch.
+    /// A proposer may skip the prepare phase with a promise from its previous round, but only if the
+    /// configuration's epoch has not changed since.
     PreparedInSameEpoch,
     /// A read skips the Paxos round only if a majority reports the same accepted ballot.
     FastReadNeedsSameBallot,
     /// A read skips the Paxos round only if the accepted ballot is of the current epoch. A record of an
     /// earlier epoch may have been copied to a majority by state transfer although it was never chosen.
     FastReadNeedsCurrentEpoch,
-    /// Once a change has been sent in an accept request, the proposer assumes that it may have been applied,
-    /// even if acceptors rejected the request.
+    /// Once a proposer has sent a change in an accept request, it assumes that the change may have been
+    /// applied, even if acceptors rejected the request.
     SentMayBeApplied,
-    /// A change whose outcome the register remembers is not applied again.
+    /// A register remembers the outcomes of recent changes. A retry of such a change gets the remembered
+    /// outcome and is not applied again.
     ApplyChangeOnce,
-    /// A change is not applied if it is so old that the register may have evicted its outcome, because it
-    /// could be a duplicate.
+    /// A register remembers only recent outcomes. It therefore rejects an older change, which could be a
+    /// retry of a change that it has forgotten.
     RejectEvicted,
-    /// A change whose outcome its client has already received is not applied.
+    /// A register rejects a delayed duplicate of a change after the client has confirmed that it received the
+    /// outcome.
     RejectAcked,
     /// The register also records the outcome of a change whose condition failed, so that a duplicate cannot
     /// succeed later.
     RecordMismatch,
     /// A register's records are purged only after all acceptors have accepted a state without a value.
     PurgeAwaitsAllAcceptors,
-    /// An acceptor without a record rejects ballots below its GC watermark, as the purged record would have.
+    /// An acceptor that has no record of a register rejects ballots below its garbage collection watermark,
+    /// as the purged record would have done.
     WatermarkRejects,
-    /// The GC watermark includes the promised ballots of the purged records, not only the accepted ones.
+    /// The garbage collection watermark is at least as high as every ballot that a purged record had promised
+    /// or accepted.
     WatermarkKeepsPromises,
-    /// A register that is created again after garbage collection takes its version and its eviction time from
-    /// the GC watermark, so that it repeats no version and applies no old change again.
+    /// A register that is created again after garbage collection starts above the versions of all purged
+    /// registers, and rejects changes that are old enough to have been applied to them.
     StartAboveWatermark,
 
     // Deciding configurations (`docs/ring.md`).
     /// A proposer that finds an accepted value proposes that value.
     AdoptAcceptedValue,
-    /// A proposer whose proposal was not chosen recomputes its change on top of the configuration that was.
+    /// If another proposal is chosen, a proposer applies its change to the chosen configuration before it
+    /// proposes again.
     RecomputeLostProposal,
-    /// The voters of the current configuration decide the next one, whichever voters the next one names.
+    /// The voters of the current configuration decide the next one, even if the next one has different
+    /// voters.
     CurrentVotersDecide,
     /// A voter that learns a new configuration resets its Paxos acceptor state, because the next epoch is a
     /// new Paxos instance.
     ResetAcceptorState,
     /// A voter votes only on the successor of its newest configuration.
     VoteOnNextEpochOnly,
-    /// Only decided configurations are used and disseminated.
+    /// A node uses and gossips a configuration only after Paxos has chosen it.
     SpreadDecidedOnly,
     /// A voter that lost its disk may no longer vote.
     CheckStorageId,
-    /// A node makes its state durable before it reports that state or lets a peer copy it.
+    /// A node makes its data durable before it tells the other nodes that it has that data, or lets a peer
+    /// copy it.
     PersistBeforeReport,
     /// A node does not adopt the configurations of another cluster.
     IgnoreOtherClusters,
-    /// A generation of configurations (see `ConfigurationId`) is identified by a
-    /// random number, not by a counter.
+    /// A forced recovery identifies its sequence of configurations by a random number, not by a counter, so
+    /// that two concurrent recoveries cannot be confused.
     RandomGeneration,
-    /// A node does not adopt a recovery that started from an older epoch than the node's own.
+    /// A node does not adopt a forced recovery that is based on an older configuration than the node's own.
     RejectStaleRecovery,
-    /// A node may join only if its report shows that it knows the cluster's current configuration.
+    /// A node may join only after it has confirmed that it knows the cluster's current configuration.
     JoinNeedsCurrentReport,
     /// A data directory that has left or was removed never joins again.
     NoRejoin,
-    /// A leaving voter is marked as left only in a later configuration than the one that replaces it as a
-    /// voter.
+    /// A voter leaves in two configurations: the first gives its role to another node, and the second marks
+    /// it as having left.
     ReplaceVoterFirst,
 
     // Moving partitions (`docs/ring.md`).
@@ -113,7 +138,8 @@ pub enum SafetyRule {
     FreezeAfterSwitch,
     /// A move switches reads to the new replicas only when all of them have synchronized their data.
     SyncBeforeSwitch,
-    /// A replica serves only requests whose epoch tag equals its own.
+    /// A replica serves a request only if the coordinator used the same epoch of the partition's placement as
+    /// the replica.
     CheckEpochTag,
     /// Before a restarted node serves a strict read, it checks with the voters that it has missed no
     /// configuration.
@@ -134,14 +160,15 @@ pub enum SafetyRule {
     /// An anti-entropy exchange counts towards synchronization only if it compared all writes, with no cutoff
     /// that excludes the most recent ones.
     SyncWithoutCutoff,
-    /// In a move, replicas that stay in the group, or return to it, must synchronize again like the added
-    /// ones.
+    /// When a partition moves, all its new replicas must synchronize, including those that were replicas of
+    /// it before.
     ResyncRetained,
     /// Synchronization does not skip a replica that is down.
     WaitForDownReplicas,
     /// A move ends only when all old replicas know that reads have switched to the new replicas.
     SwitchBeforeEnd,
-    /// A move that gets a different target while it is streaming keeps its original old replicas.
+    /// If the destination of a move changes while data is being streamed, the replicas from before the move
+    /// remain its source.
     KeepOldReplicas,
     /// An old replica keeps its copy until the move has ended.
     KeepDataUntilMoveEnds,
@@ -166,13 +193,14 @@ pub enum SafetyRule {
     TransferFromQuorum,
     /// A new acceptor completes state transfer before it votes.
     NewAcceptorTransfers,
-    /// An acceptor that stays in the group also completes state transfer before it votes again.
+    /// An acceptor that belongs to both the old and the new set also completes state transfer before it votes
+    /// again.
     RetainedAcceptorTransfers,
     /// In a state transfer, an acceptor discards its own records from earlier epochs, because they may belong
     /// to registers that have since been garbage-collected.
     DiscardStaleState,
-    /// A node that stops being a replica of a group loses its acceptor status there. If it becomes a replica
-    /// again, it starts as a new acceptor.
+    /// A node that stops being a replica of a partition also stops being its acceptor. If the node becomes a
+    /// replica again, it starts as a new acceptor.
     StatusEndsWithOwnership,
     /// A move ends only when all new acceptors have completed state transfer.
     TransferBeforeEnd,
