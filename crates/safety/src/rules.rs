@@ -8,6 +8,7 @@
 //! - A *configuration* lists the cluster's members and the replicas of each partition. A few nodes, the
 //!   *voters*, decide each configuration with Paxos, and its *epoch* is its sequence number.
 //! - A *move* hands a partition from its old replicas to its new ones.
+//! - A *forced recovery* is an operator's command that sets a configuration without a majority of the voters.
 
 /// A rule on which one of chinwag's guarantees depends. A test shows what fails without each rule.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -46,8 +47,9 @@ pub enum SafetyRule {
     /// A node that deletes its copy of a partition switches to a new actor, because it no longer knows which
     /// dots the old actor has issued there.
     DropRenewsActor,
-    /// A replica that resets its replica clock also discards the earlier states of its Merkle tree, which
-    /// still include the lost records.
+    /// A Merkle tree remembers its recent past, so that replicas can compare their data as of a few seconds
+    /// ago. A replica that loses or deletes records discards that past, because it still includes those
+    /// records.
     ResetClearsHistory,
 
     // Paxos and registers (`docs/registers.md`).
@@ -92,8 +94,9 @@ pub enum SafetyRule {
     /// The garbage collection watermark is at least as high as every ballot that a purged record had promised
     /// or accepted.
     WatermarkKeepsPromises,
-    /// A register that is created again after garbage collection starts above the versions of all purged
-    /// registers, and rejects changes that are old enough to have been applied to them.
+    /// A register that is created again after garbage collection cannot be confused with the purged one. Its
+    /// version numbers continue above those of all purged registers, and it rejects changes that may be
+    /// retries of changes to a purged register.
     StartAboveWatermark,
 
     // Deciding configurations (`docs/ring.md`).
@@ -128,21 +131,21 @@ pub enum SafetyRule {
     JoinNeedsCurrentReport,
     /// A data directory that has left or was removed never joins again.
     NoRejoin,
-    /// A voter leaves in two configurations: the first gives its role to another node, and the second marks
-    /// it as having left.
+    /// Removing a voter takes two configuration changes: the first gives its role to another node, and the
+    /// second marks it as having left.
     ReplaceVoterFirst,
 
     // Moving partitions (`docs/ring.md`).
-    /// Once a move has switched reads to the new replicas, the replicas do not change until the move has
-    /// ended.
+    /// Once a move has switched reads to the new replicas, the set of replicas does not change until the move
+    /// has ended.
     FreezeAfterSwitch,
     /// A move switches reads to the new replicas only when all of them have synchronized their data.
     SyncBeforeSwitch,
     /// A replica serves a request only if the coordinator used the same epoch of the partition's placement as
     /// the replica.
     CheckEpochTag,
-    /// Before a restarted node serves a strict read, it checks with the voters that it has missed no
-    /// configuration.
+    /// Before a restarted node serves a read that allows no fallback replicas (a strict quorum), it checks
+    /// with the voters that it has missed no configuration.
     ConfirmOnStartup,
     /// Reads go to the old replicas while data is streamed to the new ones.
     ReadOldUntilSwitch,
