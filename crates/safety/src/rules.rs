@@ -47,9 +47,9 @@ pub enum SafetyRule {
     /// A node that deletes its copy of a partition switches to a new actor, because it no longer knows which
     /// dots the old actor has issued there.
     DropRenewsActor,
-    /// A Merkle tree remembers its recent past, so that replicas can compare their data as of a few seconds
-    /// ago. A replica that loses or deletes records discards that past, because it still includes those
-    /// records.
+    /// A Merkle tree keeps its states of the last few seconds, at which replicas compare their data. A
+    /// replica that loses records, or deletes its copy of a partition, discards those states, because they
+    /// still include the records.
     ResetClearsHistory,
 
     // Paxos and registers (`docs/registers.md`).
@@ -122,8 +122,8 @@ pub enum SafetyRule {
     PersistBeforeReport,
     /// A node does not adopt the configurations of another cluster.
     IgnoreOtherClusters,
-    /// A forced recovery identifies its sequence of configurations by a random number, not by a counter, so
-    /// that two concurrent recoveries cannot be confused.
+    /// Each forced recovery starts a new sequence of configurations, and gives that sequence a random id.
+    /// With a counter as the id, two concurrent recoveries could be confused.
     RandomGeneration,
     /// A node does not adopt a forced recovery that is based on an older configuration than the node's own.
     RejectStaleRecovery,
