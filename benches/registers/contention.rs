@@ -1,12 +1,14 @@
 //! Measures the latency of compare-and-set over HTTP while many writers increment one register, through one
 //! node and through five.
 
+use std::convert::Infallible;
 use std::io::{Write, stdout};
 use std::time::Duration;
 
 use anyhow::{Context, Result, bail};
+use chinwag_load::OperationStats;
 use futures_util::future::try_join_all;
-use hdrhistogram::Histogram;
+use parking_lot::Mutex;
 use reqwest::header::{ETAG, IF_MATCH};
 use reqwest::{Client, RequestBuilder, Response, StatusCode};
 use tokio::time::Instant;
@@ -45,29 +47,35 @@ pub(crate) async fn run(rounds: u32) -> Result<()> {
 /// Spreads the writers over `urls`, and returns the 99th percentile and the maximum of all requests' latency.
 async fn measure_tail_ms(http: &Client, urls: &[String]) -> Result<[f64; 2]> {
     let end = Instant::now() + ROUND_DURATION;
-    let writers = urls.iter().cycle().take(WRITERS).map(|url| increment_until(end, http, url));
-    let latencies_us: Histogram<u64> = try_join_all(writers).await?.into_iter().sum();
-    Ok([latencies_us.value_at_quantile(0.99), latencies_us.max()].map(|micros| micros as f64 / 1e3))
+    let stats = Mutex::default();
+    let writers = urls.iter().cycle().take(WRITERS).map(|url| increment_until(end, http, url, &stats));
+    try_join_all(writers).await?;
+    let stats = stats.into_inner();
+    Ok([0.99, 1.0].map(|quantile| stats.latency_ms_at(quantile)))
 }
 
-/// Reads the register and tries to increment it, repeatedly. Returns the latencies in microseconds.
-async fn increment_until(end: Instant, http: &Client, url: &str) -> Result<Histogram<u64>> {
-    let mut latencies_us = Histogram::new(3)?;
+/// Reads the register and tries to increment it, repeatedly.
+async fn increment_until(
+    end: Instant,
+    http: &Client,
+    url: &str,
+    stats: &Mutex<OperationStats>,
+) -> Result<()> {
     while Instant::now() < end {
-        let current = send(http.get(url), &mut latencies_us).await?;
+        let current = send(http.get(url), stats).await?;
         let version = current.headers().get(ETAG).context("the response has no ETag")?.clone();
         let next = current.text().await?.parse::<u64>()? + 1;
         let swap = http.put(url).header(IF_MATCH, version).body(next.to_string());
-        send(swap, &mut latencies_us).await?.bytes().await?;
+        send(swap, stats).await?.bytes().await?;
     }
-    Ok(latencies_us)
+    Ok(())
 }
 
 /// Sends a request and records its latency. A compare-and-set that another writer has won is not an error.
-async fn send(request: RequestBuilder, latencies_us: &mut Histogram<u64>) -> Result<Response> {
+async fn send(request: RequestBuilder, stats: &Mutex<OperationStats>) -> Result<Response> {
     let start = Instant::now();
     let response = request.send().await?;
-    latencies_us.record(start.elapsed().as_micros().try_into()?)?;
+    stats.lock().record(Ok::<_, Infallible>(start.elapsed()));
     let status = response.status();
     if !status.is_success() && status != StatusCode::PRECONDITION_FAILED {
         bail!("a request failed with {status}: {}", response.text().await?);

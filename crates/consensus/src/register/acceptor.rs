@@ -12,8 +12,8 @@ use crate::{AcceptorReply, AcceptorState, Ballot};
 /// An acceptor's persistent state for one register.
 pub type RegisterRecord = AcceptorState<Arc<RegisterState>>;
 
-/// What an acceptor remembers about all garbage-collected registers of a group, such as a partition. It takes
-/// the place of their records, and holds three maxima:
+/// An acceptor's summary of all garbage-collected registers of a group, such as a partition. The summary
+/// replaces their records, and holds three maxima:
 ///
 /// - The highest promised ballot, so that the acceptor keeps its promises.
 /// - The highest version, so that a register that is created again repeats no version.

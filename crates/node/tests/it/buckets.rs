@@ -225,7 +225,7 @@ async fn node_with_skewed_clock_timestamps_writes_with_cluster_time() {
         let got = client(node).bucket("seen").get("k").consistency(Consistency::One).local(true).await;
         assert_eq!(got.unwrap().siblings[0].value, "now");
     }
-    // The metrics name the skewed node. The test clocks stand still, so all of them fall slightly behind.
+    // The metrics name the skewed node. The test clocks do not advance, so all of them lag slightly.
     let is_reported = |sample: &MetricSample| {
         let labels: Vec<&str> = sample.labels.iter().map(|(_, value)| value.as_str()).collect();
         labels == ["c", "ahead"] && sample.value.abs_diff(3_600_000) < 600_000

@@ -149,7 +149,7 @@ async fn certificate_is_renewed_after_a_month() {
         .value
     };
     let before = expires().await;
-    // The clock that validates certificates in this test stands still.
+    // The clock that validates certificates in this test does not advance by itself.
     clock.advance(Duration::from_secs(60));
     tokio::time::pause();
     tokio::time::advance(Duration::from_hours(31 * 24)).await;

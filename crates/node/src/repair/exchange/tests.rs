@@ -97,7 +97,7 @@ async fn equal_replicas_transfer_no_keys() {
     write(&a, (true, 1, true, Some(1)));
     assert!(!run_exchange(&a, &b).await.unwrap().was_in_sync);
     assert_eq!(contents(&a), contents(&b));
-    assert!(run_exchange(&b, &a).await.unwrap().was_in_sync, "whoever opens it");
+    assert!(run_exchange(&b, &a).await.unwrap().was_in_sync, "either replica may initiate");
 }
 
 #[tokio::test(start_paused = true)]

@@ -662,8 +662,8 @@ impl SimCluster {
         Err("it does not come to rest".to_owned())
     }
 
-    /// Updates the oracle after healing: the surviving versions are on every replica's disk, and those lost
-    /// with a disk are gone for good.
+    /// Updates the oracle after healing: the surviving versions are on every replica's disk, and versions
+    /// that existed only on a lost disk cannot be recovered.
     fn end_phase(&mut self) {
         let known = self.covered(&self.nodes[self.owners[0]].store.clock(GROUP));
         for (number, version) in self.versions.iter_mut().enumerate() {
