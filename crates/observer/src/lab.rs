@@ -21,6 +21,7 @@ mod placement;
 mod recorder;
 mod registers;
 mod results;
+mod routing;
 mod runner;
 mod session;
 mod shrink;

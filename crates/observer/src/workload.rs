@@ -108,6 +108,14 @@ pub enum SessionRouting {
     /// Each session uses one node for the whole run. Sessions are assigned to nodes round-robin.
     #[default]
     Pinned,
+    /// Each session is assigned to a node round-robin, and uses the next node while its own does not respond.
+    /// A read, or a write that was never sent, is retried on the next node, and its latency includes the
+    /// failed attempt. A write with an unknown outcome is not retried, and neither is a request to which the
+    /// node responded with an error.
+    Failover,
+    /// Each request goes to a uniformly random node, drawn from the workload's seed. Sessions retry requests
+    /// and avoid unresponsive nodes as with [`Failover`](Self::Failover).
+    Random,
     /// Each session sends each request to the next node, round-robin.
     Roaming,
     /// Sessions use the node with the shortest round-trip time, measured before the run. They are assigned

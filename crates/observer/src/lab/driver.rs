@@ -7,11 +7,14 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
+use rand::rngs::StdRng;
+use rand::{RngExt as _, SeedableRng as _};
 use tokio::sync::mpsc::{UnboundedReceiver, UnboundedSender, unbounded_channel};
 use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep_until};
 
 use super::recorder::Recorder;
+use super::routing::{NodePool, Router};
 use super::session::{ClientSession, ContextsByKey};
 use super::target::{NodeClient, SessionHandle, Target};
 use crate::history::OperationKind;
@@ -29,6 +32,8 @@ const NEAREST_TOLERANCE: f64 = 1.25;
 const LOOKAHEAD: Duration = Duration::from_secs(1);
 /// The number of pings per node; the shortest is taken as the round-trip time.
 const PING_COUNT: usize = 5;
+/// Selects a separate random stream for routing, so that the routing does not change the planned operations.
+const ROUTING_STREAM: u64 = 0x72_6f75_7465;
 
 /// The timing and outputs of the workload driver.
 #[derive(Debug, Clone)]
@@ -120,11 +125,10 @@ pub async fn preload<T: Target>(
         by_loader.entry(loader).or_default().push((id, put));
         records += 1;
     }
-    let clients: Arc<[NodeClient<T>]> = clients.into();
     let mut loaders = JoinSet::new();
-    for (index, (_, puts)) in by_loader.into_iter().enumerate() {
-        let mut session =
-            ClientSession::new(clients.clone(), index, false, config.zero, config.timeout, Arc::default());
+    for (puts, client) in by_loader.into_values().zip(clients.iter().cycle()) {
+        let router = Router::pinned(client.clone());
+        let mut session = ClientSession::new(router, config.zero, config.timeout, Arc::default());
         let recorder = config.recorder.clone();
         loaders.spawn(async move {
             for (id, put) in puts {
@@ -145,15 +149,19 @@ pub async fn drive<T: Target>(
     drive: DriverConfig,
 ) -> PacingStats {
     let PreloadedRecords { records: first, contexts: known } = loaded;
-    let roams = plan.workload().sessions_at == SessionRouting::Roaming;
-    let clients: Arc<[NodeClient<T>]> = clients.into();
-    let session =
-        |index| ClientSession::new(clients.clone(), index, roams, drive.zero, drive.timeout, known.clone());
+    let routing = plan.workload().sessions_at;
+    let mut seeds = StdRng::seed_from_u64(plan.workload().seed ^ ROUTING_STREAM);
+    let pool = NodePool::new(clients.to_vec());
+    let mut session = |node| {
+        let router = Router::new(pool.clone(), routing, node, seeds.random());
+        let mut session = ClientSession::new(router, drive.zero, drive.timeout, known.clone());
+        session.recorder = Some(drive.recorder.clone());
+        session
+    };
     let records = Arc::new(plan.records(drive.duration));
     let session_handle =
         plan.workload().guarantees.map(|guarantees| SessionHandle::new(guarantees, drive.recorder.clone()));
-    let driver = |index| {
-        let mut session = session(index);
+    let driver = |mut session: ClientSession<T>| {
         session.handle.clone_from(&session_handle);
         SessionDriver {
             session,
@@ -169,7 +177,12 @@ pub async fn drive<T: Target>(
             let ids = (first + u64::from(number)..).step_by(sessions as usize);
             // During the ramp, the sessions start one after another.
             let begin = plan.workload().ramp.mul_f64(f64::from(number) / f64::from(sessions));
-            running.spawn(driver(number as usize).run_closed(plan.for_session(number), ids, begin, think));
+            running.spawn(driver(session(number as usize)).run_closed(
+                plan.for_session(number),
+                ids,
+                begin,
+                think,
+            ));
         }
     } else {
         // The task of a probe's writing session also sends the probe's read.
@@ -179,7 +192,7 @@ pub async fn drive<T: Target>(
             let (queue, planned) = unbounded_channel();
             queues.insert(number, queue);
             let reader = session(reader_node_index(index, clients.len()));
-            running.spawn(driver(index).run(planned, reader));
+            running.spawn(driver(session(index)).run(planned, reader));
         }
         dispatch(plan, first, &drive, queues).await;
     }

@@ -160,6 +160,13 @@ impl Recorder {
         self.0.lock().resolver = Some(resolver);
     }
 
+    /// Discards the spans of an operation's failed attempt, which had another coordinator than the retry.
+    pub(super) fn discard_trace(&self, operation: u64) {
+        if let Some(resolver) = &self.0.lock().resolver {
+            resolver.discard_spans(operation);
+        }
+    }
+
     /// Sets the start of the measurement period, in nanoseconds since the start of the run.
     pub fn measure_from(&self, time_ns: u64) {
         let recording = &mut *self.0.lock();

@@ -64,6 +64,10 @@ impl Target for RegisterClient {
         }
     }
 
+    fn is_node_failure(failed: &Operation) -> bool {
+        Client::is_node_failure(failed)
+    }
+
     async fn ping(&self) -> bool {
         self.0.ping().await
     }

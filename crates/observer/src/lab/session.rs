@@ -7,21 +7,20 @@ use std::time::Duration;
 
 use tokio::time::Instant;
 
+use super::recorder::Recorder;
+use super::routing::Router;
 use super::target::{NodeClient, SessionHandle, Target};
 use super::time::nanos;
-use crate::history::{Operation, OperationKind};
+use crate::history::{Operation, OperationKind, OperationOutcome};
 use crate::workload::{ContextSource, PlannedOperation, make_value};
 
 /// The latest context of each key, with the id of the operation that returned it.
 pub(super) type ContextsByKey<C> = BTreeMap<String, (u64, C)>;
 
 /// One sequential client.
-#[derive(Debug, Clone)]
+#[derive(Debug)]
 pub(super) struct ClientSession<T: Target> {
-    clients: Arc<[NodeClient<T>]>,
-    /// The index of the node that receives the next request, modulo the number of nodes.
-    node_index: usize,
-    roams: bool,
+    router: Router<T>,
     /// The history's time zero.
     zero: Instant,
     /// The request timeout.
@@ -31,28 +30,26 @@ pub(super) struct ClientSession<T: Target> {
     /// The contexts from the preload, shared by all sessions.
     preloaded: Arc<ContextsByKey<T::Context>>,
     pub(super) handle: Option<SessionHandle>,
+    /// The recorder that collects the traces of this session's requests, if the session can retry them.
+    pub(super) recorder: Option<Recorder>,
 }
 
 impl<T: Target> ClientSession<T> {
-    /// Creates a session that sends to the node at index `node_index`, modulo the number of nodes. If `roams`
-    /// is true, each later request goes to the next node.
+    /// Creates a session that sends to the nodes that `router` chooses.
     pub(super) fn new(
-        clients: Arc<[NodeClient<T>]>,
-        node_index: usize,
-        roams: bool,
+        router: Router<T>,
         zero: Instant,
         timeout: Duration,
         preloaded: Arc<ContextsByKey<T::Context>>,
     ) -> Self {
         Self {
-            clients,
-            node_index,
-            roams,
+            router,
             zero,
             timeout,
             contexts: ContextsByKey::new(),
             preloaded,
             handle: None,
+            recorder: None,
         }
     }
 
@@ -63,6 +60,9 @@ impl<T: Target> ClientSession<T> {
 
     /// Sends the planned operation now and waits for its outcome. `due` is the intended send time, which is
     /// not in the future.
+    ///
+    /// An operation that is retried on another node yields one record, which lasts from the first attempt to
+    /// the end of the last attempt and names the last node. The earlier attempts wrote nothing.
     pub(super) async fn perform(&mut self, id: u64, planned: PlannedOperation, due: Instant) -> Operation {
         let cached = || self.contexts.get(&planned.key).or_else(|| self.preloaded.get(&planned.key));
         let has_basis = planned.kind != OperationKind::Get && planned.basis != ContextSource::Blind;
@@ -74,25 +74,42 @@ impl<T: Target> ClientSession<T> {
             planned.kind
         };
         let level = if kind == OperationKind::Get { planned.level } else { planned.write_level };
-        let NodeClient { node, client } = &self.clients[self.node_index % self.clients.len()];
-        self.node_index += usize::from(self.roams);
-        let mut operation = Operation::new(id, planned.session, node, kind, level, &planned.key);
-        operation.intended = self.since_zero(due);
-        operation.sent = self.since_zero(Instant::now());
-        let result = match kind {
-            OperationKind::Get => client.get(&mut operation, self.timeout, self.handle.as_mut()).await,
-            OperationKind::Put | OperationKind::Delete => {
-                operation.value = planned.value.filter(|_| kind == OperationKind::Put);
-                let value = operation.value.as_ref().map(|name| make_value(name, planned.value_bytes));
-                client.write(&mut operation, value, basis, self.timeout, self.handle.as_mut()).await
+        let sent = self.since_zero(Instant::now());
+        let mut target = self.router.route();
+        loop {
+            let NodeClient { node, client } = self.router.client(target);
+            let mut operation = Operation::new(id, planned.session, node, kind, level, &planned.key);
+            operation.intended = self.since_zero(due);
+            operation.sent = sent;
+            let result = match kind {
+                OperationKind::Get => client.get(&mut operation, self.timeout, self.handle.as_mut()).await,
+                OperationKind::Put | OperationKind::Delete => {
+                    operation.value = planned.value.clone().filter(|_| kind == OperationKind::Put);
+                    let value = operation.value.as_ref().map(|name| make_value(name, planned.value_bytes));
+                    client
+                        .write(&mut operation, value, basis.clone(), self.timeout, self.handle.as_mut())
+                        .await
+                }
+            };
+            operation.done = Some(self.since_zero(Instant::now()));
+            match result {
+                Ok(context) => {
+                    self.contexts.insert(planned.key, (id, context));
+                    return operation;
+                }
+                Err(outcome) => operation.outcome = outcome,
             }
-        };
-        operation.done = Some(self.since_zero(Instant::now()));
-        match result {
-            Ok(context) => drop(self.contexts.insert(planned.key, (id, context))),
-            Err(outcome) => operation.outcome = outcome,
+            let next = T::is_node_failure(&operation).then(|| self.router.fail_over(target)).flatten();
+            let is_safe_to_resend =
+                kind == OperationKind::Get || matches!(operation.outcome, OperationOutcome::Refused { .. });
+            match next {
+                Some(next) if is_safe_to_resend => target = next,
+                _ => return operation,
+            }
+            if let Some(recorder) = &self.recorder {
+                recorder.discard_trace(id);
+            }
         }
-        operation
     }
 
     /// Returns the nanoseconds since the history's time zero. Saturates after more than 500 years.

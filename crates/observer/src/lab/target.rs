@@ -4,6 +4,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt::Debug;
+use std::net::SocketAddr;
 use std::time::Duration;
 
 use chinwag_client::{Client, Consistency, Context, Guarantees, RequestError, Session, SessionToken};
@@ -43,6 +44,10 @@ pub trait Target: Clone + Debug + Send + Sync + 'static {
         timeout: Duration,
         session: Option<&mut SessionHandle>,
     ) -> impl Future<Output = Result<Self::Context, OperationOutcome>> + Send;
+
+    /// Returns true if the operation failed because its node was unreachable or did not respond, so that a
+    /// client would fail over. Returns false if the node responded with an error.
+    fn is_node_failure(failed: &Operation) -> bool;
 
     /// Returns true if this node responds. The check involves no other node.
     fn ping(&self) -> impl Future<Output = bool> + Send;
@@ -161,6 +166,13 @@ impl Target for Client {
         operation.dot = Some(RecordedDot::from(result.dot));
         operation.replicas = result.replicas;
         Ok(result.context)
+    }
+
+    /// `RequestError::Unknown` covers both a coordinator's timeout and a silent node. Only the errors that
+    /// the client raises itself begin with the node's address.
+    fn is_node_failure(failed: &Operation) -> bool {
+        let reason = failed.outcome.reason().trim_start_matches("cannot reach ");
+        reason.split(' ').next().is_some_and(|word| word.trim_end_matches(':').parse::<SocketAddr>().is_ok())
     }
 
     async fn ping(&self) -> bool {

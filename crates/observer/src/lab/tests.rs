@@ -5,6 +5,7 @@ mod delays;
 mod disk_faults;
 mod doubles;
 mod explained;
+mod routing;
 mod sessions;
 mod staleness;
 mod stored_state;

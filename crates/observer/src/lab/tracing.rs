@@ -86,6 +86,11 @@ impl TraceResolver {
         }
     }
 
+    /// Discards the spans that were collected for an operation so far.
+    pub(super) fn discard_spans(&self, operation: u64) {
+        self.collector.0.lock().by_operation.remove(&operation);
+    }
+
     /// Returns the changes of link conditions since the last call.
     pub(super) fn link_changes(&self) -> Vec<LinkChange> {
         let change = |net::LinkFaultChange { at, from, to, condition }| {

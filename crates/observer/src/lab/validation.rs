@@ -25,6 +25,7 @@ use tokio::time::{Instant, sleep_until};
 
 use super::cluster::{Cluster, ClusterPlan, ClusterShape};
 use super::error::ExperimentError;
+use super::routing::Router;
 use super::session::ClientSession;
 use super::target::NodeClient;
 use super::testbed::Testbed;
@@ -134,7 +135,7 @@ impl ModelValidation {
     async fn drive(&self, cluster: &Cluster, roles: &NodeRoles, start: Instant) -> Vec<Operation> {
         let session = |node: &String| {
             let node_client = NodeClient { node: node.clone(), client: cluster.clients()[node].clone() };
-            ClientSession::new([node_client].into(), 0, false, start, TIMEOUT, Arc::default())
+            ClientSession::new(Router::pinned(node_client), start, TIMEOUT, Arc::default())
         };
         let mut writer = session(&roles.writer);
         let mut readers: Vec<ScheduledReader> = Vec::new();

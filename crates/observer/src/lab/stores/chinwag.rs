@@ -148,6 +148,10 @@ impl Target for PrefixedClient {
         result
     }
 
+    fn is_node_failure(failed: &Operation) -> bool {
+        Client::is_node_failure(failed)
+    }
+
     async fn ping(&self) -> bool {
         self.client.ping().await
     }

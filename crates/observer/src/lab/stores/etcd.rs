@@ -237,6 +237,11 @@ impl Target for EtcdClient {
         Ok(())
     }
 
+    /// Only a failure to connect counts, because a running member without a quorum also times out.
+    fn is_node_failure(failed: &Operation) -> bool {
+        matches!(failed.outcome, OperationOutcome::Refused { .. })
+    }
+
     async fn ping(&self) -> bool {
         self.call("kv/range", json!({ "key": key("0"), "serializable": true }), CONTROL_TIMEOUT).await.is_ok()
     }

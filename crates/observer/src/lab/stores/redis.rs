@@ -263,6 +263,11 @@ impl Target for RedisClient {
         Ok(())
     }
 
+    /// Only reads at level `one` can fail over, because all other requests need the primary.
+    fn is_node_failure(failed: &Operation) -> bool {
+        !failed.is_write() && failed.level == ConsistencyLevel::One
+    }
+
     async fn ping(&self) -> bool {
         self.local.query::<(String,)>(pipe().cmd("PING"), CONTROL_TIMEOUT).await.is_ok()
     }

@@ -1,0 +1,124 @@
+//! Client routing: chooses the node for each request of a session, and tracks the nodes that did not respond.
+
+use std::collections::BTreeSet;
+use std::sync::Arc;
+use std::time::Duration;
+
+use parking_lot::Mutex;
+use rand::SeedableRng as _;
+use rand::rngs::StdRng;
+use rand::seq::IndexedRandom as _;
+use tokio::task::JoinSet;
+use tokio::time::sleep;
+
+use super::target::{NodeClient, Target};
+use crate::workload::SessionRouting;
+
+/// The pause before each health check of a node that did not respond.
+const HEALTH_CHECK_INTERVAL: Duration = Duration::from_millis(250);
+
+/// A set of nodes and their health. Sessions share a pool as the tasks of one application share a client: when
+/// one session finds a node unreachable, all avoid it. Nodes are identified by their index in the pool.
+#[derive(Debug)]
+pub(super) struct NodePool<T> {
+    clients: Vec<NodeClient<T>>,
+    health: Mutex<PoolHealth>,
+}
+
+#[derive(Debug, Default)]
+struct PoolHealth {
+    /// The nodes that have not responded since a request to them failed.
+    unreachable: BTreeSet<usize>,
+    /// One task for each unreachable node, which returns that node once it responds.
+    checks: JoinSet<usize>,
+}
+
+impl<T: Target> NodePool<T> {
+    /// Creates a pool in which all nodes count as reachable. `clients` must not be empty.
+    pub(super) fn new(clients: Vec<NodeClient<T>>) -> Arc<Self> {
+        Arc::new(Self { clients, health: Mutex::default() })
+    }
+
+    fn is_reachable(&self, node: usize) -> bool {
+        let mut health = self.health.lock();
+        while let Some(Ok(recovered)) = health.checks.try_join_next() {
+            health.unreachable.remove(&recovered);
+        }
+        !health.unreachable.contains(&node)
+    }
+
+    fn mark_unreachable(&self, node: usize) {
+        let mut health = self.health.lock();
+        if health.unreachable.insert(node) {
+            let client = self.clients[node].client.clone();
+            health.checks.spawn(async move {
+                loop {
+                    sleep(HEALTH_CHECK_INTERVAL).await;
+                    if client.ping().await {
+                        return node;
+                    }
+                }
+            });
+        }
+    }
+}
+
+/// Chooses the nodes for the requests of one session.
+#[derive(Debug)]
+pub(super) struct Router<T> {
+    pool: Arc<NodePool<T>>,
+    routing: SessionRouting,
+    /// The node that the session tries first, modulo the number of nodes.
+    preferred: usize,
+    rng: StdRng,
+    /// The nodes on which the current request has failed.
+    tried: Vec<usize>,
+}
+
+impl<T: Target> Router<T> {
+    /// Creates a router that prefers the node at index `preferred`, modulo the number of nodes. `seed`
+    /// determines the choices of [`SessionRouting::Random`].
+    pub(super) fn new(pool: Arc<NodePool<T>>, routing: SessionRouting, preferred: usize, seed: u64) -> Self {
+        Self { pool, routing, preferred, rng: StdRng::seed_from_u64(seed), tried: Vec::new() }
+    }
+
+    /// Creates a router that sends every request to one node.
+    pub(super) fn pinned(client: NodeClient<T>) -> Self {
+        Self::new(NodePool::new(vec![client]), SessionRouting::Pinned, 0, 0)
+    }
+
+    pub(super) fn client(&self, node: usize) -> &NodeClient<T> {
+        &self.pool.clients[node]
+    }
+
+    /// Returns the node for a new request. If all nodes are unreachable, that is the preferred node.
+    pub(super) fn route(&mut self) -> usize {
+        self.tried.clear();
+        let node = self.choose_reachable().unwrap_or(self.preferred % self.pool.clients.len());
+        self.preferred += usize::from(self.routing == SessionRouting::Roaming);
+        node
+    }
+
+    /// Records that `node` did not respond, and returns the node to try next. Returns `None` if the session
+    /// does not fail over, or if no node is left.
+    pub(super) fn fail_over(&mut self, node: usize) -> Option<usize> {
+        if !matches!(self.routing, SessionRouting::Failover | SessionRouting::Random) {
+            return None;
+        }
+        self.pool.mark_unreachable(node);
+        self.tried.push(node);
+        self.choose_reachable()
+    }
+
+    fn choose_reachable(&mut self) -> Option<usize> {
+        let count = self.pool.clients.len();
+        let in_order = (self.preferred..).take(count).map(|node| node % count);
+        let mut reachable =
+            in_order.filter(|node| !self.tried.contains(node) && self.pool.is_reachable(*node));
+        if self.routing == SessionRouting::Random {
+            reachable.collect::<Vec<_>>().choose(&mut self.rng).copied()
+        } else {
+            reachable.next()
+        }
+    }
+}
