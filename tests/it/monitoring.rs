@@ -140,7 +140,7 @@ async fn bench_measures_gets_and_puts_and_stops_on_time_or_on_sigint() {
         let of_kind = &report[kind];
         assert!(of_kind["answered"].as_u64() > Some(0) && of_kind["failed"] == 0, "{report}");
         assert!(
-            of_kind["p50_ms"].as_f64() > Some(0.0)
+            of_kind["max_ms"].as_f64() > Some(0.0)
                 && of_kind["max_ms"].as_f64() >= of_kind["p99_ms"].as_f64()
         );
     }
@@ -148,6 +148,8 @@ async fn bench_measures_gets_and_puts_and_stops_on_time_or_on_sigint() {
     let report = cluster.run("b", &few).await.json();
     // The count is the number of requests that were scheduled within the duration, however long they took.
     assert_eq!((&report["get"]["answered"], &report["put"]["answered"]), (&6.into(), &0.into()), "{report}");
+    assert!(report["get"]["p50_ms"].as_f64() > Some(0.0), "{report}");
+    assert!(report["get"]["p99_ms"].is_null() && report["put"]["max_ms"].is_null(), "{report}");
     // More concurrent puts than a key may have siblings, and no get that would merge them.
     let crowded = "bench --json --records 1 --reads 0 --sessions 150 --rate 500000 --duration 1ms";
     let report = cluster.run("b", &Vec::from_iter(crowded.split(' '))).await.json();

@@ -36,6 +36,7 @@ mod frontier;
 mod interval;
 mod latency;
 mod order;
+mod quantile;
 mod staleness;
 mod timeline;
 mod visibility;
@@ -47,8 +48,11 @@ use coordinators::{CoordinatorAccumulators, NodePairAccumulator};
 pub use coordinators::{CoordinatorMetrics, NodePairStaleness};
 pub use interval::{Rate, wilson};
 use interval::{isotonic, mean_interval};
-pub use latency::{LatencyDistribution, LatencyQuantile, OperationLatencies, latencies, nearest_rank};
+pub use latency::{LatencyDistribution, LatencyQuantile, OperationLatencies, latencies};
+use latency::{response_time_ns, service_time_ns};
 pub use order::{VisibilityEvidence, WriteOrder};
+pub(crate) use quantile::quantile_ms;
+pub use quantile::{nearest_rank, supports_quantile};
 pub(crate) use staleness::for_each_missed_set;
 pub use staleness::{ReadStaleness, ReadVerdict, StalenessChecker};
 pub use timeline::TimelineBucket;
@@ -94,8 +98,11 @@ pub struct HistoryMetrics {
     pub bucket_ms: f64,
     /// The metrics of each consistency level that occurs, sorted by level.
     pub levels: Vec<LevelMetrics>,
-    /// The latency from the scheduled send time to completion, over all consistency levels.
+    /// The response time: from the scheduled send time to completion, over all consistency levels.
     pub latency: OperationLatencies,
+    /// The service time: from the actual send time to completion, without the wait in the load generator.
+    #[serde(default)]
+    pub service_time: OperationLatencies,
     /// The metrics of each node that clients sent an operation to.
     pub members: Vec<CoordinatorMetrics>,
 }
@@ -133,8 +140,11 @@ pub struct LevelMetrics {
     pub visibility: TVisibility,
     /// The distribution of the number of siblings per read.
     pub siblings: SiblingStats,
-    /// The latency from the scheduled send time to completion.
+    /// The response time: from the scheduled send time to completion.
     pub latency: OperationLatencies,
+    /// The service time: from the actual send time to completion, without the wait in the load generator.
+    #[serde(default)]
+    pub service_time: OperationLatencies,
     /// The metrics over time, in buckets of equal width.
     pub timeline: Vec<TimelineBucket>,
 }
@@ -145,7 +155,7 @@ pub struct KStaleness {
     /// The mean; `None` without reads.
     pub mean: Option<f64>,
     /// The 95 % confidence interval of the mean, assuming independent reads; `None` with fewer than two
-    /// reads.
+    /// distinct observations.
     #[serde(default)]
     pub mean_within: Option<(f64, f64)>,
     /// The largest number of writes that one read missed.
@@ -162,11 +172,11 @@ pub struct SiblingStats {
     /// The mean; `None` if no read returned a value.
     pub mean: Option<f64>,
     /// The 95 % confidence interval of the mean, assuming independent reads; `None` with fewer than two
-    /// reads.
+    /// distinct observations.
     #[serde(default)]
     pub mean_within: Option<(f64, f64)>,
-    /// The 99th percentile.
-    pub p99: u64,
+    /// The 99th percentile; `None` with [too few reads](supports_quantile).
+    pub p99: Option<u64>,
     /// The largest number of values that one read returned.
     pub max: u64,
     /// At index `i`, the number of answered reads that returned `i` values. The last of
@@ -227,7 +237,13 @@ pub fn measure(history: &CompactHistory, settings: &MetricsSettings) -> HistoryM
         stale: stale.estimate(BOOTSTRAP_SEED),
         bucket_ms: millis(bucket_ns),
         levels,
-        latency: OperationLatencies::compute(history, &entry_indexes, settings.timeout_ns),
+        latency: OperationLatencies::compute(history, &entry_indexes, settings.timeout_ns, response_time_ns),
+        service_time: OperationLatencies::compute(
+            history,
+            &entry_indexes,
+            settings.timeout_ns,
+            service_time_ns,
+        ),
         members: nodes.metrics(history, bucket_ns, settings.timeout_ns),
     }
 }
@@ -300,7 +316,8 @@ impl LevelAccumulator<'_> {
                 contended: self.visibility[1].curve(),
             },
             siblings: SiblingStats::from_histogram(&self.reads_by_values),
-            latency: OperationLatencies::compute(history, entry_indexes, timeout_ns),
+            latency: OperationLatencies::compute(history, entry_indexes, timeout_ns, response_time_ns),
+            service_time: OperationLatencies::compute(history, entry_indexes, timeout_ns, service_time_ns),
             timeline: timeline::timeline(
                 history,
                 entry_indexes,
@@ -352,7 +369,7 @@ impl SiblingStats {
         Self {
             mean: fraction(returned, reads),
             mean_within: mean_interval(non_empty().map(|(&values, &reads)| (values as u64, reads))),
-            p99: p99.unwrap_or(0) as u64,
+            p99: p99.filter(|_| supports_quantile(reads, 0.99)).map(|values| values as u64),
             max: max as u64,
             reads_by_count,
         }

@@ -3,12 +3,14 @@
 
 use hdrhistogram::Histogram;
 use serde::{Deserialize, Serialize};
+use std::fmt;
 use std::ops::AddAssign;
 use std::time::Duration;
 
 use crate::compact::CompactHistory;
-use crate::metrics::millis;
+use crate::metrics::{millis, quantile_ms};
 use crate::steady_state::SteadyStateTest;
+use crate::text::{milliseconds, percent};
 
 /// The delay after which an operation counts as sent late. It is two timer ticks of one millisecond.
 pub const LATE_SEND_THRESHOLD: Duration = Duration::from_millis(2);
@@ -50,7 +52,7 @@ impl PacingStats {
     #[must_use]
     pub fn summary(&self, history: &CompactHistory) -> LoadSummary {
         let free = self.lateness.as_ref();
-        let quantile = |q| free.map(|delays| millis(delays.value_at_quantile(q)));
+        let quantile = |q| quantile_ms(free?, q);
         LoadSummary {
             late: self.late,
             behind: self.behind,
@@ -59,6 +61,7 @@ impl PacingStats {
             lateness_p99_ms: quantile(0.99),
             lateness_max_ms: quantile(1.0),
             cpu_share: None,
+            writes_stopped: None,
             measured_from_ms: millis(history.measured_from_ns()),
             steadiness: SteadyStateTest::run(history),
         }
@@ -106,6 +109,43 @@ pub struct LoadSummary {
     pub measured_from_ms: f64,
     /// Whether the measured part of the run was in a steady state.
     pub steadiness: SteadyStateTest,
+    /// Set if the workload stopped writing while it continued to read.
+    #[serde(default)]
+    pub writes_stopped: Option<EarlyWriteStop>,
+}
+
+/// The end of a workload's writes before the end of its reads. Replicas converge once writes stop, so the
+/// later reads lower the stale rate. `Display` formats a warning.
+#[derive(Debug, Clone, Copy, PartialEq, Serialize, Deserialize)]
+pub struct EarlyWriteStop {
+    /// The time at which writes stopped, in milliseconds since the start of the run.
+    pub at_ms: f64,
+    /// The fraction of the measured, answered reads that were sent later.
+    pub later_read_share: f64,
+}
+
+impl EarlyWriteStop {
+    /// Describes a stop at `at_ns`, in nanoseconds since the start of the run. Returns `None` if no measured
+    /// read follows.
+    #[must_use]
+    pub fn new(history: &CompactHistory, at_ns: u64) -> Option<Self> {
+        let measured = history.entries().iter().filter(|entry| entry.sent_ns >= history.measured_from_ns());
+        let reads = measured.filter(|entry| entry.is_answered() && !entry.is_write());
+        let later = reads.clone().filter(|read| read.sent_ns > at_ns).count();
+        (later > 0)
+            .then(|| Self { at_ms: millis(at_ns), later_read_share: later as f64 / reads.count() as f64 })
+    }
+}
+
+impl fmt::Display for EarlyWriteStop {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(
+            f,
+            "writes stopped at the last heal ({}); {} of the reads came later, which lowers the stale rate",
+            milliseconds(Some(self.at_ms)),
+            percent(Some(self.later_read_share))
+        )
+    }
 }
 
 impl LoadSummary {

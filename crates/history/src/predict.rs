@@ -17,6 +17,8 @@ use rand::SeedableRng as _;
 use rand::rngs::StdRng;
 use serde::{Deserialize, Serialize};
 
+use crate::metrics::supports_quantile;
+
 mod compare;
 mod delay_samples;
 mod fits;
@@ -86,9 +88,9 @@ pub enum PredictError {
         /// The replication factor.
         n: usize,
     },
-    /// The number of trials is 0.
-    #[error("at least one trial is needed")]
-    NoTrials,
+    /// There are too few trials for the predicted percentiles.
+    #[error("{0} trials are too few for a 99.9th percentile; use 4000 or more")]
+    TooFewTrials(usize),
 }
 
 /// Predicts staleness and latency for each `(R, W)` pair in `choices`, with replication factor `n`. All pairs
@@ -122,8 +124,8 @@ fn simulate(
             return Err(PredictError::Quorum { name, given, n });
         }
     }
-    if trials == 0 {
-        return Err(PredictError::NoTrials);
+    if !supports_quantile(trials as u64, 0.999) {
+        return Err(PredictError::TooFewTrials(trials));
     }
     let mut rng = StdRng::seed_from_u64(seed);
     let mut samples: Vec<TrialResults> = choices.iter().map(|_| TrialResults::default()).collect();

@@ -37,12 +37,14 @@ pub fn percent(fraction: Option<f64>) -> String {
 }
 
 /// Formats a fraction as a percentage without the percent sign, with three decimals below 0.1 %, two below 10
-/// %, and one otherwise.
+/// %, and one otherwise. No fraction is rounded to 0 or to 100 %.
 pub fn percent_digits(fraction: f64) -> String {
     let percent = fraction * 100.0;
     match percent {
         0.0 => "0".to_owned(),
-        ..0.1 => format!("{percent:.3}"),
+        0.0..0.001 => "<0.001".to_owned(),
+        99.999..100.0 => ">99.999".to_owned(),
+        ..0.1 | 99.95..100.0 => format!("{percent:.3}"),
         ..10.0 => format!("{percent:.2}"),
         _ => format!("{percent:.1}"),
     }
@@ -83,11 +85,18 @@ pub fn decimal(value: Option<f64>, digits: usize) -> String {
     value.map_or_else(|| "-".to_owned(), |value| format!("{value:.digits$}"))
 }
 
-/// Formats the time at which a curve reaches its target probability with the index `target`, or "never".
+/// Formats the time at which a curve reaches its target probability with the index `target`. If the reads do
+/// not determine that time, formats an upper bound or the reason.
 pub fn threshold_time(curve: &VisibilityCurve, target: usize) -> String {
-    match curve.reached.get(target) {
-        Some(reached) if reached.t_ms.is_some() => milliseconds(reached.t_ms),
-        _ => "never".to_owned(),
+    let Some(reached) = curve.reached.get(target).filter(|_| !curve.bins.is_empty()) else {
+        return "-".to_owned();
+    };
+    match (reached.t_ms, reached.at_most_ms) {
+        _ if curve.bins.iter().all(|bin| bin.fresh.count == bin.fresh.n) => "no stale read".to_owned(),
+        (Some(_), _) => milliseconds(reached.t_ms),
+        (None, Some(_)) => format!("<= {}", milliseconds(reached.at_most_ms)),
+        (None, None) if reached.from_there.n == 0 => "not reached".to_owned(),
+        (None, None) => "too few reads".to_owned(),
     }
 }
 

@@ -199,9 +199,9 @@ fn latencies(comparisons: &Comparisons) {
                 "{write_mean:3} {other_mean:5}         {kind} = {} {:11} {:18.2} {:9.2} {:20.2} {:9.2} {:7.3} {:12.3}",
                 latency.level,
                 latency.operations,
-                latency.measured_ms[0],
+                latency.measured_ms[0].unwrap_or(f64::NAN),
                 latency.predicted_ms[0].unwrap_or(f64::NAN),
-                latency.measured_ms[2],
+                latency.measured_ms[2].unwrap_or(f64::NAN),
                 latency.predicted_ms[2].unwrap_or(f64::NAN),
                 100.0 * score,
                 100.0 * floor

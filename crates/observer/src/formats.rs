@@ -108,7 +108,7 @@ fn measurements(summary: &RunSummary) -> Vec<Measurement> {
         value: Some(value as f64),
         ..Measurement::new(name, help, Unit::Count)
     };
-    let converged_help = "From the last heal until all replicas agreed.";
+    let converged_help = "From the end of writes until all replicas agreed.";
     let mut all = vec![
         count("operations", "Operations sent.", summary.operations),
         count("unsent", "Operations that were planned and not sent.", summary.unsent),
@@ -167,8 +167,11 @@ fn level_measurements(level: &LevelMetrics) -> Vec<Measurement> {
         n: Some(reached.from_there.n),
         ..Measurement::new("fresh_after", help, Unit::Milliseconds)
     }));
-    all.extend(latencies("latency_reads", "Latency of reads, by quantile.", &level.latency.reads));
-    all.extend(latencies("latency_writes", "Latency of writes, by quantile.", &level.latency.writes));
+    all.extend(latencies("latency_reads", "Response time of reads, by quantile.", &level.latency.reads));
+    all.extend(latencies("latency_writes", "Response time of writes, by quantile.", &level.latency.writes));
+    let service = &level.service_time;
+    all.extend(latencies("service_time_reads", "Service time of reads, by quantile.", &service.reads));
+    all.extend(latencies("service_time_writes", "Service time of writes, by quantile.", &service.writes));
     all
 }
 
@@ -200,7 +203,9 @@ fn latencies(
         Measurement {
             qualifier: Some(Qualifier::Quantile(quantile)),
             value: found.map(|it| it.ms),
-            interval: found.map(|point| (point.low_ms, point.high_ms)),
+            interval: found
+                .map(|point| (point.low_ms, point.high_ms))
+                .filter(|&(low, high)| high != Some(low)),
             n: Some(latency.n),
             ..Measurement::new(name, help, Unit::Milliseconds)
         }

@@ -37,7 +37,7 @@ pub struct RunSummary {
     /// How well the workload kept to its schedule.
     #[serde(default)]
     pub load: LoadSummary,
-    /// Milliseconds from the last heal until all replicas converged. `None` if they did not, or if
+    /// Milliseconds from the end of writes until all replicas converged. `None` if they did not, or if
     /// convergence was not measured.
     pub converged_after_ms: Option<f64>,
     /// The invariant violations that were found.
@@ -68,9 +68,12 @@ pub struct RunSummary {
     pub bucket_ms: f64,
     /// The metrics of each consistency level.
     pub levels: Vec<LevelMetrics>,
-    /// The latency of operations, over all consistency levels.
+    /// The response time: from the scheduled send time to completion, over all consistency levels.
     #[serde(default)]
     pub latency: OperationLatencies,
+    /// The service time: from the actual send time to completion, without the wait in the load generator.
+    #[serde(default)]
+    pub service_time: OperationLatencies,
     /// The metrics of the operations that each node coordinated.
     #[serde(default)]
     pub members: Vec<CoordinatorMetrics>,
@@ -85,7 +88,7 @@ pub struct RunSummary {
     /// The number of divergent keys over time.
     #[serde(default)]
     pub divergence: Divergence,
-    /// How soon after the last heal the replicas converged.
+    /// How soon after the end of writes the replicas converged.
     #[serde(default)]
     pub convergence: Convergence,
     /// The high-water marks of the nodes' bounded queues.
@@ -193,7 +196,7 @@ pub struct DivergenceSample {
     pub differing: u64,
 }
 
-/// How soon after the last heal, when writes also stop, the replicas of each key converged and stayed
+/// How soon after the end of writes the replicas of each key converged and stayed
 /// converged. Replicas are polled about every 50 ms, and each time is that of the first poll that showed
 /// convergence.
 #[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize)]
@@ -207,7 +210,7 @@ pub struct Convergence {
 /// One step of [`Convergence`].
 #[derive(Debug, Clone, Copy, PartialEq, Serialize, Deserialize)]
 pub struct ConvergenceStep {
-    /// Milliseconds since the last heal.
+    /// Milliseconds since the end of writes.
     pub after_ms: f64,
     /// The keys that had converged by then, with the 95 % confidence interval of their fraction.
     pub agreed: Rate,
@@ -269,7 +272,7 @@ pub struct RunDetails {
     pub program: String,
     /// The leader when the workload began, for a store that has one.
     pub leader: Option<String>,
-    /// Milliseconds from the last heal until all replicas converged, if they did.
+    /// Milliseconds from the end of writes until all replicas converged, if they did.
     pub converged_after_ms: Option<f64>,
     /// The invariant violations that were found.
     pub violations: Vec<InvariantViolation>,
@@ -283,7 +286,7 @@ pub struct RunDetails {
     pub exchanges: Vec<ExchangeRecord>,
     /// The number of divergent keys over time.
     pub divergence: Divergence,
-    /// How soon after the last heal the replicas converged.
+    /// How soon after the end of writes the replicas converged.
     pub convergence: Convergence,
     /// The high-water marks of the nodes' queues.
     pub queues: Vec<QueuePeak>,
@@ -324,6 +327,7 @@ impl RunSummary {
             bucket_ms: metrics.bucket_ms,
             levels: metrics.levels,
             latency: metrics.latency,
+            service_time: metrics.service_time,
             members: metrics.members,
             events: history.events.clone(),
             repairs: details.repairs,

@@ -70,15 +70,22 @@ pub(crate) const ROWS: &[MetricRow] = &[
     MetricRow::new("  99.9 %", |level| threshold_time(&level.visibility.settled, 3)),
     MetricRow::new("values per read", |level| decimal(level.siblings.mean, 3))
         .within(|level| mean_interval(level.siblings.mean_within)),
-    MetricRow::new("  p99", |level| level.siblings.p99.to_string()),
+    MetricRow::new("  p99", |level| decimal(level.siblings.p99.map(|values| values as f64), 0)),
     MetricRow::new("  most", |level| level.siblings.max.to_string()),
-    MetricRow::heading("latency"),
-    MetricRow::new("  p50", |level| milliseconds(level.latency.all.p50_ms))
+    MetricRow::heading("response time (from schedule)"),
+    MetricRow::new("  p50", |level| quantile_cell(&level.latency.all, 0.5))
         .within(|level| quantile_interval(&level.latency.all, 0.5)),
-    MetricRow::new("  p99", |level| format_quantile(&level.latency.all, level.latency.all.p99_ms, 0.01))
+    MetricRow::new("  p99", |level| quantile_cell(&level.latency.all, 0.99))
         .within(|level| quantile_interval(&level.latency.all, 0.99)),
-    MetricRow::new("  p99.9", |level| format_quantile(&level.latency.all, level.latency.all.p99_9_ms, 0.001))
+    MetricRow::new("  p99.9", |level| quantile_cell(&level.latency.all, 0.999))
         .within(|level| quantile_interval(&level.latency.all, 0.999)),
+    MetricRow::heading("service time (from send)"),
+    MetricRow::new("  p50", |level| quantile_cell(&level.service_time.all, 0.5))
+        .within(|level| quantile_interval(&level.service_time.all, 0.5)),
+    MetricRow::new("  p99", |level| quantile_cell(&level.service_time.all, 0.99))
+        .within(|level| quantile_interval(&level.service_time.all, 0.99)),
+    MetricRow::new("  p99.9", |level| quantile_cell(&level.service_time.all, 0.999))
+        .within(|level| quantile_interval(&level.service_time.all, 0.999)),
 ];
 
 /// Formats the summary as a table, followed by the results of the whole run, such as convergence and
@@ -144,7 +151,7 @@ fn describe_replicas(summary: &RunSummary) -> String {
                 [0.5, 0.99].map(|share| milliseconds(summary.convergence.time_to_reach_ms(share)));
             let all = milliseconds(Some(after));
             format!(
-                "replicas agreed {all} after the last heal (on half of the keys by {p50}, on 99 % by {p99})\n"
+                "replicas agreed {all} after writes stopped (on half of the keys by {p50}, on 99 % by {p99})\n"
             )
         }
         None => "replicas were not seen to agree\n".to_owned(),
@@ -188,12 +195,13 @@ fn staleness_by_node(summary: &RunSummary) -> String {
 /// Describes how well the workload kept to its schedule: the late operations, whether the measurements were
 /// steady, and whether the load generator was the bottleneck.
 pub(crate) fn load(load: &LoadSummary) -> Vec<String> {
-    let LoadSummary { late, measured_from_ms, steadiness, .. } = load;
+    let LoadSummary { late, measured_from_ms, steadiness, writes_stopped, .. } = load;
     let mut lines = vec![format!("{late} operations sent late because their session still waited")];
     // On a real clock the workload begins a few microseconds after the history, which is not worth reporting.
     if *measured_from_ms >= 1.0 {
         lines.push(format!("measured from {} on", milliseconds(Some(*measured_from_ms))));
     }
+    lines.extend(writes_stopped.map(|stop| stop.to_string()));
     lines.extend(describe_steadiness(steadiness));
     lines.extend(load.bottleneck().map(|why| {
         format!("the load generator was the bottleneck: {why}; run it while the machine is idle, or with a lower --rate")
@@ -218,6 +226,14 @@ fn describe_steadiness(
 /// The maximum number of violations that the table lists. The summary has all of them.
 const MAX_VIOLATIONS_SHOWN: usize = 10;
 
+/// Formats a latency quantile (0 to 1), or says that there are too few operations for it.
+fn quantile_cell(latency: &LatencyDistribution, quantile: f64) -> String {
+    match latency.at(quantile) {
+        None if latency.n > 0 => "too few ops".to_owned(),
+        found => format_quantile(latency, found.map(|point| point.ms), 1.0 - quantile),
+    }
+}
+
 /// Formats a latency quantile, prefixed with `>=` if it falls among the operations of unknown outcome, whose
 /// latencies are only lower bounds.
 pub(crate) fn format_quantile(latency: &LatencyDistribution, value: Option<f64>, tail: f64) -> String {
@@ -230,14 +246,22 @@ pub(crate) fn format_quantile(latency: &LatencyDistribution, value: Option<f64>,
 pub(crate) fn quantile_interval(latency: &LatencyDistribution, quantile: f64) -> String {
     let Some(found) = latency.at(quantile) else { return "-".to_owned() };
     let low = milliseconds(Some(found.low_ms));
-    found
-        .high_ms
-        .map_or_else(|| format!("from {low}"), |high| format!("{low} - {}", milliseconds(Some(high))))
+    match found.high_ms.map(|high| milliseconds(Some(high))) {
+        None => format!("from {low}"),
+        Some(high) if high == low => "below resolution".to_owned(),
+        Some(high) => format!("{low} - {high}"),
+    }
 }
 
 /// Formats the confidence interval of a mean.
 fn mean_interval(bounds: Option<(f64, f64)>) -> String {
-    bounds.map_or_else(|| "-".to_owned(), |(low, high)| format!("{low:.3} - {high:.3}"))
+    bounds.map_or_else(
+        || "-".to_owned(),
+        |(low, high)| {
+            // Round outwards, so that a narrow interval keeps a width.
+            format!("{:.3} - {:.3}", (low * 1e3).floor() / 1e3, (high * 1e3).ceil() / 1e3)
+        },
+    )
 }
 
 /// Returns the fraction of reads that missed more than one write.

@@ -48,6 +48,8 @@ pub struct Workload {
     pub ramp: Duration,
     /// The period after the ramp that is excluded from measurement.
     pub warm_up: Duration,
+    /// When the workload stops writing.
+    pub writes_until: WritesUntil,
     /// Whether to write each key once before the workload begins.
     pub preload: bool,
     /// How sessions choose the node that they send to.
@@ -84,6 +86,17 @@ pub struct Workload {
     /// The random seed; the same seed plans the same operations. Each operation takes the same number of
     /// draws, so plans that differ in one share or weight agree in everything else.
     pub seed: u64,
+}
+
+/// When a workload stops writing. Reads continue to the end, and convergence is measured from this time.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
+pub enum WritesUntil {
+    /// At the scenario's last heal, if it has one. The rest of the run shows the recovery, and its reads lower
+    /// the stale rate.
+    #[default]
+    LastHeal,
+    /// At the end of the run.
+    End,
 }
 
 /// The arrival process: how operations are spaced in time.
@@ -290,6 +303,7 @@ impl Workload {
             arrivals: ArrivalProcess::Poisson,
             ramp: Duration::ZERO,
             warm_up: Duration::ZERO,
+            writes_until: WritesUntil::default(),
             preload: false,
             sessions_at: SessionRouting::Pinned,
             guarantees: None,

@@ -10,6 +10,7 @@ use chinwag_client::{Client, Consistency, Context, RequestError};
 use chinwag_load::{
     Arrivals, KeyChoice, Load, LoadGenerator, LoadSession, LoadStats, OperationStats, ValueContents,
 };
+use chinwag_observer::metrics::supports_quantile;
 use parking_lot::Mutex;
 use serde_json::{Value as Json, json};
 use tokio::time::{Instant, interval};
@@ -259,15 +260,20 @@ fn key_name(key: usize) -> String {
     format!("bench:{key}")
 }
 
+/// Returns a latency quantile in milliseconds, or `None` if too few operations succeeded.
+fn latency_ms(stats: &OperationStats, quantile: f64) -> Option<f64> {
+    supports_quantile(stats.succeeded(), quantile).then(|| stats.latency_ms_at(quantile))
+}
+
 fn to_json(stats: &OperationStats, elapsed: Duration) -> Json {
     json!({
         "answered": stats.succeeded(),
         "failed": stats.failed(),
         "per_second": stats.per_second(elapsed),
-        "p50_ms": stats.latency_ms_at(0.5),
-        "p99_ms": stats.latency_ms_at(0.99),
-        "p999_ms": stats.latency_ms_at(0.999),
-        "max_ms": stats.latency_ms_at(1.0),
+        "p50_ms": latency_ms(stats, 0.5),
+        "p99_ms": latency_ms(stats, 0.99),
+        "p999_ms": latency_ms(stats, 0.999),
+        "max_ms": latency_ms(stats, 1.0),
     })
 }
 
@@ -283,8 +289,9 @@ fn render(stats: &LoadStats) -> String {
         right("failed"),
     ];
     let row = |name: &str, results: &OperationStats| {
-        let latencies =
-            [0.5, 0.99, 0.999, 1.0].map(|quantile| format!("{:.2}", results.latency_ms_at(quantile)));
+        let latencies = [0.5, 0.99, 0.999, 1.0].map(|quantile| {
+            latency_ms(results, quantile).map_or_else(|| "-".to_owned(), |ms| format!("{ms:.2}"))
+        });
         let mut row = vec![name.to_owned(), format!("{:.0}", results.per_second(stats.elapsed))];
         row.extend(latencies);
         row.push(results.failed().to_string());

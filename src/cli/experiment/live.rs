@@ -122,7 +122,7 @@ fn render_frame(
     series: &TimeSeries,
     width: usize,
 ) -> Vec<String> {
-    let ExperimentProgress { elapsed, duration, operations, divergent_keys: differing, keys, .. } = progress;
+    let ExperimentProgress { elapsed, duration, operations, .. } = progress;
     let elapsed = elapsed.min(duration).as_secs_f64();
     let duration = duration.as_secs_f64();
     let time = format!("{name}  {elapsed:.1} of {duration:.0} s  ");
@@ -133,7 +133,7 @@ fn render_frame(
     lines.push(format!("phase     {}", phase(progress)));
     lines.push(format!("faults    {}", or_none(&progress.faults.join("; "))));
     lines.push(format!("members   {}", render_nodes(progress, width.saturating_sub(10))));
-    lines.push(format!("replicas  {differing} of {keys} keys differ"));
+    lines.push(format!("replicas  {}", divergence(progress)));
     lines.push(format!("load      {operations} operations ended"));
     lines.push(String::new());
     lines.extend(render_levels(levels).lines().map(str::to_owned));
@@ -177,14 +177,21 @@ fn render_line(progress: &ExperimentProgress, levels: &[LevelStats]) -> String {
     });
     let faults = progress.faults.iter().map(|fault| format!("; {fault}"));
     format!(
-        "{:>5.1} s  {}{}; {} of {} keys differ{}",
+        "{:>5.1} s  {}{}; {}{}",
         progress.elapsed.as_secs_f64(),
         phase(progress),
         levels.collect::<String>(),
-        progress.divergent_keys,
-        progress.keys,
+        divergence(progress),
         faults.collect::<String>(),
     )
+}
+
+/// Describes how many keys differ between their replicas. Registers and other stores are not inspected.
+fn divergence(progress: &ExperimentProgress) -> String {
+    match progress.keys {
+        0 => "keys are not compared".to_owned(),
+        keys => format!("{} of {keys} keys differ", progress.divergent_keys),
+    }
 }
 
 /// Returns the name of the current phase. After the scenario's end, the run waits for convergence.

@@ -7,7 +7,7 @@ use super::metric::CheckMetric;
 use crate::history::ConsistencyLevel;
 use crate::metrics::{
     BlockedTrials, BootstrapBlock, KStaleness, RateEstimate, ReadStaleness, ReadVerdict, TVisibility,
-    VisibilityHistogram, millis,
+    VisibilityHistogram, millis, quantile_ms,
 };
 use hdrhistogram::Histogram;
 use serde::{Deserialize, Serialize};
@@ -64,8 +64,8 @@ pub struct LevelReport {
     pub siblings: Option<SiblingReport>,
 }
 
-/// Quantiles of the age of the oldest missed write, over stale reads. The quantiles are `None` if no read was
-/// stale.
+/// Quantiles of the age of the oldest missed write, over stale reads. A quantile is `None` if too few reads
+/// were stale.
 #[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize)]
 pub struct StalenessAges {
     /// The number of stale reads.
@@ -252,7 +252,7 @@ impl StalenessAccumulator {
     }
 
     fn ages(&self) -> StalenessAges {
-        let quantile = |q| (!self.ages.is_empty()).then(|| millis(self.ages.value_at_quantile(q)));
+        let quantile = |q| quantile_ms(&self.ages, q);
         StalenessAges {
             n: self.ages.len(),
             p50_ms: quantile(0.5),

@@ -9,7 +9,7 @@ use crate::atomicity::search::{Concatenate, SearchResult, search};
 use crate::atomicity::{ABSENT, AFTER_ALL, KeyClusters, RegisterAction, RegisterCall, TimeNs, ValueId};
 use crate::compact::NEVER;
 use crate::history::{OperationKind, OperationOutcome};
-use crate::metrics::{WriteOrder, millis};
+use crate::metrics::{WriteOrder, millis, nearest_rank};
 use serde::{Deserialize, Serialize};
 
 /// The linearizability and atomicity results over all keys.
@@ -37,7 +37,7 @@ pub struct RegisterReport {
 pub struct AtomicityDistances {
     /// The number of keys for which the value is 0.
     pub none: u64,
-    /// The median of the positive, finite values, in milliseconds.
+    /// The median of the positive, finite values, in milliseconds; `None` with too few values.
     pub p50_ms: Option<f64>,
     /// The largest finite value, in milliseconds.
     pub max_ms: Option<f64>,
@@ -162,7 +162,7 @@ impl AtomicityDistances {
         let in_ms = |distance: &TimeNs| millis(distance.unsigned_abs());
         Self {
             none: none as u64,
-            p50_ms: finite.get(finite.len().saturating_sub(1) / 2).map(in_ms),
+            p50_ms: nearest_rank(finite, 500).map(in_ms),
             max_ms: finite.last().map(in_ms),
             endless: endless as u64,
         }

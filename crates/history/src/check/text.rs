@@ -148,7 +148,7 @@ fn rate_text(rate: &Rate) -> String {
 }
 
 fn missed(missed: &KStaleness) -> String {
-    let above = |j: usize| percent(Some(missed.exceeding.get(j).copied().unwrap_or(0.0)));
+    let above = |j: usize| percent(missed.mean.map(|_| missed.exceeding.get(j).copied().unwrap_or(0.0)));
     let mean = decimal(missed.mean, 3);
     format!("mean {mean}, most {}; more than 0: {}, 1: {}, 3: {}", missed.max, above(0), above(1), above(3))
 }
@@ -171,10 +171,10 @@ fn curve(curve: &VisibilityCurve) -> String {
 fn render_history_metrics(out: &mut String, report: &CheckReport) {
     out.push('\n');
     if let Some(windows) = &report.windows {
-        let closed = windows.closed.iter().map(|closed| {
-            let after = closed.after_ms.map_or_else(|| "never seen".to_owned(), |ms| milliseconds(Some(ms)));
-            format!("{} by {after}", percent(Some(closed.share)))
-        });
+        let closed = windows
+            .closed
+            .iter()
+            .map(|closed| format!("{} by {}", percent(Some(closed.share)), milliseconds(closed.after_ms)));
         let closed = closed.collect::<Vec<_>>().join(", ");
         let of = format!("{} writes, {} of them censored", windows.writes, windows.censored);
         write_line(

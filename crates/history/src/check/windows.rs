@@ -5,7 +5,9 @@
 
 use std::collections::BTreeSet;
 
-use crate::metrics::{StalenessChecker, WriteIndex, WriteOrder, for_each_missed_set, millis};
+use crate::metrics::{
+    StalenessChecker, WriteIndex, WriteOrder, for_each_missed_set, millis, supports_quantile,
+};
 use serde::{Deserialize, Serialize};
 
 /// The reported quantiles of the window length.
@@ -39,7 +41,7 @@ pub struct WindowQuantile {
     /// The fraction of windows, from 0 to 1.
     pub share: f64,
     /// The time after the acknowledgement by which this fraction had closed, in milliseconds. `None` if too
-    /// many windows are censored.
+    /// many windows are censored, or too few were observed to close.
     pub after_ms: Option<f64>,
 }
 
@@ -48,13 +50,17 @@ impl InconsistencyWindows {
         // At equal lengths closed windows sort first, because the censored ones lasted at least as long.
         windows.sort_unstable();
         let mut at_risk = windows.len() as f64;
+        let observed = windows.iter().filter(|window| !window.censored).count() as u64;
         let mut survival = 1.0;
         let mut closed = QUANTILES.map(|share| WindowQuantile { share, after_ms: None });
         for same in windows.chunk_by(|one, other| one.length_ns == other.length_ns) {
             let ended = same.iter().filter(|window| !window.censored).count() as f64;
             survival *= 1.0 - ended / at_risk;
             at_risk -= same.len() as f64;
-            for target in closed.iter_mut().filter(|target| target.after_ms.is_none()) {
+            for target in closed
+                .iter_mut()
+                .filter(|target| target.after_ms.is_none() && supports_quantile(observed, target.share))
+            {
                 // The tolerance keeps a rounding error from moving the quantile to the next length.
                 if ended > 0.0 && 1.0 - survival >= target.share - 1e-12 {
                     target.after_ms = Some(millis(same[0].length_ns));
@@ -63,7 +69,7 @@ impl InconsistencyWindows {
         }
         Self {
             writes: windows.len() as u64,
-            censored: windows.iter().filter(|window| window.censored).count() as u64,
+            censored: windows.len() as u64 - observed,
             longest_ms: windows.last().map_or(0.0, |window| millis(window.length_ns)),
             closed: closed.to_vec(),
         }
@@ -146,20 +152,17 @@ mod tests {
             window(4, true),
             window(5, false),
         ];
-        let found = InconsistencyWindows::estimate(windows.to_vec());
-        assert_eq!((found.writes, found.censored, found.longest_ms), (6, 2, 5.0));
+        let found = InconsistencyWindows::estimate(windows.repeat(100));
+        assert_eq!((found.writes, found.censored, found.longest_ms), (600, 200, 5.0));
         let after: Vec<_> = found.closed.iter().map(|closed| closed.after_ms).collect();
-        assert_eq!(after, [Some(3.0), Some(5.0), Some(5.0), Some(5.0)]);
+        assert_eq!(after, [Some(3.0), Some(5.0), Some(5.0), None], "400 windows are too few for 99.9 %");
     }
 
     #[test]
     fn censored_windows_do_not_count_as_closed() {
-        let found = InconsistencyWindows::estimate(vec![
-            window(0, false),
-            window(0, false),
-            window(7, true),
-            window(9, true),
-        ]);
+        let found = InconsistencyWindows::estimate(
+            [window(0, false), window(0, false), window(7, true), window(9, true)].repeat(100),
+        );
         let after: Vec<_> = found.closed.iter().map(|closed| closed.after_ms).collect();
         assert_eq!(after, [Some(0.0), None, None, None]);
         assert_eq!(InconsistencyWindows::estimate(Vec::new()).closed[0].after_ms, None);

@@ -25,7 +25,7 @@ pub struct RateEstimate {
     /// The rate, with the interval that assumes independent trials.
     #[serde(flatten)]
     pub rate: Rate,
-    /// The block bootstrap interval; `None` if the rate is 0 or 1, or if fewer than 10 blocks have trials.
+    /// The block bootstrap interval; `None` if it has no width, or if fewer than 10 blocks have trials.
     pub blocks: Option<BootstrapInterval>,
 }
 
@@ -115,7 +115,7 @@ impl BlockedTrials {
             high: draws[RESAMPLES - 1 - RESAMPLES / 40],
             design_effect: variance / independent,
         };
-        RateEstimate { rate, blocks: Some(blocks) }
+        RateEstimate { rate, blocks: (blocks.low < blocks.high).then_some(blocks) }
     }
 }
 

@@ -50,17 +50,17 @@ pub fn wilson(proportion: f64, n: u64) -> (f64, f64) {
 }
 
 /// Returns the 95 % normal-approximation interval of the mean of a histogram of `(value, count)` pairs, or
-/// `None` with fewer than two samples.
+/// `None` with fewer than two distinct values, which give no estimate of the variance.
 pub(super) fn mean_interval(counts: impl Iterator<Item = (u64, u64)> + Clone) -> Option<(f64, f64)> {
     let sum = |of: fn(f64) -> f64| counts.clone().map(|(value, n)| of(value as f64) * n as f64).sum::<f64>();
     let n = sum(|_| 1.0);
-    if n < 2.0 {
+    if counts.clone().count() < 2 {
         return None;
     }
     let mean = sum(|value| value) / n;
     let variance = (sum(|value| value * value) - n * mean * mean).max(0.0) / (n - 1.0);
     let spread = Z_95 * libm::sqrt(variance / n);
-    Some((mean - spread, mean + spread))
+    Some(((mean - spread).max(0.0), mean + spread))
 }
 
 /// Returns the half-width of the 95 % interval of a quantile's rank, as a fraction of the `n` samples.

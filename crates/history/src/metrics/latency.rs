@@ -1,8 +1,9 @@
-//! Latency distributions. Latency is measured from the scheduled send time, which avoids coordinated
-//! omission. An operation with an unknown outcome is included with a latency of at least the client timeout.
+//! Latency distributions. Response time is measured from the scheduled send time, which avoids coordinated
+//! omission. Service time is measured from the actual send time. An operation with an unknown outcome is
+//! included in both with at least the client timeout.
 
 use super::interval::rank_spread;
-use super::millis;
+use super::{millis, supports_quantile};
 use crate::compact::{CompactHistory, CompactOperation, NEVER};
 use hdrhistogram::Histogram;
 use serde::{Deserialize, Serialize};
@@ -29,7 +30,7 @@ pub struct OperationLatencies {
 }
 
 /// A latency distribution in milliseconds, accurate to 0.1 %. The statistics are `None` if there are no
-/// operations.
+/// operations, and a percentile is `None` if there are [too few](supports_quantile).
 #[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize)]
 pub struct LatencyDistribution {
     /// The number of operations, excluding rejected ones.
@@ -50,8 +51,8 @@ pub struct LatencyDistribution {
     /// The standard deviation.
     #[serde(default)]
     pub deviation_ms: Option<f64>,
-    /// The percentile spectrum: ten quantiles per decade of the tail, ascending from 0, for as long as the
-    /// tail holds at least one operation.
+    /// The percentile spectrum: ten quantiles per decade of the tail, ascending from 0, for as long as there
+    /// are enough operations.
     #[serde(default)]
     pub spectrum: Vec<LatencyQuantile>,
 }
@@ -65,22 +66,26 @@ pub struct LatencyQuantile {
     pub ms: f64,
     /// The lower bound of the interval, in milliseconds.
     pub low_ms: f64,
-    /// The upper bound of the interval, in milliseconds; `None` if there are too few operations.
+    /// The upper bound of the interval, in milliseconds; `None` if it falls among unknown outcomes.
     pub high_ms: Option<f64>,
     /// The number of operations that took at most `ms`.
     pub count: u64,
 }
 
 impl OperationLatencies {
-    /// Computes the latencies of the operations with the given entry indexes.
-    pub(super) fn compute(history: &CompactHistory, entry_indexes: &[u32], timeout_ns: u64) -> Self {
+    /// Computes the latencies of the operations with the given entry indexes. `latency_ns` is
+    /// [`response_time_ns`] or [`service_time_ns`].
+    pub(super) fn compute(
+        history: &CompactHistory,
+        entry_indexes: &[u32],
+        timeout_ns: u64,
+        latency_ns: fn(&CompactHistory, u32, u64) -> Option<u64>,
+    ) -> Self {
         let distribution_of = |wanted: fn(&CompactOperation) -> bool| {
-            let entry_indexes = entry_indexes.iter().copied();
-            LatencyDistribution::compute(
-                history,
-                entry_indexes.filter(|&entry_index| wanted(&history.entries()[entry_index as usize])),
-                timeout_ns,
-            )
+            LatencyDistribution::compute(entry_indexes.iter().filter_map(|&entry_index| {
+                let entry = Some(&history.entries()[entry_index as usize]).filter(|entry| wanted(entry))?;
+                Some((entry, latency_ns(history, entry_index, timeout_ns)?))
+            }))
         };
         Self {
             all: distribution_of(|_| true),
@@ -91,18 +96,18 @@ impl OperationLatencies {
 }
 
 impl LatencyDistribution {
-    fn compute(history: &CompactHistory, entry_indexes: impl Iterator<Item = u32>, timeout_ns: u64) -> Self {
+    fn compute<'a>(latencies_ns: impl Iterator<Item = (&'a CompactOperation, u64)>) -> Self {
         let mut histogram: Histogram<u64> = Histogram::new_with_max(LATENCY_MAX_NS, 3)
             .expect("an hour at 3 digits is within the histogram's range");
         let mut at_least = 0;
-        for entry_index in entry_indexes {
-            let Some(latency) = latency_of(history, entry_index, timeout_ns) else { continue };
+        for (entry, latency) in latencies_ns {
             histogram.saturating_record(latency);
-            at_least += u64::from(!history.entries()[entry_index as usize].is_answered());
+            at_least += u64::from(!entry.is_answered());
         }
         let some = |value: f64| (!histogram.is_empty()).then_some(value / 1e6);
         let ranks = CumulativeCounts::from_histogram(&histogram);
-        let quantile = |q| ranks.at(q).map(|(_, latency)| millis(latency));
+        let quantile =
+            |q| ranks.at(q).filter(|_| supports_quantile(ranks.n(), q)).map(|(_, latency)| millis(latency));
         Self {
             n: histogram.len(),
             at_least,
@@ -112,7 +117,7 @@ impl LatencyDistribution {
             max_ms: quantile(1.0),
             mean_ms: some(histogram.mean()),
             deviation_ms: some(histogram.stdev()),
-            spectrum: ranks.spectrum(),
+            spectrum: ranks.spectrum(at_least),
         }
     }
 
@@ -148,17 +153,20 @@ impl CumulativeCounts {
         self.0.get(self.0.partition_point(|&(count, _)| (count as f64) < rank)).copied()
     }
 
-    fn spectrum(&self) -> Vec<LatencyQuantile> {
+    /// Returns the spectrum. The latencies of `unknown` operations are only lower bounds.
+    fn spectrum(&self, unknown: u64) -> Vec<LatencyQuantile> {
         let n = self.n();
+        let answered_share = 1.0 - unknown as f64 / n as f64;
         let nines = (0..NINES_MAX).map(|nines| libm::pow(0.1, f64::from(nines)));
         let tail = nines.flat_map(|part| TAIL_FRACTIONS.map(|share| share * part));
-        let points = tail.take_while(|tail| tail * n as f64 >= 0.999_999).filter_map(|tail| {
+        let points = tail.take_while(|tail| supports_quantile(n, 1.0 - tail)).filter_map(|tail| {
             // Round, so that 0.99 is not serialized as a neighbouring float.
             let quantile = libm::round((1.0 - tail) * 1e12) / 1e12;
             let spread = rank_spread(quantile, n);
             let (count, latency) = self.at(quantile)?;
             let (_, low) = self.at((quantile - spread).max(0.0))?;
-            let high = Some(quantile + spread).filter(|high| *high <= 1.0).and_then(|high| self.at(high));
+            let high =
+                Some(quantile + spread).filter(|high| *high <= answered_share).and_then(|high| self.at(high));
             let high_ms = high.map(|(_, latency)| millis(latency));
             Some(LatencyQuantile { quantile, ms: millis(latency), low_ms: millis(low), high_ms, count })
         });
@@ -172,26 +180,28 @@ impl CumulativeCounts {
 pub fn latencies(history: &CompactHistory, from_ns: u64, timeout_ns: u64) -> [Vec<f64>; 2] {
     let mut times = [Vec::new(), Vec::new()];
     for (entry_index, entry) in (0..).zip(history.entries()).filter(|(_, entry)| entry.sent_ns >= from_ns) {
-        times[usize::from(entry.is_write())].extend(latency_of(history, entry_index, timeout_ns).map(millis));
+        times[usize::from(entry.is_write())]
+            .extend(response_time_ns(history, entry_index, timeout_ns).map(millis));
     }
     times
 }
 
-/// Returns an operation's latency in nanoseconds, or `None` if it was rejected and therefore never served.
-pub(super) fn latency_of(history: &CompactHistory, entry_index: u32, timeout_ns: u64) -> Option<u64> {
+/// Returns the nanoseconds from an operation's scheduled send time to its end, or `None` if it was rejected.
+pub(super) fn response_time_ns(history: &CompactHistory, entry_index: u32, timeout_ns: u64) -> Option<u64> {
+    latency_since(history.intended_ns(entry_index), &history.entries()[entry_index as usize], timeout_ns)
+}
+
+/// Returns the nanoseconds from an operation's actual send time to its end, or `None` if it was rejected.
+pub(super) fn service_time_ns(history: &CompactHistory, entry_index: u32, timeout_ns: u64) -> Option<u64> {
     let entry = &history.entries()[entry_index as usize];
-    let elapsed_ns =
-        (entry.done_ns != NEVER).then(|| entry.done_ns.saturating_sub(history.intended_ns(entry_index)));
+    latency_since(entry.sent_ns, entry, timeout_ns)
+}
+
+fn latency_since(start_ns: u64, entry: &CompactOperation, timeout_ns: u64) -> Option<u64> {
+    let elapsed_ns = (entry.done_ns != NEVER).then(|| entry.done_ns.saturating_sub(start_ns));
     match () {
         () if entry.is_rejected() => None,
         () if entry.is_unknown() => Some(elapsed_ns.unwrap_or(0).max(timeout_ns)),
         () => elapsed_ns,
     }
-}
-
-/// Returns the nearest-rank quantile of a sorted slice: the smallest value that at least `thousandths` per
-/// mille of the values do not exceed.
-pub fn nearest_rank<T>(ascending: &[T], thousandths: usize) -> Option<&T> {
-    let rank = (ascending.len() * thousandths).div_ceil(1000);
-    ascending.get(rank.saturating_sub(1))
 }

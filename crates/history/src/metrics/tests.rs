@@ -352,10 +352,26 @@ fn visibility_bins_reads_by_their_distance_from_the_last_write() {
     let bins: Vec<_> = settled.bins.iter().map(|bin| (bin.longest_ms, bin.fresh.count, bin.fit)).collect();
     assert_eq!(bins, [(2.0, 2, 0.5), (20.0, 3, 0.75), (200.0, 4, 1.0)]);
     let reached: Vec<_> = settled.reached.iter().map(|r| (r.chance, r.t_ms, r.from_there.n)).collect();
+    assert_eq!(reached, [(0.5, None, 12), (0.9, None, 4), (0.99, None, 4), (0.999, None, 4)]);
+}
+
+#[test]
+fn fresh_after_is_reported_only_where_reads_determine_it() {
+    // Each bin is a time in milliseconds, a number of reads, and the number of stale reads among them.
+    let texts = |bins: &[(u64, u64, u64)]| {
+        let mut histogram = super::VisibilityHistogram::default();
+        for &(t_ms, reads, stale) in bins {
+            (0..reads).for_each(|read| histogram.add(t_ms * 1_000_000, read >= stale));
+        }
+        [0, 1, 2, 3].map(|target| crate::text::threshold_time(&histogram.curve(), target))
+    };
     assert_eq!(
-        reached,
-        [(0.5, Some(2.0), 12), (0.9, Some(200.0), 4), (0.99, Some(200.0), 4), (0.999, Some(200.0), 4)]
+        texts(&[(2, 100, 30), (20, 100, 0), (200, 300, 0)]),
+        ["<= 2.00 ms", "20.0 ms", "<= 200 ms", "too few reads"]
     );
+    assert_eq!(texts(&[(2, 100, 0)]), ["no stale read"; 4]);
+    assert_eq!(texts(&[(2, 100, 60)]), ["not reached"; 4]);
+    assert_eq!(texts(&[]), ["-"; 4]);
 }
 
 #[test]
@@ -397,7 +413,7 @@ fn sibling_stats_ignore_empty_reads_and_tombstones() {
     builder.get(11, (3, 4), &[1]);
     builder.get(12, (3, 4), &[1, 2, 3]).returned.push(RecordedVersion { value: None, dot: dot(9) });
     let siblings = &builder.measure().levels[0].siblings;
-    assert_eq!((siblings.mean, siblings.p99, siblings.max), (Some(2.0), 3, 3));
+    assert_eq!((siblings.mean, siblings.p99, siblings.max), (Some(2.0), None, 3));
     assert_eq!(siblings.reads_by_count, [1, 1, 0, 1]);
 }
 
@@ -413,12 +429,14 @@ fn latency_starts_at_scheduled_time_and_includes_timeouts() {
     (unfinished.outcome, unfinished.done) = (unknown(), None);
     builder.put(100, (0, 9_000 * ms)).outcome = OperationOutcome::Refused { reason: "no".to_owned() };
     let settings = MetricsSettings { timeout_ns: 500 * ms, ..MetricsSettings::default() };
-    let LevelMetrics { latency, .. } =
+    let LevelMetrics { latency, service_time, .. } =
         measure(&CompactHistory::from_history(&builder.history()), &settings).levels.remove(0);
     let near = |value: Option<f64>, ms: f64| (value.unwrap() - ms).abs() <= ms / 1000.0;
     assert_eq!((latency.all.n, latency.all.at_least, latency.writes.n, latency.reads.n), (99, 2, 98, 1));
-    assert!(near(latency.all.p50_ms, 4.0) && near(latency.all.p99_ms, 500.0), "{latency:?}");
-    assert!(near(latency.reads.p50_ms, 500.0), "{latency:?}");
+    assert!(near(latency.all.p50_ms, 4.0) && near(latency.all.max_ms, 500.0), "{latency:?}");
+    assert!(near(latency.reads.max_ms, 500.0), "{latency:?}");
+    assert_eq!((latency.all.p99_ms, latency.reads.p50_ms), (None, None), "too few operations");
+    assert!(near(service_time.all.p50_ms, 1.0) && near(service_time.all.max_ms, 500.0), "{service_time:?}");
 }
 
 #[test]
@@ -438,7 +456,7 @@ fn timeline_has_equal_buckets_that_cover_all_operations() {
             level
                 .timeline
                 .iter()
-                .map(|bucket| (bucket.at_ms, bucket.operations, bucket.stale.count, bucket.p99_ms))
+                .map(|bucket| (bucket.at_ms, bucket.operations, bucket.stale.count, bucket.max_ms))
                 .collect()
         })
         .collect();

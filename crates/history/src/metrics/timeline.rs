@@ -2,8 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use super::latency::{latency_of, nearest_rank};
-use super::{Rate, count, millis};
+use super::{Rate, count, millis, nearest_rank, response_time_ns};
 use crate::compact::CompactHistory;
 use serde::{Deserialize, Serialize};
 
@@ -29,10 +28,14 @@ pub struct TimelineBucket {
     pub errors: u64,
     /// The stale rate of answered reads.
     pub stale: Rate,
-    /// The median latency, in milliseconds.
+    /// The median response time, in milliseconds; `None` with too few operations.
     pub p50_ms: Option<f64>,
-    /// The 99th percentile of the latency, in milliseconds.
+    /// The 99th percentile of the response time, in milliseconds; `None` with too few operations, which is
+    /// usual for a bucket.
     pub p99_ms: Option<f64>,
+    /// The longest response time, in milliseconds.
+    #[serde(default)]
+    pub max_ms: Option<f64>,
 }
 
 /// Returns a round bucket width that divides a run of the given length into at most 120 buckets. Both are in
@@ -59,8 +62,10 @@ pub(super) fn timeline(
         let len = entry_indexes.partition_point(|entry_index| entry(entry_index).sent_ns < until);
         let sent = entry_indexes.split_off(..len).unwrap_or_default();
         let (read, stale) = reads.get(&index).copied().unwrap_or_default();
-        let mut latencies: Vec<u64> =
-            sent.iter().filter_map(|&entry_index| latency_of(history, entry_index, timeout_ns)).collect();
+        let mut latencies: Vec<u64> = sent
+            .iter()
+            .filter_map(|&entry_index| response_time_ns(history, entry_index, timeout_ns))
+            .collect();
         latencies.sort_unstable();
         TimelineBucket {
             at_ms: millis(index * width_ns),
@@ -70,6 +75,7 @@ pub(super) fn timeline(
             stale: Rate::new(stale, read),
             p50_ms: nearest_rank(&latencies, 500).copied().map(millis),
             p99_ms: nearest_rank(&latencies, 990).copied().map(millis),
+            max_ms: latencies.last().copied().map(millis),
         }
     };
     (0..=history.end_ns() / width_ns).map(&mut build_bucket).collect()

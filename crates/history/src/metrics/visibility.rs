@@ -2,7 +2,7 @@
 //! the probability that a read sent `t` after the key's latest acknowledged write is fresh. Reads that are
 //! concurrent with a write to their key are reported separately, because an overwrite shortens the wait.
 
-use super::{Rate, ReadVerdict, isotonic, millis};
+use super::{Rate, ReadVerdict, isotonic, millis, supports_quantile};
 use serde::{Deserialize, Serialize};
 
 /// The probabilities of a fresh read whose times are reported.
@@ -51,9 +51,15 @@ pub struct VisibilityBin {
 pub struct VisibilityThreshold {
     /// The target probability.
     pub chance: f64,
-    /// The largest `t` in the first bin whose fit reaches the target, in milliseconds; `None` if no bin does.
+    /// The largest `t` in the first bin whose fit reaches the target, in milliseconds. `None` if no bin does,
+    /// if that bin has [too few reads](supports_quantile), or if it is the earliest bin, whose `t` shows only
+    /// when reads were sent.
     pub t_ms: Option<f64>,
-    /// The rate of fresh reads in that bin and all later ones, which shows how much data supports the result.
+    /// An upper bound of the time, in milliseconds: the `t` by which enough reads had met the target. `None`
+    /// if the fit does not reach the target, or if too few reads follow.
+    #[serde(default)]
+    pub at_most_ms: Option<f64>,
+    /// The rate of fresh reads in the bins whose fit reaches the target.
     pub from_there: Rate,
 }
 
@@ -124,9 +130,16 @@ impl VisibilityThreshold {
     fn find(bins: &[VisibilityBin], chance: f64) -> Self {
         let from = bins.partition_point(|bin| bin.fit < chance);
         let sum = |of: fn(&VisibilityBin) -> u64| bins[from..].iter().map(of).sum();
+        let mut reads = 0;
+        let supported = (from..bins.len()).find(|&index| {
+            reads += bins[index].fresh.n;
+            supports_quantile(reads, chance)
+        });
+        let at_most_ms = supported.map(|index| bins[index].longest_ms);
         Self {
             chance,
-            t_ms: bins.get(from).map(|bin| bin.longest_ms),
+            t_ms: at_most_ms.filter(|_| from > 0 && supported == Some(from)),
+            at_most_ms,
             from_there: Rate::new(sum(|bin| bin.fresh.count), sum(|bin| bin.fresh.n)),
         }
     }

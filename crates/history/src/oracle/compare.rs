@@ -6,7 +6,7 @@ use super::definitions::{OracleEvidence, ReferenceChecker};
 use crate::check::{CheckMetric, CheckReport, CheckSettings, check};
 use crate::compact::CompactHistory;
 use crate::history::{DataModel, History, Operation};
-use crate::metrics::{KStaleness, Rate, ReadVerdict, TVisibility, millis};
+use crate::metrics::{KStaleness, Rate, ReadVerdict, TVisibility, millis, supports_quantile};
 
 /// Returns, for each metric, whether the checker and the reference implementation agree on the history.
 pub(super) fn compare(history: &History, model: DataModel) -> BTreeMap<CheckMetric, bool> {
@@ -150,7 +150,11 @@ fn windows_agree(report: &CheckReport, reference: &ReferenceChecker<'_>, operati
     };
     (found.writes, found.censored) == (windows.len() as u64, censored)
         && found.longest_ms == longest
-        && found.closed.iter().all(|closed| closed.after_ms == closed_by(closed.share))
+        && found.closed.iter().all(|closed| {
+            closed.after_ms
+                == closed_by(closed.share)
+                    .filter(|_| supports_quantile(found.writes - found.censored, closed.share))
+        })
 }
 
 fn lost_updates_agree(report: &CheckReport, reference: &ReferenceChecker<'_>, history: &History) -> bool {

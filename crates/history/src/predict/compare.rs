@@ -13,7 +13,7 @@ use super::measured_delays::{
 };
 use super::score::{normalized_rmse, quantile, root_mean_square, standard_error};
 use crate::history::ConsistencyLevel;
-use crate::metrics::{Rate, bin_edges, millis};
+use crate::metrics::{Rate, bin_edges, millis, supports_quantile};
 use rand::rngs::StdRng;
 use rand::{RngExt as _, SeedableRng as _};
 use serde::{Deserialize, Serialize};
@@ -122,9 +122,10 @@ pub struct LatencyComparison {
     pub level: ConsistencyLevel,
     /// The number of operations.
     pub operations: u64,
-    /// The measured 50th, 99th and 99.9th percentiles, in milliseconds.
-    pub measured_ms: [f64; 3],
-    /// The predicted percentiles, in milliseconds; `None` where lost responses make the percentile infinite.
+    /// The measured 50th, 99th and 99.9th percentiles, in milliseconds; `None` with too few operations.
+    pub measured_ms: [Option<f64>; 3],
+    /// The predicted percentiles, in milliseconds; `None` with too few operations to resample, and where lost
+    /// responses make the percentile infinite.
     pub predicted_ms: [Option<f64>; 3],
     /// The root mean square error over the percentiles from 1 to 99.9, divided by the range of the measured
     /// percentiles. `None` if that range is 0 or a percentile is infinite.
@@ -200,8 +201,10 @@ impl MeasuredDelays {
             measured.sort_unstable_by(f64::total_cmp);
             predicted.sort_unstable_by(f64::total_cmp);
             let percentiles = |samples: &[f64]| {
-                let [p50, p99, p99_9] = [0.5, 0.99, 0.999].map(|share| quantile(samples, share));
-                Some([p50?, p99?, p99_9?])
+                [0.5, 0.99, 0.999].map(|share| {
+                    quantile(samples, share)
+                        .filter(|latency| latency.is_finite() && supports_quantile(operations as u64, share))
+                })
             };
             let score = normalized_rmse(&measured, &predicted);
             Some(LatencyComparison {
@@ -209,9 +212,8 @@ impl MeasuredDelays {
                 writes,
                 level,
                 operations: operations as u64,
-                measured_ms: percentiles(&measured)?,
-                predicted_ms: percentiles(&predicted)?
-                    .map(|latency| Some(latency).filter(|latency| latency.is_finite())),
+                measured_ms: percentiles(&measured),
+                predicted_ms: percentiles(&predicted),
                 n_rmse: score.map(|(error, _)| error).filter(|score| score.is_finite()),
                 noise_floor: score.map(|(_, noise_floor)| noise_floor).filter(|score| score.is_finite()),
             })

@@ -98,9 +98,9 @@ fn latencies(latencies: &[LatencyComparison]) -> String {
         let kind = if group.writes { "writes" } else { "reads" };
         let cells = vec![
             group.operations.to_string(),
-            milliseconds(Some(group.measured_ms[0])),
+            milliseconds(group.measured_ms[0]),
             milliseconds(group.predicted_ms[0]),
-            milliseconds(Some(group.measured_ms[2])),
+            milliseconds(group.measured_ms[2]),
             milliseconds(group.predicted_ms[2]),
             percent(group.n_rmse),
             percent(group.noise_floor),

@@ -75,5 +75,5 @@ fn session_guarantee_makes_r1_fresh_at_the_cost_of_read_latency() {
     let mut results = ProbeResults::default();
     results.add(&query.run([3, 1, 1], 1).unwrap(), true);
     assert_eq!(results.fresh().rate, Some(1.0));
-    assert!(results.read_p99_ms() >= Some(40.0), "{results:?}");
+    assert!(results.latencies_ns.iter().max() >= Some(&40_000_000), "{results:?}");
 }

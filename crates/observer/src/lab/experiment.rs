@@ -61,8 +61,7 @@ pub struct Experiment {
     pub cluster: ClusterPlan,
     /// The network and node faults to inject, and the duration of the run.
     pub scenario: Scenario,
-    /// The clients' workload. Writes stop at the scenario's last heal, so that the rest of the run shows the
-    /// recovery.
+    /// The clients' workload.
     pub workload: Workload,
     /// The initial keys that the workload chooses from.
     pub keys: Vec<String>,

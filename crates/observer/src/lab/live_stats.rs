@@ -180,7 +180,8 @@ mod tests {
         let levels = stats.levels(1002 * MS);
         assert_eq!(levels.len(), 1);
         assert_eq!((levels[0].stale.count, levels[0].stale.n), (1, 4));
-        assert_eq!((levels[0].stale, levels[0].p99_ms), (levels[0].stale_recent, Some(2.0)));
+        assert_eq!((levels[0].stale, levels[0].p50_ms), (levels[0].stale_recent, Some(2.0)));
+        assert_eq!(levels[0].p99_ms, None, "five operations are too few");
         assert!((levels[0].per_second - 5.0).abs() < 1e-9, "{levels:?}");
 
         let later = stats.levels(60_000 * MS);

@@ -62,7 +62,7 @@ pub struct ExperimentResults {
     pub compact_history: CompactHistory,
     /// The leader when the workload began, for a store that has one.
     pub leader: Option<String>,
-    /// The time from the last heal until all replicas converged; `None` if they did not.
+    /// The time from the end of writes until all replicas converged; `None` if they did not.
     pub converged_after: Option<Duration>,
     /// The invariant violations that were found.
     pub violations: Vec<InvariantViolation>,
@@ -79,7 +79,7 @@ pub struct ExperimentResults {
     pub exchanges: Vec<ExchangeRecord>,
     /// The number of divergent keys over time.
     pub divergence: Divergence,
-    /// How soon after the last heal the replicas of each key converged.
+    /// How soon after the end of writes the replicas of each key converged.
     pub convergence: Convergence,
     /// The highest high-water mark of each kind of queue, over all nodes.
     pub queues: Vec<QueuePeak>,

@@ -22,8 +22,9 @@ use super::target::{NodeClient, Target};
 use super::time::nanos;
 use crate::history::{HistoryHeader, ScenarioEvent};
 use crate::invariants::Invariant;
+use crate::pacing::{EarlyWriteStop, LoadSummary};
 use crate::summary::Convergence;
-use crate::workload::WorkloadPlan;
+use crate::workload::{WorkloadPlan, WritesUntil};
 
 /// The clients' request timeout.
 const CLIENT_TIMEOUT: Duration = Duration::from_secs(1);
@@ -56,7 +57,10 @@ impl Runner<'_> {
         let Self { scenario, mut plan, keys, mut header, table, storage, on_progress } = self;
         let workload = plan.workload().clone();
         let duration = scenario.duration();
-        let last_heal = scenario.last_heal().unwrap_or(duration);
+        let writes_until = match workload.writes_until {
+            WritesUntil::LastHeal => scenario.last_heal().unwrap_or(duration),
+            WritesUntil::End => duration,
+        };
 
         header.model = deployment.data_model().await?;
         header.compare_and_set = deployment.has_compare_and_set();
@@ -66,7 +70,7 @@ impl Runner<'_> {
         let nodes = deployment.nodes().clone();
         let inspector = deployment.inspector();
         let mut sampler = inspector.clone().map(|inspector| DivergenceSampler::new(inspector, zero));
-        let (loaded, config) = prepare(&mut plan, &clients, &recorder, zero, duration, last_heal).await;
+        let (loaded, config) = prepare(&mut plan, &clients, &recorder, zero, duration, writes_until).await;
         let start = config.start;
         let deadline = start + duration + CONVERGENCE_TIMEOUT;
 
@@ -79,7 +83,7 @@ impl Runner<'_> {
             pacing
         };
         let converging = async {
-            sleep_until(start + last_heal).await;
+            sleep_until(start + writes_until).await;
             let inspector = inspector.as_ref();
             let owners = || inspector.map_or_else(|| owners(&placements), |it| owners(&it.placements()));
             let fingerprint = || inspector.map(ReplicaInspector::fingerprint);
@@ -108,16 +112,18 @@ impl Runner<'_> {
         drop((nodes, clients));
         let session_counts = recorder.session_counts(std::mem::take);
         let (history, compact_history) = recorder.finish().map_err(ExperimentError::History)?;
-        let after_heal = |at: Instant| at.saturating_duration_since(start + last_heal);
+        let after_writes = |at: Instant| at.saturating_duration_since(start + writes_until);
+        let writes_stopped = EarlyWriteStop::new(&compact_history, nanos(start + writes_until - zero))
+            .filter(|_| writes_until < duration && workload.read_share < 1.0);
         let mut results = ExperimentResults {
-            load: pacing.summary(&compact_history),
+            load: LoadSummary { writes_stopped, ..pacing.summary(&compact_history) },
             unsent: pacing.unsent,
             history,
             compact_history,
             divergence,
             convergence: Convergence::new(
                 placements.len() as u64,
-                converged.keys.into_iter().map(after_heal),
+                converged.keys.into_iter().map(after_writes),
             ),
             ..ExperimentResults::default()
         };
@@ -134,7 +140,7 @@ impl Runner<'_> {
         };
         deployment.finish(run, &mut results).await;
         if results.violations.iter().all(|violation| violation.invariant != Invariant::Converged) {
-            results.converged_after = converged.all.map(after_heal);
+            results.converged_after = converged.all.map(after_writes);
         }
         results.links = table.stats();
         Ok(results)

@@ -52,7 +52,7 @@ pub(super) fn timeline_section(summary: &RunSummary) -> String {
         latency = figure(
             "<b>Latency</b>, counted from when the plan wanted an operation sent. One of unknown outcome counts as having \
              taken the time limit.",
-            &legend(summary, operations, &[("line", "99 % quantile"), ("line dashed", "median")]),
+            &legend(summary, operations, &[("line", "maximum"), ("line dashed", "median")]),
             &timeline::wide_and_narrow(HEIGHT, "Latency over time", |size| timeline::latency(summary, size)),
         ),
         divergence = divergence(summary),
@@ -115,7 +115,7 @@ pub(super) fn coordinators_section(summary: &RunSummary) -> String {
     };
     let shade = |value: f64, from: &[f64]| from.partition_point(|from| *from <= value);
     let stale = |slice: &TimelineBucket| slice.stale.rate.map(|rate| shade(rate, &STALE_THRESHOLDS));
-    let slow = |slice: &TimelineBucket| slice.p99_ms.map(|latency| shade(latency, &LATENCY_THRESHOLDS_MS));
+    let slow = |slice: &TimelineBucket| slice.max_ms.map(|latency| shade(latency, &LATENCY_THRESHOLDS_MS));
     let headers = ["operations", "refused", "unknown", "reads answered", "stale", "95 % interval"];
     let row = |node: &CoordinatorMetrics| {
         let counts = [node.operations, node.errors, node.unknown, node.stale.n].map(group_digits);
@@ -131,7 +131,7 @@ pub(super) fn coordinators_section(summary: &RunSummary) -> String {
             &heat_map("Stale reads by member and time", &stale),
         ),
         figure(
-            "<b>Latency</b>, 99 % quantile, by the member that coordinated. Blank: it took no operation.",
+            "<b>Latency</b>, maximum, by the member that coordinated. Blank: it took no operation.",
             &shades(&LATENCY_SHADES),
             &heat_map("Latency by member and time", &slow),
         ),

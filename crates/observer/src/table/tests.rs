@@ -22,11 +22,12 @@ fn one_column_per_level() {
         ["stale reads", "1", "0"],
         ["rate", "100.0 %", "0 %"],
         ["95 % interval", "20.7 - 100.0 %", "0 - 79.3 %"],
-        ["99 %", "never", "8.00 ms"],
+        ["99 %", "not reached", "no stale read"],
+        ["p99.9", "too few ops", "too few ops"],
     ] {
         assert!(rows.iter().any(|row| *row == expected), "{expected:?} is missing in\n{text}");
     }
-    assert!(text.contains("\nreplicas agreed 812 ms after the last heal (on half of the keys by -, on 99 % by -)\nno invariant broke\n"), "{text}");
+    assert!(text.contains("\nreplicas agreed 812 ms after writes stopped (on half of the keys by -, on 99 % by -)\nno invariant broke\n"), "{text}");
 
     assert!(text.contains("\nowners differed in 8.33 % of keys on average, 25.0 % at most\n"), "{text}");
     assert!(rows.iter().any(|row| *row == ["frames", "3", "1024"]), "{text}");
@@ -86,6 +87,8 @@ fn numbers_are_formatted_with_suitable_precision() {
     let shares = [0.0, 0.000_18, 0.0123, 0.5, 1.0].map(|share| percent(Some(share)));
     assert_eq!(shares, ["0 %", "0.018 %", "1.23 %", "50.0 %", "100.0 %"]);
     assert_eq!((percent(None).as_str(), interval(&Rate::new(0, 0)).as_str()), ("-", "-"));
+    let extremes = [1e-7, 0.9996, 1.0 - 1e-7].map(|share| percent(Some(share)));
+    assert_eq!(extremes, ["<0.001 %", "99.960 %", ">99.999 %"]);
     assert_eq!(interval(&Rate::new(2, 3000)), "0.018 - 0.24 %");
     let times = [0.0, 0.001, 0.123, 12.34, 456.7, 1234.5, 23_456.0].map(|time| milliseconds(Some(time)));
     assert_eq!(times, ["0 ms", "<0.01 ms", "0.12 ms", "12.3 ms", "457 ms", "1.23 s", "23.5 s"]);

@@ -1,0 +1,45 @@
+//! The rule that decides whether a sample is large enough for a quantile, and quantiles that follow the rule.
+
+use hdrhistogram::Histogram;
+
+use super::interval::rank_spread;
+use super::millis;
+
+/// Returns whether `samples` observations are enough to report `quantile` (0 to 1).
+///
+/// The 95 % confidence interval of the quantile's rank must end within the sample. Otherwise the true
+/// quantile may well exceed every observation. The median needs 4 samples, the 90th percentile 35, the 99th
+/// 381 and the 99.9th 3,838. The quantile 1 stands for the sample's maximum, and needs one sample.
+#[must_use]
+pub fn supports_quantile(samples: u64, quantile: f64) -> bool {
+    samples > 0 && quantile + rank_spread(quantile, samples) <= 1.0
+}
+
+/// Returns the nearest-rank quantile of a sorted slice: the smallest value that at least `thousandths` per
+/// mille of the values do not exceed. Returns `None` with [too few values](supports_quantile).
+pub fn nearest_rank<T>(ascending: &[T], thousandths: usize) -> Option<&T> {
+    let rank = (ascending.len() * thousandths).div_ceil(1000);
+    let is_supported = supports_quantile(ascending.len() as u64, thousandths as f64 / 1000.0);
+    ascending.get(rank.saturating_sub(1)).filter(|_| is_supported)
+}
+
+/// Returns a quantile of a histogram of nanoseconds, in milliseconds, or `None` with too few values.
+pub(crate) fn quantile_ms(nanoseconds: &Histogram<u64>, quantile: f64) -> Option<f64> {
+    supports_quantile(nanoseconds.len(), quantile).then(|| millis(nanoseconds.value_at_quantile(quantile)))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::nearest_rank;
+
+    #[test]
+    fn each_quantile_needs_the_documented_sample_size() {
+        let values: Vec<usize> = (1..=4000).collect();
+        for (thousandths, needed, value) in
+            [(500, 4, 2), (900, 35, 32), (990, 381, 378), (999, 3838, 3835), (1000, 1, 1)]
+        {
+            assert_eq!(nearest_rank(&values[..needed - 1], thousandths), None);
+            assert_eq!(nearest_rank(&values[..needed], thousandths), Some(&value));
+        }
+    }
+}
