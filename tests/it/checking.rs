@@ -87,6 +87,7 @@ async fn every_third_party_history_format_is_checked() {
         ("maelstrom-lin-kv.edn", 0, "no anomaly"),
         ("porcupine-etcd.log", 0, "no anomaly"),
         ("porcupine-kv.txt", 1, "key \"3\": get 9 missed put 7, acknowledged before"),
+        ("register.csv", 1, "key cart: get 4 missed put 3, acknowledged 3 ms before"),
     ];
     let folder = history_path("tools");
     assert_eq!(std::fs::read_dir(&folder).unwrap().count(), expected.len(), "each file has its verdict here");

@@ -1,5 +1,5 @@
 //! Import of other tools' histories: the output of Jepsen, Knossos, Elle, elle-cli and Maelstrom, Porcupine's
-//! logs, and the reports of etcd's robustness tests. `docs/check.md` lists the formats.
+//! logs, the reports of etcd's robustness tests, and CSV files. `docs/check.md` lists the formats.
 //!
 //! Operations are converted to a chinwag history, so that every metric for which they have enough information
 //! can be computed. Values are compared by EDN equality. Events are ordered by their position in the file;
@@ -15,6 +15,7 @@ use std::io::{self, BufRead, Read as _};
 mod appends;
 mod calls;
 mod columns;
+mod csv;
 mod edn;
 mod etcd;
 mod events;
@@ -23,6 +24,7 @@ mod initial;
 mod json;
 mod transactions;
 
+use edn::Edn;
 use events::{EventPairer, JepsenEvent};
 use file_format::FileFormat;
 use serde::{Deserialize, Serialize};
@@ -208,17 +210,25 @@ pub fn read_with_initial(source: impl BufRead, initial: Option<&str>) -> Result<
     }
     let format = FileFormat::detect(&bytes)?;
     let text =
-        String::from_utf8(bytes).map_err(|_no_text| ImportError::Format(file_format::UNKNOWN.to_owned()))?;
+        || str::from_utf8(&bytes).map_err(|_no_text| ImportError::Format(file_format::UNKNOWN.to_owned()));
     let mut events = EventPairer::default();
     match format {
-        FileFormat::Edn => edn::read(&text, |line, event| events.push(JepsenEvent::from_edn(line, &event)?))?,
-        FileFormat::Columns => columns::read(&text, |event| events.push(event))?,
-        FileFormat::Json => json::read(&text, |line, object| {
+        FileFormat::Edn => {
+            edn::read(text()?, |line, event| events.push(JepsenEvent::from_edn(line, &event)?))?
+        }
+        FileFormat::Columns => columns::read(text()?, |event| events.push(event))?,
+        FileFormat::Json => json::read(text()?, |line, object| {
             events.push(JepsenEvent::from_edn(line, &json::event_to_edn(&object))?)
         })?,
+        FileFormat::Csv => {
+            // CSV values have no types, so `"a"` and `a` are the same initial value.
+            let initial =
+                initial.map(|value| if let Edn::Text(text) = value { Edn::Symbol(text) } else { value });
+            return initial::apply(csv::read(&bytes)?, initial.as_ref()).map(ImportedFile::Operations);
+        }
         FileFormat::Etcd => {
             let mut reports = etcd::EtcdImporter::default();
-            json::read(&text, |line, object| reports.push(line, object))?;
+            json::read(text()?, |line, object| reports.push(line, object))?;
             return initial::apply(reports.finish(), initial.as_ref()).map(ImportedFile::Operations);
         }
     }

@@ -4,7 +4,7 @@
 //! The modules, in reading order:
 //!
 //! - [`history`]: the record of the operations that clients observed, and its file format.
-//! - [`import`]: parsers for the histories of other tools.
+//! - [`import`]: parsers for the histories of other tools. [`csv_rows`] reads CSV files.
 //! - [`compact`]: a compact in-memory form of a history.
 //! - [`metrics`]: staleness and latency measurements.
 //! - [`explain`]: the cause of a stale read.
@@ -33,6 +33,7 @@
 pub(crate) mod atomicity;
 pub mod check;
 pub mod compact;
+pub mod csv_rows;
 pub mod explain;
 pub mod history;
 pub mod import;

@@ -137,7 +137,7 @@ fn generate_load(
             finished: Arc::default(),
             recorder: recorder.clone(),
         };
-        let pacing = drive(plan, &clients, PreloadedRecords::default(), config).await;
+        let pacing = drive(plan, &clients, PreloadedRecords::default(), config).await.unwrap();
         clients[0].client.close().await;
         (pacing, cpu_seconds() - before, start.elapsed().as_secs_f64())
     })

@@ -5,6 +5,7 @@
 use crate::check::SESSIONS_MAX;
 use crate::history::{ConsistencyLevel, OperationKind};
 use chinwag_client::Guarantees;
+use chinwag_fuzz_net::Scenario;
 use rand::rngs::StdRng;
 use rand::{RngExt as _, SeedableRng as _};
 use std::ops::RangeInclusive;
@@ -14,6 +15,7 @@ mod distribution;
 mod keys;
 mod probe;
 mod records;
+mod trace;
 mod values;
 mod ycsb;
 
@@ -22,6 +24,8 @@ pub use keys::{WorkloadKeys, WorkloadKeysError};
 use probe::{PlannedProbe, ProbePlanner};
 pub use records::PlannedKey;
 pub(crate) use records::RecordSet;
+use trace::TraceCursor;
+pub use trace::{TraceError, TraceFile, TraceReplay};
 pub use values::ValueSize;
 pub(crate) use values::{make_value, value_name};
 pub use ycsb::YcsbWorkload;
@@ -81,6 +85,9 @@ pub struct Workload {
     /// followed by a get by another at a delay after the acknowledgement. The delays cover this range evenly.
     /// The shares are then ignored, the rate counts probes, and half of the sessions write.
     pub probe: Option<RangeInclusive<Duration>>,
+    /// If set, the trace decides the time, session, kind, key and size of each operation. Its puts are blind if
+    /// `context_share` is 0. See [`TraceReplay::workload`].
+    pub trace: Option<TraceReplay>,
     /// The keys and their distribution.
     pub keys: WorkloadKeys,
     /// The random seed; the same seed plans the same operations. Each operation takes the same number of
@@ -181,6 +188,15 @@ pub enum WorkloadError {
         /// The invalid weight.
         weight: f64,
     },
+    /// The speed of a trace is not a positive, finite number.
+    #[error("the trace speed must be above 0, not {0}")]
+    TraceSpeed(f64),
+    /// A trace was combined with a setting that generates operations.
+    #[error("a trace cannot be combined with a closed loop, probes or inserts")]
+    TraceWithGenerator,
+    /// The trace could not be read.
+    #[error(transparent)]
+    Trace(#[from] TraceError),
     /// The key set is invalid.
     #[error(transparent)]
     Keys(#[from] WorkloadKeysError),
@@ -275,7 +291,7 @@ pub struct ProbeRead {
     pub after: Duration,
 }
 
-/// An endless iterator of planned operations, in time order.
+/// An iterator of planned operations, in time order. Only the plan of a trace ends.
 #[derive(Debug)]
 pub struct WorkloadPlan {
     workload: Workload,
@@ -290,6 +306,7 @@ pub struct WorkloadPlan {
     /// The number of puts planned so far, per session.
     written: Vec<u64>,
     probes: Option<ProbePlanner>,
+    trace: Option<TraceCursor>,
 }
 
 impl Workload {
@@ -317,6 +334,7 @@ impl Workload {
             write_level: None,
             primaries: false,
             probe: None,
+            trace: None,
             keys,
             seed,
         }
@@ -337,6 +355,9 @@ impl Workload {
             return Err(WorkloadError::NoReader);
         }
         let is_closed = matches!(self.arrivals, ArrivalProcess::Closed { .. });
+        if self.trace.is_some() && (is_closed || self.probe.is_some() || self.insert_share > 0.0) {
+            return Err(WorkloadError::TraceWithGenerator);
+        }
         if is_closed && self.probe.is_some() {
             return Err(WorkloadError::ProbesInClosedLoop);
         }
@@ -368,6 +389,15 @@ impl Workload {
         Ok(WorkloadPlan::new(self, None, seed))
     }
 
+    /// Returns the time from the start of the plan until writes stop. A trace writes until its last row.
+    pub(crate) fn last_write(&self, scenario: &Scenario) -> Duration {
+        match (&self.trace, self.writes_until) {
+            (Some(trace), _) => trace.duration().min(scenario.duration()),
+            (None, WritesUntil::LastHeal) => scenario.last_heal().unwrap_or_else(|| scenario.duration()),
+            (None, WritesUntil::End) => scenario.duration(),
+        }
+    }
+
     /// Returns the time from the start of the plan until measurement begins: the ramp plus the warm-up.
     #[must_use]
     pub fn measured_after(&self) -> Duration {
@@ -382,8 +412,10 @@ fn is_positive(number: f64) -> bool {
 impl Iterator for WorkloadPlan {
     type Item = PlannedOperation<PlannedKey>;
 
-    /// Returns the next operation. Never returns `None`.
     fn next(&mut self) -> Option<Self::Item> {
+        if let Some(trace) = &mut self.trace {
+            return trace.next_row().map(|(client, row)| self.replayed(client, row));
+        }
         let intended = self.next_arrival();
         Some(if self.probes.is_some() { self.probe(intended) } else { self.mixed(intended) })
     }
@@ -404,8 +436,14 @@ impl WorkloadPlan {
                 .probe
                 .clone()
                 .map(|times| ProbePlanner::new(times, workload.sessions, workload.keys.all(), seed)),
+            trace: workload.trace.clone().map(TraceCursor::new),
             workload,
         }
+    }
+
+    /// Returns the error that ended the plan of a trace early, if there was one.
+    pub(crate) fn finish(self) -> Result<(), WorkloadError> {
+        Ok(self.trace.map_or(Ok(()), TraceCursor::finish)?)
     }
 
     /// Returns the workload that this plan was made from.

@@ -27,7 +27,8 @@ use crate::cli::output;
 ///
 /// HISTORY may come from a chinwag run or from another tool: Jepsen (history.edn, history.txt or jepsen.log),
 /// Knossos, Elle, elle-cli (EDN or JSON), Maelstrom, Porcupine, or etcd's robustness tests (operations.json).
-/// The format is detected from the file's contents.
+/// HISTORY may also be a CSV file with the header start,end,client,operation,key,value. The format is
+/// detected from the file's contents.
 ///
 /// Exits with 0 if all checks completed without finding an anomaly, 1 if an anomaly was found, and 2 if the
 /// file is unreadable or malformed. Exits with 4 if no anomaly was found but a check was inconclusive; the

@@ -7,7 +7,7 @@ use super::edn::Edn;
 use super::{CallOutcome, ImportError};
 
 /// The largest accepted time since the first event, in nanoseconds (about 36 years).
-const TIME_MAX_NS: u64 = 1 << 60;
+pub(super) const TIME_MAX_NS: u64 = 1 << 60;
 
 /// One Jepsen event.
 #[derive(Debug, Clone)]

@@ -1,11 +1,11 @@
 //! Detects a file's format from its first bytes. Common unsupported formats are recognized too, so that the
 //! error can say which file to use instead.
 
-use super::ImportError;
+use super::{ImportError, csv};
 
 /// The error message for a file of unknown format.
-pub(super) const UNKNOWN: &str = "no operation found: this is no history of chinwag, no history.edn, history.txt or jepsen.log of \
-     Jepsen, no JSON of elle-cli, and no operations.json of etcd's robustness tests";
+pub(super) const UNKNOWN: &str = "no operation found: expected a chinwag history, a CSV file with a header, Jepsen's history.edn, \
+     history.txt or jepsen.log, elle-cli's JSON, or the operations.json of etcd's robustness tests";
 
 /// The number of bytes examined.
 const HEAD_BYTES: usize = 4096;
@@ -21,6 +21,8 @@ pub(super) enum FileFormat {
     Json,
     /// A report of etcd's robustness tests, in JSON.
     Etcd,
+    /// Operations as the rows of a CSV file.
+    Csv,
 }
 
 /// The magic bytes of unsupported formats, each with its error message.
@@ -34,7 +36,7 @@ const UNSUPPORTED_FORMATS: [(&[u8], &str); 7] = [
         b"<",
         "this is a page (HTML or SVG), as porcupine and Jepsen draw them: check the history that it was made of",
     ),
-    (b"id,", "this is a table (CSV): check the history that it was made of"),
+    (b"id,sent_ms,", "this is a table of reads (CSV): check the history that it was made of"),
 ];
 
 impl FileFormat {
@@ -44,6 +46,7 @@ impl FileFormat {
             Self::Edn => "Jepsen events in EDN",
             Self::Columns => "Jepsen events in columns",
             Self::Json => "Jepsen events in JSON",
+            Self::Csv => "operations in CSV",
             Self::Etcd => "a report of etcd's robustness tests",
         }
     }
@@ -65,6 +68,7 @@ impl FileFormat {
                 if is_etcd { Self::Etcd } else { Self::Json }
             }
             (Some(b'{' | b'(' | b';' | b'#'), _) => Self::Edn,
+            _ if csv::has_header(head) => Self::Csv,
             _ => Self::Columns,
         })
     }

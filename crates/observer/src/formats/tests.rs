@@ -113,7 +113,7 @@ fn hgrm_export_is_a_valid_percentile_distribution() {
     });
     let rows: Vec<[f64; 4]> = rows.collect();
     assert!(
-        rows.len() == 29 && rows.is_sorted_by(|one, next| one[0] <= next[0] && one[3] < next[3]),
+        rows.len() == 30 && rows.is_sorted_by(|one, next| one[0] <= next[0] && one[3] < next[3]),
         "{text}"
     );
     for [_, percentile, count, one_in] in &rows {

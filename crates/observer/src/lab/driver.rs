@@ -10,7 +10,8 @@ use std::time::Duration;
 use rand::rngs::StdRng;
 use rand::{RngExt as _, SeedableRng as _};
 use tokio::sync::mpsc::{UnboundedReceiver, UnboundedSender, unbounded_channel};
-use tokio::task::JoinSet;
+use tokio::sync::{OwnedSemaphorePermit, Semaphore};
+use tokio::task::{JoinSet, unconstrained};
 use tokio::time::{Instant, sleep_until};
 
 use super::recorder::Recorder;
@@ -21,7 +22,7 @@ use crate::history::OperationKind;
 use crate::pacing::PacingStats;
 use crate::workload::{
     ArrivalProcess, ContextSource, PlannedKey, PlannedOperation, ProbeRead, RecordSet, SessionRouting,
-    WorkloadPlan,
+    WorkloadError, WorkloadPlan,
 };
 
 /// The number of concurrent sessions that preload the records.
@@ -30,6 +31,9 @@ const LOADERS: u32 = 16;
 const NEAREST_TOLERANCE: f64 = 1.25;
 /// How far ahead of their planned times operations are queued to their sessions.
 const LOOKAHEAD: Duration = Duration::from_secs(1);
+/// The maximum number of operations in the queues of all sessions. Planning waits at this limit, so that an
+/// overloaded cluster does not make the driver hold the rest of the plan in memory.
+const QUEUED_MAX: usize = 200_000;
 /// The number of pings per node; the shortest is taken as the round-trip time.
 const PING_COUNT: usize = 5;
 /// Selects a separate random stream for routing, so that the routing does not change the planned operations.
@@ -142,12 +146,15 @@ pub async fn preload<T: Target>(
 }
 
 /// Sends the plan's operations, and returns how well they kept to the schedule. `clients` must not be empty.
+///
+/// # Errors
+/// [`WorkloadError::Trace`] if the plan's trace changed or became unreadable after its validation.
 pub async fn drive<T: Target>(
-    plan: WorkloadPlan,
+    mut plan: WorkloadPlan,
     clients: &[NodeClient<T>],
     loaded: PreloadedRecords<T>,
     drive: DriverConfig,
-) -> PacingStats {
+) -> Result<PacingStats, WorkloadError> {
     let PreloadedRecords { records: first, contexts: known } = loaded;
     let routing = plan.workload().sessions_at;
     let mut seeds = StdRng::seed_from_u64(plan.workload().seed ^ ROUTING_STREAM);
@@ -168,6 +175,7 @@ pub async fn drive<T: Target>(
             config: drive.clone(),
             records: records.clone(),
             pacing: PacingStats::default(),
+            replays_trace: plan.workload().trace.is_some(),
         }
     };
     let sessions = plan.workload().sessions;
@@ -194,19 +202,24 @@ pub async fn drive<T: Target>(
             let reader = session(reader_node_index(index, clients.len()));
             running.spawn(driver(session(index)).run(planned, reader));
         }
-        dispatch(plan, first, &drive, queues).await;
+        dispatch(&mut plan, first, &drive, queues).await;
+        if plan.workload().trace.is_some() {
+            plan.finish()?;
+            // The scenario may outlast the trace.
+            sleep_until(drive.start + drive.duration).await;
+        }
     }
     let mut pacing = PacingStats::default();
     for session in running.join_all().await {
         pacing += session;
     }
-    pacing
+    Ok(pacing)
 }
 
 /// Queues each operation to its session shortly before it is due, numbered from `first`. Queueing the whole
 /// of a long plan would exhaust memory. Operations that a slow session has not sent yet wait in its queue.
 async fn dispatch(
-    plan: WorkloadPlan,
+    plan: &mut WorkloadPlan,
     first: u64,
     config: &DriverConfig,
     queues: BTreeMap<u32, SessionQueue>,
@@ -215,19 +228,25 @@ async fn dispatch(
     let sent = planned
         .filter(|operation| operation.kind == OperationKind::Get || operation.intended < config.writes_until);
     let mut until = config.start;
+    let slots = Arc::new(Semaphore::new(QUEUED_MAX));
     for (id, operation) in (first..).zip(sent) {
         while config.start + operation.intended > until + LOOKAHEAD {
             until += LOOKAHEAD;
             sleep_until(until).await;
         }
         let queue = queues.get(&operation.session).expect("every session that sends has a queue");
+        // The task yields only at the limit, and not for cooperative scheduling.
+        let slot = unconstrained(slots.clone().acquire_owned()).await.expect("the semaphore is never closed");
         // A session ends only after its queue is closed.
-        queue.send((id, operation)).ok();
+        queue.send((id, operation, slot)).ok();
     }
 }
 
+/// A planned operation with its number, and its share of [`QUEUED_MAX`].
+type QueuedOperation = (u64, PlannedOperation<PlannedKey>, OwnedSemaphorePermit);
+
 /// The queue of one session's planned operations.
-type SessionQueue = UnboundedSender<(u64, PlannedOperation<PlannedKey>)>;
+type SessionQueue = UnboundedSender<QueuedOperation>;
 
 /// Returns the node index for the reader of a session's probes. With enough sessions, readers are spread
 /// evenly over all nodes other than the writer's.
@@ -243,16 +262,17 @@ struct SessionDriver<T: Target> {
     /// Shared by all sessions.
     records: Arc<RecordSet>,
     pacing: PacingStats,
+    replays_trace: bool,
 }
 
 impl<T: Target> SessionDriver<T> {
     /// Sends the queued operations at their planned times. `reader` sends the gets of probes.
     async fn run(
         mut self,
-        mut queue: UnboundedReceiver<(u64, PlannedOperation<PlannedKey>)>,
+        mut queue: UnboundedReceiver<QueuedOperation>,
         mut reader: ClientSession<T>,
     ) -> PacingStats {
-        while let Some((id, planned)) = queue.recv().await {
+        while let Some((id, planned, _slot)) = queue.recv().await {
             let due = self.config.start + planned.intended;
             let was_idle = Instant::now() < due;
             sleep_until(due).await;
@@ -264,6 +284,10 @@ impl<T: Target> SessionDriver<T> {
             match planned.then_read {
                 Some(then_read) => self.probe(&mut reader, id, planned, then_read).await,
                 None => self.execute(id, planned, due).await,
+            }
+            if self.replays_trace {
+                // A trace may have too many pairs of client and key to keep a context for each.
+                self.session.clear_contexts();
             }
             self.config.finished.fetch_add(1, Ordering::Relaxed);
         }
@@ -348,7 +372,12 @@ impl<T: Target> SessionDriver<T> {
     }
 
     fn may_send(&self, kind: OperationKind) -> bool {
-        let until = if kind == OperationKind::Get { self.config.duration } else { self.config.writes_until };
+        let until = match kind {
+            // The last rows of a trace are due just before the end, and may have to wait for a response.
+            _ if self.replays_trace => self.config.duration + self.config.timeout,
+            OperationKind::Get => self.config.duration,
+            OperationKind::Put | OperationKind::Delete => self.config.writes_until,
+        };
         self.config.start.elapsed() <= until
     }
 }

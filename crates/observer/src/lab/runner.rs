@@ -24,7 +24,7 @@ use crate::history::{HistoryHeader, ScenarioEvent};
 use crate::invariants::Invariant;
 use crate::pacing::{EarlyWriteStop, LoadSummary};
 use crate::summary::Convergence;
-use crate::workload::{WorkloadPlan, WritesUntil};
+use crate::workload::WorkloadPlan;
 
 /// The clients' request timeout.
 const CLIENT_TIMEOUT: Duration = Duration::from_secs(1);
@@ -57,10 +57,7 @@ impl Runner<'_> {
         let Self { scenario, mut plan, keys, mut header, table, storage, on_progress } = self;
         let workload = plan.workload().clone();
         let duration = scenario.duration();
-        let writes_until = match workload.writes_until {
-            WritesUntil::LastHeal => scenario.last_heal().unwrap_or(duration),
-            WritesUntil::End => duration,
-        };
+        let writes_until = workload.last_write(&scenario);
 
         header.model = deployment.data_model().await?;
         header.compare_and_set = deployment.has_compare_and_set();
@@ -103,6 +100,7 @@ impl Runner<'_> {
             never = reporting => never,
         };
         played?;
+        let pacing = pacing?;
 
         deployment.quiesce(deadline).await;
         let divergence = sampler.map(DivergenceSampler::finish).unwrap_or_default();
@@ -114,7 +112,7 @@ impl Runner<'_> {
         let (history, compact_history) = recorder.finish().map_err(ExperimentError::History)?;
         let after_writes = |at: Instant| at.saturating_duration_since(start + writes_until);
         let writes_stopped = EarlyWriteStop::new(&compact_history, nanos(start + writes_until - zero))
-            .filter(|_| writes_until < duration && workload.read_share < 1.0);
+            .filter(|_| writes_until < duration && workload.read_share < 1.0 && workload.trace.is_none());
         let mut results = ExperimentResults {
             load: LoadSummary { writes_stopped, ..pacing.summary(&compact_history) },
             unsent: pacing.unsent,

@@ -58,6 +58,11 @@ impl<T: Target> ClientSession<T> {
         self.contexts
     }
 
+    /// Discards the contexts that this session received.
+    pub(super) fn clear_contexts(&mut self) {
+        self.contexts.clear();
+    }
+
     /// Sends the planned operation now and waits for its outcome. `due` is the intended send time, which is
     /// not in the future.
     ///

@@ -10,6 +10,7 @@ mod sessions;
 mod staleness;
 mod stored_state;
 mod unreachable;
+mod write_period;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;

@@ -43,8 +43,9 @@ impl Experiment {
         let (loaded, config) = prepare(&mut plan, &clients, &recorder, zero, duration, duration).await;
         let timeline = RefCell::new(FaultTimeline::new(&scenario));
         let playing = play_and_record(&scenario, &table, &mut cluster, &timeline, &config);
-        let (played, _pacing) = tokio::join!(playing, drive(plan, &clients, loaded, config.clone()));
+        let (played, driven) = tokio::join!(playing, drive(plan, &clients, loaded, config.clone()));
         played?;
+        driven?;
         let (history, _) = recorder.finish().map_err(ExperimentError::History)?;
         Ok(history)
     }

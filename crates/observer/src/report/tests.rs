@@ -119,7 +119,7 @@ fn time_buckets_without_reads_have_no_rate() {
     let page = report(&small_summary());
     let stale = page.split("</figure>").next().unwrap();
     assert_eq!(stale.matches("class=\"band c0\"").count(), 2);
-    assert_eq!(page.matches("class=\"curve dashed c0\"").count(), 2 * 2, "latency: one slice, then two");
+    assert_eq!(page.matches("class=\"curve dashed c0\"").count(), 0, "no bucket has a median");
 }
 
 #[test]

@@ -58,15 +58,18 @@ pub(super) fn rates(
 pub(super) fn latency(summary: &RunSummary, size: PlotSize) -> Plot {
     let buckets = || summary.levels.iter().flat_map(|level| &level.timeline);
     let longest = buckets().filter_map(|bucket| bucket.max_ms).fold(0.0, f64::max);
-    let shortest = buckets().filter_map(|bucket| bucket.p50_ms).fold(f64::INFINITY, f64::min);
+    let shortest =
+        buckets().filter_map(|bucket| bucket.p50_ms.or(bucket.max_ms)).fold(f64::INFINITY, f64::min);
     let (from, to) = log_axis_bounds(shortest, longest);
     let y = Axis { from, to, logarithmic: true, title: "", label: duration_label };
     let mut plot = timeline_plot(summary, size, y);
     for (index, level) in summary.levels.iter().enumerate() {
         for run in runs(&level.timeline, |bucket| bucket.p50_ms.is_some()) {
             let median = steps(run, summary, |bucket| bucket.p50_ms.unwrap_or(0.0));
-            let tail = steps(run, summary, |bucket| bucket.max_ms.unwrap_or(0.0));
             plot.line(&median, &format!("curve dashed {}", colour(index)));
+        }
+        for run in runs(&level.timeline, |bucket| bucket.max_ms.is_some()) {
+            let tail = steps(run, summary, |bucket| bucket.max_ms.unwrap_or(0.0));
             plot.line(&tail, &format!("curve {}", colour(index)));
         }
     }
