@@ -24,7 +24,7 @@ groups:
           summary: "More than 5 % of reads of {{ $labels.bucket }} at {{ $labels.level }} are stale"
           description: "Look for a slow member, or read at a higher level or in sessions."
       - alert: ChinwagReadsAreUnverified
-        expr: sum by (job) (rate(chinwag_reads_total{verdict="unverified"}[5m])) / sum by (job) (rate(chinwag_reads_total[5m])) > 0.05
+        expr: sum by (job) (rate(chinwag_reads_total{verdict="unverified",level!~"local_.*"}[5m])) / sum by (job) (rate(chinwag_reads_total{level!~"local_.*"}[5m])) > 0.05
         for: 15m
         labels: { severity: warning }
         annotations:

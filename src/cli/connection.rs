@@ -39,6 +39,11 @@ pub(crate) struct ConnectionArgs {
     /// Timeout for each request, e.g. 500ms, 5s or 2m
     #[arg(long, value_name = "TIME", env = "CHINWAG_TIMEOUT", default_value = "5s", value_parser = parse_timeout)]
     timeout: Duration,
+
+    /// Zone whose nodes serve local_one and local_quorum, and whose replicas are preferred at other levels
+    /// [default for the local levels: the zone of the first node that responds]
+    #[arg(long, value_name = "NAME", env = "CHINWAG_CLIENT_ZONE")]
+    zone: Option<String>,
 }
 
 /// The flag that selects a bucket.
@@ -70,7 +75,8 @@ pub(crate) struct OutputArgs {
 /// The flags that set a request's consistency level.
 #[derive(Debug, clap::Args)]
 pub(crate) struct ConsistencyArgs {
-    /// Number of replicas that must respond: one, quorum, all, or a number
+    /// Number of replicas that must respond: one, quorum, all, local_one, local_quorum,
+    /// each_quorum, or a number
     #[arg(long, value_name = "LEVEL", default_value_t)]
     pub(crate) consistency: Consistency,
 
@@ -139,7 +145,13 @@ impl ConnectionArgs {
     }
 
     fn client_at(&self, addresses: &[SocketAddr]) -> Result<Client, CliError> {
-        client_at(&self.secret, addresses, self.timeout)
+        client_at(&self.secret, addresses, self.timeout).inspect(|client| self.apply_zone(client))
+    }
+
+    fn apply_zone(&self, client: &Client) {
+        if let Some(zone) = &self.zone {
+            client.set_zone(zone);
+        }
     }
 
     /// Returns a client of the first `--connect` node only, for commands that concern one node.
@@ -151,7 +163,7 @@ impl ConnectionArgs {
         // Resolve the names only to report warnings and errors with hints; the client is given the names.
         resolve_all(names)?;
         let names: Vec<_> = names.iter().filter_map(|name| with_port(name).ok()).collect();
-        connect(&names, &self.secret, self.timeout)
+        connect(&names, &self.secret, self.timeout).inspect(|client| self.apply_zone(client))
     }
 
     /// Whether the first `--connect` name resolves to more than one address of the same IP version.

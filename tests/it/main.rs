@@ -43,3 +43,4 @@ mod stores;
 mod sweep;
 mod turnover;
 mod violations;
+mod zones;

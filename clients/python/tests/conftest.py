@@ -52,7 +52,7 @@ def nodes(route: str, tmp_path_factory: pytest.TempPathFactory) -> Iterator[list
         for name in "abc":
             node = processes.enter_context(
                 subprocess.Popen(
-                    ["chinwag", "node", "--name", name],
+                    ["chinwag", "node", "--name", name, "--zone", name],
                     cwd=folder,
                     env=env,
                     stdout=subprocess.PIPE,

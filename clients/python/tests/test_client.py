@@ -158,3 +158,11 @@ def test_notebook_runs_and_draws_its_plots(tmp_path: Path) -> None:
     nbclient.execute(notebook, cwd=str(tmp_path))
     outputs = [output for cell in notebook.cells for output in cell.get("outputs", [])]
     assert sum("image/png" in output.get("data", {}) for output in outputs) == 2
+
+
+def test_each_quorum_write_is_read_locally_in_every_zone(client: Client, urls: list[str]) -> None:
+    client.consistency("each_quorum").put("zoned", "v")
+    for url in urls:
+        with Client([url], timeout=30) as nearby:
+            assert nearby.consistency("local_one").get("zoned").value == b"v"
+            assert nearby.consistency("local_quorum", primaries=True).get("zoned").value == b"v"

@@ -220,6 +220,7 @@ impl Client {
     /// preferring the first reachable one in the preference list. All other requests go to the *contact
     /// node*, the first of `addresses` that responds. These include requests that concern one node (local
     /// gets, gets with metadata, and traced requests) and requests for keys that have no reachable replica.
+    /// Requests at a local consistency level stay in the [client's zone](Client::set_zone).
     ///
     /// The defaults are the bucket `default`, quorum consistency, sloppy quorums and a timeout of 5 s.
     ///
@@ -279,6 +280,21 @@ impl Client {
             connections.set_config(quic_config(credential)?);
         }
         Ok(())
+    }
+
+    /// Sets the zone of this client and its clones. The nodes must run version 0.2.0 or later.
+    ///
+    /// Requests at [`Consistency::LocalOne`] and [`Consistency::LocalQuorum`] go only to nodes of this zone, and
+    /// fail with [`RequestError::Unavailable`] if none can be reached. Other gets and puts prefer the zone's
+    /// replicas.
+    ///
+    /// By default, the first request at a local level sets the zone to that of the contact node. A client from
+    /// [`Client::with_quic`] has no default: each request uses the zone of the node that receives it. A client
+    /// from [`Client::in_process`] ignores this call, and always uses the zone of its node.
+    pub fn set_zone(&self, zone: impl Into<String>) {
+        if let Transport::Quic(connections) = &self.transport {
+            connections.set_zone(zone.into());
+        }
     }
 
     /// Returns this client with `timeout` for requests that do not set their own. The default is 5 s, and
@@ -598,21 +614,26 @@ impl Client {
         timeout: Duration,
     ) -> Result<Response, RequestError> {
         let is_write = matches!(request, Request::Put { .. });
+        let stays_in_zone = connections.must_stay_in_zone(request);
         let mut replicas = replicas.into_iter();
         let mut replica_error = None;
-        let mut attempts_left = connections.address_count();
+        // The zone's other members are possible contacts, even if the client was given only one address.
+        let mut attempts_left = connections.address_count() + usize::from(stays_in_zone);
         let deadline = Instant::now() + timeout + RESPONSE_GRACE;
         loop {
-            let replica = replicas.next();
+            let replica = replicas.find(|replica| !stays_in_zone || connections.is_in_zone(replica));
             let is_replica = replica.is_some();
             let node = match replica {
                 Some(replica) => replica,
                 None => {
                     attempts_left = attempts_left.saturating_sub(1);
-                    let contact = connections.contact(deadline).await;
-                    contact.map_err(|(address, reason)| {
-                        replica_error.take().unwrap_or(RequestError::Connect { address, reason })
-                    })?
+                    let contact = if stays_in_zone {
+                        connections.zone_contact(deadline).await
+                    } else {
+                        let contact = connections.contact(deadline).await;
+                        contact.map_err(|(address, reason)| RequestError::Connect { address, reason })
+                    };
+                    contact.map_err(|error| replica_error.take().unwrap_or(error))?
                 }
             };
             let &NodeConnection { address, ref connection, ref caller } = &*node;

@@ -2,6 +2,8 @@
 //! others to the replicas that the routing table selects. This module does not interpret the responses to
 //! user requests.
 
+mod zone;
+
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
 use std::sync::Arc;
@@ -18,6 +20,7 @@ use crate::client::{SetupError, quic_config};
 use crate::happy_eyeballs::first_success;
 use crate::route::RoutingTable;
 use crate::system::ConnectConfig;
+use zone::ClientZone;
 
 /// The handshake timeout. The next address is tried in parallel long before it expires.
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(3);
@@ -37,6 +40,9 @@ pub(crate) struct ConnectionManager {
     /// The source of fresh addresses and credentials, if the client was created by `Client::connect`.
     pub(crate) connect_config: Option<ConnectConfig>,
     contact_state: Mutex<ContactState>,
+    zone: parking_lot::Mutex<ClientZone>,
+    /// Held while a task connects to a node of the client's zone.
+    connecting_to_zone: Mutex<()>,
     /// `None` if all requests go to the contact node.
     replicas: Option<parking_lot::Mutex<ReplicaConnections>>,
 }
@@ -89,6 +95,8 @@ impl ConnectionManager {
             addresses: addresses.to_vec().into(),
             connect_config: None,
             contact_state: Mutex::default(),
+            zone: parking_lot::Mutex::default(),
+            connecting_to_zone: Mutex::default(),
             replicas,
         })
     }
@@ -103,7 +111,8 @@ impl ConnectionManager {
         let replicas = self.replicas.as_ref().map(|replicas| std::mem::take(&mut *replicas.lock()));
         let replicas = replicas.into_iter().flat_map(|replicas| replicas.connected.into_values());
         let contact = self.contact_state.lock().await.open.take();
-        for node in contact.into_iter().chain(replicas) {
+        let zone_contact = self.zone.lock().contact.take();
+        for node in contact.into_iter().chain(zone_contact).chain(replicas) {
             node.connection.close(0u32.into(), b"done");
         }
         // Let each connection's task send its close frame. If the caller shut down the runtime first, the
@@ -192,6 +201,7 @@ impl ConnectionManager {
     /// Drops the contact connection if `failed` belongs to it, so that the next address is tried. Does
     /// nothing if another request has already replaced the connection.
     pub(crate) fn rotate_contact(&self, failed: &Caller) {
+        self.zone.lock().rotate_contact(failed);
         // The task that holds the lock is already replacing the connection.
         let Ok(mut contact_state) = self.contact_state.try_lock() else { return };
         if contact_state.open.as_ref().is_some_and(|open| open.caller.is_same(failed)) {
@@ -214,7 +224,7 @@ impl ConnectionManager {
         let ReplicaConnections { routes, connected } = &mut *replicas;
         let is_open =
             |address: &SocketAddr| connected.get(address).is_some_and(|address| !address.caller.is_closed());
-        let route = routes.route(bucket, key, is_open, Instant::now());
+        let route = routes.route(bucket, key, &self.zone.lock().addresses, is_open, Instant::now());
         let targets: Vec<_> =
             route.targets.iter().filter_map(|address| connected.get(address).cloned()).collect();
         drop(replicas);
@@ -243,6 +253,7 @@ impl ConnectionManager {
         ring_timeout: Duration,
     ) {
         let Some(replicas) = &self.replicas else { return };
+        let replica = replica.or_else(|| self.zone.lock().open_contact());
         let node = match replica {
             None => self.contact_state.lock().await.open.clone(),
             replica => replica,
@@ -253,6 +264,10 @@ impl ConnectionManager {
         };
         let ring = call(Request::Ring { bucket: bucket.clone() }).await;
         let members = call(Request::Members).await;
+        let uses_zone = self.zone.lock().is_in_use();
+        if uses_zone && let Some(Response::Zones(zones)) = call(Request::Zones).await {
+            self.zone.lock().refresh(zones);
+        }
         let routes = &mut replicas.lock().routes;
         match (ring, members) {
             (Some(Response::Ring(ring)), Some(Response::Members(members))) => {

@@ -49,11 +49,13 @@ pub(crate) struct Route {
 
 impl RoutingTable {
     /// Routes a request for `key`. The connection attempts and the refresh that the result asks for are
-    /// recorded as started.
+    /// recorded as started. The replicas in `nearby` are preferred, except for registers, whose clients
+    /// should all use the same coordinator.
     pub(crate) fn route(
         &mut self,
         bucket: &Option<String>,
         key: &[u8],
+        nearby: &[SocketAddr],
         is_open: impl Fn(&SocketAddr) -> bool,
         now: Instant,
     ) -> Route {
@@ -67,9 +69,16 @@ impl RoutingTable {
             (cached.requested_at, cached.may_be_stale) = (Some(now), false);
             self.connect_attempts.retain(|_, attempted_at| is_recent(*attempted_at, now));
         }
-        let replicas = cached.ring.as_ref().map(|ring| ring.replicas(key)).unwrap_or_default();
+        let ring = cached.ring.as_ref().filter(|ring| ring.benefits_from_routing(nearby));
+        let mut replicas = ring.map(|ring| ring.replicas(key)).unwrap_or_default();
         // A register operation can be retried on another replica, so stay connected to all of them.
         let wants_all = cached.ring.as_ref().is_some_and(|ring| ring.has_registers);
+        if !wants_all {
+            replicas.sort_by_key(|address| !nearby.contains(address));
+            if replicas.iter().any(|address| nearby.contains(address) && is_open(address)) {
+                replicas.retain(|address| nearby.contains(address));
+            }
+        }
         let closed = replicas
             .iter()
             .take_while(|address| wants_all || !is_open(address))
@@ -124,17 +133,16 @@ struct RoutingRing {
     preference_lists: Vec<Vec<u16>>,
     addresses: Vec<Option<SocketAddr>>,
     has_registers: bool,
+    /// Whether every node replicates every key.
+    is_fully_replicated: bool,
 }
 
 impl RoutingRing {
-    /// Returns `None` if this build cannot interpret the ring, or if routing has no benefit: when every node
-    /// replicates every key, requests are best batched on the contact connection. In a register bucket, all
-    /// clients then use the preference list of one partition, so that their requests meet on the same node.
+    /// Returns `None` if this build cannot interpret the ring. If every node replicates every register, all
+    /// clients use the preference list of one partition, so that their requests meet on the same node.
     fn new(mut ring: RingInfo, members: &[MemberInfo]) -> Option<Self> {
-        if ring.owners.iter().all(|owners| owners.len() == ring.members.len()) {
-            if !ring.has_registers {
-                return None;
-            }
+        let is_fully_replicated = ring.owners.iter().all(|owners| owners.len() == ring.members.len());
+        if is_fully_replicated && ring.has_registers {
             ring.owners.truncate(1);
         }
         let addresses: BTreeMap<_, _> = members.iter().map(|member| (&member.name, member.address)).collect();
@@ -144,8 +152,15 @@ impl RoutingRing {
             partitions: Partitions::new(u32::try_from(ring.owners.len()).ok()?).ok()?,
             preference_lists: ring.owners,
             has_registers: ring.has_registers,
+            is_fully_replicated,
             addresses: ring.members.iter().map(|name| addresses.get(name).copied()).collect(),
         })
+    }
+
+    /// Returns false if all nodes are equally good coordinators. Requests are then best batched on the contact
+    /// connection.
+    fn benefits_from_routing(&self, nearby: &[SocketAddr]) -> bool {
+        !self.is_fully_replicated || self.has_registers || (1..self.addresses.len()).contains(&nearby.len())
     }
 
     /// Returns the replicas of `key` in preference order, or none if the key is invalid.
@@ -194,9 +209,13 @@ mod tests {
     /// Returns a routing table that has just cached `ring` for the bucket `default`.
     fn table_with_ring(ring: RingInfo, now: Instant) -> RoutingTable {
         let mut routes = RoutingTable::default();
-        assert_eq!(routes.route(&None, b"0", |_| true, now), Route::default(), "one request needs no ring");
         assert_eq!(
-            routes.route(&None, b"0", |_| true, now),
+            routes.route(&None, b"0", &[], |_| true, now),
+            Route::default(),
+            "one request needs no ring"
+        );
+        assert_eq!(
+            routes.route(&None, b"0", &[], |_| true, now),
             Route { refresh_ring: true, ..Route::default() }
         );
         routes.set_ring(&None, ring, &members(4));
@@ -212,10 +231,10 @@ mod tests {
         let now = Instant::now();
         let mut routes = table_with_ring(four_nodes(3), now);
         for (key, replicas) in [("0", [0, 1, 2]), ("63", [0, 1, 2]), ("64", [1, 2, 3]), ("255", [3, 0, 1])] {
-            assert_eq!(routes.route(&None, key.as_bytes(), |_| true, now), route_to(&replicas), "{key}");
+            assert_eq!(routes.route(&None, key.as_bytes(), &[], |_| true, now), route_to(&replicas), "{key}");
         }
         for key in ["256", "x", ""] {
-            let route = routes.route(&None, key.as_bytes(), |_| true, now);
+            let route = routes.route(&None, key.as_bytes(), &[], |_| true, now);
             assert_eq!(route, Route::default(), "any member says what is wrong with {key:?}");
         }
     }
@@ -227,7 +246,7 @@ mod tests {
         let mut routes = table_with_ring(ring, now);
         // The MD5 digests of these keys begin with 0c, 4a, 92 and e1.
         for (key, owner) in [("a", 0), ("c", 1), ("b", 2), ("e", 3)] {
-            assert_eq!(routes.route(&None, key.as_bytes(), |_| true, now), route_to(&[owner]), "{key}");
+            assert_eq!(routes.route(&None, key.as_bytes(), &[], |_| true, now), route_to(&[owner]), "{key}");
         }
     }
 
@@ -236,14 +255,14 @@ mod tests {
         let now = Instant::now();
         let mut routes = table_with_ring(four_nodes(3), now);
         let is_open = |address: &SocketAddr| *address == address_of(2);
-        let route = routes.route(&None, b"0", is_open, now);
+        let route = routes.route(&None, b"0", &[], is_open, now);
         assert_eq!(route, Route { connect: vec![address_of(0), address_of(1)], ..route_to(&[2]) });
-        assert_eq!(routes.route(&None, b"1", is_open, now), route_to(&[2]), "they are being tried");
+        assert_eq!(routes.route(&None, b"1", &[], is_open, now), route_to(&[2]), "they are being tried");
         assert_eq!(
-            routes.route(&None, b"64", |_| false, now),
+            routes.route(&None, b"64", &[], |_| false, now),
             Route { connect: vec![address_of(2), address_of(3)], ..route_to(&[]) }
         );
-        let route = routes.route(&None, b"1", is_open, now + REFRESH_INTERVAL);
+        let route = routes.route(&None, b"1", &[], is_open, now + REFRESH_INTERVAL);
         assert_eq!(
             route,
             Route { connect: vec![address_of(0), address_of(1)], refresh_ring: true, ..route_to(&[2]) }
@@ -256,13 +275,13 @@ mod tests {
         let mut routes = table_with_ring(four_nodes(1), now);
         let later = now + REFRESH_INTERVAL;
         assert_eq!(
-            routes.route(&None, b"0", |_| true, later),
+            routes.route(&None, b"0", &[], |_| true, later),
             Route { refresh_ring: true, ..route_to(&[0]) }
         );
-        assert_eq!(routes.route(&None, b"0", |_| true, later), route_to(&[0]), "it is being learned");
+        assert_eq!(routes.route(&None, b"0", &[], |_| true, later), route_to(&[0]), "it is being learned");
         let rotated = RingInfo { owners: vec![vec![3], vec![0], vec![1], vec![2]], ..four_nodes(1) };
         routes.set_ring(&None, rotated, &members(4));
-        assert_eq!(routes.route(&None, b"0", |_| true, later), route_to(&[3]));
+        assert_eq!(routes.route(&None, b"0", &[], |_| true, later), route_to(&[3]));
     }
 
     #[test]
@@ -270,10 +289,13 @@ mod tests {
         let now = Instant::now();
         let mut routes = table_with_ring(four_nodes(1), now);
         routes.mark_stale();
-        assert_eq!(routes.route(&None, b"0", |_| true, now), route_to(&[0]));
+        assert_eq!(routes.route(&None, b"0", &[], |_| true, now), route_to(&[0]));
         let soon = now + STALE_REFRESH_INTERVAL;
-        assert_eq!(routes.route(&None, b"0", |_| true, soon), Route { refresh_ring: true, ..route_to(&[0]) });
-        assert_eq!(routes.route(&None, b"0", |_| true, soon + STALE_REFRESH_INTERVAL), route_to(&[0]));
+        assert_eq!(
+            routes.route(&None, b"0", &[], |_| true, soon),
+            Route { refresh_ring: true, ..route_to(&[0]) }
+        );
+        assert_eq!(routes.route(&None, b"0", &[], |_| true, soon + STALE_REFRESH_INTERVAL), route_to(&[0]));
     }
 
     #[test]
@@ -281,20 +303,35 @@ mod tests {
         let now = Instant::now();
         let mut routes = table_with_ring(four_nodes(3), now);
         let carts = Some("carts".to_owned());
-        assert_eq!(routes.route(&carts, b"0", |_| true, now), Route::default());
+        assert_eq!(routes.route(&carts, b"0", &[], |_| true, now), Route::default());
         assert_eq!(
-            routes.route(&carts, b"0", |_| true, now),
+            routes.route(&carts, b"0", &[], |_| true, now),
             Route { refresh_ring: true, ..Route::default() }
         );
         routes.set_ring(&carts, four_nodes(1), &members(4));
-        assert_eq!(routes.route(&carts, b"0", |_| true, now), route_to(&[0]));
-        assert_eq!(routes.route(&None, b"0", |_| true, now), route_to(&[0, 1, 2]));
+        assert_eq!(routes.route(&carts, b"0", &[], |_| true, now), route_to(&[0]));
+        assert_eq!(routes.route(&None, b"0", &[], |_| true, now), route_to(&[0, 1, 2]));
     }
 
     #[test]
     fn full_replication_uses_the_contact_node() {
         let now = Instant::now();
-        assert_eq!(table_with_ring(four_nodes(4), now).route(&None, b"0", |_| true, now), Route::default());
+        assert_eq!(
+            table_with_ring(four_nodes(4), now).route(&None, b"0", &[], |_| true, now),
+            Route::default()
+        );
+    }
+
+    #[test]
+    fn nearby_replicas_are_used_while_one_is_connected() {
+        let now = Instant::now();
+        let nearby = [address_of(2)];
+        for n in [3, 4] {
+            let mut routes = table_with_ring(four_nodes(n), now);
+            assert_eq!(routes.route(&None, b"0", &nearby, |_| true, now), route_to(&[2]));
+            let route = routes.route(&None, b"0", &nearby, |address| address.port() < 2, now);
+            assert_eq!(route, Route { connect: nearby.into(), ..route_to(&[0, 1]) });
+        }
     }
 
     #[test]
@@ -305,7 +342,7 @@ mod tests {
             RingInfo { owners: vec![vec![0]; 3], ..four_nodes(3) },
             RingInfo { owners: vec![vec![9]; 4], ..four_nodes(3) },
         ] {
-            assert_eq!(table_with_ring(ring, now).route(&None, b"0", |_| true, now), Route::default());
+            assert_eq!(table_with_ring(ring, now).route(&None, b"0", &[], |_| true, now), Route::default());
         }
     }
 }

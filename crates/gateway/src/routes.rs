@@ -124,8 +124,9 @@ const CONSISTENCY: Parameter = parameter(
     ParameterLocation::Query,
     "consistency",
     r#"{"type": "string", "default": "quorum", "enum": ["one", "quorum", "all",
+        "local_one", "local_quorum", "each_quorum",
         "1", "2", "3", "4", "5", "6", "7", "8", "9", "10", "11", "12", "13", "14", "15"]}"#,
-    "How many replicas must answer. A register always asks a majority.",
+    "How many replicas must respond. The local levels count only replicas in the gateway's zone. A register always uses a majority.",
 );
 const TIMEOUT: Parameter = parameter(
     ParameterLocation::Query,

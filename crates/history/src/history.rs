@@ -366,7 +366,7 @@ pub struct RecordedVersion {
 }
 
 /// The consistency level of a recorded operation: how many replicas must respond. Written as `one`, `quorum`,
-/// `all`, or a number from 1 to 255.
+/// `all`, `local_one`, `local_quorum`, `each_quorum`, or a number from 1 to 255.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 #[serde(try_from = "String", into = "String")]
 pub enum ConsistencyLevel {
@@ -378,23 +378,37 @@ pub enum ConsistencyLevel {
     All,
     /// The given number of replicas.
     Count(NonZeroU8),
+    /// One replica in the coordinator's zone, as Cassandra's `LOCAL_ONE`.
+    LocalOne,
+    /// A majority of the key's replicas in the coordinator's zone, as Cassandra's `LOCAL_QUORUM`.
+    LocalQuorum,
+    /// A majority of the key's replicas in every zone that has any, as Cassandra's `EACH_QUORUM`.
+    EachQuorum,
 }
 
-/// The string is not a consistency level. Valid levels are `one`, `quorum`, `all` and the numbers from 1 to
-/// 255.
+/// The string is not a consistency level. The message lists the valid levels.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
-#[error("`{0}` is not a consistency level: write one, quorum, all, or a number from 1 to 255")]
+#[error(
+    "`{0}` is not a consistency level: write one, quorum, all, local_one, local_quorum, each_quorum, or a number from 1 to 255"
+)]
 pub struct ParseLevelError(String);
 
 impl ConsistencyLevel {
     /// Returns the number of responses that this level requires from a key with `replicas` replicas.
-    pub fn required_responses(self, replicas: usize) -> usize {
+    /// Returns `None` for a [zone-aware](Self::is_zone_aware) level, which no single number describes.
+    pub fn required_responses(self, replicas: usize) -> Option<usize> {
         match self {
-            Self::One => 1,
-            Self::Quorum => replicas / 2 + 1,
-            Self::All => replicas,
-            Self::Count(count) => usize::from(count.get()),
+            Self::One => Some(1),
+            Self::Quorum => Some(replicas / 2 + 1),
+            Self::All => Some(replicas),
+            Self::Count(count) => Some(usize::from(count.get())),
+            Self::LocalOne | Self::LocalQuorum | Self::EachQuorum => None,
         }
+    }
+
+    /// Returns true if this level counts responses by zone.
+    pub fn is_zone_aware(self) -> bool {
+        matches!(self, Self::LocalOne | Self::LocalQuorum | Self::EachQuorum)
     }
 }
 
@@ -415,6 +429,9 @@ impl fmt::Display for ConsistencyLevel {
             Self::One => f.pad("one"),
             Self::Quorum => f.pad("quorum"),
             Self::All => f.pad("all"),
+            Self::LocalOne => f.pad("local_one"),
+            Self::LocalQuorum => f.pad("local_quorum"),
+            Self::EachQuorum => f.pad("each_quorum"),
             Self::Count(count) => fmt::Display::fmt(count, f),
         }
     }
@@ -428,6 +445,9 @@ impl FromStr for ConsistencyLevel {
             "one" => Ok(Self::One),
             "quorum" => Ok(Self::Quorum),
             "all" => Ok(Self::All),
+            "local_one" => Ok(Self::LocalOne),
+            "local_quorum" => Ok(Self::LocalQuorum),
+            "each_quorum" => Ok(Self::EachQuorum),
             number => {
                 number.parse().map(Self::Count).map_err(|_not_a_number| ParseLevelError(number.to_owned()))
             }

@@ -5,7 +5,7 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use chinwag_membership::ClusterParameters;
-use chinwag_protocol::wire::{Consistency, ErrorResponse};
+use chinwag_protocol::wire::ErrorResponse;
 use chinwag_storage::{BucketId, StoreKey};
 use chinwag_topology::ReplicaGroup;
 
@@ -77,22 +77,4 @@ impl KeyLocation {
             _ => Ok(()),
         }
     }
-
-    /// Returns the number of replicas that `consistency` requires.
-    pub(crate) fn required_replicas(&self, consistency: Consistency) -> Result<usize, ErrorResponse> {
-        required_replicas(consistency, self.group.n, &self.bucket.name)
-    }
-}
-
-/// Returns how many of a bucket's `n` replicas `consistency` requires.
-pub(crate) fn required_replicas(
-    consistency: Consistency,
-    n: u8,
-    bucket: &str,
-) -> Result<usize, ErrorResponse> {
-    consistency.needed(n).map(usize::from).ok_or_else(|| {
-            ErrorResponse::invalid(format!(
-                "consistency {consistency} asks for more replicas than there are: keys have N = {n} in the bucket {bucket}"
-            ))
-        })
 }

@@ -12,6 +12,7 @@
 
 pub mod admin;
 pub mod codec;
+mod consistency;
 pub mod credential;
 pub mod frame;
 pub mod ids;

@@ -81,7 +81,7 @@ impl fmt::Display for FreshnessCounts {
 pub struct StaleReads {
     /// The bucket's name.
     pub bucket: String,
-    /// The consistency level: `one`, `quorum`, `all`, or a number of replicas.
+    /// The consistency level: a name such as `one` or `local_quorum`, or a number of replicas.
     pub level: String,
     /// The numbers of fresh, stale and unverified reads.
     pub verdicts: FreshnessCounts,

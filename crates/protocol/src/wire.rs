@@ -3,84 +3,21 @@
 
 use std::fmt;
 use std::net::SocketAddr;
-use std::num::NonZeroU8;
-use std::str::FromStr;
 use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
 pub use chinwag_membership::MemberState;
-use chinwag_membership::N_MAX;
 use serde::{Deserialize, Serialize};
 use tokio::sync::oneshot;
 
 use crate::admin::{BucketSettings, ClusterStatus, RebalancePlan, RingChange};
+pub use crate::consistency::{Consistency, ConsistencyError};
 use crate::listing::{ChangesRequest, ChangesResponse, ListRequest, ListResponse};
 use crate::metrics::Metric;
 use crate::register::{OperationId, RegisterRequest, RegisterResponse};
 use crate::session::WireSessionToken;
 use crate::staleness::Staleness;
-
-/// A consistency level: the number of replicas that must respond before a request completes. It is R for a
-/// get and W for a put (DeCandia et al., "Dynamo: Amazon's Highly Available Key-value Store", 2007). The
-/// default is `Quorum`.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, PartialOrd, Ord, Serialize, Deserialize, Default)]
-pub enum Consistency {
-    /// One replica. The first response decides.
-    One,
-    /// A majority of the N replicas. Reads and writes at this level overlap in at least one replica.
-    #[default]
-    Quorum,
-    /// All N replicas.
-    All,
-    /// Exactly this many replicas. A request with a count above N is rejected.
-    Count(NonZeroU8),
-}
-
-impl Consistency {
-    /// Returns the number of responses that this level requires of `n` replicas, or `None` if that exceeds
-    /// `n`.
-    pub fn needed(self, n: u8) -> Option<u8> {
-        match self {
-            Self::One => Some(1),
-            Self::Quorum => Some(n / 2 + 1),
-            Self::All => Some(n),
-            Self::Count(count) => Some(count.get()).filter(|&count| count <= n),
-        }
-    }
-}
-
-impl fmt::Display for Consistency {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        match self {
-            Self::One => f.write_str("one"),
-            Self::Quorum => f.write_str("quorum"),
-            Self::All => f.write_str("all"),
-            Self::Count(count) => write!(f, "{count}"),
-        }
-    }
-}
-
-/// The string is not a consistency level.
-#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
-#[error("`{0}` is not a consistency level: give one, quorum, all or a number of replicas from 1 to {N_MAX}")]
-pub struct ConsistencyError(String);
-
-impl FromStr for Consistency {
-    type Err = ConsistencyError;
-
-    fn from_str(text: &str) -> Result<Self, ConsistencyError> {
-        match text.to_ascii_lowercase().as_str() {
-            "one" => Ok(Self::One),
-            "quorum" => Ok(Self::Quorum),
-            "all" => Ok(Self::All),
-            number => match number.parse::<NonZeroU8>() {
-                Ok(count) if count.get() <= N_MAX => Ok(Self::Count(count)),
-                Ok(_) | Err(_) => Err(ConsistencyError(text.to_owned())),
-            },
-        }
-    }
-}
 
 /// The options of a get or put.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
@@ -216,6 +153,8 @@ pub enum Request {
     List(ListRequest),
     /// A long poll for changed keys.
     Changes(ChangesRequest),
+    /// Returns the zones of this node and of all members. Nodes before version 0.2.0 close the connection.
+    Zones,
 }
 
 /// A coordinator's response.
@@ -269,6 +208,8 @@ pub enum Response {
     List(ListResponse),
     /// The response to `Changes`.
     Changes(ChangesResponse),
+    /// The response to `Zones`.
+    Zones(ZoneInfo),
 }
 
 /// A dot, which identifies a version: the actor id of the replica that coordinated the write, and that
@@ -456,6 +397,15 @@ pub struct RingInfo {
     pub owners: Vec<Vec<u16>>,
 }
 
+/// The zones of a cluster, as known to the responding node. `None` stands for a node without a zone.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct ZoneInfo {
+    /// The zone of the responding node.
+    pub own: Option<String>,
+    /// The address and the zone of each member.
+    pub members: Vec<(SocketAddr, Option<String>)>,
+}
+
 /// The location of a key.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct LocateResponse {
@@ -624,35 +574,4 @@ pub enum ErrorCode {
     /// The session token would be too large. Nothing was changed. The token shrinks once all replicas are up
     /// to date.
     TokenTooLarge,
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn consistency_levels_round_trip_through_text() {
-        for text in ["one", "quorum", "all", "1", "7", "15"] {
-            assert_eq!(text.parse::<Consistency>().unwrap().to_string(), text);
-        }
-        assert_eq!("Quorum".parse(), Ok(Consistency::Quorum));
-        for text in ["", "0", "16", "-1", "two", "1.5"] {
-            assert!(
-                text.parse::<Consistency>().unwrap_err().to_string().contains("one, quorum, all"),
-                "{text}"
-            );
-        }
-    }
-
-    #[test]
-    fn quorums_overlap_and_count_above_n_is_rejected() {
-        for n in 1..=N_MAX {
-            let needed = |level: Consistency| level.needed(n);
-            let quorum = needed(Consistency::Quorum).unwrap();
-            assert!(2 * quorum > n && quorum <= n);
-            assert_eq!((needed(Consistency::One), needed(Consistency::All)), (Some(1), Some(n)));
-            let count = |count| needed(Consistency::Count(NonZeroU8::new(count).unwrap()));
-            assert_eq!((count(n), count(n + 1)), (Some(n), None));
-        }
-    }
 }

@@ -201,7 +201,7 @@ impl ClusterConfiguration {
     /// All nodes without a zone count as one zone, so in both cases the joining node would be alone in its
     /// zone. Replicas are spread over zones, so that node could get a replica of every partition.
     pub fn has_zone_mismatch(&self, report: &NodeReport) -> bool {
-        let uses_zones = self.active_members().any(|(_, member)| member.zone.is_some());
+        let uses_zones = self.uses_zones();
         match report.zone {
             None => uses_zones,
             Some(_) => {

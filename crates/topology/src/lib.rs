@@ -15,7 +15,8 @@
 //! Suggested reading order:
 //!
 //! - `configuration`: the state that all nodes agree on.
-//! - `placement`: the replicas of one replica group. `quorum` says how many of them must respond.
+//! - `placement`: the replicas of one replica group. `quorum` says how many of them must respond, and
+//!   `zones` in which zones.
 //! - `change`: reconfiguration, which computes the next configuration.
 //! - `rebalance`: the steps of a rebalance, in order. `balance` computes the assignment that they move to.
 //! - `paxos`: how a configuration is decided. `voters` chooses the members that decide.
@@ -36,6 +37,7 @@ mod rumor;
 #[cfg(test)]
 mod tests;
 mod voters;
+mod zones;
 
 pub use acceptors::{AcceptorStatus, AcceptorStatuses, RangeCopy};
 pub use bucket::{Bucket, BucketKind};
@@ -48,3 +50,4 @@ pub use placement::Placement;
 pub use quorum::{Quorum, QuorumRequirement, QuorumShortfall};
 pub use rebalance::MovePhase;
 pub use rumor::RumorSchedule;
+pub use zones::QuorumRule;

@@ -15,6 +15,7 @@ pub struct Quorum {
     /// The replicas, in preference order.
     pub replicas: Arc<[NodeId]>,
     /// The number of responses required. If it exceeds the number of replicas, the request cannot succeed.
+    /// If it is 0, the replicas receive the request, but the coordinator does not wait for them.
     pub needed: usize,
 }
 
@@ -28,7 +29,10 @@ impl Quorum {
 /// The quorums that a request must all reach. A replica counts towards every quorum that contains it. Up to
 /// two quorums need no heap allocation.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
-pub struct QuorumRequirement(SmallVec<[Quorum; 2]>);
+pub struct QuorumRequirement {
+    quorums: SmallVec<[Quorum; 2]>,
+    is_per_zone: bool,
+}
 
 /// The state of a quorum that has not been reached.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
@@ -40,20 +44,35 @@ pub struct QuorumShortfall {
 }
 
 impl QuorumRequirement {
+    /// Creates a requirement that counts responses by zone.
+    pub(crate) fn per_zone(quorums: impl IntoIterator<Item = Quorum>) -> Self {
+        Self { is_per_zone: true, ..Self::from_iter(quorums) }
+    }
+
+    /// Returns true if responses are counted by zone. A fallback must then be in its primary's zone.
+    pub fn is_per_zone(&self) -> bool {
+        self.is_per_zone
+    }
+
+    /// Returns true if a response of `node` helps to meet the requirement.
+    pub fn counts(&self, node: NodeId) -> bool {
+        self.quorums.iter().any(|quorum| quorum.needed > 0 && quorum.replicas.contains(&node))
+    }
+
     /// Returns the quorums.
     pub fn quorums(&self) -> &[Quorum] {
-        &self.0
+        &self.quorums
     }
 
     /// Returns true if `node` is a replica of any quorum.
     pub fn includes(&self, node: NodeId) -> bool {
-        self.0.iter().any(|quorum| quorum.replicas.contains(&node))
+        self.quorums.iter().any(|quorum| quorum.replicas.contains(&node))
     }
 
     /// Returns the shortfall of the first quorum that is not reached, or `None` if the requirement is met.
     /// `count` is given each quorum with its index, and returns the responses that count towards it.
     pub fn shortfall(&self, count: impl Fn(usize, &Quorum) -> usize) -> Option<QuorumShortfall> {
-        self.0.iter().enumerate().find_map(|(index, quorum)| {
+        self.quorums.iter().enumerate().find_map(|(index, quorum)| {
             let counted = count(index, quorum);
             (counted < quorum.needed).then_some(QuorumShortfall { counted, needed: quorum.needed })
         })
@@ -62,7 +81,7 @@ impl QuorumRequirement {
 
 impl FromIterator<Quorum> for QuorumRequirement {
     fn from_iter<I: IntoIterator<Item = Quorum>>(quorums: I) -> Self {
-        Self(quorums.into_iter().collect())
+        Self { quorums: quorums.into_iter().collect(), is_per_zone: false }
     }
 }
 

@@ -347,3 +347,50 @@ proptest! {
         }
     }
 }
+
+#[test]
+fn every_zone_gets_three_replicas_if_n_is_three_times_the_zones() {
+    for (zones, members) in [(3_u8, 9), (3, 10), (3, 20), (5, 15), (5, 23)] {
+        let members = Vec::from_iter((0..members).map(|number| (number % usize::from(zones), 1)));
+        let configuration = TestCluster::new(64, 3 * zones, &members).configuration;
+        for (group, _) in configuration.placements() {
+            let requirement = configuration.read_requirement(group, &QuorumRule::MajorityInEachZone);
+            let sizes = requirement.quorums().iter().map(|quorum| (quorum.needed, quorum.replicas.len()));
+            assert_eq!(Vec::from_iter(sizes), vec![(2, 3); zones.into()]);
+        }
+    }
+}
+
+/// Returns true if the nodes for which `responds` is true meet `requirement`.
+fn is_met(requirement: &QuorumRequirement, responds: impl Fn(NodeId) -> bool) -> bool {
+    requirement.shortfall(|_, quorum| quorum.replicas.iter().filter(|&&id| responds(id)).count()).is_none()
+}
+
+proptest! {
+    #[test]
+    fn local_reads_overlap_writes_of_their_zone_throughout_a_move(
+        members in proptest::collection::vec((0..3_usize, 1..3_u16), 2..12),
+        n in 1..=9_u8,
+        joining_zone in 0..4_usize,
+        stored in proptest::collection::btree_set((0..12_usize).prop_map(|it| name(it).id()), 0..10),
+    ) {
+        let mut cluster = TestCluster::new(8, n, &members);
+        let join = cluster.start(members.len(), (joining_zone, 2));
+        cluster.decide(&join).unwrap();
+        let moving = cluster.configuration.clone();
+        cluster.run_until_stable();
+        let local = QuorumRule::MajorityIn(Some(name(0)));
+        let is_remote = |id| moving.zone_of(id) != Some(&name(0));
+        for (group, placement) in moving.placements() {
+            let writes = [&local, &QuorumRule::MajorityInEachZone].map(|rule| moving.write_requirement(group, rule));
+            prop_assert!(placement.write_replicas().all(|id| writes[0].includes(id)));
+            prop_assert!(placement.write_replicas().all(|id| writes[0].counts(id) != is_remote(id)));
+            let is_acknowledged = writes.iter().any(|write| is_met(write, |id| stored.contains(&id)));
+            for configuration in [&moving, &cluster.configuration] {
+                let read = configuration.read_requirement(group, &local);
+                prop_assert!(!is_met(&read, is_remote));
+                prop_assert!(!is_acknowledged || !is_met(&read, |id| !stored.contains(&id)));
+            }
+        }
+    }
+}

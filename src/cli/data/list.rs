@@ -33,7 +33,8 @@ pub(crate) struct ListCommand {
     #[arg(long, value_name = "COUNT")]
     limit: Option<NonZeroUsize>,
 
-    /// Number of replicas of each partition that must respond: one, quorum, all, or a number
+    /// Number of replicas of each partition that must respond: one, quorum, all, local_one, local_quorum,
+    /// each_quorum, or a number
     #[arg(long, value_name = "LEVEL", default_value_t)]
     consistency: Consistency,
 

@@ -32,7 +32,8 @@ pub(crate) struct WatchCommand {
     #[arg(long)]
     cursor: Option<ChangeCursor>,
 
-    /// Number of replicas of each partition that must respond: one, quorum, all, or a number
+    /// Number of replicas of each partition that must respond: one, quorum, all, local_one, local_quorum,
+    /// each_quorum, or a number
     #[arg(long, value_name = "LEVEL", default_value_t)]
     consistency: Consistency,
 

@@ -21,7 +21,7 @@ from ._errors import Error, Incomplete, Mismatch, Refused, Unavailable, UnknownO
 
 T = TypeVar("T")
 Data = str | bytes
-Consistency = Literal["one", "quorum", "all"] | int
+Consistency = Literal["one", "quorum", "all", "local_one", "local_quorum", "each_quorum"] | int
 
 # A gateway's limits on one batch.
 _BATCH_KEYS_MAX = 1000
@@ -138,6 +138,10 @@ class BaseClient:
 
         The default level is "quorum". With `primaries`, only primaries count toward the quorum, and no
         fallback is used in place of an unreachable one.
+
+        "local_one" and "local_quorum" count only the replicas in the zone of the gateway that serves the
+        request, so all of the client's URLs should be in one zone. "each_quorum" needs a majority in every
+        zone.
         """
         derived = copy.copy(self)
         derived._consistency, derived._primaries = level, primaries

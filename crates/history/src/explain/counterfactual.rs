@@ -50,6 +50,7 @@ fn if_more_responses(
     let longer = heard().nth(responses - 1)?.heard?.saturating_sub(read.done?);
     let level = match n {
         Some(n) if responses as u64 > n => return None,
+        Some(_) if read.level.is_zone_aware() => "",
         Some(n) if responses as u64 <= n / 2 + 1 => " (quorum)",
         Some(_) => " (all)",
         None => "",

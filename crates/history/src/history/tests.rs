@@ -288,7 +288,7 @@ fn the_reader_ends_after_an_error() {
 
 #[test]
 fn consistency_levels_parse_and_display() {
-    for text in ["one", "quorum", "all", "1", "255"] {
+    for text in ["one", "quorum", "all", "local_one", "local_quorum", "each_quorum", "1", "255"] {
         assert_eq!(text.parse::<ConsistencyLevel>().unwrap().to_string(), text);
     }
     for text in ["", "0", "256", "-1", "ONE", "most"] {

@@ -183,6 +183,8 @@ impl MeasuredDelays {
             let group = &pool.group;
             pools.entry((group.faults, group.is_write, group.level)).or_default().push(pool);
         }
+        // The latency model waits for the fastest replicas, whatever their zones.
+        pools.retain(|(_, _, level), _| !level.is_zone_aware());
         let latencies = pools.into_iter().filter_map(|((faults, writes, level), pools)| {
             let operations =
                 pools.iter().flat_map(|pool| &pool.operations).filter(|it| it.is_measured).count();

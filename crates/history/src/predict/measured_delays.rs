@@ -186,7 +186,7 @@ impl MeasuredDelays {
         let first_asked = operation.legs.iter().map(|span| span.asked).min()?;
         let required_responses = match operation.kind {
             OperationKind::Get if !operation.replicas.is_empty() => operation.replicas.len(),
-            _ => operation.level.required_responses(operation.legs.len()),
+            _ => operation.level.required_responses(operation.legs.len()).unwrap_or(operation.replicas.len()),
         };
         let last_needed = operation.legs.get(required_responses.checked_sub(1)?)?.heard?;
         let since = if operation.is_write() { done } else { operation.sent };

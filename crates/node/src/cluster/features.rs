@@ -15,6 +15,8 @@ pub(crate) enum Feature {
     SettingsReport,
     /// Configurations with a replication factor above 7, which earlier releases cannot decode.
     HighReplicationFactor,
+    /// Forwarded puts with a zone-aware consistency level.
+    ZoneLevels,
 }
 
 impl Feature {
@@ -23,7 +25,7 @@ impl Feature {
         match self {
             Self::Scan => FeatureLevel::V0_1_0,
             Self::DeltaWrite => FeatureLevel::V0_1_1,
-            Self::SettingsReport | Self::HighReplicationFactor => FeatureLevel::Current,
+            Self::SettingsReport | Self::HighReplicationFactor | Self::ZoneLevels => FeatureLevel::Current,
         }
     }
 }

@@ -14,6 +14,7 @@ mod changes;
 mod features;
 mod full_disks;
 pub(crate) mod gossip;
+pub(crate) mod levels;
 mod peers;
 mod replica_rpc;
 mod rpc;

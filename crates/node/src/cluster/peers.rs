@@ -3,7 +3,7 @@
 use std::net::SocketAddr;
 use std::sync::Arc;
 
-use chinwag_membership::NodeId;
+use chinwag_membership::{Name, NodeId};
 use chinwag_merkle::ReplicaGroup;
 use parking_lot::Mutex;
 use rand::RngExt;
@@ -113,10 +113,22 @@ impl Peers {
             .filter(|_| view.configuration.is_current_member(node) && !self.is_connection_failing(view, node))
     }
 
-    /// Returns the reachable primaries of `group`, with those most likely to respond first.
-    pub(crate) fn primaries_by_responsiveness(&self, view: &ClusterView, group: ReplicaGroup) -> Vec<NodeId> {
+    /// Returns the reachable primaries of `group`, with those most likely to respond first. Among equally
+    /// responsive primaries, those in `zone` come first.
+    pub(crate) fn primaries_by_responsiveness(
+        &self,
+        view: &ClusterView,
+        group: ReplicaGroup,
+        zone: Option<&Name>,
+    ) -> Vec<NodeId> {
         let mut primaries = view.reachable_primaries(group);
-        primaries.sort_by_key(|&it| self.is_connection_failing(view, it));
+        primaries.sort_by_key(|&node| {
+            (
+                self.is_connection_failing(view, node),
+                view.is_suspect(node),
+                view.configuration.zone_of(node) != zone,
+            )
+        });
         primaries
     }
 }

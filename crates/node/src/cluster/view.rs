@@ -71,6 +71,13 @@ pub(crate) struct ReplicaTarget {
     pub(crate) hint_for: Option<NodeId>,
 }
 
+impl ReplicaTarget {
+    /// Returns the primary for which this target's response counts.
+    pub(crate) fn primary(&self) -> NodeId {
+        self.hint_for.unwrap_or(self.replica)
+    }
+}
+
 /// The preference list of a request: the nodes to which a request for one key can be sent.
 #[derive(Debug, Default, PartialEq, Eq)]
 pub(crate) struct PreferenceList {
@@ -101,7 +108,7 @@ impl PreferenceList {
 
 /// Returns how many of `targets` are primaries of `quorum` or fallbacks for one.
 pub(crate) fn count_in_quorum(targets: &[ReplicaTarget], quorum: &Quorum) -> usize {
-    quorum.count(targets.iter().map(|target| target.hint_for.unwrap_or(target.replica)))
+    quorum.count(targets.iter().map(ReplicaTarget::primary))
 }
 
 /// Returns a configuration's bucket table, which was validated before the configuration was decided.
@@ -250,6 +257,10 @@ impl ClusterView {
         })
     }
 
+    pub(crate) fn is_suspect(&self, node: NodeId) -> bool {
+        self.members.get(&node).is_some_and(|member| member.info.state == MemberState::Suspect)
+    }
+
     /// Returns false if `node` is known to run a release that lacks `feature`.
     pub(crate) fn supports(&self, node: NodeId, feature: Feature) -> bool {
         self.members.get(&node).is_none_or(|member| member.feature_level.supports(feature))
@@ -318,9 +329,8 @@ impl ClusterView {
 
     /// Returns the reachable primaries of `group`, with suspected ones last.
     pub(crate) fn reachable_primaries(&self, group: ReplicaGroup) -> Vec<NodeId> {
-        let state = |node: &NodeId| self.members.get(node).map(|it| it.info.state);
         let mut primaries: Vec<_> = self.primaries(group).filter(|&it| self.is_reachable(it)).collect();
-        primaries.sort_by_key(|node| state(node) == Some(MemberState::Suspect));
+        primaries.sort_by_key(|&node| self.is_suspect(node));
         primaries
     }
 
@@ -336,12 +346,14 @@ impl ClusterView {
         let mut list = PreferenceList::default();
         let can_serve =
             |node| self.is_reachable(node) && self.configuration.is_current_member(node) && is_eligible(node);
-        let mut fallbacks = self.fallbacks(group).filter(|&it| can_serve(it));
         for primary in self.placement(group).write_replicas().filter(|&it| requirement.includes(it)) {
             if can_serve(primary) {
                 list.primaries.push(ReplicaTarget { replica: primary, hint_for: None });
-            } else if let Some(replica) = fallbacks.next().filter(|_| sloppy) {
-                list.fallbacks.push(ReplicaTarget { replica, hint_for: Some(primary) });
+            } else if sloppy
+                && let Some(fallback) =
+                    self.fallback_for(primary, group, requirement, &list.fallbacks, can_serve)
+            {
+                list.fallbacks.push(fallback);
             } else if self.configuration.is_current_member(primary) {
                 list.uncovered.push(primary);
             }
@@ -349,25 +361,42 @@ impl ClusterView {
         list
     }
 
-    /// Returns one additional fallback for each primary in `missed`, as far as available, skipping the nodes
-    /// in `contacted`.
+    /// Returns one additional fallback for each primary in `missed` that counts towards `requirement`, as far
+    /// as available, skipping the nodes in `contacted`.
     pub(crate) fn extra_fallbacks(
         &self,
         group: ReplicaGroup,
+        requirement: &QuorumRequirement,
         missed: &[NodeId],
         contacted: &[ReplicaTarget],
         is_eligible: impl Fn(NodeId) -> bool,
     ) -> Vec<ReplicaTarget> {
-        let is_free = |&node: &NodeId| {
+        let is_free = |node| {
             self.is_reachable(node)
                 && is_eligible(node)
                 && !contacted.iter().any(|target| target.replica == node)
         };
-        let fallbacks = self.fallbacks(group).filter(is_free);
+        let mut fallbacks = Vec::new();
+        for &primary in missed.iter().filter(|&&primary| requirement.counts(primary)) {
+            fallbacks.extend(self.fallback_for(primary, group, requirement, &fallbacks, is_free));
+        }
         fallbacks
-            .zip(missed)
-            .map(|(replica, &primary)| ReplicaTarget { replica, hint_for: Some(primary) })
-            .collect()
+    }
+
+    /// Returns the first eligible node that may replace `primary` and is not in `chosen`.
+    fn fallback_for(
+        &self,
+        primary: NodeId,
+        group: ReplicaGroup,
+        requirement: &QuorumRequirement,
+        chosen: &[ReplicaTarget],
+        is_eligible: impl Fn(NodeId) -> bool,
+    ) -> Option<ReplicaTarget> {
+        let zone = self.configuration.zone_of(primary);
+        self.fallbacks(group)
+            .filter(|&node| !requirement.is_per_zone() || self.configuration.zone_of(node) == zone)
+            .find(|&node| is_eligible(node) && chosen.iter().all(|target| target.replica != node))
+            .map(|replica| ReplicaTarget { replica, hint_for: Some(primary) })
     }
 }
 
@@ -463,9 +492,13 @@ pub(crate) mod tests {
         let (view, nodes) = view([Alive, Down, Alive, Alive, Alive]);
         let contacted = preference_list(&view, GROUP, true);
         let contacted = [contacted.primaries.to_vec(), contacted.fallbacks].concat();
-        let extra = view.extra_fallbacks(GROUP, &[nodes[2], nodes[0]], &contacted, |_| true);
+        let requirement = view.placement(GROUP).write_quorums(2);
+        let extra = view.extra_fallbacks(GROUP, &requirement, &[nodes[2], nodes[0]], &contacted, |_| true);
         assert_eq!(extra, [ReplicaTarget { replica: nodes[4], hint_for: Some(nodes[2]) }]);
-        assert_eq!(view.extra_fallbacks(GROUP, &[nodes[2]], &contacted, |node| node != nodes[4]), []);
+        assert_eq!(
+            view.extra_fallbacks(GROUP, &requirement, &[nodes[2]], &contacted, |node| node != nodes[4]),
+            []
+        );
     }
 
     #[test]
@@ -539,6 +572,18 @@ pub(crate) mod tests {
         assert_eq!(rejecting(&view), [None, Some(nodes[4]), Some(nodes[4])]);
         view.members.remove(&nodes[4]);
         assert_eq!(rejecting(&view), [None, Some(nodes[4]), Some(nodes[4])], "its version is unknown");
+    }
+
+    #[test]
+    fn zone_aware_levels_require_that_all_members_are_upgraded() {
+        let (mut view, nodes) = view([MemberState::Alive; 5]);
+        let rule = |view: &ClusterView, level: &str| {
+            view.quorum_rule(level.parse().unwrap(), &Bucket::new("any"), None)
+        };
+        assert_eq!(rule(&view, "local_quorum"), rule(&view, "quorum"), "the cluster has no zones");
+        view.members.get_mut(&nodes[4]).unwrap().feature_level = FeatureLevel::of_version("0.1.1");
+        assert!(rule(&view, "local_quorum").unwrap_err().message.ends_with("upgrade m4"));
+        assert!(rule(&view, "quorum").is_ok());
     }
 
     #[test]

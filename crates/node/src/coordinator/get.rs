@@ -1,5 +1,6 @@
 //! Coordinates a get: sends the read to every reachable replica, and merges and returns the first R
-//! responses. Later responses are still used for read repair.
+//! responses. Later responses are still used for read repair. A read at a local level is sent only to the
+//! replicas in the coordinator's zone.
 
 use std::sync::Arc;
 
@@ -7,7 +8,7 @@ use bytes::Bytes;
 use chinwag_protocol::session::WireSessionToken;
 use chinwag_protocol::wire::{CausalMetadata, ErrorResponse, GetResponse, RequestOptions, WireSibling};
 use chinwag_storage::{Dot, DotSet, KeyState};
-use chinwag_topology::QuorumRequirement;
+use chinwag_topology::{Quorum, QuorumRequirement};
 use smallvec::smallvec;
 use tokio::time::Instant;
 
@@ -78,29 +79,30 @@ impl Coordinator {
         // Sessions do not use fallbacks, which may lack the stable versions that were pruned from the session
         // token.
         let allow_fallbacks = self.is_sloppy(options) && session.is_none();
-        let plan = location.required_replicas(options.consistency).and_then(|level| {
+        let plan = self.quorum_rule(&view, &location, options).and_then(|rule| {
             if session.as_ref().is_some_and(|it| it.is_local) {
-                return Ok((1, smallvec![self.local_target(&view, &location)?]));
+                let target = self.local_target(&view, &location)?;
+                let quorum = Quorum { replicas: [target.replica].into(), needed: 1 };
+                return Ok((QuorumRequirement::from_iter([quorum]), smallvec![target]));
             }
-            let quorum = view.placement(location.group).read_quorum(level);
-            let mut preference_list = self.preference_list(
-                &view,
-                location.group,
-                allow_fallbacks,
-                &QuorumRequirement::from_iter([quorum.clone()]),
-                |_| true,
-            )?;
-            let fallback_count = preference_list.countable_fallbacks(&quorum);
-            preference_list.primaries.extend_from_slice(&preference_list.fallbacks[..fallback_count]);
-            Ok((quorum.needed, preference_list.primaries))
+            let requirement = view.configuration.read_requirement(location.group, &rule);
+            let mut list =
+                self.preference_list(&view, location.group, allow_fallbacks, &requirement, |_| true)?;
+            for quorum in requirement.quorums() {
+                let count = list.countable_fallbacks(quorum);
+                let fallbacks =
+                    list.fallbacks.iter().filter(|target| quorum.replicas.contains(&target.primary()));
+                list.primaries.extend(fallbacks.take(count).copied());
+            }
+            Ok((requirement, list.primaries))
         });
         match plan {
             Err(error) => responder.reject(&self.outcomes, error),
-            Ok((needed, targets)) => {
+            Ok((requirement, targets)) => {
                 let client = WaitingClient::new(responder, options, allow_fallbacks);
                 let kind = RequestKind::Get(PendingGet::new(
                     client,
-                    needed,
+                    requirement,
                     self.config.repair.read_repair,
                     session,
                 ));

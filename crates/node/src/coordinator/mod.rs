@@ -25,16 +25,17 @@ use std::sync::{Arc, Weak};
 use std::time::Duration;
 
 use bytes::Bytes;
-use chinwag_membership::NodeId;
+use chinwag_membership::{Name, NodeId};
 use chinwag_merkle::ReplicaGroup;
 use chinwag_protocol::codec;
 use chinwag_protocol::wire::{ErrorResponse, GetResponse, RequestOptions};
 use chinwag_storage::{ContextKey, KeyState};
-use chinwag_topology::{QuorumRequirement, QuorumShortfall};
+use chinwag_topology::{Quorum, QuorumRequirement, QuorumRule};
 use parking_lot::Mutex;
 use tokio::sync::{Notify, Semaphore};
 use tokio::time::{Instant, sleep_until};
 
+use crate::cluster::levels::{check_zone_has_replicas, in_zone};
 use crate::cluster::view::{ClusterView, PerReplica, PreferenceList, ReplicaTarget};
 use crate::cluster::wire::{PeerRequest, PeerResponse};
 use crate::cluster::{Feature, PEER_TIMEOUT, Peers, ResponseHandler, RpcError, Topology};
@@ -406,11 +407,31 @@ impl Coordinator {
         let connectable = sloppy.then(connectable).filter(|connectable| shortfall(connectable).is_none());
         let preference_list =
             connectable.unwrap_or_else(|| view.preference_list(group, requirement, sloppy, &is_eligible));
-        if let Some(QuorumShortfall { counted, needed }) = shortfall(&preference_list) {
-            let what = if sloppy { "replicas" } else { "primaries" };
-            return Err(quorum_unavailable(counted, needed, what, view.members.len()));
+        let is_short = |quorum: &&Quorum| preference_list.countable(quorum) < quorum.needed;
+        if let Some(quorum) = requirement.quorums().iter().find(is_short) {
+            check_zone_has_replicas(requirement, self.zone(view))?;
+            let mut what = if sloppy { "replicas" } else { "primaries" }.to_owned();
+            if let Some(&replica) = quorum.replicas.first().filter(|_| requirement.is_per_zone()) {
+                what = format!("{what} {}", in_zone(view.configuration.zone_of(replica)));
+            }
+            let reachable = preference_list.countable(quorum);
+            return Err(quorum_unavailable(reachable, quorum.needed, &what, view.members.len()));
         }
         Ok(preference_list)
+    }
+
+    /// Returns this node's zone, to which the local consistency levels refer.
+    pub(crate) fn zone<'a>(&'a self, view: &'a ClusterView) -> Option<&'a Name> {
+        view.own_zone(self.peers.me, &self.config)
+    }
+
+    fn quorum_rule(
+        &self,
+        view: &ClusterView,
+        location: &KeyLocation,
+        options: RequestOptions,
+    ) -> Result<QuorumRule, ErrorResponse> {
+        view.quorum_rule(options.consistency, &location.bucket, self.zone(view))
     }
 
     /// Returns true if the request may use a sloppy quorum. Fallbacks store hints, so this requires hinted

@@ -9,6 +9,7 @@ use bytes::Bytes;
 use chinwag_membership::NodeId;
 use chinwag_protocol::wire::{ErrorCode, ErrorResponse, PutResponse, RequestOptions};
 use chinwag_storage::{DotSet, KeyState};
+use chinwag_topology::QuorumRule;
 use tokio::time::{Instant, sleep, timeout_at};
 use tracing::Instrument;
 
@@ -19,6 +20,7 @@ use super::session_tokens::check_token_size;
 use super::{Coordinator, deadline, names, quorum_unavailable};
 use crate::buckets::BucketKind;
 use crate::cluster::RpcError;
+use crate::cluster::levels::{check_zone_has_replicas, in_zone};
 use crate::cluster::view::{ClusterView, PerReplica, ReplicaTarget};
 use crate::cluster::wire::ForwardedPut;
 use crate::key_location::KeyLocation;
@@ -99,7 +101,7 @@ impl Coordinator {
         put: &ForwardedPut,
     ) -> Result<(KeyLocation, DotSet), ErrorResponse> {
         let location = view.locate(put.bucket.as_deref(), &put.key)?.reject_register()?;
-        location.required_replicas(put.options.consistency)?;
+        self.quorum_rule(view, &location, put.options)?;
         location.check_value(put.value.as_ref(), self.config.limits.value_bytes)?;
         let context = self.open_context(&location, put)?;
         Ok((location, context))
@@ -146,6 +148,9 @@ impl Coordinator {
     /// previous one certainly did nothing. If no primary accepts the put, the last error is returned;
     /// `last_error` is this node's own. Returns `None` if this node has just learned a new configuration, so
     /// that the put must restart with its remaining time.
+    ///
+    /// A put at a local level is forwarded only within this node's zone, because the primary counts the
+    /// replicas of its own zone.
     async fn forward(
         &self,
         location: &KeyLocation,
@@ -158,7 +163,11 @@ impl Coordinator {
             u32::try_from(deadline.saturating_duration_since(Instant::now()).as_millis()).unwrap_or(u32::MAX)
         };
         let view = peers.view();
-        for primary in peers.primaries_by_responsiveness(&view, location.group) {
+        let zone = self.zone(&view);
+        let is_local = put.options.consistency.is_local() && view.configuration.uses_zones();
+        let mut primaries = peers.primaries_by_responsiveness(&view, location.group, zone);
+        primaries.retain(|&primary| !is_local || view.configuration.zone_of(primary) == zone);
+        for primary in primaries {
             let is_candidate = primary != peers.me && !peers.is_full(primary);
             if !is_candidate || !peers.wait_for_connection(primary, deadline).await {
                 continue;
@@ -189,13 +198,22 @@ impl Coordinator {
                 }
             }
         }
-        Some(Err(last_error.unwrap_or_else(|| {
-            self.with_rejection_reasons(
-                &view,
-                location,
-                quorum_unavailable(0, 1, "owners", view.members.len()),
-            )
-        })))
+        Some(Err(last_error.unwrap_or_else(|| self.no_primary_error(&view, location, is_local))))
+    }
+
+    /// Builds the error for a put that could not be forwarded to any primary, or to any in this node's zone.
+    fn no_primary_error(&self, view: &ClusterView, location: &KeyLocation, is_local: bool) -> ErrorResponse {
+        let mut what = "owners".to_owned();
+        if is_local {
+            let zone = self.zone(view);
+            let requirement =
+                view.configuration.write_requirement(location.group, &QuorumRule::OneIn(zone.cloned()));
+            if let Err(error) = check_zone_has_replicas(&requirement, zone) {
+                return error;
+            }
+            what = format!("primaries {}", in_zone(zone));
+        }
+        self.with_rejection_reasons(view, location, quorum_unavailable(0, 1, &what, view.members.len()))
     }
 
     /// Appends to a put's error the reasons of the primaries that reject writes.
@@ -249,7 +267,7 @@ impl Coordinator {
         options: RequestOptions,
     ) -> Result<(WriteQuorum, PerReplica<ReplicaTarget>), ErrorResponse> {
         let requirement =
-            view.placement(location.group).write_quorums(location.required_replicas(options.consistency)?);
+            view.configuration.write_requirement(location.group, &self.quorum_rule(view, location, options)?);
         let preference_list =
             self.preference_list(view, location.group, self.is_sloppy(options), &requirement, |node| {
                 self.accepts_writes(node)

@@ -6,14 +6,13 @@
 use std::sync::Arc;
 
 use chinwag_membership::NodeId;
-use chinwag_merkle::ReplicaGroup;
 use chinwag_protocol::staleness::Staleness;
 use chinwag_storage::{DotSet, HlcTimestamp, KeyState};
-use chinwag_topology::{QuorumRequirement, QuorumShortfall};
+use chinwag_topology::{Quorum, QuorumRequirement, QuorumShortfall};
 use smallvec::SmallVec;
 
 use super::error::ReplicaError;
-use crate::cluster::view::{ClusterView, PerReplica, PreferenceList, ReplicaTarget, count_in_quorum};
+use crate::cluster::view::{PerReplica, PreferenceList, ReplicaTarget, count_in_quorum};
 
 /// One replica's result for a read or write.
 #[derive(Debug)]
@@ -30,7 +29,7 @@ pub(super) struct WriteQuorum {
     /// The fallbacks that have stored the write as a hint.
     fallbacks: Vec<ReplicaTarget>,
     /// The quorum of the current primaries and, during a move, that of the old primaries (a joint quorum).
-    requirement: QuorumRequirement,
+    pub(super) requirement: QuorumRequirement,
     /// For each quorum of the requirement, the number of fallbacks that may count towards it.
     allowed_fallbacks: SmallVec<[usize; 2]>,
     /// The primaries known to have missed the write, with no fallback storing it for them.
@@ -99,6 +98,8 @@ impl WriteQuorum {
 /// The read quorum of one get: collects and merges the replicas' states.
 #[derive(Debug, Default)]
 pub(super) struct ReadQuorum {
+    /// The quorums that the responses must reach. No replica is in two of them.
+    pub(super) requirement: QuorumRequirement,
     /// The merged clocks of replicas that have no record of the key. They prove deletes whose tombstones were
     /// purged. Used for the response, never for read repair.
     superseded: Option<Arc<KeyState>>,
@@ -116,6 +117,10 @@ pub(super) struct ReadQuorum {
 }
 
 impl ReadQuorum {
+    pub(super) fn new(requirement: QuorumRequirement) -> Self {
+        Self { requirement, ..Self::default() }
+    }
+
     /// Returns the merged state of the replicas that have a record of the key. Read repair writes this state.
     /// `max_timestamp` is the highest timestamp that a correct clock can have issued by now.
     pub(super) fn merged(&self, max_timestamp: Option<HlcTimestamp>) -> Arc<KeyState> {
@@ -176,14 +181,14 @@ impl ReadQuorum {
         self.responses.iter().map(|(target, _)| target.replica)
     }
 
-    /// Returns the primaries that have not responded.
-    pub(super) fn missed(&self, view: &ClusterView, group: ReplicaGroup) -> Vec<NodeId> {
-        view.placement(group)
-            .read_replicas()
-            .iter()
-            .copied()
-            .filter(|&primary| !self.replicas().any(|responder| responder == primary))
-            .collect()
+    /// Returns the primaries whose responses count.
+    pub(super) fn primaries(&self) -> impl Iterator<Item = NodeId> {
+        self.requirement.quorums().iter().flat_map(|quorum| quorum.replicas.iter().copied())
+    }
+
+    /// Returns the primaries whose responses count and that have not responded.
+    pub(super) fn missed(&self) -> Vec<NodeId> {
+        self.primaries().filter(|&primary| !self.replicas().any(|responder| responder == primary)).collect()
     }
 
     /// Returns true if only fallbacks have responded. They cannot know of values written before the primaries
@@ -222,10 +227,11 @@ impl ReadQuorum {
         self.incomplete.push((primary, state));
     }
 
-    /// Returns true if the responses would reach `needed` once the incomplete primaries have finished
+    /// Returns true if the responses would be enough once the incomplete primaries have finished
     /// streaming.
-    pub(super) fn will_count(&self, needed: usize) -> bool {
-        self.counted() + self.incomplete.len() >= needed
+    pub(super) fn will_be_reached(&self) -> bool {
+        let incomplete = || self.incomplete.iter().map(|(primary, _)| *primary);
+        self.requirement.shortfall(|_, quorum| self.counted(quorum) + quorum.count(incomplete())).is_none()
     }
 
     /// Counts the incomplete primaries as if each were its own fallback.
@@ -238,16 +244,19 @@ impl ReadQuorum {
         }
     }
 
-    /// Returns the number of responses that count towards the consistency level.
-    pub(super) fn counted(&self) -> usize {
-        self.responses.len()
+    /// Returns the shortfall of a quorum that has not been reached, or `None` once all quorums are reached.
+    pub(super) fn shortfall(&self) -> Option<QuorumShortfall> {
+        self.requirement.shortfall(|_, quorum| self.counted(quorum))
+    }
+
+    fn counted(&self, quorum: &Quorum) -> usize {
+        quorum.count(self.responses.iter().map(|(target, _)| target.primary()))
     }
 }
 
 #[cfg(test)]
 mod tests {
     use chinwag_storage::{Actor, Content, Dot};
-    use chinwag_topology::Quorum;
 
     use super::*;
 
@@ -361,7 +370,7 @@ mod tests {
     fn failure_does_not_count_towards_the_read_quorum() {
         let mut read_quorum = read_quorum_after([(fallback(4, 1), state(1, b"a"))]);
         read_quorum.record(failed(primary(1)));
-        assert_eq!((read_quorum.counted(), read_quorum.failed.len()), (1, 1));
+        assert_eq!((read_quorum.counted(&quorum([1, 2, 3], 2)), read_quorum.failed.len()), (1, 1));
         assert!(read_quorum.has_only_fallbacks());
     }
 }

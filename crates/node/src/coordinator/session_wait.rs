@@ -48,7 +48,7 @@ impl Coordinator {
         };
         let Some((_, missing)) = &read.waiting else { return };
         let partition = location.group.partition;
-        let unresponsive = read_quorum.missed(view, location.group);
+        let unresponsive = read_quorum.missed();
         let pause = PAUSE_MAX.min(PAUSE_FIRST.saturating_mul(2u32.saturating_pow(read.attempts)));
         read.attempts += 1;
         read.wait_permit =
@@ -84,19 +84,14 @@ impl Coordinator {
                 }
                 let mut message =
                     format!("the session needs {} of partition {partition}", missing.describe());
-                for primary in view
-                    .placement(location.group)
-                    .read_replicas()
-                    .iter()
-                    .filter(|&&node| !read.is_local || node == self.peers.me)
-                {
-                    let failed = read_quorum.failed.iter().find(|(node, _)| node == primary);
+                for primary in read_quorum.primaries() {
+                    let failed = read_quorum.failed.iter().find(|(node, _)| *node == primary);
                     let reason = match failed {
                         Some((_, error)) => &error.to_string(),
-                        None if unresponsive.contains(primary) => "it cannot be reached",
+                        None if unresponsive.contains(&primary) => "it cannot be reached",
                         None => "it is behind",
                     };
-                    message += &format!("; {}: {reason}", view.name(*primary));
+                    message += &format!("; {}: {reason}", view.name(primary));
                 }
                 ErrorResponse::new(ErrorCode::DependencyNotMet, message)
             }

@@ -11,16 +11,16 @@ use chinwag_merkle::ReplicaGroup;
 use chinwag_protocol::listing::{Coverage, PAGE_KEYS_MAX};
 use chinwag_protocol::wire::{Consistency, ErrorResponse};
 use chinwag_storage::{BucketId, ReadError};
-use chinwag_topology::{EpochTag, Placement};
+use chinwag_topology::{EpochTag, Placement, QuorumRule};
 use futures_util::future::join_all;
 use tokio::time::timeout;
 
 use super::NodeService;
 use crate::buckets::{Bucket, BucketKind};
 use crate::cluster::RpcError;
+use crate::cluster::levels::in_zone;
 use crate::cluster::view::ClusterView;
 use crate::cluster::wire::{PeerResponse, ScanRequest, ScanResponse};
-use crate::key_location::required_replicas;
 use crate::replica::DurabilityError;
 
 /// The reason why a primary contributed nothing to a coverage query.
@@ -45,8 +45,8 @@ pub(super) enum ScanError {
 pub(super) struct CoverageResult {
     view: Arc<ClusterView>,
     pub(super) bucket: Arc<Bucket>,
-    /// The number of responses required for each partition.
-    required: usize,
+    /// The responses required for each partition.
+    rule: QuorumRule,
     /// Each primary's response, with the partitions of which its replica is incomplete.
     pub(super) responses: BTreeMap<NodeId, Result<(ScanResponse, Vec<u16>), ScanError>>,
 }
@@ -75,8 +75,12 @@ impl CoverageResult {
     pub(super) fn shortfall(&self, only: Option<u16>) -> Option<String> {
         let short = placements(&self.view, &self.bucket).filter(|&(group, placement)| {
             only.is_none_or(|partition| partition == group.partition)
-                && self.counted_replicas_of(group, placement).count()
-                    < placement.read_quorum(self.required).needed
+                && self
+                    .view
+                    .configuration
+                    .read_requirement(group, &self.rule)
+                    .shortfall(|_, quorum| quorum.count(self.counted_replicas_of(group, placement)))
+                    .is_some()
         });
         let reasons = self.responses.iter().filter_map(|(&primary, response)| match response {
             Ok((_, incomplete)) if incomplete.is_empty() => None,
@@ -85,9 +89,16 @@ impl CoverageResult {
         });
         let count = short.count();
         (count > 0).then(|| {
+            let required = match &self.rule {
+                QuorumRule::Count(count) => format!("{count} of the replicas"),
+                QuorumRule::OneIn(zone) => format!("one replica {}", in_zone(zone.as_ref())),
+                QuorumRule::MajorityIn(zone) => {
+                    format!("a majority of the replicas {}", in_zone(zone.as_ref()))
+                }
+                QuorumRule::MajorityInEachZone => "a majority of the replicas in each zone".to_owned(),
+            };
             format!(
-                "{} of the owners must answer, and fewer did for {count} of the partitions{}",
-                self.required,
+                "{required} must answer, and fewer did for {count} of the partitions{}",
                 String::from_iter(reasons)
             )
         })
@@ -104,7 +115,7 @@ pub(super) fn placements<'a>(
 }
 
 impl NodeService {
-    /// Runs a scan on every read replica of the bucket.
+    /// Runs a scan on every read replica of the bucket that counts towards the consistency level.
     pub(super) async fn coverage_query(
         &self,
         coverage: &Coverage,
@@ -114,26 +125,19 @@ impl NodeService {
         let bucket = view.buckets()?.bucket(coverage.bucket.as_deref())?.clone();
         let consistency =
             if bucket.kind.has_registers() { Consistency::Quorum } else { coverage.consistency };
-        let required = required_replicas(
-            consistency,
-            bucket.replication_factor(self.config.parameters.n).get(),
-            &bucket.name,
-        )?;
-        let primaries: BTreeSet<NodeId> = placements(&view, &bucket)
-            .flat_map(|(_, placement)| placement.read_replicas().iter().copied())
-            .collect();
+        let rule = view.quorum_rule(consistency, &bucket, self.coordinator.zone(&view))?;
+        let mut primaries = BTreeSet::<NodeId>::new();
+        for (group, _) in placements(&view, &bucket) {
+            let requirement = view.configuration.read_requirement(group, &rule);
+            primaries.extend(requirement.quorums().iter().flat_map(|quorum| quorum.replicas.iter()));
+        }
         let scan_timeout = Duration::from_millis(coverage.timeout_ms.into());
         let scans = primaries
             .iter()
             .map(|&primary| timeout(scan_timeout, self.scan_at(&view, primary, &bucket.name, scan(primary))));
         let responses =
             join_all(scans).await.into_iter().map(|result| result.unwrap_or(Err(ScanError::TimedOut)));
-        Ok(CoverageResult {
-            responses: primaries.into_iter().zip(responses).collect(),
-            view,
-            bucket,
-            required,
-        })
+        Ok(CoverageResult { responses: primaries.into_iter().zip(responses).collect(), view, bucket, rule })
     }
 
     async fn scan_at(

@@ -27,7 +27,7 @@ use chinwag_protocol::Role;
 use chinwag_protocol::frame::{Frame, FrameReader, FrameSender};
 use chinwag_protocol::register::OperationId;
 use chinwag_protocol::wire::{
-    ErrorResponse, LocateResponse, MemberInfo, Request, RequestHandler, Response, RingInfo,
+    ErrorResponse, LocateResponse, MemberInfo, Request, RequestHandler, Response, RingInfo, ZoneInfo,
 };
 use chinwag_storage::Store;
 use rand::RngExt;
@@ -244,6 +244,7 @@ impl NodeService {
                     fallbacks: view.fallbacks(location.group).map(|node| view.name(node)).collect(),
                 }))
             }
+            Request::Zones => self.zone_info().map(Response::Zones),
             Request::Ready => self.check_ready().map(|()| Response::Ready),
             Request::List(request) => self.list(request).await.map(Response::List),
             Request::Status => Ok(self.status().await),
@@ -294,6 +295,17 @@ impl NodeService {
         Err(ErrorResponse::unavailable(
             "this member is not admitted, or has not met the voters since its start",
         ))
+    }
+
+    fn zone_info(&self) -> Result<ZoneInfo, ErrorResponse> {
+        let view = self.peers.view();
+        view.check_has_cluster()?;
+        let entry =
+            |node| Some((view.address(node)?, view.configuration.zone_of(node).map(ToString::to_string)));
+        Ok(ZoneInfo {
+            own: self.coordinator.zone(&view).map(ToString::to_string),
+            members: view.configuration.current_members().filter_map(entry).collect(),
+        })
     }
 
     /// Returns the read replicas of every partition of a bucket.

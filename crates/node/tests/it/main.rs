@@ -12,6 +12,7 @@ mod jumbos;
 mod outages;
 mod routing;
 mod support;
+mod zones;
 
 use std::collections::BTreeMap;
 use std::sync::Arc;

@@ -207,6 +207,9 @@ fn to_consistency(level: ConsistencyLevel) -> Consistency {
         ConsistencyLevel::One => Consistency::One,
         ConsistencyLevel::Quorum => Consistency::Quorum,
         ConsistencyLevel::All => Consistency::All,
+        ConsistencyLevel::LocalOne => Consistency::LocalOne,
+        ConsistencyLevel::LocalQuorum => Consistency::LocalQuorum,
+        ConsistencyLevel::EachQuorum => Consistency::EachQuorum,
         ConsistencyLevel::Count(count) => Consistency::Count(count),
     }
 }

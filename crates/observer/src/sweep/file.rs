@@ -216,9 +216,9 @@ impl<'a> SweepParser<'a> {
         configurations.retain(|point| u16::from(point.n) <= point.nodes);
         let with_enough_nodes = configurations.len();
         configurations.retain(|point| {
-            [point.r, point.w]
-                .iter()
-                .all(|level| level.required_responses(point.n.into()) <= usize::from(point.n))
+            [point.r, point.w].iter().all(|level| {
+                level.required_responses(point.n.into()).is_none_or(|count| count <= usize::from(point.n))
+            })
         });
         if configurations.is_empty() {
             return Err(SweepError { line: 1, problem: SweepErrorKind::NoValidCombination });

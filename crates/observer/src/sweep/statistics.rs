@@ -108,7 +108,11 @@ fn group_by<'a>(
 fn choices(swept: &[&str], outcomes: &[&PointResult]) -> Vec<QuorumChoice> {
     let name = |outcome: &PointResult| {
         let point = &outcome.configuration;
-        let [r, w] = [point.r, point.w].map(|level| level.required_responses(point.n.into()));
+        let [r, w] = [point.r, point.w].map(|level| {
+            level
+                .required_responses(point.n.into())
+                .map_or_else(|| level.to_string(), |count| count.to_string())
+        });
         let nodes =
             if swept.contains(&"nodes") { format!(", {} members", point.nodes) } else { String::new() };
         format!("N={} R={r} W={w}{nodes}", point.n)

@@ -140,9 +140,10 @@ pub(super) const HELP_ENTRIES: &[HelpEntry] = &[
     },
     HelpEntry {
         name: "consistency",
-        usage: "consistency [one|quorum|all|NUMBER]",
+        usage: "consistency [LEVEL]",
         summary: "show or choose how many replicas must answer",
-        detail: "It holds for reads and writes from here on. Reads and writes at quorum overlap in a replica.",
+        detail: "The level applies to all later reads and writes. It is one, quorum, all, local_one, local_quorum,\n\
+                 each_quorum, or a number of replicas.",
     },
     HelpEntry {
         name: "session",
@@ -278,7 +279,7 @@ pub(super) fn completions(before_cursor: &str) -> (usize, Vec<&'static str>) {
     let names = || HELP_ENTRIES.iter().map(|entry| entry.name).collect();
     let all: Vec<&'static str> = match front.trim() {
         "" | "help" => names(),
-        "consistency" => vec!["one", "quorum", "all"],
+        "consistency" => vec!["one", "quorum", "all", "local_one", "local_quorum", "each_quorum"],
         "get" => vec!["--local"],
         "put" => vec!["--blind"],
         _ => Vec::new(),

@@ -30,7 +30,8 @@ use crate::cli::request::read_failed;
 /// the worst outcome.
 #[derive(Debug, clap::Args)]
 pub(crate) struct ConsoleCommand {
-    /// Initial consistency level: one, quorum, all, or a number of replicas
+    /// Initial consistency level: one, quorum, all, local_one, local_quorum,
+    /// each_quorum, or a number of replicas
     #[arg(long, value_name = "LEVEL", default_value_t)]
     consistency: Consistency,
 

@@ -8,6 +8,7 @@ use std::time::Duration;
 use chinwag_protocol::staleness::Staleness;
 use chinwag_protocol::wire::ErrorResponse;
 use chinwag_storage::KeyState;
+use chinwag_topology::{QuorumRequirement, QuorumShortfall};
 use tokio::time::Instant;
 
 use super::request::{NextStep, RequestInfo};
@@ -31,8 +32,6 @@ pub(in crate::coordinator) struct PendingGet<A> {
     pub(in crate::coordinator) read_quorum: ReadQuorum,
     /// The session's read state, until the client has its response.
     pub(in crate::coordinator) session: Option<Box<SessionRead>>,
-    /// The number of responses required (R).
-    pub(super) needed: usize,
     /// Whether read repair is enabled.
     read_repair: bool,
     /// The response to a client that waits for the staleness verdict.
@@ -40,18 +39,17 @@ pub(in crate::coordinator) struct PendingGet<A> {
 }
 
 impl<A> PendingGet<A> {
-    /// Creates a get that responds once `needed` replicas have responded.
+    /// Creates a get that responds once `requirement` is met.
     pub(in crate::coordinator) fn new(
         client: WaitingClient<A>,
-        needed: usize,
+        requirement: QuorumRequirement,
         read_repair: bool,
         session: Option<Box<SessionRead>>,
     ) -> Self {
         Self {
             client,
-            read_quorum: ReadQuorum::default(),
+            read_quorum: ReadQuorum::new(requirement),
             session,
-            needed,
             read_repair,
             deferred_response: None,
         }
@@ -107,7 +105,7 @@ impl<A> PendingGet<A> {
         if request.all_responded && !self.client.options.primaries && self.session.is_none() {
             self.read_quorum.count_incomplete();
         }
-        let has_quorum = self.read_quorum.counted() >= self.needed;
+        let has_quorum = self.read_quorum.shortfall().is_none();
         if let Some(responder) = self.client.responder.take_if(|_| has_quorum) {
             let merged = self.read_quorum.merged((context.max_timestamp)(request.location));
             if merged.siblings().is_empty() && self.read_quorum.has_only_fallbacks() {
@@ -164,8 +162,14 @@ impl<A> PendingGet<A> {
     ) -> NextStep {
         let RequestInfo { location, view, contacted, .. } = request;
         if mem::take(&mut self.client.allow_fallbacks) {
-            let missed = self.read_quorum.missed(view, location.group);
-            let fallbacks = view.extra_fallbacks(location.group, &missed, contacted, |_| true);
+            let missed = self.read_quorum.missed();
+            let fallbacks = view.extra_fallbacks(
+                location.group,
+                &self.read_quorum.requirement,
+                &missed,
+                contacted,
+                |_| true,
+            );
             if !fallbacks.is_empty() {
                 return NextStep::ContactFallbacks(fallbacks);
             }
@@ -182,10 +186,9 @@ impl<A> PendingGet<A> {
             .iter()
             .map(|(node, error)| format!("{}: {error}", view.name(*node)))
             .collect();
+        let QuorumShortfall { counted, needed } = self.read_quorum.shortfall().unwrap_or_default();
         ErrorResponse::unknown(format!(
-            "{} of {} replicas answered in time ({})",
-            self.read_quorum.counted(),
-            self.needed,
+            "{counted} of {needed} replicas answered in time ({})",
             failures.join("; ")
         ))
     }

@@ -78,15 +78,17 @@ impl<A> PendingPut<A> {
                 replicas: self.write_quorum.acknowledged().collect(),
             });
         }
-        if !request.all_responded {
-            return NextStep::Wait;
-        }
-        if self.client.is_waiting() {
+        // A put at a local level tries fallbacks, or fails, without waiting for the other zones.
+        let counts = |target| self.is_local(target) || self.write_quorum.requirement.counts(target.primary());
+        if self.client.is_waiting() && !request.awaited().any(counts) {
             let fallbacks = self.choose_fallbacks(request, context);
             if !fallbacks.is_empty() {
                 return NextStep::ContactFallbacks(fallbacks);
             }
             self.client.reject(self.quorum_error(request.view), actions);
+        }
+        if !request.all_responded {
+            return NextStep::Wait;
         }
         // A put that missed its quorum needs hints too, because its version stays on some replicas.
         if self.is_stored_locally() && !self.write_quorum.missed.is_empty() {
@@ -117,7 +119,8 @@ impl<A> PendingPut<A> {
         }
         self.write_quorum.allow_fallbacks();
         let RequestInfo { location, view, contacted, .. } = request;
-        view.extra_fallbacks(location.group, &self.write_quorum.missed, contacted, context.accepts_writes)
+        let WriteQuorum { requirement, missed, .. } = &self.write_quorum;
+        view.extra_fallbacks(location.group, requirement, missed, contacted, context.accepts_writes)
     }
 
     /// Builds the error for a put that too few replicas stored.

@@ -32,6 +32,8 @@ pub(super) struct RequestInfo<'a> {
     pub(super) contacted: &'a [ReplicaTarget],
     /// Whether every contacted replica has responded, failed or timed out.
     pub(super) all_responded: bool,
+    /// A bit mask of the replicas in `contacted` that have not responded.
+    waiting: u64,
 }
 
 /// A handler's decision on how its request continues.
@@ -44,6 +46,15 @@ pub(super) enum NextStep {
 }
 
 impl RequestInfo<'_> {
+    /// Returns the contacted replicas that have not responded.
+    pub(super) fn awaited(&self) -> impl Iterator<Item = ReplicaTarget> {
+        self.contacted
+            .iter()
+            .enumerate()
+            .filter(|(index, _)| self.waiting >> index & 1 == 1)
+            .map(|(_, target)| *target)
+    }
+
     /// Returns the next step of a request that contacts no further replica.
     pub(super) const fn wait_or_finish(&self) -> NextStep {
         if self.all_responded { NextStep::Finish } else { NextStep::Wait }
@@ -146,6 +157,7 @@ impl<A> PendingRequest<A> {
             trace: *trace,
             contacted: &self.contacted,
             all_responded: self.waiting == 0,
+            waiting: self.waiting,
         };
         let next_step = match kind {
             RequestKind::Get(get) => get.advance(&request, context, actions),

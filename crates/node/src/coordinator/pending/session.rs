@@ -16,14 +16,14 @@ impl<A> PendingGet<A> {
         context: &CoordinatorContext<'_>,
         actions: &mut CoordinatorActions<A>,
     ) -> bool {
-        let Self { client, read_quorum, needed, session: Some(read), .. } = self else { return false };
+        let Self { client, read_quorum, session: Some(read), .. } = self else { return false };
         if !client.is_waiting() {
             return false;
         }
-        if !read_quorum.will_count(*needed) {
+        if !read_quorum.will_be_reached() {
             return read.waiting.is_some();
         }
-        let missing = if read_quorum.counted() < *needed {
+        let missing = if read_quorum.shortfall().is_some() {
             Ok(Some(MissingDependencies::default()))
         } else {
             let max_timestamp = (context.max_timestamp)(request.location);

@@ -5,6 +5,7 @@ use std::time::Duration;
 
 use chinwag_protocol::wire::{Consistency, ErrorCode, MemberState};
 use chinwag_storage::{Actor, Content, Dot, DotSet};
+use chinwag_topology::{Quorum, QuorumRequirement, QuorumRule};
 use proptest::prelude::*;
 
 use super::*;
@@ -21,6 +22,10 @@ const OPTIONS: RequestOptions = RequestOptions {
     trace: None,
     staleness: false,
 };
+
+fn any_replicas(view: &ClusterView, needed: usize) -> QuorumRequirement {
+    view.configuration.read_requirement(GROUP, &QuorumRule::Count(needed))
+}
 
 /// One request and the actions that it has produced.
 struct Fixture {
@@ -66,15 +71,18 @@ impl Fixture {
 
     fn get(needed: usize) -> Self {
         let client = WaitingClient { responder: Some(()), options: OPTIONS, allow_fallbacks: true };
-        Self::begin(|_| RequestKind::Get(PendingGet::new(client, needed, true, None)))
+        Self::begin(|view| RequestKind::Get(PendingGet::new(client, any_replicas(view, needed), true, None)))
     }
 
     fn put(needed: usize) -> Self {
+        Self::put_with(|view| view.placement(GROUP).write_quorums(needed))
+    }
+
+    fn put_with(requirement: impl Fn(&ClusterView) -> QuorumRequirement) -> Self {
         let client = WaitingClient { responder: Some(()), options: OPTIONS, allow_fallbacks: true };
         let written = WrittenVersion { dot: (1, 1), context: Bytes::new(), session: Bytes::new() };
         Self::begin(|view| {
-            let write_quorum =
-                WriteQuorum::new(view.placement(GROUP).write_quorums(needed), &PreferenceList::default());
+            let write_quorum = WriteQuorum::new(requirement(view), &PreferenceList::default());
             RequestKind::Put(PendingPut {
                 client,
                 write_quorum,
@@ -182,7 +190,9 @@ async fn late_responses_determine_staleness_without_changing_the_result() {
             options: RequestOptions { staleness: true, ..OPTIONS },
             allow_fallbacks: true,
         };
-        let mut get = Fixture::begin(|_| RequestKind::Get(PendingGet::new(client, 1, false, None)));
+        let mut get = Fixture::begin(|view| {
+            RequestKind::Get(PendingGet::new(client, any_replicas(view, 1), false, None))
+        });
         get.respond(0, holds(2));
         tokio::time::advance(Duration::from_millis(10)).await;
         (1..).zip(late).for_each(|(index, response)| get.respond(index, response));
@@ -348,7 +358,7 @@ fn no_request_starts_after_close() {
     get.respond(0, Ok(ReplicaResponse::State(state(1))));
     assert!(get.take_actions().is_empty());
     let client = WaitingClient { responder: Some(()), options: OPTIONS, allow_fallbacks: false };
-    let kind = RequestKind::Get(PendingGet::new(client, 1, false, None));
+    let kind = RequestKind::Get(PendingGet::new(client, any_replicas(&get.view, 1), false, None));
     let location = get.view.locate(None, &Bytes::from_static(b"key")).unwrap();
     let request =
         CoordinatedRequest { location, view: get.view.clone(), trace: None, deadline: get.begun, kind };
@@ -395,4 +405,20 @@ proptest! {
         }
         prop_assert_eq!(client_responses, 1);
     }
+}
+
+#[test]
+fn put_tries_fallbacks_without_waiting_for_replicas_that_do_not_count() {
+    let mut put = Fixture::put_with(|view| {
+        let local = Quorum { replicas: view.primaries(GROUP).take(2).collect(), needed: 2 };
+        QuorumRequirement::from_iter([local, view.placement(GROUP).read_quorum(0)])
+    });
+    put.respond(0, Ok(ReplicaResponse::Stored));
+    put.respond(1, Err("the disk failed"));
+    put.respond(3, Ok(ReplicaResponse::Stored));
+    assert!(matches!(put.actions.last(), Some(CoordinatorAction::RespondToPut { .. })));
+    put.expire();
+    assert!(
+        matches!(put.actions.last(), Some(CoordinatorAction::StoreHints { missed, .. }) if *missed == [put.members[2]])
+    );
 }

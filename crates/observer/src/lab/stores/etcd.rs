@@ -49,7 +49,11 @@ pub(super) fn check_level(kind: OperationKind, level: ConsistencyLevel) -> Resul
     };
     match level {
         ConsistencyLevel::One | ConsistencyLevel::Quorum => Ok(()),
-        ConsistencyLevel::All | ConsistencyLevel::Count(_) => {
+        ConsistencyLevel::All
+        | ConsistencyLevel::Count(_)
+        | ConsistencyLevel::LocalOne
+        | ConsistencyLevel::LocalQuorum
+        | ConsistencyLevel::EachQuorum => {
             Err(ExternalStoreError::UnsupportedLevel { store: "etcd", kind, level, instead })
         }
     }

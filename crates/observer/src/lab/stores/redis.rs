@@ -64,10 +64,13 @@ pub(super) fn check_level(
         |instead| Err(ExternalStoreError::UnsupportedLevel { store: "redis", kind, level, instead });
     match (kind, level) {
         (_, ConsistencyLevel::One | ConsistencyLevel::Quorum) => Ok(()),
+        _ if level.is_zone_aware() => unsupported("Redis has no zones; use `one` or `quorum`"),
         (OperationKind::Get, _) => unsupported(
             "one member answers a read, that of its session (`one`) or the primary (`quorum`); --write-level is for writes",
         ),
-        _ if level.required_responses(node_count) > node_count => unsupported("there are fewer members"),
+        _ if level.required_responses(node_count) > Some(node_count) => {
+            unsupported("there are fewer members")
+        }
         _ => Ok(()),
     }
 }
@@ -253,7 +256,7 @@ impl Target for RedisClient {
                 write.cmd("DEL").arg(&key).ignore().cmd("EXEC").ignore()
             }
         };
-        let replicas = operation.level.required_responses(self.node_count) - 1;
+        let replicas = operation.level.required_responses(self.node_count).unwrap_or(self.node_count) - 1;
         if replicas > 0 {
             // A timeout of 0 waits indefinitely, so only the client's timeout applies.
             write.cmd("WAIT").arg(replicas).arg(0).ignore();

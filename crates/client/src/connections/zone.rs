@@ -1,0 +1,156 @@
+//! The client's zone, and its connection to a node of that zone for requests at a local consistency level.
+//!
+//! The zone is fixed once it is known. If the client failed over to another zone, a local read could miss
+//! the client's own local write.
+//!
+//! Nodes before version 0.2.0 close a connection on which they receive [`Request::Zones`]. A client therefore
+//! sends that request only after it was given a zone or has used a local level.
+
+use std::net::SocketAddr;
+use std::sync::Arc;
+
+use chinwag_protocol::codec;
+use chinwag_protocol::frame::Caller;
+use chinwag_protocol::wire::{Request, Response, ZoneInfo};
+use tokio::time::{Instant, timeout_at};
+
+use super::{ConnectionManager, NodeConnection};
+use crate::client::RequestError;
+use crate::happy_eyeballs::first_success;
+
+/// A client's knowledge of its zone.
+#[derive(Debug, Default)]
+pub(super) struct ClientZone {
+    /// The zone's name. `None` while the zone is unknown, and in a cluster without zones.
+    pub(super) name: Option<String>,
+    /// The addresses of the zone's members.
+    pub(super) addresses: Vec<SocketAddr>,
+    /// The node of the zone that serves the requests that are not routed by key.
+    pub(super) contact: Option<Arc<NodeConnection>>,
+}
+
+impl ClientZone {
+    /// Updates the addresses of the zone's members, and drops a contact that is now in another zone.
+    pub(super) fn refresh(&mut self, zones: ZoneInfo) {
+        self.addresses.clear();
+        for (address, zone) in zones.members {
+            if zone == self.name {
+                self.addresses.push(address);
+            } else {
+                self.contact.take_if(|contact| contact.address == address);
+            }
+        }
+    }
+
+    /// Drops the contact if `failed` belongs to it, so that the zone's other members are tried first.
+    pub(super) fn rotate_contact(&mut self, failed: &Caller) {
+        if let Some(contact) = self.contact.take_if(|contact| contact.caller.is_same(failed)) {
+            self.addresses.sort_by_key(|&address| address == contact.address);
+        }
+    }
+
+    pub(super) fn is_in_use(&self) -> bool {
+        self.name.is_some() || !self.addresses.is_empty()
+    }
+
+    pub(super) fn open_contact(&self) -> Option<Arc<NodeConnection>> {
+        self.contact.clone().filter(|node| !node.caller.is_closed())
+    }
+}
+
+impl ConnectionManager {
+    pub(crate) fn set_zone(&self, name: String) {
+        *self.zone.lock() = ClientZone { name: Some(name), ..ClientZone::default() };
+        self.mark_rings_stale();
+    }
+
+    /// Returns true if only a node of the client's zone may coordinate `request`. A client that does not
+    /// route by key has a zone only if it was given one.
+    pub(crate) fn must_stay_in_zone(&self, request: &Request) -> bool {
+        let consistency = match request {
+            Request::Get { options, local: false, .. } | Request::Put { options, .. } => options.consistency,
+            Request::List(list) => list.coverage.consistency,
+            Request::Changes(changes) => changes.coverage.consistency,
+            _ => return false,
+        };
+        consistency.is_local() && (self.replicas.is_some() || self.zone.lock().is_in_use())
+    }
+
+    /// Returns true if `node` is known to be in the client's zone.
+    pub(crate) fn is_in_zone(&self, node: &NodeConnection) -> bool {
+        self.zone.lock().addresses.contains(&node.address)
+    }
+
+    /// Returns a connection to a node of the client's zone.
+    pub(crate) async fn zone_contact(
+        self: &Arc<Self>,
+        deadline: Instant,
+    ) -> Result<Arc<NodeConnection>, RequestError> {
+        if let Some(contact) = self.zone.lock().open_contact() {
+            return Ok(contact);
+        }
+        // Boxed because this future is large, and would otherwise be part of every request's future.
+        let connected = timeout_at(deadline, Box::pin(self.connect_to_zone(deadline))).await;
+        connected.unwrap_or_else(|_elapsed| Err(self.zone_unreachable()))
+    }
+
+    async fn connect_to_zone(
+        self: &Arc<Self>,
+        deadline: Instant,
+    ) -> Result<Arc<NodeConnection>, RequestError> {
+        let _connecting = self.connecting_to_zone.lock().await;
+        if let Some(contact) = self.zone.lock().open_contact() {
+            return Ok(contact);
+        }
+        // The known members come first, because the contact node may be behind a network partition.
+        if let Some(member) = self.connect_to_zone_member(deadline).await {
+            return Ok(member);
+        }
+        let contact = self.contact(deadline).await;
+        let contact = contact.map_err(|(address, reason)| RequestError::Connect { address, reason })?;
+        if self.adopt_if_in_zone(&contact).await? {
+            return Ok(contact);
+        }
+        self.connect_to_zone_member(deadline).await.ok_or_else(|| self.zone_unreachable())
+    }
+
+    async fn connect_to_zone_member(self: &Arc<Self>, deadline: Instant) -> Option<Arc<NodeConnection>> {
+        let addresses = self.zone.lock().addresses.clone();
+        let attempts = addresses.into_iter().map(|address| self.clone().connect(address, deadline));
+        let (_, (member, driver)) = first_success(attempts).await.ok()?;
+        tokio::spawn(driver);
+        self.adopt_if_in_zone(&member).await.ok()?.then_some(member)
+    }
+
+    /// Requests the zones from `node`. If the node is in the client's zone, makes it the zone's contact and
+    /// returns true. A client without a zone adopts the node's zone.
+    async fn adopt_if_in_zone(&self, node: &Arc<NodeConnection>) -> Result<bool, RequestError> {
+        let response = node.caller.request(&Request::Zones).await;
+        match response.ok().and_then(|bytes| codec::decode(&bytes).ok()) {
+            Some(Response::Zones(zones)) => {
+                let mut zone = self.zone.lock();
+                zone.name = zone.name.take().or_else(|| zones.own.clone());
+                let is_in_zone = zones.own == zone.name;
+                zone.refresh(zones);
+                zone.contact = is_in_zone.then(|| node.clone());
+                Ok(is_in_zone)
+            }
+            Some(Response::Error(error)) => Err(error.into()),
+            _ => {
+                self.rotate_contact(&node.caller);
+                Err(RequestError::Unavailable(format!(
+                    "{} did not report its zone: check that the node is running chinwag 0.2.0 or later",
+                    node.address
+                )))
+            }
+        }
+    }
+
+    fn zone_unreachable(&self) -> RequestError {
+        let name = self.zone.lock().name.clone();
+        let zone = name.map_or_else(|| "the client's zone".to_owned(), |name| format!("zone {name}"));
+        RequestError::Unavailable(format!(
+            "no node of {zone} can be reached: check the zones with `chinwag status`, or use a level that is not local"
+        ))
+    }
+}

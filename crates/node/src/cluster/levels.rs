@@ -1,0 +1,77 @@
+//! Translates a request's consistency level to the quorum rule that this node applies as its coordinator.
+
+use chinwag_membership::{Name, NodeId};
+use chinwag_protocol::wire::{Consistency, ErrorResponse};
+use chinwag_topology::{QuorumRequirement, QuorumRule};
+
+use super::Feature;
+use super::view::ClusterView;
+use crate::buckets::Bucket;
+use crate::config::Config;
+
+impl ClusterView {
+    /// Returns the zone of this node, whose id is `me`. A node that waits to join is in the zone that it was
+    /// started with.
+    pub(crate) fn own_zone<'a>(&'a self, me: NodeId, config: &'a Config) -> Option<&'a Name> {
+        if self.configuration.is_current_member(me) {
+            self.configuration.zone_of(me)
+        } else {
+            config.placement.zone.as_ref().filter(|_| self.configuration.uses_zones())
+        }
+    }
+
+    /// Returns the rule for a request to `bucket` that a node in `zone` coordinates. Fails if `consistency`
+    /// exceeds the replication factor, or if a member runs a release that lacks the level.
+    pub(crate) fn quorum_rule(
+        &self,
+        consistency: Consistency,
+        bucket: &Bucket,
+        zone: Option<&Name>,
+    ) -> Result<QuorumRule, ErrorResponse> {
+        let zone_rule = match consistency {
+            Consistency::LocalOne => Some(QuorumRule::OneIn(zone.cloned())),
+            Consistency::LocalQuorum => Some(QuorumRule::MajorityIn(zone.cloned())),
+            Consistency::EachQuorum => Some(QuorumRule::MajorityInEachZone),
+            Consistency::One | Consistency::Quorum | Consistency::All | Consistency::Count(_) => None,
+        };
+        if let Some(rule) = zone_rule {
+            let mut members = self.configuration.current_members();
+            if let Some(outdated) = members.find(|&node| !self.supports(node, Feature::ZoneLevels)) {
+                return Err(ErrorResponse::unavailable(format!(
+                    "consistency {consistency} needs chinwag 0.2.0 or later on all members: upgrade {}",
+                    self.name(outdated)
+                )));
+            }
+            if self.configuration.uses_zones() {
+                return Ok(rule);
+            }
+        }
+        let n = bucket.replication_factor(self.configuration.parameters().n).get();
+        consistency.needed(n).map(|needed| QuorumRule::Count(needed.into())).ok_or_else(|| {
+            ErrorResponse::invalid(format!(
+                "consistency {consistency} asks for more replicas than there are: keys have N = {n} in the bucket {}",
+                bucket.name
+            ))
+        })
+    }
+}
+
+/// Fails if `requirement` needs replicas in the coordinator's `zone`, and the zone has none.
+pub(crate) fn check_zone_has_replicas(
+    requirement: &QuorumRequirement,
+    zone: Option<&Name>,
+) -> Result<(), ErrorResponse> {
+    if requirement.is_per_zone() && requirement.quorums().iter().any(|quorum| quorum.replicas.is_empty()) {
+        return Err(ErrorResponse::unavailable(format!(
+            "the key has no replica {}, or a rebalance is moving the key there or away: use a level that is not \
+             local, or a bucket whose N is at least the number of zones",
+            in_zone(zone)
+        )));
+    }
+    Ok(())
+}
+
+/// Returns the phrase that names `zone` in an error message.
+pub(crate) fn in_zone(zone: Option<&Name>) -> String {
+    zone.map_or_else(|| "among the members without a zone".to_owned(), |zone| format!("in zone {zone}"))
+}
