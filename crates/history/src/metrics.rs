@@ -29,6 +29,7 @@ use crate::compact::{CompactHistory, CompactOperation};
 use crate::history::{ConsistencyLevel, Operation};
 use serde::{Deserialize, Serialize};
 
+mod batches;
 mod block_bootstrap;
 mod chain;
 mod coordinators;
@@ -43,10 +44,11 @@ mod visibility;
 mod write_set;
 mod writers;
 
+pub use batches::{LatencyIntervals, QuantileInterval, batch_critical_value, batch_design_effect};
 pub use block_bootstrap::{BlockedTrials, BootstrapBlock, BootstrapInterval, RateEstimate};
 use coordinators::{CoordinatorAccumulators, NodePairAccumulator};
 pub use coordinators::{CoordinatorMetrics, NodePairStaleness};
-pub use interval::{Rate, wilson};
+pub use interval::{Rate, score_interval, wilson};
 use interval::{isotonic, mean_interval};
 pub use latency::{LatencyDistribution, LatencyQuantile, OperationLatencies, latencies};
 use latency::{response_time_ns, service_time_ns};
@@ -105,6 +107,9 @@ pub struct HistoryMetrics {
     pub service_time: OperationLatencies,
     /// The metrics of each node that clients sent an operation to.
     pub members: Vec<CoordinatorMetrics>,
+    /// Intervals of response time that allow for correlation, for comparisons between runs.
+    #[serde(default)]
+    pub latency_intervals: LatencyIntervals,
 }
 
 /// The metrics of one consistency level.
@@ -229,6 +234,7 @@ pub fn measure(history: &CompactHistory, settings: &MetricsSettings) -> HistoryM
         .map(|(level, accumulator)| accumulator.metrics(level, history, bucket_ns, settings.timeout_ns))
         .collect();
 
+    let latency = OperationLatencies::compute(history, &entry_indexes, settings.timeout_ns, response_time_ns);
     HistoryMetrics {
         duration_ms: millis(end_ns),
         operations: levels.iter().map(|level| level.operations).sum(),
@@ -237,13 +243,14 @@ pub fn measure(history: &CompactHistory, settings: &MetricsSettings) -> HistoryM
         stale: stale.estimate(BOOTSTRAP_SEED),
         bucket_ms: millis(bucket_ns),
         levels,
-        latency: OperationLatencies::compute(history, &entry_indexes, settings.timeout_ns, response_time_ns),
         service_time: OperationLatencies::compute(
             history,
             &entry_indexes,
             settings.timeout_ns,
             service_time_ns,
         ),
+        latency_intervals: LatencyIntervals::new(latencies(history, from_ns, settings.timeout_ns), &latency),
+        latency,
         members: nodes.metrics(history, bucket_ns, settings.timeout_ns),
     }
 }

@@ -6,9 +6,10 @@
 //! simulated cluster and records a [`history`], which `chinwag-history` checks. [`failure_detection`]
 //! evaluates the failure detector. [`summary`] collects all results in one serializable record, which
 //! [`table`] and [`report`] render for people and [`formats`] exports to other programs. [`sweep`] and
-//! [`advise`] make many runs and compare them.
+//! [`advise`] make many runs, and [`compare`] tests the differences between runs.
 
 pub mod advise;
+pub mod compare;
 pub mod failure_detection;
 pub mod formats;
 pub mod lab;

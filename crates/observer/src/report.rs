@@ -1,13 +1,16 @@
-//! The HTML report: a summary as one self-contained page, with inline SVG, no scripts and no external URLs.
-//! It displays the summary's numbers and computes only confidence intervals itself.
+//! The HTML reports of runs, comparisons and sweeps. Each is one self-contained page that embeds its data and
+//! its charting library, and loads nothing.
 
 use crate::history::DataModel;
 use crate::invariants::InvariantViolation;
-use crate::metrics::Rate;
+use crate::metrics::{LevelMetrics, Rate};
 use crate::summary::RunSummary;
 use crate::table::load;
 use crate::text::{interval, milliseconds, percent};
 
+mod chart;
+mod comparison;
+mod distributions;
 mod figures;
 mod over_time;
 mod page;
@@ -18,6 +21,7 @@ mod space_time;
 mod sweep;
 mod timeline;
 
+pub use comparison::comparison_report;
 pub use sweep::{SweepInfo, sweep_report};
 
 use page::{escape, figure, group_digits, page, table, typeset};
@@ -28,7 +32,11 @@ const MAX_LISTED: usize = 200;
 /// Renders the summary as the contents of `report.html`.
 #[must_use]
 pub fn report(summary: &RunSummary) -> String {
-    let title = summary.scenario.as_deref().unwrap_or("Experiment");
+    let scenario = summary.scenario.as_deref().unwrap_or("Experiment");
+    let title = match summary.treatment.as_str() {
+        "" => scenario.to_owned(),
+        treatment => format!("{scenario}: {treatment}"),
+    };
     // If the load generator was the bottleneck, the reader must learn that before reading any results.
     let (load_warning, load_footnote) = match summary.load.bottleneck() {
         Some(_) => (load_section(summary), String::new()),
@@ -52,13 +60,13 @@ pub fn report(summary: &RunSummary) -> String {
         reproduce::command(summary),
         reproduce::definitions(),
     ];
-    let footer = "Everything on this page is in <code>summary.json</code> beside it.";
-    page("Staleness report", title, &facts(summary), &sections.concat(), &summary.program, footer)
+    let footer = "The data is in the run's <code>summary.json</code>.";
+    page("Staleness report", &title, &facts(summary), &sections.concat(), &summary.program, footer)
 }
 
 fn facts(summary: &RunSummary) -> String {
     let configured = |name: &str| summary.configuration.get(name).and_then(serde_json::Value::as_u64);
-    let on = configured("members").map_or_else(String::new, |members| format!(" on {members} members"));
+    let on = configured("members").map_or_else(String::new, |members| format!(" on {members} nodes"));
     let n = configured("n").map_or_else(String::new, |n| format!(" · {n} replicas of each key"));
     let seed = summary.seed.map_or_else(|| "no seed".to_owned(), |seed| format!("seed {seed}"));
     format!(
@@ -74,7 +82,7 @@ fn headline(summary: &RunSummary) -> String {
         Some(rate) => format!("{} of reads were stale", percent(Some(rate))),
         None => "No read was answered".to_owned(),
     };
-    let at_level = summary.levels.iter().map(|level| {
+    let at_level = summary.levels.iter().filter(|_| summary.levels.len() > 1).map(|level| {
         let stale = level.stale.widest();
         let what = format!(
             "stale at <em>{}</em>: {} of {} reads",
@@ -85,18 +93,15 @@ fn headline(summary: &RunSummary) -> String {
         (typeset(&percent(stale.rate)), what)
     });
     let converged = match summary.converged_after_ms {
-        Some(after) => (milliseconds(Some(after)), "from the last heal until all replicas agreed"),
-        None => ("not seen".to_owned(), "all replicas agreeing after the last heal"),
+        Some(after) => (milliseconds(Some(after)), "until all replicas converged, after writes stopped"),
+        None => ("not observed".to_owned(), "convergence of all replicas"),
     };
-    let invariants = match summary.violations.len() {
-        0 => ("held".to_owned(), "every invariant checked"),
-        count => (group_digits(count as u64), "breaches of invariants"),
-    };
+    let invariants = (group_digits(summary.violations.len() as u64), "invariant violations");
     let converged = summary.linearizability.is_none().then_some(converged);
     let rest = [
         invariants,
-        (group_digits(summary.unknown), "operations whose outcome the client never learned"),
-        (group_digits(summary.errors), "operations refused: nothing of them happened"),
+        (group_digits(summary.unknown), "requests with an unknown outcome"),
+        (group_digits(summary.errors), "rejected requests, which had no effect"),
     ];
     let cards =
         at_level.chain(converged.into_iter().chain(rest).map(|(number, what)| (number, what.to_owned())));
@@ -105,8 +110,8 @@ fn headline(summary: &RunSummary) -> String {
             "A read is stale if it missed any write that had been acknowledged before it was sent."
         }
         DataModel::Register => {
-            "The store keeps one value of a key, the last one written (model: register). A read is stale if a write was \
-             acknowledged before the read was sent, and began only after that of what the read returned was over."
+            "The store keeps only the last value of each key (model: register). A read is stale if a newer write had been \
+             acknowledged before the read was sent. A write is newer if it began after the returned write had ended."
         }
     };
     format!(
@@ -120,7 +125,7 @@ fn headline(summary: &RunSummary) -> String {
 fn with_interval(rate: &Rate) -> String {
     let count = group_digits(rate.count);
     let n = group_digits(rate.n);
-    format!("{count} of {n} answered reads, 95 % interval {}", typeset(&interval(rate)))
+    format!("{count} of {n} answered reads (95 % confidence interval: {})", typeset(&interval(rate)))
 }
 
 fn violations(violations: &[InvariantViolation]) -> String {
@@ -139,7 +144,7 @@ fn violations(violations: &[InvariantViolation]) -> String {
         format!("<li>{key}{}{operations}</li>\n", escape(&violation.what))
     };
     format!(
-        "<section class=\"broken\">\n<h2>Invariants broken</h2>\n<ul>\n{}</ul>\n{}</section>\n",
+        "<section class=\"broken\">\n<h2>Invariant violations</h2>\n<ul>\n{}</ul>\n{}</section>\n",
         violations.iter().take(MAX_LISTED).map(item).collect::<String>(),
         and_more(violations.len()),
     )
@@ -148,31 +153,45 @@ fn violations(violations: &[InvariantViolation]) -> String {
 fn and_more(count: usize) -> String {
     match count.checked_sub(MAX_LISTED) {
         None | Some(0) => String::new(),
-        Some(more) => format!("<p>And {more} more, in <code>summary.json</code>.</p>\n"),
+        Some(more) => format!("<p>Another {more} are listed in <code>summary.json</code>.</p>\n"),
     }
 }
 
 /// Renders the section on whether the workload kept to its schedule.
 fn load_section(summary: &RunSummary) -> String {
-    let unsent = format!("{} operations not sent in time", summary.unsent);
+    let unsent = format!("{} scheduled operations were never sent", summary.unsent);
     let lines = [unsent].into_iter().chain(load(&summary.load));
     let lines = lines.map(|line| format!("<li>{}</li>\n", escape(&line)));
     let class = if summary.load.bottleneck().is_some() { " class=\"broken\"" } else { "" };
     format!(
-        "<section{class}>\n<h2>Was the load what was planned?</h2>\n<ul>\n{}</ul>\n</section>\n",
+        "<section{class}>\n<h2>Load generator</h2>\n<ul>\n{}</ul>\n</section>\n",
         lines.collect::<String>()
     )
 }
 
-/// Renders a legend: each level's colour with its sample size from `sample_size`, followed by the meanings of
-/// the `kinds` of mark.
-fn legend(summary: &RunSummary, sample_size: impl Fn(usize) -> u64, kinds: &[(&str, &str)]) -> String {
-    let levels = summary.levels.iter().enumerate().map(|(index, level)| {
-        let n = group_digits(sample_size(index));
-        format!("<li><i class=\"swatch {}\"></i>{} (n = {n})</li>", figures::colour(index), level.level)
-    });
-    let kinds = kinds.iter().map(|(kind, what)| format!("<li><i class=\"{kind}\"></i>{what}</li>"));
-    format!("<ul class=\"legend\">{}</ul>\n", levels.chain(kinds).collect::<String>())
+/// The data of one color in a chart: one consistency level of one run.
+struct Series<'a> {
+    name: String,
+    run: &'a RunSummary,
+    metrics: &'a LevelMetrics,
+}
+
+impl<'a> Series<'a> {
+    /// Returns a series for each consistency level. A single level is named after the run's treatment.
+    fn by_level(run: &'a RunSummary) -> Vec<Self> {
+        let treatment = (run.levels.len() == 1 && !run.treatment.is_empty()).then_some(&run.treatment);
+        let name = |metrics: &LevelMetrics| treatment.cloned().unwrap_or_else(|| metrics.level.to_string());
+        run.levels.iter().map(|metrics| Self { name: name(metrics), run, metrics }).collect()
+    }
+
+    /// Encodes the column `series` as a color.
+    fn color(series: &[Self]) -> serde_json::Value {
+        let color = chart::categories("series", &series.iter().map(|it| &it.name).collect::<Vec<_>>());
+        chart::merged(
+            color,
+            serde_json::json!({ "legend": { "symbolType": "circle", "symbolStrokeWidth": 0 } }),
+        )
+    }
 }
 
 #[cfg(test)]

@@ -6,7 +6,8 @@ use crate::failure_detection::FailureDetectorStats;
 use crate::history::{DataModel, History, ScenarioEvent};
 use crate::invariants::InvariantViolation;
 use crate::metrics::{
-    CoordinatorMetrics, HistoryMetrics, LevelMetrics, OperationLatencies, Rate, RateEstimate,
+    CoordinatorMetrics, HistoryMetrics, LatencyIntervals, LevelMetrics, OperationLatencies, Rate,
+    RateEstimate,
 };
 use crate::pacing::LoadSummary;
 use crate::predict::{ComparisonSettings, MeasuredDelays, PbsComparison};
@@ -44,6 +45,9 @@ pub struct RunSummary {
     pub violations: Vec<InvariantViolation>,
     /// The scenario's name, if there was one.
     pub scenario: Option<String>,
+    /// The name of the treatment, such as `strict_quorum`; empty if the run has none.
+    #[serde(default)]
+    pub treatment: String,
     /// The seed of the workload and the faults, if there was one.
     pub seed: Option<u64>,
     /// The command that reproduces the run.
@@ -79,6 +83,12 @@ pub struct RunSummary {
     pub members: Vec<CoordinatorMetrics>,
     /// The steps of the scenario, in time order.
     pub events: Vec<ScenarioEvent>,
+    /// The periods in which faults were active, in order of their start.
+    #[serde(default)]
+    pub faults: Vec<FaultPeriod>,
+    /// Intervals of response time that allow for correlation, for comparisons between runs.
+    #[serde(default)]
+    pub latency_intervals: LatencyIntervals,
     /// The counts of read repairs, delivered hints and anti-entropy repairs.
     #[serde(default)]
     pub repairs: RepairTotals,
@@ -109,6 +119,40 @@ pub struct RunSummary {
     /// The linearizability checker's verdict, if the keys were registers.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub linearizability: Option<LinearizabilityResult>,
+}
+
+/// A period in which the same faults of one kind were active. Periods of different kinds may overlap.
+#[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
+pub struct FaultPeriod {
+    /// The kind of the faults.
+    pub kind: FaultKind,
+    /// The start of the period, in milliseconds since the start of the run.
+    pub from_ms: f64,
+    /// The end of the period, in milliseconds since the start of the run.
+    pub to_ms: f64,
+    /// A description of the faults.
+    pub what: String,
+}
+
+/// A kind of injected fault.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub enum FaultKind {
+    /// A node is down.
+    Crash,
+    /// The network is partitioned, or a link is blocked in one direction.
+    Partition,
+    /// A node is paused.
+    Pause,
+    /// A disk has I/O faults.
+    Disk,
+    /// A node's wall clock is wrong.
+    Clock,
+    /// The delay, loss or other faults of links differ from the scenario's initial ones.
+    Links,
+    /// The summary was written by another version, and the kind is unknown.
+    #[serde(other)]
+    Other,
 }
 
 /// Repair activity, summed over all nodes and all their runs.
@@ -266,6 +310,10 @@ impl QueuePeak {
 /// The inputs of a summary that do not come from the history.
 #[derive(Debug, Clone, Default, PartialEq)]
 pub struct RunDetails {
+    /// The name of the treatment, such as `strict_quorum`; empty if the run has none.
+    pub treatment: String,
+    /// The periods in which faults were active, in order of their start.
+    pub faults: Vec<FaultPeriod>,
     /// The command that reproduces the run.
     pub command: String,
     /// The program and its version.
@@ -315,6 +363,7 @@ impl RunSummary {
             converged_after_ms: details.converged_after_ms,
             violations: details.violations,
             scenario: header.scenario.clone(),
+            treatment: details.treatment,
             seed: header.seed,
             command: details.command,
             program: details.program,
@@ -330,6 +379,8 @@ impl RunSummary {
             service_time: metrics.service_time,
             members: metrics.members,
             events: history.events.clone(),
+            faults: details.faults,
+            latency_intervals: metrics.latency_intervals,
             repairs: details.repairs,
             exchanges: details.exchanges,
             divergence: details.divergence,

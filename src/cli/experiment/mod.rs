@@ -236,6 +236,7 @@ fn cpu_time() -> Option<Duration> {
 /// Builds the summary of a run. `command` is the command line that repeats the run.
 pub(crate) fn summarize(results: &ExperimentResults, command: String) -> RunSummary {
     let about = RunDetails {
+        treatment: String::new(),
         command,
         program: concat!("chinwag ", env!("CARGO_PKG_VERSION")).to_owned(),
         leader: results.leader.clone(),
@@ -248,6 +249,7 @@ pub(crate) fn summarize(results: &ExperimentResults, command: String) -> RunSumm
         divergence: results.divergence.clone(),
         convergence: results.convergence.clone(),
         queues: results.queues.clone(),
+        faults: results.faults.clone(),
         failure_detector: results.failure_detector.clone(),
         sessions: results.sessions.clone(),
         linearizability: results.linearizability,

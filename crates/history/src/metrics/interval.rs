@@ -39,10 +39,17 @@ impl Rate {
 /// Returns the 95 % Wilson score interval of the proportion `proportion` in `n` trials. `n` must be at least
 /// 1.
 pub fn wilson(proportion: f64, n: u64) -> (f64, f64) {
-    let trials = n as f64;
-    let square = Z_95 * Z_95 / trials;
+    score_interval(proportion, n as f64, Z_95)
+}
+
+/// Returns the Wilson score interval of a proportion, for a positive number of independent `trials` and any
+/// critical value.
+#[must_use]
+pub fn score_interval(proportion: f64, trials: f64, critical_value: f64) -> (f64, f64) {
+    let square = critical_value * critical_value / trials;
     let centre = proportion + square / 2.0;
-    let spread = Z_95 * libm::sqrt(proportion * (1.0 - proportion) / trials + square / (4.0 * trials));
+    let spread =
+        critical_value * libm::sqrt(proportion * (1.0 - proportion) / trials + square / (4.0 * trials));
     // At 0 and 1 the bound is exact, so avoid the rounding error of the formula.
     let low = if proportion <= 0.0 { 0.0 } else { (centre - spread) / (1.0 + square) };
     let high = if proportion >= 1.0 { 1.0 } else { (centre + spread) / (1.0 + square) };

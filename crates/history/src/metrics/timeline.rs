@@ -38,6 +38,14 @@ pub struct TimelineBucket {
     pub max_ms: Option<f64>,
 }
 
+impl TimelineBucket {
+    /// Returns the rate of operations that were rejected or whose outcome is unknown.
+    #[must_use]
+    pub fn failed(&self) -> Rate {
+        Rate::new(self.errors.saturating_add(self.unknown), self.operations)
+    }
+}
+
 /// Returns a round bucket width that divides a run of the given length into at most 120 buckets. Both are in
 /// nanoseconds.
 pub(super) fn bucket_width(end_ns: u64) -> u64 {

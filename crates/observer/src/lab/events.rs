@@ -8,6 +8,8 @@ use chinwag_fuzz_net::{ClockOffset, DiskDurability, DiskFault, Scenario, Scenari
 
 use super::time::nanos;
 use crate::history::ScenarioEvent;
+use crate::metrics::millis;
+use crate::summary::{FaultKind, FaultPeriod};
 
 /// Tracks the faults that are active after the steps played so far.
 #[derive(Debug)]
@@ -116,16 +118,56 @@ impl<'a> FaultTimeline<'a> {
 
     /// Returns descriptions of the faults that are active at `at`, which must not be before the last step.
     pub(super) fn active_faults(&self, at: Duration) -> Vec<String> {
+        self.active_by_kind(at).into_iter().flat_map(|(_, descriptions)| descriptions).collect()
+    }
+
+    fn active_by_kind(&self, at: Duration) -> [(FaultKind, Vec<String>); 6] {
         let down = self.down.iter().map(|node| format!("{node} is down"));
         let clocks = self.clocks.iter().map(|(node, by)| format!("the clock of {node} is off by {by}"));
         let paused = (self.paused_until > at).then(|| "a member pauses".to_owned());
-        let links = self.partition.iter().chain(&self.blocks).chain(&self.links).cloned();
         let disks = self
             .disk_faults
             .iter()
             .filter(|(_, until)| *until > at)
             .map(|(description, _)| description.clone());
-        down.chain(paused).chain(disks).chain(clocks).chain(links).collect()
+        [
+            (FaultKind::Crash, down.collect()),
+            (FaultKind::Pause, paused.into_iter().collect()),
+            (FaultKind::Disk, disks.collect()),
+            (FaultKind::Clock, clocks.collect()),
+            (FaultKind::Partition, self.partition.iter().chain(&self.blocks).cloned().collect()),
+            (FaultKind::Links, self.links.iter().cloned().collect()),
+        ]
+    }
+
+    /// Applies all steps, and returns the fault periods of a run in which the scenario began at `start`.
+    pub(super) fn periods(mut self, start: Duration) -> Vec<FaultPeriod> {
+        let mut periods: Vec<FaultPeriod> = Vec::new();
+        let mut steps = self.scenario.steps().iter().peekable();
+        let end = self.scenario.duration();
+        let mut from = Duration::ZERO;
+        while from < end {
+            while let Some(step) = steps.next_if(|step| step.at() <= from) {
+                self.apply(step);
+            }
+            // Pauses and disk faults end without a step.
+            let expiries = self.disk_faults.iter().map(|(_, until)| *until).chain([self.paused_until]);
+            let changes = expiries.chain(steps.peek().map(|step| step.at()));
+            let to = changes.filter(|at| *at > from).fold(end, Duration::min);
+            let [from_ms, to_ms] = [from, to].map(|at| millis(nanos(start.saturating_add(at))));
+            for (kind, descriptions) in self.active_by_kind(from) {
+                let what = descriptions.join("; ");
+                if what.is_empty() {
+                    continue;
+                }
+                match periods.iter_mut().rfind(|period| period.kind == kind) {
+                    Some(last) if last.to_ms >= from_ms && last.what == what => last.to_ms = to_ms,
+                    _ => periods.push(FaultPeriod { kind, from_ms, to_ms, what }),
+                }
+            }
+            from = to;
+        }
+        periods
     }
 
     fn set_clock(&mut self, node: &str, offset: ClockOffset) {

@@ -16,7 +16,7 @@ use crate::invariants::InvariantViolation;
 use crate::pacing::LoadSummary;
 use crate::registers::LinearizabilityResult;
 use crate::sessions::SessionResults;
-use crate::summary::{Convergence, Divergence, ExchangeRecord, QueuePeak};
+use crate::summary::{Convergence, Divergence, ExchangeRecord, FaultPeriod, QueuePeak};
 
 /// A snapshot of a running experiment's progress.
 #[derive(Debug, Clone)]
@@ -62,6 +62,8 @@ pub struct ExperimentResults {
     pub compact_history: CompactHistory,
     /// The leader when the workload began, for a store that has one.
     pub leader: Option<String>,
+    /// The periods in which faults were active, in order of their start.
+    pub faults: Vec<FaultPeriod>,
     /// The time from the end of writes until all replicas converged; `None` if they did not.
     pub converged_after: Option<Duration>,
     /// The invariant violations that were found.

@@ -118,6 +118,7 @@ impl Runner<'_> {
             unsent: pacing.unsent,
             history,
             compact_history,
+            faults: FaultTimeline::new(&scenario).periods(start - zero),
             divergence,
             convergence: Convergence::new(
                 placements.len() as u64,

@@ -1,10 +1,15 @@
 //! HTML building blocks that all reports share: the document with its style sheet, escaping, figures and
 //! tables.
 
+use super::chart::scripts;
+
 const STYLE: &str = include_str!("style.css");
 
+/// The content security policy, which makes the browser reject any request by the page.
+const POLICY: &str = "default-src 'none'; script-src 'unsafe-inline'; style-src 'unsafe-inline'";
+
 /// Renders a self-contained page. `title`, `facts` and `program` are plain text; `sections` and `footer` are
-/// HTML.
+/// HTML. Every `<h2>` of `sections` is listed in the table of contents.
 pub(super) fn page(
     kind: &str,
     title: &str,
@@ -16,15 +21,39 @@ pub(super) fn page(
     let title = escape(title);
     let facts = escape(facts);
     let program = escape(program);
+    let (contents, sections) = link_headings(sections);
+    let scripts = scripts();
     format!(
         "<!DOCTYPE html>\n<html lang=\"en\">\n<head>\n<meta charset=\"utf-8\"/>\n\
          <meta name=\"viewport\" content=\"width=device-width, initial-scale=1\"/>\n\
          <meta name=\"color-scheme\" content=\"light dark\"/>\n\
+         <meta http-equiv=\"Content-Security-Policy\" content=\"{POLICY}\"/>\n\
          <title>{title}: {}</title>\n<style>\n{STYLE}</style>\n</head>\n<body>\n\
          <header>\n<p class=\"kind\">{kind}</p>\n<h1>{title}</h1>\n<p class=\"facts\">{facts}</p>\n</header>\n\
-         <main>\n{sections}</main>\n<footer><p>Written by {program}. {footer}</p></footer>\n</body>\n</html>\n",
+         <nav aria-label=\"Contents\">\n<ul>\n{contents}</ul>\n</nav>\n\
+         <noscript><p>The charts on this page need JavaScript.</p></noscript>\n\
+         <main>\n{sections}</main>\n<footer><p>Written by {program}. {footer}</p></footer>\n{scripts}</body>\n</html>\n",
         kind.to_lowercase(),
     )
+}
+
+/// Gives each `<h2>` an id. Returns list items that link to the headings, and the changed sections.
+fn link_headings(sections: &str) -> (String, String) {
+    let mut parts = sections.split("<h2>");
+    let mut linked = parts.next().unwrap_or_default().to_owned();
+    let mut contents = String::new();
+    for part in parts {
+        let title = part.split("</h2>").next().unwrap_or_default();
+        let id = title.to_lowercase().replace(|character: char| !character.is_alphanumeric(), "-");
+        contents += &format!("<li><a href=\"#{id}\">{title}</a></li>\n");
+        linked += &format!("<h2 id=\"{id}\">{part}");
+    }
+    (contents, linked)
+}
+
+/// Renders a section. `title` is plain text, and `body` is HTML.
+pub(super) fn section(title: &str, body: &str) -> String {
+    format!("<section>\n<h2>{}</h2>\n{body}</section>\n", escape(title))
 }
 
 /// Renders a figure with its caption above it. All three arguments are HTML.

@@ -4,9 +4,6 @@
 /// The left, right and bottom margins for labels, in pixels.
 const MARGINS: (f64, f64, f64) = (54.0, 22.0, 44.0);
 
-/// An upper estimate of the width of one character of a label, in pixels.
-pub(super) const CHAR_WIDTH: f64 = 6.6;
-
 /// The outer size of a plot and its top margin, in pixels.
 #[derive(Debug, Clone, Copy)]
 pub(super) struct PlotSize {
@@ -96,62 +93,10 @@ impl Plot {
         self.size.top + (1.0 - self.y.position(value)) * height
     }
 
-    /// Fills a range of the x axis over the full height of the plot area.
-    pub(super) fn span(&mut self, from: f64, to: f64, class: &str) {
-        let left = self.x(from);
-        let right = self.x(to);
-        let top = self.size.top;
-        let bottom = self.y(self.y.from);
-        self.marks += &format!(
-            "<rect class=\"{class}\" x=\"{left:.1}\" y=\"{top:.1}\" width=\"{:.1}\" height=\"{:.1}\"/>\n",
-            right - left,
-            bottom - top
-        );
-    }
-
-    /// Draws a vertical line across the plot area.
-    pub(super) fn rule(&mut self, at: f64, class: &str) {
-        self.line(&[(at, self.y.from), (at, self.y.to)], class);
-    }
-
-    /// Fills the rectangle between two values on each axis.
-    pub(super) fn cell(&mut self, (from, to): (f64, f64), (low, high): (f64, f64), class: &str) {
-        let left = self.x(from);
-        let top = self.y(high);
-        self.marks += &format!(
-            "<rect class=\"{class}\" x=\"{left:.1}\" y=\"{top:.1}\" width=\"{:.1}\" height=\"{:.1}\"/>\n",
-            self.x(to) - left,
-            self.y(low) - top
-        );
-    }
-
-    /// Draws a bar from the bottom of the plot area up to `value`, between two x coordinates in pixels.
-    pub(super) fn bar(&mut self, (left, right): (f64, f64), value: f64, class: &str) {
-        let top = self.y(value);
-        let baseline = self.y(self.y.from);
-        self.marks += &format!(
-            "<rect class=\"{class}\" x=\"{left:.1}\" y=\"{top:.1}\" width=\"{:.1}\" height=\"{:.1}\"/>\n",
-            right - left,
-            baseline - top
-        );
-    }
-
     /// Draws a line through points in data units.
     pub(super) fn line(&mut self, points: &[(f64, f64)], class: &str) {
         let path = self.path(points);
         self.marks += &format!("<polyline class=\"{class}\" points=\"{path}\"/>\n");
-    }
-
-    /// Fills a polygon given in data units.
-    pub(super) fn area(&mut self, outline: &[(f64, f64)], class: &str) {
-        let path = self.path(outline);
-        self.marks += &format!("<polygon class=\"{class}\" points=\"{path}\"/>\n");
-    }
-
-    /// Fills the area between two lines with the same x values.
-    pub(super) fn band(&mut self, low: &[(f64, f64)], high: &[(f64, f64)], class: &str) {
-        let outline: Vec<_> = high.iter().chain(low.iter().rev()).copied().collect();
-        self.area(&outline, class);
     }
 
     pub(super) fn dot(&mut self, (x, y): (f64, f64), class: &str) {

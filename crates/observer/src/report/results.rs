@@ -1,16 +1,18 @@
 //! The report sections on the results per consistency level: the table, measured and predicted t-visibility,
 //! latency, and the distributions of missed writes and siblings.
 
-use super::{figure, figures, group_digits, legend, table, typeset};
+use super::distributions::{freshness, latency_figures, latency_measures, read_shares};
+use super::page::section;
+use super::{Series, figure, group_digits, table, typeset};
 use crate::metrics::{LatencyDistribution, LevelMetrics, VisibilityCurve};
 use crate::predict::FreshnessComparison;
 use crate::summary::RunSummary;
 use crate::table::{INTERVAL_ROW, MetricRow, ROWS, format_quantile, quantile_interval};
-use crate::text::{interval, milliseconds, percent};
+use crate::text::{interval, percent};
 
 /// The latency quantiles that the table lists, with their column headers.
 const QUANTILES: [(f64, &str); 5] =
-    [(0.5, "median"), (0.9, "90 %"), (0.99, "99 %"), (0.999, "99.9 %"), (0.9999, "99.99 %")];
+    [(0.5, "p50"), (0.9, "p90"), (0.99, "p99"), (0.999, "p99.9"), (0.9999, "p99.99")];
 
 /// Renders the table of results per level, with a confidence interval next to each number.
 pub(super) fn levels(summary: &RunSummary) -> String {
@@ -26,7 +28,7 @@ pub(super) fn levels(summary: &RunSummary) -> String {
         format!("<tr{sub}><th scope=\"row\">{}</th>{}</tr>\n", name.trim(), cells.collect::<String>())
     };
     format!(
-        "<section>\n<h2>By consistency level</h2>\n<p>Smaller, with each number, its 95 % interval.</p>\n\
+        "<section>\n<h2>Statistics</h2>\n<p>The ranges in small type are 95 % confidence intervals.</p>\n\
          <div class=\"scroll\">\n<table class=\"levels\">\n<thead><tr><td></td>{}</tr></thead>\n<tbody>\n{}</tbody>\n</table>\n</div>\n\
          </section>\n",
         header.collect::<String>(),
@@ -36,11 +38,8 @@ pub(super) fn levels(summary: &RunSummary) -> String {
 
 /// Renders the linearizability verdict, if the keys were registers.
 pub(super) fn registers(summary: &RunSummary) -> String {
-    let section = |verdict| {
-        format!(
-            "<section>\n<h2>Whether registers were linearizable</h2>\n<p>Verdict: {verdict}.</p>\n</section>\n"
-        )
-    };
+    let section =
+        |verdict| format!("<section>\n<h2>Linearizability</h2>\n<p>Verdict: {verdict}.</p>\n</section>\n");
     summary.linearizability.map(section).unwrap_or_default()
 }
 
@@ -49,26 +48,27 @@ pub(super) fn sessions(summary: &RunSummary) -> String {
     let Some(sessions) = &summary.sessions else { return String::new() };
     let (headers, rows) = sessions.cells();
     format!(
-        "<section>\n<h2>What sessions were promised</h2>\n<p>{}.</p>\n{}</section>\n",
+        "<section>\n<h2>Session guarantees</h2>\n<p>{}.</p>\n{}</section>\n",
         typeset(&sessions.describe()),
         table("", &headers, rows.into_iter())
     )
 }
 
 pub(super) fn visibility(summary: &RunSummary) -> String {
-    let kinds = [("line points", "measured"), ("swatch band", "95 % interval"), ("line", "monotone fit")];
-    let plot = |caption: &str, of: fn(&LevelMetrics) -> &VisibilityCurve| {
-        let reads = |index: usize| of(&summary.levels[index]).bins.iter().map(|bin| bin.fresh.n).sum();
-        figure(caption, &legend(summary, reads, &kinds), &figures::visibility(summary, of))
+    let plot = |caption: &str, curve_of: fn(&LevelMetrics) -> &VisibilityCurve| {
+        let points = |level: &LevelMetrics| {
+            curve_of(level).bins.iter().map(|bin| (bin.longest_ms, bin.fresh, bin.fit)).collect()
+        };
+        let chart =
+            freshness(&format!("Visibility: {caption}"), "fit (%)", &Series::by_level(summary), points);
+        figure(&format!("<b>{caption}</b>"), "", &chart)
     };
     format!(
-        "<section>\n<h2>How soon a write is visible</h2>\n<p>The share of reads that were fresh, by how long before them the \
-         last write of their key had been acknowledged.</p>\n<div class=\"pair\">\n{}{}</div>\n{}</section>\n",
-        plot("<b>Undisturbed</b>: no other write of the key in flight.", |level| &level.visibility.settled),
-        plot(
-            "<b>Contended</b>: a write of the key in flight during the read, which cuts the wait short.",
-            |level| { &level.visibility.contended }
-        ),
+        "<section>\n<h2>Write visibility</h2>\n<p>These charts show the share of fresh reads by the time since the last write \
+         of their key was acknowledged (t-visibility). The points are measurements, the shading is their 95 % confidence \
+         interval, and the line is a monotone fit.</p>\n<div class=\"pair\">\n{}{}</div>\n{}</section>\n",
+        plot("Reads without a concurrent write", |level| &level.visibility.settled),
+        plot("Reads with a concurrent write", |level| &level.visibility.contended),
         predictions(summary),
     )
 }
@@ -79,14 +79,18 @@ fn predictions(summary: &RunSummary) -> String {
     if predictions.reads.is_empty() {
         return String::new();
     }
-    let kinds = [("line points", "measured"), ("swatch band", "95 % interval"), ("line dashed", "predicted")];
     let plot = |caption: &str, faults: bool| {
-        let reads = |index: usize| {
-            let level = summary.levels[index].level;
-            let found = predictions.reads.iter().find(|entry| entry.faults == faults && entry.level == level);
-            found.map_or(0, |it| it.fresh.n)
+        let points = |level: &LevelMetrics| {
+            let curves =
+                predictions.reads.iter().filter(|reads| reads.faults == faults && reads.level == level.level);
+            curves
+                .flat_map(|reads| &reads.curve)
+                .map(|point| (point.longest_ms, point.fresh, point.predicted))
+                .collect()
         };
-        figure(caption, &legend(summary, reads, &kinds), &figures::predicted(summary, faults))
+        let chart =
+            freshness(&format!("Prediction: {caption}"), "predicted (%)", &Series::by_level(summary), points);
+        figure(&format!("<b>{caption}</b>"), "", &chart)
     };
     let headers = ["reads", "fresh", "95 % interval", "predicted", "RMSE", "noise floor"];
     let row = |reads: &FreshnessComparison| {
@@ -103,13 +107,13 @@ fn predictions(summary: &RunSummary) -> String {
     };
     let excluded = &predictions.left_out;
     format!(
-        "<h3>Beside what the delays predict</h3>\n<p>The model, probabilistically bounded staleness, is told how long the \
-         messages of this run took, and nothing of crashes, cuts and repairs. Where measured and predicted part, those are \
-         why.</p>\n<div class=\"pair\">\n{}{}</div>\n{}\
-         <p class=\"note\">Not compared: {} reads with a write in flight, {} before any write of their key, {} whose messages \
-         were not followed.</p>\n",
-        plot("<b>Without faults</b> in force.", false),
-        plot("<b>During faults.</b>", true),
+        "<h3>Measured and predicted</h3>\n<p>The lines are predictions by the model of probabilistically bounded staleness \
+         (PBS), from the message delays of this run. The model ignores crashes, network partitions and repair, so the measured \
+         points can differ from it.</p>\n<div class=\"pair\">\n{}{}</div>\n{}\
+         <p class=\"note\">The comparison excludes {} reads with a concurrent write, {} reads before the first write of their \
+         key, and {} reads that were not traced.</p>\n",
+        plot("Without faults", false),
+        plot("During faults", true),
         table("reads at", &headers, predictions.reads.iter().map(row)),
         group_digits(excluded.contended),
         group_digits(excluded.before_any_write),
@@ -119,27 +123,29 @@ fn predictions(summary: &RunSummary) -> String {
 
 /// Renders latency by quantile, separately for reads and writes.
 pub(super) fn latency(summary: &RunSummary) -> String {
-    let kinds = [("swatch band", "95 % interval")];
-    let plot = |caption: &str, of: fn(&LevelMetrics) -> &LatencyDistribution| {
-        let operations = |index: usize| of(&summary.levels[index]).n;
-        figure(caption, &legend(summary, operations, &kinds), &figures::spectrum(summary, of))
-    };
-    let headers = QUANTILES.map(|(_, name)| name).into_iter().chain(["longest"]).collect::<Vec<_>>();
-    let rows = summary.levels.iter().flat_map(|level| {
-        [("reads", &level.latency.reads), ("writes", &level.latency.writes)].map(|(kind, latency)| {
+    let headers: Vec<&str> = QUANTILES.map(|(_, name)| name).into_iter().chain(["maximum"]).collect();
+    let mut rows = Vec::new();
+    for level in &summary.levels {
+        let reads = latency_measures(level).map(|(measure, latencies)| ("read", measure, &latencies.reads));
+        let writes =
+            latency_measures(level).map(|(measure, latencies)| ("write", measure, &latencies.writes));
+        for (kind, measure, latency) in reads.into_iter().chain(writes).filter(|(.., latency)| latency.n > 0)
+        {
+            let name = format!(
+                "{kind} {measure}<small>{} requests at {}</small>",
+                group_digits(latency.n),
+                level.level
+            );
             let cells = QUANTILES.map(|(quantile, _)| quantile_cell(latency, quantile));
-            let longest = typeset(&milliseconds(latency.max_ms));
-            let name = format!("{kind} at {} ({})", level.level, group_digits(latency.n));
-            (name, cells.into_iter().chain([longest]).collect())
-        })
-    });
-    format!(
-        "<section>\n<h2>How long operations took</h2>\n<p>From when the plan wanted them sent, so that waiting for a slow cluster \
-         counts. Operations of unknown outcome count as having taken the time limit, and the true quantiles they reach into \
-         are higher (≥).</p>\n<div class=\"pair\">\n{}{}</div>\n{}</section>\n",
-        plot("<b>Reads</b>", |level| &level.latency.reads),
-        plot("<b>Writes</b>", |level| &level.latency.writes),
-        table("", &headers, rows),
+            let maximum = typeset(&format_quantile(latency, latency.max_ms, 0.0));
+            rows.push((name, cells.into_iter().chain([maximum]).collect()));
+        }
+    }
+    let note = "<p class=\"note\">A dash means that there were too few requests for the percentile. A value with ≥ is a lower \
+                bound, because it falls among requests with an unknown outcome.</p>\n";
+    section(
+        "Latency",
+        &(latency_figures(&Series::by_level(summary)) + &table("", &headers, rows.into_iter()) + note),
     )
 }
 
@@ -151,18 +157,23 @@ fn quantile_cell(latency: &LatencyDistribution, quantile: f64) -> String {
 }
 
 pub(super) fn distributions(summary: &RunSummary) -> String {
-    let legend = legend(summary, |index| summary.levels[index].reads, &[("whisker", "95 % interval")]);
-    format!(
-        "<section>\n<h2>How much was missed, how much was returned</h2>\n<div class=\"pair\">\n{}{}</div>\n</section>\n",
+    let series = Series::by_level(summary);
+    let missed =
+        read_shares("more than k writes missed", &series, |level| level.k_staleness.exceeding.clone());
+    let siblings = read_shares("values returned", &series, |level| {
+        level.siblings.reads_by_count.iter().map(|&reads| reads as f64 / level.reads.max(1) as f64).collect()
+    });
+    let figures = [
         figure(
-            "Reads that missed more than so many acknowledged writes.",
-            &legend,
-            &figures::missed_writes(summary)
+            "<b>Reads that missed more than k writes</b> (k-staleness), with 95 % confidence intervals.",
+            "",
+            &missed,
         ),
         figure(
-            "Reads by the values they returned; two or more are siblings.",
-            &legend,
-            &figures::siblings(summary)
+            "<b>Reads by the number of values returned.</b> Two or more values are siblings.",
+            "",
+            &siblings,
         ),
-    )
+    ];
+    section("Missed writes and siblings", &format!("<div class=\"pair\">\n{}</div>\n", figures.concat()))
 }

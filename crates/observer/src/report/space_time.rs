@@ -1,19 +1,26 @@
 //! Space-time diagrams of stale reads: one lane for each client and node, time running to the right, and
 //! messages as slanted lines. Each diagram is drawn from one explanation.
 
-use super::figures::number_label;
+use super::chart::{exportable, round_up};
 use super::page::{escape, figure};
-use super::plot::{Axis, CHAR_WIDTH};
 use crate::explain::{ReplicaTimeline, StaleReadExplanation};
 use crate::history::ReplicaSpan;
+use crate::metrics::millis;
+use serde_json::{Value, json};
 use std::collections::BTreeSet;
 use std::fmt::Write as _;
+
+/// The approximate width of a character of a label, in pixels.
+const CHAR_WIDTH: f64 = 6.6;
 
 /// The height of a lane, in pixels.
 const LANE_HEIGHT: f64 = 34.0;
 
 /// The height of the time axis below the lanes, in pixels.
 const AXIS_HEIGHT: f64 = 44.0;
+
+/// The maximum number of ticks on one part of the time axis.
+const MAX_TICKS: u32 = 20;
 
 /// A gap between the write and the read is compressed if it is more than this many times as long as both
 /// operations together.
@@ -29,22 +36,46 @@ pub(super) fn worst_reads(reads: &[StaleReadExplanation]) -> String {
         if read.replicas.iter().all(|replica| replica.write.is_none() && replica.read.is_none()) {
             return figure(&caption(read), "", "");
         }
-        figure(&caption(read), &legend(read), &(draw(read, 900.0, "wide") + &draw(read, 380.0, "narrow")))
+        let svg = draw(read, 900.0, "wide") + &draw(read, 380.0, "narrow");
+        figure(
+            &caption(read),
+            &legend(read),
+            &exportable(&format!("stale read {}", read.read.id), &spans(read), &svg),
+        )
     };
     let figures: String = reads.iter().map(render).collect();
-    format!("<section>\n<h2>The worst stale reads, and why</h2>\n{figures}</section>\n")
+    format!("<section>\n<h2>Worst stale reads</h2>\n{figures}</section>\n")
+}
+
+/// Returns the times of the diagram's messages for the CSV export, relative to the write's send time.
+fn spans(read: &StaleReadExplanation) -> Value {
+    let relative = |at: u64| millis(at.saturating_sub(read.write.sent));
+    let rows = read.replicas.iter().flat_map(|replica| {
+        [("write", &replica.write), ("read", &replica.read)].map(|(request, span)| {
+            let span = span.as_ref()?;
+            Some(json!([
+                replica.name,
+                request,
+                relative(span.asked),
+                span.served.map(relative),
+                span.heard.map(relative)
+            ]))
+        })
+    });
+    let columns = ["replica", "request", "sent (ms)", "served (ms)", "response received (ms)"];
+    json!({ "columns": columns, "rows": rows.flatten().collect::<Value>() })
 }
 
 fn caption(read: &StaleReadExplanation) -> String {
     let more = match read.missed - 1 {
         0 => String::new(),
-        more => format!(" and {more} later"),
+        more => format!(" and {more} more"),
     };
     let id = read.read.id;
     let missed = read.write.id;
     format!(
         "<strong>get {id}</strong> of key <code>{}</code> at <em>{}</em> missed {} {missed}{more}, because {}. \
-         <code>chinwag explain history.jsonl --read {id}</code> says more.",
+         <code>chinwag explain history.jsonl --read {id}</code> shows the details.",
         escape(&read.key),
         read.read.level,
         read.write.kind,
@@ -56,10 +87,10 @@ fn legend(read: &StaleReadExplanation) -> String {
     let write = format!("{} {}", read.write.kind, read.write.id);
     let get = read.read.id;
     format!(
-        "<ul class=\"legend\"><li><i class=\"line c0\"></i>{write} and its answers</li>\
-         <li><i class=\"line dashed c1\"></i>get {get} and its answers</li>\
-         <li><i class=\"swatch c2\"></i>has {write}</li><li><i class=\"swatch alarm\"></i>answered without it</li>\
-         <li><b class=\"alarm\">×</b>lost</li><li>broken off: arrived later than shown</li></ul>\n"
+        "<ul class=\"legend\"><li><i class=\"line c0\"></i>{write} and its responses</li>\
+         <li><i class=\"line dashed c1\"></i>get {get} and its responses</li>\
+         <li><i class=\"swatch c2\"></i>replica has {write}</li><li><i class=\"swatch alarm\"></i>stale response</li>\
+         <li><b class=\"alarm\">×</b>lost message</li><li>a short line is a message that arrived later</li></ul>\n"
     )
 }
 
@@ -185,15 +216,17 @@ impl Diagram<'_> {
         for (from, to) in parts {
             let ms = |at: f64| (at - begin as f64) / 1e6;
             let width = (to.1 - from.1) * (self.right - self.left);
-            let axis =
-                Axis { from: ms(from.0), to: ms(to.0), logarithmic: false, title: "", label: number_label };
+            let span = (ms(to.0) - ms(from.0)).max(1e-6);
+            let step = round_up(span / (width / 70.0).max(1.0));
+            let first = libm::ceil(ms(from.0) / step);
+            let ticks = (0..MAX_TICKS).map(|index| (first + f64::from(index)) * step);
             let edges = [from.1, to.1].map(|position| self.left + position * (self.right - self.left));
             self.line((edges[0], bottom), (edges[1], bottom), "axis");
-            for tick in axis.ticks(width / 70.0) {
-                let share = (tick - axis.from) / (axis.to - axis.from).max(1e-9);
+            for tick in ticks.take_while(|tick| *tick <= ms(to.0)) {
+                let share = (tick - ms(from.0)) / span;
                 let x = edges[0] + share * width;
                 self.line((x, bottom), (x, bottom + 4.0), "axis");
-                self.text((x, bottom + 17.0), "tick", &number_label(tick));
+                self.text((x, bottom + 17.0), "tick", &(libm::round(tick * 1e6) / 1e6).to_string());
             }
         }
         if self.scale.len() > 2 {

@@ -1,7 +1,11 @@
 //! Tests that the report is self-contained and well formed, and that it escapes all text from the run.
 
-use super::{group_digits, report};
+use serde_json::{Value, json};
+
+use super::chart::{fitted, scripts};
+use super::{comparison_report, group_digits, report};
 use crate::compact::CompactHistory;
+use crate::compare::{ComparedRun, Comparison};
 use crate::explain::worst_stale_reads;
 use crate::history::{
     ConsistencyLevel, History, Operation, OperationKind, OperationOutcome, ReplicaSpan, ScenarioEvent,
@@ -9,7 +13,7 @@ use crate::history::{
 use crate::invariants::{Invariant, InvariantViolation};
 use crate::metrics::{MetricsSettings, measure};
 use crate::summary::tests::small_summary;
-use crate::summary::{Convergence, Divergence, RunDetails, RunSummary};
+use crate::summary::{Convergence, Divergence, FaultKind, FaultPeriod, RunDetails, RunSummary};
 
 /// HTML elements that have no end tag.
 const VOID: [&str; 1] = ["meta"];
@@ -36,46 +40,62 @@ fn tags(page: &str) -> Vec<String> {
     seen
 }
 
-fn without_style(page: &str) -> String {
-    let (head, rest) = page.split_once("<style>").unwrap();
-    head.to_owned()
-        + "<style>"
-        + rest.split_once("</style>").map(|(_, tail)| format!("</style>{tail}")).unwrap().as_str()
+/// Returns a page without its style sheet and its libraries.
+fn markup(page: &str) -> String {
+    page.replace(include_str!("style.css"), "").replace(&scripts(), "")
+}
+
+/// Returns the JSON of the chart with the given name.
+fn chart(page: &str, name: &str) -> Value {
+    let (_, rest) = page.split_once(&format!("\"{name}\"><script type=\"application/json\">")).expect(name);
+    serde_json::from_str(rest.split_once("</script>").unwrap().0).unwrap()
 }
 
 #[test]
-fn report_is_well_formed_and_complete() {
-    let page = without_style(&report(&small_summary()));
-    let seen = tags(&page);
-    // Four timelines and two node heat maps, each in two sizes; then visibility, convergence, latencies,
-    // missed writes and siblings.
-    assert_eq!(seen.iter().filter(|tag| *tag == "svg").count(), 2 * (6 * 2 + 6), "starts and ends");
-    let spaced = page.replace('\u{a0}', " ");
-    for expected in [
-        "50.0 % of reads were stale",
-        "1 of 2 answered reads, 95 % interval 9.4",
-        "stale reads (%)",
-        "not answered (%)",
-        "coordinated by",
-        "keys that differ (%)",
-        "(1, 1 key states in all)",
-        "time since the start (s)",
-        "fresh reads (%)",
-        "values returned",
-        "No read to show.",
-        "seed 7",
-        "812 ms",
-    ] {
-        assert!(spaced.contains(expected), "{expected}");
+fn report_is_well_formed_and_lists_its_sections() {
+    let page = markup(&report(&small_summary()));
+    tags(&page);
+    for expected in
+        ["50.0 % of reads were stale", "1 of 2 answered reads", "no data for this chart", "seed 7", "812 ms"]
+    {
+        assert!(page.contains(expected), "{expected}");
     }
+    let values_after =
+        |start| page.split(start).skip(1).map(|rest| rest.split('"').next()).collect::<Vec<_>>();
+    assert_eq!(values_after("href=\"#"), values_after("<h2 id=\""));
+    assert!(page.contains("<a href=\"#over-time\">Over time</a>"));
 }
 
 #[test]
 fn report_has_no_external_references() {
-    let page = report(&small_summary());
-    for outside in ["http", "//", "src=", "href=", "url(", "@import", "<script", "<link", "<iframe"] {
+    let page = report(&small_summary()).replace(&scripts(), "").replace("href=\"#", "");
+    for outside in ["//", "src=", "href=", "url(", "@import", "<link", "<iframe"] {
         assert!(!page.contains(outside), "{outside}");
     }
+}
+
+#[test]
+fn comparison_page_escapes_labels_and_accepts_any_number_of_runs() {
+    let run = ComparedRun {
+        label: "</script><img>".to_owned(),
+        summary: small_summary(),
+        link: Some("a\"b".to_owned()),
+    };
+    for count in 0..3 {
+        let page = markup(&comparison_report("<img>", &Comparison::new(vec![run.clone(); count])));
+        assert!(!tags(&page).contains(&"img".to_owned()));
+        assert_eq!(page.contains("href=\"a&quot;b\""), count > 0);
+    }
+}
+
+#[test]
+fn axes_are_logarithmic_across_decades_and_keep_zeros() {
+    let axis = |values: &[f64]| fitted("x", "x", values.iter().copied());
+    assert_eq!(axis(&[2.0, 9.0])["scale"]["type"], Value::Null);
+    assert_eq!(axis(&[2.0, 900.0])["scale"]["type"], "log");
+    assert_eq!(axis(&[0.0, 2.0, 90.0])["scale"]["type"], "symlog");
+    assert_eq!(axis(&[0.0, 2.0, 90.0])["axis"]["values"], json!([0.0, 1.0, 10.0, 100.0]));
+    assert_eq!(axis(&[0.0])["scale"]["domain"], json!([0, 1.0]));
 }
 
 #[test]
@@ -87,60 +107,59 @@ fn text_from_the_run_is_escaped() {
         operations: vec![1, 2],
         what: "</li><script>".to_owned(),
     }];
-    let page = without_style(&report(&summary));
+    let page = markup(&report(&summary));
     let seen = tags(&page);
-    assert!(!seen.iter().any(|tag| tag == "img" || tag == "script" || tag == "quick"));
+    assert!(!seen.iter().any(|tag| tag == "img" || tag == "quick") && !page.contains("<script>"));
     assert!(page.contains("&lt;img onerror=&quot;x&quot;&gt;") && page.contains("(operations 1, 2)"));
     assert!(page.contains("&lt;quick&gt;start") && page.contains("&amp;&amp; echo &lt;done&gt;"));
 }
 
 #[test]
-fn faults_are_shaded_from_step_to_step() {
-    let page = report(&small_summary());
-    // One fault period in each of four timelines, in two sizes. Two steps in each timeline and in both heat
-    // maps.
-    assert_eq!(page.matches("<rect class=\"fault\"").count(), 8);
-    assert_eq!(page.matches("<polyline class=\"step\"").count(), 24);
-    assert!(page.contains("<span class=\"phase\">split</span> split &lt;now&gt; &amp; &quot;here&quot;"));
+fn each_kind_of_fault_has_its_own_band() {
+    let band = |summary: &RunSummary, lane: usize| {
+        chart(&report(summary), "stale reads over time")["spec"]["layer"][lane]["data"]["values"][0].take()
+    };
+    let mut summary = small_summary();
+    let from_events = json!({ "fault": "fault", "from (s)": 0.012, "to (s)": 0.025, "what": "split" });
+    assert_eq!(band(&summary, 0), from_events, "an older summary has no kinds");
+    let period = |kind| FaultPeriod { kind, from_ms: 1.0, to_ms: 2.0, what: String::new() };
+    summary.faults = vec![period(FaultKind::Partition), period(FaultKind::Crash)];
+    assert_eq!([0, 1].map(|lane| band(&summary, lane)["fault"].take()), ["crash", "network partition"]);
+}
 
+#[test]
+fn long_lists_of_steps_are_truncated() {
     let mut long = small_summary();
     let step =
         |at| ScenarioEvent { at, phase: "storm".to_owned(), what: "drop".to_owned(), fault: at % 2 == 0 };
     long.events = (0..300).map(step).collect();
     let page = report(&long);
-    assert!(page.contains("And 100 more, in <code>summary.json</code>."));
-    assert_eq!(page.matches("class=\"step\"").count(), 12 * 40, "beyond 40 steps are not numbered");
+    assert!(page.contains("Another 100 are listed in <code>summary.json</code>."));
 }
 
 #[test]
 fn time_buckets_without_reads_have_no_rate() {
-    // At level `one`, one of four time buckets has a read, and two have only a write. Each plot is drawn in
-    // two sizes.
-    let page = report(&small_summary());
-    let stale = page.split("</figure>").next().unwrap();
-    assert_eq!(stale.matches("class=\"band c0\"").count(), 2);
-    assert_eq!(page.matches("class=\"curve dashed c0\"").count(), 0, "no bucket has a median");
+    let chart = chart(&report(&small_summary()), "stale reads over time");
+    assert_eq!(chart["rows"][0], json!(["one", 0.005, null, null, null, 0, 0]));
+    assert_eq!(chart["rows"][2][2], 100.0);
 }
 
 #[test]
 fn divergence_plot_marks_exchanges() {
     let page = report(&small_summary());
-    assert_eq!(
-        page.matches("<polyline class=\"curve c2\"").count(),
-        2 + 1,
-        "it in two sizes, and convergence"
-    );
-    assert_eq!(page.matches("<polyline class=\"mark c3\"").count(), 2, "one exchange");
+    let rows = &chart(&page, "divergent keys over time")["rows"];
+    assert_eq!(rows[1], json!(["divergent keys", 0.015, 25.0, 2]));
+    assert_eq!(rows[3], json!(["anti-entropy repair", 0.026, null, 1]));
     let page = report(&RunSummary { divergence: Divergence::default(), ..small_summary() });
-    assert!(!page.contains("keys that differ"), "nobody looked");
+    assert!(!page.contains("divergent keys"));
 }
 
 #[test]
 fn keys_that_never_converged_are_counted() {
     let page = report(&small_summary());
-    assert!(page.contains("since the last heal, of 8 (5 never were)"));
+    assert!(page.contains("3 of 8 keys converged"));
     let page = report(&RunSummary { convergence: Convergence::default(), ..small_summary() });
-    assert!(!page.contains("keys agreed on"), "nobody looked");
+    assert!(!page.contains("keys converged"));
 }
 
 #[test]
@@ -148,8 +167,9 @@ fn a_run_without_operations_has_a_page() {
     let history = History::default();
     let metrics = measure(&CompactHistory::from_history(&history), &MetricsSettings::default());
     let page = report(&RunSummary::new(&history, metrics, RunDetails::default()));
-    tags(&without_style(&page));
-    assert!(page.contains("No read was answered") && page.contains("No faults were injected."));
+    let page = markup(&page);
+    tags(&page);
+    assert!(page.contains("No read was answered") && page.contains("The scenario has no steps."));
     assert!(!page.contains("NaN") && !page.contains("inf"), "{page}");
 }
 
@@ -162,11 +182,10 @@ fn digits_are_grouped_by_thousands() {
 #[test]
 fn heat_maps_have_a_row_per_node() {
     let page = report(&small_summary());
-    // In two sizes: a time bucket whose only read was stale, and one whose only operation timed out.
-    assert_eq!(page.matches("<rect class=\"shade s5\"").count(), 2 * 2);
-    assert_eq!(page.matches(">replica0</text>").count(), 4, "two maps in two sizes");
+    let rows = &chart(&page, "stale reads (%) by coordinator")["rows"];
+    assert_eq!(*rows, json!([["replica0", 0.01, 0.02, 0.0], ["replica0", 0.02, 0.03, 100.0]]));
     let page = report(&RunSummary { members: Vec::new(), ..small_summary() });
-    assert!(!page.contains("Who answered"), "a summary of before has none");
+    assert!(!page.contains("Coordinators"), "an older summary has none");
 }
 
 /// Returns a history in which put 1, coordinated by `a`, reaches `b` but not `c`, and get 2 is answered by
@@ -205,7 +224,7 @@ fn worst_read_diagram_shows_lost_messages() {
     let mut summary = small_summary();
     summary.worst_reads = worst_stale_reads(&with_a_lost_write(), 1);
     let page = report(&summary);
-    tags(&without_style(&page));
+    tags(&markup(&page));
     assert!(
         page.contains("<strong>get 2</strong> of key <code>k</code> at <em>one</em> missed put 1, because")
     );

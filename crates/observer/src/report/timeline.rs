@@ -1,232 +1,229 @@
-//! The report's timeline plots. All share one time axis, with fault periods shaded in the background and the
-//! scenario's steps numbered above.
+//! Charts over time. They share one time axis, with a labelled band for each kind of fault.
 
-use super::escape;
-use super::figures::{colour, duration_label, fraction_axis, log_axis_bounds, number_label};
-use super::plot::{Axis, CHAR_WIDTH, Plot, PlotSize};
-use crate::metrics::{Rate, TimelineBucket};
-use crate::summary::RunSummary;
+use std::collections::BTreeSet;
 
-/// Steps beyond this count are shaded but not numbered, because the numbers would overlap.
-const MAX_NUMBERED_STEPS: usize = 40;
+use serde_json::{Value, json};
 
-/// The margin above a plot for the step numbers, in pixels.
-const TOP_MARGIN: f64 = 40.0;
+use super::chart::{
+    categories, chart, dashes, fitted, hoverable_line, interval_band, linear, merged, percentage,
+};
+use super::page::figure;
+use super::{MAX_LISTED, Series};
+use crate::metrics::{Rate, TimelineBucket, millis};
+use crate::summary::{FaultKind, FaultPeriod, RunSummary};
 
-/// The height of one node's row, and the maximum height of all rows together, in pixels.
-const ROW_HEIGHTS: (f64, f64) = (22.0, 900.0);
+/// The column with the time. For a time bucket, the time is its middle.
+const TIME: &str = "time (s)";
 
-/// The number of characters of a node name that fit next to its row.
-const MAX_NAME_LENGTH: usize = 8;
+/// The height of the lane that each kind of fault has above a chart, in pixels.
+const LANE_HEIGHT: i32 = 17;
 
-/// Draws a figure twice, for wide and for narrow pages, so that its text is legible on both.
-pub(super) fn wide_and_narrow(height: f64, description: &str, draw: impl Fn(PlotSize) -> Plot) -> String {
-    let sizes = [("wide", 900.0), ("narrow", 380.0)];
-    sizes
-        .map(|(class, width)| draw(PlotSize { width, height, top: TOP_MARGIN }).finish(class, description))
-        .concat()
+/// The time axis and the faults that the charts of a page share.
+pub(super) struct Timeline {
+    end_ms: f64,
+    faults: Vec<FaultPeriod>,
 }
 
-/// Plots a rate per time bucket for each level, with its confidence interval.
-pub(super) fn rates(
-    summary: &RunSummary,
-    size: PlotSize,
-    title: &'static str,
-    of: impl Fn(&TimelineBucket) -> Rate + Copy,
-) -> Plot {
-    let buckets = summary.levels.iter().flat_map(|level| &level.timeline);
-    let highest = buckets.filter_map(|bucket| of(bucket).rate).fold(0.0, f64::max);
-    let mut plot = timeline_plot(summary, size, fraction_axis(title, highest));
-    let runs = |buckets| runs(buckets, move |bucket: &TimelineBucket| of(bucket).n > 0);
-    for (index, level) in summary.levels.iter().enumerate() {
-        for run in runs(&level.timeline) {
-            let ends = [|rate: Rate| rate.low, |rate: Rate| rate.high]
-                .map(|end| steps(run, summary, |it| end(of(it))));
-            plot.band(&ends[0], &ends[1], &format!("band {}", colour(index)));
-        }
+impl Timeline {
+    /// Creates a timeline that covers all `runs`, and shows the faults of the first.
+    pub(super) fn new<'a>(mut runs: impl Iterator<Item = &'a RunSummary> + Clone) -> Self {
+        let end_ms = runs.clone().map(|run| run.duration_ms).fold(1.0, f64::max);
+        Self { end_ms, faults: runs.next().map(fault_periods).unwrap_or_default() }
     }
-    for (index, level) in summary.levels.iter().enumerate() {
-        for run in runs(&level.timeline) {
-            let rates = steps(run, summary, |bucket| of(bucket).rate.unwrap_or(0.0));
-            plot.line(&rates, &format!("curve {}", colour(index)));
-        }
+
+    /// Renders the figures of stale reads, failed requests and response time.
+    pub(super) fn figures(&self, series: &[Series<'_>]) -> String {
+        let figures = [
+            (
+                "<b>Stale reads</b> as a share of answered reads. The shading around a line is its 95 % confidence interval.",
+                self.rates("stale reads", series, |bucket| bucket.stale),
+            ),
+            (
+                "<b>Failed requests</b> were rejected, or their outcome is unknown. A failed read is neither fresh nor stale.",
+                self.rates("failed requests", series, TimelineBucket::failed),
+            ),
+            (
+                "<b>Response time</b> of reads and writes. A request with an unknown outcome counts as at least the timeout.",
+                self.latency(series),
+            ),
+        ];
+        figures.map(|(caption, chart)| figure(caption, "", &chart)).concat()
     }
-    number_steps(&mut plot, summary);
-    plot
-}
 
-pub(super) fn latency(summary: &RunSummary, size: PlotSize) -> Plot {
-    let buckets = || summary.levels.iter().flat_map(|level| &level.timeline);
-    let longest = buckets().filter_map(|bucket| bucket.max_ms).fold(0.0, f64::max);
-    let shortest =
-        buckets().filter_map(|bucket| bucket.p50_ms.or(bucket.max_ms)).fold(f64::INFINITY, f64::min);
-    let (from, to) = log_axis_bounds(shortest, longest);
-    let y = Axis { from, to, logarithmic: true, title: "", label: duration_label };
-    let mut plot = timeline_plot(summary, size, y);
-    for (index, level) in summary.levels.iter().enumerate() {
-        for run in runs(&level.timeline, |bucket| bucket.p50_ms.is_some()) {
-            let median = steps(run, summary, |bucket| bucket.p50_ms.unwrap_or(0.0));
-            plot.line(&median, &format!("curve dashed {}", colour(index)));
-        }
-        for run in runs(&level.timeline, |bucket| bucket.max_ms.is_some()) {
-            let tail = steps(run, summary, |bucket| bucket.max_ms.unwrap_or(0.0));
-            plot.line(&tail, &format!("curve {}", colour(index)));
-        }
+    fn rates(&self, name: &str, series: &[Series<'_>], rate_of: fn(&TimelineBucket) -> Rate) -> String {
+        let column = format!("{name} (%)");
+        let rows = buckets(series).map(|(name, time, bucket)| {
+            let Rate { rate, count, n, low, high } = rate_of(bucket);
+            let [rate, low, high] =
+                [rate, rate.and(Some(low)), rate.and(Some(high))].map(|it| it.map(percentage));
+            json!([name, time, rate, low, high, count, n])
+        });
+        // The wide interval of a nearly empty bucket must not determine the scale.
+        let highest = buckets(series).filter_map(|(.., bucket)| rate_of(bucket).rate).fold(0.01, f64::max);
+        let scale = json!({ "scale": { "domain": [0, percentage(highest * 1.1).min(100.0)], "nice": true } });
+        let y = merged(linear(&column, &column), scale);
+        let layers = [interval_band(&y, "low (%)", "high (%)"), hoverable_line()];
+        let view = json!({ "encoding": { "y": y, "color": Series::color(series) }, "layer": layers });
+        let columns = ["series", TIME, &column, "low (%)", "high (%)", "count", "out of"];
+        chart(&format!("{name} over time"), &columns, rows, self.with_faults(view))
     }
-    number_steps(&mut plot, summary);
-    plot
-}
 
-/// Plots the fraction of divergent keys, with a mark at the bottom for each exchange that changed data.
-pub(super) fn divergence(summary: &RunSummary, size: PlotSize) -> Plot {
-    let samples = &summary.divergence.samples;
-    let rates: Vec<(f64, Rate)> = samples
-        .iter()
-        .map(|sample| (sample.at_ms / 1000.0, Rate::new(sample.differing, summary.divergence.keys)))
-        .collect();
-    let highest = rates.iter().filter_map(|(_, rate)| rate.rate).fold(0.0, f64::max);
-    let y = fraction_axis("keys that differ (%)", highest);
-    let mark_height = y.to / 16.0;
-    let mut plot = timeline_plot(summary, size, y);
-    let mut marks: Vec<f64> = summary.exchanges.iter().map(|it| it.at as f64 / 1e9).collect();
-    marks.dedup_by(|next, kept| (*next - *kept) * size.width < axis_end_secs(summary));
-    for mark in marks {
-        plot.line(&[(mark, 0.0), (mark, mark_height)], "mark c3");
+    fn latency(&self, series: &[Series<'_>]) -> String {
+        const COLUMN: &str = "response time (ms)";
+        let statistics = |bucket: &TimelineBucket| [("median", bucket.p50_ms), ("maximum", bucket.max_ms)];
+        let rows = buckets(series).flat_map(|(name, time, bucket)| {
+            statistics(bucket).map(|(statistic, ms)| json!([name, time, statistic, ms]))
+        });
+        let values = buckets(series).flat_map(|(.., bucket)| statistics(bucket)).filter_map(|(_, ms)| ms);
+        let encoding = json!({
+            "y": fitted(COLUMN, COLUMN, values),
+            "color": Series::color(series),
+            "strokeDash": dashes("statistic", ["median", "maximum"]),
+        });
+        let view = merged(hoverable_line(), json!({ "encoding": encoding }));
+        chart("response time over time", &["series", TIME, "statistic", COLUMN], rows, self.with_faults(view))
     }
-    let line: Vec<_> = rates.iter().map(|(at, rate)| (*at, rate.rate.unwrap_or(0.0))).collect();
-    plot.line(&line, "curve c2");
-    number_steps(&mut plot, summary);
-    plot
-}
 
-/// Returns the height of a plot with one row per node.
-pub(super) fn heat_map_height(summary: &RunSummary) -> f64 {
-    let rows = summary.members.len() as f64;
-    TOP_MARGIN + (rows * ROW_HEIGHTS.0).min(ROW_HEIGHTS.1) + 44.0
-}
-
-/// Draws a heat map with one row per node. `shade` returns each time bucket's shade, from 0 up, or `None` to
-/// leave it blank.
-pub(super) fn heat_map(
-    summary: &RunSummary,
-    size: PlotSize,
-    shade: impl Fn(&TimelineBucket) -> Option<usize>,
-) -> Plot {
-    let rows = summary.members.len();
-    let y = Axis { from: 0.0, to: rows as f64, logarithmic: false, title: "", label: |_| String::new() };
-    let mut plot = Plot::new(size, time_axis(summary), y);
-    let row_height = plot.y(0.0) - plot.y(1.0);
-    let mut next_label_y = f64::NEG_INFINITY;
-    for (node, row) in summary.members.iter().zip((0..rows).rev()) {
-        let low = row as f64;
-        let high = row as f64 + 1.0;
-        for run in node.timeline.chunk_by(|one, next| shade(one) == shade(next)) {
-            let (Some(first), Some(last)) = (run.first(), run.last()) else { continue };
-            let Some(shade) = shade(first) else { continue };
-            let span = (first.at_ms / 1000.0, (last.at_ms + summary.bucket_ms) / 1000.0);
-            plot.cell(span, (low + 0.06, high - 0.06), &format!("shade s{shade}"));
-        }
-        let middle = f64::midpoint(plot.y(low), plot.y(high)) + 4.0;
-        if middle >= next_label_y {
-            let x = plot.x(0.0) - 6.0;
-            plot.text((x, middle), "tick end", &escape(&shortened(&node.member)));
-            next_label_y = middle + row_height.max(12.0) - 0.1;
-        }
+    /// Draws the share of divergent keys, with a tick for each anti-entropy exchange that changed data. The
+    /// time axis extends to the last sample.
+    pub(super) fn divergence(mut self, summary: &RunSummary) -> String {
+        const COLUMN: &str = "divergent keys (%)";
+        let names = ["divergent keys", "anti-entropy repair"];
+        let divergence = &summary.divergence;
+        self.end_ms = divergence.samples.iter().map(|it| it.at_ms).fold(self.end_ms, f64::max);
+        let samples = divergence.samples.iter().map(|sample| {
+            let share = Rate::new(sample.differing, divergence.keys).rate.map(percentage);
+            json!([names[0], sample.at_ms / 1e3, share, sample.differing])
+        });
+        let exchanges = summary
+            .exchanges
+            .iter()
+            .map(|exchange| json!([names[1], exchange.at as f64 / 1e9, null, exchange.keys]));
+        let only = |name| json!([{ "filter": { "field": "series", "equal": name } }]);
+        let view = json!({
+            "encoding": { "color": categories("series", &names) },
+            "layer": [
+                { "transform": only(names[1]), "mark": { "type": "rule", "y": "height", "y2": { "expr": "height - 10" } } },
+                merged(hoverable_line(), json!({ "transform": only(names[0]), "encoding": { "y": linear(COLUMN, COLUMN) } })),
+            ],
+        });
+        chart(
+            "divergent keys over time",
+            &["series", TIME, COLUMN, "keys"],
+            samples.chain(exchanges),
+            self.with_faults(view),
+        )
     }
-    number_steps(&mut plot, summary);
-    plot
-}
 
-/// Shortens a long name to its end, which is where node names differ.
-fn shortened(name: &str) -> String {
-    match name.chars().count().checked_sub(MAX_NAME_LENGTH) {
-        None | Some(0) => name.to_owned(),
-        Some(over) => format!("…{}", name.chars().skip(over + 1).collect::<String>()),
+    /// Draws a heat map with one row per coordinator. Each of the `thresholds` begins a darker shade.
+    pub(super) fn heat_map(
+        &self,
+        summary: &RunSummary,
+        column: &str,
+        thresholds: [f64; 5],
+        value_of: fn(&TimelineBucket) -> Option<f64>,
+    ) -> String {
+        let nodes = summary.members.iter().take(MAX_LISTED);
+        let names: Vec<&str> = nodes.clone().map(|node| &*node.member).collect();
+        let rows = nodes.flat_map(|node| {
+            node.timeline.iter().filter_map(|bucket| {
+                let end_ms = (bucket.at_ms + summary.bucket_ms).min(self.end_ms);
+                Some(json!([node.member, bucket.at_ms / 1e3, end_ms / 1e3, value_of(bucket)?]))
+            })
+        });
+        let cells = json!({
+            "mark": "rect",
+            "encoding": {
+                "x": self.axis("from (s)"),
+                "x2": { "field": "to (s)" },
+                "y": { "field": "node", "title": null, "scale": { "domain": names, "paddingInner": 0.1 } },
+                "color": {
+                    "field": column,
+                    "type": "quantitative",
+                    "scale": { "type": "threshold", "domain": thresholds, "scheme": "blues" },
+                    "legend": { "title": column, "titleLimit": 260, "gradientLength": 240, "format": "~r" },
+                },
+            },
+        });
+        let spec = json!({ "height": names.len() * 20, "layer": self.fault_layers(0.0).chain([cells]).collect::<Value>() });
+        chart(&format!("{column} by coordinator"), &["node", "from (s)", "to (s)", column], rows, spec)
     }
-}
 
-/// Returns the time axis, which covers the run and any further time until the replicas converged.
-fn time_axis(summary: &RunSummary) -> Axis {
-    let title = "time since the start (s)";
-    Axis { from: 0.0, to: axis_end_secs(summary), logarithmic: false, title, label: number_label }
-}
-
-/// Returns the end of the time axis in seconds. It is positive even for a run without operations.
-fn axis_end_secs(summary: &RunSummary) -> f64 {
-    let last_sample_ms = summary.divergence.samples.last().map_or(0.0, |it| it.at_ms);
-    (summary.duration_ms.max(last_sample_ms) / 1000.0).max(0.001)
-}
-
-/// Creates an empty timeline plot, with the run's fault periods shaded.
-fn timeline_plot(summary: &RunSummary, size: PlotSize, y: Axis) -> Plot {
-    let mut plot = Plot::new(size, time_axis(summary), y);
-    for (from, to) in fault_periods(summary) {
-        plot.span(from, to, "fault");
+    fn axis(&self, column: &str) -> Value {
+        let axis = json!({ "scale": { "domain": [0, self.end_ms / 1e3], "nice": false }, "axis": { "grid": false } });
+        merged(linear(column, "time since the start (s)"), axis)
     }
-    plot
-}
 
-/// Returns the periods with active faults, in seconds.
-fn fault_periods(summary: &RunSummary) -> Vec<(f64, f64)> {
-    let mut spans: Vec<(f64, f64)> = Vec::new();
-    let end = axis_end_secs(summary);
-    let seconds = |at: u64| (at as f64 / 1e9).min(end);
-    let ends = summary.events.iter().skip(1).map(|event| seconds(event.at)).chain([end]);
-    for (event, until) in summary.events.iter().zip(ends).filter(|(event, _)| event.fault) {
-        match spans.last_mut() {
-            Some(last) if last.1 >= seconds(event.at) => last.1 = until,
-            _ => spans.push((seconds(event.at), until)),
-        }
+    /// Puts a view on the time axis, in front of the fault bands.
+    fn with_faults(&self, view: Value) -> Value {
+        let view = merged(view, json!({ "encoding": { "x": self.axis(TIME) } }));
+        json!({ "layer": self.fault_layers(0.13).chain([view]).collect::<Value>() })
     }
-    spans
-}
 
-/// Draws a line for each scenario step with its number above, in the first row that has space. Also labels
-/// the phases that are wide enough for their names.
-fn number_steps(plot: &mut Plot, summary: &RunSummary) {
-    const ROWS: [f64; 2] = [10.0, 25.0];
-    let end = summary.duration_ms / 1000.0;
-    let mut free_from = [f64::NEG_INFINITY; ROWS.len()];
-    for (index, event) in summary.events.iter().enumerate().take(MAX_NUMBERED_STEPS) {
-        let seconds = event.at as f64 / 1e9;
-        plot.rule(seconds, "step");
-        let number = (index + 1).to_string();
-        let x = plot.x(seconds);
-        let Some(row) = free_from.iter().position(|free| *free <= x - 8.0) else { continue };
-        free_from[row] = x + number.len() as f64 * CHAR_WIDTH + 4.0;
-        plot.text((x, ROWS[row] + 4.0), "number", &number);
-        let begins = index == 0 || summary.events[index - 1].phase != event.phase;
-        let next = summary.events[index + 1..].first().map_or(end, |next| next.at as f64 / 1e9);
-        let text = escape(&event.phase);
-        let available = plot.x(next) - x;
-        let width = event.phase.chars().count() as f64 * CHAR_WIDTH;
-        if begins && row == 0 && width + 30.0 < available {
-            plot.text((x + 9.0, ROWS[0] + 4.0), "phase start", &text);
-            free_from[0] = x + width + 20.0;
-        }
+    /// Returns a layer for each kind of fault: a labelled lane above the plot, so that simultaneous faults stay
+    /// distinct. Crashes and network partitions also shade the plot with the given `opacity`.
+    fn fault_layers(&self, opacity: f64) -> impl Iterator<Item = Value> {
+        let kinds: BTreeSet<FaultKind> = self.faults.iter().map(|fault| fault.kind).collect();
+        let (labels, colors): (Vec<_>, Vec<_>) = kinds.iter().copied().map(label_and_color).unzip();
+        let style = json!({ "scale": { "range": colors }, "legend": { "symbolType": "square", "symbolOpacity": 0.45 } });
+        let fill = merged(categories("fault", &labels), style);
+        kinds.into_iter().zip(1..).map(move |(kind, lane)| {
+            let (label, _) = label_and_color(kind);
+            let periods = self.faults.iter().filter(|fault| fault.kind == kind && fault.from_ms < self.end_ms);
+            let periods = periods.map(|FaultPeriod { from_ms, to_ms, what, .. }| {
+                json!({ "fault": label, "from (s)": from_ms / 1e3, "to (s)": to_ms.min(self.end_ms) / 1e3, "what": what })
+            });
+            let band = |mark| json!({ "mark": mark, "encoding": { "x2": { "field": "to (s)" }, "fill": fill } });
+            let top = -LANE_HEIGHT * lane;
+            let is_shaded = matches!(kind, FaultKind::Crash | FaultKind::Partition | FaultKind::Other);
+            // A band that is too narrow for its label is identified by the legend.
+            let room = "(scale('x', datum['to (s)']) - scale('x', datum['from (s)']))";
+            let short = label.trim_start_matches("network ");
+            let fits = |text: &str| format!("{room} > {} ? '{text}'", text.len() * 5 + 8);
+            let text = json!({ "expr": format!("{} : {} : ''", fits(label), fits(short)) });
+            json!({
+                "data": { "values": periods.collect::<Value>() },
+                "encoding": { "x": self.axis("from (s)") },
+                "layer": [
+                    band(json!({ "type": "rect", "opacity": if is_shaded { opacity } else { 0.0 }, "tooltip": null })),
+                    band(json!({ "type": "rect", "opacity": 0.45, "y": top, "y2": top + LANE_HEIGHT - 2 })),
+                    { "mark": { "type": "text", "text": text, "align": "left", "dx": 4, "y": top + LANE_HEIGHT / 2 } },
+                ],
+            })
+        })
     }
 }
 
-/// Returns the maximal runs of consecutive time buckets that have data.
-fn runs(
-    buckets: &[TimelineBucket],
-    has_data: impl Fn(&TimelineBucket) -> bool + Copy,
-) -> impl Iterator<Item = &[TimelineBucket]> {
-    let parts = buckets.chunk_by(move |left, right| has_data(left) && has_data(right));
-    // A bucket without data forms a chunk of its own.
-    parts.filter(move |part| part.iter().all(has_data))
+fn label_and_color(kind: FaultKind) -> (&'static str, &'static str) {
+    match kind {
+        FaultKind::Crash => ("crash", "#d9a400"),
+        FaultKind::Partition => ("network partition", "#8c6bd1"),
+        FaultKind::Pause => ("pause", "#e0607e"),
+        FaultKind::Disk => ("disk fault", "#8a5a2b"),
+        FaultKind::Clock => ("clock skew", "#2aa7b5"),
+        FaultKind::Links => ("link faults", "#9aa0a8"),
+        FaultKind::Other => ("fault", "#7d8a5c"),
+    }
 }
 
-/// Returns the points of a step line with one value per time bucket.
-fn steps(
-    run: &[TimelineBucket],
-    summary: &RunSummary,
-    value: impl Fn(&TimelineBucket) -> f64,
-) -> Vec<(f64, f64)> {
-    let corners = run.iter().flat_map(|bucket| {
-        let from = bucket.at_ms / 1000.0;
-        let to = (bucket.at_ms + summary.bucket_ms) / 1000.0;
-        [(from, value(bucket)), (to, value(bucket))]
+/// Returns the fault periods of a run. An older summary records only whether a fault follows each event.
+fn fault_periods(summary: &RunSummary) -> Vec<FaultPeriod> {
+    if !summary.faults.is_empty() {
+        return summary.faults.clone();
+    }
+    let ends = summary.events.iter().skip(1).map(|event| millis(event.at)).chain([summary.duration_ms]);
+    let periods = summary.events.iter().zip(ends).filter(|(event, _)| event.fault).map(|(event, to_ms)| {
+        FaultPeriod { kind: FaultKind::Other, from_ms: millis(event.at), to_ms, what: event.phase.clone() }
     });
-    corners.collect()
+    periods.collect()
+}
+
+/// Returns every time bucket, with the name of its series and its middle in seconds.
+fn buckets<'a>(series: &'a [Series<'a>]) -> impl Iterator<Item = (&'a str, f64, &'a TimelineBucket)> {
+    series.iter().flat_map(|Series { name, run, metrics }| {
+        metrics.timeline.iter().map(move |bucket| {
+            let end_ms = (bucket.at_ms + run.bucket_ms).min(run.duration_ms);
+            (name.as_str(), f64::midpoint(bucket.at_ms, end_ms) / 1e3, bucket)
+        })
+    })
 }

@@ -50,6 +50,8 @@ pub(crate) fn small_summary() -> RunSummary {
         ..History::default()
     };
     let details = RunDetails {
+        treatment: String::new(),
+        faults: Vec::new(),
         linearizability: None,
         sessions: None,
         leader: None,

@@ -157,7 +157,10 @@ fn longer_delays_make_more_reads_stale() {
     assert!(table.lines().all(|line| columns(line) == 22), "{table}");
     let info = SweepInfo { name: "a & b", command: "chinwag sweep <x>", file: "n = 3", program: "chinwag" };
     let page = sweep_report(&sweep, &summary, info);
-    assert!(page.contains("a &amp; b") && page.contains("&lt;x&gt;") && !page.contains("http"), "{page}");
+    assert!(
+        page.contains("a &amp; b") && page.contains("&lt;x&gt;") && page.contains("default-src 'none'"),
+        "{page}"
+    );
 }
 
 #[test]

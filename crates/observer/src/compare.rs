@@ -1,0 +1,175 @@
+//! Comparison of runs: each run's differences from the first, with confidence intervals, and the settings that
+//! differ. `docs/compare.md` describes the method and its limits.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use serde::Serialize;
+use serde_json::Value;
+
+use crate::metrics::batch_critical_value;
+use crate::summary::RunSummary;
+
+mod metric;
+mod text;
+
+pub use metric::{ComparedMetric, DifferenceVerdict, MetricDifference};
+
+/// The confidence level of all intervals of a comparison together.
+const CONFIDENCE: f64 = 0.95;
+
+/// A run to compare.
+#[derive(Debug, Clone, PartialEq, Serialize)]
+pub struct ComparedRun {
+    /// The run's name in tables and legends. It should be short and unique.
+    pub label: String,
+    /// The run's results.
+    #[serde(skip)]
+    pub summary: RunSummary,
+    /// The URL of the run's own report, relative to the comparison page.
+    #[serde(skip)]
+    pub link: Option<String>,
+}
+
+/// The differences between runs. `Display` formats them for a terminal, and `Serialize` for `compare --json`.
+#[derive(Debug, Clone, PartialEq, Serialize)]
+pub struct Comparison {
+    /// The confidence level of all intervals together (Bonferroni correction): 0.95.
+    pub confidence: f64,
+    /// The number of differences that the correction allows for.
+    pub comparisons: usize,
+    /// The groups of runs that were compared with each other.
+    pub groups: Vec<ComparisonGroup>,
+    /// The treatments that were left out because no other run has them, as `RUN/TREATMENT`.
+    pub unpaired: Vec<String>,
+}
+
+/// Runs that are compared with the first of them, the baseline.
+#[derive(Debug, Clone, PartialEq, Serialize)]
+pub struct ComparisonGroup {
+    /// The treatment that the runs share, if they were paired by treatment.
+    pub treatment: Option<String>,
+    /// The runs, beginning with the baseline.
+    pub runs: Vec<ComparedRun>,
+    /// The differences from the baseline, by run and then in the order of [`ComparedMetric::ALL`].
+    pub differences: Vec<MetricDifference>,
+    /// The settings that differ, by dotted path, with one value per run. An absent setting is `null`.
+    pub settings: BTreeMap<String, Vec<Value>>,
+    /// Sentences about runs whose figures may mislead, such as runs that violated an invariant.
+    pub warnings: Vec<String>,
+}
+
+impl Comparison {
+    /// Compares each run with the first. Fewer than two runs have no differences.
+    #[must_use]
+    pub fn new(runs: Vec<ComparedRun>) -> Self {
+        Self::of_groups(vec![(None, runs)], Vec::new())
+    }
+
+    /// Compares the runs that have the same [treatment](RunSummary::treatment), each with the first of them.
+    #[must_use]
+    pub fn by_treatment(runs: Vec<ComparedRun>) -> Self {
+        let mut groups: Vec<(Option<String>, Vec<ComparedRun>)> = Vec::new();
+        for run in runs {
+            let treatment = Some(run.summary.treatment.clone());
+            match groups.iter_mut().find(|(name, _)| *name == treatment) {
+                Some((_, runs)) => runs.push(run),
+                None => groups.push((treatment, vec![run])),
+            }
+        }
+        let unpaired = groups.extract_if(.., |(_, runs)| runs.len() < 2).flat_map(|(_, runs)| runs);
+        let unpaired = unpaired.map(|run| format!("{}/{}", run.label, run.summary.treatment)).collect();
+        Self::of_groups(groups, unpaired)
+    }
+
+    fn of_groups(groups: Vec<(Option<String>, Vec<ComparedRun>)>, unpaired: Vec<String>) -> Self {
+        let pairs: usize = groups.iter().map(|(_, runs)| runs.len().saturating_sub(1)).sum();
+        let comparisons = pairs * ComparedMetric::ALL.len();
+        let critical_value = batch_critical_value((1.0 - CONFIDENCE) / comparisons.max(1) as f64);
+        let groups = groups.into_iter().map(|(treatment, runs)| {
+            let differences = runs.iter().skip(1).flat_map(|run| {
+                ComparedMetric::ALL
+                    .map(|metric| MetricDifference::new(metric, &runs[0].summary, run, critical_value))
+            });
+            ComparisonGroup {
+                treatment,
+                differences: differences.collect(),
+                settings: differing_settings(&runs),
+                warnings: runs.iter().flat_map(warnings).collect(),
+                runs,
+            }
+        });
+        Self { confidence: CONFIDENCE, comparisons, groups: groups.collect(), unpaired }
+    }
+}
+
+impl ComparisonGroup {
+    /// Returns the baseline, the run and their differences, for each run after the baseline.
+    pub fn pairs(&self) -> impl Iterator<Item = (&ComparedRun, &ComparedRun, &[MetricDifference])> {
+        let differences = self.differences.chunks(ComparedMetric::ALL.len());
+        self.runs.iter().skip(1).zip(differences).map(|(run, differences)| (&self.runs[0], run, differences))
+    }
+}
+
+fn warnings(ComparedRun { label, summary, .. }: &ComparedRun) -> impl Iterator<Item = String> {
+    let RunSummary { unsent, operations, .. } = *summary;
+    let warnings = [
+        (!summary.violations.is_empty()).then(|| format!("Run {label} violated an invariant; see its report.")),
+        summary.load.bottleneck().map(|why| format!("The load generator limited run {label}: {why}.")),
+        (unsent > operations / 100).then(|| {
+            format!("Run {label} fell behind its schedule. Its figures exclude {unsent} operations that were never sent.")
+        }),
+        (summary.levels.len() > 1).then(|| format!("The figures of run {label} combine several consistency levels.")),
+    ];
+    warnings.into_iter().flatten()
+}
+
+fn differing_settings(runs: &[ComparedRun]) -> BTreeMap<String, Vec<Value>> {
+    let settings_of = |ComparedRun { summary, .. }: &ComparedRun| {
+        let mut settings = BTreeMap::new();
+        flatten("", &summary.configuration, &mut settings);
+        settings.insert("seed".to_owned(), summary.seed.into());
+        settings.insert("program".to_owned(), summary.program.as_str().into());
+        settings
+    };
+    let settings: Vec<_> = runs.iter().map(settings_of).collect();
+    let paths: BTreeSet<&String> = settings.iter().flat_map(BTreeMap::keys).collect();
+    let differing = paths.into_iter().filter_map(|path| {
+        let values: Vec<Value> =
+            settings.iter().map(|run| run.get(path).cloned().unwrap_or_default()).collect();
+        values.iter().any(|value| *value != values[0]).then(|| (path.clone(), values))
+    });
+    differing.collect()
+}
+
+/// Adds the leaves of `value` to `settings`, by dotted path. An array without objects is one leaf.
+fn flatten(path: &str, value: &Value, settings: &mut BTreeMap<String, Value>) {
+    match value {
+        Value::Object(fields) => {
+            for (name, field) in fields {
+                flatten(format!("{path}.{name}").trim_start_matches('.'), field, settings);
+            }
+        }
+        Value::Array(items) if items.iter().any(Value::is_object) => {
+            for (index, item) in items.iter().enumerate() {
+                flatten(&format!("{path}[{index}]"), item, settings);
+            }
+        }
+        leaf => drop(settings.insert(path.to_owned(), leaf.clone())),
+    }
+}
+
+/// Formats the value of a setting for people.
+pub(crate) fn display_setting(value: &Value) -> String {
+    match value {
+        Value::Null => "-".to_owned(),
+        Value::String(text) => text.clone(),
+        Value::Array(values) => {
+            let separator = if values.iter().any(Value::is_array) { " | " } else { ", " };
+            values.iter().map(display_setting).collect::<Vec<_>>().join(separator)
+        }
+        Value::Bool(_) | Value::Number(_) | Value::Object(_) => value.to_string(),
+    }
+}
+
+#[cfg(test)]
+mod tests;

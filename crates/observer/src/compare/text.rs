@@ -1,0 +1,134 @@
+//! The wording of a comparison, which the terminal and the HTML page share, and its terminal layout.
+
+use std::fmt;
+
+use comfy_table::{CellAlignment, Table, presets};
+
+use super::metric::Measurement;
+use super::{ComparedMetric, Comparison, DifferenceVerdict, MetricDifference, display_setting};
+use crate::summary::RunSummary;
+use crate::table::format_quantile;
+use crate::text::{milliseconds, percent, percent_digits};
+
+/// The maximum number of differing settings that the terminal lists for one group.
+const MAX_SETTINGS_SHOWN: usize = 20;
+
+impl ComparedMetric {
+    pub(crate) fn name(self) -> &'static str {
+        match self {
+            Self::StaleRate => "stale reads",
+            Self::FailureRate => "failed requests",
+            Self::ReadP50Ms => "read p50",
+            Self::ReadP99Ms => "read p99",
+            Self::WriteP50Ms => "write p50",
+            Self::WriteP99Ms => "write p99",
+        }
+    }
+
+    /// Formats the metric's value in a run. A percentile that falls among timeouts is marked with `>=`.
+    pub(crate) fn cell(self, summary: &RunSummary) -> String {
+        match self.measure(summary) {
+            Measurement::Rate { rate, .. } => percent(rate.rate),
+            Measurement::Quantile { quantile, latency, .. } => {
+                format_quantile(latency, self.value(summary), 1.0 - quantile)
+            }
+        }
+    }
+
+    fn signed(self, difference: f64) -> String {
+        let sign = match difference {
+            0.0 => "",
+            ..0.0 => "-",
+            _ => "+",
+        };
+        match difference.abs() {
+            size if self.is_rate() => format!("{sign}{} pp", percent_digits(size)),
+            size if size > 0.0 && size < 0.01 => format!("{sign}{size:.4} ms"),
+            size => format!("{sign}{}", milliseconds(Some(size))),
+        }
+    }
+}
+
+impl MetricDifference {
+    /// Formats the difference, its confidence interval and the verdict.
+    pub(crate) fn cells(&self) -> [String; 3] {
+        let [difference, low, high] =
+            [self.difference, self.low, self.high].map(|value| value.map(|value| self.metric.signed(value)));
+        let interval = match (low, high) {
+            (Some(low), Some(high)) => format!("{low} to {high}"),
+            (Some(low), None) => format!("at least {low}"),
+            (None, Some(high)) => format!("at most {high}"),
+            (None, None) => "-".to_owned(),
+        };
+        let verdict = match self.verdict {
+            DifferenceVerdict::Lower => "yes, lower",
+            DifferenceVerdict::Higher => "yes, higher",
+            DifferenceVerdict::NotSignificant => "no",
+            DifferenceVerdict::TooLittleData => "too little data",
+        };
+        [difference.unwrap_or_else(|| "-".to_owned()), interval, verdict.to_owned()]
+    }
+}
+
+impl Comparison {
+    /// Returns the paragraphs that explain the figures, wrapped for a terminal.
+    pub(crate) fn notes(&self) -> impl Iterator<Item = String> {
+        let unpaired = (!self.unpaired.is_empty()).then(|| {
+            format!(
+                "These treatments are in only one run and were not compared: {}.",
+                self.unpaired.join(", ")
+            )
+        });
+        let method = format!(
+            "A difference is significant if its interval excludes zero; \"no\" does not mean that the values are\n\
+             equal. The intervals allow for correlated requests and are corrected for {} comparisons.\n\
+             p50 and p99 are percentiles of response time, and pp means percentage points.",
+            self.comparisons
+        );
+        let limits = "Each run has one seed, so the intervals cannot show how results vary with other random faults or\n\
+                      key placements. To measure that, run `chinwag sweep` with several seeds.";
+        unpaired.into_iter().chain([method, limits.to_owned()])
+    }
+}
+
+impl fmt::Display for Comparison {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        for group in &self.groups {
+            let treatment = group.treatment.as_ref().map(|name| format!("{name}: ")).unwrap_or_default();
+            for (baseline, run, differences) in group.pairs() {
+                writeln!(f, "{treatment}{} compared with the baseline {}", run.label, baseline.label)?;
+                let header = ["", "baseline", "run", "difference", "95 % interval", "significant"];
+                let rows = differences.iter().map(|difference| {
+                    let metric = difference.metric;
+                    let values =
+                        [metric.name().to_owned(), metric.cell(&baseline.summary), metric.cell(&run.summary)];
+                    [values, difference.cells()].concat()
+                });
+                writeln!(f, "{}\n", table(header.into(), rows))?;
+            }
+            if group.settings.is_empty() {
+                writeln!(f, "The runs have the same settings.")?;
+            } else {
+                let header =
+                    ["settings that differ"].into_iter().chain(group.runs.iter().map(|run| &*run.label));
+                let rows = group.settings.iter().take(MAX_SETTINGS_SHOWN).map(|(path, values)| {
+                    [path.clone()].into_iter().chain(values.iter().map(display_setting)).collect()
+                });
+                writeln!(f, "{}", table(header.collect(), rows))?;
+            }
+            if group.settings.len() > MAX_SETTINGS_SHOWN {
+                writeln!(f, "--json and --html list all {} settings that differ.", group.settings.len())?;
+            }
+            group.warnings.iter().try_for_each(|warning| writeln!(f, "Warning: {warning}"))?;
+            writeln!(f)?;
+        }
+        self.notes().try_for_each(|note| writeln!(f, "{note}"))
+    }
+}
+
+fn table(header: Vec<&str>, rows: impl Iterator<Item = Vec<String>>) -> String {
+    let mut table = Table::new();
+    table.load_style(presets::NOTHING).add_row(header).add_rows(rows);
+    table.column_iter_mut().skip(1).for_each(|column| column.set_cell_alignment(CellAlignment::Right));
+    table.trim_fmt()
+}

@@ -1,0 +1,89 @@
+// Draws the charts that chart.rs embeds in a page, and exports them as SVG and CSV.
+"use strict";
+
+// Text and axes use currentColor, so they follow the page's color scheme and are black in exported files.
+const ink = "currentColor";
+const labels = { labelColor: ink, labelFontSize: 12, titleColor: ink, titleFontSize: 12, titleFontWeight: 400 };
+const config = {
+  background: null,
+  font: "Helvetica, Arial, sans-serif",
+  view: { stroke: null },
+  // The first six are from the palette of Okabe and Ito, which color-blind readers can distinguish.
+  range: { category: ["#0072b2", "#d55e00", "#009e73", "#cc79a7", "#e69f00", "#56b4e9", "#8c6bd1", "#8a8f98", "#a0622d", "#9aa520"] },
+  axis: { ...labels, domainColor: "#888", tickColor: "#888", gridColor: "#888", gridOpacity: 0.2, titlePadding: 8, labelSeparation: 6 },
+  axisQuantitative: { tickCount: 6 },
+  axisY: { minExtent: 40 },
+  legend: {
+    ...labels, orient: "bottom", title: null, labelLimit: 280, symbolOpacity: 1, columnPadding: 14,
+    layout: { bottom: { direction: "vertical", margin: 4, offset: 10 } },
+  },
+  title: { color: ink },
+  text: { color: ink },
+  rule: { color: ink },
+  mark: { color: "#0072b2", tooltip: { content: "data" } },
+  line: { strokeWidth: 1.75, strokeJoin: "round" },
+};
+
+function formatTooltip(datum, escape, columns) {
+  if (typeof datum !== "object") return escape(datum);
+  // Vega-Lite adds fields of its own to the rows, which a reader should not see.
+  const names = columns.every(name => name in datum) ? columns : Object.keys(datum);
+  const format = value => (typeof value === "number" && !Number.isInteger(value) ? +value.toPrecision(4) : value ?? "–");
+  const rows = names.map(name => `<tr><td class="key">${escape(name)}</td><td class="value">${escape(format(datum[name]))}</td></tr>`);
+  return `<table>${rows.join("")}</table>`;
+}
+
+function draw(plot, { columns, rows, spec }, width) {
+  const values = rows.map(row => Object.fromEntries(columns.map((name, index) => [name, row[index]])));
+  const params = [{ name: "chartWidth", value: width }, ...(spec.params ?? [])];
+  const autosize = { type: "fit-x", contains: "padding" };
+  const tooltip = { formatTooltip: (datum, escape) => formatTooltip(datum, escape, columns) };
+  // With `ast`, Vega interprets expressions, because the page's security policy forbids eval.
+  const options = { config, tooltip, mode: "vega-lite", renderer: "svg", actions: false, defaultStyle: false, ast: true };
+  return vegaEmbed(plot, { height: 220, ...spec, width, autosize, params, data: { values } }, options);
+}
+
+function toCsv({ columns, rows }) {
+  const quote = text => (/[",\r\n]/.test(text) ? `"${text.replaceAll('"', '""')}"` : text);
+  return [columns, ...rows].map(row => row.map(value => quote(String(value ?? ""))).join(",") + "\n").join("");
+}
+
+// Serializes a diagram that the page's style sheet colors, together with that style sheet.
+function diagramToSvg(plot) {
+  const svg = plot.querySelector("svg").cloneNode(true);
+  svg.removeAttribute("class");
+  svg.appendChild(document.createElementNS(svg.namespaceURI, "style")).textContent = document.querySelector("style").textContent;
+  return new XMLSerializer().serializeToString(svg);
+}
+
+function exportButton(name, extension, type, contents) {
+  const onclick = async () => {
+    const href = URL.createObjectURL(new Blob([await contents()], { type }));
+    const download = `${name.toLowerCase().replace(/[^\p{L}\p{N}]+/gu, "-")}.${extension}`;
+    Object.assign(document.createElement("a"), { href, download }).click();
+  };
+  const textContent = extension.toUpperCase();
+  return Object.assign(document.createElement("button"), { textContent, title: `Download as ${textContent}`, onclick });
+}
+
+for (const element of document.querySelectorAll(".chart")) {
+  const chart = JSON.parse(element.querySelector("script").textContent);
+  const plot = element.querySelector(".plot");
+  let drawing, drawnWidth;
+  const redraw = () => {
+    const width = element.clientWidth;
+    if (!chart.spec || width === 0 || width === drawnWidth) return;
+    drawnWidth = width;
+    drawing = Promise.resolve(drawing).then(previous => {
+      previous?.finalize();
+      return draw(plot, chart, width);
+    });
+  };
+  redraw();
+  new ResizeObserver(() => requestAnimationFrame(redraw)).observe(element);
+
+  const name = element.getAttribute("aria-label");
+  const toSvg = async () => (chart.spec ? (await drawing).view.toSVG() : diagramToSvg(plot));
+  const buttons = element.appendChild(Object.assign(document.createElement("div"), { className: "export" }));
+  buttons.append(exportButton(name, "svg", "image/svg+xml", toSvg), exportButton(name, "csv", "text/csv", () => toCsv(chart)));
+}

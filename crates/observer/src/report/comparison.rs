@@ -1,0 +1,169 @@
+//! The comparison page: the results of several runs or treatments side by side, and their differences.
+
+use serde_json::json;
+
+use super::chart::{categories, chart, linear, merged, percentage};
+use super::page::{escape, figure, page, section, table, typeset};
+use super::timeline::Timeline;
+use super::{Series, distributions, over_time};
+use crate::compare::{
+    ComparedMetric, ComparedRun, Comparison, ComparisonGroup, DifferenceVerdict, display_setting,
+};
+
+/// Renders a comparison as a self-contained HTML page. `title` is plain text.
+#[must_use]
+pub fn comparison_report(title: &str, comparison: &Comparison) -> String {
+    let mut sections: String = comparison.groups.iter().map(group_sections).collect();
+    let notes = comparison.notes().map(|note| {
+        format!("<p>{}</p>\n", escape(&note).replacen('`', "<code>", 1).replacen('`', "</code>", 1))
+    });
+    sections += &section("How to read the differences", &notes.collect::<String>());
+
+    let summaries = || comparison.groups.iter().flat_map(|group| &group.runs).map(|run| &run.summary);
+    let first = summaries().next();
+    let seed =
+        first.and_then(|it| it.seed).filter(|seed| summaries().all(|summary| summary.seed == Some(*seed)));
+    let seed = seed.map(|seed| format!(" · seed {seed}")).unwrap_or_default();
+    let facts = format!("{} runs{seed}", summaries().count());
+    let footer = "The data is in the <code>summary.json</code> of each run.";
+    page("Comparison", title, &facts, &sections, first.map_or("chinwag", |it| &it.program), footer)
+}
+
+fn group_sections(group: &ComparisonGroup) -> String {
+    let series: Vec<Series<'_>> = group.runs.iter().flat_map(series_of).collect();
+    let sections = [
+        ("Results", results(group)),
+        ("Over time", timelines(&group.runs, &series)),
+        ("Latency", distributions::latency_figures(&series)),
+        ("Differences", differences(group)),
+        ("Settings that differ", settings(group)),
+    ];
+    let suffix = group.treatment.as_ref().map(|name| format!(": {name}")).unwrap_or_default();
+    sections.map(|(title, body)| section(&format!("{title}{suffix}"), &body)).concat()
+}
+
+/// Returns the run's series, named after the run. A run that mixes consistency levels has one per level.
+fn series_of(run: &ComparedRun) -> Vec<Series<'_>> {
+    let mut series = Series::by_level(&run.summary);
+    let is_mixed = series.len() > 1;
+    for Series { name, .. } in &mut series {
+        *name = if is_mixed { format!("{} ({name})", run.label) } else { run.label.clone() };
+    }
+    series
+}
+
+/// Renders a table with one column per run, whose headers link to the runs' reports.
+fn table_by_run(runs: &[ComparedRun], rows: impl Iterator<Item = (String, Vec<String>)>) -> String {
+    let header = |run: &ComparedRun| match &run.link {
+        Some(link) => format!("<a href=\"{}\">{}</a>", escape(link), escape(&run.label)),
+        None => escape(&run.label),
+    };
+    let headers: Vec<String> = runs.iter().map(header).collect();
+    table("", &headers.iter().map(String::as_str).collect::<Vec<_>>(), rows)
+}
+
+fn results(ComparisonGroup { runs, warnings, .. }: &ComparisonGroup) -> String {
+    let warnings = warnings.iter().map(|warning| format!("<p class=\"broken\">{}</p>\n", escape(warning)));
+    let figures = [
+        (ComparedMetric::StaleRate, "<b>Stale reads</b> missed a write that had already been acknowledged."),
+        (ComparedMetric::FailureRate, "<b>Failed requests</b> were rejected, or got no response in time."),
+        (ComparedMetric::ReadP50Ms, "<b>Read latency</b> is the median response time of reads."),
+    ];
+    let rows = ComparedMetric::ALL.map(|metric| {
+        (metric.name().to_owned(), runs.iter().map(|run| typeset(&metric.cell(&run.summary))).collect())
+    });
+    let has_links = runs.iter().any(|run| run.link.is_some());
+    format!(
+        "{}<div class=\"trio\">\n{}</div>\n{}<p class=\"note\">p50 and p99 are the median and the 99th percentile of \
+         response time. A dash means that there were too few requests.{}</p>\n",
+        warnings.collect::<String>(),
+        figures.map(|(metric, caption)| figure(caption, "", &bars(runs, metric))).concat(),
+        table_by_run(runs, rows.into_iter()),
+        if has_links { " Each column heading links to the full report of its run." } else { "" },
+    )
+}
+
+/// Draws one bar per run, below a label with the run's name and value.
+fn bars(runs: &[ComparedRun], metric: ComparedMetric) -> String {
+    let column = format!("{} ({})", metric.name(), if metric.is_rate() { "%" } else { "ms" });
+    let value = |run: &ComparedRun| {
+        metric.value(&run.summary).map(|value| if metric.is_rate() { percentage(value) } else { value })
+    };
+    let end = runs.iter().filter_map(value).filter(|value| *value > 0.0).reduce(f64::max).unwrap_or(1.0);
+    let labels: Vec<&str> = runs.iter().map(|run| &*run.label).collect();
+    let text = |column: &str, mark| {
+        let mark = merged(json!({ "type": "text", "dy": -10, "fontSize": 13 }), mark);
+        json!({ "mark": mark, "encoding": { "text": { "field": column } } })
+    };
+    let axis =
+        json!({ "scale": { "domain": [0, end], "nice": true }, "axis": { "grid": false, "tickCount": 4 } });
+    let spec = json!({
+        "height": runs.len() * 44,
+        "encoding": { "y": { "field": "run", "scale": { "domain": labels }, "axis": null } },
+        "layer": [
+            {
+                "mark": { "type": "bar", "height": 14, "yOffset": 7 },
+                "encoding": {
+                    "x": merged(linear(&column, &column), axis),
+                    "color": merged(categories("run", &labels), json!({ "legend": null })),
+                },
+            },
+            text("run", json!({ "x": 0, "align": "left", "limit": { "expr": "chartWidth - 80" } })),
+            text("label", json!({ "x": "width", "align": "right", "fontWeight": "bold" })),
+        ],
+    });
+    let rows = runs.iter().map(|run| json!([run.label, value(run), metric.cell(&run.summary)]));
+    chart(&format!("{} by run", metric.name()), &["run", &column, "label"], rows, spec)
+}
+
+fn timelines(runs: &[ComparedRun], series: &[Series<'_>]) -> String {
+    let Some(baseline) = runs.first() else { return String::new() };
+    let timeline = Timeline::new(runs.iter().map(|run| &run.summary));
+    let steps = |run: &ComparedRun| {
+        let events = &run.summary.events;
+        events
+            .iter()
+            .map(|event| (event.at.saturating_sub(events[0].at), event.what.clone()))
+            .collect::<Vec<_>>()
+    };
+    let note = if runs.iter().all(|run| steps(run) == steps(baseline)) {
+        String::new()
+    } else {
+        format!(
+            "<p>The runs had different faults. This section shows the faults of {}.</p>\n",
+            escape(&baseline.label)
+        )
+    };
+    note + &timeline.figures(series) + &over_time::steps(&baseline.summary)
+}
+
+fn differences(group: &ComparisonGroup) -> String {
+    let tables = group.pairs().map(|(baseline, run, differences)| {
+        let rows = differences.iter().map(|difference| {
+            let [size, interval, verdict] = difference.cells().map(|cell| typeset(&cell).replace('-', "−"));
+            let verdict = match difference.verdict {
+                DifferenceVerdict::Lower | DifferenceVerdict::Higher => format!("<b>{verdict}</b>"),
+                DifferenceVerdict::NotSignificant | DifferenceVerdict::TooLittleData => verdict,
+            };
+            (difference.metric.name().to_owned(), vec![format!("{size}<small>{interval}</small>"), verdict])
+        });
+        let caption =
+            format!("<b>{}</b> compared with <b>{}</b>", escape(&run.label), escape(&baseline.label));
+        figure(&caption, "", &table("", &["difference", "significant"], rows))
+    });
+    format!(
+        "<p>The 95 % confidence interval is below each difference. Rates differ by percentage points (pp).</p>\n\
+         <div class=\"pair\">\n{}</div>\n",
+        tables.collect::<String>()
+    )
+}
+
+fn settings(group: &ComparisonGroup) -> String {
+    if group.settings.is_empty() {
+        return "<p>The runs have the same settings.</p>\n".to_owned();
+    }
+    let rows = group.settings.iter().map(|(path, values)| {
+        (escape(path), values.iter().map(|value| escape(&display_setting(value))).collect())
+    });
+    table_by_run(&group.runs, rows)
+}

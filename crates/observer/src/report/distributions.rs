@@ -1,0 +1,161 @@
+//! Charts of distributions: t-visibility, latency percentiles, missed writes, siblings and convergence time.
+
+use serde_json::{Value, json};
+
+use super::Series;
+use super::chart::{chart, dashes, fitted, hoverable_line, interval_band, linear, merged, percentage};
+use super::page::figure;
+use crate::metrics::{LatencyDistribution, LevelMetrics, OperationLatencies, Rate, wilson};
+use crate::summary::Convergence;
+
+/// Draws the share of converged keys against the time since writes stopped.
+pub(super) fn convergence(convergence: &Convergence) -> String {
+    let columns @ [time, share, _] = ["time since writes stopped (ms)", "converged keys (%)", "keys"];
+    let rows = convergence
+        .steps
+        .iter()
+        .map(|step| json!([step.after_ms, step.agreed.rate.map(percentage), step.agreed.count]));
+    let spec = json!({
+        "mark": { "type": "line", "interpolate": "step-after", "point": true },
+        "encoding": {
+            "x": merged(linear(time, time), json!({ "scale": { "zero": true } })),
+            "y": merged(linear(share, share), json!({ "scale": { "domain": [0, 100] } })),
+        },
+    });
+    chart("convergence", &columns, rows, spec)
+}
+
+/// Draws measured freshness as points, and a `model` of it as a line. `points_of` returns the time since the
+/// last write in milliseconds, the measured rate of fresh reads, and the model's fraction.
+pub(super) fn freshness(
+    name: &str,
+    model: &str,
+    series: &[Series<'_>],
+    points_of: impl Fn(&LevelMetrics) -> Vec<(f64, Rate, f64)>,
+) -> String {
+    let columns @ [_, time, fresh, low, high, ..] = [
+        "series",
+        "time since the last write (ms)",
+        "fresh reads (%)",
+        "low (%)",
+        "high (%)",
+        model,
+        "reads",
+    ];
+    let points = || {
+        series
+            .iter()
+            .flat_map(|series| points_of(series.metrics).into_iter().map(|point| (&series.name, point)))
+    };
+    let rows = points().map(|(name, (ms, Rate { rate, low, high, n, .. }, modelled))| {
+        json!([name, ms, rate.map(percentage), percentage(low), percentage(high), percentage(modelled), n])
+    });
+    let lowest = points()
+        .map(|(_, (_, fresh, modelled))| modelled.min(fresh.rate.unwrap_or(1.0)))
+        .fold(0.95, f64::min);
+    let y = merged(
+        linear(fresh, fresh),
+        json!({ "scale": { "domain": [percentage(lowest), 100], "nice": true } }),
+    );
+    let spec = json!({
+        "encoding": { "x": fitted(time, time, points().map(|(_, point)| point.0)), "y": y, "color": Series::color(series) },
+        "layer": [
+            interval_band(&y, low, high),
+            { "mark": { "type": "line", "tooltip": null }, "encoding": { "y": { "field": model } } },
+            { "mark": { "type": "circle", "size": 36, "opacity": 1 } },
+        ],
+    });
+    chart(name, &columns, rows, spec)
+}
+
+/// Returns the two measures of latency with their names.
+pub(super) fn latency_measures(metrics: &LevelMetrics) -> [(&'static str, &OperationLatencies); 2] {
+    [("response time", &metrics.latency), ("service time", &metrics.service_time)]
+}
+
+/// Renders the latency percentiles of reads and of writes, on the same scales.
+pub(super) fn latency_figures(series: &[Series<'_>]) -> String {
+    format!(
+        "<p><em>Response time</em> starts when a request is scheduled, so it includes any wait in the load generator. \
+         <em>Service time</em> starts when the request is sent. Rejected requests are excluded, and a request with an unknown \
+         outcome counts as at least the timeout. The shading is the 95 % confidence interval for independent requests.</p>\n\
+         <div class=\"pair\">\n{}{}</div>\n",
+        figure("<b>Reads</b>", "", &percentiles("read latency", series, |latency| &latency.reads)),
+        figure("<b>Writes</b>", "", &percentiles("write latency", series, |latency| &latency.writes)),
+    )
+}
+
+/// Draws latency by percentile, on an axis that gives each additional nine the same width.
+fn percentiles(
+    name: &str,
+    series: &[Series<'_>],
+    select: fn(&OperationLatencies) -> &LatencyDistribution,
+) -> String {
+    let columns @ [.., latency, low, high] =
+        ["series", "measure", "percentile", "latency (ms)", "low (ms)", "high (ms)"];
+    let measures = || {
+        series
+            .iter()
+            .flat_map(|series| latency_measures(series.metrics).map(|measure| (&series.name, measure)))
+    };
+    let rows = measures().flat_map(|(name, (measure, latencies))| {
+        let points = select(latencies).spectrum.iter();
+        points.map(move |point| {
+            json!([name, measure, percentage(point.quantile), point.ms, point.low_ms, point.high_ms])
+        })
+    });
+    let all = || {
+        measures()
+            .flat_map(|(_, (_, latencies))| latencies.reads.spectrum.iter().chain(&latencies.writes.spectrum))
+    };
+    let end = all().map(|point| 1.0 / (1.0 - point.quantile)).fold(10.0, f64::max);
+    let x = json!({
+        "scale": { "type": "log", "domain": [1, end * 1.01], "nice": false },
+        "axis": { "values": [1, 2, 10, 100, 1e3, 1e4, 1e5, 1e6], "labelExpr": "format(100 - 100 / datum.value, '~f')" },
+    });
+    let y = fitted(latency, latency, all().map(|point| point.ms));
+    let dash = dashes("measure", ["response time", "service time"]);
+    let spec = json!({
+        "transform": [{ "calculate": "100 / (100 - datum.percentile)", "as": "one in" }],
+        "encoding": {
+            "x": merged(linear("one in", "percentile"), x),
+            "y": y,
+            "color": Series::color(series),
+            "detail": { "field": "measure" },
+        },
+        "layer": [interval_band(&y, low, high), merged(hoverable_line(), json!({ "encoding": { "strokeDash": dash } }))],
+    });
+    chart(name, &columns, rows, spec)
+}
+
+/// Draws the share of reads for each count from 0, with its confidence interval. `name` says what is counted.
+pub(super) fn read_shares(
+    name: &str,
+    series: &[Series<'_>],
+    shares_of: fn(&LevelMetrics) -> Vec<f64>,
+) -> String {
+    let columns @ [.., share, low, high] = ["series", name, "reads (%)", "low (%)", "high (%)"];
+    let mut rows: Vec<Value> = Vec::new();
+    let mut bounds = Vec::new();
+    for Series { name, metrics, .. } in series {
+        for (count, share) in shares_of(metrics).into_iter().enumerate() {
+            let (low, high) = wilson(share, metrics.reads.max(1));
+            let [share, low, high] = [share, low, high].map(percentage);
+            rows.push(json!([name, count, share, low, high]));
+            bounds.extend([low, high]);
+        }
+    }
+    let spec = json!({
+        "encoding": {
+            "x": { "field": name, "type": "ordinal", "axis": { "labelAngle": 0 } },
+            "xOffset": { "field": "series" },
+            "y": fitted(share, share, bounds),
+            "color": Series::color(series),
+        },
+        "layer": [
+            { "mark": "rule", "encoding": { "y": { "field": low }, "y2": { "field": high } } },
+            { "mark": { "type": "circle", "size": 45, "opacity": 1 } },
+        ],
+    });
+    chart(name, &columns, rows, spec)
+}
