@@ -17,8 +17,8 @@ run_all_kinds() { # SCENARIO SEEDS FLAGS...
   local quarter=$(($2 / 4))
   ((quarter > 0)) || return 0
   run "$1" 1 $((2 * quarter)) "${@:3}" --workload registers
-  run "$1" $((2 * quarter + 1)) $((3 * quarter)) "${@:3}" --kind siblings --primaries
-  run "$1" $((3 * quarter + 1)) "$2" "${@:3}" --kind lww
+  run "$1" $((2 * quarter + 1)) $((3 * quarter)) "${@:3}" --levels mixed --kind siblings --primaries
+  run "$1" $((3 * quarter + 1)) "$2" "${@:3}" --levels mixed --kind lww
 }
 
 run_all_kinds disk-outage "${3:-500}" --rate 60 --sessions 12

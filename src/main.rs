@@ -56,6 +56,7 @@ fn run(command: Command) -> Result<Exit, CliError> {
         Command::Console(command) => block_on(command.run()),
         Command::Node(command) => command.run(),
         Command::Gateway(command) => block_on(command.run()),
+        Command::Schema(command) => command.run(),
         Command::Token(command) => command.run(),
         Command::Demo(command) => block_on(command.run()),
         Command::Observe(command) => block_on(command.run()),

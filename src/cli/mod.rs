@@ -25,7 +25,7 @@ use self::admin::{
     status, store,
 };
 use self::data::{console, get, list, lock, register, watch, write};
-use self::experiment::{advise, check, demo, explain, observe, predict, report, soak, sweep};
+use self::experiment::{advise, check, demo, explain, observe, predict, report, schema, soak, sweep};
 use self::server::{gateway, node};
 
 /// A gossip-based, eventually consistent key-value cluster that measures its own staleness
@@ -92,6 +92,7 @@ pub(crate) enum Command {
     Check(check::CheckCommand),
     Explain(explain::ExplainCommand),
     Predict(predict::PredictCommand),
+    Schema(schema::SchemaCommand),
     #[cfg(feature = "parquet")]
     Export(experiment::export::ExportCommand),
     Node(Box<node::NodeCommand>),

@@ -216,7 +216,9 @@ async fn commands_default_to_the_latest_run_unless_one_is_named() {
 
     std::fs::write(directory.path().join("short.toml"), "name = \"short\"\nduration = \"2s\"\n").unwrap();
     for seed in ["1", "2"] {
-        run(&["observe", "short.toml", "--seed", seed, "--rate", "50", "--sessions", "4"]).await.text();
+        run(&["observe", "short.toml", "--seed", seed, "--rate", "50", "--sessions", "4", "--r", "1"])
+            .await
+            .text();
     }
     let runs = std::fs::read_dir(directory.path().join("chinwag-out")).unwrap();
     let mut runs: Vec<_> =

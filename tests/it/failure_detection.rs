@@ -31,7 +31,7 @@ fn run_scenario(scenario: &str) -> ExperimentResults {
             hinted_handoff: true,
             kind: chinwag_node::BucketKind::Siblings,
         },
-        scenario: Scenario::load(path).unwrap(),
+        scenario: Scenario::parse(&std::fs::read_to_string(path).unwrap()).unwrap(),
         workload,
         keys,
         seed: 1,

@@ -12,6 +12,7 @@ mod corruption;
 mod dashboard;
 mod disaster;
 mod documentation;
+mod experiments;
 mod failure_detection;
 mod four_node;
 mod fuzz;

@@ -19,7 +19,12 @@ async fn run_experiment(directory: &Path, flags: &[&str]) -> (CommandOutput, Pat
     std::fs::write(&scenario, text).expect("a temporary file can be written");
     let out = directory.join("out");
     let mut command = chinwag();
-    command.arg("observe").arg(scenario).args(["--rate", "200", "--out"]).arg(&out).args(flags);
+    command
+        .arg("observe")
+        .arg(scenario)
+        .args(["--rate", "200", "--levels", "mixed", "--out"])
+        .arg(&out)
+        .args(flags);
     let output = CommandOutput::run(&mut command, &[]).await;
     let results = std::fs::read_dir(out).expect("results were written").next().expect("one run");
     (output, results.expect("a directory").path())
@@ -127,8 +132,8 @@ async fn every_output_format_can_be_regenerated_from_the_summary() {
     assert_eq!(output.code, Some(1), "{output:?}");
     assert!(output.stderr.contains("failed: stale.n is"), "{output:?}");
     let csv = String::from_utf8(output.stdout).expect("text");
-    assert!(csv.starts_with("level,metric,unit,value,low,high,n\n"), "{csv}");
-    assert!(csv.lines().all(|line| line.split(',').count() == 7), "{csv}");
+    assert!(csv.starts_with("level,metric,unit,value,low,high,n,treatment\n"), "{csv}");
+    assert!(csv.lines().all(|line| line.split(',').count() == 8), "{csv}");
 
     let summary = results.join("summary.json");
     let mut regenerated = std::collections::BTreeMap::new();

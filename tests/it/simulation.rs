@@ -17,6 +17,7 @@ fn search_nemesis(seeds: &str) {
 fn search_scenario(scenario: &str, seeds: &str, flags: &[&str]) {
     let mut command = chinwag();
     command.args(["observe", scenario, "--sim", "--seeds", seeds]).args(flags);
+    command.args(["--levels", "mixed", "--sessions-at", "pinned"]);
     let output = command.output().expect("the binary under test can be started");
     let stdout = String::from_utf8_lossy(&output.stdout);
     assert!(output.status.success(), "{stdout}{}", String::from_utf8_lossy(&output.stderr));
@@ -72,7 +73,7 @@ fn multi_seed_results_are_reported_as_json() {
     command.args(["observe", STORM, "--seeds", "1..1", "--members", "3", "--rate", "5", "--json"]);
     let output = command.output().expect("the binary under test can be started");
     let report: serde_json::Value = serde_json::from_slice(&output.stdout).expect("one JSON document");
-    assert_eq!((&report["runs"], &report["broken"]), (&1.into(), &serde_json::json!([])), "{report}");
+    assert_eq!((&report["runs"], &report["broken"]), (&2.into(), &serde_json::json!([])), "{report}");
     assert!(report["stale"]["n"].as_u64() > Some(0), "{report}");
 }
 
@@ -87,7 +88,7 @@ fn two_calm_minutes_leave_anti_entropy_nothing_to_repair() {
     std::fs::write(&path, scenario).expect("a temporary file can be written");
     let mut command = chinwag();
     command.arg("observe").arg(&path).args(["--seeds", "1..3", "--rate", "200", "--json"]);
-    command.args(["--read-repair", "off", "--hinted-handoff", "off"]);
+    command.args(["--read-repair", "off", "--hinted-handoff", "off", "--levels", "mixed"]);
     let output = command.output().expect("the binary under test can be started");
     let report: serde_json::Value = serde_json::from_slice(&output.stdout).expect("one JSON document");
     assert_eq!(report["broken"], serde_json::json!([]), "{report}");
@@ -121,6 +122,7 @@ fn same_seed_gives_the_same_run_in_two_processes() {
                 "--sessions",
                 "8",
             ]);
+            command.args(["--levels", "mixed", "--verbose"]);
             let output = command.arg(&path).arg("--out").arg(&out).output();
             let stdout = String::from_utf8(output.expect("the binary can be started").stdout).expect("text");
             let trace = stdout.lines().find(|line| line.starts_with("trace ")).map(str::to_owned);

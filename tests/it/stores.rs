@@ -68,7 +68,7 @@ async fn assert_delays_make_reads_at_one_stale(store: &str) {
         );
         let rate = |level: usize| summary["levels"][level]["stale"]["rate"].as_f64().unwrap();
         assert_eq!(rate(1), 0.0, "a quorum has all that was acknowledged");
-        let of_leader = |entry: &Value| entry["writer"] == summary["leader"];
+        let of_leader = |entry: &Value| entry["writer"] == summary["treatments"][0]["leader"];
         let stale = |entry: &Value| entry["stale"]["count"].as_u64().unwrap();
         let after = summary["levels"][0]["stale_after"].as_array().unwrap();
         assert!(after.iter().any(of_leader), "writes go through the leader, too: {after:?}");

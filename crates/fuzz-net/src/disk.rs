@@ -2,6 +2,7 @@
 //! simulate disks.
 
 use crate::duration::human;
+use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 use std::fmt;
 use std::num::NonZeroUsize;
@@ -11,7 +12,7 @@ use std::time::Duration;
 ///
 /// Nodes run the real storage engine if a scenario has this table or any disk fault. Otherwise they keep
 /// their data in memory.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields, default)]
 pub struct DiskSettings {
     /// When a write of a key is acknowledged. Default: `"fsync"`.
@@ -29,7 +30,7 @@ impl Default for DiskSettings {
 }
 
 /// When a simulated node acknowledges a write of a key. Acceptor state of registers is always synced first.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "snake_case")]
 pub enum DiskDurability {
     /// After the write reaches the operating system. A power loss may destroy the write.
@@ -79,7 +80,7 @@ pub enum FileCorruption {
 }
 
 /// A kind of file in a data directory.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "snake_case")]
 pub enum DiskFile {
     /// A segment of the write-ahead log.
@@ -108,7 +109,7 @@ pub enum IoFaultKind {
 }
 
 /// The name of a disk fault in a scenario file.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "snake_case")]
 pub(crate) enum DiskFaultName {
     PowerLoss,

@@ -10,6 +10,7 @@ pub(crate) use latency::LATENCY_MAX;
 pub use latency::Latency;
 
 use crate::duration;
+use schemars::JsonSchema;
 use serde::de::Error as _;
 use serde::{Deserialize, Deserializer, Serialize};
 use std::fmt;
@@ -31,7 +32,7 @@ const QUIC_PACKET_MIN: usize = 1200;
 /// ```
 ///
 /// In values built in code, a probability outside `0..=1` is clamped to that range, and NaN counts as 0.
-#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields, default)]
 pub struct LinkFaults {
     /// The delay added to each packet, on top of the latency of the underlying network.
@@ -54,6 +55,7 @@ pub struct LinkFaults {
     pub reorder: f64,
     /// The extra delay of a reordered packet, at most one hour. Default: 5 ms.
     #[serde(serialize_with = "duration::serialize", deserialize_with = "travel_time")]
+    #[schemars(with = "String")]
     pub reorder_by: Duration,
     /// The bandwidth limit. Default: unlimited.
     #[serde(skip_serializing_if = "Option::is_none")]
@@ -74,7 +76,7 @@ pub struct LinkFaults {
 /// burst, and only packets within a burst are dropped.
 ///
 /// A burst lasts `1 / leave` packets on average, and `enter / (enter + leave)` of all packets fall into one.
-#[derive(Clone, Copy, Debug, PartialEq, Serialize, Deserialize)]
+#[derive(Clone, Copy, Debug, PartialEq, Serialize, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
 pub struct GilbertElliott {
     /// Probability that a packet begins a burst.
@@ -89,7 +91,7 @@ pub struct GilbertElliott {
 }
 
 /// A bandwidth limit: packets are transmitted one after another at a fixed rate, from a tail-drop queue.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
 pub struct Bandwidth {
     /// Bytes of UDP payload per second.

@@ -57,6 +57,7 @@ mod plan;
 mod play;
 mod random;
 mod relay;
+mod schema;
 mod sim;
 mod socket;
 
@@ -69,8 +70,7 @@ pub use packet_log::{LinkFaultChange, LinkFaultCondition, LinkWindowStats};
 pub use play::{NodeSupervisor, PlayError, play};
 pub use relay::TcpRelay;
 pub use scenario::{
-    RingAction, Scenario, ScenarioAction, ScenarioError, ScenarioLoadError, ScenarioPhase, ScenarioProblem,
-    ScenarioStep,
+    RingAction, Scenario, ScenarioAction, ScenarioError, ScenarioPhase, ScenarioProblem, ScenarioStep,
 };
 pub use selector::NodeSelector;
 pub use sim::{SimNet, SimRuntime, SimSocket, SimStats};

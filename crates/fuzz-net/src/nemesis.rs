@@ -8,6 +8,7 @@ pub(crate) use draw::DrawContext;
 
 use crate::duration::{self, human};
 use crate::faults::probability;
+use schemars::JsonSchema;
 use serde::de::Error as _;
 use serde::{Deserialize, Deserializer, Serialize};
 use std::time::Duration;
@@ -42,7 +43,7 @@ const PER_MINUTE_MAX: f64 = 600.0;
 ///   active at a time.
 /// - `crash`: at most `at_once` nodes (default 1) are down at a time. A fraction `lose_disk` of the crashes
 ///   (default 0) wipes the disk, until `disks_lost_max` disks (default 1) have been lost. A fraction
-///   `power_loss` (default 0) drops unsynced pages.
+///   `power_loss` (default 0) drops unsynced pages. With `per_node`, the rate applies to each node.
 /// - `disk`: any [`DiskFault`](crate::DiskFault), one at a time, always on the same `nodes` nodes (default
 ///   1). Only those nodes are removed by `ring`, and no other fault happens around a rollback.
 /// - `outage`: all nodes lose power at the same moment, once. With `damage`, one file of each node is
@@ -55,13 +56,14 @@ const PER_MINUTE_MAX: f64 = 600.0;
 ///   another node loses its disk.
 ///
 /// [`Scenario::with_nemesis`](crate::Scenario::with_nemesis) turns these settings into steps.
-#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
 pub struct Nemesis {
     /// The 1-based line of the nemesis in the scenario file, for error messages.
     #[serde(skip)]
     pub(crate) line: usize,
     #[serde(default = "quiet", with = "duration")]
+    #[schemars(with = "String")]
     pub(crate) quiet: Duration,
     #[serde(skip_serializing_if = "Option::is_none")]
     links: Option<EpisodeRate>,
@@ -85,27 +87,29 @@ pub struct Nemesis {
     outage: Option<OutageSettings>,
 }
 
-#[derive(Clone, Copy, Debug, PartialEq, Serialize, Deserialize)]
+#[derive(Clone, Copy, Debug, PartialEq, Serialize, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
 struct DiskFaultSettings {
     #[serde(deserialize_with = "per_minute")]
     per_minute: f64,
     #[serde(serialize_with = "duration::serialize", deserialize_with = "some_time")]
+    #[schemars(with = "String")]
     mean: Duration,
     #[serde(default = "one")]
     nodes: usize,
 }
 
-#[derive(Clone, Copy, Debug, PartialEq, Serialize, Deserialize)]
+#[derive(Clone, Copy, Debug, PartialEq, Serialize, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
 struct OutageSettings {
     #[serde(serialize_with = "duration::serialize", deserialize_with = "some_time")]
+    #[schemars(with = "String")]
     mean: Duration,
     #[serde(default)]
     damage: bool,
 }
 
-#[derive(Clone, Copy, Debug, PartialEq, Serialize, Deserialize)]
+#[derive(Clone, Copy, Debug, PartialEq, Serialize, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
 struct RingChangeSettings {
     #[serde(deserialize_with = "per_minute")]
@@ -114,22 +118,26 @@ struct RingChangeSettings {
     keep_majority: bool,
 }
 
-#[derive(Clone, Copy, Debug, PartialEq, Serialize, Deserialize)]
+#[derive(Clone, Copy, Debug, PartialEq, Serialize, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
 struct EpisodeRate {
     #[serde(deserialize_with = "per_minute")]
     per_minute: f64,
     #[serde(serialize_with = "duration::serialize", deserialize_with = "some_time")]
+    #[schemars(with = "String")]
     mean: Duration,
 }
 
-#[derive(Clone, Copy, Debug, PartialEq, Serialize, Deserialize)]
+#[derive(Clone, Copy, Debug, PartialEq, Serialize, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
 struct CrashSettings {
     #[serde(deserialize_with = "per_minute")]
     per_minute: f64,
     #[serde(serialize_with = "duration::serialize", deserialize_with = "some_time")]
+    #[schemars(with = "String")]
     mean: Duration,
+    #[serde(default)]
+    per_node: bool,
     #[serde(default = "one")]
     at_once: usize,
     #[serde(default, deserialize_with = "probability")]
@@ -140,29 +148,33 @@ struct CrashSettings {
     power_loss: f64,
 }
 
-#[derive(Clone, Copy, Debug, PartialEq, Serialize, Deserialize)]
+#[derive(Clone, Copy, Debug, PartialEq, Serialize, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
 struct ClockSkewSettings {
     #[serde(deserialize_with = "per_minute")]
     per_minute: f64,
     #[serde(serialize_with = "duration::serialize", deserialize_with = "some_time")]
+    #[schemars(with = "String")]
     mean: Duration,
     #[serde(serialize_with = "duration::serialize", deserialize_with = "some_time")]
+    #[schemars(with = "String")]
     max: Duration,
 }
 
-#[derive(Clone, Copy, Debug, PartialEq, Serialize, Deserialize)]
+#[derive(Clone, Copy, Debug, PartialEq, Serialize, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
 struct ClockJumpSettings {
     #[serde(deserialize_with = "per_minute")]
     per_minute: f64,
     #[serde(serialize_with = "duration::serialize", deserialize_with = "some_time")]
+    #[schemars(with = "String")]
     max: Duration,
 }
 
 impl CrashSettings {
-    fn rate(&self) -> EpisodeRate {
-        EpisodeRate { per_minute: self.per_minute, mean: self.mean }
+    fn rate(&self, nodes: usize) -> EpisodeRate {
+        let factor = if self.per_node { nodes as f64 } else { 1.0 };
+        EpisodeRate { per_minute: self.per_minute * factor, mean: self.mean }
     }
 }
 
@@ -198,6 +210,7 @@ impl Nemesis {
         let crash = CrashSettings {
             per_minute,
             mean,
+            per_node: false,
             at_once: usize::MAX,
             lose_disk: 0.0,
             disks_lost_max: 0,
@@ -219,7 +232,7 @@ impl Nemesis {
         }
     }
 
-    /// Returns true if the nemesis can never generate a fault.
+    /// Returns true if the nemesis names no kind of fault. A rate of zero is allowed, as the control of a sweep.
     pub(crate) fn is_idle(&self) -> bool {
         let Self {
             line: _,
@@ -235,20 +248,11 @@ impl Nemesis {
             disk,
             outage,
         } = self;
-        let crash = crash.map(|it| it.rate());
-        let clocks = [clock_skew.map(|it| it.rate()), clock_jump.map(|it| it.rate())];
-        let all = [
-            *links,
-            *partition,
-            *block,
-            crash,
-            *pause,
-            ring.map(RingChangeSettings::rate),
-            disk.map(|it| it.rate()),
-        ]
-        .into_iter()
-        .chain(clocks);
-        outage.is_none() && all.flatten().all(|rate| rate.per_minute == 0.0)
+        links.or(*partition).or(*block).or(*pause).is_none()
+            && matches!(
+                (crash, clock_skew, clock_jump, ring, disk, outage),
+                (None, None, None, None, None, None)
+            )
     }
 
     /// Returns true if the nemesis may generate a disk fault.

@@ -5,7 +5,7 @@ mod error;
 mod shrink;
 mod wire;
 
-pub use error::{ScenarioError, ScenarioLoadError, ScenarioProblem};
+pub use error::{ScenarioError, ScenarioProblem};
 
 use crate::clock::ClockOffset;
 use crate::disk::{DiskFault, DiskSettings};
@@ -13,12 +13,12 @@ use crate::faults::LinkFaults;
 use crate::nemesis::{DrawContext, Nemesis};
 use crate::plan::FaultPlan;
 use crate::selector::NodeSelector;
+use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 use std::collections::{BTreeMap, BTreeSet};
-use std::fs;
 use std::ops::RangeInclusive;
-use std::path::Path;
 use std::time::Duration;
+use toml::de::DeTable;
 
 /// A schedule of faults, read from TOML.
 ///
@@ -160,7 +160,7 @@ pub enum ScenarioAction {
 
 /// The nodes to add to the ring or take out of it. The cluster may reject the change, as it may reject an
 /// operator's.
-#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields, default)]
 pub struct RingAction {
     /// The nodes to join. They were decommissioned or removed earlier, and return with an empty disk.
@@ -219,21 +219,20 @@ impl Scenario {
     ///
     /// Returns the number of the invalid line, the problem, and a remedy.
     pub fn parse(text: &str) -> Result<Self, ScenarioError> {
-        let scenario = wire::parse(text)?;
-        scenario.check_order()?;
-        Ok(scenario)
+        let table = DeTable::parse(text).map_err(|error| wire::malformed(text, &error))?;
+        Self::from_table(table.into_inner(), text)
     }
 
-    /// Reads a scenario from a file.
+    /// Reads and validates a scenario that is part of a larger TOML document. `table` holds the scenario's
+    /// keys, and its spans refer to `text`.
     ///
     /// # Errors
     ///
-    /// Fails if the file cannot be read, or if [`parse`](Self::parse) rejects its contents.
-    pub fn load(path: impl AsRef<Path>) -> Result<Self, ScenarioLoadError> {
-        let path = path.as_ref();
-        let text = fs::read_to_string(path)
-            .map_err(|source| ScenarioLoadError::Read { path: path.to_owned(), source })?;
-        Self::parse(&text).map_err(|source| ScenarioLoadError::Invalid { path: path.to_owned(), source })
+    /// See [`parse`](Self::parse).
+    pub fn from_table(table: DeTable<'_>, text: &str) -> Result<Self, ScenarioError> {
+        let scenario = wire::read(table, text)?;
+        scenario.check_order()?;
+        Ok(scenario)
     }
 
     /// Returns a copy of the scenario in which the nemesis is expanded into ordinary steps for `nodes`.

@@ -1,12 +1,14 @@
-//! Machine-readable exports of a summary: CSV, the Prometheus text format, and HdrHistogram's percentile
+//! Machine-readable exports of summaries: JSON, CSV, the Prometheus text format, and HdrHistogram's percentile
 //! distribution. All formats export the summary's numbers and compute no statistics of their own.
 
 use crate::metrics::{LatencyDistribution, LevelMetrics, Rate, RateEstimate};
 use crate::summary::RunSummary;
 use std::fmt::Write as _;
 
+mod json;
 mod prometheus;
 
+pub use json::{from_json, json};
 pub use prometheus::prometheus;
 
 /// The unit of a measurement.
@@ -44,14 +46,15 @@ struct Measurement {
     n: Option<u64>,
 }
 
-/// Formats the summary as CSV: a header, then one row per consistency level and metric. `level` is empty for
+/// Formats the summaries as CSV: a header, then one row per treatment, consistency level and metric.
+/// `level` is empty for
 /// metrics of the whole run, times are in milliseconds, and values that were not measured are empty. No field
 /// needs quoting.
 #[must_use]
-pub fn csv(summary: &RunSummary) -> String {
-    let mut text = "level,metric,unit,value,low,high,n\n".to_owned();
+pub fn csv(summaries: &[RunSummary]) -> String {
+    let mut text = "level,metric,unit,value,low,high,n,treatment\n".to_owned();
     let field = |value: Option<f64>| value.map_or_else(String::new, |value| value.to_string());
-    for measurement in measurements(summary) {
+    for (treatment, measurement) in measurements_by_treatment(summaries) {
         let qualifier = measurement.qualifier.map_or_else(
             String::new,
             |(Qualifier::Probability(qualifier) | Qualifier::Quantile(qualifier))| format!("_{qualifier}"),
@@ -68,7 +71,7 @@ pub fn csv(summary: &RunSummary) -> String {
         // Writing to a string cannot fail.
         writeln!(
             text,
-            "{},{}{qualifier},{unit},{value},{low},{high},{n}",
+            "{},{}{qualifier},{unit},{value},{low},{high},{n},{treatment}",
             measurement.level, measurement.name
         )
         .ok();
@@ -100,6 +103,13 @@ pub fn hgrm(latency: &LatencyDistribution) -> String {
     writeln!(text, "#[Mean    = {mean:>12.3}, StdDeviation   = {deviation:>12.3}]").ok();
     writeln!(text, "#[Max     = {longest:>12.3}, Total count    = {:>12}]", latency.n).ok();
     text
+}
+
+/// Returns the numeric results of all summaries, each with the name of its treatment.
+fn measurements_by_treatment(summaries: &[RunSummary]) -> impl Iterator<Item = (&str, Measurement)> {
+    summaries.iter().flat_map(|summary| {
+        measurements(summary).into_iter().map(|measurement| (summary.treatment.as_str(), measurement))
+    })
 }
 
 /// Returns all numeric results: first for the whole run, then for each consistency level.

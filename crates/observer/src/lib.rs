@@ -2,7 +2,8 @@
 //! summarizes the results. Consistency is judged only from client-visible evidence, and observing a cluster
 //! does not change its state.
 //!
-//! In reading order: [`workload`] plans the clients' operations. [`lab`] runs them against a live or
+//! In reading order: [`spec`] reads experiment files.
+//! [`workload`] plans the clients' operations. [`lab`] runs them against a live or
 //! simulated cluster and records a [`history`], which `chinwag-history` checks. [`failure_detection`]
 //! evaluates the failure detector. [`summary`] collects all results in one serializable record, which
 //! [`table`] and [`report`] render for people and [`formats`] exports to other programs. [`sweep`] and
@@ -13,9 +14,11 @@ pub mod compare;
 pub mod failure_detection;
 pub mod formats;
 pub mod lab;
+pub mod overview;
 pub mod registers;
 pub mod report;
 pub mod sessions;
+pub mod spec;
 pub mod summary;
 pub mod sweep;
 pub mod table;

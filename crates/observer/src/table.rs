@@ -227,7 +227,7 @@ fn describe_steadiness(
 const MAX_VIOLATIONS_SHOWN: usize = 10;
 
 /// Formats a latency quantile (0 to 1), or says that there are too few operations for it.
-fn quantile_cell(latency: &LatencyDistribution, quantile: f64) -> String {
+pub(crate) fn quantile_cell(latency: &LatencyDistribution, quantile: f64) -> String {
     match latency.at(quantile) {
         None if latency.n > 0 => "too few ops".to_owned(),
         found => format_quantile(latency, found.map(|point| point.ms), 1.0 - quantile),

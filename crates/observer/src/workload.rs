@@ -8,6 +8,8 @@ use chinwag_client::Guarantees;
 use chinwag_fuzz_net::Scenario;
 use rand::rngs::StdRng;
 use rand::{RngExt as _, SeedableRng as _};
+use schemars::JsonSchema;
+use serde::{Deserialize, Serialize};
 use std::ops::RangeInclusive;
 use std::time::Duration;
 
@@ -123,7 +125,8 @@ pub enum ArrivalProcess {
 }
 
 /// How sessions choose the node that they send to. Each session represents one client.
-#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[serde(rename_all = "snake_case")]
 pub enum SessionRouting {
     /// Each session uses one node for the whole run. Sessions are assigned to nodes round-robin.
     #[default]

@@ -14,9 +14,9 @@ use serde_json::json;
 
 use super::ExperimentCommandError;
 use super::check::{CheckError, read_history};
+use super::file;
 use super::parallel::{parallel_map, run_outside_runtime};
 use super::runs::{DEFAULT_RUNS_DIRECTORY, RunFile, locate};
-use super::scenario;
 use crate::cli::connection::OutputArgs;
 use crate::cli::failure::{CliError, Diagnostic, Exit};
 use crate::cli::output;
@@ -137,13 +137,15 @@ enum AdviseError {
 }
 
 impl Diagnostic for AdviseError {}
+impl Diagnostic for ScenarioError {}
 
 impl AdviseCommand {
     pub(crate) fn run(mut self) -> Result<Exit, CliError> {
         let copies = self.only.map_or(self.copies, |[n, ..]| n);
-        let scenario = self.from.as_deref().filter(|from| scenario::is_scenario(from)).map(scenario::load);
-        let scenario = scenario.transpose()?;
-        let scenario_members = scenario.as_ref().and_then(Scenario::members);
+        let scenario = self.from.as_deref().filter(|from| file::is_scenario(from)).map(file::load);
+        let scenario = scenario.transpose()?.map(|file| file.resolve(&[])).transpose()?;
+        let scenario_members = scenario.as_ref().and_then(|spec| spec.topology.nodes);
+        let scenario = scenario.map(|spec| spec.scenario);
         let members = self.members.or(scenario_members).unwrap_or(DEFAULT_CLUSTER_SIZE);
         if u16::from(copies) > members {
             return Err(AdviseError::ReplicationFactorTooHigh { copies, members }.into());
@@ -210,7 +212,7 @@ impl AdviseCommand {
             (Some(scenario), _) => {
                 let name_prefix =
                     if check_node_names(&scenario, members, "replica").is_ok() { "replica" } else { "node" };
-                check_node_names(&scenario, members, name_prefix).map_err(ExperimentCommandError::from)?;
+                check_node_names(&scenario, members, name_prefix)?;
                 // Measuring delays between nodes requires several replicas per key, whichever N is evaluated
                 // later.
                 let replication_factor = if members == 2 { 2 } else { 3 };

@@ -1,76 +1,40 @@
-//! `chinwag demo`: runs an in-process cluster under load and faults, and reports the results.
+//! `chinwag demo`: compares three consistency levels under a crash and a network partition.
 
-use std::path::{Path, PathBuf};
+use std::path::PathBuf;
 
-use chinwag_observer::lab::Experiment;
-
-use super::format::ResultsOutputArgs;
-use super::scenario;
-use super::threshold::ThresholdArgs;
-use super::{
-    ExperimentArgs, ExperimentCommandError, RunDirectory, data_directory, describe_results, exit_for_summary,
-    local_system, run_live, summarize,
-};
+use super::file;
+use super::run::{RunArgs, RunMode};
 use crate::cli::failure::{CliError, Exit};
-use crate::cli::output;
 
-/// The name of the built-in scenario that runs by default.
-const QUICKSTART: &str = "quickstart";
-
-/// Run an in-process cluster under load and faults, and report read staleness
+/// Compare ONE, sloppy QUORUM and strict QUORUM under a crash and a network partition
 ///
-/// By default, the cluster has four nodes and the demo takes less than a minute. Exits with 1 if an invariant
-/// was violated, for example if an acknowledged write was lost or the replicas did not converge.
+/// Simulates a four-node cluster once for each consistency level, with the same workload and faults, and prints
+/// stale reads, failed requests and latency side by side. Exits with 1 if an invariant was violated, for example
+/// if an acknowledged write was lost or the replicas did not converge.
 #[derive(Debug, clap::Args)]
 pub(crate) struct DemoCommand {
-    /// Scenario to run: a TOML file or the name of a built-in scenario
-    #[arg(long, value_name = "SCENARIO", default_value = QUICKSTART)]
+    /// Experiment to run: a TOML file or the name of a built-in experiment
+    #[arg(long, value_name = "FILE", default_value = "quickstart")]
     scenario: PathBuf,
 
-    /// Random seed for the workload, the network faults and the nodes [default: the scenario's seed]
+    /// Run in real time, on this machine's sockets and disks
     #[arg(long)]
-    seed: Option<u64>,
+    live: bool,
 
     #[command(flatten)]
-    load: ExperimentArgs,
-
-    #[command(flatten)]
-    thresholds: ThresholdArgs,
-
-    #[command(flatten)]
-    output: ResultsOutputArgs,
+    run: RunArgs,
 }
 
 impl DemoCommand {
     pub(crate) async fn run(self) -> Result<Exit, CliError> {
-        self.thresholds.validate()?;
-        let experiment = self.experiment()?;
-        let mut run_directory = RunDirectory::create(&self.load)?;
-        let format = self.output.format();
-        let data = data_directory()?;
-        let system = local_system(&data);
-        let results =
-            run_live(experiment, system, run_directory.history(), self.output.progress_mode()).await?;
-        let summary = summarize(&results, self.replay_command());
-        let files = run_directory.write(&summary)?;
-        let text = format
-            .map_or_else(|| describe_results(&results, &summary, &files), |format| format.render(&summary));
-        output::print(&text)?;
-        self.thresholds.apply(&summary, exit_for_summary(&summary))
-    }
-
-    fn experiment(&self) -> Result<Experiment, ExperimentCommandError> {
-        let scenario = scenario::load(&self.scenario)?;
-        let seed = self.seed.unwrap_or(scenario.seed);
-        self.load.experiment(scenario::topology(&scenario, None), scenario, seed)
-    }
-
-    /// Returns the command line that repeats this run.
-    fn replay_command(&self) -> String {
-        let scenario = Some(&self.scenario).filter(|path| path.as_path() != Path::new(QUICKSTART));
-        let scenario = scenario.map(|path| format!(" --scenario {}", path.display()));
-        let seed = self.seed.map(|seed| format!(" --seed {seed}"));
-        let flags = [scenario, seed].into_iter().flatten().collect::<String>();
-        format!("chinwag demo{flags}{}", self.load.flags())
+        let file = file::load(&self.scenario)?;
+        let overrides = self.run.settings.overrides();
+        let mut spec = file.resolve(&overrides)?;
+        // With registers, or with strict quorums throughout, there is no sloppy quorum to compare with.
+        if !spec.replication.strict && !spec.kind().has_registers() {
+            spec = file.with_default("levels", "one,quorum,strict_quorum").resolve(&overrides)?;
+        }
+        let mode = if self.live { RunMode::Live } else { RunMode::Simulated };
+        self.run.run(&self.scenario, &spec, mode).await
     }
 }

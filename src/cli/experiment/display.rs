@@ -93,8 +93,11 @@ impl ExperimentDisplay {
             Self::LiveView(view) => view.show(progress),
         }
     }
+}
 
-    pub(crate) fn clear(&mut self) {
+/// Erases the display, so that only the results remain on the screen.
+impl Drop for ExperimentDisplay {
+    fn drop(&mut self) {
         match self {
             Self::Bar { bar, .. } => bar.finish_and_clear(),
             Self::LiveView(view) => view.clear(),

@@ -7,9 +7,8 @@ use std::str::FromStr;
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use chinwag_client::wire::MemberState;
-use chinwag_fuzz_net::Scenario;
 use chinwag_observer::lab::{
-    ExternalStoreError, ParseStoreError, StoreSpec, SystemUnderTest, require_no_faults,
+    Experiment, ExternalStoreError, ParseStoreError, StoreSpec, SystemUnderTest, require_no_faults,
 };
 
 use crate::cli::connection::{client_at, resolve_all};
@@ -68,11 +67,11 @@ impl ExternalTarget {
         }
     }
 
-    /// Returns an error if the scenario has faults that cannot be injected into this target.
-    pub(crate) fn check_faults(&self, scenario: &Scenario) -> Result<(), ExternalStoreError> {
+    /// Returns an error if this target does not support the faults or the consistency levels of `experiment`.
+    pub(crate) fn check(&self, experiment: &Experiment) -> Result<(), ExternalStoreError> {
         match self {
-            Self::Store(store) => store.check_faults(scenario),
-            Self::Cluster(_) => require_no_faults(scenario),
+            Self::Store(store) => store.check(experiment),
+            Self::Cluster(_) => require_no_faults(&experiment.scenario),
         }
     }
 

@@ -1,11 +1,12 @@
 //! Machine-readable formats for an experiment's results. Each prints one document, and nothing else, on
 //! standard output.
 
-use chinwag_observer::formats::{csv, hgrm, prometheus};
+use chinwag_observer::formats::{csv, hgrm, json, prometheus};
 use chinwag_observer::summary::RunSummary;
 use clap::ValueEnum;
 
 use super::display::ProgressMode;
+use crate::cli::failure::Diagnostic;
 
 /// The values of `--format`.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, ValueEnum)]
@@ -20,14 +21,33 @@ pub(crate) enum ResultsFormat {
     Hdr,
 }
 
+#[derive(Debug, thiserror::Error)]
+#[error("--format hdr holds the latencies of one run, but this experiment has {0} runs")]
+pub(crate) struct SeveralTreatmentsError(usize);
+
+impl Diagnostic for SeveralTreatmentsError {
+    fn hint(&self) -> Option<String> {
+        Some(
+            "choose one level with --levels, or give `chinwag report` the subdirectory of one level"
+                .to_owned(),
+        )
+    }
+}
+
 impl ResultsFormat {
-    pub(crate) fn render(self, summary: &RunSummary) -> String {
-        match self {
-            Self::Json => summary.to_json(),
-            Self::Csv => csv(summary),
-            Self::Prometheus => prometheus(summary),
-            Self::Hdr => hgrm(&summary.latency.all),
-        }
+    /// Checks that the format can hold the results of this many treatments.
+    pub(crate) fn check_treatments(self, count: usize) -> Result<(), SeveralTreatmentsError> {
+        if self == Self::Hdr && count != 1 { Err(SeveralTreatmentsError(count)) } else { Ok(()) }
+    }
+
+    pub(crate) fn render(self, summaries: &[RunSummary]) -> Result<String, SeveralTreatmentsError> {
+        self.check_treatments(summaries.len())?;
+        Ok(match self {
+            Self::Json => json(summaries),
+            Self::Csv => csv(summaries),
+            Self::Prometheus => prometheus(summaries),
+            Self::Hdr => hgrm(&summaries[0].latency.all),
+        })
     }
 }
 

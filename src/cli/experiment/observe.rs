@@ -1,50 +1,47 @@
-//! `chinwag observe`: runs a scenario against a cluster, simulated or on real sockets, for one seed or many.
+//! `chinwag observe`: runs an experiment, simulated or on real sockets, for one seed or many.
 
+use std::collections::BTreeMap;
 use std::ops::RangeInclusive;
-use std::path::{Path, PathBuf};
+use std::path::PathBuf;
 
-use chinwag_fuzz_net::Scenario;
 use chinwag_observer::failure_detection::FailureDetectorStats;
 use chinwag_observer::invariants::InvariantViolation;
-use chinwag_observer::lab::{ClusterShape, Experiment, ExperimentError, ExperimentResults, HistoryStorage};
+use chinwag_observer::lab::ExperimentResults;
 use chinwag_observer::metrics::{MetricsSettings, Rate, measure};
 use chinwag_observer::registers::LinearizabilityResult;
-use chinwag_observer::sessions::{GuaranteeOutcome, SessionCounters};
+use chinwag_observer::sessions::SessionCounters;
+use chinwag_observer::spec::{ExperimentFile, ExperimentSpec, Override};
 use chinwag_observer::summary::RepairTotals;
 use chinwag_observer::sweep::pool_over_seeds;
 use indicatif::ProgressBar;
 use serde::Serialize;
-use serde_json::Value as Json;
 
-use super::display::{ExperimentDisplay, ProgressMode};
 use super::external_target::ExternalTarget;
-use super::format::ResultsOutputArgs;
-use super::parallel::{parallel_map, run_outside_runtime};
-use super::scenario;
-use super::threshold::ThresholdArgs;
-use super::violation::{self, describe_seed, describe_violation, replay_command, shrink_into};
-use super::{
-    ExperimentArgs, ExperimentCommandError, RunDirectory, data_directory, describe_failure_detection,
-    describe_repairs, describe_results, exit_for_summary, local_system, run_live, summarize,
-};
+use super::parallel::parallel_map;
+use super::run::{RunArgs, RunMode};
+use super::violation::{describe_seed, describe_violation, replay_command};
+use super::{ExperimentCommandError, describe_failure_detection, describe_repairs, file};
 use crate::cli::failure::{CliError, Exit};
 use crate::cli::output;
 
-/// Run a scenario on an in-process cluster and report read staleness
+/// Run an experiment and report stale reads, failed requests and latency
+///
+/// FILE defines the topology, the replication, the workload and the faults (see docs/experiments.md). Flags
+/// override the file. Each consistency level runs separately, with the same seed and faults.
 ///
 /// By default, the nodes' real code runs on a simulated network, disks and clocks, as fast as the CPU allows.
 /// A simulation is deterministic: the same seed produces the same packets, which you can verify with the
-/// trace hash printed at the end. With --sessions-guarantee, a single run is repeated without the guarantees
+/// trace hash that --verbose prints. With --sessions-guarantee, each run is repeated without the guarantees
 /// for comparison.
 ///
 /// Exits with 1 if an invariant was violated.
 #[derive(Debug, clap::Args)]
 pub(crate) struct ObserveCommand {
-    #[arg(help = format!(
-        "Scenario to run: a TOML file or the name of a built-in scenario ({})",
-        scenario::built_in_names()
+    #[arg(default_value = "quiet", help = format!(
+        "Experiment to run: a TOML file or the name of a built-in experiment ({})",
+        file::built_in_names()
     ))]
-    scenario: PathBuf,
+    file: PathBuf,
 
     /// Run a deterministic simulation (the default)
     #[arg(long, conflicts_with = "live")]
@@ -60,39 +57,20 @@ pub(crate) struct ObserveCommand {
     /// and requires a scenario without faults: `chinwag://HOST:PORT`, `redis://HOST:PORT,HOST:PORT` (primary
     /// first) or `etcd://HOST:PORT,HOST:PORT`.
     #[arg(long, value_name = "STORE")]
-    #[arg(conflicts_with_all = ["sim", "live", "seeds", "read_repair", "hinted_handoff", "anti_entropy", "kind", "live_view", "primaries", "sessions_guarantee"])]
+    #[arg(conflicts_with_all = ["sim", "live", "seeds", "live_view"])]
     store: Option<ExternalTarget>,
 
     /// Path to the cluster secret file, for `--store chinwag://HOST:PORT`
     #[arg(long, value_name = "FILE", env = "CHINWAG_SECRET", default_value = "cluster.secret")]
     secret: PathBuf,
 
-    /// Random seed for the workload, the network faults and the nodes [default: the scenario's seed]
-    #[arg(long, conflicts_with = "seeds")]
-    seed: Option<u64>,
-
     /// Simulate every seed in this inclusive range, e.g. 1..200, and report the seeds that violate an
     /// invariant
-    #[arg(long, value_name = "FIRST..LAST", value_parser = parse_seeds, conflicts_with_all = ["fail_if", "format", "live_view"])]
+    #[arg(long, value_name = "FIRST..LAST", value_parser = parse_seeds, conflicts_with_all = ["seed", "verbose", "fail_if", "format", "live_view"])]
     seeds: Option<RangeInclusive<u64>>,
 
-    /// Number of nodes, named node0, node1 and so on, on an MD5 ring [default: the scenario's `members`, or
-    /// the four-node preset]
-    #[arg(long, value_name = "COUNT", value_parser = clap::value_parser!(u16).range(1..=200))]
-    members: Option<u16>,
-
-    /// Do not search for a smaller scenario that violates the same invariant
-    #[arg(long)]
-    no_shrink: bool,
-
     #[command(flatten)]
-    load: ExperimentArgs,
-
-    #[command(flatten)]
-    thresholds: ThresholdArgs,
-
-    #[command(flatten)]
-    output: ResultsOutputArgs,
+    run: RunArgs,
 }
 
 #[derive(Debug, PartialEq, Eq, thiserror::Error)]
@@ -111,183 +89,89 @@ fn parse_seeds(text: &str) -> Result<RangeInclusive<u64>, ParseSeedsError> {
 
 impl ObserveCommand {
     pub(crate) async fn run(self) -> Result<Exit, CliError> {
-        let scenario = scenario::load(&self.scenario)?;
-        self.thresholds.validate()?;
+        let file = file::load(&self.file)?;
+        let spec = self.resolve(&file)?;
+        if file.has_sweep() {
+            output::print_stderr("note: the [sweep] table is ignored; `chinwag sweep` runs its combinations");
+        }
         if let Some(seeds) = self.seeds.clone() {
-            return self.run_many(&scenario, seeds);
+            return self.run_many(&spec, seeds);
         }
-        let seed = self.seed.unwrap_or(scenario.seed);
-        if let Some(store) = &self.store {
-            store.check_faults(&scenario).map_err(ExperimentCommandError::from)?;
-            if store.is_already_running() && self.members.is_some() {
-                return Err(ExperimentCommandError::StoreMembers.into());
-            }
-        }
-        let mut experiment = self.load.experiment(self.topology(&scenario), scenario, seed)?;
-        if let Some(store) = &self.store {
-            if experiment.cluster.kind.has_registers() {
-                return Err(ExperimentCommandError::StoreRegisters.into());
-            }
-            describe_store(store, &mut experiment.configuration);
-        }
-        let mut run_directory = RunDirectory::create(&self.load)?;
-        let format = self.output.format();
-        let mut results = self.run_once(&experiment, run_directory.history()).await?;
-        if let Some((sessions, guarantees)) = results.sessions.as_mut().zip(experiment.workload.guarantees) {
-            output::print_stderr("the same once more, without the guarantee");
-            let mut baseline = experiment.clone();
-            let scratch = data_directory()?;
-            baseline.workload.guarantees = None;
-            let baseline =
-                self.run_once(&baseline, HistoryStorage::File(scratch.path().join("history"))).await?;
-            sessions.without = Some(GuaranteeOutcome::of(&baseline.compact_history, guarantees));
-        }
-        let summary = summarize(&results, self.replay_command(seed));
-        let files = run_directory.write(&summary)?;
-        let text = format
-            .map_or_else(|| describe_results(&results, &summary, &files), |format| format.render(&summary));
-        output::print(&text)?;
-        self.report_violation(run_directory.path(), &experiment, &results)?;
-        self.thresholds.apply(&summary, exit_for_summary(&summary))
-    }
-
-    /// Runs the experiment once: simulated, live, or against the `--store` target.
-    async fn run_once(
-        &self,
-        experiment: &Experiment,
-        keep: HistoryStorage,
-    ) -> Result<ExperimentResults, CliError> {
-        if !self.is_live() {
-            return Ok(simulate(experiment, keep, self.output.progress_mode())
-                .map_err(ExperimentCommandError::from)?);
-        }
-        let data = data_directory()?;
-        let system = match &self.store {
-            Some(store) => store.system_under_test(&self.secret, data.path().to_owned()).await?,
-            None => local_system(&data),
+        let mode = match &self.store {
+            Some(target) => RunMode::External { target, secret: &self.secret },
+            None if self.live => RunMode::Live,
+            None => RunMode::Simulated,
         };
-        Ok(run_live(experiment.clone(), system, keep, self.output.progress_mode()).await?)
+        self.run.run(&self.file, &spec, mode).await
     }
 
-    /// If an invariant was violated, prints the replay command, and shrinks the scenario if the run was
-    /// simulated.
-    fn report_violation(
-        &self,
-        directory: &Path,
-        experiment: &Experiment,
-        results: &ExperimentResults,
-    ) -> Result<(), CliError> {
-        let Some(violation) = describe_violation(results) else { return Ok(()) };
-        let seed = experiment.seed;
-        self.print_message(&describe_seed(seed, &violation, &self.replay_command(seed)))?;
-        if self.is_live() || self.no_shrink {
-            return Ok(());
+    fn resolve(&self, file: &ExperimentFile) -> Result<ExperimentSpec, CliError> {
+        let mut overrides = self.run.settings.overrides();
+        let Some(store) = &self.store else { return Ok(file.resolve(&overrides)?) };
+        if store.is_already_running() && self.run.settings.has("members") {
+            return Err(ExperimentCommandError::StoreMembers.into());
         }
-        let command = |file: &Path, load: &ExperimentArgs| replay_command(file, seed, self.members, load);
-        let shrunk =
-            run_outside_runtime(|| shrink_into(directory, experiment, results, &self.load, command))?;
-        shrunk.map_or(Ok(()), |text| self.print_message(&text))
+        overrides.extend(store.node_count().map(|nodes| Override::new("--store", "nodes", u32::from(nodes))));
+        Ok(file.resolve_for_external_store(&overrides)?)
     }
 
-    /// Prints `text` on standard output, or on standard error if standard output is reserved for a
-    /// machine-readable document.
-    fn print_message(&self, text: &str) -> Result<(), CliError> {
-        if self.output.format().is_some() {
-            output::print_stderr(text.trim_end());
-            return Ok(());
-        }
-        output::print(text)
-    }
-
-    fn is_live(&self) -> bool {
-        self.live || self.store.is_some()
-    }
-
-    fn topology(&self, scenario: &Scenario) -> ClusterShape {
-        let running = self.store.as_ref().and_then(ExternalTarget::node_count);
-        scenario::topology(scenario, self.members.or(running))
-    }
-
-    /// Simulates every seed, with one thread per CPU core.
-    fn run_many(&self, scenario: &Scenario, seeds: RangeInclusive<u64>) -> Result<Exit, CliError> {
-        let first = *seeds.start();
-        let last = *seeds.end();
-        let is_document = self.output.format().is_some();
-        let bar = if is_document { ProgressBar::hidden() } else { ProgressBar::new(last - first + 1) };
-        let outcomes = parallel_map(seeds, |seed| {
-            let run = self.run_seed(scenario.clone(), seed);
-            bar.inc(1);
-            (seed, run)
+    /// Simulates every treatment with every seed, with one thread per CPU core.
+    fn run_many(&self, spec: &ExperimentSpec, seeds: RangeInclusive<u64>) -> Result<Exit, CliError> {
+        let treatments = spec.treatments();
+        let runs = (seeds.end() - seeds.start()).saturating_add(1).saturating_mul(treatments.len() as u64);
+        let bar =
+            if self.run.output.format().is_some() { ProgressBar::hidden() } else { ProgressBar::new(runs) };
+        let outcomes = treatments.iter().flat_map(|treatment| {
+            parallel_map(seeds.clone(), |seed| self.run_seed(treatment, seed).inspect(|_| bar.inc(1)))
         });
+        let outcomes = outcomes.collect::<Result<_, _>>();
         bar.finish_and_clear();
-        self.report_seeds(outcomes)
+        self.report_seeds(&MultiSeedSummary::new(outcomes?))
     }
 
-    fn run_seed(&self, scenario: Scenario, seed: u64) -> Result<SeedOutcome, ExperimentCommandError> {
-        let results =
-            self.load.experiment(self.topology(&scenario), scenario, seed)?.simulate(&mut |_| {})?;
-        let breach = describe_violation(&results);
-        let stale = measure(&results.compact_history, &MetricsSettings::default()).stale.rate;
-        let repairs = RepairTotals::of(results.activity.values());
-        let ExperimentResults { failure_detector: beliefs, violations, sessions, linearizability, .. } =
-            results;
-        Ok(SeedOutcome {
-            stale,
-            repairs,
-            beliefs,
-            violations,
+    fn run_seed(&self, treatment: &ExperimentSpec, seed: u64) -> Result<SeedOutcome, ExperimentCommandError> {
+        let results = treatment.experiment(seed)?.simulate(&mut |_| {})?;
+        let failure = describe_violation(&results).map(|breach| FailingSeed {
+            seed,
             breach,
+            replay: replay_command(RunMode::Simulated, &self.file, seed, &self.run.settings, treatment),
+            violations: results.violations.clone(),
+        });
+        let ExperimentResults {
+            compact_history, activity, failure_detector, sessions, linearizability, ..
+        } = results;
+        Ok(SeedOutcome {
+            treatment: treatment.treatment_name(),
+            seed,
+            stale: measure(&compact_history, &MetricsSettings::default()).stale.rate,
+            repairs: RepairTotals::of(activity.values()),
+            failure_detector,
+            failure,
+            sessions: sessions.map(|it| it.told),
             linearizability,
-            told: sessions.map(|it| it.told),
         })
     }
 
     /// Prints the combined results of all seeds: as JSON, or as a report for each failing seed followed by
     /// totals.
-    fn report_seeds(
-        &self,
-        outcomes: Vec<(u64, Result<SeedOutcome, ExperimentCommandError>)>,
-    ) -> Result<Exit, CliError> {
-        let rates: Vec<Rate> =
-            outcomes.iter().filter_map(|(_, run)| Some(run.as_ref().ok()?.stale)).collect();
-        let mut totals = MultiSeedSummary {
-            runs: outcomes.len(),
-            stale: pool_over_seeds(&rates),
-            repairs: RepairTotals::default(),
-            beliefs: FailureDetectorStats::default(),
-            broken: Vec::new(),
-            sessions: None,
-            linearizability: None,
-        };
-        let mut text = String::new();
-        for (seed, run) in outcomes {
-            let SeedOutcome { stale: _, repairs, beliefs, violations, breach, told, linearizability } = run?;
-            if let Some(verdict) = linearizability {
-                *totals.linearizability.get_or_insert_default() += verdict;
-            }
-            if let Some(told) = told {
-                *totals.sessions.get_or_insert_default() += told;
-            }
-            totals.beliefs.add(beliefs);
-            totals.repairs += repairs;
-            if let Some(breach) = breach {
-                text.push_str(&describe_seed(seed, &breach, &self.replay_command(seed)));
-                let replay = self.replay_command(seed);
-                totals.broken.push(FailingSeed { seed, breach, replay, violations });
-            }
+    fn report_seeds(&self, totals: &MultiSeedSummary) -> Result<Exit, CliError> {
+        let MultiSeedSummary {
+            runs, broken, treatments, repairs, beliefs, sessions, linearizability, ..
+        } = totals;
+        let mut text: String = broken
+            .iter()
+            .map(|failure| describe_seed(failure.seed, &failure.breach, &failure.replay))
+            .collect();
+        text.push_str(&format!("{runs} runs, {} broke an invariant\n", broken.len()));
+        for TreatmentStaleness { treatment, stale } in treatments {
+            text.push_str(&format!("{treatment}: {} of {} reads stale: {stale}\n", stale.count, stale.n));
         }
-        let MultiSeedSummary { runs, broken, stale, repairs, beliefs, sessions, linearizability } = &totals;
-        let failed = broken.len();
-        let Rate { count, n, .. } = stale;
-        text.push_str(&format!(
-            "{runs} runs, {failed} broke an invariant; {count} of {n} reads stale: {stale}\n"
-        ));
         text.extend(linearizability.map(|verdict| format!("{verdict}\n")));
         text.extend(sessions.as_ref().map(|told| format!("sessions: {}\n", told.describe())));
         text.push_str(&format!("{}\n", describe_repairs(*repairs)));
         text.push_str(&describe_failure_detection(beliefs));
-        if self.output.format().is_some() {
-            output::print_json(&serde_json::to_value(&totals).expect("every map of it has string keys"))?;
+        if self.run.output.format().is_some() {
+            output::print_json(&serde_json::to_value(totals).expect("every map of it has string keys"))?;
         } else {
             output::print(&text)?;
         }
@@ -295,42 +179,20 @@ impl ObserveCommand {
             if linearizability.is_none_or(|it| it.is_decided()) { Exit::Success } else { Exit::Undecided };
         Ok(if totals.broken.is_empty() { exit_if_passed } else { Exit::Violation })
     }
-
-    /// Returns the command line that repeats the run of one seed.
-    fn replay_command(&self, seed: u64) -> String {
-        let mode_flag = match &self.store {
-            Some(store) => format!("--store {store}"),
-            None => if self.live { "--live" } else { "--sim" }.to_owned(),
-        };
-        violation::observe_command(&mode_flag, &self.scenario, seed, self.members, &self.load)
-    }
-}
-
-/// Replaces the chinwag-specific settings in a run's recorded configuration with the name of the external
-/// store.
-fn describe_store(store: &ExternalTarget, configuration: &mut Json) {
-    const CHINWAG_SETTINGS: [&str; 7] =
-        ["preset", "n", "durability", "read_repair", "hinted_handoff", "anti_entropy_ms", "primaries"];
-    if let Json::Object(settings) = configuration {
-        settings.retain(|name, _| !CHINWAG_SETTINGS.contains(&name.as_str()));
-        if store.is_already_running() && store.node_count().is_none() {
-            settings.remove("members");
-        }
-        settings.insert("store".to_owned(), Json::String(store.to_string()));
-    }
 }
 
 /// The combined results of many seeds.
 #[derive(Debug, Serialize)]
 struct MultiSeedSummary {
     runs: usize,
-    /// The rate of stale reads among answered reads, with each run as one sample.
+    /// The rate of stale reads among the answered reads of all treatments, with each seed as one sample.
     stale: Rate,
+    treatments: Vec<TreatmentStaleness>,
     /// The number of repairs by each mechanism, over all runs.
     repairs: RepairTotals,
     /// The failure detector's statistics, over all runs.
     beliefs: FailureDetectorStats,
-    /// The seeds that violated an invariant, in ascending order.
+    /// The runs that violated an invariant, by treatment and then by seed.
     broken: Vec<FailingSeed>,
     /// The outcomes of operations in sessions with a guarantee, over all runs.
     #[serde(skip_serializing_if = "Option::is_none")]
@@ -338,6 +200,53 @@ struct MultiSeedSummary {
     /// The linearizability checker's verdicts on registers, over all runs.
     #[serde(skip_serializing_if = "Option::is_none")]
     linearizability: Option<LinearizabilityResult>,
+}
+
+impl MultiSeedSummary {
+    /// Combines `outcomes`, in which the runs of each treatment are adjacent.
+    fn new(outcomes: Vec<SeedOutcome>) -> Self {
+        let treatments = outcomes
+            .chunk_by(|one, other| one.treatment == other.treatment)
+            .map(|runs| TreatmentStaleness { treatment: runs[0].treatment.clone(), stale: stale_rate(runs) });
+        let mut totals = Self {
+            runs: outcomes.len(),
+            stale: stale_rate(&outcomes),
+            treatments: treatments.collect(),
+            repairs: RepairTotals::default(),
+            beliefs: FailureDetectorStats::default(),
+            broken: Vec::new(),
+            sessions: None,
+            linearizability: None,
+        };
+        for outcome in outcomes {
+            if let Some(verdict) = outcome.linearizability {
+                *totals.linearizability.get_or_insert_default() += verdict;
+            }
+            if let Some(counters) = outcome.sessions {
+                *totals.sessions.get_or_insert_default() += counters;
+            }
+            totals.beliefs.add(outcome.failure_detector);
+            totals.repairs += outcome.repairs;
+            totals.broken.extend(outcome.failure);
+        }
+        totals
+    }
+}
+
+/// Returns the rate of stale reads. Runs with the same seed share their faults, so they count as one sample.
+fn stale_rate(runs: &[SeedOutcome]) -> Rate {
+    let mut by_seed = BTreeMap::new();
+    for run in runs {
+        let rate = by_seed.entry(run.seed).or_insert_with(|| Rate::new(0, 0));
+        *rate = Rate::new(rate.count + run.stale.count, rate.n + run.stale.n);
+    }
+    pool_over_seeds(&Vec::from_iter(by_seed.into_values()))
+}
+
+#[derive(Debug, Serialize)]
+struct TreatmentStaleness {
+    treatment: String,
+    stale: Rate,
 }
 
 #[derive(Debug, Serialize)]
@@ -350,29 +259,16 @@ struct FailingSeed {
     violations: Vec<InvariantViolation>,
 }
 
-/// The results of one seed of a multi-seed run.
+/// The results of one treatment with one seed.
 struct SeedOutcome {
+    treatment: String,
+    seed: u64,
     stale: Rate,
     repairs: RepairTotals,
-    beliefs: FailureDetectorStats,
-    violations: Vec<InvariantViolation>,
-    breach: Option<String>,
-    told: Option<SessionCounters>,
+    failure_detector: FailureDetectorStats,
+    failure: Option<FailingSeed>,
+    sessions: Option<SessionCounters>,
     linearizability: Option<LinearizabilityResult>,
-}
-
-/// Simulates the experiment outside the runtime, and displays its progress.
-fn simulate(
-    experiment: &Experiment,
-    keep: HistoryStorage,
-    progress_mode: ProgressMode,
-) -> Result<ExperimentResults, ExperimentError> {
-    run_outside_runtime(|| {
-        let mut display = ExperimentDisplay::simulated(progress_mode, &experiment.scenario.name);
-        let results = experiment.clone().simulate_into(keep, &mut |progress| display.show(&progress));
-        display.clear();
-        results
-    })
 }
 
 #[cfg(test)]

@@ -1,9 +1,13 @@
-//! Locates the result files of past runs from a command-line argument. This module does not read the files.
+//! Locates the result files of past runs from a command-line argument, and reads their summaries.
 
 use std::fs;
 use std::io;
 use std::path::{Path, PathBuf};
 
+use chinwag_observer::formats::from_json;
+use chinwag_observer::summary::{RunSummary, SCHEMA_VERSION};
+
+use super::source::{self, OpenInputError};
 use crate::cli::failure::Diagnostic;
 use crate::cli::output;
 
@@ -48,10 +52,48 @@ impl Diagnostic for LocateRunError {
     }
 }
 
+/// The summary file cannot be found, read or parsed.
+#[derive(Debug, thiserror::Error)]
+pub(crate) enum ReadSummaryError {
+    #[error(transparent)]
+    Run(#[from] LocateRunError),
+    #[error(transparent)]
+    Open(#[from] OpenInputError),
+    #[error("cannot read {path}: {source}")]
+    Read { path: String, source: io::Error },
+    #[error("{path} is not the summary.json of an experiment: {source}")]
+    Malformed { path: String, source: serde_json::Error },
+    #[error(
+        "{path} was written by another chinwag: its schema has version {version}, and {SCHEMA_VERSION} is read here"
+    )]
+    Version { path: String, version: u32 },
+}
+
+impl Diagnostic for ReadSummaryError {
+    fn hint(&self) -> Option<String> {
+        if let Self::Run(error) = self { error.hint() } else { None }
+    }
+}
+
+/// Reads the summary of each treatment of the run at `location`. There is at least one.
+pub(crate) fn read_summaries(location: &Path) -> Result<Vec<RunSummary>, ReadSummaryError> {
+    let file = locate(location, RunFile::Summary)?;
+    let path = file.display().to_string();
+    let text = io::read_to_string(source::open(&file)?)
+        .map_err(|source| ReadSummaryError::Read { path: path.clone(), source })?;
+    let summaries =
+        from_json(&text).map_err(|source| ReadSummaryError::Malformed { path: path.clone(), source })?;
+    match summaries.iter().map(|summary| summary.schema_version).find(|&version| version != SCHEMA_VERSION) {
+        Some(version) => Err(ReadSummaryError::Version { path, version }),
+        None => Ok(summaries),
+    }
+}
+
 /// Resolves the argument `location` to the path of `file`.
 ///
 /// For a run's directory, returns the file in it. For a directory of runs, returns the file of the latest
-/// run, and prints which run that is. Returns any other path unchanged.
+/// run, and prints which run that is. For a run with several treatments, returns the history of the first
+/// one, and prints the names of the others. Returns any other path unchanged.
 pub(crate) fn locate(location: &Path, file: RunFile) -> Result<PathBuf, LocateRunError> {
     if !location.is_dir() && location != Path::new(DEFAULT_RUNS_DIRECTORY) {
         return Ok(location.to_owned());
@@ -60,9 +102,25 @@ pub(crate) fn locate(location: &Path, file: RunFile) -> Result<PathBuf, LocateRu
     if inside.is_file() {
         return Ok(inside);
     }
+    if location.join(RunFile::Summary.name()).is_file() {
+        return Ok(first_treatment(location).map_or(inside, |directory| directory.join(file.name())));
+    }
     let latest = latest_run(location)?.ok_or_else(|| LocateRunError::Missing(location.to_owned()))?;
     output::print_stderr(&format!("the latest run: {}", latest.display()));
-    Ok(latest.join(file.name()))
+    locate(&latest, file)
+}
+
+/// Returns the directory of a run's first treatment, if the run has several.
+fn first_treatment(run: &Path) -> Option<PathBuf> {
+    let summaries = read_summaries(run).ok().filter(|summaries| summaries.len() > 1)?;
+    let names: Vec<&str> = summaries.iter().map(|summary| summary.treatment.as_str()).collect();
+    output::print_stderr(&format!(
+        "note: using only the history of {}; for {}, name its subdirectory, such as {}",
+        names[0],
+        names[1..].join(" or "),
+        run.join(names[1]).display()
+    ));
+    Some(run.join(names[0]))
 }
 
 /// Returns the completed run in `directory` that started last. Runs are named after their start time.

@@ -1,34 +1,40 @@
 //! `chinwag soak`: simulates consecutive seeds on all cores, until the time is up or a seed violates an
 //! invariant.
 
-use std::path::{Path, PathBuf};
+use std::path::PathBuf;
 use std::pin::pin;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::Duration;
 
-use chinwag_fuzz_net::Scenario;
-use chinwag_observer::lab::{ClusterShape, Experiment, ExperimentResults};
+use chinwag_observer::lab::ExperimentResults;
 use chinwag_observer::registers::LinearizabilityResult;
+use chinwag_observer::spec::ExperimentSpec;
 use tokio::sync::{mpsc, oneshot};
 use tokio::time::sleep;
 
-use super::scenario;
+use super::run::RunMode;
+use super::run_directory::RunDirectory;
+use super::runs::DEFAULT_RUNS_DIRECTORY;
+use super::settings::SettingsArgs;
 use super::violation::{describe_seed, describe_violation, replay_command, shrink_into};
-use super::{ExperimentArgs, ExperimentCommandError, RunDirectory, summarize};
+use super::{ExperimentCommandError, file, summarize};
 use crate::cli::failure::{CliError, Exit, RandomnessError};
 use crate::cli::output;
 use crate::cli::output::progress::ProgressReporter;
 use crate::cli::signals::shutdown_signal;
 
 /// The cluster size if neither `--members` nor the scenario sets it.
-const DEFAULT_CLUSTER_SIZE: u16 = 8;
+const DEFAULT_CLUSTER_SIZE: u8 = 8;
 
 /// Simulate many seeds to search for an invariant violation
 ///
 /// Simulates consecutive seeds on all cores until the time is up or a seed violates an invariant. After a
 /// violation, prints the seed and the command that replays it, searches for a smaller scenario with the same
 /// violation, and exits with 1. Ctrl-C stops the search and prints the results so far.
+///
+/// Unless the file or the flags say otherwise, the cluster has 8 nodes and the level is `mixed`. If several
+/// levels are listed, consecutive seeds use them in turn.
 #[derive(Debug, clap::Args)]
 pub(crate) struct SoakCommand {
     /// Scenario to run: a TOML file or the name of a built-in scenario
@@ -40,10 +46,6 @@ pub(crate) struct SoakCommand {
     #[arg(long, value_name = "MINUTES", value_parser = parse_minutes)]
     minutes: Duration,
 
-    /// Number of nodes, named node0, node1 and so on [default: the scenario's `members`, or 8]
-    #[arg(long, value_name = "COUNT", value_parser = clap::value_parser!(u16).range(1..=200))]
-    members: Option<u16>,
-
     /// First seed to simulate [default: a random seed]
     #[arg(long, value_name = "SEED")]
     first_seed: Option<u64>,
@@ -52,8 +54,12 @@ pub(crate) struct SoakCommand {
     #[arg(long)]
     no_shrink: bool,
 
+    /// Directory in which a failing run creates a subdirectory for its results
+    #[arg(long, value_name = "DIR", default_value = DEFAULT_RUNS_DIRECTORY)]
+    out: PathBuf,
+
     #[command(flatten)]
-    load: ExperimentArgs,
+    settings: SettingsArgs,
 }
 
 #[derive(Debug, PartialEq, Eq, thiserror::Error)]
@@ -70,8 +76,7 @@ fn parse_minutes(text: &str) -> Result<Duration, ParseMinutesError> {
 #[derive(Debug)]
 struct SoakSearch {
     command: SoakCommand,
-    scenario: Scenario,
-    members: u16,
+    treatments: Vec<ExperimentSpec>,
     first_seed: u64,
     seeds_started: AtomicU64,
     stop: AtomicBool,
@@ -109,16 +114,20 @@ enum SoakOutcome {
 
 impl SoakCommand {
     pub(crate) async fn run(self) -> Result<Exit, CliError> {
-        let scenario = scenario::load(&self.scenario)?;
-        let members = self.members.or_else(|| scenario.members()).unwrap_or(DEFAULT_CLUSTER_SIZE);
+        let file = file::load(&self.scenario)?.with_default("nodes", DEFAULT_CLUSTER_SIZE);
+        let overrides = self.settings.overrides();
+        let mut spec = file.resolve(&overrides)?;
+        if !spec.kind().has_registers() {
+            spec = file.with_default("levels", "mixed").resolve(&overrides)?;
+        }
+        let treatments = spec.treatments();
         let first_seed = match self.first_seed {
             Some(seed) => seed,
             None => getrandom::u64().map_err(RandomnessError)?,
         };
         let seeds_started = AtomicU64::new(0);
         let stop = AtomicBool::new(false);
-        let search =
-            Arc::new(SoakSearch { command: self, scenario, members, first_seed, seeds_started, stop });
+        let search = Arc::new(SoakSearch { command: self, treatments, first_seed, seeds_started, stop });
         let mut totals = SoakTotals::default();
         let verdict = search.run(&mut totals).await?;
         let text = match &verdict {
@@ -177,7 +186,7 @@ impl SoakSearch {
                         SeedResult::Violated(results) => results.compact_history.len(),
                         SeedResult::Panicked | SeedResult::Failed(_) => 0,
                     };
-                    totals.add(operations, self.scenario.duration());
+                    totals.add(operations, self.treatment(seed).scenario.duration());
                     match outcome {
                         SeedResult::Passed { .. } => progress.show(progress.elapsed().as_secs(), &totals.describe()),
                         SeedResult::Violated(results) => break Ok(SoakOutcome::Violated(seed, results)),
@@ -225,11 +234,14 @@ impl SoakSearch {
     }
 
     fn simulate(&self, seed: u64) -> Result<ExperimentResults, ExperimentCommandError> {
-        Ok(self.experiment(seed)?.simulate(&mut |_| {})?)
+        Ok(self.treatment(seed).experiment(seed)?.simulate(&mut |_| {})?)
     }
 
-    fn experiment(&self, seed: u64) -> Result<Experiment, ExperimentCommandError> {
-        self.command.load.experiment(ClusterShape::Nodes(self.members), self.scenario.clone(), seed)
+    /// Returns the treatment that runs with `seed`. The treatments take turns.
+    fn treatment(&self, seed: u64) -> &ExperimentSpec {
+        let index =
+            usize::try_from(seed % self.treatments.len() as u64).expect("the remainder is below a length");
+        &self.treatments[index]
     }
 
     /// Saves the results of a failing seed, prints its replay command, and shrinks its scenario.
@@ -238,27 +250,25 @@ impl SoakSearch {
         seed: u64,
         results: ExperimentResults,
     ) -> Result<(), CliError> {
-        let mut run_directory = RunDirectory::create(&self.command.load)?;
+        let treatment = self.treatment(seed);
+        let mut run_directory = RunDirectory::create(&self.command.out, std::slice::from_ref(treatment))?;
         let directory = run_directory.path().to_owned();
         let command = self.replay_command(seed);
         let violation = describe_violation(&results).unwrap_or_default();
-        let summary = summarize(&results, command.clone());
-        let mut text = describe_seed(seed, &violation, &command);
-        run_directory.write_history(&results.history)?;
-        for file in run_directory.write(&summary)? {
-            text.push_str(&format!("{}\n", file.display()));
-        }
-        output::print(&text)?;
+        let name = treatment.treatment_name();
+        run_directory.write_history(&name, &results.history)?;
+        let report = run_directory.write(&[summarize(&results, name, command.clone())])?;
+        output::print(&format!(
+            "{}Report: {}\n",
+            describe_seed(seed, &violation, &command),
+            report.display()
+        ))?;
         if self.command.no_shrink {
             return Ok(());
         }
-        let experiment = self.experiment(seed)?;
         let (sender, shrunk) = oneshot::channel();
         std::thread::spawn(move || {
-            let command =
-                |file: &Path, load: &ExperimentArgs| replay_command(file, seed, Some(self.members), load);
-            let load = &self.command.load;
-            let shrunk = shrink_into(&directory, &experiment, &results, load, command);
+            let shrunk = shrink_into(&directory, self.treatment(seed), seed, &results);
             // The receiver is gone if the user interrupted the shrinking.
             sender.send(shrunk).ok();
         });
@@ -277,7 +287,12 @@ impl SoakSearch {
     }
 
     fn replay_command(&self, seed: u64) -> String {
-        replay_command(&self.command.scenario, seed, Some(self.members), &self.command.load)
+        let treatment = self.treatment(seed);
+        let given = &self.command.settings;
+        // `observe` has another default for the number of nodes.
+        let settings =
+            treatment.topology.nodes.map_or_else(|| given.clone(), |nodes| given.with("members", nodes));
+        replay_command(RunMode::Simulated, &self.command.scenario, seed, &settings, treatment)
     }
 }
 
@@ -296,6 +311,8 @@ impl SoakTotals {
 
 #[cfg(test)]
 mod tests {
+    use chinwag_fuzz_net::Scenario;
+
     use super::*;
 
     #[test]
@@ -308,7 +325,7 @@ mod tests {
 
     #[test]
     fn nemesis_scenario_generates_faults_for_any_seed() {
-        let scenario = scenario::load(Path::new("nemesis")).unwrap();
+        let scenario = file::load("nemesis".as_ref()).unwrap().resolve(&[]).unwrap().scenario;
         for seed in [0, 7, u64::MAX] {
             let generated = scenario.with_nemesis(seed, ["node0", "node1", "node2"]);
             assert!(!generated.fault_steps().is_empty());

@@ -22,6 +22,8 @@ pub(crate) struct ThresholdArgs {
     /// A condition consists of a dotted field path, an operator (`>`, `>=`, `<` or `<=`), and a number with
     /// an optional unit (%, us, ms or s). Entries of `levels` are selected by the name of their consistency
     /// level. A condition on a value that was not measured counts as true.
+    ///
+    /// The condition applies to the run of each level. A prefix such as `treatments.strict_quorum.` selects one.
     #[arg(long, value_name = "CONDITION")]
     fail_if: Vec<Threshold>,
 }
@@ -42,14 +44,16 @@ impl ThresholdArgs {
         Ok(())
     }
 
-    /// Prints each condition that holds for `summary`. Returns `exit`, raised to at least `Exit::Violation`
+    /// Prints each condition that holds for a treatment. Returns `exit`, raised to at least `Exit::Violation`
     /// if any condition holds.
-    pub(crate) fn apply(&self, summary: &RunSummary, exit: Exit) -> Result<Exit, CliError> {
-        let summary = to_json(summary);
-        let mut exit = exit;
+    pub(crate) fn apply(&self, summaries: &[RunSummary], mut exit: Exit) -> Result<Exit, CliError> {
+        let treatments: Vec<_> =
+            summaries.iter().map(|summary| (summary.treatment.as_str(), to_json(summary))).collect();
         for threshold in &self.fail_if {
-            if let Some(met) = threshold.evaluate(&summary)? {
-                output::print_stderr(&format!("failed: {met}"));
+            for (treatment, met) in threshold.evaluate_each(&treatments)? {
+                let run =
+                    if summaries.len() > 1 { format!(" (in the run {treatment})") } else { String::new() };
+                output::print_stderr(&format!("failed: {met}{run}"));
                 exit = exit.max(Exit::Violation);
             }
         }
@@ -64,6 +68,8 @@ fn to_json(summary: &RunSummary) -> Value {
 /// A condition of the form `PATH OP NUMBER`, such as `stale.rate > 0.1%`.
 #[derive(Debug, Clone, PartialEq)]
 pub(crate) struct Threshold {
+    /// The only treatment to which the condition applies, if the path began with `treatments.NAME`.
+    treatment: Option<String>,
     path: String,
     comparison: Comparison,
     bound: f64,
@@ -140,11 +146,44 @@ impl FromStr for Threshold {
             .unwrap_or((number, 1.0));
         let bound = digits.parse::<f64>().ok().filter(|bound| bound.is_finite());
         let bound = bound.ok_or_else(|| ThresholdError::Number(number.to_owned()))?;
-        Ok(Self { path: path.to_owned(), comparison, bound: bound * factor, text: number.to_owned() })
+        let (treatment, path) = match path.strip_prefix("treatments.").and_then(|rest| rest.split_once('.')) {
+            Some((treatment, path)) => (Some(treatment.to_owned()), path),
+            None => (None, path),
+        };
+        Ok(Self {
+            treatment,
+            path: path.to_owned(),
+            comparison,
+            bound: bound * factor,
+            text: number.to_owned(),
+        })
     }
 }
 
 impl Threshold {
+    /// Evaluates the condition against the named summaries, and returns the treatments for which it holds. The
+    /// path must exist in at least one summary; a path into a level exists only where that level was used.
+    fn evaluate_each<'a>(
+        &self,
+        treatments: &[(&'a str, Value)],
+    ) -> Result<Vec<(&'a str, MetThreshold<'_>)>, ThresholdPathError> {
+        let selected =
+            treatments.iter().filter(|(name, _)| self.treatment.as_deref().is_none_or(|only| only == *name));
+        let mut outcomes: Vec<_> = selected.map(|(name, summary)| (*name, self.evaluate(summary))).collect();
+        if outcomes.iter().any(|(_, outcome)| outcome.is_ok()) {
+            return Ok(outcomes
+                .into_iter()
+                .filter_map(|(name, outcome)| Some((name, outcome.ok()??)))
+                .collect());
+        }
+        Err(outcomes.pop().and_then(|(_, outcome)| outcome.err()).unwrap_or_else(|| {
+            ThresholdPathError::Field {
+                path: format!("treatments.{}", self.treatment.as_deref().unwrap_or_default()),
+                known: Some(treatments.iter().map(|(name, _)| *name).collect::<Vec<_>>().join(", ")),
+            }
+        }))
+    }
+
     /// Evaluates the condition against a summary, and returns `Some` if it holds. A number that was not
     /// measured (`null`) could be anything, so the condition then holds.
     pub(crate) fn evaluate(&self, summary: &Value) -> Result<Option<MetThreshold<'_>>, ThresholdPathError> {
@@ -254,6 +293,24 @@ mod tests {
         assert!(evaluate("stales > 1").unwrap_err().to_string().contains("converged_after_ms, levels"));
         assert_eq!(evaluate("program > 1"), Err(ThresholdPathError::Number("program".to_owned())));
         assert!(matches!(evaluate("stale.rate.x > 1"), Err(ThresholdPathError::Field { known: None, .. })));
+    }
+
+    #[test]
+    fn condition_applies_to_each_treatment_that_has_its_path() {
+        let summary = |level| json!({ "errors": 1, "levels": [{ "level": level, "errors": 1 }] });
+        let treatments = [("one", summary("one")), ("strict_all", summary("all"))];
+        let failing = |text: &str| {
+            let threshold: Threshold = text.parse().unwrap();
+            threshold
+                .evaluate_each(&treatments)
+                .map(|met| met.iter().map(|(name, _)| *name).collect::<Vec<_>>())
+        };
+        assert_eq!(failing("errors > 0").unwrap(), ["one", "strict_all"]);
+        assert_eq!(failing("levels.one.errors > 0").unwrap(), ["one"]);
+        assert_eq!(failing("treatments.strict_all.errors > 0").unwrap(), ["strict_all"]);
+        assert!(
+            failing("levels.quorum.errors > 0").is_err() && failing("treatments.all.errors > 0").is_err()
+        );
     }
 
     #[test]

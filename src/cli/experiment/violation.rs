@@ -6,9 +6,12 @@ use std::path::Path;
 use chinwag_fuzz_net::Scenario;
 use chinwag_observer::invariants::Invariant;
 use chinwag_observer::lab::{Experiment, ExperimentResults};
+use chinwag_observer::spec::ExperimentSpec;
 use indicatif::{ProgressBar, ProgressStyle};
 
-use super::{ExperimentArgs, ExperimentCommandError};
+use super::ExperimentCommandError;
+use super::run::RunMode;
+use super::settings::{SettingsArgs, quote};
 use crate::cli::output;
 
 /// The maximum number of simulations spent on shrinking an experiment.
@@ -16,27 +19,19 @@ const SHRINK_RUNS_MAX: usize = 60;
 /// The file, in the results directory, that holds the smallest failing scenario.
 const SHRUNK_FILE: &str = "shrunk.toml";
 
-/// Returns the command line that simulates `scenario` with `seed` and the given cluster size and load. With
-/// the same seed, a nemesis injects the same faults.
+/// Returns the command line that repeats one treatment of the experiment in `file`.
 pub(crate) fn replay_command(
-    scenario: &Path,
+    mode: RunMode<'_>,
+    file: &Path,
     seed: u64,
-    members: Option<u16>,
-    load: &ExperimentArgs,
+    settings: &SettingsArgs,
+    treatment: &ExperimentSpec,
 ) -> String {
-    observe_command("--sim", scenario, seed, members, load)
+    observe_command(mode, file, seed) + &settings.with("levels", treatment.treatment()).flags()
 }
 
-/// Returns a `chinwag observe` command line. `mode_flag` is either `--sim` or `--live`.
-pub(crate) fn observe_command(
-    mode_flag: &str,
-    scenario: &Path,
-    seed: u64,
-    members: Option<u16>,
-    load: &ExperimentArgs,
-) -> String {
-    let members = members.map(|count| format!(" --members {count}")).unwrap_or_default();
-    format!("chinwag observe {} {mode_flag} --seed {seed}{members}{}", scenario.display(), load.flags())
+fn observe_command(mode: RunMode<'_>, file: &Path, seed: u64) -> String {
+    format!("chinwag observe {} {mode} --seed {seed}", quote(&file.to_string_lossy()))
 }
 
 /// Formats the report for a failing seed. `violation` comes from [`describe_violation`], and `command`
@@ -72,20 +67,19 @@ fn primary_invariant(results: &ExperimentResults) -> Option<Invariant> {
         .or_else(|| results.violated_invariants().first().copied())
 }
 
-/// Shrinks a failing experiment: simulates `experiment` with ever fewer faults and less `load`, and writes
-/// the smallest scenario that violates the same invariant into `directory`.
+/// Shrinks a failing run: simulates `treatment` with ever fewer faults and less load, and writes the smallest
+/// experiment that violates the same invariant into `directory`.
 ///
-/// Returns a report that includes the command that `replay` builds from the file and the load, or `None` if
-/// `results` contains no violation. Blocks until the simulations finish, and must not be called from within a
-/// tokio runtime.
+/// Returns a report with the command that replays that experiment, or `None` if `results` contains no
+/// violation. Blocks until the simulations finish, and must not be called from within a tokio runtime.
 pub(crate) fn shrink_into(
     directory: &Path,
-    experiment: &Experiment,
+    treatment: &ExperimentSpec,
+    seed: u64,
     results: &ExperimentResults,
-    load: &ExperimentArgs,
-    replay: impl Fn(&Path, &ExperimentArgs) -> String,
 ) -> Result<Option<String>, ExperimentCommandError> {
     let Some(invariant) = primary_invariant(results) else { return Ok(None) };
+    let experiment = treatment.experiment(seed)?;
     let before =
         ExperimentSize::new(&experiment.scenario, experiment.workload.sessions, experiment.workload.rate);
     let bar = progress_bar();
@@ -111,7 +105,10 @@ pub(crate) fn shrink_into(
     );
     bar.finish_and_clear();
     let file = directory.join(SHRUNK_FILE);
-    std::fs::write(&file, shrunk.scenario.to_toml())
+    let mut smallest = ExperimentSpec { scenario: shrunk.scenario.clone(), ..treatment.clone() };
+    smallest.workload.sessions = shrunk.sessions;
+    smallest.workload.rate = shrunk.rate;
+    std::fs::write(&file, smallest.to_toml())
         .map_err(|source| ExperimentCommandError::Write { path: file.clone(), source })?;
     let after = ExperimentSize::new(&shrunk.scenario, shrunk.sessions, shrunk.rate);
     Ok(Some(format!(
@@ -119,7 +116,7 @@ pub(crate) fn shrink_into(
         shrunk.runs,
         after.out_of(&before),
         file.display(),
-        replay(&file, &load.as_shrunk(&shrunk)),
+        observe_command(RunMode::Simulated, &file, seed),
     )))
 }
 
@@ -167,26 +164,18 @@ fn progress_bar() -> ProgressBar {
 mod tests {
     use std::time::Duration;
 
-    use chinwag_node::membership::Preset;
     use chinwag_observer::invariants::InvariantViolation;
-    use chinwag_observer::lab::ClusterShape;
-    use clap::Parser;
+    use chinwag_observer::spec::ExperimentFile;
 
     use super::*;
 
-    #[derive(Debug, Parser)]
-    struct Flags {
-        #[command(flatten)]
-        load: ExperimentArgs,
-    }
-
     /// Simulates one second of light load with two faults, and adds a violation of `invariant` to the
     /// results.
-    fn experiment_violating(invariant: Option<Invariant>) -> (ExperimentArgs, Experiment, ExperimentResults) {
-        let load = Flags::parse_from(["chinwag", "--rate", "20", "--sessions", "2"]).load;
+    fn experiment_violating(invariant: Option<Invariant>) -> (ExperimentSpec, ExperimentResults) {
         let text = r#"
             name = "brief"
             duration = "1s"
+            workload = { rate = 20, sessions = 2 }
             [[step]]
             at = "200ms"
             pause = { node = "replica0", for = "100ms" }
@@ -194,9 +183,8 @@ mod tests {
             at = "400ms"
             pause = { node = "replica1", for = "100ms" }
         "#;
-        let scenario = Scenario::parse(text).unwrap();
-        let experiment = load.experiment(ClusterShape::Preset(Preset::FourNode), scenario, 7).unwrap();
-        let mut results = experiment.clone().simulate(&mut |_| {}).unwrap();
+        let spec = ExperimentFile::parse("brief.toml", text).unwrap().resolve(&[]).unwrap();
+        let mut results = spec.experiment(7).unwrap().simulate(&mut |_| {}).unwrap();
         assert_eq!(describe_violation(&results), None);
         results.violations.extend(invariant.map(|invariant| InvariantViolation {
             invariant,
@@ -204,19 +192,20 @@ mod tests {
             operations: Vec::new(),
             what: "a value is gone".to_owned(),
         }));
-        (load, experiment, results)
+        (spec, results)
     }
 
     #[test]
     fn violation_report_names_invariant_and_key() {
-        let (load, _, mut results) = experiment_violating(Some(Invariant::AcknowledgedWriteKept));
+        let (spec, mut results) = experiment_violating(Some(Invariant::AcknowledgedWriteKept));
         let violation = describe_violation(&results).unwrap();
         assert_eq!(violation, "acknowledged_write_kept: a value is gone (key k)");
-        let command = replay_command(Path::new("a.toml"), 7, Some(8), &load);
+        let settings = SettingsArgs::default().with("members", 8);
+        let command = replay_command(RunMode::Simulated, Path::new("a.toml"), 7, &settings, &spec);
         assert_eq!(
             describe_seed(7, &violation, &command),
             format!(
-                "seed 7 broke {violation}\n  replay: chinwag observe a.toml --sim --seed 7 --members 8 --rate 20 --sessions 2\n"
+                "seed 7 broke {violation}\n  replay: chinwag observe a.toml --sim --seed 7 --members 8 --levels one\n"
             )
         );
 
@@ -229,21 +218,22 @@ mod tests {
 
     #[test]
     fn unshrinkable_scenario_is_written_unchanged() {
-        let (load, experiment, results) = experiment_violating(Some(Invariant::DotUnique));
+        let (spec, results) = experiment_violating(Some(Invariant::DotUnique));
         let directory = tempfile::tempdir().unwrap();
-        let command = |file: &Path, load: &ExperimentArgs| replay_command(file, 7, None, load);
-        let text = shrink_into(directory.path(), &experiment, &results, &load, command).unwrap().unwrap();
+        let text = shrink_into(directory.path(), &spec, 7, &results).unwrap().unwrap();
         let file = directory.path().join(SHRUNK_FILE);
         assert!(
-            text.contains("2 of 2 faults, 2 of 2 sessions") && text.contains(&command(&file, &load)),
+            text.contains("2 of 2 faults, 2 of 2 sessions")
+                && text.contains(&observe_command(RunMode::Simulated, &file, 7)),
             "{text}"
         );
-        let written = Scenario::load(&file).unwrap();
-        assert_eq!(written.to_toml(), experiment.scenario.to_toml());
+        let written = super::super::file::load(&file).unwrap().resolve(&[]).unwrap();
+        assert_eq!(written.scenario.to_toml(), spec.experiment(7).unwrap().scenario.to_toml());
+        assert_eq!(written.workload, spec.workload);
 
-        let (_, experiment, results) = experiment_violating(None);
+        let (spec, results) = experiment_violating(None);
         let empty = tempfile::tempdir().unwrap();
-        assert_eq!(shrink_into(empty.path(), &experiment, &results, &load, command).unwrap(), None);
+        assert_eq!(shrink_into(empty.path(), &spec, 7, &results).unwrap(), None);
         assert_eq!(std::fs::read_dir(empty.path()).unwrap().count(), 0);
     }
 }

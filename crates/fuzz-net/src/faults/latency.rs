@@ -3,6 +3,7 @@
 
 use crate::duration::{self, human};
 use crate::random::standard_normal;
+use schemars::JsonSchema;
 use serde::de::{Error as _, IntoDeserializer, MapAccess, Visitor, value::MapAccessDeserializer};
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
 use std::fmt;
@@ -17,30 +18,39 @@ pub(crate) const LATENCY_MAX: Duration = Duration::from_secs(3600);
 /// `{ log_normal = { median = "3ms", sigma = 0.5, cap = "50ms" } }` or
 /// `{ exponential = { mean = "5ms", cap = "100ms" } }`.
 // `remote = "Self"` derives inherent functions of the same names, which the two impls below wrap.
-#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize, JsonSchema)]
 #[serde(remote = "Self", rename_all = "snake_case", deny_unknown_fields)]
+#[schemars(rename = "Latency", transform = crate::schema::or_string)]
 pub enum Latency {
     /// A constant latency.
-    Fixed(#[serde(with = "crate::duration")] Duration),
+    Fixed(
+        #[serde(with = "crate::duration")]
+        #[schemars(with = "String")]
+        Duration,
+    ),
     /// A uniform distribution between two bounds.
     Uniform {
         /// The lower bound.
         #[serde(with = "crate::duration")]
+        #[schemars(with = "String")]
         min: Duration,
         /// The upper bound; at least `min`.
         #[serde(with = "crate::duration")]
+        #[schemars(with = "String")]
         max: Duration,
     },
     /// A log-normal distribution: mostly near the median, with a long tail, as measured on real networks.
     LogNormal {
         /// The median latency.
         #[serde(with = "crate::duration")]
+        #[schemars(with = "String")]
         median: Duration,
         /// The standard deviation of the logarithm, 0 or more. At 0.5, one packet in twenty takes at least
         /// 2.3 times the median.
         sigma: f64,
         /// The maximum latency; at least `median`.
         #[serde(with = "crate::duration")]
+        #[schemars(with = "String")]
         cap: Duration,
     },
     /// A shifted exponential distribution. It is memoryless, and is the distribution that analytical delay
@@ -48,12 +58,15 @@ pub enum Latency {
     Exponential {
         /// The minimum latency, to which the exponential sample is added. Default in TOML: zero.
         #[serde(default, with = "crate::duration", skip_serializing_if = "Duration::is_zero")]
+        #[schemars(with = "String")]
         min: Duration,
         /// The mean of the exponential sample, before the cap is applied.
         #[serde(with = "crate::duration")]
+        #[schemars(with = "String")]
         mean: Duration,
         /// The maximum latency; at least `min` plus `mean`.
         #[serde(with = "crate::duration")]
+        #[schemars(with = "String")]
         cap: Duration,
     },
 }

@@ -122,7 +122,7 @@ impl<'a> DrawContext<'a> {
         let Some(crashes) = nemesis.crash else { return Vec::new() };
         let mut disks_lost = 0;
         let mut actions = Vec::new();
-        for mut episode in self.episodes("crash", Some(crashes.rate())) {
+        for mut episode in self.episodes("crash", Some(crashes.rate(self.nodes.len()))) {
             if down.count_at(episode.starts) >= crashes.at_once {
                 continue;
             }

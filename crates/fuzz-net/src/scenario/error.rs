@@ -1,31 +1,8 @@
-//! Errors from loading and validating a scenario.
+//! Errors from validating a scenario.
 
 use crate::duration::human;
-use std::io;
-use std::path::PathBuf;
 use std::time::Duration;
 use thiserror::Error;
-
-/// An error from loading a scenario file. Nothing was changed; correct the file or its path.
-#[derive(Debug, Error)]
-pub enum ScenarioLoadError {
-    /// The file could not be read.
-    #[error("cannot read the scenario {}", path.display())]
-    Read {
-        /// The file's path.
-        path: PathBuf,
-        /// The I/O error.
-        source: io::Error,
-    },
-    /// The file is not a valid scenario.
-    #[error("the scenario {} is not valid", path.display())]
-    Invalid {
-        /// The file's path.
-        path: PathBuf,
-        /// The validation error and its line.
-        source: ScenarioError,
-    },
-}
 
 /// A validation error in a scenario, and its line.
 #[derive(Clone, Debug, PartialEq, Eq, Error)]
@@ -78,7 +55,7 @@ pub enum ScenarioProblem {
         /// The scenario's duration.
         duration: Duration,
     },
-    /// The nemesis can never generate a fault.
+    /// The nemesis names no kind of fault.
     #[error(
         "the nemesis does nothing: give it a rate of links, partition, block, crash, pause, ring, disk, clock_skew or clock_jump"
     )]

@@ -164,7 +164,6 @@ fn errors_report_their_line() {
 fn nemesis_errors_report_their_line() {
     assert_errors(&[
         ("\n[nemesis]", 4, "the nemesis does nothing: give it a rate of links, partition"),
-        ("[nemesis]\nlinks = { per_minute = 0, mean = '1s' }", 3, "the nemesis does nothing"),
         (
             "[nemesis]\nquiet = '10s'\nlinks = { per_minute = 1, mean = '1s' }",
             3,
@@ -344,13 +343,12 @@ fn json_has_the_same_structure_as_toml() {
     assert_eq!(json["step"][0], serde_json::json!({ "at": "1s 500ms", "phase": "x", "crash": "a" }));
 }
 
-const QUICKSTART_PATH: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/../../scenarios/quickstart.toml");
 const QUICKSTART: &str =
     include_str!(concat!(env!("CARGO_MANIFEST_DIR"), "/../../scenarios/quickstart.toml"));
 
 #[test]
 fn the_shipped_scenario_is_valid_and_ends_quietly() {
-    let scenario = Scenario::load(QUICKSTART_PATH).unwrap();
+    let scenario = Scenario::parse(QUICKSTART).unwrap();
     scenario.check_nodes(["replica0", "replica1", "replica2", "replica3"]).unwrap();
     assert_eq!(scenario.duration(), secs(40));
     assert_eq!(scenario.last_heal(), Some(secs(33)));
@@ -375,12 +373,6 @@ fn scenario_may_specify_a_node_count() {
     let twenty = Scenario::parse("name = 'x'\nmembers = 20\nduration = '1s'").unwrap();
     assert_eq!(Scenario::parse(&twenty.to_toml()).unwrap().members(), Some(20));
     assert_eq!(Scenario::parse("name = 'x'\nmembers = 0\nduration = '1s'").unwrap_err().line, 2);
-}
-
-#[test]
-fn load_error_names_the_missing_file() {
-    let error = Scenario::load("/no/such/scenario.toml").unwrap_err();
-    assert_eq!(error.to_string(), "cannot read the scenario /no/such/scenario.toml");
 }
 
 fn with_disk_step(fields: &str) -> Result<Scenario, ScenarioError> {
@@ -418,4 +410,15 @@ fn a_disk_fault_that_cannot_be_played_is_rejected_with_a_remedy() {
         let error = with_disk_step(fields).unwrap_err();
         assert!(error.line == 8 && error.to_string().contains(remedy), "{fields}: {error}");
     }
+}
+
+#[test]
+fn crash_rate_may_be_zero_or_per_node() {
+    let crashes = |rate: &str| {
+        let text = format!("name = 'x'\nduration = '1m'\nnemesis.crash = {{ mean = '200ms', {rate} }}");
+        Scenario::parse(&text).unwrap().with_nemesis(1, ["a", "b", "c"]).fault_steps().len()
+    };
+    assert_eq!(crashes("per_minute = 0"), 0);
+    assert_eq!(crashes("per_minute = 10, per_node = true"), crashes("per_minute = 30"));
+    assert!(crashes("per_minute = 10") < crashes("per_minute = 30"));
 }

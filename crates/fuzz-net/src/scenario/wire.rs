@@ -7,22 +7,29 @@ use crate::disk::{DiskFault, DiskFaultName, DiskFile, DiskSettings};
 use crate::faults::{Bandwidth, GilbertElliott, Latency, LinkFaults, mtu, probability, travel_time};
 use crate::nemesis::Nemesis;
 use crate::selector::{ALL, NodeSelector};
+use schemars::{JsonSchema, Schema, SchemaGenerator};
 use serde::de::{MapAccess, Visitor, value::MapAccessDeserializer};
 use serde::ser::SerializeMap;
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
+use std::borrow::Cow;
 use std::collections::BTreeSet;
 use std::fmt;
 use std::num::NonZeroU16;
 use std::time::Duration;
 use toml::Spanned;
+use toml::de::DeTable;
 
-/// Parses a scenario and validates everything except the order of crashes and restarts.
-pub(super) fn parse(text: &str) -> Result<Scenario, ScenarioError> {
+/// Converts an error of the TOML parser in `text`.
+pub(super) fn malformed(text: &str, error: &toml::de::Error) -> ScenarioError {
+    let offset = error.span().map_or(0, |span| span.start);
+    LineIndex(text).error(offset, ScenarioProblem::Malformed(error.message().to_owned()))
+}
+
+/// Reads a scenario and validates everything except the order of crashes and restarts.
+pub(super) fn read(table: DeTable<'_>, text: &str) -> Result<Scenario, ScenarioError> {
     let lines = LineIndex(text);
-    let wire: ScenarioWire = toml::from_str(text).map_err(|error| {
-        let offset = error.span().map_or(0, |span| span.start);
-        lines.error(offset, ScenarioProblem::Malformed(error.message().to_owned()))
-    })?;
+    let wire = ScenarioWire::deserialize(toml::Deserializer::from(Spanned::new(0..0, table)))
+        .map_err(|error| malformed(text, &error))?;
     let duration = wire.duration.get_ref().0;
     if duration.is_zero() {
         return Err(lines.error(wire.duration.span().start, ScenarioProblem::NoDuration));
@@ -50,6 +57,16 @@ pub(super) fn parse(text: &str) -> Result<Scenario, ScenarioError> {
     })
 }
 
+impl JsonSchema for Scenario {
+    fn schema_name() -> Cow<'static, str> {
+        ScenarioWire::schema_name()
+    }
+
+    fn json_schema(generator: &mut SchemaGenerator) -> Schema {
+        ScenarioWire::json_schema(generator)
+    }
+}
+
 /// Serializes a seed as an `i64`, because TOML integers are signed.
 pub(super) fn signed<S: Serializer>(seed: &u64, serializer: S) -> Result<S::Ok, S::Error> {
     serializer.serialize_i64(seed.cast_signed())
@@ -73,51 +90,81 @@ fn validate_nemesis(
     Ok(nemesis)
 }
 
-#[derive(Deserialize)]
+#[derive(Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
+#[schemars(rename = "Scenario")]
 struct ScenarioWire {
+    /// A short name, for reports.
     name: String,
+    /// A description of the experiment.
     #[serde(default)]
     description: String,
+    /// The random seed.
     #[serde(default)]
     seed: i64,
+    /// The number of nodes.
     members: Option<NonZeroU16>,
+    /// How long the workload runs, such as "40s".
+    #[schemars(with = "HumanDuration")]
     duration: Spanned<HumanDuration>,
+    /// The label of the time before the first step.
     #[serde(default = "start")]
     phase: String,
+    /// Whether a watch and listings run alongside the workload, and are checked at the end.
     #[serde(default)]
     watch: bool,
+    /// The initial latency and faults of all links between nodes.
     #[serde(default)]
     links: LinkFaults,
+    /// The settings of simulated disks.
     disk: Option<DiskSettings>,
+    /// Random faults, as an alternative to `step`.
+    #[schemars(with = "Option<Nemesis>")]
     nemesis: Option<Spanned<Nemesis>>,
+    /// Faults at fixed times. Each step has exactly one action.
     #[serde(default)]
     step: Vec<StepWire>,
 }
 
-#[derive(Deserialize)]
+#[derive(Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
+#[schemars(rename = "Step")]
 struct StepWire {
+    #[schemars(with = "HumanDuration")]
     at: Spanned<HumanDuration>,
     phase: Option<String>,
+    #[schemars(with = "Option<LinksWire>")]
     links: Option<Spanned<LinksWire>>,
+    #[schemars(with = "Option<bool>")]
     clear_links: Option<Spanned<bool>>,
+    #[schemars(with = "Option<Vec<Vec<String>>>")]
     partition: Option<Spanned<Vec<Vec<String>>>>,
+    #[schemars(with = "Option<BlockWire>")]
     block: Option<Spanned<BlockWire>>,
+    #[schemars(with = "Option<bool>")]
     heal: Option<Spanned<bool>>,
+    #[schemars(with = "Option<CrashWire>")]
     crash: Option<Spanned<CrashWire>>,
+    #[schemars(with = "Option<String>")]
     restart: Option<Spanned<String>>,
+    #[schemars(with = "Option<PauseWire>")]
     pause: Option<Spanned<PauseWire>>,
+    #[schemars(with = "Option<ClockWire>")]
     clock_skew: Option<Spanned<ClockWire>>,
+    #[schemars(with = "Option<ClockWire>")]
     clock_jump: Option<Spanned<ClockWire>>,
+    #[schemars(with = "Option<RingAction>")]
     ring: Option<Spanned<RingAction>>,
+    #[schemars(with = "Option<DiskWire>")]
     disk: Option<Spanned<DiskWire>>,
 }
 
-/// The fields of [`LinkFaults`] plus the link selectors. The fields are repeated because serde cannot both
-/// flatten a struct and reject unknown fields with their line numbers.
-#[derive(Deserialize)]
+/// The faults of the links from some nodes to some nodes.
+// The fields of `LinkFaults` are repeated because serde cannot both flatten a struct and reject unknown fields
+// with their line numbers.
+#[derive(Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
+#[schemars(rename = "Links")]
 struct LinksWire {
     #[serde(default = "all")]
     from: NodeSelector,
@@ -135,7 +182,12 @@ struct LinksWire {
     corrupt: f64,
     #[serde(default, deserialize_with = "probability")]
     reorder: f64,
-    #[serde(default = "reorder_by", deserialize_with = "travel_time")]
+    #[serde(
+        default = "reorder_by",
+        serialize_with = "crate::duration::serialize",
+        deserialize_with = "travel_time"
+    )]
+    #[schemars(with = "String")]
     reorder_by: Duration,
     #[serde(default)]
     bandwidth: Option<Bandwidth>,
@@ -154,39 +206,45 @@ struct LinksWireRef<'a> {
     faults: &'a LinkFaults,
 }
 
-#[derive(Deserialize, Serialize)]
+#[derive(Deserialize, Serialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
+#[schemars(rename = "Block")]
 struct BlockWire {
     from: NodeSelector,
     to: NodeSelector,
 }
 
 /// A `crash` step: either a node name such as `"a"`, or a table.
-#[derive(Serialize, Deserialize)]
+#[derive(Serialize, Deserialize, JsonSchema)]
 #[serde(remote = "Self", deny_unknown_fields)]
+#[schemars(rename = "Crash", transform = crate::schema::or_string)]
 struct CrashWire {
     node: String,
     #[serde(default)]
     lose_disk: bool,
 }
 
-#[derive(Serialize, Deserialize)]
+#[derive(Serialize, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
+#[schemars(rename = "Pause")]
 struct PauseWire {
     node: String,
     #[serde(rename = "for")]
     lasting: HumanDuration,
 }
 
-#[derive(Serialize, Deserialize)]
+#[derive(Serialize, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
+#[schemars(rename = "Clock")]
 struct ClockWire {
     node: String,
+    #[schemars(with = "String")]
     by: ClockOffset,
 }
 
-#[derive(Serialize, Deserialize)]
+#[derive(Serialize, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
+#[schemars(rename = "Disk")]
 struct DiskWire {
     node: String,
     fault: DiskFaultName,
@@ -231,9 +289,13 @@ impl DiskWire {
 }
 
 /// A duration such as "1m 30s".
-#[derive(Deserialize, Serialize)]
+#[derive(Deserialize, Serialize, JsonSchema)]
 #[serde(transparent)]
-struct HumanDuration(#[serde(with = "crate::duration")] Duration);
+struct HumanDuration(
+    #[serde(with = "crate::duration")]
+    #[schemars(with = "String")]
+    Duration,
+);
 
 /// One action of a step, with its TOML field name and byte offset.
 struct ParsedAction {

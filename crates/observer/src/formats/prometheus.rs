@@ -1,17 +1,19 @@
 //! Export of a summary in the Prometheus text format, for a push gateway or a textfile collector, so that
 //! runs can be monitored like services.
 
-use super::{Measurement, Qualifier, Unit, measurements};
+use super::{Measurement, Qualifier, Unit, measurements_by_treatment};
 use crate::summary::RunSummary;
 use chinwag_client::metrics::{Metric, MetricKind, MetricSample, prometheus_text};
 
-/// Formats the summary in the Prometheus text exposition format. Times are in seconds. The bounds of the 95 %
+/// Formats the summaries in the Prometheus text exposition format. Times are in seconds. The bounds of the 95 %
 /// confidence interval are in metrics named `…_low_…` and `…_high_…`, and the sample size is in `…_n`. Values
 /// that were not measured are omitted.
 #[must_use]
-pub fn prometheus(summary: &RunSummary) -> String {
-    let mut metrics = vec![info_metric(summary)];
-    for measurement in measurements(summary).into_iter().filter(|measurement| measurement.value.is_some()) {
+pub fn prometheus(summaries: &[RunSummary]) -> String {
+    let mut metrics = Vec::from_iter(summaries.first().map(info_metric));
+    for (treatment, measurement) in
+        measurements_by_treatment(summaries).filter(|(_, measurement)| measurement.value.is_some())
+    {
         let (scale, unit) = match measurement.unit {
             Unit::Ratio => (1.0, "_ratio"),
             Unit::Milliseconds => (0.001, "_seconds"),
@@ -46,7 +48,7 @@ pub fn prometheus(summary: &RunSummary) -> String {
                 &mut metrics,
                 format!("chinwag_experiment_{name}{suffix}"),
                 help,
-                MetricSample { labels: labels(&measurement), value },
+                MetricSample { labels: labels(treatment, &measurement), value },
             );
         }
     }
@@ -67,14 +69,20 @@ fn info_metric(summary: &RunSummary) -> Metric<f64> {
     }
 }
 
-fn labels(measurement: &Measurement) -> Vec<(String, String)> {
+fn labels(treatment: &str, measurement: &Measurement) -> Vec<(String, String)> {
+    let treatment = (!treatment.is_empty()).then(|| ("treatment", treatment.to_owned()));
     let level = Some(("level", measurement.level.clone())).filter(|(_, level)| !level.is_empty());
     let qualifier = measurement.qualifier.map(|qualifier| match qualifier {
         Qualifier::Probability(probability) => ("chance", probability.to_string()),
         // Prometheus reserves the label `quantile` for summaries.
         Qualifier::Quantile(quantile) => ("percentile", (quantile * 100.0).to_string()),
     });
-    level.into_iter().chain(qualifier).map(|(name, value)| (name.to_owned(), value)).collect()
+    level
+        .into_iter()
+        .chain(qualifier)
+        .chain(treatment)
+        .map(|(name, value)| (name.to_owned(), value))
+        .collect()
 }
 
 /// Adds a sample to its metric, creating the metric if needed. The format requires all samples of a metric to

@@ -31,12 +31,16 @@ fn assert_near(value: f64, expected: f64) {
 #[test]
 fn csv_has_a_row_for_each_level_and_metric() {
     for summary in [small_summary(), thousand_gets()] {
-        let text = csv(&summary);
+        let text = csv(std::slice::from_ref(&summary));
         let mut lines = text.lines().map(|line| line.split(',').collect::<Vec<_>>());
-        assert_eq!(lines.next().unwrap(), ["level", "metric", "unit", "value", "low", "high", "n"]);
+        assert_eq!(
+            lines.next().unwrap(),
+            ["level", "metric", "unit", "value", "low", "high", "n", "treatment"]
+        );
         let mut seen = BTreeSet::new();
         for row in lines {
-            let [level, metric, unit, numbers @ ..] = row.as_slice() else { panic!("{row:?}") };
+            let [level, metric, unit, numbers @ .., treatment] = row.as_slice() else { panic!("{row:?}") };
+            assert_eq!(*treatment, summary.treatment);
             assert_eq!(numbers.len(), 4, "{row:?}");
             assert!(["ratio", "ms", "count"].contains(unit), "{row:?}");
             assert!(seen.insert((level.to_string(), metric.to_string())), "twice: {row:?}");
@@ -48,9 +52,9 @@ fn csv_has_a_row_for_each_level_and_metric() {
         }
         assert!(seen.contains(&("one".to_owned(), "stale".to_owned())), "{seen:?}");
     }
-    let text = csv(&thousand_gets());
+    let text = csv(&[thousand_gets()]);
     let row = text.lines().find(|line| line.starts_with("one,latency_reads_0.99,ms,")).unwrap();
-    let numbers: Vec<f64> = row.split(',').skip(3).map(|field| field.parse().unwrap()).collect();
+    let numbers: Vec<f64> = row.split(',').skip(3).take(4).map(|field| field.parse().unwrap()).collect();
     assert_near(numbers[0], 990.0);
     // Rank 990 of 1000, plus or minus 1.96 * sqrt(1000 * 0.99 * 0.01) = 6.2 ranks.
     assert_near(numbers[1], 984.0);
@@ -87,7 +91,7 @@ fn parse_exposition(text: &str) -> BTreeMap<String, f64> {
 
 #[test]
 fn prometheus_export_uses_base_units() {
-    let samples = parse_exposition(&prometheus(&small_summary()));
+    let samples = parse_exposition(&prometheus(&[small_summary()]));
     let info = r#"chinwag_experiment_info{scenario="<quick>start",seed="7",program="chinwag 0.0.0"}"#;
     assert_eq!(samples[info], 1.0);
     assert_eq!(samples["chinwag_experiment_run_converged_after_seconds"], 0.8125);
@@ -95,7 +99,7 @@ fn prometheus_export_uses_base_units() {
     assert_eq!(samples[r#"chinwag_experiment_stale_n{level="one"}"#], 1.0);
     assert!(!samples.keys().any(|name| name.contains("latency_reads")), "one operation has no quantiles");
 
-    let samples = parse_exposition(&prometheus(&thousand_gets()));
+    let samples = parse_exposition(&prometheus(&[thousand_gets()]));
     assert_near(samples[r#"chinwag_experiment_latency_reads_seconds{level="all",percentile="50"}"#], 0.25);
     assert_near(
         samples[r#"chinwag_experiment_latency_reads_high_seconds{level="one",percentile="99"}"#],

@@ -90,8 +90,8 @@ impl ClusterPlan {
 /// The nodes of a cluster, and its ring.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum ClusterShape {
-    /// The nodes, ring and keys of a preset.
-    Preset(Preset),
+    /// The nodes, ring and keys of a preset, with this replication factor.
+    Preset(Preset, ReplicationFactor),
     /// This many nodes, named `node0`, `node1` and so on, on an MD5 ring with the default settings.
     Nodes(u16),
     /// Numbered nodes on an MD5 ring, with a custom replication factor and name prefix.
@@ -109,7 +109,7 @@ impl ClusterShape {
     /// Returns the names of the nodes.
     pub fn names(self) -> Vec<Name> {
         match self {
-            Self::Preset(preset) => preset.members().into_iter().map(|(name, _)| name).collect(),
+            Self::Preset(preset, _) => preset.members().into_iter().map(|(name, _)| name).collect(),
             Self::Nodes(count) => numbered_names("node", count),
             Self::Custom { nodes: members, name_prefix: named, .. } => numbered_names(named, members),
         }
@@ -118,15 +118,14 @@ impl ClusterShape {
     /// Returns the replication factor.
     pub(super) fn n(self) -> ReplicationFactor {
         match self {
-            Self::Preset(preset) => preset.n(),
             Self::Nodes(_) => ReplicationFactor::default(),
-            Self::Custom { n, .. } => n,
+            Self::Preset(_, n) | Self::Custom { n, .. } => n,
         }
     }
 
     fn key_space(self) -> KeySpace {
         match self {
-            Self::Preset(preset) => preset.key_space(),
+            Self::Preset(preset, _) => preset.key_space(),
             Self::Nodes(_) | Self::Custom { .. } => KeySpace::Bytes,
         }
     }
@@ -155,16 +154,11 @@ impl ClusterShape {
         let mut config = Config::new(name.clone(), listen);
         config.initial_members = self.names().into_iter().map(|name| (name, Tokens::default())).collect();
         config.placement.joins_manually = true;
-        match self {
-            Self::Preset(preset) => {
-                config.with_preset(preset).expect("the member's name is the preset's own")
-            }
-            Self::Nodes(_) => config,
-            Self::Custom { n, .. } => {
-                config.parameters.n = n;
-                config
-            }
+        if let Self::Preset(preset, _) = self {
+            config = config.with_preset(preset).expect("the node's name comes from the preset");
         }
+        config.parameters.n = self.n();
+        config
     }
 }
 

@@ -100,8 +100,7 @@ impl Experiment {
             }
             SystemUnderTest::ExternalStore { store, directory } => {
                 let names = store.node_names(self.cluster.shape);
-                store.check_faults(&self.scenario)?;
-                store.check_levels(&self.workload, names.len())?;
+                store.check(&self)?;
                 let runner = self.into_runner(table.clone(), storage, on_progress)?;
                 match store.deploy(&names, &directory, &table).await? {
                     DeployedStore::Redis(redis) => runner.run(redis).await,

@@ -17,6 +17,7 @@ use super::convergence::wait_for_convergence;
 use super::deployment::{Deployment, FinishedRun};
 use super::driver::session_clients;
 use super::error::{ExperimentError, ExternalStoreError};
+use super::experiment::Experiment;
 use super::placement::{KeyPlacement, Placements, owners};
 use super::recorder::Recorder;
 use super::results::ExperimentResults;
@@ -254,11 +255,17 @@ impl StoreSpec {
         u16::try_from(self.addresses.len()).ok().filter(|&count| count > 0)
     }
 
-    /// Checks that all faults of `scenario` can be injected into this store.
+    /// Checks that this store supports the faults and the consistency levels of `experiment`.
     ///
     /// # Errors
-    /// Describes the first unsupported fault.
-    pub fn check_faults(&self, scenario: &Scenario) -> Result<(), ExternalStoreError> {
+    /// Describes the first unsupported fault or level.
+    pub fn check(&self, experiment: &Experiment) -> Result<(), ExternalStoreError> {
+        self.check_faults(&experiment.scenario)?;
+        self.check_levels(&experiment.workload, self.node_names(experiment.cluster.shape).len())
+    }
+
+    /// Checks that all faults of `scenario` can be injected into this store.
+    fn check_faults(&self, scenario: &Scenario) -> Result<(), ExternalStoreError> {
         let sets_clock = |action: &ScenarioAction| {
             matches!(action, ScenarioAction::ClockSkew { .. } | ScenarioAction::ClockJump { .. })
         };
@@ -283,11 +290,7 @@ impl StoreSpec {
     }
 
     /// Checks that this store supports all consistency levels of `workload`.
-    pub(super) fn check_levels(
-        &self,
-        workload: &Workload,
-        node_count: usize,
-    ) -> Result<(), ExternalStoreError> {
+    fn check_levels(&self, workload: &Workload, node_count: usize) -> Result<(), ExternalStoreError> {
         let check = |kind, level| match self.kind {
             StoreKind::Redis | StoreKind::RedisOverTls => redis::check_level(kind, level, node_count),
             StoreKind::Etcd => etcd::check_level(kind, level),

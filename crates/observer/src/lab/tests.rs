@@ -414,7 +414,7 @@ fn run_with_restart_at(time: Duration) -> History {
         levels: vec![(ConsistencyLevel::One, 1.0)],
         ..YcsbWorkload::C.apply_to(workload)
     };
-    let shape = ClusterShape::Preset(Preset::FourNode);
+    let shape = ClusterShape::Preset(Preset::FourNode, Preset::FourNode.n());
     let cluster = ClusterPlan {
         shape,
         anti_entropy: None,
@@ -568,7 +568,7 @@ fn drop_a_sibling(history: &History) {
 #[test]
 fn keys_are_grouped_by_preference_list() {
     let keys: Vec<String> = (0..=255).map(|key| key.to_string()).collect();
-    let lists = ClusterShape::Preset(Preset::FourNode).by_preference_list(&keys);
+    let lists = ClusterShape::Preset(Preset::FourNode, Preset::FourNode.n()).by_preference_list(&keys);
     assert_eq!(lists.iter().map(Vec::len).collect::<Vec<_>>(), [64; 4]);
     assert!(
         lists

@@ -26,7 +26,6 @@ use self::buckets::BucketTableError;
 use self::http::NodeGateway;
 use self::running::NodeProcess;
 use self::settings::NodeSettings;
-pub(crate) use self::settings::Switch;
 use super::panics;
 use crate::allocator;
 use crate::cli::admin::backup::persist_client_address;

@@ -123,7 +123,7 @@ fn busy() -> Experiment {
     let keys: Vec<String> = (0..16).map(|key| key.to_string()).collect();
     Experiment {
         cluster: ClusterPlan {
-            shape: ClusterShape::Preset(Preset::FourNode),
+            shape: ClusterShape::Preset(Preset::FourNode, Preset::FourNode.n()),
             anti_entropy: None,
             read_repair: true,
             hinted_handoff: true,

@@ -1,14 +1,12 @@
-//! Loads a command's scenario from a file or from the built-in set. The built-in scenarios are embedded in
+//! Loads a command's experiment from a file or from the built-in set. The built-in experiments are embedded in
 //! the binary, so they are available wherever it runs.
 
 use std::io;
-use std::path::Path;
+use std::path::{Path, PathBuf};
 
-use chinwag_fuzz_net::{Scenario, ScenarioLoadError};
-use chinwag_node::membership::Preset;
-use chinwag_observer::lab::ClusterShape;
+use chinwag_observer::spec::ExperimentFile;
 
-use super::ExperimentCommandError;
+use crate::cli::failure::{CliError, Diagnostic};
 
 /// Every scenario in `scenarios/`, by file stem.
 const BUILT_IN: [(&str, &str); 14] = [
@@ -28,17 +26,28 @@ const BUILT_IN: [(&str, &str); 14] = [
     ("storm", include_str!("../../../scenarios/storm.toml")),
 ];
 
-/// Loads a scenario. A file takes precedence over a built-in scenario of the same name.
-pub(crate) fn load(path_or_name: &Path) -> Result<Scenario, ExperimentCommandError> {
-    match Scenario::load(path_or_name) {
-        Err(ScenarioLoadError::Read { source, .. }) if source.kind() == io::ErrorKind::NotFound => {
-            let built_in = BUILT_IN.iter().find(|(name, _)| Path::new(name) == path_or_name);
-            let (_, text) =
-                built_in.ok_or_else(|| ExperimentCommandError::NoScenario(path_or_name.to_owned()))?;
-            Ok(Scenario::parse(text)?)
-        }
-        read => Ok(read?),
+/// The experiment file cannot be read.
+#[derive(Debug, thiserror::Error)]
+#[error("cannot read {}: {source}", path.display())]
+struct ReadExperimentError {
+    path: PathBuf,
+    source: io::Error,
+}
+
+impl Diagnostic for ReadExperimentError {
+    fn hint(&self) -> Option<String> {
+        Some(format!("give a TOML file, or one of the built-in experiments: {}", built_in_names()))
     }
+}
+
+/// Loads an experiment. A file takes precedence over a built-in experiment of the same name.
+pub(crate) fn load(path_or_name: &Path) -> Result<ExperimentFile, CliError> {
+    let text = match BUILT_IN.iter().find(|(name, _)| Path::new(name) == path_or_name) {
+        Some((_, text)) if !path_or_name.is_file() => (*text).to_owned(),
+        _ => std::fs::read_to_string(path_or_name)
+            .map_err(|source| ReadExperimentError { path: path_or_name.to_owned(), source })?,
+    };
+    Ok(ExperimentFile::parse(path_or_name, text)?)
 }
 
 /// Whether `path_or_name` names a scenario, for arguments that also accept a history.
@@ -53,16 +62,8 @@ pub(crate) fn built_in_names() -> String {
     BUILT_IN.map(|(name, _)| name).join(", ")
 }
 
-/// Returns the cluster to run a scenario on: `members` nodes if given, otherwise the scenario's own node
-/// count, otherwise the four-node preset.
-pub(crate) fn topology(scenario: &Scenario, members: Option<u16>) -> ClusterShape {
-    members.or_else(|| scenario.members()).map_or(ClusterShape::Preset(Preset::FourNode), ClusterShape::Nodes)
-}
-
 #[cfg(test)]
 mod tests {
-    use std::path::PathBuf;
-
     use clap::CommandFactory;
 
     use super::*;
@@ -79,9 +80,7 @@ mod tests {
         names.sort_unstable();
         assert_eq!(names, BUILT_IN.map(|(name, _)| PathBuf::from(name)));
         for name in names {
-            let scenario = load(&name).unwrap();
-            let members = topology(&scenario, None).names();
-            scenario.check_nodes(members.iter().map(|it| it.as_str())).unwrap();
+            load(&name).unwrap().resolve(&[]).unwrap();
         }
     }
 
@@ -95,7 +94,10 @@ mod tests {
 
     #[test]
     fn unknown_scenario_error_lists_built_in_names() {
-        let error = load(Path::new("quickstrat")).unwrap_err().to_string();
-        assert!(error.contains("quickstrat") && error.contains("quickstart, quiet"), "{error}");
+        let error = load(Path::new("quickstrat")).unwrap_err();
+        assert!(
+            error.to_string().contains("quickstrat") && error.hint().unwrap().contains("quickstart, quiet"),
+            "{error}"
+        );
     }
 }

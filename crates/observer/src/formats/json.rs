@@ -1,0 +1,81 @@
+//! The contents of `summary.json`, for one treatment or for several.
+
+use serde::{Deserialize, Serialize};
+use serde_json::{Map, Value};
+
+use crate::history::DataModel;
+use crate::invariants::InvariantViolation;
+use crate::metrics::{LevelMetrics, Rate};
+use crate::summary::{RunSummary, SCHEMA_VERSION};
+
+/// The summaries of several treatments, after the totals that scripts can rely on in every `summary.json`.
+#[derive(Serialize)]
+struct ExperimentSummary<'a> {
+    schema_version: u32,
+    stale: Rate,
+    operations: u64,
+    unknown: u64,
+    errors: u64,
+    /// The longest time of any treatment, or `None` if a treatment did not converge.
+    converged_after_ms: Option<f64>,
+    violations: Vec<&'a InvariantViolation>,
+    scenario: Option<&'a str>,
+    seed: Option<u64>,
+    model: Option<DataModel>,
+    /// The settings that all treatments have in common.
+    configuration: Map<String, Value>,
+    levels: Vec<&'a LevelMetrics>,
+    treatments: &'a [RunSummary],
+}
+
+/// Serializes the summaries of an experiment's treatments as indented JSON. A single summary is written as it is.
+#[must_use]
+pub fn json(runs: &[RunSummary]) -> String {
+    if let [run] = runs {
+        return run.to_json();
+    }
+    let sum = |count: fn(&RunSummary) -> u64| runs.iter().map(count).sum();
+    let mut stale = Rate::new(sum(|run| run.stale.rate.count), sum(|run| run.stale.rate.n));
+    if stale.n > 0 {
+        // The treatments share their faults, so their errors are not assumed to cancel out.
+        let rates = runs.iter().map(|run| run.stale.widest());
+        stale.low = rates.clone().map(|rate| rate.low * rate.n as f64).sum::<f64>() / stale.n as f64;
+        stale.high = rates.map(|rate| rate.high * rate.n as f64).sum::<f64>() / stale.n as f64;
+    }
+    let mut configuration =
+        runs.first().and_then(|run| run.configuration.as_object().cloned()).unwrap_or_default();
+    configuration.retain(|name, value| runs.iter().all(|run| run.configuration[name] == *value));
+    let summary = ExperimentSummary {
+        schema_version: SCHEMA_VERSION,
+        stale,
+        operations: sum(|run| run.operations),
+        unknown: sum(|run| run.unknown),
+        errors: sum(|run| run.errors),
+        converged_after_ms: runs
+            .iter()
+            .try_fold(0.0, |longest, run| Some(run.converged_after_ms?.max(longest))),
+        violations: runs.iter().flat_map(|run| &run.violations).collect(),
+        scenario: runs.first().and_then(|run| run.scenario.as_deref()),
+        seed: runs.first().and_then(|run| run.seed),
+        model: runs.first().map(|run| run.model),
+        configuration,
+        levels: runs.iter().flat_map(|run| &run.levels).collect(),
+        treatments: runs,
+    };
+    serde_json::to_string_pretty(&summary).expect("every map of a summary has string keys") + "\n"
+}
+
+/// Parses the output of [`json`]. The result has at least one summary.
+///
+/// # Errors
+/// If `text` is not such a document.
+pub fn from_json(text: &str) -> serde_json::Result<Vec<RunSummary>> {
+    #[derive(Deserialize)]
+    struct Treatments {
+        #[serde(default)]
+        treatments: Vec<RunSummary>,
+    }
+
+    let Treatments { treatments } = serde_json::from_str(text)?;
+    if treatments.is_empty() { Ok(vec![serde_json::from_str(text)?]) } else { Ok(treatments) }
+}

@@ -1,0 +1,146 @@
+//! The one-screen result of an experiment for a terminal: the treatments side by side, the trade-off between
+//! them, and the caveats. [`table`](crate::table) has all statistics of a single treatment.
+
+use crate::metrics::Rate;
+use crate::summary::RunSummary;
+use crate::table::quantile_cell;
+use crate::text::{aligned, interval, milliseconds, percent};
+
+/// Formats one cell from the summary of a treatment.
+type SummaryFormatter = fn(&RunSummary) -> String;
+
+const ROWS: [(&str, SummaryFormatter); 7] = [
+    ("requests", |run| run.operations.to_string()),
+    ("stale reads", |run| percent(run.stale.rate.rate)),
+    ("  95 % interval", |run| interval(&run.stale.widest())),
+    ("failed requests", |run| percent(failed(run).rate)),
+    ("latency, median", |run| quantile_cell(&run.latency.all, 0.5)),
+    ("latency, p99", |run| quantile_cell(&run.latency.all, 0.99)),
+    ("  service time", |run| quantile_cell(&run.service_time.all, 0.99)),
+];
+
+/// Formats the summaries of an experiment's treatments. Every line ends with a newline.
+#[must_use]
+pub fn overview(runs: &[RunSummary]) -> String {
+    let mut lines = vec![(String::new(), runs.iter().map(|run| title(run, runs)).collect())];
+    lines.extend(ROWS.map(|(name, cell)| (name.to_owned(), runs.iter().map(cell).collect())));
+    let mut paragraphs = vec![runs.first().map(heading).unwrap_or_default(), aligned(&lines)];
+    paragraphs.extend(trade_off(runs));
+    for run in runs {
+        paragraphs.extend(
+            run.sessions
+                .as_ref()
+                .map(|sessions| format!("{}:\n{}\n", run.treatment, sessions.table().trim_end())),
+        );
+    }
+    paragraphs.push(verdicts(runs));
+    paragraphs.join("\n")
+}
+
+fn heading(run: &RunSummary) -> String {
+    let settings = &run.configuration;
+    let facts = [
+        settings["store"].as_str().map(str::to_owned),
+        settings["members"].as_u64().map(|nodes| format!("{nodes} nodes")),
+        settings["n"].as_u64().map(|n| format!("N = {n}")),
+        settings["scenario"]["duration"].as_str().map(str::to_owned),
+        (settings["simulated"] == true).then(|| "simulated".to_owned()),
+        run.seed.map(|seed| format!("seed {seed}")),
+    ];
+    let facts = facts.into_iter().flatten().collect::<Vec<_>>().join(", ");
+    let description = settings["scenario"]["description"].as_str().filter(|text| !text.is_empty());
+    let description = description.map(|text| format!("{text}\n")).unwrap_or_default();
+    format!("{}: {facts}\n{description}", run.scenario.as_deref().unwrap_or("Experiment"))
+}
+
+/// Returns a treatment's name as the literature writes it. A level is called sloppy if `all` has its strict form.
+fn title(run: &RunSummary, all: &[RunSummary]) -> String {
+    let strict_level = |run: &RunSummary| run.treatment.strip_prefix("strict_").map(str::to_uppercase);
+    let level = run.treatment.to_uppercase();
+    match strict_level(run) {
+        Some(level) => format!("strict {level}"),
+        None if all.iter().filter_map(strict_level).any(|strict| strict == level) => {
+            format!("sloppy {level}")
+        }
+        None => level,
+    }
+}
+
+/// Returns the fraction of requests that were rejected or whose outcome is unknown.
+fn failed(run: &RunSummary) -> Rate {
+    Rate::new(run.errors + run.unknown, run.operations)
+}
+
+/// States what the freshest treatment costs, compared with the fastest one. Returns `None` unless there are
+/// several treatments, all with successful reads.
+fn trade_off(runs: &[RunSummary]) -> Option<String> {
+    if runs.len() < 2 || runs.iter().any(|run| run.stale.rate.n == 0) {
+        return None;
+    }
+    let median = |run: &RunSummary| run.latency.all.p50_ms;
+    let stale = |run: &RunSummary| run.stale.rate.rate;
+    let best = |figure: fn(&RunSummary) -> Option<f64>| {
+        let measured: Vec<_> = runs.iter().map(|run| Some((figure(run)?, run))).collect::<Option<_>>()?;
+        measured.into_iter().min_by(|one, other| one.0.total_cmp(&other.0)).map(|(_, run)| run)
+    };
+    let fastest = best(median)?;
+    let freshest = best(stale)?;
+    let is_staler = |run: &RunSummary| run.stale.widest().low > freshest.stale.widest().high;
+    if !is_staler(fastest) {
+        return Some(format!(
+            "No level was faster than {}, and none was clearly fresher.\n",
+            title(fastest, runs)
+        ));
+    }
+    let mut sentences = vec![format!(
+        "{} was the fastest, but {} of its reads were stale.",
+        title(fastest, runs),
+        percent(stale(fastest))
+    )];
+    let sloppy = runs.iter().find(|run| freshest.treatment.strip_prefix("strict_") == Some(&run.treatment));
+    if let Some(sloppy) = sloppy.filter(|run| is_staler(run) && run.treatment != fastest.treatment) {
+        sentences.push(format!(
+            "With {}, fallbacks replaced unreachable replicas, so {} of reads were stale.",
+            title(sloppy, runs),
+            percent(stale(sloppy)),
+        ));
+    }
+    let freshness = match freshest.stale.rate.count {
+        0 => "no read was stale".to_owned(),
+        _ => format!("{} of reads were stale", percent(stale(freshest))),
+    };
+    let cost = if failed(freshest).low > failed(fastest).high {
+        format!("but {} of requests failed", percent(failed(freshest).rate))
+    } else {
+        format!("at a median latency of {}", milliseconds(median(freshest)))
+    };
+    sentences.push(format!("With {}, {freshness}, {cost}.", title(freshest, runs)));
+    Some(sentences.join("\n") + "\n")
+}
+
+/// Lists the caveats, and says whether the invariants held.
+fn verdicts(runs: &[RunSummary]) -> String {
+    let mut lines = Vec::new();
+    for run in runs {
+        let remarks = [
+            run.linearizability.map(|verdict| verdict.to_string()),
+            run.load.bottleneck().map(|why| format!("the load generator was the bottleneck: {why}")),
+            (run.unsent * 100 > run.operations).then(|| {
+                format!(
+                    "{} more requests were never sent, because their clients were still waiting",
+                    run.unsent
+                )
+            }),
+            run.converged_after_ms.is_none().then(|| "the replicas did not converge".to_owned()),
+            run.violations.first().map(|first| {
+                format!("INVARIANT VIOLATIONS: {}; the first: {}", run.violations.len(), first.what)
+            }),
+        ];
+        lines.extend(remarks.into_iter().flatten().map(|remark| format!("{}: {remark}", title(run, runs))));
+    }
+    lines.extend(runs.first().and_then(|run| run.load.writes_stopped).map(|stop| format!("Note: {stop}")));
+    if runs.iter().all(|run| run.violations.is_empty() && run.converged_after_ms.is_some()) {
+        lines.push("No invariant was violated.".to_owned());
+    }
+    lines.into_iter().map(|line| line + "\n").collect()
+}

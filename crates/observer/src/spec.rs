@@ -1,0 +1,188 @@
+//! The experiment file: one TOML document that defines the topology, replication, workload and faults of an
+//! experiment. `observe`, `sweep` and `advise` all read this format, which `docs/experiments.md` describes.
+//!
+//! An [`ExperimentFile`] and some [`Override`]s resolve to an [`ExperimentSpec`], or to a [`SweepGrid`] of
+//! them. A spec lists one or more *treatments*: the consistency levels that it compares. Each treatment is a
+//! separate [`Experiment`] with the same seed and faults, so treatments cannot influence each other.
+//!
+//! ```
+//! use chinwag_observer::spec::{ExperimentFile, Override};
+//!
+//! let file = ExperimentFile::parse("far.toml", "duration = '1s'\nlinks = { latency = '50ms' }")?;
+//! let spec = file.resolve(&[Override::new("--rate", "workload.rate", 20)])?;
+//! for treatment in spec.treatments() {
+//!     let results = treatment.experiment(1)?.simulate(&mut |_| {})?;
+//!     assert!(results.violations.is_empty(), "{}", treatment.treatment_name());
+//! }
+//! # Ok::<(), Box<dyn std::error::Error>>(())
+//! ```
+
+mod document;
+mod error;
+mod file;
+mod flat_sweep;
+mod grid;
+mod replication;
+mod schema;
+mod topology;
+mod values;
+mod workload;
+
+use chinwag_fuzz_net::{DiskDurability, Scenario};
+use chinwag_node::BucketKind;
+use serde::Serialize;
+use serde_json::{Value as Json, json};
+
+pub use document::Override;
+pub use error::{InvalidSetting, SpecError, SpecProblem};
+pub use file::ExperimentFile;
+pub use grid::{GridPoint, SweepGrid};
+pub use replication::{ReplicationSpec, Treatment};
+pub use schema::{json_schema, setting_description};
+pub use topology::TopologySpec;
+pub use values::{AntiEntropyInterval, ParseSettingError};
+pub use workload::{Arrivals, KeyChoice, KeyPattern, OperationMix, WorkloadSpec};
+
+use crate::history::ConsistencyLevel;
+use crate::lab::{ClusterPlan, ClusterShape, Experiment};
+use crate::workload::Workload;
+
+/// All settings of an experiment. A spec serializes to an equivalent experiment file.
+#[derive(Debug, Clone, PartialEq, Serialize)]
+pub struct ExperimentSpec {
+    /// The name, the duration and the faults.
+    #[serde(flatten)]
+    pub scenario: Scenario,
+    /// The nodes.
+    pub topology: TopologySpec,
+    /// The replication factor, the consistency levels, the bucket kind and the repair mechanisms.
+    pub replication: ReplicationSpec,
+    /// The clients' requests.
+    pub workload: WorkloadSpec,
+}
+
+impl ExperimentSpec {
+    /// Returns one spec for each treatment, in the order of `replication.levels`.
+    #[must_use]
+    pub fn treatments(&self) -> Vec<Self> {
+        let with_only = |treatment: Treatment| {
+            let mut spec = self.clone();
+            spec.replication.r = None;
+            spec.replication.strict = treatment.is_strict;
+            spec.replication.levels = vec![treatment];
+            spec
+        };
+        self.replication.treatments(self.kind()).into_iter().map(with_only).collect()
+    }
+
+    /// Returns the first treatment, which is the only one in a spec from [`treatments`](Self::treatments).
+    #[must_use]
+    pub fn treatment(&self) -> Treatment {
+        self.replication.treatments(self.kind()).swap_remove(0)
+    }
+
+    /// Returns the name of the first treatment, such as `strict_quorum`. If writes have their own level, the
+    /// name has the form `R=1_W=all`.
+    #[must_use]
+    pub fn treatment_name(&self) -> String {
+        let treatment = self.treatment();
+        self.replication.w.map_or_else(|| treatment.to_string(), |w| format!("R={treatment}_W={w}"))
+    }
+
+    /// Returns the kind of the bucket.
+    #[must_use]
+    pub fn kind(&self) -> BucketKind {
+        if self.workload.mix == OperationMix::Registers {
+            BucketKind::Register
+        } else {
+            self.replication.kind
+        }
+    }
+
+    /// Returns the nodes and the ring.
+    #[must_use]
+    pub fn shape(&self) -> ClusterShape {
+        self.topology.shape(self.replication.replication_factor(), &self.scenario)
+    }
+
+    /// Builds the experiment of the first treatment. `seed` determines the workload, the faults and the nodes'
+    /// randomness.
+    ///
+    /// # Errors
+    /// [`InvalidSetting`] if the settings contradict each other. A spec that comes unchanged from an
+    /// [`ExperimentFile`] has been checked already.
+    pub fn experiment(&self, seed: u64) -> Result<Experiment, InvalidSetting> {
+        self.check_registers()?;
+        let shape = self.shape();
+        let names = shape.names();
+        let scenario = self.scenario.with_nemesis(seed, names.iter().map(|name| name.as_str()));
+        let treatment = self.treatment();
+        let (keys, workload) = self.workload.build(shape, seed)?;
+        let workload = Workload {
+            levels: treatment.levels.iter().map(|&level| (level, 1.0)).collect(),
+            write_level: self.replication.w,
+            primaries: treatment.is_strict,
+            ..workload
+        };
+        let cluster = ClusterPlan {
+            anti_entropy: self.replication.anti_entropy.0,
+            read_repair: self.replication.read_repair,
+            hinted_handoff: self.replication.hinted_handoff,
+            kind: self.kind(),
+            ..ClusterPlan::new(shape)
+        };
+        let configuration = self.configuration(&cluster, &scenario, &workload);
+        Ok(Experiment { cluster, scenario, workload, keys, seed, configuration })
+    }
+
+    /// Serializes the spec as an experiment file.
+    #[must_use]
+    pub fn to_toml(&self) -> String {
+        toml::to_string(self).expect("every setting has a TOML representation")
+    }
+
+    /// Rejects the settings that have no meaning for registers.
+    fn check_registers(&self) -> Result<(), InvalidSetting> {
+        let ReplicationSpec { kind, levels, r, w, .. } = &self.replication;
+        let conflicts = [
+            ("replication.kind", *kind == BucketKind::Lww),
+            ("replication.levels", levels.iter().any(|it| it.levels != [ConsistencyLevel::Quorum])),
+            ("replication.r", r.is_some_and(|level| level != ConsistencyLevel::Quorum)),
+            ("replication.w", w.is_some()),
+            ("workload.sessions_guarantee", self.workload.sessions_guarantee.is_some()),
+        ];
+        match conflicts.into_iter().find(|(_, conflicts)| *conflicts) {
+            Some((path, _)) if self.kind().has_registers() => Err(SpecProblem::NotForRegisters.at(path)),
+            _ => Ok(()),
+        }
+    }
+
+    /// Returns the settings under the names that `history.jsonl` and `summary.json` publish.
+    fn configuration(&self, cluster: &ClusterPlan, scenario: &Scenario, workload: &Workload) -> Json {
+        let preset = match cluster.shape {
+            ClusterShape::Preset(preset, _) => Some(preset.to_string()),
+            ClusterShape::Nodes(_) | ClusterShape::Custom { .. } => None,
+        };
+        let mut configuration = json!({
+            "members": cluster.shape.names().len(),
+            "preset": preset,
+            "n": self.replication.replication_factor().get(),
+            "kind": cluster.kind,
+            "levels": self.treatment().levels,
+            "write_level": workload.write_level,
+            "primaries": workload.primaries,
+            "read_repair": cluster.read_repair,
+            "hinted_handoff": cluster.hinted_handoff,
+            "anti_entropy_ms": cluster.anti_entropy.map(|interval| interval.as_secs_f64() * 1000.0),
+            "durability": scenario.disk().map_or(DiskDurability::Buffered, |disk| disk.durability),
+            "scenario": scenario,
+        });
+        for (name, value) in self.workload.configuration(workload) {
+            configuration[name] = value;
+        }
+        configuration
+    }
+}
+
+#[cfg(test)]
+mod tests;

@@ -1,0 +1,121 @@
+//! The errors in an experiment's settings.
+
+use chinwag_fuzz_net::ScenarioProblem;
+
+use crate::workload::{WorkloadError, WorkloadKeysError};
+
+/// A mistake in an experiment file or in an override, and its location. Nothing was run.
+#[derive(Debug, Clone, PartialEq, thiserror::Error)]
+#[error("{location}: {problem}")]
+pub struct SpecError {
+    /// The file and line, such as `far.toml, line 3`, or the origin of an override, such as `--rate`.
+    pub location: String,
+    /// The mistake.
+    pub problem: SpecProblem,
+}
+
+/// A setting that contradicts other settings.
+#[derive(Debug, Clone, PartialEq, thiserror::Error)]
+#[error("{path}: {problem}")]
+pub struct InvalidSetting {
+    /// The dotted path of the setting, such as `replication.n`.
+    pub path: &'static str,
+    /// The contradiction.
+    pub problem: SpecProblem,
+}
+
+/// The kinds of mistake in an experiment's settings.
+#[derive(Debug, Clone, PartialEq, thiserror::Error)]
+pub enum SpecProblem {
+    /// Invalid TOML, an unknown key, or an invalid value. Holds the parser's message.
+    #[error("{0}")]
+    Malformed(String),
+    /// The faults are invalid.
+    #[error(transparent)]
+    Scenario(ScenarioProblem),
+    /// The workload is invalid.
+    #[error(transparent)]
+    Workload(WorkloadError),
+    /// The workload's keys are invalid.
+    #[error(transparent)]
+    Keys(WorkloadKeysError),
+    /// A top-level key does not exist.
+    #[error("unknown setting `{key}`, expected one of {}", known.join(", "))]
+    UnknownSetting {
+        /// The key.
+        key: String,
+        /// The valid top-level keys.
+        known: Vec<&'static str>,
+    },
+    /// A top-level key belongs in a table.
+    #[error("`{key}` belongs in the table [{table}]")]
+    Misplaced {
+        /// The key.
+        key: String,
+        /// The table that has this key.
+        table: &'static str,
+    },
+    /// A dotted path leads through a value that is not a table, or beyond the end of a list.
+    #[error("`{0}` does not name a setting of this experiment; the entries of a list are numbered from 0")]
+    NoSuchPath(String),
+    /// Two settings exclude each other.
+    #[error("`{0}` and `{1}` cannot be combined; remove one of them")]
+    Exclusive(String, String),
+    /// A setting has no effect without another one, which is described here.
+    #[error("this setting requires {0}")]
+    Requires(&'static str),
+    /// A list has this value twice.
+    #[error("{0} is listed twice")]
+    Duplicate(String),
+    /// The replication factor exceeds the number of nodes.
+    #[error(
+        "a replication factor of {n} needs {n} nodes, but the cluster has {nodes}; raise `nodes` (--members)"
+    )]
+    TooFewNodes {
+        /// The replication factor.
+        n: u8,
+        /// The number of nodes.
+        nodes: usize,
+    },
+    /// R or W exceeds the replication factor.
+    #[error("a request cannot wait for {required} of {n} replicas; choose 1 to {n}, or raise `n` (--n)")]
+    TooFewReplicas {
+        /// R or W.
+        required: u8,
+        /// The replication factor.
+        n: u8,
+    },
+    /// The workload needs keys that the four-node preset does not have.
+    #[error("the four-node preset has only the keys 0 to 255; set `nodes` (--members) to use other keys")]
+    PresetKeys,
+    /// Only this many keys fit the key pattern.
+    #[error("only {0} keys fit this pattern; lower `records` (--records)")]
+    TooFewKeys(usize),
+    /// The ramp and the warm-up cover the whole run.
+    #[error(
+        "the ramp and the warm-up leave no time to measure; shorten them, or raise `duration` (--duration)"
+    )]
+    NothingMeasured,
+    /// The setting does not apply to registers.
+    #[error("registers are always linearizable and use a majority of their replicas; remove this setting")]
+    NotForRegisters,
+    /// The setting applies only to the chinwag nodes that an experiment starts.
+    #[error("this setting applies only to chinwag nodes that the experiment starts; remove it, or --store")]
+    NotForExternalStores,
+    /// A swept setting has no list of values.
+    #[error("`{0}` needs a list of one or more values to sweep over, such as [1, 2]")]
+    NoSweepValues(String),
+    /// Every combination of a sweep's values is impossible.
+    #[error("no combination is possible: n must be at most nodes, and r and w at most n")]
+    NoValidCombination,
+    /// A sweep has more combinations than this limit.
+    #[error("the sweep has more than {0} combinations; remove some values")]
+    TooManyCombinations(usize),
+}
+
+impl SpecProblem {
+    /// Attributes the problem to the setting at `path`.
+    pub(super) const fn at(self, path: &'static str) -> InvalidSetting {
+        InvalidSetting { path, problem: self }
+    }
+}

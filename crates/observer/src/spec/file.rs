@@ -1,0 +1,180 @@
+//! Reads an experiment file, applies overrides, and checks that the settings fit together.
+
+use std::path::{Path, PathBuf};
+
+use super::ExperimentSpec;
+use super::document::{ALTERNATIVES, Document, Override};
+use super::error::{SpecError, SpecProblem};
+use super::schema::{SETTING_TABLES, table_of, top_level_keys};
+
+/// The duration of an experiment whose file sets none.
+const DEFAULT_DURATION: &str = "20s";
+
+/// The settings that an experiment cannot apply to another store, or to a cluster that is already running.
+const IN_PROCESS_ONLY: [&str; 6] = [
+    "replication.n",
+    "replication.kind",
+    "replication.read_repair",
+    "replication.hinted_handoff",
+    "replication.anti_entropy",
+    "workload.sessions_guarantee",
+];
+
+/// The text of an experiment file. See the [module documentation](super) for an example.
+#[derive(Debug, Clone)]
+pub struct ExperimentFile {
+    path: PathBuf,
+    text: String,
+    defaults: Vec<Override>,
+}
+
+impl ExperimentFile {
+    /// Checks the TOML syntax of `text`. `path` names the file in errors, and its stem is the experiment's
+    /// default name.
+    ///
+    /// # Errors
+    /// [`SpecError`] if `text` is not TOML, or has two settings that exclude each other.
+    pub fn parse(path: impl Into<PathBuf>, text: impl Into<String>) -> Result<Self, SpecError> {
+        let file = Self { path: path.into(), text: text.into(), defaults: Vec::new() };
+        let document = file.document()?;
+        for [one, other] in ALTERNATIVES {
+            if document.get(one).is_some() && document.get(other).is_some() {
+                return Err(document.error(other, SpecProblem::Exclusive(one.to_owned(), other.to_owned())));
+            }
+        }
+        let name = file.path.file_stem().unwrap_or_default().to_string_lossy().into_owned();
+        Ok(file.with_default("name", name).with_default("duration", DEFAULT_DURATION))
+    }
+
+    /// Replaces the default of the setting at `path`. The file and the overrides take precedence.
+    #[must_use]
+    pub fn with_default(mut self, path: &str, value: impl Into<toml::Value>) -> Self {
+        let origin = format!("{}, the default of {path}", self.path.display());
+        self.defaults.insert(0, Override::new(origin, path, value));
+        self
+    }
+
+    /// Returns the path of the file.
+    #[must_use]
+    pub fn path(&self) -> &Path {
+        &self.path
+    }
+
+    /// Returns the text of the file.
+    #[must_use]
+    pub fn text(&self) -> &str {
+        &self.text
+    }
+
+    /// Returns true if the file has a `[sweep]` table.
+    #[must_use]
+    pub fn has_sweep(&self) -> bool {
+        self.document().is_ok_and(|document| document.is_set("sweep"))
+    }
+
+    /// Returns the file's settings with `overrides` applied in order. The `[sweep]` table is ignored.
+    ///
+    /// # Errors
+    /// [`SpecError`] for the first invalid setting.
+    pub fn resolve(&self, overrides: &[Override]) -> Result<ExperimentSpec, SpecError> {
+        self.resolve_document(self.document()?, overrides)
+    }
+
+    pub(super) fn resolve_document(
+        &self,
+        document: Document<'_>,
+        overrides: &[Override],
+    ) -> Result<ExperimentSpec, SpecError> {
+        let document = self.complete(document, overrides)?;
+        let spec = read(&document)?;
+        spec.replication
+            .check_replicas(spec.shape().names().len())
+            .map_err(|invalid| document.locate(invalid))?;
+        check(&document, &spec)?;
+        Ok(spec)
+    }
+
+    /// Like [`resolve`](Self::resolve), for an experiment on another store or on a running cluster.
+    ///
+    /// # Errors
+    /// [`SpecError`] for the first setting that is invalid, or that cannot be applied to such a system.
+    pub fn resolve_for_external_store(&self, overrides: &[Override]) -> Result<ExperimentSpec, SpecError> {
+        let document = self.complete(self.document()?, overrides)?;
+        let spec = read(&document)?;
+        let unsupported = IN_PROCESS_ONLY.map(|path| (path, document.is_set(path))).into_iter().chain([
+            ("replication.strict", spec.replication.strict),
+            ("replication.levels", spec.replication.levels.iter().any(|treatment| treatment.is_strict)),
+            ("workload.mix", spec.kind().has_registers()),
+        ]);
+        for (path, is_used) in unsupported {
+            if is_used {
+                return Err(document.error(path, SpecProblem::NotForExternalStores));
+            }
+        }
+        check(&document, &spec)?;
+        Ok(spec)
+    }
+
+    pub(super) fn document(&self) -> Result<Document<'_>, SpecError> {
+        Document::parse(&self.path, &self.text)
+    }
+
+    /// Applies the overrides and the defaults to `document`.
+    fn complete<'a>(
+        &'a self,
+        mut document: Document<'a>,
+        overrides: &'a [Override],
+    ) -> Result<Document<'a>, SpecError> {
+        // `members` is the name that version 0.1 had for `topology.nodes`.
+        if let Some(members) = document.take("members") {
+            document.set("topology.nodes", members)?;
+        }
+        for replacement in overrides {
+            document.apply(replacement)?;
+        }
+        for default in &self.defaults {
+            if !document.is_set(&default.path) {
+                document.apply(default)?;
+            }
+        }
+        Ok(document)
+    }
+}
+
+/// Reads the settings, and validates each of them in isolation.
+fn read(document: &Document<'_>) -> Result<ExperimentSpec, SpecError> {
+    let known = top_level_keys();
+    if let Some(key) = document.keys().find(|key| !known.contains(key)) {
+        let problem = match table_of(key) {
+            Some(table) => SpecProblem::Misplaced { key: key.to_owned(), table },
+            None => SpecProblem::UnknownSetting { key: key.to_owned(), known },
+        };
+        return Err(document.error(key, problem));
+    }
+    Ok(ExperimentSpec {
+        scenario: document.scenario(&[&SETTING_TABLES[..], &["sweep"]].concat())?,
+        topology: document.get_or_default("topology")?,
+        replication: document.get_or_default("replication")?,
+        workload: document.get_or_default("workload")?,
+    })
+}
+
+/// Checks that the faults and the workload fit the cluster.
+fn check(document: &Document<'_>, spec: &ExperimentSpec) -> Result<(), SpecError> {
+    let names = spec.shape().names();
+    let names = names.iter().map(|name| name.as_str());
+    spec.scenario.check_nodes(names).map_err(|error| document.scenario_error(error))?;
+    let treatments = spec.replication.treatments(spec.kind());
+    if let Some(treatment) = first_duplicate(&treatments) {
+        return Err(document.error("replication.levels", SpecProblem::Duplicate(treatment.to_string())));
+    }
+    if spec.workload.ramp.saturating_add(spec.workload.warm_up) >= spec.scenario.duration() {
+        let path = if spec.workload.warm_up.is_zero() { "workload.ramp" } else { "workload.warm_up" };
+        return Err(document.error(path, SpecProblem::NothingMeasured));
+    }
+    spec.experiment(spec.scenario.seed).map(drop).map_err(|invalid| document.locate(invalid))
+}
+
+pub(super) fn first_duplicate<T: PartialEq>(items: &[T]) -> Option<&T> {
+    items.iter().enumerate().find_map(|(index, item)| items[..index].contains(item).then_some(item))
+}

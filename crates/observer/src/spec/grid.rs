@@ -1,0 +1,219 @@
+//! The `[sweep]` table: expands lists of values into the cross product of experiments.
+
+use std::ops::RangeInclusive;
+
+use toml::de::DeValue;
+
+use super::document::{Document, Override, SpannedValue, replaces};
+use super::error::{SpecError, SpecProblem};
+use super::file::{ExperimentFile, first_duplicate};
+use super::schema::full_path;
+use super::values::{ParseSettingError, label};
+use super::{ExperimentSpec, flat_sweep};
+use crate::lab::ClusterShape;
+
+/// The valid numbers of seeds. One seed allows no confidence interval.
+pub(super) const SEEDS: RangeInclusive<u32> = 2..=1000;
+pub(super) const DEFAULT_SEEDS: u32 = 10;
+const COMBINATIONS_MAX: usize = 100_000;
+
+/// The configurations of a sweep.
+#[derive(Debug, Clone, PartialEq)]
+pub struct SweepGrid {
+    /// Every configuration runs with the seeds from 1 to this number.
+    pub seeds: u32,
+    /// The dotted paths of the settings that have several values, in the order of the file. If the experiment
+    /// lists several levels, the last axis is [`TREATMENT_AXIS`](Self::TREATMENT_AXIS).
+    pub axes: Vec<String>,
+    /// The possible configurations, with the last axis varying fastest. There is at least one.
+    pub points: Vec<GridPoint>,
+    /// The number of combinations that were skipped because R or W exceeds N.
+    pub skipped_for_quorum: usize,
+    /// The number of combinations that were skipped because N exceeds the number of nodes.
+    pub skipped_for_nodes: usize,
+}
+
+/// One configuration of a sweep.
+#[derive(Debug, Clone, PartialEq)]
+pub struct GridPoint {
+    /// The value on each axis, formatted for display.
+    pub values: Vec<String>,
+    /// The settings, with a single treatment.
+    pub spec: ExperimentSpec,
+}
+
+/// A swept setting.
+pub(super) struct Axis<'a> {
+    /// The path at which the values are put into the document.
+    pub(super) path: String,
+    /// The name in results.
+    pub(super) name: String,
+    values: Vec<SpannedValue<'a>>,
+    labels: Vec<String>,
+}
+
+impl<'a> Axis<'a> {
+    pub(super) fn new(
+        document: &Document<'a>,
+        path: String,
+        list: &SpannedValue<'a>,
+    ) -> Result<Self, SpecError> {
+        let error = |problem| document.error_at(list.span().start, problem);
+        let values = match list.get_ref() {
+            DeValue::Array(values) if !values.is_empty() => values.to_vec(),
+            _ => return Err(error(SpecProblem::NoSweepValues(path))),
+        };
+        let labels: Vec<String> = document.deserialize::<Vec<_>>(list)?.iter().map(label).collect();
+        if let Some(label) = first_duplicate(&labels) {
+            return Err(error(SpecProblem::Duplicate(label.clone())));
+        }
+        Ok(Self { name: path.clone(), path, values, labels })
+    }
+
+    fn offset(&self) -> usize {
+        self.values[0].span().start
+    }
+}
+
+impl ExperimentFile {
+    /// Returns every possible combination of the values in the `[sweep]` table. An override of a swept setting
+    /// fixes that setting, and an override of `sweep.PATH` replaces its list. The flat sweep files of version 0.1
+    /// are accepted too.
+    ///
+    /// # Errors
+    /// [`SpecError`] for the first invalid setting of any combination, or if no combination is possible.
+    pub fn grid(&self, overrides: &[Override]) -> Result<SweepGrid, SpecError> {
+        let mut document = self.document()?;
+        if flat_sweep::is_flat(&document) {
+            return flat_sweep::grid(self, document, overrides);
+        }
+        let (sweep_overrides, overrides): (Vec<_>, Vec<_>) =
+            overrides.iter().cloned().partition(|replacement| replaces("sweep", &replacement.path));
+        let mut seeds = take_seeds(&mut document, "sweep.seeds")?;
+        let mut axes = take_axes(&mut document)?;
+        for replacement in &sweep_overrides {
+            document.apply(replacement)?;
+        }
+        seeds = take_seeds(&mut document, "sweep.seeds")?.or(seeds);
+        for added in take_axes(&mut document)? {
+            axes.retain(|axis| !replaces(&added.path, &axis.path));
+            axes.push(added);
+        }
+
+        // The default cluster grows with N. All configurations get the largest, so that only N varies.
+        let mut largest_default = None;
+        let mut grid = SweepGrid::expand(&document, axes, seeds, &overrides, |document| {
+            let spec = self.resolve_document(document, &overrides)?;
+            if let (None, ClusterShape::Custom { nodes, .. }) = (spec.topology.nodes, spec.shape()) {
+                largest_default = largest_default.max(Some(nodes));
+            }
+            Ok(spec)
+        })?;
+        for point in &mut grid.points {
+            point.spec.topology.nodes = point.spec.topology.nodes.or(largest_default);
+        }
+        Ok(grid)
+    }
+}
+
+impl SweepGrid {
+    /// The axis of the treatments that `replication.levels` lists.
+    pub const TREATMENT_AXIS: &str = "level";
+
+    /// Calls `resolve` on a copy of `base` for each combination of values of the axes that no override fixes.
+    pub(super) fn expand<'a>(
+        base: &Document<'a>,
+        mut axes: Vec<Axis<'a>>,
+        seeds: Option<u32>,
+        overrides: &[Override],
+        mut resolve: impl FnMut(Document<'a>) -> Result<ExperimentSpec, SpecError>,
+    ) -> Result<Self, SpecError> {
+        axes.retain(|axis| !overrides.iter().any(|fixed| replaces(&fixed.path, &axis.name)));
+        let error = |problem| base.error_at(axes.first().map_or(0, Axis::offset), problem);
+        let combinations = axes.iter().map(|axis| axis.values.len()).fold(1, usize::saturating_mul);
+        if combinations > COMBINATIONS_MAX {
+            return Err(error(SpecProblem::TooManyCombinations(COMBINATIONS_MAX)));
+        }
+        let mut grid = Self {
+            seeds: seeds.unwrap_or(DEFAULT_SEEDS),
+            axes: axes.iter().filter(|axis| axis.values.len() > 1).map(|axis| axis.name.clone()).collect(),
+            points: Vec::new(),
+            skipped_for_quorum: 0,
+            skipped_for_nodes: 0,
+        };
+        for combination in 0..combinations {
+            let mut document = base.clone();
+            let mut values = Vec::new();
+            let mut stride = combinations;
+            for axis in &axes {
+                stride /= axis.values.len();
+                let index = combination / stride % axis.values.len();
+                document.set(&axis.path, axis.values[index].clone())?;
+                values.extend((axis.values.len() > 1).then(|| axis.labels[index].clone()));
+            }
+            match resolve(document) {
+                Ok(spec) => grid.points.push(GridPoint { values, spec }),
+                Err(error) if combinations == 1 => return Err(error),
+                Err(SpecError { problem: SpecProblem::TooFewNodes { .. }, .. }) => {
+                    grid.skipped_for_nodes += 1
+                }
+                Err(SpecError { problem: SpecProblem::TooFewReplicas { .. }, .. }) => {
+                    grid.skipped_for_quorum += 1
+                }
+                Err(error) => return Err(error),
+            }
+        }
+        if grid.points.is_empty() {
+            return Err(error(SpecProblem::NoValidCombination));
+        }
+        grid.split_treatments();
+        Ok(grid)
+    }
+
+    /// Makes each treatment a configuration of its own.
+    fn split_treatments(&mut self) {
+        let has_several = self.points.iter().any(|point| point.spec.treatments().len() > 1);
+        self.axes.extend(has_several.then(|| Self::TREATMENT_AXIS.to_owned()));
+        for point in std::mem::take(&mut self.points) {
+            for spec in point.spec.treatments() {
+                let mut values = point.values.clone();
+                values.extend(has_several.then(|| spec.treatment().to_string()));
+                self.points.push(GridPoint { values, spec });
+            }
+        }
+    }
+}
+
+/// Moves the number of seeds out of `document`.
+pub(super) fn take_seeds(document: &mut Document<'_>, path: &str) -> Result<Option<u32>, SpecError> {
+    let Some(value) = document.take(path) else { return Ok(None) };
+    let text = label(&document.deserialize(&value)?);
+    text.parse().ok().filter(|seeds| SEEDS.contains(seeds)).map(Some).ok_or_else(|| {
+        let expected = format!("a number of seeds from {} to {}", SEEDS.start(), SEEDS.end());
+        let problem = SpecProblem::Malformed(ParseSettingError::new(text, expected).to_string());
+        document.error_at(value.span().start, problem)
+    })
+}
+
+/// Moves the `[sweep]` table out of `document`, and returns its axes in the order of the file.
+fn take_axes<'a>(document: &mut Document<'a>) -> Result<Vec<Axis<'a>>, SpecError> {
+    let mut axes: Vec<Axis<'a>> = Vec::new();
+    let mut pending = Vec::from_iter(document.take("sweep").map(|table| ("sweep".to_owned(), table)));
+    while let Some((path, value)) = pending.pop() {
+        if let DeValue::Table(table) = value.get_ref() {
+            pending.extend(
+                table.iter().map(|(key, value)| (format!("{path}.{}", key.get_ref()), value.clone())),
+            );
+            continue;
+        }
+        let axis = Axis::new(document, full_path(path.trim_start_matches("sweep.")), &value)?;
+        let overlaps = |other: &&str| replaces(other, &axis.path) || replaces(&axis.path, other);
+        let conflict = axes.iter().map(|other| other.path.as_str()).find(overlaps);
+        if let Some(other) = conflict.or_else(|| (axis.path == "seed").then_some("sweep.seeds")) {
+            return Err(document.error_at(axis.offset(), SpecProblem::Exclusive(axis.path, other.to_owned())));
+        }
+        axes.push(axis);
+    }
+    axes.sort_by_key(Axis::offset);
+    Ok(axes)
+}

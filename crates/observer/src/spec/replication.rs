@@ -1,0 +1,164 @@
+//! The `[replication]` table: N, R and W, the bucket kind and the repair mechanisms.
+
+use std::fmt;
+use std::str::FromStr;
+
+use chinwag_node::BucketKind;
+use chinwag_node::membership::{N_MAX, ReplicationFactor};
+use schemars::JsonSchema;
+use serde::{Deserialize, Serialize, Serializer};
+
+use super::error::{InvalidSetting, SpecProblem};
+use super::values::{
+    AntiEntropyInterval, displayed, parsed, parsed_list, parsed_list_schema, parsed_schema, some_parsed,
+};
+use crate::history::{ConsistencyLevel, ParseLevelError};
+use crate::lab::ClusterPlan;
+
+/// The levels that are compared by default, and that the treatment `mixed` combines.
+const DEFAULT_LEVELS: [ConsistencyLevel; 2] = [ConsistencyLevel::One, ConsistencyLevel::Quorum];
+const MIXED: &str = "mixed";
+const STRICT_PREFIX: &str = "strict_";
+
+/// How keys are replicated, read, written and repaired.
+#[derive(Debug, Clone, PartialEq, Serialize, Deserialize, JsonSchema)]
+#[serde(deny_unknown_fields, default)]
+pub struct ReplicationSpec {
+    /// Replication factor N, from 1 to 15. Default: 3.
+    #[serde(deserialize_with = "some_parsed")]
+    #[schemars(with = "Option<u8>", range(min = 1, max = N_MAX))]
+    pub n: Option<ReplicationFactor>,
+    /// Consistency levels to compare, each in a separate run. Default: one,quorum.
+    ///
+    /// A level is one, quorum, all, local_one, local_quorum, each_quorum, or a number of replicas. With the
+    /// prefix `strict_`, as in strict_quorum, only primaries count. Levels that are joined by `+` share one run,
+    /// in which each operation draws its level at random; `mixed` means one+quorum.
+    #[serde(deserialize_with = "parsed_list", skip_serializing_if = "Vec::is_empty")]
+    #[schemars(schema_with = "parsed_list_schema")]
+    pub levels: Vec<Treatment>,
+    /// Consistency level R of reads, for a single run. An alternative to `levels`.
+    #[serde(deserialize_with = "some_parsed")]
+    #[schemars(schema_with = "parsed_schema")]
+    pub r: Option<ConsistencyLevel>,
+    /// Consistency level W of writes. Default: the level of reads.
+    #[serde(deserialize_with = "some_parsed")]
+    #[schemars(schema_with = "parsed_schema")]
+    pub w: Option<ConsistencyLevel>,
+    /// Use strict quorums at every level: only primaries count, and fallbacks do not. Default: sloppy quorums.
+    pub strict: bool,
+    /// Bucket kind: siblings, lww or register. Default: siblings.
+    ///
+    /// With `register`, a write that is based on an earlier read is a compare-and-set, and the history must be
+    /// linearizable.
+    pub kind: BucketKind,
+    /// Whether reads update the replicas that returned stale data. Enabled by default.
+    pub read_repair: bool,
+    /// Whether writes for an unreachable replica are stored as hints and delivered later. Enabled by default.
+    pub hinted_handoff: bool,
+    /// Mean interval between a node's anti-entropy rounds, or `off`. Default: 1s.
+    #[serde(serialize_with = "displayed", deserialize_with = "parsed")]
+    #[schemars(with = "String")]
+    pub anti_entropy: AntiEntropyInterval,
+}
+
+impl Default for ReplicationSpec {
+    fn default() -> Self {
+        Self {
+            n: None,
+            levels: Vec::new(),
+            r: None,
+            w: None,
+            strict: false,
+            kind: BucketKind::Siblings,
+            read_repair: true,
+            hinted_handoff: true,
+            anti_entropy: AntiEntropyInterval(Some(ClusterPlan::ANTI_ENTROPY_INTERVAL)),
+        }
+    }
+}
+
+impl ReplicationSpec {
+    /// Returns N, or its default.
+    #[must_use]
+    pub fn replication_factor(&self) -> ReplicationFactor {
+        self.n.unwrap_or_default()
+    }
+
+    /// Returns the treatments for a bucket of `kind`. There is at least one.
+    pub(super) fn treatments(&self, kind: BucketKind) -> Vec<Treatment> {
+        let mut treatments = match self.r {
+            Some(level) => vec![level.into()],
+            None if !self.levels.is_empty() => self.levels.clone(),
+            None if kind.has_registers() => vec![ConsistencyLevel::Quorum.into()],
+            None => DEFAULT_LEVELS.map(Treatment::from).into(),
+        };
+        for treatment in &mut treatments {
+            treatment.is_strict |= self.strict;
+        }
+        treatments
+    }
+
+    /// Checks that a given N is at most `nodes`, and that R and W are at most N.
+    pub(super) fn check_replicas(&self, nodes: usize) -> Result<(), InvalidSetting> {
+        let n = self.replication_factor().get();
+        if self.n.is_some() && usize::from(n) > nodes {
+            return Err(SpecProblem::TooFewNodes { n, nodes }.at("replication.n"));
+        }
+        let listed = self.levels.iter().flat_map(|treatment| &treatment.levels);
+        let listed = listed.map(|&level| ("replication.levels", Some(level)));
+        for (path, level) in listed.chain([("replication.r", self.r), ("replication.w", self.w)]) {
+            if let Some(ConsistencyLevel::Count(required)) = level
+                && required.get() > n
+            {
+                return Err(SpecProblem::TooFewReplicas { required: required.get(), n }.at(path));
+            }
+        }
+        Ok(())
+    }
+}
+
+/// The consistency level of one run, such as `one`, `strict_quorum` or `one+all`.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct Treatment {
+    /// One level, or several from which each operation draws one at random.
+    pub levels: Vec<ConsistencyLevel>,
+    /// True if only primaries count towards the level.
+    pub is_strict: bool,
+}
+
+impl From<ConsistencyLevel> for Treatment {
+    fn from(level: ConsistencyLevel) -> Self {
+        Self { levels: vec![level], is_strict: false }
+    }
+}
+
+impl FromStr for Treatment {
+    type Err = ParseLevelError;
+
+    fn from_str(text: &str) -> Result<Self, ParseLevelError> {
+        let strict = text.strip_prefix(STRICT_PREFIX);
+        let levels = match strict.unwrap_or(text) {
+            MIXED => DEFAULT_LEVELS.into(),
+            levels => levels.split('+').map(str::parse).collect::<Result<_, _>>()?,
+        };
+        Ok(Self { levels, is_strict: strict.is_some() })
+    }
+}
+
+impl fmt::Display for Treatment {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        if self.is_strict {
+            f.write_str(STRICT_PREFIX)?;
+        }
+        if self.levels == DEFAULT_LEVELS {
+            return f.write_str(MIXED);
+        }
+        f.write_str(&self.levels.iter().map(ConsistencyLevel::to_string).collect::<Vec<_>>().join("+"))
+    }
+}
+
+impl Serialize for Treatment {
+    fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
+        serializer.collect_str(self)
+    }
+}

@@ -1,0 +1,80 @@
+//! The JSON Schema of experiment files. The schema is derived from the settings' types, and is also the
+//! source of the valid keys in error messages and of the help texts of flags.
+
+use std::sync::LazyLock;
+
+use chinwag_fuzz_net::Scenario;
+use schemars::generate::SchemaSettings;
+use schemars::{Schema, schema_for};
+use serde_json::{Value as Json, json};
+
+use super::grid::{DEFAULT_SEEDS, SEEDS};
+use super::{ReplicationSpec, TopologySpec, WorkloadSpec};
+
+/// The tables whose names may be omitted from a path. No key occurs in two of them.
+pub(super) const SETTING_TABLES: [&str; 3] = ["topology", "replication", "workload"];
+
+/// The schema of each of the [`SETTING_TABLES`].
+static TABLE_SCHEMAS: LazyLock<[Schema; 3]> =
+    LazyLock::new(|| [schema_for!(TopologySpec), schema_for!(ReplicationSpec), schema_for!(WorkloadSpec)]);
+
+/// Returns the JSON Schema (draft 7) of experiment files, for editors and validators.
+#[must_use]
+pub fn json_schema() -> &'static Json {
+    static SCHEMA: LazyLock<Json> = LazyLock::new(|| {
+        let mut generator = SchemaSettings::draft07().into_generator();
+        let tables = [
+            generator.subschema_for::<TopologySpec>(),
+            generator.subschema_for::<ReplicationSpec>(),
+            generator.subschema_for::<WorkloadSpec>(),
+        ];
+        let mut schema = generator.into_root_schema_for::<Scenario>();
+        schema.remove("required");
+        let mut schema = schema.to_value();
+        schema["title"] = json!("chinwag experiment");
+        for (name, table) in SETTING_TABLES.into_iter().zip(tables) {
+            schema["properties"][name] = table.to_value();
+        }
+        schema["properties"]["sweep"] = json!({
+            "description": "The settings that `chinwag sweep` varies, each with a list of values.",
+            "type": "object",
+            "properties": { "seeds": {
+                "description": "The number of seeds with which every configuration runs.",
+                "type": "integer",
+                "minimum": SEEDS.start(),
+                "maximum": SEEDS.end(),
+                "default": DEFAULT_SEEDS,
+            } },
+            "additionalProperties": { "type": ["array", "object"], "minItems": 1 },
+        });
+        schema
+    });
+    &SCHEMA
+}
+
+/// Returns the documentation of the setting `key` of the table `topology`, `replication` or `workload`.
+#[must_use]
+pub fn setting_description(key: &str) -> Option<&'static str> {
+    setting(key)?.1["description"].as_str()
+}
+
+pub(super) fn top_level_keys() -> Vec<&'static str> {
+    json_schema()["properties"].as_object().into_iter().flatten().map(|(key, _)| key.as_str()).collect()
+}
+
+/// Returns the table that has the setting `key`.
+pub(super) fn table_of(key: &str) -> Option<&'static str> {
+    setting(key).map(|(table, _)| table)
+}
+
+/// Adds the table to a path that omits it: `n` becomes `replication.n`.
+pub(super) fn full_path(path: &str) -> String {
+    let path = if path == "members" { "nodes" } else { path };
+    let first = path.split('.').next().unwrap_or_default();
+    table_of(first).map_or_else(|| path.to_owned(), |table| format!("{table}.{path}"))
+}
+
+fn setting(key: &str) -> Option<(&'static str, &'static Json)> {
+    let mut tables = SETTING_TABLES.into_iter().zip(&*TABLE_SCHEMAS);
+    tables.find_map(|(table, schema)| Some((table, schema.get("properties")?.get(key)?)))
+}

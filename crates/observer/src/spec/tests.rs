@@ -1,0 +1,234 @@
+//! Tests of experiment files: settings, overrides, errors, sweep grids and the schema.
+
+use std::time::Duration;
+
+use super::*;
+use crate::workload::{ArrivalProcess, ValueSize};
+
+fn resolve(text: &str, overrides: &[Override]) -> Result<ExperimentSpec, SpecError> {
+    ExperimentFile::parse("x.toml", text)?.resolve(overrides)
+}
+
+fn grid(text: &str, overrides: &[Override]) -> Result<SweepGrid, SpecError> {
+    ExperimentFile::parse("x.toml", text)?.grid(overrides)
+}
+
+fn flag(path: &str, value: impl Into<toml::Value>) -> Override {
+    Override::new(format!("--{path}"), path, value)
+}
+
+fn treatment_names(text: &str, overrides: &[Override]) -> Vec<String> {
+    resolve(text, overrides).unwrap().treatments().iter().map(ExperimentSpec::treatment_name).collect()
+}
+
+fn labels(grid: &SweepGrid) -> Vec<String> {
+    grid.points.iter().map(|point| point.values.join(" ")).collect()
+}
+
+fn assert_errors<T: std::fmt::Debug>(
+    read: impl Fn(&str, &[Override]) -> Result<T, SpecError>,
+    cases: &[(&str, usize, &str)],
+) {
+    for (text, line, message) in cases {
+        let error = read(text, &[]).unwrap_err();
+        assert_eq!(error.location, format!("x.toml, line {line}"), "{text}: {error}");
+        assert!(error.to_string().contains(message), "{text}: {error}");
+    }
+}
+
+const COMPLETE: &str = "
+    duration = '9s'
+    links.latency = '3ms'
+    topology.nodes = 7
+    [replication]
+    n = 5
+    r = 2
+    w = 'all'
+    strict = true
+    kind = 'lww'
+    read_repair = false
+    anti_entropy = 'off'
+    [workload]
+    mix = 'b'
+    reads = 0.8
+    arrivals = 'closed'
+    think = '3ms'
+    sessions = 3
+    sessions_guarantee = ['monotonic-reads', 'read-your-writes']
+    value_bytes = '10..20'
+    ramp = '1s'
+    warm_up = '2s'
+";
+
+#[test]
+fn settings_reach_the_experiment() {
+    let Experiment { cluster, scenario, workload, configuration, .. } =
+        resolve(COMPLETE, &[]).unwrap().experiment(7).unwrap();
+    assert_eq!((scenario.name.as_str(), scenario.duration()), ("x", Duration::from_secs(9)));
+    assert_eq!((&configuration["members"], &configuration["n"]), (&json!(7), &json!(5)));
+    assert_eq!((cluster.read_repair, cluster.hinted_handoff, cluster.anti_entropy), (false, true, None));
+    assert_eq!(cluster.kind, BucketKind::Lww);
+    assert_eq!(workload.levels, [("2".parse().unwrap(), 1.0)]);
+    assert_eq!((workload.write_level, workload.primaries), (Some(ConsistencyLevel::All), true));
+    assert_eq!((workload.read_share, workload.delete_share, workload.preload), (0.8, 0.0, true));
+    assert_eq!(workload.arrivals, ArrivalProcess::Closed { think: Duration::from_millis(3) });
+    assert_eq!(workload.value_bytes, ValueSize::Uniform(10, 20));
+    assert_eq!(workload.measured_after(), Duration::from_secs(3));
+
+    let default = resolve("", &[]).unwrap().experiment(7).unwrap().workload;
+    assert_eq!(
+        (default.sessions, default.rate, default.read_share, default.delete_share),
+        (64, 500.0, 0.6, 0.03)
+    );
+}
+
+#[test]
+fn spec_survives_serialization() {
+    for text in ["", COMPLETE, "members = 3\nreplication.levels = ['strict_mixed', 'one+all', 2]"] {
+        let spec = resolve(text, &[]).unwrap();
+        assert_eq!(resolve(&spec.to_toml(), &[]).unwrap(), spec);
+    }
+}
+
+#[test]
+fn each_level_is_a_treatment_unless_levels_are_mixed_by_name() {
+    assert_eq!(treatment_names("", &[]), ["one", "quorum"]);
+    assert_eq!(treatment_names("replication.strict = true", &[]), ["strict_one", "strict_quorum"]);
+    assert_eq!(treatment_names("replication = { r = 1, w = 2 }", &[]), ["R=1_W=2"]);
+    assert_eq!(treatment_names("workload.mix = 'registers'", &[]), ["quorum"]);
+    assert_eq!(treatment_names("", &[flag("levels", "one+quorum,strict_all")]), ["mixed", "strict_all"]);
+}
+
+#[test]
+fn overrides_take_precedence_over_the_file_and_the_file_over_defaults() {
+    let nodes = |text: &str, overrides: &[Override]| {
+        let file = ExperimentFile::parse("x.toml", text).unwrap().with_default("nodes", 8);
+        file.resolve(overrides).unwrap().shape().names().len()
+    };
+    assert_eq!(
+        [nodes("", &[]), nodes("members = 3", &[]), nodes("members = 3", &[flag("nodes", 6)])],
+        [8, 3, 6]
+    );
+    assert_eq!(treatment_names("replication.r = 2", &[flag("levels", "all")]), ["all"]);
+    let moved =
+        resolve("[[step]]\nat = '1s'\ncrash = 'replica2'", &[flag("step.0.at", "2s"), flag("n", 5)]).unwrap();
+    assert_eq!(moved.scenario.steps()[0].at(), Duration::from_secs(2));
+    assert_eq!(moved.shape().names()[4].as_str(), "replica4");
+}
+
+#[test]
+fn mistakes_name_their_line_and_the_valid_choices() {
+    assert_errors(
+        resolve,
+        &[
+            ("\n[worklaod]", 2, "topology, watch, workload"),
+            ("name = 'x'\nn = 5", 2, "`n` belongs in the table [replication]"),
+            ("[workload]\n\nrte = 5", 3, "`rate`"),
+            ("[workload]\nmix = 'g'", 2, "`mixed`, `probe`"),
+            ("[workload]\nreads = 95", 2, "a number from 0 to 1"),
+            ("[workload]\nvalue_bytes = '20..10'", 2, "1 to 1048576 bytes"),
+            ("[workload]\nvalue_bytes = 0", 2, "1 to 1048576 bytes"),
+            ("[workload]\nrecords = 300", 2, "--members"),
+            ("[workload]\nmix = 'd'", 2, "--members"),
+            ("members = 4\n[workload]\nmix = 'd'\npattern = 'distributed'", 4, "without inserts"),
+            ("[workload]\nmix = 'a'\ndeletes = 0.1", 3, "`mixed` or `registers`"),
+            ("[workload]\nthink = '1s'", 2, "--closed"),
+            ("[workload]\nwarm_up = '1h'", 2, "no time to measure"),
+            ("[workload]\npattern = 'clustered'\nlists = [9]", 3, "no preference list 9"),
+            ("[workload]\nmix = 'probe'\nsessions = 1", 3, "two sessions"),
+            ("[replication]\nn = 16", 2, "1 to 15"),
+            ("members = 4\n[replication]\nn = 5", 3, "the cluster has 4"),
+            ("[replication]\nw = 4", 2, "4 of 3 replicas"),
+            ("[replication]\nlevels = ['uno']", 2, "quorum"),
+            ("[replication]\nlevels = ['one', 'one']", 2, "listed twice"),
+            ("[replication]\nlevels = 'one'\nr = 1", 3, "cannot be combined"),
+            ("[replication]\nkind = 'register'\nlevels = 'one'", 3, "linearizable"),
+            ("[replication]\nanti_entropy = 5", 2, "such as 5s"),
+            ("\nmembers = 0", 2, "from 1 to 200"),
+            ("[[step]]\nat = '1s'\ncrash = 'a'", 3, "replica0"),
+        ],
+    );
+}
+
+#[test]
+fn mistakes_in_overrides_name_their_origin() {
+    let cases = [
+        flag("rate", "fast"),
+        flag("duration", "0s"),
+        flag("links.dorp", 1),
+        flag("name.x", 1),
+        flag("w", 9),
+    ];
+    for (wrong, origin) in cases.into_iter().zip(["--rate", "--duration", "--links.dorp", "--name.x", "--w"])
+    {
+        let overrides = [flag("n", 2), wrong, flag("sessions", 2)];
+        assert_eq!(resolve("name = 'x'", &overrides).unwrap_err().location, origin);
+    }
+}
+
+#[test]
+fn patterns_place_keys_on_different_preference_lists_or_on_one() {
+    for (pattern, lists) in [("different_lists", 5), ("same_list", 1)] {
+        let spec = resolve("members = 20\nworkload.records = 5", &[flag("pattern", pattern)]).unwrap();
+        let keys = spec.experiment(1).unwrap().keys;
+        assert_eq!((keys.len(), spec.shape().by_preference_list(&keys).len()), (5, lists));
+    }
+}
+
+#[test]
+fn any_setting_can_be_swept_and_flags_select_a_slice() {
+    let text = "[sweep]\nseeds = 3\nr = [1, 2]\nlinks.drop = [0, 0.1]\nreplication.n = [1, 5]\nmix = ['a']";
+    let all = grid(text, &[]).unwrap();
+    assert_eq!(all.axes, ["replication.r", "links.drop", "replication.n"]);
+    assert_eq!(labels(&all), ["1 0 1", "1 0 5", "1 0.1 1", "1 0.1 5", "2 0 5", "2 0.1 5"]);
+    assert_eq!((all.seeds, all.skipped_for_quorum), (3, 2));
+    let spec = &all.points[2].spec;
+    assert_eq!((spec.scenario.links().drop, spec.workload.mix), (0.1, OperationMix::A));
+    assert_eq!(spec.shape().names().len(), 5, "the cluster's size does not vary with N");
+
+    let slice = grid(text, &[flag("r", 1), flag("sweep.n", vec![2, 3]), flag("sweep.seeds", 2)]).unwrap();
+    assert_eq!(labels(&slice), ["0 2", "0 3", "0.1 2", "0.1 3"]);
+    assert_eq!(slice.seeds, 2);
+    assert_eq!(
+        labels(&grid("sweep.rate = [1, 2]", &[]).unwrap()),
+        ["1 one", "1 quorum", "2 one", "2 quorum"]
+    );
+}
+
+#[test]
+fn flat_sweep_files_still_load() {
+    let text =
+        "gets = 640\nseeds = 4\nnodes = [2, 5]\nn = [1, 3]\nr = [1, 2, 'quorum']\ndelay = '7ms'\ndown = 60";
+    let flat = grid(text, &[]).unwrap();
+    assert_eq!((flat.skipped_for_nodes, flat.skipped_for_quorum, flat.points.len()), (3, 2, 7));
+    let Experiment { scenario, workload, keys, .. } = flat.points[6].spec.experiment(1).unwrap();
+    assert_eq!((scenario.duration(), workload.rate, keys.len()), (Duration::from_secs(5), 32.0, 5));
+    assert_eq!(scenario.links().latency.to_string(), "7ms");
+    assert!(!scenario.fault_steps().is_empty());
+    assert_eq!(labels(&grid(text, &[flag("nodes", 5), flag("r", 1)]).unwrap()), ["1", "3"]);
+}
+
+#[test]
+fn mistakes_in_sweeps_name_their_line() {
+    assert_errors(
+        grid,
+        &[
+            ("[sweep]\nn = [1,\n16]", 3, "1 to 15"),
+            ("[sweep]\nworkload.rte = [1]", 2, "`rate`"),
+            ("[sweep]\nn = 3", 2, "needs a list"),
+            ("[sweep]\nn = [1]\nreplication.n = [2]", 2, "cannot be combined"),
+            ("[sweep]\nseeds = 1", 2, "from 2 to 1000"),
+            ("[sweep]\nr = [4, 5]", 2, "no combination is possible"),
+            ("n = 3\nm = 4", 2, "`nodes`, `n`"),
+            ("drop = '1%'", 1, "a number from 0 to 0.9"),
+            ("gets = 100\ndelay = 5", 2, "a latency"),
+            ("r = 0", 1, "not a consistency level"),
+            ("pattern = 'even'", 1, "`distributed` or `clustered`"),
+            ("up = [1, 1.0]", 1, "1 is listed twice"),
+            ("up = []", 1, "needs a list"),
+            ("seeds = [5, 6]", 1, "a number of seeds"),
+            ("level = 'one'\nw = 1", 2, "cannot be combined"),
+            ("n = 1\nn = 2", 2, "duplicate key"),
+        ],
+    );
+}

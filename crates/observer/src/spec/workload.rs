@@ -1,0 +1,382 @@
+//! The `[workload]` table, and its conversion to a [`Workload`].
+
+use std::time::Duration;
+
+use chinwag_client::Guarantees;
+use schemars::JsonSchema;
+use serde::{Deserialize, Deserializer, Serialize};
+use serde_json::{Value as Json, json};
+
+use super::error::{InvalidSetting, SpecProblem};
+use super::values::{
+    integer, number_in, parsed_list, parsed_list_schema, parsed_schema, some_displayed, some_fraction,
+    some_parsed,
+};
+use crate::lab::ClusterShape;
+use crate::workload::{
+    ArrivalProcess, KeyDistribution, SessionRouting, ValueSize, Workload, WorkloadError, WorkloadKeys,
+    YcsbWorkload,
+};
+
+/// The number of keys of the four-node preset, which is also the default number of keys.
+const PRESET_KEYS: u16 = 256;
+/// The prefix of the keys on an MD5 ring.
+const KEY_PREFIX: &str = "key";
+/// The number of key names that are searched for keys on particular preference lists.
+const CANDIDATE_KEYS: u16 = 4096;
+/// The customary skew parameter of the Zipf distribution.
+const ZIPF_THETA: f64 = 0.99;
+
+/// The requests that clients send.
+#[derive(Debug, Clone, PartialEq, Serialize, Deserialize, JsonSchema)]
+#[serde(deny_unknown_fields, default)]
+pub struct WorkloadSpec {
+    /// Mix of operations: mixed, probe, registers, or a YCSB core workload (a, b, c, d or f). Default: mixed.
+    ///
+    /// `mixed`: 60% reads and 40% writes, most of which read their key first.
+    ///
+    /// `probe`: a write, followed after a varying delay by a read from another session on another node.
+    ///
+    /// `registers`: 50% reads; the rest are compare-and-sets, writes and deletes. Implies the kind `register`.
+    ///
+    /// The YCSB workloads run on preloaded keys. `a`: 50% reads and 50% updates. `b`: 95% reads and 5%
+    /// updates. `c`: only reads. `d`: 95% reads of recent keys and 5% inserts. `f`: 50% reads and 50%
+    /// read-modify-writes.
+    pub mix: OperationMix,
+    /// Fraction of operations that are reads, from 0 to 1. Default: the fraction of the mix.
+    ///
+    /// The read with which a read-modify-write begins is sent in addition. The mix `a` has no such reads.
+    #[serde(deserialize_with = "some_fraction")]
+    #[schemars(range(min = 0, max = 1))]
+    pub reads: Option<f64>,
+    /// Fraction of writes that are deletes, from 0 to 1; only for `mixed` and `registers`. Default: 0.03.
+    #[serde(deserialize_with = "some_fraction")]
+    #[schemars(range(min = 0, max = 1))]
+    pub deletes: Option<f64>,
+    /// Operations per second across all sessions; for `probe`, write-read pairs per second. Default: 500.
+    #[serde(deserialize_with = "rate")]
+    pub rate: f64,
+    /// Arrival process: poisson, fixed or closed. Default: poisson.
+    ///
+    /// `poisson` and `fixed` are open loops with random and equal intervals. In a closed loop, each session
+    /// sends its next operation when the previous one completes, and the rate is ignored. A slow cluster then
+    /// receives less load, so the results understate its latency.
+    pub arrivals: Arrivals,
+    /// Think time in a closed loop: the delay between a response and the next operation. Default: 0s.
+    #[serde(with = "humantime_serde")]
+    #[schemars(with = "String")]
+    pub think: Duration,
+    /// Number of clients, each with at most one request in flight. Default: 64.
+    #[serde(deserialize_with = "integer::<_, _, 1, 1_000_000>")]
+    #[schemars(range(min = 1, max = 1_000_000))]
+    pub sessions: u32,
+    /// How a session chooses its node: failover, pinned, roaming, random or nearest. Default: failover.
+    ///
+    /// `failover` uses one node until that node fails. `pinned` uses one node even while that node is down.
+    /// `roaming` uses each node in turn, `random` draws a node for each request, and `nearest` uses the node
+    /// with the lowest round-trip time.
+    pub sessions_at: SessionRouting,
+    /// Guarantees of every session: causal, or any of read-your-writes, monotonic-reads, monotonic-writes and
+    /// writes-follow-reads.
+    ///
+    /// A read that violates one of these guarantees counts as an invariant violation.
+    #[serde(serialize_with = "some_displayed", deserialize_with = "some_parsed")]
+    #[schemars(schema_with = "parsed_list_schema")]
+    pub sessions_guarantee: Option<Guarantees>,
+    /// Maximum delay between a probe's write and its read. Default: 200ms.
+    #[serde(with = "humantime_serde")]
+    #[schemars(with = "String")]
+    pub probe_until: Duration,
+    /// Initial number of keys; at most 256 with the four-node preset. Default: 256.
+    #[serde(deserialize_with = "integer::<_, _, 1, 65_535>")]
+    #[schemars(range(min = 1))]
+    pub records: u16,
+    /// Distribution of keys: uniform, zipfian, zipf, latest, hotspot, exponential or sequential. Default: latest
+    /// for the mix `d`, otherwise zipfian.
+    pub keys: Option<KeyChoice>,
+    /// Choose keys by preference list: distributed, clustered, different_lists or same_list.
+    ///
+    /// `distributed` loads all preference lists equally, and `clustered` uses only those records that lie on
+    /// `lists`. `different_lists` and `same_list` name the records so that they lie on as many preference lists
+    /// as possible, or all on one.
+    pub pattern: Option<KeyPattern>,
+    /// Zero-based indexes of the preference lists for the pattern `clustered`. Default: 0.
+    #[serde(deserialize_with = "parsed_list")]
+    #[schemars(schema_with = "parsed_list_schema")]
+    pub lists: Vec<usize>,
+    /// Size of written values in bytes, up to 1048576, or MIN..MAX for uniformly distributed sizes. Default: the
+    /// shortest unique values.
+    #[serde(serialize_with = "some_displayed", deserialize_with = "some_parsed")]
+    #[schemars(schema_with = "parsed_schema")]
+    pub value_bytes: Option<ValueSize>,
+    /// Initial period during which the rate rises linearly from zero; excluded from the results. Default: 0s.
+    #[serde(with = "humantime_serde")]
+    #[schemars(with = "String")]
+    pub ramp: Duration,
+    /// Warm-up period after the ramp; excluded from the results. Default: 0s.
+    #[serde(with = "humantime_serde")]
+    #[schemars(with = "String")]
+    pub warm_up: Duration,
+}
+
+impl Default for WorkloadSpec {
+    fn default() -> Self {
+        Self {
+            mix: OperationMix::Mixed,
+            reads: None,
+            deletes: None,
+            rate: 500.0,
+            arrivals: Arrivals::Poisson,
+            think: Duration::ZERO,
+            sessions: 64,
+            sessions_at: SessionRouting::Failover,
+            sessions_guarantee: None,
+            probe_until: Duration::from_millis(200),
+            records: PRESET_KEYS,
+            keys: None,
+            pattern: None,
+            lists: vec![0],
+            value_bytes: None,
+            ramp: Duration::ZERO,
+            warm_up: Duration::ZERO,
+        }
+    }
+}
+
+fn rate<'de, D: Deserializer<'de>>(deserializer: D) -> Result<f64, D::Error> {
+    number_in(deserializer, 0.001, 1e7)
+}
+
+/// A mix of operations.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[serde(rename_all = "snake_case")]
+pub enum OperationMix {
+    /// 60% reads and 40% writes, most of which read their key first.
+    Mixed,
+    /// A write, followed after a varying delay by a read from another session.
+    Probe,
+    /// Reads, compare-and-sets, writes and deletes of linearizable registers.
+    Registers,
+    /// YCSB workload A: 50% reads and 50% updates.
+    A,
+    /// YCSB workload B: 95% reads and 5% updates.
+    B,
+    /// YCSB workload C: only reads.
+    C,
+    /// YCSB workload D: 95% reads of recent keys and 5% inserts.
+    D,
+    /// YCSB workload F: 50% reads and 50% read-modify-writes.
+    F,
+}
+
+/// How operations are spaced in time.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[serde(rename_all = "snake_case")]
+pub enum Arrivals {
+    /// An open loop with exponentially distributed intervals.
+    Poisson,
+    /// An open loop with equal intervals.
+    Fixed,
+    /// A closed loop.
+    Closed,
+}
+
+/// The distribution from which keys are chosen.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[serde(rename_all = "snake_case")]
+pub enum KeyChoice {
+    /// All keys are equally likely.
+    Uniform,
+    /// YCSB's scrambled Zipfian: the most popular of 1000 keys gets about 4% of the operations.
+    Zipfian,
+    /// Zipf's law with theta 0.99: the most popular of 1000 keys gets about 13% of the operations.
+    Zipf,
+    /// Recently inserted keys are the most popular.
+    Latest,
+    /// 20% of the keys get 80% of the operations.
+    Hotspot,
+    /// A key's popularity decreases exponentially with its distance from the last key.
+    Exponential,
+    /// Keys are used in order, round-robin.
+    Sequential,
+}
+
+/// How operations are spread over preference lists.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[serde(rename_all = "snake_case")]
+pub enum KeyPattern {
+    /// Every preference list that has a record gets the same share of the operations.
+    Distributed,
+    /// Only the records on the chosen preference lists are used.
+    Clustered,
+    /// The records are named so that they lie on as many preference lists as possible.
+    DifferentLists,
+    /// The records are named so that they all lie on one preference list.
+    SameList,
+}
+
+impl WorkloadSpec {
+    /// Returns the initial keys, and the workload with its default consistency levels.
+    pub(super) fn build(
+        &self,
+        shape: ClusterShape,
+        seed: u64,
+    ) -> Result<(Vec<String>, Workload), InvalidSetting> {
+        self.check(shape)?;
+        let keys = self.initial_keys(shape)?;
+        let common = Workload {
+            sessions: self.sessions,
+            rate: self.rate,
+            arrivals: match self.arrivals {
+                Arrivals::Poisson => ArrivalProcess::Poisson,
+                Arrivals::Fixed => ArrivalProcess::Fixed,
+                Arrivals::Closed => ArrivalProcess::Closed { think: self.think },
+            },
+            sessions_at: self.sessions_at,
+            guarantees: self.sessions_guarantee,
+            value_bytes: self.value_bytes.unwrap_or_default(),
+            ramp: self.ramp,
+            warm_up: self.warm_up,
+            ..Workload::new(self.key_chooser(&keys, shape, seed)?, seed)
+        };
+        let mut workload = match self.mix {
+            OperationMix::Mixed => common,
+            OperationMix::Registers => Workload { read_share: 0.5, context_share: 0.7, ..common },
+            OperationMix::Probe => {
+                let probe = Some(Duration::ZERO..=self.probe_until);
+                Workload { probe, read_share: 0.5, delete_share: 0.0, ..common }
+            }
+            OperationMix::A => YcsbWorkload::A.apply_to(common),
+            OperationMix::B => YcsbWorkload::B.apply_to(common),
+            OperationMix::C => YcsbWorkload::C.apply_to(common),
+            OperationMix::D => YcsbWorkload::D.apply_to(common),
+            OperationMix::F => YcsbWorkload::F.apply_to(common),
+        };
+        workload.read_share = self.reads.unwrap_or(workload.read_share);
+        workload.delete_share = self.deletes.unwrap_or(workload.delete_share);
+        workload.clone().plan().map_err(|error| {
+            let path = match error {
+                WorkloadError::TooManySessions | WorkloadError::NoReader => "workload.sessions",
+                _ => "workload.mix",
+            };
+            SpecProblem::Workload(error).at(path)
+        })?;
+        Ok((keys, workload))
+    }
+
+    /// Rejects the settings that would have no effect, or that the cluster cannot serve.
+    fn check(&self, shape: ClusterShape) -> Result<(), InvalidSetting> {
+        let is_preset = matches!(shape, ClusterShape::Preset(..));
+        if is_preset && self.records > PRESET_KEYS {
+            return Err(SpecProblem::PresetKeys.at("workload.records"));
+        }
+        if is_preset && self.mix == OperationMix::D {
+            return Err(SpecProblem::PresetKeys.at("workload.mix"));
+        }
+        if self.pattern.is_some() && self.mix == OperationMix::D {
+            return Err(SpecProblem::Requires("a mix without inserts, unlike `d`").at("workload.pattern"));
+        }
+        if self.deletes.is_some() && !matches!(self.mix, OperationMix::Mixed | OperationMix::Registers) {
+            return Err(SpecProblem::Requires("the mix `mixed` or `registers`").at("workload.deletes"));
+        }
+        if self.reads.is_some() && self.mix == OperationMix::Probe {
+            return Err(SpecProblem::Requires("a mix other than `probe`").at("workload.reads"));
+        }
+        if !self.think.is_zero() && self.arrivals != Arrivals::Closed {
+            return Err(SpecProblem::Requires("`arrivals = \"closed\"` (--closed)").at("workload.think"));
+        }
+        Ok(())
+    }
+
+    fn initial_keys(&self, shape: ClusterShape) -> Result<Vec<String>, InvalidSetting> {
+        let records = usize::from(self.records);
+        let candidates = || shape.by_preference_list(&key_names(shape, CANDIDATE_KEYS));
+        let mut keys = match self.pattern {
+            None | Some(KeyPattern::Distributed | KeyPattern::Clustered) => key_names(shape, self.records),
+            Some(KeyPattern::SameList) => candidates().into_iter().max_by_key(Vec::len).unwrap_or_default(),
+            Some(KeyPattern::DifferentLists) => {
+                // Adjacent lists share their first primary, so a few keys take lists that are far apart.
+                let lists = candidates();
+                let stride = (lists.len() / records).max(1);
+                let round = |index| lists.iter().step_by(stride).filter_map(move |list| list.get(index));
+                (0..records).flat_map(round).cloned().collect()
+            }
+        };
+        if keys.len() < records {
+            return Err(SpecProblem::TooFewKeys(keys.len()).at("workload.pattern"));
+        }
+        keys.truncate(records);
+        Ok(keys)
+    }
+
+    fn key_chooser(
+        &self,
+        keys: &[String],
+        shape: ClusterShape,
+        seed: u64,
+    ) -> Result<WorkloadKeys, InvalidSetting> {
+        let distribution = match self.key_choice() {
+            KeyChoice::Uniform => KeyDistribution::Uniform,
+            KeyChoice::Zipfian => KeyDistribution::Zipfian,
+            KeyChoice::Zipf => KeyDistribution::Zipf { theta: ZIPF_THETA, seed },
+            KeyChoice::Latest => KeyDistribution::Latest,
+            KeyChoice::Hotspot => KeyDistribution::Hotspot,
+            KeyChoice::Exponential => KeyDistribution::Exponential,
+            KeyChoice::Sequential => KeyDistribution::Sequential,
+        };
+        let chooser = match self.pattern {
+            None if self.mix == OperationMix::D => {
+                WorkloadKeys::records(KEY_PREFIX, keys.len(), distribution)
+            }
+            None | Some(KeyPattern::DifferentLists | KeyPattern::SameList) => {
+                WorkloadKeys::distributed(vec![keys.to_vec()], distribution)
+            }
+            Some(KeyPattern::Distributed) => {
+                WorkloadKeys::distributed(shape.by_preference_list(keys), distribution)
+            }
+            Some(KeyPattern::Clustered) => {
+                WorkloadKeys::clustered(shape.by_preference_list(keys), &self.lists, distribution)
+            }
+        };
+        chooser.map_err(|error| SpecProblem::Keys(error).at("workload.lists"))
+    }
+
+    fn key_choice(&self) -> KeyChoice {
+        self.keys.unwrap_or(if self.mix == OperationMix::D { KeyChoice::Latest } else { KeyChoice::Zipfian })
+    }
+
+    /// Returns the settings under their published names. `workload` was built from these settings.
+    pub(super) fn configuration(&self, workload: &Workload) -> Vec<(&'static str, Json)> {
+        let milliseconds = |time: Duration| time.as_secs_f64() * 1000.0;
+        let is_closed = self.arrivals == Arrivals::Closed;
+        let key_choice = json!(self.key_choice());
+        vec![
+            ("workload", json!(self.mix)),
+            ("sessions", json!(self.sessions)),
+            ("sessions_at", json!(self.sessions_at)),
+            ("sessions_guarantee", json!(self.sessions_guarantee.map(|it| it.to_string()))),
+            ("rate", json!((!is_closed).then_some(self.rate))),
+            ("arrivals", json!(self.arrivals)),
+            ("think_ms", json!(is_closed.then(|| milliseconds(self.think)))),
+            ("read_share", json!(workload.read_share)),
+            ("delete_share", json!(workload.delete_share)),
+            ("keys", json!(format!("{}, {}", self.records, key_choice.as_str().unwrap_or_default()))),
+            ("pattern", json!(self.pattern)),
+            ("lists", json!((self.pattern == Some(KeyPattern::Clustered)).then_some(&self.lists))),
+            ("value_bytes", json!(self.value_bytes.map(|it| it.to_string()))),
+            ("ramp_ms", json!(milliseconds(self.ramp))),
+            ("warm_up_ms", json!(milliseconds(self.warm_up))),
+            ("probe_until_ms", json!(workload.probe.as_ref().map(|delays| milliseconds(*delays.end())))),
+        ]
+    }
+}
+
+/// Returns the first `count` keys of a cluster, or all keys of a preset that has fewer.
+fn key_names(shape: ClusterShape, count: u16) -> Vec<String> {
+    match shape {
+        ClusterShape::Preset(..) => (0..count.min(PRESET_KEYS)).map(|number| number.to_string()).collect(),
+        ClusterShape::Nodes(_) | ClusterShape::Custom { .. } => {
+            (0..count).map(|number| format!("{KEY_PREFIX}{number}")).collect()
+        }
+    }
+}

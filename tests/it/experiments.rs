@@ -1,0 +1,93 @@
+//! Tests of experiment files and treatments: levels do not influence each other, the demo shows the trade-off,
+//! and the shipped schema matches the parser.
+
+use std::path::{Path, PathBuf};
+use std::process::Command;
+
+use serde_json::Value;
+use tempfile::TempDir;
+
+use crate::process::{CommandOutput, chinwag, is_installed};
+
+async fn run(directory: &TempDir, line: &str) -> CommandOutput {
+    CommandOutput::run(chinwag().current_dir(directory).args(line.split(' ')), &[]).await
+}
+
+fn only_run(directory: &TempDir, out: &str) -> PathBuf {
+    std::fs::read_dir(directory.path().join(out)).unwrap().next().unwrap().unwrap().path()
+}
+
+#[tokio::test]
+async fn results_of_a_level_do_not_depend_on_the_other_levels() {
+    let directory = TempDir::new().unwrap();
+    let text = "duration = '4s'\nlinks = { latency = '50ms', drop = 0.01 }\nworkload.rate = 50\n\
+                nemesis = { quiet = '1s', crash = { per_minute = 60, mean = '300ms' } }";
+    std::fs::write(directory.path().join("far.toml"), text).unwrap();
+    run(&directory, "observe far.toml --levels one --out alone").await.text();
+    let together = run(&directory, "observe far.toml --levels strict_quorum,one --out together --json").await;
+    for file in ["history.jsonl", "summary.json", "report.html"] {
+        let alone = std::fs::read(only_run(&directory, "alone").join(file)).unwrap();
+        let listed = std::fs::read(only_run(&directory, "together").join("one").join(file)).unwrap();
+        assert!(alone == listed, "{file} differs");
+    }
+    let treatments = &together.json()["treatments"];
+    assert!(treatments[0]["events"].as_array().unwrap().len() > 1);
+    assert_eq!(treatments[0]["events"], treatments[1]["events"], "both levels get the same faults");
+
+    assert_eq!(run(&directory, "report together --format json").await.text(), together.text());
+    run(&directory, "report together --format hdr").await.assert_failed(2, &["2 runs", "--levels"]);
+    let explained = run(&directory, "explain together").await;
+    assert!(explained.stderr.contains("only the history of strict_quorum; for one,"), "{explained:?}");
+}
+
+#[tokio::test]
+async fn demo_shows_the_trade_off_on_one_screen() {
+    let directory = TempDir::new().unwrap();
+    let output = run(&directory, "demo").await;
+    let text = output.text();
+    assert!(text.lines().count() <= 24 && text.lines().all(|line| line.len() <= 100), "{text}");
+    assert!(
+        text.contains("sloppy QUORUM") && text.contains("With strict QUORUM, no read was stale"),
+        "{text}"
+    );
+
+    let summary = run(&directory, "report --format json").await.json();
+    let [one, sloppy, strict] = [0, 1, 2].map(|index| &summary["treatments"][index]);
+    let count = |value: &Value| value.as_u64().unwrap();
+    let failed = |run: &Value| count(&run["errors"]) + count(&run["unknown"]);
+    assert!(count(&one["stale"]["count"]) > 0 && count(&sloppy["stale"]["count"]) > 0, "{text}");
+    assert_eq!(count(&strict["stale"]["count"]), 0);
+    assert!(failed(one) * 100 < count(&one["operations"]), "clients fail over: {text}");
+    assert!(failed(strict) > failed(sloppy), "{text}");
+}
+
+#[tokio::test]
+async fn mistake_is_reported_before_anything_runs() {
+    let directory = TempDir::new().unwrap();
+    std::fs::write(directory.path().join("typo.toml"), "[replication]\nkind = 'lwww'").unwrap();
+    run(&directory, "observe typo.toml").await.assert_failed(2, &["typo.toml, line 2", "`siblings`"]);
+    run(&directory, "observe --reads 2").await.assert_failed(2, &["--reads", "from 0 to 1"]);
+    assert!(!directory.path().join("chinwag-out").exists());
+}
+
+#[tokio::test]
+async fn shipped_schema_is_current_and_accepts_the_shipped_experiments() {
+    let scenarios = Path::new(env!("CARGO_MANIFEST_DIR")).join("scenarios");
+    let schema = scenarios.join("experiment.schema.json");
+    let directory = TempDir::new().unwrap();
+    let is_current = run(&directory, "schema").await.text() == std::fs::read_to_string(&schema).unwrap();
+    assert!(is_current, "run `chinwag schema > scenarios/experiment.schema.json`");
+    if !is_installed("check-jsonschema") {
+        return;
+    }
+    let validate = async |files: &[PathBuf]| {
+        CommandOutput::run(Command::new("check-jsonschema").arg("--schemafile").arg(&schema).args(files), &[])
+            .await
+    };
+    let mut files = crate::documentation::files(&scenarios);
+    files.retain(|path| path.extension().is_some_and(|extension| extension == "toml"));
+    validate(&files).await.text();
+    let typo = directory.path().join("typo.toml");
+    std::fs::write(&typo, "workload.rte = 1").unwrap();
+    assert_eq!(validate(&[typo]).await.code, Some(1));
+}
