@@ -133,7 +133,8 @@ impl RunArgs {
             }
             summaries.push(summary);
             if let Some(violation) = describe_violation(&results) {
-                first_failure.get_or_insert((treatment, describe_seed(seed, &violation, &command), results));
+                first_failure
+                    .get_or_insert_with(|| (treatment, describe_seed(seed, &violation, &command), results));
             }
         }
         let report = directory.write(&summaries)?;

@@ -113,7 +113,7 @@ impl Flag {
         match self.value {
             Named(name) => arg.value_name(name).allow_negative_numbers(true),
             Switch => arg.value_name("SWITCH").value_parser(["on", "off"]),
-            Implied(value) => arg.num_args(0).default_missing_value(value),
+            Implied(value) => arg.action(ArgAction::Set).num_args(0).default_missing_value(value),
         }
     }
 }
