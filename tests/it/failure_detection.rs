@@ -30,6 +30,7 @@ fn run_scenario(scenario: &str) -> ExperimentResults {
             read_repair: true,
             hinted_handoff: true,
             kind: chinwag_node::BucketKind::Siblings,
+            regions: Vec::new(),
         },
         scenario: Scenario::parse(&std::fs::read_to_string(path).unwrap()).unwrap(),
         workload,

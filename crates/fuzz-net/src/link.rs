@@ -12,6 +12,8 @@ use std::time::Duration;
 #[derive(Clone, Debug)]
 pub struct Link {
     faults: LinkFaults,
+    /// The propagation delay, to which the latency of the faults is added.
+    base_latency: Duration,
     blocked: bool,
     random: RandomStream,
     /// The latest due time of any packet, ignoring duplicates and reordering. On a FIFO link no later packet
@@ -120,6 +122,7 @@ impl Link {
     pub fn new(seed: u64, from: &str, to: &str) -> Self {
         Self {
             faults: LinkFaults::default(),
+            base_latency: Duration::ZERO,
             blocked: false,
             random: RandomStream::new(seed, &["link", from, to]),
             last_due_ns: 0,
@@ -132,6 +135,15 @@ impl Link {
     /// Replaces the faults. The random stream is not reset.
     pub fn set_faults(&mut self, faults: LinkFaults) {
         self.faults = faults;
+    }
+
+    pub(crate) fn set_base_latency(&mut self, latency: Duration) {
+        self.base_latency = latency.min(LATENCY_MAX);
+    }
+
+    /// Returns true if the link delivers every packet at once and unchanged.
+    pub(crate) fn is_transparent(&self) -> bool {
+        !self.blocked && self.faults.is_clean() && self.base_latency.is_zero()
     }
 
     /// Blocks or unblocks the link.
@@ -208,7 +220,7 @@ impl Link {
             self.stats.overflowed += 1;
             return PacketVerdict::Overflowed;
         };
-        let sample = |(u1, u2)| self.faults.latency.sample(u1, u2);
+        let sample = |(u1, u2)| self.base_latency + self.faults.latency.sample(u1, u2);
         let latency = *burst_latency.get_or_insert_with(|| sample(draws.latency));
         let again_after =
             (draws.duplicate < self.faults.duplicate).then(|| queue_delay + sample(draws.duplicate_latency));

@@ -2,6 +2,7 @@
 //! and the `play` module executes the steps.
 
 mod error;
+mod regions;
 mod shrink;
 mod wire;
 

@@ -127,6 +127,20 @@ impl FaultTable {
         });
     }
 
+    /// Sets the one-way propagation delay of links, each given as sender, receiver and delay. The default is
+    /// zero. A base latency is not a fault: the latency of a link's faults is added to it, and no other method
+    /// removes it. An entry from a node to itself is ignored.
+    pub fn set_base_latencies<'a>(&self, links: impl IntoIterator<Item = (&'a str, &'a str, Duration)>) {
+        self.change(|state| {
+            for (from, to, latency) in links {
+                let ends = (state.get_or_add_node(from), state.get_or_add_node(to));
+                if let Some(link) = state.links.get_mut(&ends) {
+                    link.set_base_latency(latency);
+                }
+            }
+        });
+    }
+
     /// Replaces all faults of every link from a node in `from` to a node in `to`.
     pub fn set_links(&self, from: &NodeSelector, to: &NodeSelector, faults: LinkFaults) {
         self.change(|state| state.plan.set_links(from, to, faults));
@@ -424,8 +438,7 @@ impl TableState {
                 .range((NodeIndex(i), NodeIndex(0))..(NodeIndex(i + 1), NodeIndex(0)))
                 .map(|(_, link)| link);
             let unplugged = plan.is_unplugged(&node.name);
-            let fault_free =
-                !unplugged && outgoing.clone().all(|link| !link.is_blocked() && link.faults().is_clean());
+            let fault_free = !unplugged && outgoing.clone().all(Link::is_transparent);
             let paused_until_ns = plan.paused_until_ns(&node.name);
             node.flags.unplugged.store(unplugged, Relaxed);
             node.flags.paused_until_ns.store(paused_until_ns, Relaxed);

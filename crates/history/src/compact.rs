@@ -4,7 +4,7 @@
 
 use crate::history::{
     DataModel, History, HistoryHeader, HistoryReadError, HistoryReader, HistoryRecord, Operation,
-    OperationOutcome, RecordedDot, RecordedVersion,
+    OperationOutcome, RecordedDot, RecordedVersion, Region,
 };
 use std::collections::BTreeMap;
 use std::io::BufRead;
@@ -25,6 +25,8 @@ pub struct CompactHistory {
     model: DataModel,
     /// See [`HistoryHeader::compare_and_set`].
     pub(crate) compare_and_set: bool,
+    /// See [`HistoryHeader::regions`].
+    pub(crate) regions: Vec<Region>,
     measured_from_ns: u64,
     keys: StringInterner,
     values: StringInterner,
@@ -54,9 +56,13 @@ impl CompactHistory {
         Self { model, ..Self::default() }
     }
 
-    /// Creates an empty history with the data model and compare-and-set flag of `header`.
+    /// Creates an empty history with the data model, compare-and-set flag and regions of `header`.
     pub fn with_header(header: &HistoryHeader) -> Self {
-        Self { compare_and_set: header.compare_and_set, ..Self::new(header.model) }
+        Self {
+            compare_and_set: header.compare_and_set,
+            regions: header.regions.clone(),
+            ..Self::new(header.model)
+        }
     }
 
     /// Reads a history file line by line and validates the assumptions of the analyses: ids and written
@@ -217,6 +223,16 @@ impl CompactHistory {
             operation.seen = (second != NONE).then(|| packed::decode_context(self.contexts.get(second)));
         }
         operation
+    }
+
+    /// Returns the index of the region of an operation's node, if that node is in a region.
+    pub(crate) fn region(&self, entry_index: u32) -> Option<usize> {
+        self.regions.iter().position(|region| region.contains(self.node(entry_index)))
+    }
+
+    /// Returns the [`region`](Self::region) of each of a key's [`operations`](Self::operations).
+    pub(crate) fn regions_of_operations(&self, key: usize) -> Vec<Option<usize>> {
+        self.entry_indexes(key).iter().map(|&entry_index| self.region(entry_index)).collect()
     }
 
     /// Returns the node that the client sent an operation to.

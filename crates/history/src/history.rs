@@ -11,6 +11,7 @@ mod context;
 mod file;
 #[cfg(feature = "parquet")]
 mod parquet;
+mod region;
 
 pub use context::{RecordedContext, RecordedDot};
 pub use file::{
@@ -18,6 +19,7 @@ pub use file::{
 };
 #[cfg(feature = "parquet")]
 pub use parquet::{ParquetExportError, export};
+pub use region::Region;
 
 /// The operations and scenario events of one run.
 #[derive(Debug, Clone, Default, PartialEq)]
@@ -57,6 +59,9 @@ pub struct HistoryHeader {
     /// basis operation read or wrote.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub compare_and_set: bool,
+    /// The regions of the nodes and clients. Empty if the run had none.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub regions: Vec<Region>,
 }
 
 /// The data model of a history's keys: how a put combines with the current value.

@@ -5,18 +5,18 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use crate::compact::CompactHistory;
-use crate::history::{
-    ConsistencyLevel, DataModel, Operation, OperationKind, OperationOutcome, RecordedDot, RecordedVersion,
-};
-use crate::metrics::{StalenessChecker, VisibilityEvidence, WriteOrder, WriteSet, for_each_missed_set};
+use crate::history::{DataModel, Operation, OperationKind, OperationOutcome, RecordedDot, RecordedVersion};
+use crate::metrics::{VisibilityEvidence, WriteOrder, WriteSet};
 use serde::{Deserialize, Serialize};
 
 mod causality;
 mod lww;
+mod quorums;
 
 use causality::resurrected_on;
 pub(crate) use causality::{false_concurrency_on, false_dominance_on};
 pub use lww::lost_to_older_writes;
+pub use quorums::missed_by_quorums;
 
 /// The contents of every replica at the end of a run.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -217,63 +217,6 @@ fn lost_write_violation(key: &str, write: &Operation) -> InvariantViolation {
         operations: vec![write.id],
         what,
     }
-}
-
-/// Finds reads at `quorum` or `all` that missed a write acknowledged at one of these levels before the read
-/// was sent. Applies to runs with siblings and without fallbacks. Reads that ended after `until_ns`, in
-/// nanoseconds, are not checked.
-#[must_use]
-pub fn missed_by_quorums(history: &CompactHistory, until_ns: u64) -> Vec<InvariantViolation> {
-    let is_quorum =
-        |operation: &Operation| matches!(operation.level, ConsistencyLevel::Quorum | ConsistencyLevel::All);
-    let mut violations = Vec::new();
-    for (key, operations) in history.by_key() {
-        let order = WriteOrder::new(operations.iter().collect(), VisibilityEvidence::ReturnedOrCovered);
-        let StalenessChecker { reads, mut acknowledged, .. } = StalenessChecker::new(&order);
-        let writes: BTreeMap<_, _> = order.writes().collect();
-        acknowledged.retain(|(_, write_index)| is_quorum(writes[write_index]));
-        let read = |index: usize| order.operations()[index];
-        let checked =
-            reads.into_iter().filter(|&index| is_quorum(read(index)) && read(index).done <= Some(until_ns));
-        for_each_missed_set(
-            &order,
-            checked.map(|index| (read(index).sent, index)),
-            &acknowledged,
-            |index, missing, _| {
-                // After a tombstone is purged, reads show no trace of the delete or of the versions that it
-                // deleted.
-                let is_deleted = |write_index| {
-                    writes.iter().any(|(&delete, write)| {
-                        write.kind == OperationKind::Delete
-                            && Some(write.sent) < read(index).done
-                            && order.visible_to_write(delete).contains(write_index)
-                    })
-                };
-                let is_resurrected = |write_index| {
-                    read(index)
-                        .returned
-                        .iter()
-                        .filter(|it| it.value.is_some())
-                        .filter_map(|version| order.writer_of(version))
-                        .any(|returned| order.visible_to_write(write_index).contains(returned))
-                };
-                let missed = missing
-                    .iter()
-                    .find(|&&write_index| !is_deleted(write_index) || is_resurrected(write_index));
-                violations.extend(missed.map(|write_index| {
-                    InvariantViolation {
-                        invariant: Invariant::QuorumsOverlap,
-                        key: key.to_owned(),
-                        operations: vec![writes[write_index].id, read(index).id],
-                        what:
-                            "a read of a quorum of owners missed a write that such a quorum had acknowledged"
-                                .to_owned(),
-                    }
-                }));
-            },
-        );
-    }
-    violations
 }
 
 /// Finds values that a read returned or a replica stores, although no put wrote them to that key, the put was

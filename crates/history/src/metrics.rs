@@ -38,6 +38,7 @@ mod interval;
 mod latency;
 mod order;
 mod quantile;
+mod regions;
 mod staleness;
 mod timeline;
 mod visibility;
@@ -55,6 +56,7 @@ use latency::{response_time_ns, service_time_ns};
 pub use order::{VisibilityEvidence, WriteOrder};
 pub(crate) use quantile::quantile_ms;
 pub use quantile::{nearest_rank, supports_quantile};
+pub use regions::{RegionMetrics, WriterRegionStaleness};
 pub(crate) use staleness::for_each_missed_set;
 pub use staleness::{ReadStaleness, ReadVerdict, StalenessChecker};
 pub use timeline::TimelineBucket;
@@ -110,6 +112,9 @@ pub struct HistoryMetrics {
     /// Intervals of response time that allow for correlation, for comparisons between runs.
     #[serde(default)]
     pub latency_intervals: LatencyIntervals,
+    /// The metrics of each region in the history's header.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub regions: Vec<RegionMetrics>,
 }
 
 /// The metrics of one consistency level.
@@ -252,6 +257,7 @@ pub fn measure(history: &CompactHistory, settings: &MetricsSettings) -> HistoryM
         latency_intervals: LatencyIntervals::new(latencies(history, from_ns, settings.timeout_ns), &latency),
         latency,
         members: nodes.metrics(history, bucket_ns, settings.timeout_ns),
+        regions: regions::measure_regions(history, settings.timeout_ns),
     }
 }
 

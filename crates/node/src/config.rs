@@ -1,5 +1,6 @@
 //! A node's settings, with their defaults and validation.
 
+use std::collections::BTreeMap;
 use std::net::SocketAddr;
 use std::num::NonZeroU16;
 use std::time::Duration;
@@ -51,6 +52,9 @@ pub struct Config {
     /// A static list of initial members, which must be the same on all of them. These nodes own the ring from
     /// the start, even before they have met.
     pub initial_members: Vec<(Name, Tokens)>,
+    /// The zones of the initial members, by member name, which must be the same on all of them. Empty by
+    /// default: the cluster then learns each node's zone after the bootstrap, and rebalances.
+    pub initial_zones: BTreeMap<Name, Name>,
     /// The node's tokens, zone and weight.
     pub placement: PlacementConfig,
     /// The repair mechanisms that the node runs.
@@ -167,6 +171,7 @@ impl Config {
             },
             buckets: Buckets::default(),
             initial_members: Vec::new(),
+            initial_zones: BTreeMap::new(),
             placement: PlacementConfig::default(),
             repair: RepairConfig::default(),
             limits: NodeLimits::default(),

@@ -75,6 +75,7 @@ fn experiment(nodes: u16, load: f64) -> Experiment {
         read_repair: true,
         hinted_handoff: true,
         kind: BucketKind::Siblings,
+        regions: Vec::new(),
     };
     let scenario = Scenario::parse(SCENARIO).unwrap();
     Experiment { cluster, scenario, workload, keys, seed: 1, configuration: serde_json::Value::Null }

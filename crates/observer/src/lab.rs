@@ -19,6 +19,7 @@ mod in_process;
 mod live_stats;
 mod placement;
 mod recorder;
+mod regions;
 mod registers;
 mod results;
 mod routing;

@@ -15,6 +15,7 @@ pub mod failure_detection;
 pub mod formats;
 pub mod lab;
 pub mod overview;
+mod regions;
 pub mod registers;
 pub mod report;
 pub mod sessions;

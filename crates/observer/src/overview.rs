@@ -2,6 +2,7 @@
 //! them, and the caveats. [`table`](crate::table) has all statistics of a single treatment.
 
 use crate::metrics::Rate;
+use crate::regions::RegionTable;
 use crate::summary::RunSummary;
 use crate::table::quantile_cell;
 use crate::text::{aligned, interval, milliseconds, percent};
@@ -26,6 +27,8 @@ pub fn overview(runs: &[RunSummary]) -> String {
     lines.extend(ROWS.map(|(name, cell)| (name.to_owned(), runs.iter().map(cell).collect())));
     let mut paragraphs = vec![runs.first().map(heading).unwrap_or_default(), aligned(&lines)];
     paragraphs.extend(trade_off(runs));
+    let by_region = RegionTable::clients(runs.iter().map(|run| (run.treatment.as_str(), run)));
+    paragraphs.extend(by_region.map(RegionTable::into_text));
     for run in runs {
         paragraphs.extend(
             run.sessions

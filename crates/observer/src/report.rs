@@ -4,6 +4,7 @@
 use crate::history::DataModel;
 use crate::invariants::InvariantViolation;
 use crate::metrics::{LevelMetrics, Rate};
+use crate::regions::RegionTable;
 use crate::summary::RunSummary;
 use crate::table::load;
 use crate::text::{interval, milliseconds, percent};
@@ -15,6 +16,7 @@ mod figures;
 mod over_time;
 mod page;
 mod plot;
+mod regions;
 mod reproduce;
 mod results;
 mod space_time;
@@ -49,6 +51,10 @@ pub fn report(summary: &RunSummary) -> String {
         load_warning,
         over_time::timeline_section(summary),
         results::levels(summary),
+        regions::regions_section(
+            "Regions",
+            RegionTable::clients([("", summary)]).into_iter().chain(RegionTable::details(summary)),
+        ),
         results::sessions(summary),
         results::visibility(summary),
         results::latency(summary),

@@ -22,6 +22,7 @@ mod error;
 mod file;
 mod flat_sweep;
 mod grid;
+mod regions;
 mod replication;
 mod schema;
 mod topology;
@@ -37,6 +38,7 @@ pub use document::Override;
 pub use error::{InvalidSetting, SpecError, SpecProblem};
 pub use file::ExperimentFile;
 pub use grid::{GridPoint, SweepGrid};
+pub use regions::{RegionProblem, RegionSpec};
 pub use replication::{ReplicationSpec, Treatment};
 pub use schema::{json_schema, setting_description};
 pub use topology::TopologySpec;
@@ -115,9 +117,12 @@ impl ExperimentSpec {
         self.check_registers()?;
         let shape = self.shape();
         let names = shape.names();
-        let scenario = self.scenario.with_nemesis(seed, names.iter().map(|name| name.as_str()));
+        let regions = self.regions();
+        let scenario =
+            self.scenario_on_nodes().map_err(|error| SpecProblem::Scenario(error.problem).at("step"))?;
+        let scenario = scenario.with_nemesis(seed, names.iter().map(|name| name.as_str()));
         let treatment = self.treatment();
-        let (keys, workload) = self.workload.build(shape, seed)?;
+        let (keys, workload) = self.workload.build(shape, &regions, seed)?;
         let workload = Workload {
             levels: treatment.levels.iter().map(|&level| (level, 1.0)).collect(),
             write_level: self.replication.w,
@@ -129,6 +134,7 @@ impl ExperimentSpec {
             read_repair: self.replication.read_repair,
             hinted_handoff: self.replication.hinted_handoff,
             kind: self.kind(),
+            regions,
             ..ClusterPlan::new(shape)
         };
         let configuration = self.configuration(&cluster, &scenario, &workload);
@@ -177,6 +183,10 @@ impl ExperimentSpec {
             "durability": scenario.disk().map_or(DiskDurability::Buffered, |disk| disk.durability),
             "scenario": scenario,
         });
+        if !cluster.regions.is_empty() {
+            configuration["regions"] = json!(self.topology.regions);
+            configuration["rtt_ms"] = json!(self.topology.rtt_ms);
+        }
         for (name, value) in self.workload.configuration(workload) {
             configuration[name] = value;
         }

@@ -7,7 +7,7 @@ use crate::history::{DataModel, History, ScenarioEvent};
 use crate::invariants::InvariantViolation;
 use crate::metrics::{
     CoordinatorMetrics, HistoryMetrics, LatencyIntervals, LevelMetrics, OperationLatencies, Rate,
-    RateEstimate,
+    RateEstimate, RegionMetrics,
 };
 use crate::pacing::LoadSummary;
 use crate::predict::{ComparisonSettings, MeasuredDelays, PbsComparison};
@@ -81,6 +81,13 @@ pub struct RunSummary {
     /// The metrics of the operations that each node coordinated.
     #[serde(default)]
     pub members: Vec<CoordinatorMetrics>,
+    /// The metrics of each region's clients. Empty without regions.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub regions: Vec<RegionMetrics>,
+    /// The bytes of UDP payload that nodes sent to each other while the workload ran, indexed by the sender's
+    /// region and then by the receiver's region. Empty without regions.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub region_bytes: Vec<Vec<u64>>,
     /// The steps of the scenario, in time order.
     pub events: Vec<ScenarioEvent>,
     /// The periods in which faults were active, in order of their start.
@@ -340,6 +347,8 @@ pub struct RunDetails {
     pub queues: Vec<QueuePeak>,
     /// The accuracy and speed of the failure detector.
     pub failure_detector: FailureDetectorStats,
+    /// See [`RunSummary::region_bytes`].
+    pub region_bytes: Vec<Vec<u64>>,
     /// The effect of the session guarantees, if the workload used any.
     pub sessions: Option<SessionResults>,
     /// The linearizability checker's verdict, if the keys were registers.
@@ -378,6 +387,8 @@ impl RunSummary {
             latency: metrics.latency,
             service_time: metrics.service_time,
             members: metrics.members,
+            regions: metrics.regions,
+            region_bytes: details.region_bytes,
             events: history.events.clone(),
             faults: details.faults,
             latency_intervals: metrics.latency_intervals,

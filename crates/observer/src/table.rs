@@ -6,6 +6,7 @@ use std::collections::BTreeSet;
 use crate::history::DataModel;
 use crate::metrics::{LatencyDistribution, LevelMetrics, NodePairStaleness, Rate, wilson};
 use crate::pacing::LoadSummary;
+use crate::regions::RegionTable;
 use crate::sessions::SessionResults;
 use crate::steady_state::{SteadyStateTest, SteadyStateVerdict};
 use crate::summary::{QueuePeak, RunSummary};
@@ -100,6 +101,7 @@ pub fn table(summary: &RunSummary) -> String {
     }
     let mut text = aligned(&lines);
     text.push('\n');
+    text.extend(RegionTable::details(summary).into_iter().map(|table| table.into_text() + "\n"));
     text.extend(summary.sessions.as_ref().map(SessionResults::table));
     text.push_str(
         &summary.linearizability.map_or_else(|| describe_replicas(summary), |verdict| format!("{verdict}\n")),

@@ -98,10 +98,24 @@ impl ClusterConfiguration {
         buckets: Vec<Bucket>,
         members: impl IntoIterator<Item = (Name, Tokens)>,
     ) -> Self {
+        Self::from_zoned_member_list(parameters, buckets, members, &BTreeMap::new())
+    }
+
+    /// Like [`from_member_list`](Self::from_member_list), but spreads the replicas over zones. `zones` maps
+    /// the name of a member to its zone.
+    pub fn from_zoned_member_list(
+        parameters: ClusterParameters,
+        buckets: Vec<Bucket>,
+        members: impl IntoIterator<Item = (Name, Tokens)>,
+        zones: &BTreeMap<Name, Name>,
+    ) -> Self {
         let mut configuration = Self { buckets, ..Self::empty(parameters) };
         for (name, tokens) in members {
             configuration.voters.insert(name.id(), None);
-            configuration.members.insert(name.id(), ConfiguredMember::new(name, tokens));
+            let zone = zones.get(&name).cloned();
+            configuration
+                .members
+                .insert(name.id(), ConfiguredMember { zone, ..ConfiguredMember::new(name, tokens) });
         }
         configuration.id.begin_generation(digest(&configuration));
         configuration.place_new_buckets();

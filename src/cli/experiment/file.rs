@@ -9,11 +9,12 @@ use chinwag_observer::spec::ExperimentFile;
 use crate::cli::failure::{CliError, Diagnostic};
 
 /// Every scenario in `scenarios/`, by file stem.
-const BUILT_IN: [(&str, &str); 14] = [
+const BUILT_IN: [(&str, &str); 16] = [
     ("calm", include_str!("../../../scenarios/calm.toml")),
     ("churn", include_str!("../../../scenarios/churn.toml")),
     ("disk-faults", include_str!("../../../scenarios/disk-faults.toml")),
     ("disk-outage", include_str!("../../../scenarios/disk-outage.toml")),
+    ("five-regions", include_str!("../../../scenarios/five-regions.toml")),
     ("halves", include_str!("../../../scenarios/halves.toml")),
     ("nemesis", include_str!("../../../scenarios/nemesis.toml")),
     ("one-way", include_str!("../../../scenarios/one-way.toml")),
@@ -24,6 +25,7 @@ const BUILT_IN: [(&str, &str); 14] = [
     ("sessions", include_str!("../../../scenarios/sessions.toml")),
     ("slow-replica", include_str!("../../../scenarios/slow-replica.toml")),
     ("storm", include_str!("../../../scenarios/storm.toml")),
+    ("three-regions", include_str!("../../../scenarios/three-regions.toml")),
 ];
 
 /// The experiment file cannot be read.

@@ -131,6 +131,7 @@ pub(crate) fn summarize(results: &ExperimentResults, treatment: String, command:
         convergence: results.convergence.clone(),
         queues: results.queues.clone(),
         faults: results.faults.clone(),
+        region_bytes: results.region_bytes.clone(),
         failure_detector: results.failure_detector.clone(),
         sessions: results.sessions.clone(),
         linearizability: results.linearizability,

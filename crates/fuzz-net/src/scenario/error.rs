@@ -141,6 +141,14 @@ pub enum ScenarioProblem {
         /// The node.
         node: String,
     },
+    /// A step that applies to a single node names a region.
+    #[error("{region:?} is a region, but this step needs a node: name one of {}", nodes.join(", "))]
+    RegionAsNode {
+        /// The region's name.
+        region: String,
+        /// The names of the region's nodes.
+        nodes: Vec<String>,
+    },
     /// A step names a node that does not exist.
     #[error("there is no node {node:?}: the nodes are {}", known.join(", "))]
     UnknownNode {

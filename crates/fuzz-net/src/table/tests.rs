@@ -234,3 +234,21 @@ fn stats_name_the_links_that_were_used() {
     let json = serde_json::to_string(&fixture.table.stats()[0]).unwrap();
     assert!(json.starts_with(r#"{"from":"a","to":"b","sent":1,"bytes":100,"dropped":1,"#), "{json}");
 }
+
+#[tokio::test(start_paused = true)]
+async fn link_faults_add_to_the_base_latency_and_do_not_remove_it() {
+    let fixture = TableFixture::new();
+    let after = |millis| PacketVerdict::Deliver {
+        after: Duration::from_millis(millis),
+        again_after: None,
+        corruption: None,
+    };
+    fixture.table.set_base_latencies([("a", "b", Duration::from_millis(40))]);
+    fixture.table.set_links(&NodeSelector::All, &NodeSelector::All, slow(5));
+    assert_eq!(fixture.verdict(B), after(45));
+    tokio::time::advance(Duration::from_secs(1)).await;
+    fixture.table.clear_links();
+    fixture.table.heal();
+    assert!(fixture.flags.is_faulty(), "a real socket must not bypass the table");
+    assert_eq!(fixture.verdict(B), after(40));
+}

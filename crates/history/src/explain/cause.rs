@@ -34,7 +34,7 @@ pub enum CauseKind {
     Cut,
     /// Packets were lost while the write was in flight.
     Lost,
-    /// The write was in flight for more than 10 ms.
+    /// The write was in flight for more than 10 ms, not counting the latency of a steady topology.
     Late,
     /// The coordinator did not send the write to the replica, although no fault is recorded.
     NotSent,
@@ -95,7 +95,9 @@ impl StalenessCause {
                 (CauseKind::Cut, format!("the link {} was cut", format_link(&link)))
             }
             (None, _) => (CauseKind::NotSent, describe_not_sent(from, replica)),
-            (Some(replica_span), _) => diagnose_in_flight(replica_span, &link, read_served_ns),
+            (Some(replica_span), _) => {
+                diagnose_in_flight(replica_span, &link, read_served_ns, is_steady(history, &link, sent))
+            }
         };
         if let Some(change) = link_state.filter(|_| why < CauseKind::NotSent) {
             text.push_str(&describe_fault(history, change));
@@ -135,6 +137,17 @@ fn link_state_at<'a>(
     changes.filter(|change| change.from == *from && change.to == *to).last()
 }
 
+/// Returns true if a link was in the same condition at `at_ns` as before the scenario's first fault. The
+/// latency of such a link belongs to the topology.
+fn is_steady(history: &History, link: &(String, String), at_ns: u64) -> bool {
+    let condition = |at_ns: Option<u64>| {
+        let change = at_ns.and_then(|at_ns| link_state_at(history, link, at_ns));
+        change.map_or(&RecordedLinkState::Perfect, |it| &it.now)
+    };
+    let first_fault = history.events.iter().find(|event| event.fault);
+    first_fault.is_none_or(|fault| condition(fault.at.checked_sub(1)) == condition(Some(at_ns)))
+}
+
 /// Returns the first change that blocked a link within one second after the given time, which is how long a
 /// message's packets are tracked.
 fn blocked_soon_after<'a>(
@@ -154,6 +167,7 @@ fn diagnose_in_flight(
     replica_span: &ReplicaSpan,
     link: &(String, String),
     read_served_ns: u64,
+    is_steady: bool,
 ) -> (CauseKind, String) {
     let link = format_link(link);
     let sent = format_time(replica_span.asked);
@@ -176,9 +190,10 @@ fn diagnose_in_flight(
             format!("the link {link} lost {packets} while it was on its way, sent at {sent} {lasting}"),
         );
     }
+    let normal_delay = if is_steady { slowest } else { 0 };
     match took {
         None => (CauseKind::Lost, format!("it was sent on {link} at {sent} {lasting}")),
-        Some(took) if took > LATE_THRESHOLD_NS => {
+        Some(took) if took.saturating_sub(normal_delay) > LATE_THRESHOLD_NS => {
             let packets = if slowest > 0 {
                 format!(", packets taking up to {}", format_duration(slowest))
             } else {

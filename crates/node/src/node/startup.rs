@@ -168,8 +168,14 @@ fn first_configuration(
     if known.id().epoch() > 0 {
         None
     } else if !config.initial_members.is_empty() {
-        Some(ClusterConfiguration::from_member_list(parameters, buckets, config.initial_members.clone()))
-            .filter(|listed| listed != known)
+        let members = config.initial_members.clone();
+        Some(ClusterConfiguration::from_zoned_member_list(
+            parameters,
+            buckets,
+            members,
+            &config.initial_zones,
+        ))
+        .filter(|listed| listed != known)
     } else {
         let is_alone =
             known.members().is_empty() && knows_no_peers && config.seeds.is_empty() && !config.more_seeds;

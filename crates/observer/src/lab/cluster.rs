@@ -1,6 +1,7 @@
 //! The cluster of an experiment: starts the nodes, waits until they know each other, and crashes and restarts
 //! them as the scenario directs.
 
+mod plan;
 mod supervisor;
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -11,12 +12,8 @@ use std::time::Duration;
 use chinwag_client::wire::{MemberChange, MemberState};
 use chinwag_client::{Client, ClusterSecret, admin};
 use chinwag_fuzz_net::{ClockOffset, DiskFault, NodeSupervisor, RingAction};
-use chinwag_node::membership::{KeySpace, Name, NodeId, Preset, ReplicationFactor, Tokens};
-use chinwag_node::topology::{ClusterConfiguration, ReplicaGroup};
-use chinwag_node::{
-    Bucket, BucketKind, Buckets, Config, CrashReport, Node, NodeActivity, QueueLoad, RepairConfig,
-    RepairLogEntry, buckets,
-};
+use chinwag_node::membership::Name;
+use chinwag_node::{Config, CrashReport, Node, NodeActivity, QueueLoad, RepairConfig, RepairLogEntry};
 use futures_util::FutureExt as _;
 use rand::rngs::StdRng;
 use rand::{RngExt as _, SeedableRng as _};
@@ -25,11 +22,12 @@ use tokio::time::{Instant, sleep, sleep_until};
 
 use super::divergence::ReplicaInspector;
 use super::error::ClusterError;
+use super::regions::set_latencies;
 use super::testbed::Testbed;
 use super::tracing::TraceResolver;
 use crate::failure_detection::NodeRun;
-use crate::history::DataModel;
 use crate::summary::{ExchangeRecord, QueuePeak};
+pub use plan::{ClusterPlan, ClusterShape};
 use supervisor::Supervisor;
 
 /// How long to wait for all nodes to discover each other.
@@ -39,133 +37,6 @@ const JOIN_TIMEOUT: Duration = Duration::from_secs(20);
 const RING_CHANGE_RETRY: (usize, Duration) = (6, Duration::from_millis(500));
 /// How often a condition is polled.
 const POLL_INTERVAL: Duration = Duration::from_millis(20);
-
-/// The configuration of the cluster to start.
-#[derive(Debug, Clone)]
-pub struct ClusterPlan {
-    /// The nodes, and the placement of keys on them.
-    pub shape: ClusterShape,
-    /// The mean interval between a node's anti-entropy rounds. `None` disables anti-entropy.
-    pub anti_entropy: Option<Duration>,
-    /// Whether read repair is enabled.
-    pub read_repair: bool,
-    /// Whether hinted handoff is enabled.
-    pub hinted_handoff: bool,
-    /// The kind of the default bucket, which determines how concurrent writes are resolved.
-    pub kind: BucketKind,
-}
-
-impl ClusterPlan {
-    /// The default mean interval between a node's anti-entropy rounds. It is short because nodes in one
-    /// process need not limit the load on each other.
-    pub const ANTI_ENTROPY_INTERVAL: Duration = Duration::from_secs(1);
-
-    /// Creates a plan with anti-entropy, read repair and hinted handoff enabled, in which concurrent writes
-    /// become siblings.
-    pub const fn new(shape: ClusterShape) -> Self {
-        let anti_entropy = Some(Self::ANTI_ENTROPY_INTERVAL);
-        Self { shape, anti_entropy, read_repair: true, hinted_handoff: true, kind: BucketKind::Siblings }
-    }
-
-    /// Returns the data model of the default bucket.
-    pub(super) const fn data_model(&self) -> DataModel {
-        match self.kind {
-            BucketKind::Siblings => DataModel::Siblings,
-            BucketKind::Lww | BucketKind::Register => DataModel::Register,
-        }
-    }
-
-    /// Returns true if the keys are registers, which are written by compare-and-set.
-    pub(super) fn has_registers(&self) -> bool {
-        self.kind.has_registers()
-    }
-
-    /// Returns the nodes' bucket table.
-    fn buckets(&self) -> Buckets {
-        Buckets::new([Bucket { kind: self.kind, ..Bucket::new(buckets::DEFAULT) }])
-            .expect("the bucket has no limits")
-    }
-}
-
-/// The nodes of a cluster, and its ring.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum ClusterShape {
-    /// The nodes, ring and keys of a preset, with this replication factor.
-    Preset(Preset, ReplicationFactor),
-    /// This many nodes, named `node0`, `node1` and so on, on an MD5 ring with the default settings.
-    Nodes(u16),
-    /// Numbered nodes on an MD5 ring, with a custom replication factor and name prefix.
-    Custom {
-        /// The number of nodes.
-        nodes: u16,
-        /// The prefix of the node names, to which a number is appended.
-        name_prefix: &'static str,
-        /// The replication factor.
-        n: ReplicationFactor,
-    },
-}
-
-impl ClusterShape {
-    /// Returns the names of the nodes.
-    pub fn names(self) -> Vec<Name> {
-        match self {
-            Self::Preset(preset, _) => preset.members().into_iter().map(|(name, _)| name).collect(),
-            Self::Nodes(count) => numbered_names("node", count),
-            Self::Custom { nodes: members, name_prefix: named, .. } => numbered_names(named, members),
-        }
-    }
-
-    /// Returns the replication factor.
-    pub(super) fn n(self) -> ReplicationFactor {
-        match self {
-            Self::Nodes(_) => ReplicationFactor::default(),
-            Self::Preset(_, n) | Self::Custom { n, .. } => n,
-        }
-    }
-
-    fn key_space(self) -> KeySpace {
-        match self {
-            Self::Preset(preset, _) => preset.key_space(),
-            Self::Nodes(_) | Self::Custom { .. } => KeySpace::Bytes,
-        }
-    }
-
-    /// Groups `keys` by the preference list that the cluster will place them on.
-    pub fn by_preference_list(self, keys: &[String]) -> Vec<Vec<String>> {
-        let any_address = SocketAddr::from(([127, 0, 0, 1], 0));
-        let Some(Config { parameters: founding, initial_members: listed, .. }) =
-            self.names().first().map(|name| self.config(name, any_address))
-        else {
-            return Vec::new();
-        };
-        let ring = ClusterConfiguration::from_member_list(founding.clone(), Vec::new(), listed);
-        let mut lists: BTreeMap<&[NodeId], Vec<String>> = BTreeMap::new();
-        for key in keys {
-            if let Ok(bytes) = founding.key_space.parse(key.as_bytes()) {
-                let partition = founding.partitions.of(founding.partitioner.position(&bytes));
-                let group = ReplicaGroup { partition: partition.0, n: founding.n.get() };
-                lists.entry(ring.placement(group).replicas()).or_default().push(key.clone());
-            }
-        }
-        lists.into_values().collect()
-    }
-
-    fn config(self, name: &Name, listen: SocketAddr) -> Config {
-        let mut config = Config::new(name.clone(), listen);
-        config.initial_members = self.names().into_iter().map(|name| (name, Tokens::default())).collect();
-        config.placement.joins_manually = true;
-        if let Self::Preset(preset, _) = self {
-            config = config.with_preset(preset).expect("the node's name comes from the preset");
-        }
-        config.parameters.n = self.n();
-        config
-    }
-}
-
-fn numbered_names(prefix: &str, count: u16) -> Vec<Name> {
-    let name = |number| Name::new(format!("{prefix}{number}")).expect("letters and digits make a name");
-    (0..count).map(name).collect()
-}
 
 /// A running cluster.
 #[derive(Debug)]
@@ -235,6 +106,7 @@ impl Cluster {
     /// `seed` determines the cluster secret and all of the nodes' randomness. After an error, the nodes that
     /// were already started run until the runtime is dropped.
     pub(super) async fn start(plan: ClusterPlan, testbed: Testbed, seed: u64) -> Result<Self, ClusterError> {
+        set_latencies(testbed.table(), &plan.regions);
         let mut rng = StdRng::seed_from_u64(seed);
         let secret = ClusterSecret::from_bytes(rng.random());
         let mut cluster = Self {
@@ -466,8 +338,10 @@ impl Cluster {
                 hinted_handoff: self.plan.hinted_handoff,
             },
             buckets: self.plan.buckets(),
+            initial_zones: self.plan.shape.zones(&self.plan.regions),
             ..self.plan.shape.config(name, listen)
         };
+        config.placement.zone = config.initial_zones.get(name).cloned();
         if self.rejoining.contains(name.as_str()) {
             config.initial_members.clear();
             config.seeds =

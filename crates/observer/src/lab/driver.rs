@@ -7,15 +7,13 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
-use rand::rngs::StdRng;
-use rand::{RngExt as _, SeedableRng as _};
 use tokio::sync::mpsc::{UnboundedReceiver, UnboundedSender, unbounded_channel};
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 use tokio::task::{JoinSet, unconstrained};
 use tokio::time::{Instant, sleep_until};
 
 use super::recorder::Recorder;
-use super::routing::{NodePool, Router};
+use super::routing::{Router, SessionPlacement};
 use super::session::{ClientSession, ContextsByKey};
 use super::target::{NodeClient, SessionHandle, Target};
 use crate::history::OperationKind;
@@ -36,8 +34,6 @@ const LOOKAHEAD: Duration = Duration::from_secs(1);
 const QUEUED_MAX: usize = 200_000;
 /// The number of pings per node; the shortest is taken as the round-trip time.
 const PING_COUNT: usize = 5;
-/// Selects a separate random stream for routing, so that the routing does not change the planned operations.
-const ROUTING_STREAM: u64 = 0x72_6f75_7465;
 
 /// The timing and outputs of the workload driver.
 #[derive(Debug, Clone)]
@@ -156,11 +152,8 @@ pub async fn drive<T: Target>(
     drive: DriverConfig,
 ) -> Result<PacingStats, WorkloadError> {
     let PreloadedRecords { records: first, contexts: known } = loaded;
-    let routing = plan.workload().sessions_at;
-    let mut seeds = StdRng::seed_from_u64(plan.workload().seed ^ ROUTING_STREAM);
-    let pool = NodePool::new(clients.to_vec());
-    let mut session = |node| {
-        let router = Router::new(pool.clone(), routing, node, seeds.random());
+    let mut placement = SessionPlacement::new(clients, &drive.recorder.regions(), plan.workload());
+    let session = |router| {
         let mut session = ClientSession::new(router, drive.zero, drive.timeout, known.clone());
         session.recorder = Some(drive.recorder.clone());
         session
@@ -183,24 +176,20 @@ pub async fn drive<T: Target>(
     if let ArrivalProcess::Closed { think } = plan.workload().arrivals {
         for number in 0..sessions {
             let ids = (first + u64::from(number)..).step_by(sessions as usize);
+            let [router, _] = placement.place();
             // During the ramp, the sessions start one after another.
             let begin = plan.workload().ramp.mul_f64(f64::from(number) / f64::from(sessions));
-            running.spawn(driver(session(number as usize)).run_closed(
-                plan.for_session(number),
-                ids,
-                begin,
-                think,
-            ));
+            running.spawn(driver(session(router)).run_closed(plan.for_session(number), ids, begin, think));
         }
     } else {
         // The task of a probe's writing session also sends the probe's read.
         let step = if plan.workload().probe.is_some() { 2 } else { 1 };
         let mut queues = BTreeMap::new();
-        for (index, number) in (0..sessions).step_by(step).enumerate() {
+        for number in (0..sessions).step_by(step) {
             let (queue, planned) = unbounded_channel();
             queues.insert(number, queue);
-            let reader = session(reader_node_index(index, clients.len()));
-            running.spawn(driver(session(index)).run(planned, reader));
+            let [writer, reader] = placement.place().map(session);
+            running.spawn(driver(writer).run(planned, reader));
         }
         dispatch(&mut plan, first, &drive, queues).await;
         if plan.workload().trace.is_some() {
@@ -247,12 +236,6 @@ type QueuedOperation = (u64, PlannedOperation<PlannedKey>, OwnedSemaphorePermit)
 
 /// The queue of one session's planned operations.
 type SessionQueue = UnboundedSender<QueuedOperation>;
-
-/// Returns the node index for the reader of a session's probes. With enough sessions, readers are spread
-/// evenly over all nodes other than the writer's.
-fn reader_node_index(session: usize, nodes: usize) -> usize {
-    session + 1 + (session / nodes) % (nodes - 1).max(1)
-}
 
 /// Sends the planned operations of one session.
 #[derive(Debug)]
@@ -392,11 +375,5 @@ mod tests {
         assert_eq!(are_near(&[ms(12), ms(10), ms(20), Duration::MAX]), [true, true, false, false]);
         assert_eq!(are_near(&[Duration::ZERO; 2]), [true, true]);
         assert_eq!(are_near(&[Duration::MAX; 2]), [true, true], "who does not answer now may later");
-    }
-
-    #[test]
-    fn probe_readers_cover_all_other_nodes() {
-        let pairs = (0..6).map(|session| (session % 3, reader_node_index(session, 3) % 3));
-        assert_eq!(pairs.collect::<Vec<_>>(), [(0, 1), (1, 2), (2, 0), (0, 2), (1, 0), (2, 1)]);
     }
 }

@@ -29,6 +29,9 @@ pub enum ExperimentError {
         "the scenario has disk faults or a [disk] table, which need the simulation: run it without --live or --store"
     )]
     NeedsSimulation,
+    /// The cluster plan has regions, but the system under test is not an in-process cluster.
+    #[error("regions apply only to chinwag nodes that the experiment starts; remove the regions")]
+    RegionsOfExternalStore,
     /// The placement of the keys could not be fetched from the cluster.
     #[error("cannot ask a member for the ring: {0}")]
     Ring(#[source] RequestError),

@@ -62,6 +62,7 @@ impl<'a> FaultTimeline<'a> {
             phase.clone_into(&mut self.phase);
         }
         match step.action() {
+            ScenarioAction::Links { .. } if has_steady_links(self.scenario) => {}
             ScenarioAction::Links { faults, .. } => {
                 self.links = (faults != self.scenario.links()).then(|| describe(step.action()));
             }
@@ -177,6 +178,13 @@ impl<'a> FaultTimeline<'a> {
             self.clocks.insert(node.to_owned(), offset);
         }
     }
+}
+
+/// Returns true if no step changes the links after the start. The `links` steps then describe a topology,
+/// and are not faults.
+fn has_steady_links(scenario: &Scenario) -> bool {
+    let mut later = scenario.steps().iter().filter(|step| !step.at().is_zero());
+    !later.any(|step| matches!(step.action(), ScenarioAction::Links { .. } | ScenarioAction::ClearLinks))
 }
 
 /// True if a power loss can destroy acknowledged writes.

@@ -86,6 +86,10 @@ impl Experiment {
         if self.scenario.disk().is_some() && !matches!(system, SystemUnderTest::Simulated) {
             return Err(ExperimentError::NeedsSimulation);
         }
+        let is_in_process = matches!(system, SystemUnderTest::Live { .. } | SystemUnderTest::Simulated);
+        if !is_in_process && !self.cluster.regions.is_empty() {
+            return Err(ExperimentError::RegionsOfExternalStore);
+        }
         let table = FaultTable::new(self.seed);
         match system {
             SystemUnderTest::Live { directory, clock } => {
@@ -155,6 +159,7 @@ impl Experiment {
             configuration: self.configuration.clone(),
             model: self.cluster.data_model(),
             compare_and_set: self.cluster.has_registers(),
+            regions: self.cluster.regions.clone(),
         }
     }
 

@@ -8,7 +8,7 @@ use chinwag_client::Client;
 use chinwag_fuzz_net::{DiskFault, NodeSupervisor, Scenario, ScenarioAction};
 use tokio::time::Instant;
 
-use super::cluster::Cluster;
+use super::cluster::{Cluster, ClusterPlan};
 use super::deployment::{Deployment, FinishedRun, data_violations};
 use super::divergence::ReplicaInspector;
 use super::driver::session_clients;
@@ -21,12 +21,12 @@ use super::target::{NodeClient, Target};
 use super::time::nanos;
 use super::watches::Watchers;
 use crate::failure_detection::FailureDetectorStats;
-use crate::history::DataModel;
+use crate::history::{ConsistencyLevel, DataModel};
 use crate::invariants::{Invariant, InvariantViolation, missed_by_quorums};
 use crate::registers::LinearizabilityResult;
 use crate::sessions::SessionResults;
 use crate::summary::QueuePeak;
-use crate::workload::Workload;
+use crate::workload::{SessionRouting, Workload};
 
 /// A cluster in this process, whose sessions send their requests through clients of type `C`.
 #[derive(Debug)]
@@ -117,8 +117,7 @@ impl<C: Target> Deployment for InProcessDeployment<C> {
         violations.extend(ring_violations(&cluster).chain(node_violations(&cluster)));
         violations.extend(operational_violations(&mut cluster));
 
-        let quorum = usize::from(cluster.plan().shape.n().get() / 2 + 1);
-        let intact_until_ns = quorums_intact_until(run.scenario, quorum)
+        let intact_until_ns = quorums_intact_until(run.scenario, cluster.plan(), run.workload)
             .map_or(u64::MAX, |at| nanos(run.start - run.zero + at));
         if run.workload.primaries && compact_history.model() == DataModel::Siblings {
             violations.extend(missed_by_quorums(compact_history, intact_until_ns));
@@ -146,7 +145,10 @@ pub(super) async fn begin_traced_history(
     workload: &Workload,
     recorder: &Recorder,
 ) -> (Vec<NodeClient<Client>>, Instant) {
-    let mut node_clients = session_clients(cluster.clients(), workload.sessions_at).await;
+    // With regions, the nearest nodes of a session are those of its region, so no node is left out.
+    let routing =
+        if cluster.plan().regions.is_empty() { workload.sessions_at } else { SessionRouting::Pinned };
+    let mut node_clients = session_clients(cluster.clients(), routing).await;
     for node_client in &mut node_clients {
         node_client.client = node_client.client.primaries(workload.primaries);
     }
@@ -198,13 +200,19 @@ fn ring_violations(cluster: &Cluster) -> impl Iterator<Item = InvariantViolation
 /// Returns the first time at which a quorum of some key's replicas may have been lost. Each lost disk counts,
 /// and so does each removal, except for a removal that the cluster would reject. A data loss that the node
 /// itself cannot detect ends the period at once.
-fn quorums_intact_until(scenario: &Scenario, quorum: usize) -> Option<Duration> {
+fn quorums_intact_until(scenario: &Scenario, plan: &ClusterPlan, workload: &Workload) -> Option<Duration> {
+    let n = usize::from(plan.shape.n().get());
+    let mut levels = workload.levels.iter().map(|(level, _)| *level).chain(workload.write_level);
+    let fewest_in_region =
+        plan.regions.iter().map(|region| region.nodes.len().min(n / plan.regions.len())).min();
+    let quorum =
+        fewest_in_region.filter(|_| levels.any(ConsistencyLevel::is_zone_aware)).unwrap_or(n) / 2 + 1;
     let mut lost = 0;
     let mut removed = 0;
     let too_many = scenario.steps().iter().find(|step| {
         match step.action() {
             ScenarioAction::Crash { lose_disk: true, .. } => lost += 1,
-            ScenarioAction::Ring(change) => removed = (removed + change.remove.len()).min(quorum - 1),
+            ScenarioAction::Ring(change) => removed = (removed + change.remove.len()).min(n / 2),
             ScenarioAction::Disk { fault: DiskFault::Rollback, .. } => return true,
             ScenarioAction::Disk { fault: DiskFault::PowerLoss, .. } if is_buffered(scenario) => return true,
             _ => {}

@@ -16,7 +16,7 @@ use tokio::time::Instant;
 use super::live_stats::{LevelStats, LiveStats};
 use super::tracing::TraceResolver;
 use crate::compact::CompactHistory;
-use crate::history::{History, HistoryHeader, HistoryWriter, Operation, ScenarioEvent};
+use crate::history::{History, HistoryHeader, HistoryWriter, Operation, Region, ScenarioEvent};
 use crate::sessions::SessionCounters;
 
 /// Where an experiment's history is stored.
@@ -153,6 +153,11 @@ impl Recorder {
             session_counts: SessionCounters::default(),
         };
         Ok(Self(Arc::new(Mutex::new(recording))))
+    }
+
+    /// Returns the regions in the history's header.
+    pub(super) fn regions(&self) -> Vec<Region> {
+        self.0.lock().history.header.regions.clone()
     }
 
     /// Attaches trace data from `resolver` to each operation from now on.

@@ -89,6 +89,9 @@ pub struct ExperimentResults {
     pub failure_detector: FailureDetectorStats,
     /// The packet statistics of each link.
     pub links: Vec<LinkReport>,
+    /// The bytes of UDP payload that nodes sent to each other while the workload ran, indexed by the sender's
+    /// region and then by the receiver's region. Empty without regions.
+    pub region_bytes: Vec<Vec<u64>>,
     /// For a simulated run, the hash of every packet's time, endpoints and bytes.
     pub trace: Option<String>,
     /// The effect of the session guarantees, if the workload used any.

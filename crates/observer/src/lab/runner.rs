@@ -17,6 +17,7 @@ use super::error::ExperimentError;
 use super::events::FaultTimeline;
 use super::placement::owners;
 use super::recorder::{HistoryStorage, Recorder};
+use super::regions::bytes_between;
 use super::results::{ExperimentProgress, ExperimentResults};
 use super::target::{NodeClient, Target};
 use super::time::nanos;
@@ -75,9 +76,10 @@ impl Runner<'_> {
         let is_load_done = Cell::new(false);
         let playing = play_and_record(&scenario, &table, deployment.supervisor(), &timeline, &config);
         let driving = async {
+            let links_before = table.stats();
             let pacing = drive(plan, &clients, loaded, config.clone()).await;
             is_load_done.set(true);
-            pacing
+            (pacing, bytes_between(&recorder.regions(), &links_before, &table.stats()))
         };
         let converging = async {
             sleep_until(start + writes_until).await;
@@ -94,7 +96,7 @@ impl Runner<'_> {
             on_progress(progress(&config, &timeline.borrow(), inspector.as_ref(), sampler.as_ref()));
         });
         let running = Box::pin(async { tokio::join!(playing, driving, converging) });
-        let (played, pacing, converged) = tokio::select! {
+        let (played, (pacing, region_bytes), converged) = tokio::select! {
             biased;
             results = running => results,
             never = reporting => never,
@@ -120,6 +122,7 @@ impl Runner<'_> {
             compact_history,
             faults: FaultTimeline::new(&scenario).periods(start - zero),
             divergence,
+            region_bytes,
             convergence: Convergence::new(
                 placements.len() as u64,
                 converged.keys.into_iter().map(after_writes),

@@ -5,6 +5,7 @@ mod delays;
 mod disk_faults;
 mod doubles;
 mod explained;
+mod regions;
 mod routing;
 mod sessions;
 mod staleness;
@@ -95,6 +96,7 @@ fn run(scenario: &str, repairs: bool) -> ExperimentResults {
         read_repair: repairs,
         hinted_handoff: repairs,
         kind: BucketKind::Siblings,
+        regions: Vec::new(),
     };
     run_on(cluster, scenario)
 }
@@ -187,6 +189,7 @@ fn divergence_is_seen_for_as_long_as_it_lasts() {
         read_repair: false,
         hinted_handoff: false,
         kind: BucketKind::Siblings,
+        regions: Vec::new(),
     };
     let ExperimentResults { divergence, exchanges, activity, violations, .. } = run_on(cluster, SPLIT_IN_TWO);
     assert_eq!(violations, []);
@@ -255,6 +258,7 @@ fn lost_disk_shows_as_divergence_immediately() {
             read_repair: false,
             hinted_handoff: false,
             kind: BucketKind::Siblings,
+            regions: Vec::new(),
         };
         let ExperimentResults { divergence, .. } = run_on(plan, scenario);
         divergence.samples.iter().find(|it| it.at_ms > 4_500.0).map_or(0, |it| it.differing)
@@ -289,6 +293,7 @@ fn probes_read_from_another_node_after_the_planned_delay() {
         read_repair: false,
         hinted_handoff: false,
         kind: BucketKind::Siblings,
+        regions: Vec::new(),
     };
     let scenario = "name = 'calm'\nduration = '6s'\n[links]\nlatency = '4ms'";
     let scenario = Scenario::parse(scenario).unwrap();
@@ -323,6 +328,7 @@ fn run_without_faults(workload: Workload) -> ExperimentResults {
         read_repair: true,
         hinted_handoff: true,
         kind: BucketKind::Siblings,
+        regions: Vec::new(),
     };
     let scenario = "name = 'calm'\nduration = '5s'\n[links]\nlatency = '4ms'";
     let scenario = Scenario::parse(scenario).unwrap();
@@ -421,6 +427,7 @@ fn run_with_restart_at(time: Duration) -> History {
         read_repair: false,
         hinted_handoff: true,
         kind: BucketKind::Siblings,
+        regions: Vec::new(),
     };
     let configuration = serde_json::Value::Null;
     let scenario = Scenario::parse(&scenario).unwrap();
@@ -568,14 +575,14 @@ fn drop_a_sibling(history: &History) {
 #[test]
 fn keys_are_grouped_by_preference_list() {
     let keys: Vec<String> = (0..=255).map(|key| key.to_string()).collect();
-    let lists = ClusterShape::Preset(Preset::FourNode, Preset::FourNode.n()).by_preference_list(&keys);
+    let lists = ClusterShape::Preset(Preset::FourNode, Preset::FourNode.n()).by_preference_list(&keys, &[]);
     assert_eq!(lists.iter().map(Vec::len).collect::<Vec<_>>(), [64; 4]);
     assert!(
         lists
             .iter()
             .any(|list| list.first().is_some_and(|it| it == "64") && list.contains(&"127".to_owned()))
     );
-    let lists = ClusterShape::Nodes(5).by_preference_list(&keys);
+    let lists = ClusterShape::Nodes(5).by_preference_list(&keys, &[]);
     assert_eq!(lists.iter().map(Vec::len).sum::<usize>(), 256);
     assert!(lists.len() > 5, "five members share the keys in many ways");
 }

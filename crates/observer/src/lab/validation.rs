@@ -101,6 +101,7 @@ impl ModelValidation {
             read_repair: false,
             hinted_handoff: false,
             kind: BucketKind::Siblings,
+            regions: Vec::new(),
         };
         let cluster = Cluster::start(plan, Testbed::simulated(table.clone()), self.seed).await?;
         let roles = NodeRoles::assign(&cluster).await.map_err(ExperimentError::Ring)?;

@@ -184,8 +184,11 @@ impl Listing {
                 .then(|| violation(Invariant::ListingComplete, key, what));
         }
         let is_visible = |put: &&Operation| {
-            let is_at_quorum =
-                kind.has_registers() || matches!(put.level, ConsistencyLevel::Quorum | ConsistencyLevel::All);
+            let is_at_quorum = kind.has_registers()
+                || matches!(
+                    put.level,
+                    ConsistencyLevel::Quorum | ConsistencyLevel::EachQuorum | ConsistencyLevel::All
+                );
             // With last-writer-wins, a delete from a clock that is ahead can win over a later put.
             let is_earlier = |delete: &Operation| {
                 !kind.uses_timestamps() && delete.is_acknowledged_write() && delete.done < Some(put.sent)

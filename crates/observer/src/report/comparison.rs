@@ -4,11 +4,13 @@ use serde_json::json;
 
 use super::chart::{categories, chart, linear, merged, percentage};
 use super::page::{escape, figure, page, section, table, typeset};
+use super::regions::regions_section;
 use super::timeline::Timeline;
 use super::{Series, distributions, over_time};
 use crate::compare::{
     ComparedMetric, ComparedRun, Comparison, ComparisonGroup, DifferenceVerdict, display_setting,
 };
+use crate::regions::RegionTable;
 
 /// Renders a comparison as a self-contained HTML page. `title` is plain text.
 #[must_use]
@@ -39,7 +41,9 @@ fn group_sections(group: &ComparisonGroup) -> String {
         ("Settings that differ", settings(group)),
     ];
     let suffix = group.treatment.as_ref().map(|name| format!(": {name}")).unwrap_or_default();
+    let by_region = RegionTable::clients(group.runs.iter().map(|run| (run.label.as_str(), &run.summary)));
     sections.map(|(title, body)| section(&format!("{title}{suffix}"), &body)).concat()
+        + &regions_section(&format!("Regions{suffix}"), by_region)
 }
 
 /// Returns the run's series, named after the run. A run that mixes consistency levels has one per level.

@@ -81,7 +81,10 @@ impl<'a> Document<'a> {
     pub(super) fn get(&self, path: &str) -> Option<&SpannedValue<'a>> {
         let mut segments = path.split('.');
         let first = self.root.get(segments.next()?)?;
-        segments.try_fold(first, |value, segment| value.get_ref().get(segment))
+        segments.try_fold(first, |value, segment| match value.get_ref() {
+            DeValue::Array(list) => list.get(segment.parse::<usize>().ok()?),
+            table => table.get(segment),
+        })
     }
 
     /// Moves a value out of the document.

@@ -2,6 +2,7 @@
 
 use chinwag_fuzz_net::ScenarioProblem;
 
+use super::RegionProblem;
 use crate::workload::{WorkloadError, WorkloadKeysError};
 
 /// A mistake in an experiment file or in an override, and its location. Nothing was run.
@@ -33,6 +34,9 @@ pub enum SpecProblem {
     /// The faults are invalid.
     #[error(transparent)]
     Scenario(ScenarioProblem),
+    /// The regions are invalid.
+    #[error(transparent)]
+    Regions(RegionProblem),
     /// The workload is invalid.
     #[error(transparent)]
     Workload(WorkloadError),

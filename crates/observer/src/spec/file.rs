@@ -5,13 +5,16 @@ use std::path::{Path, PathBuf};
 use super::ExperimentSpec;
 use super::document::{ALTERNATIVES, Document, Override};
 use super::error::{SpecError, SpecProblem};
+use super::regions::check_regions;
 use super::schema::{SETTING_TABLES, table_of, top_level_keys};
 
 /// The duration of an experiment whose file sets none.
 const DEFAULT_DURATION: &str = "20s";
 
 /// The settings that an experiment cannot apply to another store, or to a cluster that is already running.
-const IN_PROCESS_ONLY: [&str; 6] = [
+const IN_PROCESS_ONLY: [&str; 8] = [
+    "topology.regions",
+    "topology.rtt_ms",
     "replication.n",
     "replication.kind",
     "replication.read_repair",
@@ -87,6 +90,7 @@ impl ExperimentFile {
     ) -> Result<ExperimentSpec, SpecError> {
         let document = self.complete(document, overrides)?;
         let spec = read(&document)?;
+        check_regions(&document, &spec)?;
         spec.replication
             .check_replicas(spec.shape().names().len())
             .map_err(|invalid| document.locate(invalid))?;
@@ -162,8 +166,10 @@ fn read(document: &Document<'_>) -> Result<ExperimentSpec, SpecError> {
 /// Checks that the faults and the workload fit the cluster.
 fn check(document: &Document<'_>, spec: &ExperimentSpec) -> Result<(), SpecError> {
     let names = spec.shape().names();
-    let names = names.iter().map(|name| name.as_str());
+    let names =
+        names.iter().map(|name| name.as_str()).chain(spec.topology.regions.iter().map(|it| it.name.as_str()));
     spec.scenario.check_nodes(names).map_err(|error| document.scenario_error(error))?;
+    spec.scenario_on_nodes().map_err(|error| document.scenario_error(error))?;
     let treatments = spec.replication.treatments(spec.kind());
     if let Some(treatment) = first_duplicate(&treatments) {
         return Err(document.error("replication.levels", SpecProblem::Duplicate(treatment.to_string())));

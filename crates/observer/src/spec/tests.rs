@@ -171,7 +171,7 @@ fn patterns_place_keys_on_different_preference_lists_or_on_one() {
     for (pattern, lists) in [("different_lists", 5), ("same_list", 1)] {
         let spec = resolve("members = 20\nworkload.records = 5", &[flag("pattern", pattern)]).unwrap();
         let keys = spec.experiment(1).unwrap().keys;
-        assert_eq!((keys.len(), spec.shape().by_preference_list(&keys).len()), (5, lists));
+        assert_eq!((keys.len(), spec.shape().by_preference_list(&keys, &[]).len()), (5, lists));
     }
 }
 

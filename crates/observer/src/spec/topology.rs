@@ -5,6 +5,7 @@ use chinwag_node::membership::{Preset, ReplicationFactor};
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
+use super::RegionSpec;
 use super::values::some_integer;
 use crate::lab::ClusterShape;
 
@@ -19,12 +20,21 @@ pub struct TopologySpec {
     #[serde(deserialize_with = "some_integer::<_, _, 1, 200>")]
     #[schemars(range(min = 1, max = 200))]
     pub nodes: Option<u16>,
+    /// Regions, in place of `nodes`. Each takes the next nodes from node0 on, and is their zone. Default: none.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub regions: Vec<RegionSpec>,
+    /// Round-trip times between the regions in milliseconds, above 0 and at most 1000.
+    ///
+    /// The matrix is symmetric, and has one row for each region. The diagonal applies within a region.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub rtt_ms: Vec<Vec<f64>>,
 }
 
 impl TopologySpec {
     /// Returns the cluster on which `scenario` runs with the replication factor `n`.
     pub(super) fn shape(&self, n: ReplicationFactor, scenario: &Scenario) -> ClusterShape {
-        let nodes = match self.nodes {
+        let in_regions = self.regions.iter().map(|region| region.nodes).reduce(u16::saturating_add);
+        let nodes = match in_regions.or(self.nodes) {
             Some(nodes) => nodes,
             None if usize::from(n.get()) > Preset::FourNode.members().len() => n.get().into(),
             None => return ClusterShape::Preset(Preset::FourNode, n),

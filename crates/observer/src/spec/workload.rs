@@ -12,6 +12,7 @@ use super::values::{
     integer, number_in, parsed_list, parsed_list_schema, parsed_schema, some_displayed, some_fraction,
     some_parsed,
 };
+use crate::history::Region;
 use crate::lab::ClusterShape;
 use crate::workload::{
     ArrivalProcess, KeyDistribution, SessionRouting, ValueSize, Workload, WorkloadError, WorkloadKeys,
@@ -220,10 +221,11 @@ impl WorkloadSpec {
     pub(super) fn build(
         &self,
         shape: ClusterShape,
+        regions: &[Region],
         seed: u64,
     ) -> Result<(Vec<String>, Workload), InvalidSetting> {
         self.check(shape)?;
-        let keys = self.initial_keys(shape)?;
+        let keys = self.initial_keys(shape, regions)?;
         let common = Workload {
             sessions: self.sessions,
             rate: self.rate,
@@ -237,7 +239,7 @@ impl WorkloadSpec {
             value_bytes: self.value_bytes.unwrap_or_default(),
             ramp: self.ramp,
             warm_up: self.warm_up,
-            ..Workload::new(self.key_chooser(&keys, shape, seed)?, seed)
+            ..Workload::new(self.key_chooser(&keys, shape, regions, seed)?, seed)
         };
         let mut workload = match self.mix {
             OperationMix::Mixed => common,
@@ -288,9 +290,9 @@ impl WorkloadSpec {
         Ok(())
     }
 
-    fn initial_keys(&self, shape: ClusterShape) -> Result<Vec<String>, InvalidSetting> {
+    fn initial_keys(&self, shape: ClusterShape, regions: &[Region]) -> Result<Vec<String>, InvalidSetting> {
         let records = usize::from(self.records);
-        let candidates = || shape.by_preference_list(&key_names(shape, CANDIDATE_KEYS));
+        let candidates = || shape.by_preference_list(&key_names(shape, CANDIDATE_KEYS), regions);
         let mut keys = match self.pattern {
             None | Some(KeyPattern::Distributed | KeyPattern::Clustered) => key_names(shape, self.records),
             Some(KeyPattern::SameList) => candidates().into_iter().max_by_key(Vec::len).unwrap_or_default(),
@@ -313,6 +315,7 @@ impl WorkloadSpec {
         &self,
         keys: &[String],
         shape: ClusterShape,
+        regions: &[Region],
         seed: u64,
     ) -> Result<WorkloadKeys, InvalidSetting> {
         let distribution = match self.key_choice() {
@@ -332,10 +335,10 @@ impl WorkloadSpec {
                 WorkloadKeys::distributed(vec![keys.to_vec()], distribution)
             }
             Some(KeyPattern::Distributed) => {
-                WorkloadKeys::distributed(shape.by_preference_list(keys), distribution)
+                WorkloadKeys::distributed(shape.by_preference_list(keys, regions), distribution)
             }
             Some(KeyPattern::Clustered) => {
-                WorkloadKeys::clustered(shape.by_preference_list(keys), &self.lists, distribution)
+                WorkloadKeys::clustered(shape.by_preference_list(keys, regions), &self.lists, distribution)
             }
         };
         chooser.map_err(|error| SpecProblem::Keys(error).at("workload.lists"))

@@ -50,6 +50,7 @@ pub(crate) fn small_summary() -> RunSummary {
         ..History::default()
     };
     let details = RunDetails {
+        region_bytes: Vec::new(),
         treatment: String::new(),
         faults: Vec::new(),
         linearizability: None,

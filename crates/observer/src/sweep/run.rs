@@ -108,7 +108,7 @@ impl SweepPoint {
     /// Returns the workload's keys, on as many preference lists as the pattern requires.
     fn keys(&self) -> Vec<String> {
         let names: Vec<String> = (0..CANDIDATE_KEYS).map(|number| format!("key{number}")).collect();
-        let lists = self.shape().by_preference_list(&names);
+        let lists = self.shape().by_preference_list(&names, &[]);
         match self.pattern {
             KeyPattern::Clustered => {
                 let fullest = lists.into_iter().max_by_key(Vec::len).unwrap_or_default();

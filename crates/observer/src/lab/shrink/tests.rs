@@ -128,6 +128,7 @@ fn busy() -> Experiment {
             read_repair: true,
             hinted_handoff: true,
             kind: BucketKind::Siblings,
+            regions: Vec::new(),
         },
         scenario: Scenario::parse(BUSY).unwrap(),
         workload: Workload {

@@ -27,6 +27,7 @@ fn quiet(read_repair: bool) -> Vec<Operation> {
         read_repair,
         hinted_handoff: true,
         kind: BucketKind::Siblings,
+        regions: Vec::new(),
     };
     run_on(cluster, QUIET).history.operations
 }

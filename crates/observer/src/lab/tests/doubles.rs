@@ -52,6 +52,7 @@ fn experiment(nodes: u16, scenario: &str) -> Experiment {
             read_repair: true,
             hinted_handoff: true,
             kind: BucketKind::Siblings,
+            regions: Vec::new(),
         },
         scenario: Scenario::parse(scenario).unwrap(),
         workload: Workload {

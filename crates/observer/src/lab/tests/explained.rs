@@ -21,6 +21,7 @@ fn simulate(step: &str) -> History {
         read_repair: true,
         hinted_handoff: true,
         kind: BucketKind::Siblings,
+        regions: Vec::new(),
     };
     let results = run_on(cluster, &scenario);
     assert_eq!(results.violations, []);

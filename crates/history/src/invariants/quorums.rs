@@ -1,0 +1,127 @@
+//! The quorum intersection invariant: a read sees every acknowledged write whose quorum overlaps its own.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use super::{Invariant, InvariantViolation};
+use crate::compact::CompactHistory;
+use crate::history::ConsistencyLevel::{All, EachQuorum, LocalQuorum, Quorum};
+use crate::history::OperationKind;
+use crate::metrics::{StalenessChecker, VisibilityEvidence, WriteOrder, for_each_missed_set};
+
+/// Finds reads that missed a write that was acknowledged before the read was sent, although their quorums
+/// must overlap. Two operations overlap if both reach
+///
+/// - a majority of all replicas: `quorum`, `each_quorum` and `all`; or
+/// - a majority of the replicas in one region: `local_quorum` in that region, `each_quorum` and `all`.
+///
+/// Applies to runs with siblings and without fallbacks. Reads that ended after `until_ns`, in nanoseconds,
+/// are not checked.
+#[must_use]
+pub fn missed_by_quorums(history: &CompactHistory, until_ns: u64) -> Vec<InvariantViolation> {
+    let mut violations = Vec::new();
+    for (number, (key, operations)) in history.by_key().enumerate() {
+        let order = WriteOrder::new(operations.iter().collect(), VisibilityEvidence::ReturnedOrCovered);
+        let level = |index: usize| operations[index].level;
+        let mut missed =
+            missed_among(&order, until_ns, |index| matches!(level(index), Quorum | EachQuorum | All));
+        let region_of = history.regions_of_operations(number);
+        let local = (0..operations.len()).filter(|&index| level(index) == LocalQuorum);
+        for region in local.map(|index| region_of[index]).collect::<BTreeSet<_>>() {
+            missed.extend(missed_among(&order, until_ns, |index| {
+                matches!(level(index), EachQuorum | All)
+                    || (level(index) == LocalQuorum && region_of[index] == region)
+            }));
+        }
+        violations.extend(missed.into_iter().map(|(read, write)| InvariantViolation {
+            invariant: Invariant::QuorumsOverlap,
+            key: key.to_owned(),
+            operations: vec![write, read],
+            what:
+                "a strict quorum read missed a write that an overlapping quorum had acknowledged".to_owned(),
+        }));
+    }
+    violations
+}
+
+/// Checks the operations of one key whose indexes `is_included` accepts. Maps the id of each read that missed
+/// a write to the id of one such write.
+fn missed_among(
+    order: &WriteOrder<'_>,
+    until_ns: u64,
+    is_included: impl Fn(usize) -> bool,
+) -> BTreeMap<u64, u64> {
+    let operations = order.operations();
+    let StalenessChecker { mut reads, mut acknowledged, .. } = StalenessChecker::new(order);
+    acknowledged.retain(|&(_, write)| is_included(order.operation_index(write)));
+    reads.retain(|&read| is_included(read) && operations[read].done <= Some(until_ns));
+    let reads = reads.into_iter().map(|read| (operations[read].sent, read));
+    let mut missed = BTreeMap::new();
+    for_each_missed_set(order, reads, &acknowledged, |read, missing, _| {
+        let read = operations[read];
+        // After a tombstone is purged, reads show no trace of the delete or of the versions that it deleted.
+        let is_deleted = |write| {
+            order.writes().any(|(index, delete)| {
+                delete.kind == OperationKind::Delete
+                    && Some(delete.sent) < read.done
+                    && order.visible_to_write(index).contains(write)
+            })
+        };
+        let is_resurrected = |write| {
+            let values = read.returned.iter().filter(|it| it.value.is_some());
+            values
+                .filter_map(|version| order.writer_of(version))
+                .any(|returned| order.visible_to_write(write).contains(returned))
+        };
+        let write = missing.iter().find(|&&write| !is_deleted(write) || is_resurrected(write));
+        missed.extend(write.map(|&write| (read.id, order.write(write).id)));
+    });
+    missed
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::history::ConsistencyLevel::LocalOne;
+    use crate::history::{History, Operation, OperationOutcome, Region};
+
+    #[test]
+    fn only_overlapping_quorums_must_see_each_other() {
+        // The write's level, the read's level, and whether they overlap within a region and across regions.
+        let cases = [
+            (Quorum, Quorum, [true, true]),
+            (EachQuorum, Quorum, [true, true]),
+            (EachQuorum, LocalQuorum, [true, true]),
+            (LocalQuorum, EachQuorum, [true, true]),
+            (LocalQuorum, LocalQuorum, [true, false]),
+            (Quorum, LocalQuorum, [false, false]),
+            (LocalQuorum, Quorum, [false, false]),
+            (EachQuorum, LocalOne, [false, false]),
+        ];
+        let regions = ["a", "b"].map(|name| Region {
+            name: name.to_owned(),
+            nodes: vec![format!("{name}0"), format!("{name}1")],
+            client_share: 1.0,
+            rtt_ms: vec![1.0; 2],
+        });
+        for (write_level, read_level, expected) in cases {
+            let is_violation = |reader| {
+                let write = Operation {
+                    done: Some(1),
+                    value: Some("v".to_owned()),
+                    outcome: OperationOutcome::Ok,
+                    ..Operation::new(0, 0, "a0", OperationKind::Put, write_level, "k")
+                };
+                let read = Operation {
+                    sent: 2,
+                    done: Some(3),
+                    outcome: OperationOutcome::NotFound,
+                    ..Operation::new(1, 1, reader, OperationKind::Get, read_level, "k")
+                };
+                let mut history = History { operations: vec![write, read], ..History::default() };
+                history.header.regions = regions.to_vec();
+                !missed_by_quorums(&CompactHistory::from_history(&history), u64::MAX).is_empty()
+            };
+            assert_eq!(["a1", "b0"].map(is_violation), expected, "{write_level}, {read_level}");
+        }
+    }
+}

@@ -1,0 +1,200 @@
+//! The regions of the `[topology]` table, and their validation.
+
+use chinwag_fuzz_net::{Scenario, ScenarioError};
+use chinwag_node::membership::Name;
+use schemars::JsonSchema;
+use serde::{Deserialize, Deserializer, Serialize};
+
+use super::document::Document;
+use super::values::{integer, number_in};
+use super::{ExperimentSpec, SpecError, SpecProblem, TopologySpec};
+use crate::history::Region;
+
+/// The maximum number of nodes in all regions together.
+const NODES_MAX: usize = 200;
+/// The longest round-trip time, in milliseconds. Requests time out after one second.
+const RTT_MAX_MS: f64 = 1000.0;
+
+/// A site with nodes and clients, such as a data center.
+#[derive(Debug, Clone, PartialEq, Serialize, Deserialize, JsonSchema)]
+#[serde(deny_unknown_fields)]
+pub struct RegionSpec {
+    /// Name of the region, and the zone of its nodes: letters, digits, `.`, `_` and `-`.
+    pub name: String,
+    /// Number of nodes in the region, at least 1.
+    #[serde(deserialize_with = "integer::<_, _, 1, 200>")]
+    #[schemars(range(min = 1, max = 200))]
+    pub nodes: u16,
+    /// The region's share of the clients, relative to the other regions' shares; 0 for no clients. Default: 1.
+    #[serde(default = "default_share", deserialize_with = "share")]
+    #[schemars(range(min = 0, max = 1_000_000))]
+    pub client_share: f64,
+}
+
+const fn default_share() -> f64 {
+    1.0
+}
+
+fn share<'de, D: Deserializer<'de>>(deserializer: D) -> Result<f64, D::Error> {
+    number_in(deserializer, 0.0, 1e6)
+}
+
+/// The kinds of mistake in an experiment's regions.
+#[derive(Debug, Clone, PartialEq, thiserror::Error)]
+pub enum RegionProblem {
+    /// This name is malformed, reserved or already in use.
+    #[error(
+        "{0:?} cannot name this region; use a short name of letters, digits, `.`, `_` and `-` that is not \"all\" or the name of a node or another region"
+    )]
+    Name(String),
+    /// The regions have this many nodes, which is too many.
+    #[error("the regions have {0} nodes in total; use at most {NODES_MAX}")]
+    TooManyNodes(usize),
+    /// All client shares are 0.
+    #[error("no region has clients; give at least one region a `client_share` above 0")]
+    NoClients,
+    /// The matrix does not have a row and a column for each of this many regions.
+    #[error("`rtt_ms` needs one row and one column for each of the {0} regions")]
+    MatrixShape(usize),
+    /// This round-trip time, in milliseconds, is out of range.
+    #[error("a round-trip time must be above 0 and at most {RTT_MAX_MS} ms, not {0}")]
+    RoundTrip(f64),
+    /// The matrix has two different round-trip times for one pair of regions.
+    #[error("the round-trip time between {} and {} is both {} and {} ms; make `rtt_ms` symmetric", regions[0], regions[1], rtt_ms[0], rtt_ms[1])]
+    Asymmetric {
+        /// The names of the two regions.
+        regions: [String; 2],
+        /// The two times, in milliseconds.
+        rtt_ms: [f64; 2],
+    },
+}
+
+impl ExperimentSpec {
+    /// Returns the regions, which take consecutive nodes of the cluster.
+    pub(super) fn regions(&self) -> Vec<Region> {
+        let mut names = self.shape().names().into_iter().map(|name| name.to_string());
+        let regions = self.topology.regions.iter().zip(&self.topology.rtt_ms);
+        regions
+            .map(|(region, rtt_ms)| Region {
+                name: region.name.clone(),
+                nodes: names.by_ref().take(region.nodes.into()).collect(),
+                client_share: region.client_share,
+                rtt_ms: rtt_ms.clone(),
+            })
+            .collect()
+    }
+
+    /// Returns the scenario with each region's name replaced by the names of its nodes.
+    pub(super) fn scenario_on_nodes(&self) -> Result<Scenario, ScenarioError> {
+        let regions = self.regions();
+        self.scenario
+            .expand_regions(&regions.iter().map(|it| (it.name.as_str(), it.nodes.as_slice())).collect())
+    }
+}
+
+/// Checks the regions and the matrix of round-trip times.
+pub(super) fn check_regions(document: &Document<'_>, spec: &ExperimentSpec) -> Result<(), SpecError> {
+    let TopologySpec { nodes, regions, rtt_ms } = &spec.topology;
+    let error = |path: &str, problem| Err(document.error(&format!("topology.{path}"), problem));
+    let invalid = |path: &str, problem| error(path, SpecProblem::Regions(problem));
+    match (regions.is_empty(), rtt_ms.is_empty()) {
+        (true, true) => return Ok(()),
+        (true, false) => return error("rtt_ms", SpecProblem::Requires("`regions`")),
+        (false, true) => {
+            return error("regions", SpecProblem::Requires("`rtt_ms`, a matrix of round-trip times"));
+        }
+        (false, false) => {}
+    }
+    if nodes.is_some() {
+        return error(
+            "nodes",
+            SpecProblem::Exclusive("topology.nodes".to_owned(), "topology.regions".to_owned()),
+        );
+    }
+    let total = regions.iter().map(|region| usize::from(region.nodes)).sum();
+    if total > NODES_MAX {
+        return invalid("regions", RegionProblem::TooManyNodes(total));
+    }
+    if regions.iter().all(|region| region.client_share == 0.0) {
+        return invalid("regions", RegionProblem::NoClients);
+    }
+    if rtt_ms.len() != regions.len() {
+        return invalid("rtt_ms", RegionProblem::MatrixShape(regions.len()));
+    }
+    let mut taken = spec.shape().names();
+    for (from, (region, row)) in regions.iter().zip(rtt_ms).enumerate() {
+        match Name::new(&region.name) {
+            Ok(name) if region.name != "all" && !taken.contains(&name) => taken.push(name),
+            _ => return invalid(&format!("regions.{from}.name"), RegionProblem::Name(region.name.clone())),
+        }
+        let path = format!("rtt_ms.{from}");
+        if row.len() != regions.len() {
+            return invalid(&path, RegionProblem::MatrixShape(regions.len()));
+        }
+        if let Some(&rtt) = row.iter().find(|&&rtt| !(rtt > 0.0 && rtt <= RTT_MAX_MS)) {
+            return invalid(&path, RegionProblem::RoundTrip(rtt));
+        }
+        if let Some(to) = (0..from).find(|&to| row[to].total_cmp(&rtt_ms[to][from]).is_ne()) {
+            let regions = [to, from].map(|index| regions[index].name.clone());
+            return invalid(
+                &path,
+                RegionProblem::Asymmetric { regions, rtt_ms: [rtt_ms[to][from], row[to]] },
+            );
+        }
+    }
+    Ok(())
+}
+
+#[cfg(test)]
+mod tests {
+    use chinwag_fuzz_net::{NodeSelector, ScenarioAction};
+
+    use super::*;
+    use crate::spec::ExperimentFile;
+
+    const VALID: &str = "step = [{ at = '1s', block = { from = 'b', to = ['a', 'node3'] } }]
+        [topology]
+        regions = [{ name = 'a', nodes = 1, client_share = 0 },
+                   { name = 'b', nodes = 4 }]
+        rtt_ms = [[1, 50],
+                  [50, 0.5]]";
+
+    fn resolve(text: &str) -> Result<ExperimentSpec, SpecError> {
+        ExperimentFile::parse("x.toml", text)?.resolve(&[])
+    }
+
+    #[test]
+    fn regions_take_consecutive_nodes_and_stand_for_them_in_steps() {
+        let spec = resolve(VALID).unwrap();
+        assert_eq!(resolve(&spec.to_toml()).unwrap().topology, spec.topology);
+        let experiment = spec.experiment(1).unwrap();
+        let from = NodeSelector::nodes(["node1", "node2", "node3", "node4"]);
+        let to = NodeSelector::nodes(["node0", "node3"]);
+        assert_eq!(experiment.scenario.steps()[0].action(), &ScenarioAction::Block { from, to });
+    }
+
+    #[test]
+    fn mistakes_are_reported_with_their_line() {
+        let block = "block = { from = 'b', to = ['a', 'node3'] }";
+        for (valid, invalid, line, message) in [
+            ("from = 'b'", "from = 'c'", 1, "a, b, node0"),
+            (block, "crash = 'b'", 1, "name one of node1, node2"),
+            (block, "partition = [['b'], ['node1']]", 1, "named twice"),
+            ("[topology]", "[topology]\nnodes = 5", 3, "cannot be combined"),
+            ("name = 'b'", "name = 'a'", 4, "cannot name this region"),
+            ("name = 'b'", "name = 'node0'", 4, "cannot name this region"),
+            ("name = 'b'", "name = 'b c'", 4, "cannot name this region"),
+            ("nodes = 4", "nodes = 0", 4, "1 to 200"),
+            ("nodes = 4", "nodes = 200", 3, "201 nodes"),
+            ("nodes = 4", "nodes = 4, client_share = 0", 3, "no region has clients"),
+            ("[1, 50],", "", 5, "each of the 2 regions"),
+            ("[50, 0.5]", "[50]", 6, "each of the 2 regions"),
+            ("0.5", "nan", 6, "above 0"),
+            ("[50,", "[60,", 6, "between a and b is both 50 and 60 ms"),
+        ] {
+            let error = resolve(&VALID.replace(valid, invalid)).unwrap_err();
+            assert_eq!(error.location, format!("x.toml, line {line}"), "{error}");
+            assert!(error.to_string().contains(message), "{error}");
+        }
+    }
+}
