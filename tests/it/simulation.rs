@@ -137,3 +137,24 @@ fn same_seed_gives_the_same_run_in_two_processes() {
         assert!(!one.1.is_empty());
     }
 }
+
+#[test]
+fn trace_is_replayed_without_an_experiment_file() {
+    let directory = tempfile::tempdir().unwrap();
+    let replay = |rows: &str| {
+        std::fs::write(directory.path().join("t.csv"), rows).unwrap();
+        let flags = ["observe", "--trace", "t.csv", "--kind", "lww", "--levels", "one", "--json"];
+        chinwag().current_dir(&directory).args(flags).output().unwrap()
+    };
+    let output = replay("0,a,put,cart,100\n1,b,scan,cart,\n");
+    assert!(
+        String::from_utf8_lossy(&output.stderr).contains("t.csv, line 2: unknown operation"),
+        "{output:?}"
+    );
+
+    // The trace outlasts the default duration.
+    let output = replay("0,a,put,cart,100\n21,b,get,cart,\n");
+    assert!(output.status.success(), "{output:?}");
+    let summary: serde_json::Value = serde_json::from_slice(&output.stdout).unwrap();
+    assert!(summary["operations"] == 2 && summary["stale"]["n"] == 1, "{summary}");
+}

@@ -141,7 +141,8 @@ impl fmt::Display for EarlyWriteStop {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(
             f,
-            "writes stopped at the last heal ({}); {} of the reads came later, which lowers the stale rate",
+            "writes stopped at the last heal ({}); {} of the reads came later, which lowers the stale \
+             rate (see --writes-until)",
             milliseconds(Some(self.at_ms)),
             percent(Some(self.later_read_share))
         )

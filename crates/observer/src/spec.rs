@@ -26,6 +26,7 @@ mod regions;
 mod replication;
 mod schema;
 mod topology;
+mod trace;
 mod values;
 mod workload;
 
@@ -104,7 +105,11 @@ impl ExperimentSpec {
     /// Returns the nodes and the ring.
     #[must_use]
     pub fn shape(&self) -> ClusterShape {
-        self.topology.shape(self.replication.replication_factor(), &self.scenario)
+        self.topology.shape(
+            self.replication.replication_factor(),
+            &self.scenario,
+            self.workload.trace.is_some(),
+        )
     }
 
     /// Builds the experiment of the first treatment. `seed` determines the workload, the faults and the nodes'
@@ -122,7 +127,7 @@ impl ExperimentSpec {
             self.scenario_on_nodes().map_err(|error| SpecProblem::Scenario(error.problem).at("step"))?;
         let scenario = scenario.with_nemesis(seed, names.iter().map(|name| name.as_str()));
         let treatment = self.treatment();
-        let (keys, workload) = self.workload.build(shape, &regions, seed)?;
+        let (keys, workload) = self.workload.build(shape, &regions, scenario.duration(), seed)?;
         let workload = Workload {
             levels: treatment.levels.iter().map(|&level| (level, 1.0)).collect(),
             write_level: self.replication.w,

@@ -5,7 +5,6 @@
 use crate::check::SESSIONS_MAX;
 use crate::history::{ConsistencyLevel, OperationKind};
 use chinwag_client::Guarantees;
-use chinwag_fuzz_net::Scenario;
 use rand::rngs::StdRng;
 use rand::{RngExt as _, SeedableRng as _};
 use schemars::JsonSchema;
@@ -19,6 +18,7 @@ mod probe;
 mod records;
 mod trace;
 mod values;
+mod write_period;
 mod ycsb;
 
 pub use distribution::KeyDistribution;
@@ -30,6 +30,7 @@ use trace::TraceCursor;
 pub use trace::{TraceError, TraceFile, TraceReplay};
 pub use values::ValueSize;
 pub(crate) use values::{make_value, value_name};
+pub use write_period::WritesUntil;
 pub use ycsb::YcsbWorkload;
 
 /// Selects a separate random stream for value sizes, so that plans that differ only in sizes agree in
@@ -95,17 +96,6 @@ pub struct Workload {
     /// The random seed; the same seed plans the same operations. Each operation takes the same number of
     /// draws, so plans that differ in one share or weight agree in everything else.
     pub seed: u64,
-}
-
-/// When a workload stops writing. Reads continue to the end, and convergence is measured from this time.
-#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
-pub enum WritesUntil {
-    /// At the scenario's last heal, if it has one. The rest of the run shows the recovery, and its reads lower
-    /// the stale rate.
-    #[default]
-    LastHeal,
-    /// At the end of the run.
-    End,
 }
 
 /// The arrival process: how operations are spaced in time.
@@ -390,15 +380,6 @@ impl Workload {
         }
         let seed = self.seed;
         Ok(WorkloadPlan::new(self, None, seed))
-    }
-
-    /// Returns the time from the start of the plan until writes stop. A trace writes until its last row.
-    pub(crate) fn last_write(&self, scenario: &Scenario) -> Duration {
-        match (&self.trace, self.writes_until) {
-            (Some(trace), _) => trace.duration().min(scenario.duration()),
-            (None, WritesUntil::LastHeal) => scenario.last_heal().unwrap_or_else(|| scenario.duration()),
-            (None, WritesUntil::End) => scenario.duration(),
-        }
     }
 
     /// Returns the time from the start of the plan until measurement begins: the ramp plus the warm-up.

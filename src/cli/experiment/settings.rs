@@ -77,6 +77,9 @@ const FLAGS: [(&str, &[Flag]); 3] = [
             flag("value-bytes", "value_bytes", Named("BYTES")),
             flag("ramp", "ramp", Named("TIME")),
             flag("warm-up", "warm_up", Named("TIME")),
+            flag("writes-until", "writes_until", Named("WHEN")),
+            flag("trace", "trace", Named("FILE")),
+            flag("trace-speed", "trace_speed", Named("FACTOR")),
         ],
     ),
 ];

@@ -16,7 +16,7 @@ use tokio::time::Instant;
 use super::live_stats::{LevelStats, LiveStats};
 use super::tracing::TraceResolver;
 use crate::compact::CompactHistory;
-use crate::history::{History, HistoryHeader, HistoryWriter, Operation, Region, ScenarioEvent};
+use crate::history::{DataModel, History, HistoryHeader, HistoryWriter, Operation, Region, ScenarioEvent};
 use crate::sessions::SessionCounters;
 
 /// Where an experiment's history is stored.
@@ -170,6 +170,10 @@ impl Recorder {
         if let Some(resolver) = &self.0.lock().resolver {
             resolver.discard_spans(operation);
         }
+    }
+
+    pub(super) fn data_model(&self) -> DataModel {
+        self.0.lock().history.header.model
     }
 
     /// Sets the start of the measurement period, in nanoseconds since the start of the run.

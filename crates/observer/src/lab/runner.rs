@@ -206,6 +206,7 @@ pub(super) async fn prepare<T: Target>(
         finished: Arc::default(),
         recorder: recorder.clone(),
     };
+    plan.set_data_model(recorder.data_model());
     let loaded = preload(plan, clients, &config).await;
     config.start = Instant::now();
     recorder.measure_from(nanos(config.start + plan.workload().measured_after() - zero));

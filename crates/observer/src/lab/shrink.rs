@@ -101,7 +101,7 @@ impl Experiment {
         };
         let Workload { sessions, rate, .. } = self.workload;
         let fewer = sessions / 2;
-        let slower = (rate / 2.0).max(MIN_RATE);
+        let slower = if self.workload.trace.is_some() { rate } else { (rate / 2.0).max(MIN_RATE) };
         let mut reductions = Vec::new();
         if fewer > 0 && slower < rate {
             reductions.push(with_load(fewer, slower));

@@ -130,6 +130,12 @@ impl<'a> Document<'a> {
         alternatives(path).chain([path]).any(|path| self.get(path).is_some())
     }
 
+    /// Returns true if the value at `path` was written in the file, and not set by an override.
+    pub(super) fn is_from_file(&self, path: &str) -> bool {
+        let line = self.get(path).map(|value| self.line(value.span().start));
+        line.is_some_and(|line| self.origins.iter().all(|(origin_line, _)| *origin_line != line))
+    }
+
     pub(super) fn deserialize<T: DeserializeOwned>(&self, value: &SpannedValue<'a>) -> Result<T, SpecError> {
         T::deserialize(value.clone().into_deserializer()).map_err(|error| {
             let offset = error.span().unwrap_or_else(|| value.span()).start;

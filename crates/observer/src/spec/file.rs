@@ -7,6 +7,7 @@ use super::document::{ALTERNATIVES, Document, Override};
 use super::error::{SpecError, SpecProblem};
 use super::regions::check_regions;
 use super::schema::{SETTING_TABLES, table_of, top_level_keys};
+use super::trace::TraceCache;
 
 /// The duration of an experiment whose file sets none.
 const DEFAULT_DURATION: &str = "20s";
@@ -29,6 +30,7 @@ pub struct ExperimentFile {
     path: PathBuf,
     text: String,
     defaults: Vec<Override>,
+    traces: TraceCache,
 }
 
 impl ExperimentFile {
@@ -38,7 +40,12 @@ impl ExperimentFile {
     /// # Errors
     /// [`SpecError`] if `text` is not TOML, or has two settings that exclude each other.
     pub fn parse(path: impl Into<PathBuf>, text: impl Into<String>) -> Result<Self, SpecError> {
-        let file = Self { path: path.into(), text: text.into(), defaults: Vec::new() };
+        let file = Self {
+            path: path.into(),
+            text: text.into(),
+            defaults: Vec::new(),
+            traces: TraceCache::default(),
+        };
         let document = file.document()?;
         for [one, other] in ALTERNATIVES {
             if document.get(one).is_some() && document.get(other).is_some() {
@@ -88,8 +95,7 @@ impl ExperimentFile {
         document: Document<'_>,
         overrides: &[Override],
     ) -> Result<ExperimentSpec, SpecError> {
-        let document = self.complete(document, overrides)?;
-        let spec = read(&document)?;
+        let (document, spec) = self.complete(document, overrides)?;
         check_regions(&document, &spec)?;
         spec.replication
             .check_replicas(spec.shape().names().len())
@@ -103,8 +109,7 @@ impl ExperimentFile {
     /// # Errors
     /// [`SpecError`] for the first setting that is invalid, or that cannot be applied to such a system.
     pub fn resolve_for_external_store(&self, overrides: &[Override]) -> Result<ExperimentSpec, SpecError> {
-        let document = self.complete(self.document()?, overrides)?;
-        let spec = read(&document)?;
+        let (document, spec) = self.complete(self.document()?, overrides)?;
         let unsupported = IN_PROCESS_ONLY.map(|path| (path, document.is_set(path))).into_iter().chain([
             ("replication.strict", spec.replication.strict),
             ("replication.levels", spec.replication.levels.iter().any(|treatment| treatment.is_strict)),
@@ -123,12 +128,12 @@ impl ExperimentFile {
         Document::parse(&self.path, &self.text)
     }
 
-    /// Applies the overrides and the defaults to `document`.
+    /// Applies the overrides and the defaults to `document`, and reads its settings.
     fn complete<'a>(
         &'a self,
         mut document: Document<'a>,
         overrides: &'a [Override],
-    ) -> Result<Document<'a>, SpecError> {
+    ) -> Result<(Document<'a>, ExperimentSpec), SpecError> {
         // `members` is the name that version 0.1 had for `topology.nodes`.
         if let Some(members) = document.take("members") {
             document.set("topology.nodes", members)?;
@@ -136,12 +141,20 @@ impl ExperimentFile {
         for replacement in overrides {
             document.apply(replacement)?;
         }
+        let replay = self.traces.load(&mut document, &self.path)?;
         for default in &self.defaults {
             if !document.is_set(&default.path) {
                 document.apply(default)?;
             }
         }
-        Ok(document)
+        let mut spec = read(&document)?;
+        if let Some(replay) = &replay
+            && !document.is_set("workload.sessions")
+        {
+            spec.workload.sessions = replay.sessions();
+        }
+        spec.workload.replay = replay;
+        Ok((document, spec))
     }
 }
 

@@ -11,6 +11,7 @@ use super::schema::full_path;
 use super::values::{ParseSettingError, label};
 use super::{ExperimentSpec, flat_sweep};
 use crate::lab::ClusterShape;
+use crate::workload::WritesUntil;
 
 /// The valid numbers of seeds. One seed allows no confidence interval.
 pub(super) const SEEDS: RangeInclusive<u32> = 2..=1000;
@@ -103,7 +104,11 @@ impl ExperimentFile {
         // The default cluster grows with N. All configurations get the largest, so that only N varies.
         let mut largest_default = None;
         let mut grid = SweepGrid::expand(&document, axes, seeds, &overrides, |document| {
-            let spec = self.resolve_document(document, &overrides)?;
+            let spec = self.resolve_document(document.clone(), &overrides)?;
+            if spec.workload.writes_until == Some(WritesUntil::LastHeal) {
+                let problem = SpecProblem::Requires("`chinwag observe`; a sweep always writes until the end");
+                return Err(document.error("workload.writes_until", problem));
+            }
             if let (None, ClusterShape::Custom { nodes, .. }) = (spec.topology.nodes, spec.shape()) {
                 largest_default = largest_default.max(Some(nodes));
             }

@@ -1,5 +1,6 @@
 //! The `[workload]` table, and its conversion to a [`Workload`].
 
+use std::path::PathBuf;
 use std::time::Duration;
 
 use chinwag_client::Guarantees;
@@ -15,8 +16,8 @@ use super::values::{
 use crate::history::Region;
 use crate::lab::ClusterShape;
 use crate::workload::{
-    ArrivalProcess, KeyDistribution, SessionRouting, ValueSize, Workload, WorkloadError, WorkloadKeys,
-    YcsbWorkload,
+    ArrivalProcess, KeyDistribution, SessionRouting, TraceReplay, ValueSize, Workload, WorkloadError,
+    WorkloadKeys, WritesUntil, YcsbWorkload,
 };
 
 /// The number of keys of the four-node preset, which is also the default number of keys.
@@ -67,7 +68,7 @@ pub struct WorkloadSpec {
     #[serde(with = "humantime_serde")]
     #[schemars(with = "String")]
     pub think: Duration,
-    /// Number of clients, each with at most one request in flight. Default: 64.
+    /// Number of clients, each with at most one request in flight. Default: 64, or the clients of a trace.
     #[serde(deserialize_with = "integer::<_, _, 1, 1_000_000>")]
     #[schemars(range(min = 1, max = 1_000_000))]
     pub sessions: u32,
@@ -118,6 +119,23 @@ pub struct WorkloadSpec {
     #[serde(with = "humantime_serde")]
     #[schemars(with = "String")]
     pub warm_up: Duration,
+    /// When writes stop: last_heal or end. Default: last_heal. A sweep always writes until the end.
+    ///
+    /// With `last_heal`, the rest of the run has only reads. It shows how fast replicas converge after the last
+    /// fault, but it lowers the stale rate.
+    pub writes_until: Option<WritesUntil>,
+    /// CSV file of requests to replay instead of generated operations.
+    ///
+    /// The columns are time, client, operation, key and size, or those of Twitter's cache traces (see
+    /// docs/traces.md). A path in an experiment file is relative to that file. The duration defaults to the
+    /// length of the trace.
+    pub trace: Option<PathBuf>,
+    /// Speed of the replay: 2 is twice as fast as the trace, and 0.5 is half as fast. Default: 1.
+    #[serde(deserialize_with = "trace_speed")]
+    pub trace_speed: f64,
+    /// The validated `trace` at `trace_speed`. Resolving an experiment file sets this field.
+    #[serde(skip)]
+    pub replay: Option<TraceReplay>,
 }
 
 impl Default for WorkloadSpec {
@@ -140,12 +158,20 @@ impl Default for WorkloadSpec {
             value_bytes: None,
             ramp: Duration::ZERO,
             warm_up: Duration::ZERO,
+            writes_until: None,
+            trace: None,
+            trace_speed: 1.0,
+            replay: None,
         }
     }
 }
 
 fn rate<'de, D: Deserializer<'de>>(deserializer: D) -> Result<f64, D::Error> {
     number_in(deserializer, 0.001, 1e7)
+}
+
+fn trace_speed<'de, D: Deserializer<'de>>(deserializer: D) -> Result<f64, D::Error> {
+    number_in(deserializer, 0.001, 1e6)
 }
 
 /// A mix of operations.
@@ -222,10 +248,19 @@ impl WorkloadSpec {
         &self,
         shape: ClusterShape,
         regions: &[Region],
+        duration: Duration,
         seed: u64,
     ) -> Result<(Vec<String>, Workload), InvalidSetting> {
         self.check(shape)?;
-        let keys = self.initial_keys(shape, regions)?;
+        let (keys, base) = if let Some(replay) = &self.replay {
+            replay
+                .workload(duration, seed)
+                .map_err(|error| SpecProblem::Workload(error).at("workload.trace"))?
+        } else {
+            let keys = self.initial_keys(shape, regions)?;
+            let chooser = self.key_chooser(&keys, shape, regions, seed)?;
+            (keys, Workload::new(chooser, seed))
+        };
         let common = Workload {
             sessions: self.sessions,
             rate: self.rate,
@@ -239,7 +274,8 @@ impl WorkloadSpec {
             value_bytes: self.value_bytes.unwrap_or_default(),
             ramp: self.ramp,
             warm_up: self.warm_up,
-            ..Workload::new(self.key_chooser(&keys, shape, regions, seed)?, seed)
+            writes_until: self.writes_until.unwrap_or(base.writes_until),
+            ..base
         };
         let mut workload = match self.mix {
             OperationMix::Mixed => common,
@@ -283,6 +319,9 @@ impl WorkloadSpec {
         }
         if self.reads.is_some() && self.mix == OperationMix::Probe {
             return Err(SpecProblem::Requires("a mix other than `probe`").at("workload.reads"));
+        }
+        if self.trace.is_none() && self.trace_speed != 1.0 {
+            return Err(SpecProblem::Requires("`trace` (--trace)").at("workload.trace_speed"));
         }
         if !self.think.is_zero() && self.arrivals != Arrivals::Closed {
             return Err(SpecProblem::Requires("`arrivals = \"closed\"` (--closed)").at("workload.think"));
@@ -353,11 +392,26 @@ impl WorkloadSpec {
         let milliseconds = |time: Duration| time.as_secs_f64() * 1000.0;
         let is_closed = self.arrivals == Arrivals::Closed;
         let key_choice = json!(self.key_choice());
-        vec![
-            ("workload", json!(self.mix)),
+        let mut settings = vec![
             ("sessions", json!(self.sessions)),
             ("sessions_at", json!(self.sessions_at)),
             ("sessions_guarantee", json!(self.sessions_guarantee.map(|it| it.to_string()))),
+            ("value_bytes", json!(self.value_bytes.map(|it| it.to_string()))),
+            ("warm_up_ms", json!(milliseconds(self.warm_up))),
+            ("writes_until", json!(workload.writes_until)),
+        ];
+        if let Some(trace) = self.replay.as_ref().map(TraceReplay::file) {
+            settings.extend([
+                ("workload", json!("trace")),
+                ("trace", json!(trace.path().to_string_lossy())),
+                ("trace_rows", json!(trace.rows())),
+                ("trace_sha256", json!(trace.sha256())),
+                ("trace_speed", json!(self.trace_speed)),
+            ]);
+            return settings;
+        }
+        settings.extend([
+            ("workload", json!(self.mix)),
             ("rate", json!((!is_closed).then_some(self.rate))),
             ("arrivals", json!(self.arrivals)),
             ("think_ms", json!(is_closed.then(|| milliseconds(self.think)))),
@@ -366,11 +420,10 @@ impl WorkloadSpec {
             ("keys", json!(format!("{}, {}", self.records, key_choice.as_str().unwrap_or_default()))),
             ("pattern", json!(self.pattern)),
             ("lists", json!((self.pattern == Some(KeyPattern::Clustered)).then_some(&self.lists))),
-            ("value_bytes", json!(self.value_bytes.map(|it| it.to_string()))),
             ("ramp_ms", json!(milliseconds(self.ramp))),
-            ("warm_up_ms", json!(milliseconds(self.warm_up))),
             ("probe_until_ms", json!(workload.probe.as_ref().map(|delays| milliseconds(*delays.end())))),
-        ]
+        ]);
+        settings
     }
 }
 

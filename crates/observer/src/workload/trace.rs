@@ -2,17 +2,20 @@
 //! validate it, and again for each replay. Memory holds its distinct keys and clients, but not its rows.
 
 use std::collections::BTreeMap;
+use std::fs::File;
+use std::io::{self, Read as _};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
 
 use rand::RngExt as _;
+use ring::digest;
 
 use super::{
     ContextSource, GUARANTEED_MAX, PlannedKey, PlannedOperation, Workload, WorkloadError, WorkloadKeys,
     WorkloadPlan, WritesUntil, is_positive,
 };
-use crate::history::OperationKind;
+use crate::history::{DataModel, OperationKind};
 use crate::import::ImportError;
 
 mod reader;
@@ -24,6 +27,7 @@ use reader::{TraceReader, TraceRow};
 pub struct TraceFile {
     path: PathBuf,
     rows: u64,
+    sha256: String,
     /// The time from the first row to the last.
     span: Duration,
     /// The time of each key's first row.
@@ -36,7 +40,7 @@ pub struct TraceFile {
 
 /// A trace cannot be read, or has an invalid row.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
-#[error("{}{}: {problem}", path.display(), line.map(|line| format!(":{line}")).unwrap_or_default())]
+#[error("{}{}: {problem}", path.display(), line.map(|line| format!(", line {line}")).unwrap_or_default())]
 pub struct TraceError {
     /// The trace file.
     pub path: PathBuf,
@@ -55,6 +59,7 @@ impl TraceFile {
         let mut trace = Self {
             path: path.to_owned(),
             rows: 0,
+            sha256: String::new(),
             span: Duration::ZERO,
             keys: BTreeMap::new(),
             clients: BTreeMap::new(),
@@ -77,6 +82,7 @@ impl TraceFile {
                 self.span += Duration::from_nanos(999_999_999);
             }
         }
+        self.sha256 = hash_file(&self.path)?;
         Ok(())
     }
 
@@ -94,11 +100,27 @@ impl TraceFile {
         &self.path
     }
 
+    /// Returns the SHA-256 hash of the file, in hexadecimal.
+    #[must_use]
+    pub fn sha256(&self) -> &str {
+        &self.sha256
+    }
+
     /// Returns the number of requests.
     #[must_use]
     pub const fn rows(&self) -> u64 {
         self.rows
     }
+}
+
+fn hash_file(path: &Path) -> io::Result<String> {
+    let mut file = File::open(path)?;
+    let mut hash = digest::Context::new(&digest::SHA256);
+    let mut buffer = [0; 8192];
+    while let length @ 1.. = file.read(&mut buffer)? {
+        hash.update(&buffer[..length]);
+    }
+    Ok(hash.finish().as_ref().iter().map(|byte| format!("{byte:02x}")).collect::<Vec<_>>().concat())
 }
 
 /// A trace and the speed at which it is replayed.
@@ -123,8 +145,19 @@ impl TraceReplay {
         Duration::from_millis((self.scaled(self.file.span).as_millis() + 1).try_into().unwrap_or(u64::MAX))
     }
 
-    /// Returns the keys that a run of `duration` uses, and the workload that replays the trace. Each client has
-    /// its own session, up to 2,048 sessions.
+    /// Returns the trace.
+    #[must_use]
+    pub fn file(&self) -> &TraceFile {
+        &self.file
+    }
+
+    /// Returns the default number of sessions: one for each client, up to 2,048.
+    #[must_use]
+    pub fn sessions(&self) -> u32 {
+        self.file.clients.len().min(GUARANTEED_MAX).try_into().unwrap_or(u32::MAX)
+    }
+
+    /// Returns the keys that a run of `duration` uses, and the workload that replays the trace.
     ///
     /// # Errors
     /// [`WorkloadError::Keys`] if the trace has no rows.
@@ -132,7 +165,7 @@ impl TraceReplay {
         let used = self.file.keys.iter().filter(|(_, first)| self.scaled(**first) <= duration);
         let keys: Vec<String> = used.map(|(key, _)| key.to_string()).collect();
         let workload = Workload {
-            sessions: self.file.clients.len().min(GUARANTEED_MAX).try_into().unwrap_or(u32::MAX),
+            sessions: self.sessions(),
             writes_until: WritesUntil::End,
             trace: Some(self.clone()),
             ..Workload::new(WorkloadKeys::uniform(keys.clone())?, seed)
@@ -195,6 +228,13 @@ impl TraceCursor {
 }
 
 impl WorkloadPlan {
+    /// Makes the puts of a trace blind if a put overwrites any value, and therefore needs no context.
+    pub(crate) fn set_data_model(&mut self, model: DataModel) {
+        if self.trace.is_some() && model == DataModel::Register {
+            self.workload.context_share = 0.0;
+        }
+    }
+
     /// Plans the operation of a trace row. `client` is the number of the row's client.
     pub(super) fn replayed(&mut self, client: usize, row: TraceRow) -> PlannedOperation<PlannedKey> {
         let session = u32::try_from(client).unwrap_or(u32::MAX) % self.workload.sessions;

@@ -117,15 +117,21 @@ pub(super) async fn start(
         pools.push(RedisPool::new(name, format!("redis://{address}"))?);
         primary = primary.or(Some((name, address)));
     }
-    wait_for_replicas(&pools[0], names.len() - 1).await?;
+    // The first write may reach a replica in its initial snapshot. The second shows that the replication stream
+    // has started, which can take another second.
+    for _ in 0..2 {
+        wait_for_replicas(&pools[0], names.len() - 1).await?;
+    }
     Ok(ExternalDeployment::started(clients(pools), servers, relays))
 }
 
+/// Waits until `replicas` replicas have acknowledged a new write.
 async fn wait_for_replicas(primary: &RedisPool, replicas: usize) -> Result<(), ExternalStoreError> {
     let deadline = Instant::now() + SYNC_TIMEOUT;
+    let mut request = pipe();
+    request.set("ready", 1).ignore().del("ready").ignore().cmd("WAIT").arg(replicas).arg(200);
     loop {
-        // Nothing was written on this connection, so `WAIT` simply counts the connected replicas.
-        let following = primary.query(pipe().cmd("WAIT").arg(replicas).arg(1), CONTROL_TIMEOUT).await;
+        let following = primary.query(&request, CONTROL_TIMEOUT).await;
         if following == Ok((replicas,)) {
             return Ok(());
         }

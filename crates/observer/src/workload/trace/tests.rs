@@ -66,7 +66,7 @@ fn bad_rows_are_reported_with_file_and_line() {
     ] {
         let file = file(&format!("time,client,operation,key,size\n1,a,get,k,\n\n{row}\n"));
         let error = TraceFile::open(file.path()).unwrap_err().to_string();
-        assert!(error.starts_with(&format!("{}:4: {expected}", file.path().display())), "{error}");
+        assert!(error.starts_with(&format!("{}, line 4: {expected}", file.path().display())), "{error}");
     }
     for (text, expected) in [
         ("", "no requests"),

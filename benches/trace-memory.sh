@@ -1,0 +1,17 @@
+#!/bin/sh
+# Prints the peak memory of replaying a synthetic trace: 5,000 rows per second from 100 clients, of which 10 % are
+# puts of 100 bytes. Needs GNU time. See docs/traces.md.
+#
+# Usage: benches/trace-memory.sh ROWS KEYS [FLAGS OF OBSERVE]
+set -eu
+rows=$1 keys=$2
+shift 2
+directory=$(mktemp -d)
+trap 'rm -rf "$directory"' EXIT
+awk -v rows="$rows" -v keys="$keys" 'BEGIN {
+  srand(1)
+  for (i = 0; i < rows; i++)
+    printf "%.4f,c%d,%s,user:%015d,100\n", i / 5000, i % 100, rand() < 0.1 ? "put" : "get", i % keys
+}' >"$directory/trace.csv"
+/usr/bin/time -f "$rows rows, $keys keys: %M KiB, %U s of CPU" "${CHINWAG:-target/release/chinwag}" observe \
+  --trace "$directory/trace.csv" --members 3 --kind lww --levels one --out "$directory/runs" "$@" >/dev/null
