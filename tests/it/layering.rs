@@ -119,10 +119,11 @@ fn node_module_dependencies_match_the_architecture() {
 /// The modules of the observer's lab, from the lowest layer to the highest. A module may use only the modules
 /// of lower layers.
 const LAB_LAYERS: &[&[&str]] = &[
-    &["disks", "error", "live_stats", "placement", "time"],
+    &["disks", "error", "live_stats", "placement", "regions", "time"],
     &["divergence", "events", "tracing", "watches"],
     &["recorder", "testbed"],
     &["cluster", "results", "target"],
+    &["routing"],
     &["convergence", "deployment", "registers", "session"],
     &["driver", "validation"],
     &["in_process", "runner", "stores"],
