@@ -64,6 +64,7 @@ fn run(command: Command) -> Result<Exit, CliError> {
         Command::Sweep(command) => block_on(command.run()),
         Command::Advise(command) => command.run(),
         Command::Report(command) => command.run(),
+        Command::Compare(command) => command.run(),
         Command::Check(command) => command.run(),
         Command::Explain(command) => command.run(),
         Command::Predict(command) => command.run(),

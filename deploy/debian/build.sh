@@ -15,7 +15,7 @@ install -D deploy/debian/{postinst,prerm} -t "$root/DEBIAN"
 put lib/systemd/system/chinwag.service <deploy/systemd/chinwag.service
 put etc/chinwag/node.toml <deploy/debian/node.toml
 put DEBIAN/conffiles <<</etc/chinwag/node.toml
-put usr/share/doc/chinwag/copyright <LICENSE-MIT
+cat LICENSE-MIT crates/observer/vendor/LICENSES.txt | put usr/share/doc/chinwag/copyright
 gzip -9n <CHANGELOG.md | put usr/share/doc/chinwag/changelog.gz
 "$binary" completions bash | put usr/share/bash-completion/completions/chinwag
 "$binary" completions zsh | put usr/share/zsh/vendor-completions/_chinwag

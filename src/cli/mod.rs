@@ -25,7 +25,7 @@ use self::admin::{
     status, store,
 };
 use self::data::{console, get, list, lock, register, watch, write};
-use self::experiment::{advise, check, demo, explain, observe, predict, report, schema, soak, sweep};
+use self::experiment::{advise, check, compare, demo, explain, observe, predict, report, schema, soak, sweep};
 use self::server::{gateway, node};
 
 /// A gossip-based, eventually consistent key-value cluster that measures its own staleness
@@ -89,6 +89,7 @@ pub(crate) enum Command {
     Sweep(sweep::SweepCommand),
     Advise(advise::AdviseCommand),
     Report(report::ReportCommand),
+    Compare(compare::CompareCommand),
     Check(check::CheckCommand),
     Explain(explain::ExplainCommand),
     Predict(predict::PredictCommand),

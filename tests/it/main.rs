@@ -4,6 +4,7 @@
 #![cfg(test)]
 
 mod backup;
+mod browser;
 mod checking;
 mod closed_output;
 mod cluster;

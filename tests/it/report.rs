@@ -4,8 +4,9 @@ use std::os::unix::fs::MetadataExt as _;
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
-use serde_json::Value;
+use serde_json::{Value, json};
 
+use crate::browser::Browser;
 use crate::process::{CommandOutput, chinwag, is_installed, skipped};
 
 /// The names under which Chromium is looked for on the `PATH`.
@@ -83,6 +84,63 @@ async fn report_page_is_self_contained() {
     output.text();
     let found = load_page(&browser, &results.join("report.html"), directory.path());
     assert_eq!(found, (Vec::new(), Vec::new()));
+}
+
+/// A script that presses every export button, and returns the name and contents of each download.
+const EXPORT_ALL: &str = "(async () => {
+    const files = [];
+    let blob;
+    URL.createObjectURL = created => { blob = created; };
+    HTMLAnchorElement.prototype.click = function () { files.push(Promise.all([this.download, blob.text()])); };
+    for (const button of document.querySelectorAll('.export button')) await button.onclick();
+    return Promise.all(files);
+})()";
+
+/// Checks that all charts of a page are drawn, fit a phone's screen and can be exported.
+async fn assert_charts_work(page: &Path) {
+    let browser = Browser::open(&format!("file://{}", page.display())).await;
+    let files: Vec<(String, String)> = serde_json::from_value(browser.evaluate(EXPORT_ALL).await).unwrap();
+    assert_eq!(
+        browser.evaluate("2 * document.querySelectorAll('.plot:has(svg path)').length").await,
+        files.len()
+    );
+    assert!(files.iter().all(|(_, contents)| !contents.is_empty() && !contents.contains("NaN")));
+    let file = |name: &str| &files.iter().find(|file| file.0 == name).expect(name).1;
+    let svg = file("stale-reads-over-time.svg");
+    assert!(svg.starts_with("<svg xmlns=") && svg.contains("mark-line"), "{svg}");
+    assert_eq!(svg.matches(">crash</text>").count(), 2, "the band and the legend are labelled");
+    let csv = file("stale-reads-over-time.csv");
+    assert!(csv.starts_with("series,time (s),stale reads (%),") && csv.lines().count() > 50, "{csv}");
+
+    let point =
+        "document.querySelector('[aria-label=\"stale reads over time\"] .role-mark.mark-symbol path')";
+    browser
+        .evaluate(&format!("{point}.dispatchEvent(new PointerEvent('pointermove', {{ bubbles: true }}))"))
+        .await;
+    browser.wait_for_text("out of\t").await;
+    assert_eq!(browser.evaluate("document.documentElement.scrollWidth").await, 400);
+    assert_eq!(browser.post("/se/log", json!({ "type": "browser" })).await, json!([]));
+}
+
+#[tokio::test]
+async fn runs_are_compared_and_their_charts_render_and_export() {
+    let directories = [(); 2].map(|()| tempfile::tempdir().expect("a temporary directory can be made"));
+    let (_, one) = run_experiment(directories[0].path(), &["--levels", "one"]).await;
+    let (_, all) = run_experiment(directories[1].path(), &["--levels", "all"]).await;
+    let page = directories[0].path().join("comparison.html");
+    let mut command = chinwag();
+    command.arg("compare").arg(&one);
+    CommandOutput::run(&mut command, &[]).await.assert_failed(2, &["nothing to compare", "second run"]);
+    let output = CommandOutput::run(command.arg(&all).arg("--html").arg(&page), &[]).await;
+    assert!(output.text().contains("settings that differ"), "{output:?}");
+    let comparison = CommandOutput::run(command.arg("--json"), &[]).await.json();
+    let read_median = &comparison["groups"][0]["differences"][2];
+    assert_eq!([&read_median["metric"], &read_median["verdict"]], ["read_p50_ms", "higher"], "{comparison}");
+
+    if is_installed("chromedriver") {
+        assert_charts_work(&one.join("report.html")).await;
+        assert_charts_work(&page).await;
+    }
 }
 
 /// Returns the documentation's Python snippets for reading a history, each with the package that it uses.

@@ -163,11 +163,12 @@ pub(crate) fn display_setting(value: &Value) -> String {
     match value {
         Value::Null => "-".to_owned(),
         Value::String(text) => text.clone(),
+        Value::Number(number) => number.to_string().trim_end_matches(".0").to_owned(),
         Value::Array(values) => {
             let separator = if values.iter().any(Value::is_array) { " | " } else { ", " };
             values.iter().map(display_setting).collect::<Vec<_>>().join(separator)
         }
-        Value::Bool(_) | Value::Number(_) | Value::Object(_) => value.to_string(),
+        Value::Bool(_) | Value::Object(_) => value.to_string(),
     }
 }
 

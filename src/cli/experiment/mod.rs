@@ -3,6 +3,7 @@
 
 pub(crate) mod advise;
 pub(crate) mod check;
+pub(crate) mod compare;
 pub(crate) mod demo;
 mod display;
 pub(crate) mod explain;

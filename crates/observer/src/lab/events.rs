@@ -125,7 +125,7 @@ impl<'a> FaultTimeline<'a> {
     fn active_by_kind(&self, at: Duration) -> [(FaultKind, Vec<String>); 6] {
         let down = self.down.iter().map(|node| format!("{node} is down"));
         let clocks = self.clocks.iter().map(|(node, by)| format!("the clock of {node} is off by {by}"));
-        let paused = (self.paused_until > at).then(|| "a member pauses".to_owned());
+        let paused = (self.paused_until > at).then(|| "a node is paused".to_owned());
         let disks = self
             .disk_faults
             .iter()
@@ -195,13 +195,13 @@ pub(super) fn is_buffered(scenario: &Scenario) -> bool {
 fn describe(action: &ScenarioAction) -> String {
     match action {
         ScenarioAction::Links { from, to, faults } => format!("links from {from} to {to}: {faults}"),
-        ScenarioAction::ClearLinks => "all links are perfect".to_owned(),
+        ScenarioAction::ClearLinks => "all link faults are cleared".to_owned(),
         ScenarioAction::Partition(groups) => {
             let groups: Vec<String> = groups.iter().map(|group| group.join(" + ")).collect();
-            format!("cut into {}", groups.join(" | "))
+            format!("network partition: {}", groups.join(" | "))
         }
-        ScenarioAction::Block { from, to } => format!("{to} no longer hears {from}"),
-        ScenarioAction::Heal => "the cut is healed".to_owned(),
+        ScenarioAction::Block { from, to } => format!("packets from {from} to {to} are blocked"),
+        ScenarioAction::Heal => "the network partition heals".to_owned(),
         ScenarioAction::Crash { node, lose_disk: false } => format!("{node} crashes"),
         ScenarioAction::Crash { node, lose_disk: true } => format!("{node} crashes and loses its disk"),
         ScenarioAction::Ring(change) => {
@@ -218,5 +218,30 @@ fn describe(action: &ScenarioAction) -> String {
         ScenarioAction::ClockSkew { node, by: ClockOffset::NONE } => format!("the clock of {node} is right"),
         ScenarioAction::ClockSkew { node, by } => format!("the clock of {node} is off by {by}"),
         ScenarioAction::ClockJump { node, by } => format!("the clock of {node} jumps by {by}"),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn fault_periods_overlap_and_a_pause_ends_without_a_step() {
+        let text = r#"
+            name = "overlap"
+            duration = "9s"
+            step = [
+                { at = "1s", crash = "a" },
+                { at = "2s", partition = [["a"], ["b"]] },
+                { at = "3s", restart = "a" },
+                { at = "4s", pause = { node = "b", for = "1s" } },
+            ]"#;
+        let periods = FaultTimeline::new(&Scenario::parse(text).unwrap()).periods(Duration::from_secs(1));
+        let periods: Vec<_> =
+            periods.iter().map(|period| (period.kind, period.from_ms, period.to_ms)).collect();
+        assert_eq!(
+            periods,
+            [(FaultKind::Crash, 2e3, 4e3), (FaultKind::Partition, 3e3, 10e3), (FaultKind::Pause, 5e3, 6e3)]
+        );
     }
 }

@@ -60,7 +60,10 @@ pub(super) fn freshness(
     let spec = json!({
         "encoding": { "x": fitted(time, time, points().map(|(_, point)| point.0)), "y": y, "color": Series::color(series) },
         "layer": [
-            interval_band(&y, low, high),
+            {
+                "mark": { "type": "rule", "opacity": 0.3, "clip": true },
+                "encoding": { "y": { "field": low }, "y2": { "field": high } },
+            },
             { "mark": { "type": "line", "tooltip": null }, "encoding": { "y": { "field": model } } },
             { "mark": { "type": "circle", "size": 36, "opacity": 1 } },
         ],
@@ -147,7 +150,7 @@ pub(super) fn read_shares(
     }
     let spec = json!({
         "encoding": {
-            "x": { "field": name, "type": "ordinal", "axis": { "labelAngle": 0 } },
+            "x": { "field": name, "type": "ordinal", "axis": { "labelAngle": 0, "labelOverlap": true } },
             "xOffset": { "field": "series" },
             "y": fitted(share, share, bounds),
             "color": Series::color(series),

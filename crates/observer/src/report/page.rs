@@ -110,6 +110,7 @@ pub(super) fn typeset(cell: &str) -> String {
         Err(_not_whole) => cell
             .replace(" - ", "\u{2060}–\u{2060}")
             .replace(">= ", "≥ ")
+            .replace("<= ", "≤ ")
             .replace(' ', "\u{a0}")
             .replace('<', "&lt;"),
     }

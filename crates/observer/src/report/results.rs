@@ -65,8 +65,8 @@ pub(super) fn visibility(summary: &RunSummary) -> String {
     };
     format!(
         "<section>\n<h2>Write visibility</h2>\n<p>These charts show the share of fresh reads by the time since the last write \
-         of their key was acknowledged (t-visibility). The points are measurements, the shading is their 95 % confidence \
-         interval, and the line is a monotone fit.</p>\n<div class=\"pair\">\n{}{}</div>\n{}</section>\n",
+         of their key was acknowledged (t-visibility). The points are measurements, the vertical bars are 95 % confidence \
+         intervals, and the line is a monotone fit.</p>\n<div class=\"pair\">\n{}{}</div>\n{}</section>\n",
         plot("Reads without a concurrent write", |level| &level.visibility.settled),
         plot("Reads with a concurrent write", |level| &level.visibility.contended),
         predictions(summary),

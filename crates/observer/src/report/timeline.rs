@@ -140,8 +140,8 @@ impl Timeline {
                 "color": {
                     "field": column,
                     "type": "quantitative",
-                    "scale": { "type": "threshold", "domain": thresholds, "scheme": "blues" },
-                    "legend": { "title": column, "titleLimit": 260, "gradientLength": 240, "format": "~r" },
+                    "scale": { "type": "threshold", "domain": thresholds, "scheme": { "name": "blues", "extent": [-0.3, 1.3] } },
+                    "legend": { "type": "symbol", "title": column, "titleLimit": 260, "columns": 3, "format": "~r" },
                 },
             },
         });
@@ -221,9 +221,12 @@ fn fault_periods(summary: &RunSummary) -> Vec<FaultPeriod> {
 /// Returns every time bucket, with the name of its series and its middle in seconds.
 fn buckets<'a>(series: &'a [Series<'a>]) -> impl Iterator<Item = (&'a str, f64, &'a TimelineBucket)> {
     series.iter().flat_map(|Series { name, run, metrics }| {
-        metrics.timeline.iter().map(move |bucket| {
-            let end_ms = (bucket.at_ms + run.bucket_ms).min(run.duration_ms);
-            (name.as_str(), f64::midpoint(bucket.at_ms, end_ms) / 1e3, bucket)
-        })
+        // A run usually ends just after a bucket boundary. That remainder has too few requests to draw.
+        metrics.timeline.iter().filter(|bucket| run.duration_ms - bucket.at_ms > run.bucket_ms / 20.0).map(
+            move |bucket| {
+                let end_ms = (bucket.at_ms + run.bucket_ms).min(run.duration_ms);
+                (name.as_str(), f64::midpoint(bucket.at_ms, end_ms) / 1e3, bucket)
+            },
+        )
     })
 }

@@ -1,0 +1,85 @@
+//! A headless Chromium that is 400 pixels wide, driven over WebDriver.
+
+use std::process::Command;
+
+use serde_json::{Value, json};
+
+use crate::http::curl;
+use crate::process::{Process, satisfied, wait_until};
+
+pub(crate) struct Browser {
+    session: String,
+    _driver: Process,
+}
+
+impl Browser {
+    pub(crate) async fn open(url: &str) -> Self {
+        let (driver, port) = Process::spawn_until_output(
+            Command::new("chromedriver").arg("--port=0"),
+            "successfully on port ",
+        )
+        .await;
+        let mut browser = Self {
+            session: format!("http://127.0.0.1:{}/session", port.trim_end_matches('.')),
+            _driver: driver,
+        };
+        let args = [
+            "--headless",
+            "--no-sandbox",
+            "--disable-gpu",
+            "--disable-dev-shm-usage",
+            "--no-proxy-server",
+            "--host-resolver-rules=MAP * ~NOTFOUND, EXCLUDE 127.0.0.1",
+        ];
+        let options =
+            json!({ "args": args, "mobileEmulation": { "deviceMetrics": { "width": 400, "height": 800 } } });
+        let created = browser
+            .post("", json!({ "capabilities": { "alwaysMatch": { "goog:chromeOptions": options } } }))
+            .await;
+        browser.session += &format!("/{}", created["sessionId"].as_str().unwrap());
+        browser.post("/url", json!({ "url": url })).await;
+        browser
+    }
+
+    pub(crate) async fn post(&self, path: &str, body: Value) -> Value {
+        let response = curl(&format!("{}{path}", self.session), &["--json", &body.to_string()]).await.json()
+            ["value"]
+            .take();
+        assert!(response["error"].is_null(), "{response}");
+        response
+    }
+
+    pub(crate) async fn evaluate(&self, expression: &str) -> Value {
+        self.post("/execute/sync", json!({ "script": format!("return {expression}"), "args": [] })).await
+    }
+
+    pub(crate) async fn press(&self, keys: &str) {
+        let strokes: Value = keys
+            .chars()
+            .flat_map(|key| ["keyDown", "keyUp"].map(|action| json!({ "type": action, "value": key })))
+            .collect();
+        self.post(
+            "/actions",
+            json!({ "actions": [{ "type": "key", "id": "keyboard", "actions": strokes }] }),
+        )
+        .await;
+    }
+
+    pub(crate) async fn wait_for_text(&self, text: &str) {
+        wait_until(text, async || {
+            let shown = self.evaluate("document.body.innerText").await;
+            satisfied(shown.as_str().unwrap().contains(text), shown)
+        })
+        .await;
+    }
+}
+
+impl Drop for Browser {
+    /// Ends the WebDriver session, because the browser would otherwise outlive its driver.
+    fn drop(&mut self) {
+        Command::new("curl")
+            .args(["--noproxy", "*", "-m", "20", "-X", "DELETE", &self.session])
+            .output()
+            .ok();
+    }
+}
