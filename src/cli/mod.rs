@@ -25,7 +25,9 @@ use self::admin::{
     status, store,
 };
 use self::data::{console, get, list, lock, register, watch, write};
-use self::experiment::{advise, check, compare, demo, explain, observe, predict, report, schema, soak, sweep};
+use self::experiment::{
+    advise, check, compare, demo, explain, observe, predict, report, schema, soak, sweep,
+};
 use self::server::{gateway, node};
 
 /// A gossip-based, eventually consistent key-value cluster that measures its own staleness

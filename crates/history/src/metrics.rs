@@ -45,7 +45,9 @@ mod visibility;
 mod write_set;
 mod writers;
 
-pub use batches::{LatencyIntervals, QuantileInterval, batch_critical_value, batch_design_effect};
+pub use batches::{
+    LatencyIntervals, QuantileInterval, batch_critical_value, batch_design_effect, paired_design_effect,
+};
 pub use block_bootstrap::{BlockedTrials, BootstrapBlock, BootstrapInterval, RateEstimate};
 use coordinators::{CoordinatorAccumulators, NodePairAccumulator};
 pub use coordinators::{CoordinatorMetrics, NodePairStaleness};

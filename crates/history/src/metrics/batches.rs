@@ -39,26 +39,41 @@ pub fn batch_critical_value(alpha: f64) -> f64 {
 /// Returns the design effect of a proportion: the number of trials, at least 1, that carry the information of
 /// one independent trial.
 ///
-/// `counts` holds the hits and trials of consecutive parts of a run, each with at least one trial. Returns
-/// `None` if there are fewer than 20 parts.
+/// `counts` holds the hits and trials of consecutive parts of a run. Returns `None` if one of the 20 batches
+/// has no trials.
 pub fn batch_design_effect(counts: impl ExactSizeIterator<Item = (u64, u64)>) -> Option<f64> {
-    let parts = Some(counts.len()).filter(|parts| *parts >= BATCHES)?;
+    Some(variance_ratio(successive_differences(counts)?.into_iter()))
+}
+
+/// Returns the [design effect](batch_design_effect) of the difference between two proportions, from the counts
+/// of two runs over the same periods. Changes that both runs share cancel out.
+#[must_use]
+pub fn paired_design_effect(counts: [&[(u64, u64)]; 2]) -> Option<f64> {
+    let [first, second] = counts.map(|counts| successive_differences(counts.iter().copied()));
+    let pairs = first?.into_iter().zip(second?);
+    Some(variance_ratio(pairs.map(|(first, second)| (second.0 - first.0, first.1 + second.1))))
+}
+
+/// Returns the changes of the proportion between batches, each with its variance for independent trials.
+fn successive_differences(counts: impl ExactSizeIterator<Item = (u64, u64)>) -> Option<Vec<(f64, f64)>> {
+    let parts = counts.len();
     let mut batches = [(0.0, 0.0); BATCHES];
     for (index, (hits, trials)) in counts.enumerate() {
         let batch = &mut batches[index * BATCHES / parts];
         *batch = (batch.0 + hits as f64, batch.1 + trials as f64);
     }
     let (hits, trials) = batches.iter().fold((0.0, 0.0), |sum, batch| (sum.0 + batch.0, sum.1 + batch.1));
-    if hits == 0.0 || hits >= trials {
-        return Some(1.0);
-    }
-    let squares = batches.array_windows().map(|[earlier, later]| {
-        let difference = later.0 / later.1 - earlier.0 / earlier.1;
-        difference * difference / (1.0 / earlier.1 + 1.0 / later.1)
+    let variance = hits / trials * (1.0 - hits / trials);
+    let differences = batches.array_windows().map(|[earlier, later]| {
+        (later.0 / later.1 - earlier.0 / earlier.1, variance / earlier.1 + variance / later.1)
     });
-    let variance = squares.sum::<f64>() / (BATCHES - 1) as f64;
-    let proportion = hits / trials;
-    Some((variance / (proportion * (1.0 - proportion))).max(1.0))
+    batches.iter().all(|batch| batch.1 > 0.0).then(|| differences.collect())
+}
+
+fn variance_ratio(differences: impl Iterator<Item = (f64, f64)>) -> f64 {
+    let varying = differences.filter(|(_, variance)| *variance > 0.0);
+    let squares = varying.map(|(difference, variance)| difference * difference / variance);
+    (squares.sum::<f64>() / (BATCHES - 1) as f64).max(1.0)
 }
 
 /// Intervals of the median and the 99th percentile of response time, for comparisons between runs.

@@ -1,12 +1,11 @@
 //! The metrics of a comparison, and the confidence intervals of their differences.
 
-use std::collections::BTreeMap;
-
 use serde::Serialize;
 
 use super::ComparedRun;
 use crate::metrics::{
-    LatencyDistribution, QuantileInterval, Rate, TimelineBucket, batch_design_effect, score_interval,
+    LatencyDistribution, QuantileInterval, Rate, TimelineBucket, batch_design_effect, paired_design_effect,
+    score_interval,
 };
 use crate::summary::RunSummary;
 
@@ -30,7 +29,7 @@ pub enum ComparedMetric {
 
 /// The data of one metric in one run.
 pub(super) enum Measurement<'a> {
-    Rate { rate: Rate, design_effect: Option<f64> },
+    Rate(RateOverTime),
     Quantile { quantile: f64, latency: &'a LatencyDistribution, intervals: &'a [QuantileInterval] },
 }
 
@@ -49,7 +48,7 @@ impl ComparedMetric {
     #[must_use]
     pub fn value(self, summary: &RunSummary) -> Option<f64> {
         match self.measure(summary) {
-            Measurement::Rate { rate, .. } => rate.rate,
+            Measurement::Rate(rate) => rate.total.rate,
             Measurement::Quantile { quantile, latency, .. } => latency.at(quantile).map(|point| point.ms),
         }
     }
@@ -63,17 +62,13 @@ impl ComparedMetric {
         let writes = (&summary.latency.writes, &summary.latency_intervals.writes);
         let (quantile, (latency, intervals)) = match self {
             Self::StaleRate => {
-                // The block bootstrap also detects correlation between the reads of one key.
-                let by_key = summary.stale.blocks.map_or(1.0, |blocks| blocks.design_effect);
-                let design_effect = design_effect(summary, |bucket| bucket.stale).map(|it| it.max(by_key));
-                return Measurement::Rate { rate: summary.stale.rate, design_effect };
+                let mut rate = RateOverTime::new(summary, summary.stale.rate, |bucket| bucket.stale);
+                rate.design_effect_by_key = summary.stale.blocks.map_or(1.0, |blocks| blocks.design_effect);
+                return Measurement::Rate(rate);
             }
             Self::FailureRate => {
-                let rate = Rate::new(summary.errors.saturating_add(summary.unknown), summary.operations);
-                return Measurement::Rate {
-                    rate,
-                    design_effect: design_effect(summary, TimelineBucket::failed),
-                };
+                let total = Rate::new(summary.errors.saturating_add(summary.unknown), summary.operations);
+                return Measurement::Rate(RateOverTime::new(summary, total, TimelineBucket::failed));
             }
             Self::ReadP50Ms => (0.5, reads),
             Self::ReadP99Ms => (0.99, reads),
@@ -84,31 +79,66 @@ impl ComparedMetric {
     }
 }
 
-/// Returns the design effect of a rate over the timelines of all levels, or `None` if the run is too short.
-fn design_effect(summary: &RunSummary, rate_of: fn(&TimelineBucket) -> Rate) -> Option<f64> {
-    let mut counts: BTreeMap<usize, (u64, u64)> = BTreeMap::new();
-    let rates = summary.levels.iter().flat_map(|level| level.timeline.iter().map(rate_of).enumerate());
-    for (index, rate) in rates.filter(|(_, rate)| rate.n > 0) {
-        let sum = counts.entry(index).or_default();
-        *sum = (sum.0.saturating_add(rate.count), sum.1.saturating_add(rate.n));
+/// A rate of one run, with the data that shows how its trials are correlated.
+pub(super) struct RateOverTime {
+    total: Rate,
+    /// The hits and trials of each time bucket, over all consistency levels.
+    counts: Vec<(u64, u64)>,
+    bucket_ms: f64,
+    /// The design effect of the block bootstrap, which detects correlation between the reads of one key.
+    design_effect_by_key: f64,
+}
+
+impl RateOverTime {
+    fn new(summary: &RunSummary, total: Rate, rate_of: fn(&TimelineBucket) -> Rate) -> Self {
+        let mut counts: Vec<(u64, u64)> = Vec::new();
+        for level in &summary.levels {
+            counts.resize(counts.len().max(level.timeline.len()), (0, 0));
+            for (sum, rate) in counts.iter_mut().zip(level.timeline.iter().map(rate_of)) {
+                *sum = (sum.0.saturating_add(rate.count), sum.1.saturating_add(rate.n));
+            }
+        }
+        Self { total, counts, bucket_ms: summary.bucket_ms, design_effect_by_key: 1.0 }
     }
-    batch_design_effect(counts.into_values())
+
+    /// Returns the design effect of the difference from `other`, or `None` if a run is too short. Both runs get
+    /// the same design effect, because a run with few hits may have missed the other run's bursts by chance.
+    fn design_effect(&self, other: &Self) -> Option<f64> {
+        let unpaired = |rate: &Self| {
+            let filled: Vec<_> = rate.counts.iter().copied().filter(|count| count.1 > 0).collect();
+            batch_design_effect(filled.into_iter())
+        };
+        let over_time = self.paired_with(other).or_else(|| Some(unpaired(self)?.max(unpaired(other)?)))?;
+        Some(over_time.max(self.design_effect_by_key).max(other.design_effect_by_key))
+    }
+
+    /// Returns the paired design effect, or `None` if the runs do not cover the same periods.
+    fn paired_with(&self, other: &Self) -> Option<f64> {
+        if self.bucket_ms.total_cmp(&other.bucket_ms).is_ne() {
+            return None;
+        }
+        let count = |rate: &Self, index: usize| rate.counts.get(index).copied().unwrap_or_default();
+        let pairs = (0..self.counts.len().max(other.counts.len()))
+            .map(|index| (count(self, index), count(other, index)));
+        let (own, others): (Vec<_>, Vec<_>) = pairs.filter(|(own, other)| own.1 > 0 || other.1 > 0).unzip();
+        paired_design_effect([&own, &others])
+    }
 }
 
 impl Measurement<'_> {
+    /// Returns whether the value falls among requests with an unknown outcome.
+    fn is_lower_bound(&self) -> bool {
+        let Self::Quantile { quantile, latency, .. } = self else { return false };
+        latency.at_least as f64 > (1.0 - quantile) * latency.n as f64
+    }
+
     /// Returns the confidence interval for a comparison with `other`. The upper bound may be infinite.
     fn interval(&self, other: &Self, critical_value: f64) -> Option<(f64, f64)> {
-        match *self {
-            Self::Rate { rate, design_effect } => {
-                let mut design_effect = design_effect?;
-                // A run with a lower rate may have missed the other run's bursts by chance. Its own data
-                // cannot show that, so assume that its hits are at least as clustered.
-                if let Self::Rate { rate: higher, design_effect: Some(effect) } = *other
-                    && higher.rate > rate.rate
-                {
-                    design_effect = design_effect.max(effect);
-                }
-                Some(score_interval(rate.rate?, rate.n as f64 / design_effect, critical_value))
+        match self {
+            Self::Rate(rate) => {
+                let Self::Rate(other) = other else { return None };
+                let trials = rate.total.n as f64 / rate.design_effect(other)?;
+                Some(score_interval(rate.total.rate?, trials, critical_value))
             }
             Self::Quantile { quantile, intervals, .. } => {
                 let mut of_quantile =
@@ -131,7 +161,7 @@ pub struct MetricDifference {
     pub baseline: Option<f64>,
     /// The run's value; `None` if it has too few operations.
     pub value: Option<f64>,
-    /// `value - baseline`.
+    /// `value - baseline`; `None` if either is missing, or is only a lower bound because of timeouts.
     pub difference: Option<f64>,
     /// The lower confidence bound of the difference; `None` if the data gives no bound.
     pub low: Option<f64>,
@@ -166,8 +196,8 @@ impl MetricDifference {
     ) -> Self {
         let [baseline, value] = [first, &run.summary].map(|summary| metric.value(summary));
         let difference = value.zip(baseline).map(|(value, baseline)| value - baseline);
+        let [before, after] = [first, &run.summary].map(|summary| metric.measure(summary));
         let bounds = || {
-            let [before, after] = [first, &run.summary].map(|summary| metric.measure(summary));
             let (baseline_low, baseline_high) = before.interval(&after, critical_value)?;
             let (low, high) = after.interval(&before, critical_value)?;
             let bounds = [
@@ -183,6 +213,7 @@ impl MetricDifference {
             (None, None) => DifferenceVerdict::TooLittleData,
             _ => DifferenceVerdict::NotSignificant,
         };
+        let difference = difference.filter(|_| !before.is_lower_bound() && !after.is_lower_bound());
         Self { run: run.label.clone(), metric, baseline, value, difference, low, high, verdict }
     }
 }

@@ -51,6 +51,12 @@ fn scattered_failures_are_significant_but_one_burst_of_as_many_is_not() {
 }
 
 #[test]
+fn an_outage_in_both_runs_does_not_hide_a_difference() {
+    let runs = [run(1, |id| id / 300 == 2), run(1, |id| id / 300 == 2 || id % 10 == 0)];
+    assert_eq!(verdicts(runs)[1], Higher);
+}
+
+#[test]
 fn percentiles_among_timeouts_are_not_reported_as_equal() {
     let failing = run(1, |id| id % 10 == 0);
     assert_eq!(verdicts([failing.clone(), failing])[3], TooLittleData);

@@ -28,7 +28,7 @@ impl ComparedMetric {
     /// Formats the metric's value in a run. A percentile that falls among timeouts is marked with `>=`.
     pub(crate) fn cell(self, summary: &RunSummary) -> String {
         match self.measure(summary) {
-            Measurement::Rate { rate, .. } => percent(rate.rate),
+            Measurement::Rate(_) => percent(self.value(summary)),
             Measurement::Quantile { quantile, latency, .. } => {
                 format_quantile(latency, self.value(summary), 1.0 - quantile)
             }

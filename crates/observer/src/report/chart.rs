@@ -99,8 +99,11 @@ pub(super) fn fitted(column: &str, title: &str, values: impl IntoIterator<Item =
 /// of the chart. Charts that pass the same `names` give each name the same color.
 pub(super) fn categories(column: &str, names: &[impl AsRef<str>]) -> Value {
     let names: Vec<&str> = names.iter().map(AsRef::as_ref).collect();
-    let entry_width = names.iter().map(|name| name.chars().count()).max().unwrap_or(0) * 6 + 36;
-    let columns = json!({ "expr": format!("max(1, floor((chartWidth - 50) / {entry_width}))") });
+    let widths = names.iter().map(|name| name.chars().count() * 6 + 32);
+    let total: usize = widths.clone().sum();
+    let widest = widths.max().unwrap_or(1);
+    let wrapped = format!("max(1, floor((chartWidth - 60) / {widest}))");
+    let columns = json!({ "expr": format!("chartWidth - 60 >= {total} ? {} : {wrapped}", names.len()) });
     json!({ "field": column, "type": "nominal", "scale": { "domain": names }, "legend": { "columns": columns } })
 }
 

@@ -11,6 +11,8 @@ use crate::compare::{
     ComparedMetric, ComparedRun, Comparison, ComparisonGroup, DifferenceVerdict, display_setting,
 };
 use crate::regions::RegionTable;
+use crate::summary::RunSummary;
+use crate::table::format_quantile;
 
 /// Renders a comparison as a self-contained HTML page. `title` is plain text.
 #[must_use]
@@ -74,17 +76,32 @@ fn results(ComparisonGroup { runs, warnings, .. }: &ComparisonGroup) -> String {
         (ComparedMetric::ReadP50Ms, "<b>Read latency</b> is the median response time of reads."),
     ];
     let rows = ComparedMetric::ALL.map(|metric| {
-        (metric.name().to_owned(), runs.iter().map(|run| typeset(&metric.cell(&run.summary))).collect())
+        (metric.name().to_owned(), runs.iter().map(|run| result_cell(metric, &run.summary)).collect())
     });
     let has_links = runs.iter().any(|run| run.link.is_some());
     format!(
         "{}<div class=\"trio\">\n{}</div>\n{}<p class=\"note\">p50 and p99 are the median and the 99th percentile of \
-         response time. A dash means that there were too few requests.{}</p>\n",
+         response time, with the service time in small type. A dash means that there were too few requests, and ≥ marks a \
+         percentile that falls among timeouts.{}</p>\n",
         warnings.collect::<String>(),
         figures.map(|(metric, caption)| figure(caption, "", &bars(runs, metric))).concat(),
         table_by_run(runs, rows.into_iter()),
         if has_links { " Each column heading links to the full report of its run." } else { "" },
     )
+}
+
+/// Renders the value of a metric. A response time has the corresponding service time below it.
+fn result_cell(metric: ComparedMetric, summary: &RunSummary) -> String {
+    let value = typeset(&metric.cell(summary));
+    let (latency, quantile) = match metric {
+        ComparedMetric::StaleRate | ComparedMetric::FailureRate => return value,
+        ComparedMetric::ReadP50Ms => (&summary.service_time.reads, 0.5),
+        ComparedMetric::ReadP99Ms => (&summary.service_time.reads, 0.99),
+        ComparedMetric::WriteP50Ms => (&summary.service_time.writes, 0.5),
+        ComparedMetric::WriteP99Ms => (&summary.service_time.writes, 0.99),
+    };
+    let service_time = format_quantile(latency, latency.at(quantile).map(|point| point.ms), 1.0 - quantile);
+    format!("{value}<small>{}</small>", typeset(&service_time))
 }
 
 /// Draws one bar per run, below a label with the run's name and value.

@@ -35,7 +35,7 @@ impl Timeline {
     pub(super) fn figures(&self, series: &[Series<'_>]) -> String {
         let figures = [
             (
-                "<b>Stale reads</b> as a share of answered reads. The shading around a line is its 95 % confidence interval.",
+                "<b>Stale reads</b> as a share of answered reads. Point at a line to see its value and 95 % confidence interval.",
                 self.rates("stale reads", series, |bucket| bucket.stale),
             ),
             (
@@ -62,7 +62,9 @@ impl Timeline {
         let highest = buckets(series).filter_map(|(.., bucket)| rate_of(bucket).rate).fold(0.01, f64::max);
         let scale = json!({ "scale": { "domain": [0, percentage(highest * 1.1).min(100.0)], "nice": true } });
         let y = merged(linear(&column, &column), scale);
-        let layers = [interval_band(&y, "low (%)", "high (%)"), hoverable_line()];
+        // The bands of several series would hide each other, so their intervals are only in the tooltips.
+        let band = (series.len() == 1).then(|| interval_band(&y, "low (%)", "high (%)"));
+        let layers: Value = band.into_iter().chain([hoverable_line()]).collect();
         let view = json!({ "encoding": { "y": y, "color": Series::color(series) }, "layer": layers });
         let columns = ["series", TIME, &column, "low (%)", "high (%)", "count", "out of"];
         chart(&format!("{name} over time"), &columns, rows, self.with_faults(view))
