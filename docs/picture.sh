@@ -5,6 +5,6 @@ set -euo pipefail
 cd "$(dirname "$0")/.."
 out=$(mktemp -d)
 trap 'rm -rf "$out"' EXIT
-cargo run --release --locked -- observe quickstart --out "$out"
-chromium --headless --no-sandbox --disable-gpu --hide-scrollbars --window-size=900,1090 \
+cargo run --release --locked -- demo --out "$out"
+chromium --headless --no-sandbox --disable-gpu --hide-scrollbars --window-size=1000,1680 --virtual-time-budget=5000 \
   --screenshot=docs/report.png "file://$(echo "$out"/*/report.html)"

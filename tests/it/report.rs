@@ -20,12 +20,7 @@ async fn run_experiment(directory: &Path, flags: &[&str]) -> (CommandOutput, Pat
     std::fs::write(&scenario, text).expect("a temporary file can be written");
     let out = directory.join("out");
     let mut command = chinwag();
-    command
-        .arg("observe")
-        .arg(scenario)
-        .args(["--rate", "200", "--levels", "mixed", "--out"])
-        .arg(&out)
-        .args(flags);
+    command.arg("observe").arg(scenario).args(["--rate", "200", "--out"]).arg(&out).args(flags);
     let output = CommandOutput::run(&mut command, &[]).await;
     let results = std::fs::read_dir(out).expect("results were written").next().expect("one run");
     (output, results.expect("a directory").path())
@@ -80,7 +75,7 @@ async fn report_page_is_self_contained() {
     assert!(requested.iter().any(|url| url.contains("/x.png")), "requests are seen: {requested:?}");
     assert!(console.iter().any(|line| line.contains("heard")), "the console is heard: {console:?}");
 
-    let (output, results) = run_experiment(directory.path(), &[]).await;
+    let (output, results) = run_experiment(directory.path(), &["--levels", "mixed"]).await;
     output.text();
     let found = load_page(&browser, &results.join("report.html"), directory.path());
     assert_eq!(found, (Vec::new(), Vec::new()));
@@ -155,7 +150,7 @@ fn python_snippets() -> impl Iterator<Item = (&'static str, &'static str)> {
 #[tokio::test]
 async fn documented_python_snippets_read_the_history() {
     let directory = tempfile::tempdir().expect("a temporary directory can be made");
-    let (output, results) = run_experiment(directory.path(), &[]).await;
+    let (output, results) = run_experiment(directory.path(), &["--levels", "mixed"]).await;
     output.text();
     let history = std::fs::read_to_string(results.join("history.jsonl")).expect("a history");
     let lines = history.lines().map(|line| serde_json::from_str::<Value>(line).expect("JSON"));
@@ -185,8 +180,11 @@ async fn documented_python_snippets_read_the_history() {
 #[tokio::test]
 async fn every_output_format_can_be_regenerated_from_the_summary() {
     let directory = tempfile::tempdir().expect("a temporary directory can be made");
-    let (output, results) =
-        run_experiment(directory.path(), &["--format", "csv", "--fail-if", "stale.n > 0"]).await;
+    let (output, results) = run_experiment(
+        directory.path(),
+        &["--levels", "mixed", "--format", "csv", "--fail-if", "stale.n > 0"],
+    )
+    .await;
     assert_eq!(output.code, Some(1), "{output:?}");
     assert!(output.stderr.contains("failed: stale.n is"), "{output:?}");
     let csv = String::from_utf8(output.stdout).expect("text");

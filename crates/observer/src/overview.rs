@@ -76,7 +76,7 @@ fn failed(run: &RunSummary) -> Rate {
 
 /// States what the freshest treatment costs, compared with the fastest one. Returns `None` unless there are
 /// several treatments, all with successful reads.
-fn trade_off(runs: &[RunSummary]) -> Option<String> {
+pub(crate) fn trade_off(runs: &[RunSummary]) -> Option<String> {
     if runs.len() < 2 || runs.iter().any(|run| run.stale.rate.n == 0) {
         return None;
     }

@@ -100,7 +100,8 @@ fn compare(labels: &[String], summaries: Vec<Vec<RunSummary>>) -> Result<Compari
 /// Names each run by its path without the directories that all paths share. Repeated paths are numbered.
 fn labels(paths: &[PathBuf]) -> Vec<String> {
     let is_shared = |parent: &&Path| paths.iter().all(|path| path.starts_with(parent) && path != parent);
-    let shared = paths.first().and_then(|first| first.ancestors().find(is_shared)).unwrap_or(Path::new(""));
+    let shared =
+        paths.first().and_then(|first| first.ancestors().find(is_shared)).unwrap_or_else(|| Path::new(""));
     let labels = paths.iter().enumerate().map(|(index, path)| {
         let name = path.strip_prefix(shared).unwrap_or(path).display();
         if paths[..index].contains(path) { format!("{name} ({})", index + 1) } else { name.to_string() }

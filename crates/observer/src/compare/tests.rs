@@ -16,6 +16,7 @@ fn run(latency_ms: u64, times_out: fn(u64) -> bool) -> ComparedRun {
         let sent = id * 5_000_000;
         let timeout = OperationOutcome::Unknown { reason: "timeout".to_owned() };
         Operation {
+            intended: sent,
             sent,
             done: Some(sent + latency_ms * 1_000_000 + id * 618_034 % 1_000_000),
             outcome: if times_out(id) { timeout } else { OperationOutcome::NotFound },

@@ -10,6 +10,7 @@ use super::{Series, distributions, over_time};
 use crate::compare::{
     ComparedMetric, ComparedRun, Comparison, ComparisonGroup, DifferenceVerdict, display_setting,
 };
+use crate::overview::trade_off;
 use crate::regions::RegionTable;
 use crate::summary::RunSummary;
 use crate::table::format_quantile;
@@ -36,7 +37,7 @@ pub fn comparison_report(title: &str, comparison: &Comparison) -> String {
 fn group_sections(group: &ComparisonGroup) -> String {
     let series: Vec<Series<'_>> = group.runs.iter().flat_map(series_of).collect();
     let sections = [
-        ("Results", results(group)),
+        ("Results", conclusion(&group.runs) + &results(group)),
         ("Over time", timelines(&group.runs, &series)),
         ("Latency", distributions::latency_figures(&series)),
         ("Differences", differences(group)),
@@ -66,6 +67,14 @@ fn table_by_run(runs: &[ComparedRun], rows: impl Iterator<Item = (String, Vec<St
     };
     let headers: Vec<String> = runs.iter().map(header).collect();
     table("", &headers.iter().map(String::as_str).collect::<Vec<_>>(), rows)
+}
+
+/// Renders the trade-off between the runs, if they are the treatments of one experiment.
+fn conclusion(runs: &[ComparedRun]) -> String {
+    let treatments: Option<Vec<RunSummary>> =
+        runs.iter().map(|run| (run.label == run.summary.treatment).then(|| run.summary.clone())).collect();
+    let text = treatments.and_then(|treatments| trade_off(&treatments));
+    text.map(|text| format!("<p class=\"conclusion\">{}</p>\n", escape(&text))).unwrap_or_default()
 }
 
 fn results(ComparisonGroup { runs, warnings, .. }: &ComparisonGroup) -> String {

@@ -13,12 +13,6 @@ use crate::text::{interval, milliseconds, percent};
 /// A longer list of steps is collapsed.
 const MAX_EXPANDED_STEPS: usize = 12;
 
-/// The stale read percentages at which each darker shade of the heat map begins.
-const STALE_THRESHOLDS: [f64; 5] = [0.1, 1.0, 5.0, 20.0, 50.0];
-
-/// The latencies at which each darker shade of the heat map begins.
-const LATENCY_THRESHOLDS_MS: [f64; 5] = [10.0, 30.0, 100.0, 300.0, 1000.0];
-
 pub(super) fn timeline_section(summary: &RunSummary) -> String {
     let figures = Timeline::new([summary].into_iter()).figures(&Series::by_level(summary));
     section("Over time", &[figures, divergence(summary), steps(summary)].concat())
@@ -66,9 +60,9 @@ pub(super) fn coordinators_section(summary: &RunSummary) -> String {
     }
     let timeline = Timeline::new([summary].into_iter());
     let stale = timeline
-        .heat_map(summary, "stale reads (%)", STALE_THRESHOLDS, |bucket| bucket.stale.rate.map(percentage));
-    let slow = timeline
-        .heat_map(summary, "maximum response time (ms)", LATENCY_THRESHOLDS_MS, |bucket| bucket.max_ms);
+        .heat_map(summary, "stale reads (%)", [0, 1, 10, 100], |bucket| bucket.stale.rate.map(percentage));
+    let slow =
+        timeline.heat_map(summary, "maximum response time (ms)", [0, 10, 100, 1000], |bucket| bucket.max_ms);
     let headers = ["operations", "rejected", "unknown", "reads answered", "stale", "95 % interval"];
     let row = |node: &CoordinatorMetrics| {
         let counts = [node.operations, node.errors, node.unknown, node.stale.n].map(group_digits);

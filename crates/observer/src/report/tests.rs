@@ -170,7 +170,10 @@ fn a_run_without_operations_has_a_page() {
     let page = markup(&page);
     tags(&page);
     assert!(page.contains("No read was answered") && page.contains("The scenario has no steps."));
-    assert!(!page.contains("NaN") && !page.contains("inf"), "{page}");
+    assert!(
+        !page.contains("NaN") && !page.split(|it: char| !it.is_alphabetic()).any(|word| word == "inf"),
+        "{page}"
+    );
 }
 
 #[test]

@@ -117,12 +117,12 @@ impl Timeline {
         )
     }
 
-    /// Draws a heat map with one row per coordinator. Each of the `thresholds` begins a darker shade.
+    /// Draws a heat map with one row per coordinator. The last of the legend's `ticks` has the darkest shade.
     pub(super) fn heat_map(
         &self,
         summary: &RunSummary,
         column: &str,
-        thresholds: [f64; 5],
+        ticks: [u32; 4],
         value_of: fn(&TimelineBucket) -> Option<f64>,
     ) -> String {
         let nodes = summary.members.iter().take(MAX_LISTED);
@@ -142,8 +142,8 @@ impl Timeline {
                 "color": {
                     "field": column,
                     "type": "quantitative",
-                    "scale": { "type": "threshold", "domain": thresholds, "scheme": { "name": "blues", "extent": [-0.3, 1.3] } },
-                    "legend": { "type": "symbol", "title": column, "titleLimit": 260, "columns": 3, "format": "~r" },
+                    "scale": { "type": "symlog", "domain": [0, ticks[3]], "clamp": true, "range": ["#e3eef8", "#08519c"] },
+                    "legend": { "title": column, "titleLimit": 260, "values": ticks, "format": "~r" },
                 },
             },
         });
