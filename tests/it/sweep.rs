@@ -21,8 +21,8 @@ async fn sweep_resumes_and_rejects_results_of_a_different_sweep() {
     let file = "gets = 20\nseeds = 2\nnodes = 3\nn = [1, 3, 5]\n";
     let first = sweep(directory, file, &[]).await;
     assert_eq!(first.code, Some(0), "{}", first.stderr);
-    assert!(first.stderr.contains("1 of 3 combinations are left out: n is above nodes"), "{}", first.stderr);
-    assert!(first.text().contains("N=3 R=1 W=1"), "{}", first.text());
+    assert!(first.stderr.contains("N exceeds the number of nodes: 1"), "{}", first.stderr);
+    assert!(first.text().contains("N=3"), "{}", first.text());
 
     // Simulate a kill: keep the first result, and only part of the second line.
     let results = directory.join("out/results.jsonl");
@@ -30,12 +30,12 @@ async fn sweep_resumes_and_rejects_results_of_a_different_sweep() {
     let end = complete.find('\n').unwrap() + 30;
     std::fs::write(&results, &complete[..end]).unwrap();
     let again = sweep(directory, file, &["--json"]).await;
-    assert!(again.stderr.contains("1 of 2 configurations are there from before"), "{}", again.stderr);
+    assert!(again.stderr.contains("saved results of 1 of 2 configurations"), "{}", again.stderr);
     assert_eq!(again.json_lines().len(), 2);
     assert_eq!(std::fs::read_to_string(&results).unwrap(), complete, "the same seeds give the same results");
 
-    let other = sweep(directory, "gets = 30\nseeds = 2\nnodes = 3\n", &[]).await;
-    other.assert_failed(2, &["results.jsonl", "line 1", "--out"]);
+    let other = sweep(directory, file, &["--read-repair", "off"]).await;
+    other.assert_failed(2, &["results.jsonl", "line 1", "replication.read_repair", "--out"]);
     assert_eq!(std::fs::read_to_string(&results).unwrap(), complete);
     sweep(directory, "gets = 30\nknodes = 3\n", &[])
         .await
@@ -60,7 +60,10 @@ async fn advise_picks_the_cheapest_sufficient_configuration_or_exits_with_1() {
     assert!(!cheaper.is_empty() && cheaper.iter().all(|it| it["meets"] == json!(false)), "{report}");
     assert_eq!((&chosen["n"], &chosen["meets"]), (&json!(3), &json!(true)), "{report}");
     assert!(report["command"].as_str().unwrap().contains("--only 3,"), "{report}");
+    assert_eq!(chosen["availability"], json!(1.0), "{report}");
 
+    advise(&["--rate", "5"]).await.assert_failed(2, &["--rate", "chinwag sweep"]);
+    advise(&["--kind", "register"]).await.assert_failed(2, &["registers"]);
     let none = advise(&["--only", "3,1,1"]).await;
     assert_eq!((none.code, &none.json()["meets"]), (Some(1), &json!(false)), "{}", none.stderr);
 }

@@ -205,33 +205,6 @@ impl RingChangeSettings {
 }
 
 impl Nemesis {
-    /// Returns a nemesis that only crashes nodes, and has no quiet period.
-    pub(crate) fn crashes_only(per_minute: f64, mean: Duration) -> Self {
-        let crash = CrashSettings {
-            per_minute,
-            mean,
-            per_node: false,
-            at_once: usize::MAX,
-            lose_disk: 0.0,
-            disks_lost_max: 0,
-            power_loss: 0.0,
-        };
-        Self {
-            line: 0,
-            quiet: Duration::ZERO,
-            links: None,
-            partition: None,
-            block: None,
-            crash: Some(crash),
-            pause: None,
-            clock_skew: None,
-            clock_jump: None,
-            ring: None,
-            disk: None,
-            outage: None,
-        }
-    }
-
     /// Returns true if the nemesis names no kind of fault. A rate of zero is allowed, as the control of a sweep.
     pub(crate) fn is_idle(&self) -> bool {
         let Self {

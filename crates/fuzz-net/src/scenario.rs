@@ -187,33 +187,6 @@ pub struct ScenarioPhase<'a> {
 }
 
 impl Scenario {
-    /// Creates a scenario in which all links have the same faults from start to end.
-    #[must_use]
-    pub fn steady(name: &str, duration: Duration, links: LinkFaults) -> Self {
-        let (name, phase) = (name.to_owned(), name.to_owned());
-        Self {
-            name,
-            description: String::new(),
-            seed: 0,
-            members: None,
-            duration,
-            phase,
-            watch: false,
-            links,
-            disk: None,
-            nemesis: None,
-            steps: Vec::new(),
-        }
-    }
-
-    /// Replaces the scenario's steps and nemesis with random crashes and restarts. Crashes occur `per_minute`
-    /// times a minute, any number of nodes may be down at once, and the mean downtime is `mean_downtime`.
-    /// [`with_nemesis`](Self::with_nemesis) generates the steps.
-    #[must_use]
-    pub fn with_crashes(self, per_minute: f64, mean_downtime: Duration) -> Self {
-        Self { nemesis: Some(Nemesis::crashes_only(per_minute, mean_downtime)), steps: Vec::new(), ..self }
-    }
-
     /// Parses and validates a scenario in TOML.
     ///
     /// # Errors

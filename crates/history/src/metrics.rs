@@ -53,7 +53,7 @@ use coordinators::{CoordinatorAccumulators, NodePairAccumulator};
 pub use coordinators::{CoordinatorMetrics, NodePairStaleness};
 pub use interval::{Rate, score_interval, wilson};
 use interval::{isotonic, mean_interval};
-pub use latency::{LatencyDistribution, LatencyQuantile, OperationLatencies, latencies};
+pub use latency::{LatencyDistribution, LatencyQuantile, LatencySamples, OperationLatencies, latencies};
 use latency::{response_time_ns, service_time_ns};
 pub use order::{VisibilityEvidence, WriteOrder};
 pub(crate) use quantile::quantile_ms;
@@ -256,7 +256,10 @@ pub fn measure(history: &CompactHistory, settings: &MetricsSettings) -> HistoryM
             settings.timeout_ns,
             service_time_ns,
         ),
-        latency_intervals: LatencyIntervals::new(latencies(history, from_ns, settings.timeout_ns), &latency),
+        latency_intervals: LatencyIntervals::new(
+            latencies(history, from_ns, settings.timeout_ns).map(|it| it.response_ms),
+            &latency,
+        ),
         latency,
         members: nodes.metrics(history, bucket_ns, settings.timeout_ns),
         regions: regions::measure_regions(history, settings.timeout_ns),

@@ -9,24 +9,21 @@
 use std::num::NonZeroU8;
 use std::time::Duration;
 
-use chinwag_client::Guarantees;
-use chinwag_fuzz_net::{Latency, LinkFaults, Scenario};
+use chinwag_fuzz_net::Latency;
 use chinwag_node::membership::{N_MAX, ReplicationFactor};
 use serde::Serialize;
 
-use crate::compact::CompactHistory;
-use crate::history::{ConsistencyLevel, History};
-use crate::lab::{ClusterPlan, ClusterShape, Experiment, ExperimentError};
-use crate::metrics::{
-    BlockedTrials, BootstrapBlock, Rate, StalenessChecker, VisibilityEvidence, WriteOrder, nearest_rank,
-};
+use crate::history::ConsistencyLevel;
+use crate::lab::Trial;
+use crate::metrics::Rate;
 use crate::predict::{DelaySamples, PredictError};
-use crate::workload::{Workload, WorkloadKeys};
+use crate::spec::{ExperimentSpec, OperationMix, WorkloadSpec};
+use crate::sweep::{Measurements, SimulationError};
 
 /// The maximum number of probes per second.
 const MAX_PROBE_RATE: f64 = 50.0;
 /// The number of session pairs that send probes. In each pair one session writes and the other reads.
-const SESSION_PAIRS: u32 = 32;
+const SESSION_PAIRS: u16 = 32;
 /// The minimum number of runs that the probes are spread over. Each run has different faults, so one run is
 /// weak evidence.
 const MIN_RUNS: f64 = 10.0;
@@ -39,24 +36,17 @@ const MIN_PROBES: f64 = 2000.0;
 /// The number of Monte Carlo trials per prediction.
 const TRIALS: usize = 100_000;
 
-/// A freshness target, and the cluster and scenario in which it must be met.
+/// A freshness target, and the experiment in which it must be met.
 #[derive(Debug, Clone)]
 pub struct AdviceQuery {
     /// The fraction of reads that must be fresh, strictly between 0 and 1.
     pub target_freshness: f64,
-    /// The delay between the acknowledgement of a write and the read that probes for it.
+    /// The delay between the acknowledgement of a write and the read that probes for it. Must be
+    /// shorter than the experiment's duration.
     pub read_delay: Duration,
-    /// The number of nodes in the cluster.
-    pub nodes: u16,
-    /// The prefix of the node names.
-    pub name_prefix: &'static str,
-    /// The smallest replication factor to consider.
-    pub min_replication_factor: u8,
-    /// The network and node faults to inject.
-    pub scenario: Scenario,
-    /// If set, each read belongs to the same session as its write, with these guarantees, and is sent to
-    /// another node.
-    pub guarantees: Option<Guarantees>,
+    /// The topology, faults, bucket kind and repair mechanisms. Each candidate replaces N, R and W. Probes replace
+    /// the workload, except for its routing, value sizes and session guarantees.
+    pub spec: ExperimentSpec,
 }
 
 /// One choice of N, R and W, with its predicted freshness and latency.
@@ -72,62 +62,92 @@ pub struct QuorumCandidate {
     pub predicted: f64,
     /// The sum of the predicted 99.9th percentile latencies of reads and of writes, in milliseconds.
     pub latency_ms: f64,
+    /// The predicted 99.9th percentile latency of reads at the coordinator, in milliseconds.
+    pub predicted_read_p99_9_ms: f64,
+    /// The predicted 99.9th percentile latency of writes at the coordinator, in milliseconds.
+    pub predicted_write_p99_9_ms: f64,
 }
 
-/// The accumulated results of probing one candidate.
-#[derive(Debug, Clone, Default)]
-pub struct ProbeResults {
-    fresh: BlockedTrials,
-    /// The number of reads that failed or timed out.
+/// The measured results of one candidate.
+#[derive(Debug, Clone, PartialEq, Serialize)]
+pub struct CandidateResult {
+    /// The candidate.
+    #[serde(flatten)]
+    pub candidate: QuorumCandidate,
+    /// The fraction of `reads` that were fresh; `None` without reads.
+    pub fresh: Option<f64>,
+    /// The lower bound of the 95 % confidence interval of `fresh`.
+    pub low: f64,
+    /// The upper bound of the 95 % confidence interval of `fresh`.
+    pub high: f64,
+    /// The number of successful reads. Session guarantees turn a stale read into an error, so with guarantees
+    /// the failed reads are included, as not fresh.
+    pub reads: u64,
+    /// The number of reads that were rejected or timed out.
     pub unanswered: u64,
-    /// The latencies of the successful reads.
-    latencies_ns: Vec<u64>,
+    /// The number of writes that were rejected or timed out. No read follows such a write.
+    pub failed_writes: u64,
+    /// The fraction of reads and writes that succeeded; `None` without requests.
+    pub availability: Option<f64>,
+    /// The number of a key's replicas that can be down while its reads and writes both succeed.
+    pub tolerated_failures: u8,
+    /// The 99th percentile service time of reads in milliseconds, including timeouts; `None` with too few reads.
+    pub read_p99_ms: Option<f64>,
+    /// The 99th percentile service time of writes in milliseconds, including timeouts; `None` with too few writes.
+    pub write_p99_ms: Option<f64>,
+    /// The target fraction of fresh reads.
+    pub wanted: f64,
+    /// True if `low` is at least `wanted`.
+    pub meets: bool,
+}
+
+/// Returns a log-normal link latency with the median, the 99th percentile and the maximum of `delays`.
+#[must_use]
+pub fn fitted_latency(delays: &DelaySamples) -> Latency {
+    /// The 99 % quantile of the standard normal distribution.
+    const Z_99: f64 = 2.326;
+    let [median, p99, max] = [0.5, 0.99, 1.0].map(|quantile| delays.quantile_ms(quantile).max(0.001));
+    let to_duration = |ms: f64| Duration::from_secs_f64(ms / 1000.0);
+    Latency::LogNormal {
+        median: to_duration(median),
+        sigma: libm::log(p99 / median) / Z_99,
+        cap: to_duration(max),
+    }
 }
 
 impl AdviceQuery {
-    /// Returns a one-minute scenario without faults, whose link latency is a log-normal distribution fitted
-    /// to the observed delays.
+    /// Returns the largest replication factor that the cluster allows.
     #[must_use]
-    pub fn fitted_scenario(delays: &DelaySamples) -> Scenario {
-        /// The 99 % quantile of the standard normal distribution.
-        const Z_99: f64 = 2.326;
-        let [median, p99, max] = [0.5, 0.99, 1.0].map(|quantile| delays.quantile_ms(quantile).max(0.001));
-        let to_duration = |ms: f64| Duration::from_secs_f64(ms / 1000.0);
-        let sigma = libm::log(p99 / median) / Z_99;
-        let latency = Latency::LogNormal { median: to_duration(median), sigma, cap: to_duration(max) };
-        Scenario::steady(
-            "delays as seen",
-            Duration::from_secs(60),
-            LinkFaults { latency, ..LinkFaults::default() },
-        )
+    pub fn max_replication_factor(&self) -> u8 {
+        to_u8(self.spec.shape().names().len()).min(N_MAX)
     }
 
-    /// Returns the candidates to consider, cheapest first.
+    /// Returns the candidates with the replication factor `n`, cheapest first.
     ///
     /// # Errors
-    /// [`PredictError`] if the model cannot make a prediction for one of the replication factors.
-    pub fn candidates(&self, delays: &DelaySamples) -> Result<Vec<QuorumCandidate>, PredictError> {
-        let mut candidates = Vec::new();
-        for n in self.min_replication_factor..=N_MAX.min(u8::try_from(self.nodes).unwrap_or(N_MAX)) {
-            let pairs = (1..=n).flat_map(|r| (1..=n + 1 - r).map(move |w| (r, w)));
-            let choices: Vec<(usize, usize)> = pairs.map(|(r, w)| (r.into(), w.into())).collect();
-            let after_ms = self.read_delay.as_secs_f64() * 1000.0;
-            let predictions = delays.predict(self.nodes.into(), n.into(), &choices, TRIALS, 1)?;
-            let mut candidates_for_n: Vec<QuorumCandidate> = predictions
-                .iter()
-                .map(|prediction| QuorumCandidate {
-                    n,
-                    r: to_u8(prediction.r),
-                    w: to_u8(prediction.w),
-                    predicted: prediction.fresh_at(after_ms),
-                    latency_ms: prediction.read_p99_9_ms + prediction.write_p99_9_ms,
-                })
-                .collect();
-            candidates_for_n.sort_by(|one, other| {
-                (one.r + one.w).cmp(&(other.r + other.w)).then(one.latency_ms.total_cmp(&other.latency_ms))
-            });
-            candidates.extend(candidates_for_n);
-        }
+    /// [`PredictError`] if `n` is not from 1 to 15.
+    ///
+    /// # Panics
+    /// If `delays` is empty.
+    pub fn candidates(&self, n: u8, delays: &DelaySamples) -> Result<Vec<QuorumCandidate>, PredictError> {
+        let choices: Vec<_> =
+            (1..=n).flat_map(|r| (1..=n - r + 1).map(move |w| (r.into(), w.into()))).collect();
+        let mut candidates: Vec<QuorumCandidate> = delays
+            .predict(self.spec.shape().names().len(), n.into(), &choices, TRIALS, 1)?
+            .iter()
+            .map(|prediction| QuorumCandidate {
+                n,
+                r: to_u8(prediction.r),
+                w: to_u8(prediction.w),
+                predicted: prediction.fresh_at(self.read_delay.as_secs_f64() * 1000.0),
+                latency_ms: prediction.read_p99_9_ms + prediction.write_p99_9_ms,
+                predicted_read_p99_9_ms: prediction.read_p99_9_ms,
+                predicted_write_p99_9_ms: prediction.write_p99_9_ms,
+            })
+            .collect();
+        candidates.sort_by(|one, other| {
+            (one.r + one.w).cmp(&(other.r + other.w)).then(one.latency_ms.total_cmp(&other.latency_ms))
+        });
         Ok(candidates)
     }
 
@@ -144,86 +164,69 @@ impl AdviceQuery {
     /// Returns the number of runs needed to send all probes. The runs use the seeds 1, 2, 3 and so on.
     #[must_use]
     pub fn runs(&self) -> u64 {
-        ceil_to_u64(self.probes() as f64 / (self.rate() * self.scenario.duration().as_secs_f64()))
+        ceil_to_u64(MIN_RUNS.max(self.probes() as f64 / (self.max_rate() * self.probing_seconds())))
     }
 
-    /// Returns the number of probe reads per second.
-    fn rate(&self) -> f64 {
-        MAX_PROBE_RATE.min(self.probes() as f64 / MIN_RUNS / self.scenario.duration().as_secs_f64())
+    /// Returns the most probes per second. A pair of sessions is busy until its read, so long delays lower the rate.
+    fn max_rate(&self) -> f64 {
+        MAX_PROBE_RATE.min(f64::from(SESSION_PAIRS) / (2.0 * self.read_delay.as_secs_f64()))
     }
 
-    /// Simulates the scenario once with the given N, R and W under a probe workload, and returns the history.
+    /// Returns the part of a run in which a write is early enough for its read to be sent.
+    fn probing_seconds(&self) -> f64 {
+        self.spec.scenario.duration().saturating_sub(self.read_delay).as_secs_f64()
+    }
+
+    /// Simulates the experiment once with the given N, R and W under a probe workload.
     ///
     /// # Errors
-    /// [`ExperimentError`] if the simulation could not be completed.
+    /// [`SimulationError`] if the simulation could not be started or completed.
     ///
     /// # Panics
-    /// If called from within a tokio runtime, or if no runtime can be created.
-    pub fn run(&self, [n, r, w]: [u8; 3], seed: u64) -> Result<History, ExperimentError> {
-        let n = ReplicationFactor::new(n).expect("no other n is considered");
-        let shape = ClusterShape::Custom { nodes: self.nodes, n, name_prefix: self.name_prefix };
-        let keys: Vec<String> = (0..SESSION_PAIRS).map(|key| format!("key{key}")).collect();
-        let level =
-            |responses| NonZeroU8::new(responses).map_or(ConsistencyLevel::One, ConsistencyLevel::Count);
-        let workload = Workload {
-            sessions: 2 * SESSION_PAIRS,
-            rate: self.rate(),
-            levels: vec![(level(r), 1.0)],
-            write_level: Some(level(w)),
-            primaries: true,
-            guarantees: self.guarantees,
-            probe: Some(self.read_delay..=self.read_delay),
-            ..Workload::new(WorkloadKeys::uniform(keys.clone()).expect("there are keys"), seed)
+    /// If `n` is not from 1 to 15, if called from within a tokio runtime, or if no runtime can be created.
+    pub fn run(&self, [n, r, w]: [u8; 3], seed: u64) -> Result<Trial, SimulationError> {
+        let mut spec = self.spec.clone();
+        spec.replication.n = Some(ReplicationFactor::new(n).expect("a candidate has a valid N"));
+        spec.replication.r = NonZeroU8::new(r).map(ConsistencyLevel::Count);
+        spec.replication.w = NonZeroU8::new(w).map(ConsistencyLevel::Count);
+        spec.replication.strict = true;
+        spec.workload = WorkloadSpec {
+            mix: OperationMix::Probe,
+            rate: self.probes() as f64 / self.runs() as f64 / self.probing_seconds(),
+            sessions: (2 * SESSION_PAIRS).into(),
+            records: SESSION_PAIRS,
+            sessions_at: spec.workload.sessions_at,
+            sessions_guarantee: spec.workload.sessions_guarantee,
+            value_bytes: spec.workload.value_bytes,
+            ..WorkloadSpec::default()
         };
-        let names = shape.names();
-        let scenario = self.scenario.with_nemesis(seed, names.iter().map(|name| name.as_str()));
-        let cluster = ClusterPlan::new(shape);
-        let configuration = serde_json::Value::Null;
-        Experiment { cluster, scenario, workload, keys, seed, configuration }.simulate_history()
+        let mut experiment = spec.experiment(seed)?;
+        experiment.workload.probe = Some(self.read_delay..=self.read_delay);
+        Ok(experiment.simulate_trial()?)
     }
-}
 
-impl ProbeResults {
-    /// Adds the reads of one run. Session guarantees turn a stale read into an error, so if `in_sessions` is
-    /// true a failed read counts as not fresh.
-    pub fn add(&mut self, history: &History, in_sessions: bool) {
-        let ledger = CompactHistory::from_history(history);
-        for key in 0..ledger.key_count() {
-            let operations = ledger.operations(key);
-            let order = WriteOrder::new(operations.iter().collect(), VisibilityEvidence::ReturnedOrCovered);
-            for verdict in StalenessChecker::new(&order).verdicts() {
-                // All runs share one set of sample blocks, of which there are many.
-                self.fresh.add(
-                    BootstrapBlock::new(key, verdict.sent_ns, ledger.end_ns()),
-                    verdict.acknowledged.missing == 0,
-                );
-            }
-            for read in operations.iter().filter(|it| !it.is_write()) {
-                if read.is_answered_read() {
-                    self.latencies_ns.extend(read.done.map(|done| done.saturating_sub(read.sent)));
-                    continue;
-                }
-                self.unanswered += 1;
-                if in_sessions {
-                    self.fresh.add(BootstrapBlock::new(key, read.sent, ledger.end_ns()), false);
-                }
-            }
+    /// Compares the measurements of a candidate's [runs](Self::run) with the target.
+    #[must_use]
+    pub fn evaluate(&self, candidate: QuorumCandidate, measured: &Measurements) -> CandidateResult {
+        let has_guarantees = self.spec.workload.sessions_guarantee.is_some();
+        let fresh = measured.pooled(|run| {
+            Rate::new(run.reads - run.stale, run.reads + if has_guarantees { run.unanswered } else { 0 })
+        });
+        CandidateResult {
+            candidate,
+            fresh: fresh.rate,
+            low: fresh.low,
+            high: fresh.high,
+            reads: fresh.n,
+            unanswered: measured.total(|run| run.unanswered),
+            failed_writes: measured.total(|run| run.failed_writes),
+            availability: measured.failed().rate.map(|failed| 1.0 - failed),
+            tolerated_failures: candidate.n.saturating_sub(candidate.r.max(candidate.w)),
+            read_p99_ms: measured.read_service.p99_ms,
+            write_p99_ms: measured.write_service.p99_ms,
+            wanted: self.target_freshness,
+            meets: fresh.low >= self.target_freshness,
         }
-    }
-
-    /// Returns the 99th percentile latency of the successful reads, in milliseconds.
-    #[must_use]
-    pub fn read_p99_ms(&self) -> Option<f64> {
-        let mut latencies_ns = self.latencies_ns.clone();
-        latencies_ns.sort_unstable();
-        nearest_rank(&latencies_ns, 990).map(|&latency_ns| latency_ns as f64 / 1e6)
-    }
-
-    /// Returns the fraction of reads that were fresh. The confidence interval accounts for the correlation
-    /// between reads of the same key at about the same time.
-    #[must_use]
-    pub fn fresh(&self) -> Rate {
-        self.fresh.estimate(1).widest()
     }
 }
 

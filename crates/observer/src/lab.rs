@@ -46,6 +46,7 @@ pub use results::{ExperimentProgress, ExperimentResults};
 pub use shrink::{ShrunkExperiment, shrink};
 pub use stores::{ParseStoreError, StoreSpec, require_no_faults};
 pub use target::{NodeClient, ReplicaDump, SessionHandle, Target};
+pub use trial::Trial;
 pub use validation::{MAX_READ_DELAY_MS, ModelValidation, ReadSchedule};
 
 #[cfg(test)]

@@ -28,6 +28,17 @@ const BUILT_IN: [(&str, &str); 16] = [
     ("three-regions", include_str!("../../../scenarios/three-regions.toml")),
 ];
 
+/// Every sweep in `scenarios/sweeps/`, by file stem.
+const BUILT_IN_SWEEPS: [(&str, &str); 3] = [
+    ("regions", include_str!("../../../scenarios/sweeps/regions.toml")),
+    ("replication", include_str!("../../../scenarios/sweeps/replication.toml")),
+    ("staleness", include_str!("../../../scenarios/sweeps/staleness.toml")),
+];
+
+fn built_in() -> impl Iterator<Item = (&'static str, &'static str)> {
+    BUILT_IN.into_iter().chain(BUILT_IN_SWEEPS)
+}
+
 /// The experiment file cannot be read.
 #[derive(Debug, thiserror::Error)]
 #[error("cannot read {}: {source}", path.display())]
@@ -44,8 +55,8 @@ impl Diagnostic for ReadExperimentError {
 
 /// Loads an experiment. A file takes precedence over a built-in experiment of the same name.
 pub(crate) fn load(path_or_name: &Path) -> Result<ExperimentFile, CliError> {
-    let text = match BUILT_IN.iter().find(|(name, _)| Path::new(name) == path_or_name) {
-        Some((_, text)) if !path_or_name.is_file() => (*text).to_owned(),
+    let text = match built_in().find(|(name, _)| Path::new(name) == path_or_name) {
+        Some((_, text)) if !path_or_name.is_file() => text.to_owned(),
         _ => std::fs::read_to_string(path_or_name)
             .map_err(|source| ReadExperimentError { path: path_or_name.to_owned(), source })?,
     };
@@ -54,14 +65,14 @@ pub(crate) fn load(path_or_name: &Path) -> Result<ExperimentFile, CliError> {
 
 /// Whether `path_or_name` names a scenario, for arguments that also accept a history.
 pub(crate) fn is_scenario(path_or_name: &Path) -> bool {
-    let is_built_in = || BUILT_IN.iter().any(|(name, _)| Path::new(name) == path_or_name);
+    let is_built_in = || built_in().any(|(name, _)| Path::new(name) == path_or_name);
     path_or_name.extension().is_some_and(|extension| extension == "toml")
         || (is_built_in() && !path_or_name.exists())
 }
 
 /// Returns the names of the built-in scenarios, for help texts and error messages.
 pub(crate) fn built_in_names() -> String {
-    BUILT_IN.map(|(name, _)| name).join(", ")
+    built_in().map(|(name, _)| name).collect::<Vec<_>>().join(", ")
 }
 
 #[cfg(test)]
@@ -84,6 +95,13 @@ mod tests {
         for name in names {
             load(&name).unwrap().resolve(&[]).unwrap();
         }
+    }
+
+    #[test]
+    fn built_in_sweeps_are_valid() {
+        let slice = ["r", "w"].map(|path| chinwag_observer::spec::Override::new("test", path, 1));
+        let size = |(name, _)| load(Path::new(name)).unwrap().grid(&slice).unwrap().points.len();
+        assert_eq!(BUILT_IN_SWEEPS.map(size), [3, 40, 135]);
     }
 
     #[test]

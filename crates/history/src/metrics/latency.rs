@@ -174,14 +174,24 @@ impl CumulativeCounts {
     }
 }
 
+/// The latencies of individual operations, in milliseconds.
+#[derive(Debug, Clone, Default)]
+pub struct LatencySamples {
+    /// The times from the scheduled send time to completion.
+    pub response_ms: Vec<f64>,
+    /// The times from the actual send time to completion.
+    pub service_ms: Vec<f64>,
+}
+
 /// Returns the read latencies and the write latencies, in milliseconds, of the operations sent at or after
 /// `from_ns`. An operation with an unknown outcome counts as at least `timeout_ns`, and rejected operations
 /// are excluded. Both parameters are in nanoseconds.
-pub fn latencies(history: &CompactHistory, from_ns: u64, timeout_ns: u64) -> [Vec<f64>; 2] {
-    let mut times = [Vec::new(), Vec::new()];
+pub fn latencies(history: &CompactHistory, from_ns: u64, timeout_ns: u64) -> [LatencySamples; 2] {
+    let mut times = [LatencySamples::default(), LatencySamples::default()];
     for (entry_index, entry) in (0..).zip(history.entries()).filter(|(_, entry)| entry.sent_ns >= from_ns) {
-        times[usize::from(entry.is_write())]
-            .extend(response_time_ns(history, entry_index, timeout_ns).map(millis));
+        let samples = &mut times[usize::from(entry.is_write())];
+        samples.response_ms.extend(response_time_ns(history, entry_index, timeout_ns).map(millis));
+        samples.service_ms.extend(service_time_ns(history, entry_index, timeout_ns).map(millis));
     }
     times
 }

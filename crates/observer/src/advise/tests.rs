@@ -4,36 +4,45 @@
 use std::time::Duration;
 
 use chinwag_client::Guarantees;
-use chinwag_fuzz_net::{Latency, LinkFaults, Scenario};
 
-use super::{AdviceQuery, ProbeResults};
+use super::{AdviceQuery, CandidateResult, QuorumCandidate};
 use crate::metrics::Rate;
 use crate::predict::{DelaySamples, LatencyFit};
+use crate::spec::ExperimentFile;
+use crate::sweep::{Measurements, RunSamples, SweepRun};
 
-/// Returns a query for a network in which every packet takes 20 ms.
-fn query(fresh: f64) -> AdviceQuery {
-    let latency = Latency::Fixed(Duration::from_millis(20));
-    let links = LinkFaults { latency, ..LinkFaults::default() };
-    AdviceQuery {
-        target_freshness: fresh,
-        read_delay: Duration::from_millis(5),
-        nodes: 4,
-        name_prefix: "node",
-        min_replication_factor: 3,
-        guarantees: None,
-        scenario: Scenario::steady("slow", Duration::from_secs(10), links),
+/// Returns a query for reads immediately after their writes, on a network in which every packet takes 20 ms.
+fn query(target_freshness: f64) -> AdviceQuery {
+    let file = ExperimentFile::parse("slow.toml", "duration = '3s'\nmembers = 4\nlinks.latency = '20ms'");
+    AdviceQuery { target_freshness, read_delay: Duration::ZERO, spec: file.unwrap().resolve(&[]).unwrap() }
+}
+
+fn candidate([n, r, w]: [u8; 3]) -> QuorumCandidate {
+    QuorumCandidate {
+        n,
+        r,
+        w,
+        predicted: 1.0,
+        latency_ms: 2.0,
+        predicted_read_p99_9_ms: 1.0,
+        predicted_write_p99_9_ms: 1.0,
     }
 }
 
+fn probe(query: &AdviceQuery, choice: [u8; 3]) -> (CandidateResult, Measurements) {
+    let measured = Measurements::from_iter([RunSamples::from(query.run(choice, 1).unwrap())]);
+    (query.evaluate(candidate(choice), &measured), measured)
+}
+
 #[test]
-fn candidates_are_ordered_by_n_then_quorum_size_then_latency() {
+fn candidates_are_ordered_by_quorum_size_then_latency() {
     // Writes are slow in this fit, so raising W costs more than raising R.
     let disks = DelaySamples::from_fit(&LatencyFit::published()[1], 1);
-    let candidates = query(0.9).candidates(&disks).unwrap();
+    let candidates = query(0.9).candidates(3, &disks).unwrap();
     let choices: Vec<[u8; 3]> =
         candidates.iter().map(|candidate| [candidate.n, candidate.r, candidate.w]).collect();
     assert_eq!(choices[..4], [[3, 1, 1], [3, 2, 1], [3, 1, 2], [3, 3, 1]]);
-    assert_eq!(choices.len(), 6 + 10, "R + W is at most N + 1, and N at most the members");
+    assert_eq!(choices.len(), 6, "R + W is at most N + 1");
     assert!(choices.is_sorted_by_key(|[n, r, w]| (*n, r + w)));
     let overlapping = candidates.iter().filter(|candidate| candidate.r + candidate.w > candidate.n);
     assert!(overlapping.clone().count() > 0 && overlapping.into_iter().all(|it| it.predicted == 1.0));
@@ -54,26 +63,26 @@ fn probe_count_tolerates_a_few_stale_reads() {
 
 #[test]
 fn run_distinguishes_sufficient_from_insufficient_quorums() {
-    let query = query(0.9);
-    let probe = |choice| {
-        let mut results = ProbeResults::default();
-        for seed in 1..=2 {
-            results.add(&query.run(choice, seed).unwrap(), false);
-        }
-        (results.fresh(), results.unanswered)
-    };
-    let (one, unanswered) = probe([3, 1, 1]);
-    assert!(one.n > 50 && one.high < 0.9, "a read 5 ms after misses what takes 20: {one:?}");
-    assert_eq!(unanswered, 0);
-    let (overlapping, _) = probe([3, 2, 2]);
-    assert_eq!(overlapping.rate, Some(1.0), "{overlapping:?}");
+    let (one, _) = probe(&query(0.9), [3, 1, 1]);
+    assert!(one.reads > 50 && one.high < 0.9 && !one.meets, "{one:?}");
+    assert_eq!((one.availability, one.tolerated_failures), (Some(1.0), 2));
+    let (overlapping, _) = probe(&query(0.9), [3, 3, 1]);
+    assert_eq!((overlapping.fresh, overlapping.meets, overlapping.tolerated_failures), (Some(1.0), true, 0));
 }
 
 #[test]
 fn session_guarantee_makes_r1_fresh_at_the_cost_of_read_latency() {
-    let query = AdviceQuery { guarantees: Some(Guarantees::READ_YOUR_WRITES), ..query(0.9) };
-    let mut results = ProbeResults::default();
-    results.add(&query.run([3, 1, 1], 1).unwrap(), true);
-    assert_eq!(results.fresh().rate, Some(1.0));
-    assert!(results.latencies_ns.iter().max() >= Some(&40_000_000), "{results:?}");
+    let mut query = query(0.9);
+    query.spec.workload.sessions_guarantee = Some(Guarantees::READ_YOUR_WRITES);
+    let (result, measured) = probe(&query, [3, 1, 1]);
+    assert_eq!(result.fresh, Some(1.0));
+    assert!(measured.read_service.p50_ms >= Some(40.0), "{measured:?}");
+}
+
+#[test]
+fn failed_reads_and_writes_lower_availability() {
+    let run = SweepRun { reads: 60, unanswered: 30, writes: 90, failed_writes: 20, ..SweepRun::default() };
+    let measured = Measurements { runs: vec![run], ..Measurements::default() };
+    let result = query(0.9).evaluate(candidate([3, 2, 2]), &measured);
+    assert_eq!((result.fresh, result.availability), (Some(1.0), Some(0.75)));
 }

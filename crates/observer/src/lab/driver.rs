@@ -345,6 +345,7 @@ impl<T: Target> SessionDriver<T> {
         let due = self.config.zero + Duration::from_nanos(acknowledged) + after;
         sleep_until(due).await;
         if self.may_send(OperationKind::Get) {
+            reader.not_before_ns = self.session.not_before_ns;
             reader.handle = self.session.handle.take();
             let get = reader.perform(2 * id + 1, read, due).await;
             self.session.handle = reader.handle.take();

@@ -29,6 +29,10 @@ pub(super) struct ClientSession<T: Target> {
     contexts: ContextsByKey<T::Context>,
     /// The contexts from the preload, shared by all sessions.
     preloaded: Arc<ContextsByKey<T::Context>>,
+    /// The earliest time that the session may record, in nanoseconds since time zero. A history treats equal times
+    /// as concurrent, and simulated time stands still between a response and the next request. This bound puts that
+    /// request one nanosecond after an acknowledged write, so that a read is expected to see the write.
+    pub(super) not_before_ns: u64,
     pub(super) handle: Option<SessionHandle>,
     /// The recorder that collects the traces of this session's requests, if the session can retry them.
     pub(super) recorder: Option<Recorder>,
@@ -48,6 +52,7 @@ impl<T: Target> ClientSession<T> {
             timeout,
             contexts: ContextsByKey::new(),
             preloaded,
+            not_before_ns: 0,
             handle: None,
             recorder: None,
         }
@@ -79,7 +84,7 @@ impl<T: Target> ClientSession<T> {
             planned.kind
         };
         let level = if kind == OperationKind::Get { planned.level } else { planned.write_level };
-        let sent = self.since_zero(Instant::now());
+        let sent = self.since_zero(Instant::now()).max(self.not_before_ns);
         let mut target = self.router.route();
         loop {
             let NodeClient { node, client } = self.router.client(target);
@@ -96,9 +101,11 @@ impl<T: Target> ClientSession<T> {
                         .await
                 }
             };
-            operation.done = Some(self.since_zero(Instant::now()));
+            let done = self.since_zero(Instant::now()).max(sent);
+            operation.done = Some(done);
             match result {
                 Ok(context) => {
+                    self.not_before_ns = done.saturating_add(operation.is_write().into());
                     self.contexts.insert(planned.key, (id, context));
                     return operation;
                 }

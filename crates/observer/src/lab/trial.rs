@@ -3,50 +3,79 @@
 //! gracefully.
 
 use std::cell::RefCell;
+use std::convert::identity;
 
 use chinwag_fuzz_net::FaultTable;
 
 use super::cluster::Cluster;
+use super::deployment::Deployment;
+use super::disks::Disks;
 use super::driver::drive;
-use super::error::ExperimentError;
+use super::error::{ClusterError, ExperimentError};
 use super::events::FaultTimeline;
 use super::experiment::Experiment;
-use super::in_process::begin_traced_history;
+use super::in_process::InProcessDeployment;
 use super::recorder::{HistoryStorage, Recorder};
+use super::registers::RegisterClient;
 use super::runner::{play_and_record, prepare};
 use super::testbed::Testbed;
 use super::time::virtual_time_runtime;
+use crate::compact::CompactHistory;
 use crate::history::History;
+
+/// The clients' observations in a [lightweight simulation](Experiment::simulate_trial).
+#[derive(Debug)]
+pub struct Trial {
+    /// Every scenario step and every operation.
+    pub history: History,
+    /// The operations in the compact form that metrics use.
+    pub compact_history: CompactHistory,
+    /// The number of operations that were still waiting for their session when the run ended.
+    pub unsent: u64,
+}
 
 impl Experiment {
     /// Simulates the scenario and the workload, and returns the history. Unlike in
-    /// [`simulate`](Self::simulate), writes continue to the end and no recovery is awaited.
+    /// [`simulate`](Self::simulate), writes continue to the end, no recovery is awaited, and no invariant is
+    /// checked.
     ///
     /// # Errors
     /// See [`Experiment::run`].
     ///
     /// # Panics
     /// If called from within a tokio runtime, or if no runtime can be created.
-    pub fn simulate_history(self) -> Result<History, ExperimentError> {
-        virtual_time_runtime().block_on(self.run_workload_only())
+    pub fn simulate_trial(self) -> Result<Trial, ExperimentError> {
+        virtual_time_runtime().block_on(async {
+            let table = FaultTable::new(self.seed);
+            let disks = Disks::new(self.scenario.disk(), self.seed).map_err(ClusterError::TempDirectory)?;
+            let testbed = Testbed::simulated_with(table.clone(), disks);
+            let cluster = Cluster::start(self.cluster.clone(), testbed, self.seed).await?;
+            if self.cluster.has_registers() {
+                Box::pin(self.run_trial(InProcessDeployment::new(cluster, RegisterClient), &table)).await
+            } else {
+                Box::pin(self.run_trial(InProcessDeployment::new(cluster, identity), &table)).await
+            }
+        })
     }
 
-    async fn run_workload_only(self) -> Result<History, ExperimentError> {
-        let header = self.header();
-        let Self { cluster, scenario, workload, seed, .. } = self;
+    async fn run_trial(
+        self,
+        mut deployment: impl Deployment,
+        table: &FaultTable,
+    ) -> Result<Trial, ExperimentError> {
+        let recorder =
+            Recorder::new(&HistoryStorage::Memory, self.header()).map_err(ExperimentError::History)?;
+        let Self { scenario, workload, .. } = self;
         let mut plan = workload.plan()?;
-        let recorder = Recorder::new(&HistoryStorage::Memory, header).map_err(ExperimentError::History)?;
-        let table = FaultTable::new(seed);
-        let mut cluster = Cluster::start(cluster, Testbed::simulated(table.clone()), seed).await?;
         let duration = scenario.duration();
-        let (clients, zero) = begin_traced_history(&cluster, plan.workload(), &recorder).await;
+        let (clients, zero) = deployment.begin_history(&scenario, plan.workload(), &recorder).await;
         let (loaded, config) = prepare(&mut plan, &clients, &recorder, zero, duration, duration).await;
         let timeline = RefCell::new(FaultTimeline::new(&scenario));
-        let playing = play_and_record(&scenario, &table, &mut cluster, &timeline, &config);
+        let playing = play_and_record(&scenario, table, deployment.supervisor(), &timeline, &config);
         let (played, driven) = tokio::join!(playing, drive(plan, &clients, loaded, config.clone()));
         played?;
-        driven?;
-        let (history, _) = recorder.finish().map_err(ExperimentError::History)?;
-        Ok(history)
+        let unsent = driven?.unsent;
+        let (history, compact_history) = recorder.finish().map_err(ExperimentError::History)?;
+        Ok(Trial { history, compact_history, unsent })
     }
 }

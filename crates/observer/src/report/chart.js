@@ -87,3 +87,12 @@ for (const element of document.querySelectorAll(".chart")) {
   const buttons = element.appendChild(Object.assign(document.createElement("div"), { className: "export" }));
   buttons.append(exportButton(name, "svg", "image/svg+xml", toSvg), exportButton(name, "csv", "text/csv", () => toCsv(chart)));
 }
+
+// The menus of one section select the same data, so a choice in one applies to all.
+document.addEventListener("change", ({ target }) => {
+  for (const menu of target.closest("section").querySelectorAll("select")) {
+    if (menu.value === target.value) continue;
+    menu.value = target.value;
+    menu.dispatchEvent(new Event("change"));
+  }
+});

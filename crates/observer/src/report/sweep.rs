@@ -1,12 +1,18 @@
-//! The HTML report of a sweep: the cost of each choice of N, R and W, and the effect of each setting on
-//! staleness. It only displays the numbers in [`SweepSummary`].
+//! The HTML report of a sweep: the trade-off between staleness and latency under each condition, a curve for each
+//! swept setting, and a table of all configurations. Every point and row is a single configuration.
 
-use super::figures::{HALF_PAGE, fraction_axis, number_label};
-use super::page::{escape, figure, group_digits, page, typeset};
-use super::plot::{Axis, Plot};
-use super::with_interval;
-use crate::sweep::{QuorumChoice, SettingEffect, SettingValue, Sweep, SweepSummary, cells};
+use std::cmp::Reverse;
+
+use serde_json::{Value, json};
+
+use super::chart::{categories, chart, fitted, merged, percentage};
+use super::page::{escape, figure, group_digits, page, section, table, typeset};
+use crate::metrics::Rate;
+use crate::sweep::{SweepCondition, SweepRow, SweepSummary, axis_name, group_by, is_choice};
 use crate::text::{milliseconds, percent};
+
+/// The number of conditions whose panels are expanded when the page opens.
+const EXPANDED_MAX: usize = 8;
 
 /// The metadata that a sweep's report shows next to the results.
 #[derive(Debug, Clone, Copy)]
@@ -23,215 +29,267 @@ pub struct SweepInfo<'a> {
 
 /// Renders a sweep's results as the contents of its `report.html`.
 #[must_use]
-pub fn sweep_report(sweep: &Sweep, summary: &SweepSummary, info: SweepInfo<'_>) -> String {
-    let facts = format!(
-        "{} configurations, each simulated with the same {} seeds",
-        group_digits(sweep.configurations.len() as u64),
-        sweep.seeds
+pub fn sweep_report(summary: &SweepSummary<'_>, info: SweepInfo<'_>) -> String {
+    let grid = summary.grid;
+    let configurations = group_digits(grid.points.len() as u64);
+    let facts =
+        format!("Configurations: {configurations}, each simulated with the same {} seeds", grid.seeds);
+    let mut axes: Vec<usize> = (0..grid.axes.len()).collect();
+    axes.sort_by_key(|&axis| !is_choice(&grid.axes[axis]));
+    let reproduction = format!(
+        "<pre><code>{}</code></pre>\n<h3>The experiment file</h3>\n<pre><code>{}</code></pre>\n",
+        escape(info.command),
+        escape(info.file)
     );
     let sections = [
         headline(summary),
-        frontier(&summary.choices),
-        effects(&summary.effects),
-        reproduce(info),
+        trade_off(summary),
+        axes.into_iter().map(|axis| curves(summary, axis)).collect(),
+        section(
+            "All configurations",
+            &format!(
+                "<p>{}</p>\n<div class=\"dense\">{}</div>\n",
+                SweepRow::LEGEND,
+                panels(summary, results)
+            ),
+        ),
+        section("Reproducing this sweep", &reproduction),
         definitions(),
     ];
-    let footer = "Every configuration is a line of <code>results.csv</code> beside it.";
-    page("Staleness sweep", info.name, &facts, &sections.concat(), info.program, footer)
+    let footer = "Each configuration is a row of <code>results.csv</code>, in the same directory.";
+    page("Sweep", info.name, &facts, &sections.concat(), info.program, footer)
 }
 
-fn headline(summary: &SweepSummary) -> String {
+fn headline(summary: &SweepSummary<'_>) -> String {
+    let range = |rate: fn(&SweepRow<'_>) -> Option<f64>| {
+        let [lowest, highest] =
+            [f64::min, f64::max].map(|pick| percent(summary.rows().filter_map(rate).reduce(pick)));
+        if lowest == highest {
+            typeset(&lowest)
+        } else {
+            format!("{} to {}", typeset(&lowest), typeset(&highest))
+        }
+    };
     format!(
-        "<section>\n<p class=\"lead\">{} of reads were stale</p>\n<p class=\"under\">{}, over all configurations.</p>\n\
-         </section>\n",
-        percent(summary.stale.rate),
-        with_interval(&summary.stale)
+        "<section>\n<p class=\"lead\">Stale reads: {}</p>\n<p class=\"under\">Failed requests: {}. These figures are \
+         the lowest and the highest of any configuration.</p>\n</section>\n",
+        range(|row| row.stale.rate),
+        range(|row| row.failed.rate)
     )
 }
 
-fn frontier(choices: &[QuorumChoice]) -> String {
-    if choices.len() < 2 {
+/// Renders one collapsible panel for each condition.
+fn panels(summary: &SweepSummary<'_>, body: impl Fn(&SweepCondition<'_>) -> String) -> String {
+    let panel = |(index, condition): (usize, &SweepCondition<'_>)| {
+        if condition.name.is_empty() {
+            return body(condition);
+        }
+        let open = if index < EXPANDED_MAX { " open=\"\"" } else { "" };
+        format!(
+            "<details{open}>\n<summary>{}</summary>\n{}</details>\n",
+            escape(&condition.name),
+            body(condition)
+        )
+    };
+    summary.conditions.iter().enumerate().map(panel).collect()
+}
+
+fn trade_off(summary: &SweepSummary<'_>) -> String {
+    if !summary.has_choices {
         return String::new();
     }
-    let row = |choice: &QuorumChoice| {
-        let name = if choice.is_pareto_optimal {
-            format!("<strong>{}</strong>", choice.name)
-        } else {
-            choice.name.clone()
-        };
-        let round = choice
-            .round_ms
-            .map(|latency| (milliseconds(Some(latency.mean)), format_interval(latency.low, latency.high)));
-        let (mean, ends) = round.unwrap_or_else(|| ("-".to_owned(), "-".to_owned()));
-        (name, [cells(&choice.stale).to_vec(), vec![mean, ends]].concat())
-    };
-    let headers = ["reads", "stale", "95 % interval", "latency (ms)", "95 % interval"];
-    format!(
-        "<section>\n<h2>What a choice costs</h2>\n{}{}</section>\n",
-        figure(
-            "Stale reads and the latency of a read and the write that follows it, of each choice over all other settings, \
-             with 95 % intervals. Named: choices that no other beats in both.",
-            "",
-            &frontier_plot(choices),
-        ),
-        table("choice", &headers, choices.iter().map(row)),
-    )
+    let introduction = "<p>Each point is one choice of replication settings, with the 95\u{a0}% interval of its stale \
+        reads. The Pareto-optimal choices are labelled where there is room, and tooltips name all choices. Each panel \
+        has its own scales.</p>\n";
+    section("Staleness and latency", &format!("{introduction}{}", panels(summary, pareto_chart)))
 }
 
-fn format_interval(low: f64, high: f64) -> String {
-    format!("{low:.1} - {high:.1}")
-}
-
-fn frontier_plot(choices: &[QuorumChoice]) -> String {
-    let placed = || choices.iter().filter_map(|choice| Some((choice, choice.round_ms?, choice.stale.rate?)));
-    let longest = placed().map(|(_, round, _)| round.mean).fold(1.0, f64::max);
-    let highest = placed().map(|(choice, ..)| choice.stale.high).fold(0.0, f64::max);
-    let title = "latency of a read and a write (ms)";
-    let x = Axis { from: 0.0, to: longest * 1.3, logarithmic: false, title, label: number_label };
-    let mut plot = Plot::new(HALF_PAGE, x, fraction_axis("stale reads (%)", highest));
-    for (choice, round, rate) in placed() {
-        let class = if choice.is_pareto_optimal { "c1" } else { "c4" };
-        plot.line(
-            &[(round.mean, choice.stale.low), (round.mean, choice.stale.high)],
-            &format!("interval {class}"),
-        );
-        plot.line(&[(round.low, rate), (round.high, rate)], &format!("interval {class}"));
-        plot.dot((round.mean, rate), class);
-    }
-    let mut best: Vec<_> = placed().filter(|(choice, ..)| choice.is_pareto_optimal).collect();
-    best.sort_by(|one, other| one.1.mean.total_cmp(&other.1.mean));
-    let line: Vec<(f64, f64)> = best.iter().map(|(_, round, rate)| (round.mean, *rate)).collect();
-    plot.line(&line, "curve dashed c1");
-    // Place the lowest label first, and each further label above it, so that labels of close points do not
-    // overlap.
-    let mut label_y = f64::INFINITY;
-    for (choice, round, rate) in best.into_iter().rev() {
-        label_y = (plot.y(rate) - 8.0).min(label_y - 13.0);
-        plot.text((plot.x(round.mean) + 6.0, label_y), "value start", &choice.name);
-    }
-    plot.finish("half", "Stale reads and latency of each choice; the numbers are in the table")
-}
-
-fn effects(effects: &[SettingEffect]) -> String {
-    let sections = effects.iter().map(|effect| {
-        let SettingEffect { key, values } = effect;
-        let (title, description) = setting_labels(key);
-        let drawn = if values.is_empty() {
-            "<p class=\"nothing\">No other settings are possible with all of its values.</p>\n".to_owned()
-        } else {
-            let pairs = values.iter().find_map(|value| value.increase).map_or(0, |difference| difference.pairs);
-            let caption = format!(
-                "Stale reads by {description}, over all other settings, with 95 % intervals. Each difference is of {} pairs of runs.",
-                group_digits(pairs as u64)
-            );
-            let headers = ["reads", "stale", "95 % interval", "more than above", "95 % interval", "unanswered"];
-            figure(&caption, "", &effect_plot(effect, title)) + &table(key, &headers, values.iter().map(row))
-        };
-        format!("<section>\n<h2>{}</h2>\n{drawn}</section>\n", capitalized(title))
+fn pareto_chart(condition: &SweepCondition<'_>) -> String {
+    const STATUSES: [&str; 2] = ["Pareto-optimal", "dominated"];
+    let points =
+        || condition.rows.iter().filter_map(|row| Some((row, row.round_ms?.mean, estimate(&row.stale)?)));
+    let rows = points().map(|(row, latency, [stale, low, high])| {
+        let status = STATUSES[usize::from(!row.is_pareto_optimal)];
+        json!([row.name, status, latency, stale, low, high, row.failed.rate.map(percentage)])
     });
-    sections.collect()
-}
+    let x = fitted("latency (ms)", "mean read + mean write (ms)", points().map(|(_, latency, _)| latency));
+    // The axis reaches down to a single stale read, so that small rates are not drawn on top of zero.
+    let resolutions = points().map(|(row, ..)| 100.0 / row.stale.n as f64);
+    let y = fitted("stale (%)", "stale reads (%)", points().flat_map(|(.., stale)| stale).chain(resolutions));
+    let status = categories("status", &STATUSES);
+    let color = merged(status.clone(), json!({ "scale": { "range": ["#d55e00", "#8a8f98"] } }));
 
-fn row(value: &SettingValue) -> (String, Vec<String>) {
-    let difference = value.increase.map_or_else(|| ["-", "-"].map(str::to_owned), |it| it.cells());
-    let unanswered = percent(Some(value.unanswered));
-    (escape(&value.value), [cells(&value.stale).to_vec(), difference.to_vec(), vec![unanswered]].concat())
-}
-
-/// Plots staleness against a setting's values, which are evenly spaced regardless of their magnitude.
-fn effect_plot(effect: &SettingEffect, title: &'static str) -> String {
-    let count = effect.values.len() as f64;
-    let highest = effect.values.iter().map(|it| it.stale.high).fold(0.0, f64::max);
-    let x = Axis { from: -0.5, to: count - 0.5, logarithmic: false, title, label: |_| String::new() };
-    let mut plot = Plot::new(HALF_PAGE, x, fraction_axis("stale reads (%)", highest));
-    let placed = || (0u32..).map(f64::from).zip(&effect.values);
-    for (at, value) in placed() {
-        plot.line(&[(at, value.stale.low), (at, value.stale.high)], "interval c0");
-        plot.dot((at, value.stale.rate.unwrap_or(0.0)), "c0");
-        let below = (plot.x(at), plot.y(0.0) + 17.0);
-        plot.text(below, "tick", &escape(&value.value));
-    }
-    plot.line(&placed().map(|(at, it)| (at, it.stale.rate.unwrap_or(0.0))).collect::<Vec<_>>(), "curve c0");
-    plot.finish("half", "Stale reads by the values of one setting; the numbers are in the table")
-}
-
-/// Returns the name of a setting, as an axis title and for use in a sentence.
-fn setting_labels(key: &str) -> (&'static str, &'static str) {
-    match key {
-        "nodes" => ("members", "the number of members"),
-        "n" => ("replicas of a key (N)", "the number of replicas of a key"),
-        "r" => ("answers a read waits for (R)", "the answers that a read waits for"),
-        "w" => ("answers a write waits for (W)", "the answers that a write waits for"),
-        "level" => ("consistency level", "the consistency level of reads and writes"),
-        "clients" => ("clients", "the number of clients, each of which writes twice a second"),
-        "pattern" => ("place of the keys", "the preference lists that the keys are on"),
-        "delay" => ("delay of a packet", "the time that a packet between two members travels"),
-        "drop" => ("share of packets lost", "the share of packets between members that is lost"),
-        "down" => ("crashes of a member per minute", "how often a minute each member crashes"),
-        "up" => ("returns per minute", "how many times a minute a member that is down would come back"),
-        _ => ("reads", "the number of reads"),
-    }
-}
-
-fn capitalized(title: &str) -> String {
-    let mut letters = title.chars();
-    letters.next().map(|first| first.to_uppercase().chain(letters).collect()).unwrap_or_default()
-}
-
-/// Renders a table with a header for each column. Row names are HTML.
-fn table(first: &str, headers: &[&str], rows: impl Iterator<Item = (String, Vec<String>)>) -> String {
-    let headers: String = headers.iter().map(|header| format!("<th scope=\"col\">{header}</th>")).collect();
-    let row = |(name, cells): (String, Vec<String>)| {
-        let cells: String = cells.iter().map(|cell| format!("<td>{}</td>", typeset(cell))).collect();
-        format!("<tr><th scope=\"row\">{name}</th>{cells}</tr>\n")
+    // The area to the left of a Pareto-optimal point is empty, so a label goes there if it fits and does not
+    // touch the previous point. Otherwise the label goes to the right, or is hidden if it would touch the next.
+    let touches = |field| {
+        format!(
+            "isValid(datum.{field}) && abs(scale('y', datum.{field}) - scale('y', datum['stale (%)'])) < 12"
+        )
     };
-    format!(
-        "<div class=\"scroll\">\n<table>\n<thead><tr><td>{first}</td>{headers}</tr></thead>\n<tbody>\n{}</tbody>\n</table>\n\
-         </div>\n",
-        rows.map(row).collect::<String>()
+    let is_right =
+        format!("({} || scale('x', datum['latency (ms)']) < 7 * length(datum.choice) + 10)", touches("lag"));
+    let neighbors = ["lag", "lead"].map(|op| json!({ "op": op, "field": "stale (%)", "as": op }));
+    let labels = json!({
+        "transform": [
+            { "filter": { "field": "status", "equal": STATUSES[0] } },
+            { "window": neighbors, "sort": [{ "field": "latency (ms)" }] },
+        ],
+        "mark": {
+            "type": "text",
+            "align": { "expr": format!("{is_right} ? 'left' : 'right'") },
+            "dx": { "expr": format!("{is_right} ? 8 : -8") },
+            "dy": { "expr": "datum['stale (%)'] ? 0 : -7" },
+            "fillOpacity": { "expr": format!("{is_right} && {} ? 0 : 1", touches("lead")) },
+        },
+        "encoding": { "text": { "field": "choice" } },
+    });
+    let dots = json!({
+        "mark": { "type": "point", "filled": true, "size": 60, "opacity": 1 },
+        "encoding": { "color": color, "shape": status, "order": { "field": "status", "sort": "descending" } },
+    });
+    chart(
+        format!("Trade-off {}", condition.name).trim_end(),
+        &["choice", "status", "latency (ms)", "stale (%)", "low (%)", "high (%)", "failed (%)"],
+        rows,
+        json!({ "height": 300, "encoding": { "x": x, "y": y }, "layer": [error_bars(), dots, labels] }),
     )
 }
 
-fn reproduce(info: SweepInfo<'_>) -> String {
-    format!(
-        "<section>\n<h2>To run this again</h2>\n<pre><code>{}</code></pre>\n<h3>The sweep</h3>\n<pre><code>{}</code></pre>\n\
-         </section>\n",
-        escape(info.command),
-        escape(info.file)
+/// Returns a rate and the bounds of its interval in percent, or `None` without trials.
+fn estimate(rate: &Rate) -> Option<[f64; 3]> {
+    Some([rate.rate?, rate.low, rate.high].map(percentage))
+}
+
+fn error_bars() -> Value {
+    let encoding = json!({ "y": { "field": "low (%)" }, "y2": { "field": "high (%)" } });
+    json!({ "mark": { "type": "rule", "opacity": 0.4 }, "encoding": encoding })
+}
+
+/// Plots each metric over the values of one axis. Another replication setting distinguishes the lines, and the
+/// reader selects the values of the remaining settings.
+fn curves(summary: &SweepSummary<'_>, axis: usize) -> String {
+    let grid = summary.grid;
+    let name = axis_name(&grid.axes[axis]);
+    let mut fixed: Vec<usize> = (0..grid.axes.len()).filter(|&other| other != axis).collect();
+    let series = fixed.iter().copied().max_by_key(|&other| is_choice(&grid.axes[other]));
+    fixed.retain(|&other| Some(other) != series);
+    let names = |name: &dyn Fn(&SweepRow<'_>) -> String| -> Vec<String> {
+        group_by(summary.rows(), |row| name(row)).into_iter().map(|(name, _)| name).collect()
+    };
+    let value = |row: &SweepRow<'_>| row.point.values[axis].clone();
+    let line = |row: &SweepRow<'_>| grid.label(row.point, series.as_slice());
+    let slice = |row: &SweepRow<'_>| grid.label(row.point, &fixed);
+
+    let mut base = json!({ "encoding": {
+        "x": { "field": "value", "type": "ordinal", "title": name, "sort": null,
+               "scale": { "type": "point", "domain": names(&value) }, "axis": { "labelAngle": 0, "labelOverlap": true } },
+    }});
+    if series.is_some() {
+        base["encoding"]["color"] = categories("line", &names(&line));
+    }
+    if !fixed.is_empty() {
+        let fullest = group_by(summary.rows(), |row| slice(row))
+            .into_iter()
+            .min_by_key(|(_, rows)| Reverse(rows.len()));
+        let menu = json!({ "input": "select", "options": names(&slice), "name": "with" });
+        base["params"] = json!([{ "name": "slice", "value": fullest.map(|(name, _)| name), "bind": menu }]);
+        base["transform"] = json!([{ "filter": "datum['other settings'] === slice" }]);
+    }
+    let plot =
+        |metric: &str, columns: &[&str], figures: fn(&SweepRow<'_>) -> Option<Vec<f64>>, extra: Value| {
+            let rows = summary.rows().map(|row| {
+                let figures = figures(row).unwrap_or_default();
+                let figures = (0..columns.len()).map(|index| json!(figures.get(index)));
+                [value(row), line(row), slice(row)].into_iter().map(Value::from).chain(figures).collect()
+            });
+            let y = fitted(columns[0], columns[0], summary.rows().filter_map(figures).flatten());
+            let layers = json!([extra, { "mark": { "type": "line", "point": { "size": 45 } } }]);
+            let spec = merged(base.clone(), json!({ "encoding": { "y": y }, "layer": layers }));
+            let columns = [&["value", "line", "other settings"], columns].concat();
+            figure(metric, "", &chart(&format!("{metric} by {name}"), &columns, rows, spec))
+        };
+    let times = ["response time (ms)", "service time (ms)"];
+    let service = || json!({ "mark": { "type": "line", "strokeDash": [4, 3] }, "encoding": { "y": { "field": times[1] } } });
+    let plots = [
+        plot(
+            "Stale reads",
+            &["stale (%)", "low (%)", "high (%)"],
+            |row| estimate(&row.stale).map(Vec::from),
+            error_bars(),
+        ),
+        plot(
+            "Failed requests",
+            &["failed (%)", "low (%)", "high (%)"],
+            |row| estimate(&row.failed).map(Vec::from),
+            error_bars(),
+        ),
+        plot(
+            "Mean read latency",
+            &times,
+            |row| Some(vec![row.measured.read.mean_ms?, row.measured.read_service.mean_ms?]),
+            service(),
+        ),
+        plot(
+            "Mean write latency",
+            &times,
+            |row| Some(vec![row.measured.write.mean_ms?, row.measured.write_service.mean_ms?]),
+            service(),
+        ),
+    ];
+    let note = "<p class=\"note\">Vertical bars are 95\u{a0}% intervals. Dashed lines show service time where it \
+        differs from response time.</p>";
+    section(
+        &format!("Effect of {name}"),
+        &format!("{note}\n<div class=\"pair\">\n{}</div>\n", plots.concat()),
     )
+}
+
+fn results(condition: &SweepCondition<'_>) -> String {
+    let rows = condition.rows.iter().map(|row| {
+        let margin =
+            row.round_ms.and_then(|it| it.margin).map(|margin| format!(" ± {}", milliseconds(Some(margin))));
+        let round = milliseconds(row.round_ms.map(|it| it.mean)) + &margin.unwrap_or_default();
+        let increase = row.increase.map_or_else(|| "-".to_owned(), |it| it.to_string());
+        let name = escape(&row.name) + if row.is_pareto_optimal { "\u{a0}*" } else { "" };
+        (name, row.cells().iter().chain([&round, &increase]).map(|cell| typeset(cell)).collect())
+    });
+    table("", &[&SweepRow::HEADINGS[..], &["mean read + write", "change in stale reads"]].concat(), rows)
 }
 
 fn definitions() -> String {
     let terms = [
         (
             "Stale read",
-            "A read that neither returned nor knew to be overwritten some write acknowledged before the read was sent.",
+            "A successful read that missed a write which was acknowledged before the read was sent.",
         ),
         (
-            "Load",
-            "Each client reads one of five keys and writes it back, twice a second on average and at random times. Reads that \
-             were refused or got no answer within a second are unanswered, and neither stale nor fresh.",
+            "Failed request",
+            "A read or write that was rejected or timed out. A failed read is neither stale nor fresh.",
+        ),
+        (
+            "Unsent",
+            "Operations that were still waiting for their client when a run ended. No other figure includes them.",
         ),
         (
             "Latency",
-            "From when an operation was due, the mean of reads and that of writes together. One without an answer counts as \
-             a second.",
+            "Response time counts from the scheduled send time, so it includes the wait for the client's earlier requests. \
+             Service time counts from the actual send time. Both include timeouts, and exclude rejected requests.",
+        ),
+        (
+            "Pareto-optimal (*)",
+            "No other choice under the same condition is as good in both stale reads and latency, and better in one, \
+             without failing significantly more requests. Choices whose intervals overlap may change places with more seeds.",
         ),
         (
             "Intervals",
-            "95 %. Of a rate the wider one of two: Wilson's of independent reads, and Student's of the seeds, each of which is \
-             one sample.",
+            "All intervals have 95\u{a0}% confidence. The interval of a rate is the wider of Wilson's, for independent \
+             requests, and Student's, with each seed as one sample.",
         ),
         (
-            "More than above",
-            "The difference to the row above in percentage points: the mean over pairs of runs that differ in this setting \
-             alone, with the same seed. Its interval is of these differences. If it is all on one side of 0, chance does \
-             not explain the difference.",
+            "Change in stale reads",
+            "The difference from the row above in percentage points, compared seed by seed.",
         ),
     ];
     let terms = terms.map(|(term, meaning)| format!("<dt>{term}</dt><dd>{meaning}</dd>\n"));
-    format!(
-        "<section>\n<h2>What the words mean</h2>\n<dl class=\"terms\">\n{}</dl>\n</section>\n",
-        terms.concat()
-    )
+    section("Definitions", &format!("<dl class=\"terms\">\n{}</dl>\n", terms.concat()))
 }

@@ -1,208 +1,60 @@
-//! The statistics of a whole sweep: the staleness at each value of each setting, and the latency cost of each
-//! choice of N, R and W. Runs with the same seed are correlated across configurations, so each seed counts as
-//! one sample, and two values are compared seed by seed.
+//! Confidence intervals over seeds. The requests of one run are correlated, so each seed counts as one sample,
+//! and two configurations are compared seed by seed.
 
-use super::{PointResult, Sweep};
 use crate::metrics::Rate;
 
-/// The summary of a sweep.
-#[derive(Debug, Clone, PartialEq)]
-pub struct SweepSummary {
-    /// The fraction of all successful reads that were stale.
-    pub stale: Rate,
-    /// Each choice of node count, N, R and W, aggregated over all other settings. There is only one if none
-    /// of these four is swept.
-    pub choices: Vec<QuorumChoice>,
-    /// The effect of each setting that has several values.
-    pub effects: Vec<SettingEffect>,
-}
-
-/// The staleness and latency of one choice of N, R and W.
-#[derive(Debug, Clone, PartialEq)]
-pub struct QuorumChoice {
-    /// A label with N, R and W, and the number of nodes if that is swept.
-    pub name: String,
-    /// The fraction of stale reads.
-    pub stale: Rate,
-    /// The latency of a read plus the write that follows it, in milliseconds. `None` if all operations were
-    /// rejected.
-    pub round_ms: Option<MeanEstimate>,
-    /// True if the choice is Pareto-optimal: no other is at least as good in both staleness and latency, and
-    /// better in one.
-    pub is_pareto_optimal: bool,
-}
-
-/// The effect of one setting on staleness.
-#[derive(Debug, Clone, PartialEq)]
-pub struct SettingEffect {
-    /// The name of the setting.
-    pub key: &'static str,
-    /// The results for each value, in the order of the file. All values are compared over the same other
-    /// settings: combinations that are valid for only some of the values are excluded.
-    pub values: Vec<SettingValue>,
-}
-
-/// The staleness at one value of a setting.
-#[derive(Debug, Clone, PartialEq)]
-pub struct SettingValue {
-    /// The value, formatted for display.
-    pub value: String,
-    /// The fraction of stale reads, over all other settings.
-    pub stale: Rate,
-    /// The fraction of reads that failed.
-    pub unanswered: f64,
-    /// The increase in the fraction of stale reads over the previous value.
-    pub increase: Option<PairedDifference>,
-}
-
-/// The paired difference in staleness between two values of a setting.
-#[derive(Debug, Clone, Copy, PartialEq)]
-pub struct PairedDifference {
-    /// The mean difference over the seeds, as a fraction of reads.
-    pub mean: MeanEstimate,
-    /// The number of pairs of runs that differ only in the setting.
-    pub pairs: usize,
-}
-
-/// The mean of independent samples, with its 95 % confidence interval from Student's t-distribution.
+/// The mean of independent samples.
 #[derive(Debug, Clone, Copy, PartialEq)]
 pub struct MeanEstimate {
     /// The mean.
     pub mean: f64,
+    /// Half the width of the 95 % confidence interval from Student's t-distribution. `None` with fewer than
+    /// two distinct samples, which give no estimate of the variance.
+    pub margin: Option<f64>,
+}
+
+impl MeanEstimate {
+    /// Returns `None` without samples.
+    pub(super) fn of(samples: &[f64]) -> Option<Self> {
+        let mean = average(samples)?;
+        let degrees_of_freedom = samples.len() - 1;
+        let squares: f64 = samples.iter().map(|sample| (sample - mean) * (sample - mean)).sum();
+        let margin = t_quantile(degrees_of_freedom)
+            .filter(|_| samples.iter().any(|sample| sample.total_cmp(&samples[0]).is_ne()))
+            .map(|t| t * libm::sqrt(squares / degrees_of_freedom as f64 / samples.len() as f64));
+        Some(Self { mean, margin })
+    }
+}
+
+/// The difference between two rates that were measured with the same seeds, from -1 to 1.
+///
+/// The 95 % confidence interval covers both Student's interval of the differences per seed and the interval for
+/// independent trials (Newcombe, 1998, method 10). The latter has a width even if all seeds agree.
+#[derive(Debug, Clone, Copy, PartialEq)]
+pub struct PairedDifference {
+    /// The difference between the pooled rates.
+    pub difference: f64,
     /// The lower bound of the interval.
     pub low: f64,
     /// The upper bound of the interval.
     pub high: f64,
 }
 
-impl SweepSummary {
-    /// Summarizes the results of all configurations of a sweep, which may be in any order.
-    #[must_use]
-    pub fn of(sweep: &Sweep, outcomes: &[PointResult]) -> Self {
-        let position = |outcome: &&PointResult| {
-            sweep.configurations.iter().position(|point| *point == outcome.configuration)
-        };
-        let mut all: Vec<&PointResult> = outcomes.iter().collect();
-        all.sort_by_cached_key(position);
-        let effects = sweep.swept.iter().map(|&key| SettingEffect::of(key, &sweep.swept, &all));
-        Self { stale: stale_rate(&all), choices: choices(&sweep.swept, &all), effects: effects.collect() }
-    }
-}
-
-/// Groups the results by the key that `by` returns, in the order of first appearance.
-fn group_by<'a>(
-    outcomes: &[&'a PointResult],
-    by: impl Fn(&PointResult) -> String,
-) -> Vec<(String, Vec<&'a PointResult>)> {
-    let mut groups: Vec<(String, Vec<&PointResult>)> = Vec::new();
-    for &outcome in outcomes {
-        let name = by(outcome);
-        match groups.iter_mut().find(|(key, _)| *key == name) {
-            Some((_, group)) => group.push(outcome),
-            None => groups.push((name, vec![outcome])),
-        }
-    }
-    groups
-}
-
-fn choices(swept: &[&str], outcomes: &[&PointResult]) -> Vec<QuorumChoice> {
-    let name = |outcome: &PointResult| {
-        let point = &outcome.configuration;
-        let [r, w] = [point.r, point.w].map(|level| {
-            level
-                .required_responses(point.n.into())
-                .map_or_else(|| level.to_string(), |count| count.to_string())
-        });
-        let nodes =
-            if swept.contains(&"nodes") { format!(", {} members", point.nodes) } else { String::new() };
-        format!("N={} R={r} W={w}{nodes}", point.n)
-    };
-    let mut choices: Vec<QuorumChoice> = group_by(outcomes, name)
-        .into_iter()
-        .map(|(name, group)| QuorumChoice {
-            name,
-            stale: stale_rate(&group),
-            round_ms: round_latency(&group),
-            is_pareto_optimal: false,
-        })
-        .collect();
-    let costs: Vec<(f64, f64)> = choices.iter().map(QuorumChoice::costs).collect();
-    for (choice, own) in choices.iter_mut().zip(&costs) {
-        let dominates = |other: &(f64, f64)| other.0 <= own.0 && other.1 <= own.1 && other != own;
-        choice.is_pareto_optimal = !costs.iter().any(dominates);
-    }
-    choices
-}
-
-impl QuorumChoice {
-    /// Returns the staleness and the latency. A missing measurement counts as the worst possible value.
-    fn costs(&self) -> (f64, f64) {
-        (self.stale.rate.unwrap_or(1.0), self.round_ms.map_or(f64::INFINITY, |it| it.mean))
-    }
-}
-
-impl SettingEffect {
-    fn of(key: &'static str, swept: &[&'static str], outcomes: &[&PointResult]) -> Self {
-        let others = |outcome: &PointResult| {
-            let others = swept
-                .iter()
-                .filter(|setting| **setting != key)
-                .map(|setting| outcome.configuration.setting(setting));
-            others.collect::<Vec<_>>().join("\n")
-        };
-        let value = |outcome: &PointResult| outcome.configuration.setting(key);
-        let count = group_by(outcomes, value).len();
-        let complete = group_by(outcomes, others).into_iter().filter(|(_, group)| group.len() == count);
-        let compared: Vec<&PointResult> = complete.flat_map(|(_, group)| group).collect();
-        let mut values: Vec<SettingValue> = Vec::new();
-        let mut before: Option<Vec<&PointResult>> = None;
-        for (value, group) in group_by(&compared, value) {
-            let increase = before.and_then(|before| PairedDifference::of(&before, &group));
-            values.push(SettingValue {
-                value,
-                stale: stale_rate(&group),
-                unanswered: unanswered(&group),
-                increase,
-            });
-            before = Some(group);
-        }
-        Self { key, values }
-    }
-}
-
 impl PairedDifference {
-    /// Computes how much staler `other` is than `one`. The results of the two groups are paired by position.
-    fn of(one: &[&PointResult], other: &[&PointResult]) -> Option<Self> {
-        let rate = |outcome: &PointResult, seed: usize| {
-            outcome.runs.get(seed).filter(|run| run.reads > 0).map(|run| run.stale as f64 / run.reads as f64)
-        };
-        let seeds = one.first()?.runs.len();
-        let mut pairs = 0;
-        let by_seed: Vec<f64> = (0..seeds)
-            .filter_map(|seed| {
-                let both = one.iter().zip(other).filter_map(|(a, b)| Some(rate(b, seed)? - rate(a, seed)?));
-                let differences: Vec<f64> = both.collect();
-                pairs += differences.len();
-                average(&differences)
-            })
-            .collect();
-        let mut mean = MeanEstimate::of(&by_seed)?;
-        if by_seed.iter().all(|it| *it == 0.0) {
-            // Identical results on all seeds give an interval of zero width, which would overstate the
-            // certainty.
-            let one = stale_rate(one);
-            let other = stale_rate(other);
-            (mean.low, mean.high) = (other.low - one.high, other.high - one.low);
-        }
-        Some(Self { mean, pairs })
+    /// Computes `other` minus `baseline` from one rate per seed. Returns `None` if either has no trials.
+    pub(super) fn of(baseline: &[Rate], other: &[Rate]) -> Option<Self> {
+        let pairs = baseline.iter().zip(other);
+        let margin = margin(pairs.filter_map(|(baseline, other)| Some(other.rate? - baseline.rate?)));
+        let [baseline, other] = [baseline, other].map(sum);
+        let difference = other.rate? - baseline.rate?;
+        let below = libm::hypot(other.rate? - other.low, baseline.high - baseline.rate?);
+        let above = libm::hypot(other.high - other.rate?, baseline.rate? - baseline.low);
+        Some(Self {
+            difference,
+            low: (difference - below.max(margin)).max(-1.0),
+            high: (difference + above.max(margin)).min(1.0),
+        })
     }
-}
-
-/// Returns the fraction of successful reads that were stale.
-pub(super) fn stale_rate(outcomes: &[&PointResult]) -> Rate {
-    pool_over_seeds(&by_seed(outcomes, |runs| {
-        Some(Rate::new(runs.iter().map(|run| run.stale).sum(), runs.iter().map(|run| run.reads).sum()))
-    }))
 }
 
 /// Pools the rates of several runs with one seed each. The trials within a run are correlated, so the 95 %
@@ -210,52 +62,23 @@ pub(super) fn stale_rate(outcomes: &[&PointResult]) -> Rate {
 /// each run as one sample.
 #[must_use]
 pub fn pool_over_seeds(runs: &[Rate]) -> Rate {
-    let rate = Rate::new(runs.iter().map(|run| run.count).sum(), runs.iter().map(|run| run.n).sum());
-    let shares: Vec<f64> = runs.iter().filter_map(|run| run.rate).collect();
-    let (Some(share), Some(mean)) = (rate.rate, MeanEstimate::of(&shares)) else { return rate };
-    let half_width = (mean.high - mean.low) / 2.0;
-    Rate {
-        low: rate.low.min(share - half_width).max(0.0),
-        high: rate.high.max(share + half_width).min(1.0),
-        ..rate
-    }
+    let rate = sum(runs);
+    let Some(share) = rate.rate else { return rate };
+    let margin = margin(runs.iter().filter_map(|run| run.rate));
+    Rate { low: rate.low.min(share - margin).max(0.0), high: rate.high.max(share + margin).min(1.0), ..rate }
 }
 
-/// Returns the fraction of reads that failed.
-fn unanswered(outcomes: &[&PointResult]) -> f64 {
-    let runs = || outcomes.iter().flat_map(|it| &it.runs);
-    let unanswered: u64 = runs().map(|run| run.unanswered).sum();
-    unanswered as f64 / runs().map(|run| run.reads + run.unanswered).sum::<u64>().max(1) as f64
+fn sum(runs: &[Rate]) -> Rate {
+    Rate::new(runs.iter().map(|run| run.count).sum(), runs.iter().map(|run| run.n).sum())
 }
 
-/// Returns the latency of a read plus the write that follows it, in milliseconds.
-pub(super) fn round_latency(outcomes: &[&PointResult]) -> Option<MeanEstimate> {
-    MeanEstimate::of(&by_seed(outcomes, |runs| {
-        average(&runs.iter().filter_map(|run| run.round_ms).collect::<Vec<_>>())
-    }))
-}
-
-/// Computes one value per seed, from all runs with that seed.
-fn by_seed<T>(outcomes: &[&PointResult], of: impl Fn(&[&super::SweepRun]) -> Option<T>) -> Vec<T> {
-    let seeds = outcomes.first().map_or(0, |it| it.runs.len());
-    let runs = |seed: usize| outcomes.iter().filter_map(|it| it.runs.get(seed)).collect::<Vec<_>>();
-    (0..seeds).filter_map(|seed| of(&runs(seed))).collect()
+/// Returns the margin of the mean of `samples`, or 0 if the samples do not vary.
+fn margin(samples: impl Iterator<Item = f64>) -> f64 {
+    MeanEstimate::of(&samples.collect::<Vec<_>>()).and_then(|mean| mean.margin).unwrap_or(0.0)
 }
 
 pub(super) fn average(values: &[f64]) -> Option<f64> {
     (!values.is_empty()).then(|| values.iter().sum::<f64>() / values.len() as f64)
-}
-
-impl MeanEstimate {
-    /// Returns `None` for fewer than two samples.
-    pub(super) fn of(samples: &[f64]) -> Option<Self> {
-        let mean = average(samples)?;
-        let degrees_of_freedom = samples.len() - 1;
-        let squares: f64 = samples.iter().map(|sample| (sample - mean) * (sample - mean)).sum();
-        let half_width = t_quantile(degrees_of_freedom)?
-            * libm::sqrt(squares / degrees_of_freedom as f64 / samples.len() as f64);
-        Some(Self { mean, low: mean - half_width, high: mean + half_width })
-    }
 }
 
 /// Returns the quantile of Student's t-distribution for a two-sided 95 % interval, or `None` for zero degrees

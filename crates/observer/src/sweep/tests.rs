@@ -1,178 +1,135 @@
-//! Tests of sweeps: parsing, resuming from saved results, and paired comparisons by seed.
+//! Tests of sweeps: resuming from saved results, comparisons, confidence intervals and short simulations.
 
+use super::results::settings;
 use super::{
-    LatencyPercentiles, PointResult, Sweep, SweepErrorKind, SweepPoint, SweepRun, SweepSummary, csv,
-    read_results,
+    MeanEstimate, Measurements, PairedDifference, PointResult, SweepResults, SweepRun, SweepSummary,
 };
+use crate::metrics::Rate;
 use crate::report::{SweepInfo, sweep_report};
+use crate::spec::{ExperimentFile, SweepGrid};
 
-fn parse(text: &str) -> Sweep {
-    Sweep::parse(text).unwrap()
+fn grid(text: &str) -> SweepGrid {
+    ExperimentFile::parse("test.toml", text).unwrap().grid(&[]).unwrap()
 }
 
-#[test]
-fn each_key_is_a_value_or_a_list_and_every_combination_runs() {
-    let sweep = parse(
-        "gets = 50\nseeds = 4\nn = [1, 3]\ndelay = ['1ms', { exponential = { mean = '5ms', cap = '90ms' } }]\n",
-    );
-    assert_eq!((sweep.seeds, sweep.swept.as_slice()), (4, ["n", "delay"].as_slice()));
-    let settings = |point: &SweepPoint| ["n", "delay"].map(|key| point.setting(key)).join(" ");
-    let all: Vec<String> = sweep.configurations.iter().map(settings).collect();
-    assert_eq!(all, ["1 1ms", "1 5ms on average, 90ms at most", "3 1ms", "3 5ms on average, 90ms at most"]);
-    assert!(
-        sweep
-            .configurations
-            .iter()
-            .all(|point| point.gets == 50 && point.clients == SweepPoint::default().clients)
-    );
-}
-
-#[test]
-fn impossible_combinations_are_skipped_and_counted() {
-    let sweep = parse("nodes = [2, 5]\nn = [1, 3]\nr = [1, 2, 'quorum']\n");
-    // n = 3 is impossible with 2 nodes, and r = 2 with n = 1. The quorum of n = 1 is 1.
-    assert_eq!((sweep.skipped_for_nodes, sweep.skipped_for_quorum, sweep.configurations.len()), (3, 2, 7));
-}
-
-#[test]
-fn errors_report_their_line() {
-    let cases = [
-        ("n = 3\nm = 4\n", 2, "no setting \"m\": there are seeds, nodes"),
-        ("\n\nn = [1,\n  16]", 3, "n: 16 is no whole number from 1 to 15"),
-        ("drop = '1%'", 1, "drop: \"1%\" is no number from 0 to 0.9"),
-        ("gets = 100\ndelay = 5", 2, "delay: "),
-        ("r = 0", 1, "r: `0` is not a consistency level"),
-        ("pattern = 'even'", 1, "expected `distributed` or `clustered`"),
-        ("up = [1, 1.0]", 1, "up: 1.0 is there twice"),
-        ("up = []", 1, "up: the list is empty"),
-        ("seeds = [1, 2]", 1, "no whole number from 2"),
-        ("seeds = [5, 6]", 1, "the same seeds"),
-        ("gets = 9", 1, "no whole number from 10"),
-        ("level = 'one'\nw = 1\n", 2, "leave out w"),
-        ("n = 1\nr = 2", 1, "no combination is possible"),
-        ("n = 1\nn = 2", 2, "duplicate key"),
-    ];
-    for (text, line, problem) in cases {
-        let error = Sweep::parse(text).unwrap_err();
-        assert_eq!(error.line, line, "{text}: {error}");
-        assert!(error.to_string().contains(problem), "{text}: {error}");
+/// Returns results in which each seed has 100 successful reads. `figures` are the stale reads, the failed reads
+/// and the latency of each configuration.
+fn invented<'a>(grid: &'a SweepGrid, figures: &[(u64, u64, Option<f64>)]) -> SweepResults<'a> {
+    let mut results = SweepResults::parse(grid, "").unwrap();
+    for (point, &(stale, unanswered, round_ms)) in grid.points.iter().zip(figures) {
+        let run = SweepRun { reads: 100, stale, unanswered, round_ms, ..SweepRun::default() };
+        let measured = Measurements { runs: vec![run; grid.seeds as usize], ..Measurements::default() };
+        results.insert(PointResult { settings: settings(&point.spec, grid.seeds), measured });
     }
-    assert_eq!(Sweep::parse("n = 1\nr = 2").unwrap_err().problem, SweepErrorKind::NoValidCombination);
+    results
 }
 
-/// Returns a result with `stale` stale reads out of 100 for each seed, and the given round latency.
-fn outcome(configuration: &SweepPoint, stale: &[u64], round_ms: f64) -> PointResult {
-    let run = |(seed, &stale)| SweepRun { seed, reads: 100, stale, unanswered: 0, round_ms: Some(round_ms) };
-    let runs = (1..).zip(stale).map(run).collect();
-    PointResult {
-        configuration: configuration.clone(),
-        runs,
-        read: LatencyPercentiles::default(),
-        write: LatencyPercentiles::default(),
+fn simulate(text: &str) -> Vec<Measurements> {
+    grid(text).points.iter().map(|point| PointResult::simulate(&point.spec, 2).unwrap().measured).collect()
+}
+
+#[test]
+fn results_resume_a_superset_and_name_any_changed_setting() {
+    let text = "replication.r = 1\n[sweep]\nseeds = 2\nlinks.drop = [0.1, 0.3]\n";
+    let first = grid(text);
+    let results = invented(&first, &[(1, 0, Some(0.1 + 0.2)); 2]);
+    let lines: String = results.finished().map(|(point, result)| result.to_line(&point.spec)).collect();
+    assert!(SweepResults::parse(&first, &lines).unwrap().finished().eq(results.finished()));
+    let superset = grid(&format!("name = 'renamed'\n{text}read_repair = [true, false]"));
+    assert_eq!(SweepResults::parse(&superset, &lines).unwrap().missing().count(), 2);
+
+    for (changed, path) in [
+        (text.replace("0.3", "0.4"), "links.drop"),
+        (text.replace('2', "3"), "sweep.seeds"),
+        (format!("duration = '1s'\n{text}"), "duration"),
+        (format!("workload.value_bytes = 99\n{text}"), "workload.value_bytes"),
+        (format!("step = [{{ at = '1s', crash = 'replica0' }}]\n{text}"), "step"),
+    ] {
+        let error = SweepResults::parse(&grid(&changed), &lines).unwrap_err().to_string();
+        assert!(error.ends_with(&format!("different settings: {path}")), "{error}");
+    }
+    assert!(SweepResults::parse(&first, "{}\n").unwrap_err().to_string().starts_with("line 1 is not"));
+}
+
+#[test]
+fn csv_begins_with_the_columns_of_flat_sweeps_and_ends_with_the_axes() {
+    let grid = grid("seeds = 2\ndown = 4\ndrop = [0, 0.1]");
+    let csv = invented(&grid, &[(5, 1, Some(4.0))]).to_csv();
+    let (header, row) = csv.split_once('\n').unwrap();
+    assert!(
+        header.starts_with("nodes,n,r,w,clients,pattern,delay,drop,down,up,gets,reads,stale,stale_rate,")
+    );
+    assert!(header.ends_with(",links.drop"), "{header}");
+    assert!(row.starts_with("5,3,one,one,16,distributed,2ms,0,4,20,202,200,10,0.05,"), "{row}");
+}
+
+#[test]
+fn seeds_that_agree_give_no_interval_of_zero_width() {
+    // Newcombe (1998), table II, method 10: 56/70 - 48/80.
+    let published = PairedDifference::of(&[Rate::new(24, 40); 2], &[Rate::new(28, 35); 2]).unwrap();
+    assert_eq!(published.to_string(), "+20.00 (+5.24 to +33.39)");
+    let none = [Rate::new(0, 1_000_000); 2];
+    assert_eq!(PairedDifference::of(&none, &none).unwrap().to_string(), "+0.00 (-0.01 to +0.01)");
+    assert_eq!(MeanEstimate::of(&[0.1; 3]).unwrap().margin, None);
+}
+
+#[test]
+fn differences_are_paired_by_seed() {
+    let rates = |stale: [u64; 4]| stale.map(|stale| Rate::new(stale, 100));
+    let baseline = rates([5, 20, 50, 80]);
+    assert!(PairedDifference::of(&baseline, &rates([15, 30, 60, 90])).unwrap().low > 0.0);
+    assert!(PairedDifference::of(&baseline, &rates([90, 60, 30, 15])).unwrap().low < 0.0);
+}
+
+#[test]
+fn choices_compete_only_within_a_condition_and_cannot_win_by_failing() {
+    let grid = grid("[sweep]\nseeds = 2\nlinks.drop = [0, 0.1]\nr = [1, 2, 3]");
+    let lossless = [(9, 0, Some(1.0)), (0, 0, Some(2.0)), (0, 0, Some(3.0))];
+    let lossy = [(20, 0, Some(9.0)), (5, 50, Some(8.0)), (0, 0, None)];
+    let results = invented(&grid, &[lossless, lossy].concat());
+    let summary = SweepSummary::of(&results);
+    let optimal: Vec<bool> = summary.rows().map(|row| row.is_pareto_optimal).collect();
+    assert_eq!(optimal, [true, true, false, true, true, false]);
+
+    let info = SweepInfo { name: "a & b", command: "chinwag sweep <x>", file: "", program: "chinwag" };
+    let page = sweep_report(&summary, info);
+    for text in [
+        "a &amp; b",
+        "&lt;x&gt;",
+        "Trade-off links.drop=0\"",
+        "Trade-off links.drop=0.1\"",
+        "Stale reads by R",
+    ] {
+        assert!(page.contains(text), "{text}");
     }
 }
 
+/// The only client sends each read at the simulated instant at which its previous write is acknowledged.
 #[test]
-fn results_resume_the_same_sweep_or_a_superset() {
-    let sweep = parse("seeds = 2\ndelay = ['1ms', '300us']\ndrop = [0.1, 0.3]\n");
-    let done: Vec<PointResult> =
-        sweep.configurations[1..3].iter().map(|point| outcome(point, &[1, 2], 0.1 + 0.2)).collect();
-    let lines: String = done.iter().map(PointResult::to_line).collect();
-    assert_eq!(read_results(&sweep, &lines).unwrap(), done);
-    let superset = parse("seeds = 2\ndelay = ['1ms', '7ms', '300us']\ndrop = [0.1, 0.3]\n");
-    assert_eq!(read_results(&superset, &lines).unwrap(), done);
-
-    let error_of = |sweep: &str, lines: &str| read_results(&parse(sweep), lines).unwrap_err().to_string();
-    let other = "seeds = 2\ndelay = '1ms'\ndrop = [0.1, 0.3]\n";
-    assert!(
-        error_of(other, &lines).starts_with("line 2 is of a configuration that this sweep does not have")
+fn closed_loop_reads_miss_their_own_writes_unless_quorums_overlap() {
+    let base = "duration = '300ms'\nmembers = 3\nlinks.latency = '3ms'\n\
+                workload = { mix = 'a', arrivals = 'closed', sessions = 1, sessions_at = 'roaming', records = 1 }\n";
+    let measured = simulate(&format!("{base}sweep = {{ kind = ['siblings', 'lww'], r = [1, 2] }}"));
+    let has_stale: Vec<bool> = measured.iter().map(|it| it.stale().count > 0).collect();
+    assert_eq!(has_stale, [true, false, true, false], "{measured:?}");
+    assert_eq!(measured[0].read.p99_ms, None, "too few reads");
+    assert_eq!(
+        simulate(&format!("{base}replication.r = 2")),
+        measured[1..2],
+        "other configurations have no effect"
     );
-    assert!(error_of(&other.replace('2', "3"), &lines).starts_with("line 1 "), "other seeds");
-    assert!(error_of(other, "{}\n").starts_with("line 1 is no result"));
+
+    let registers = &simulate(&format!("{base}replication.kind = 'register'"))[0];
+    assert_eq!((registers.stale().rate, registers.failed().rate), (Some(0.0), Some(0.0)), "{registers:?}");
 }
 
 #[test]
-fn differences_use_paired_runs() {
-    let sweep = parse("seeds = 4\nnodes = 3\nclients = [1, 2]\nr = [1, 2]\nn = [1, 3]\n");
-    // The seeds differ widely, but each has ten more stale reads with two clients. r = 2 is possible only
-    // with n = 3.
-    let results: Vec<PointResult> = sweep
-        .configurations
-        .iter()
-        .map(|point| {
-            let more = if point.clients == 2 { 10 } else { 0 } + if point.n == 1 { 1 } else { 0 };
-            outcome(point, &[5, 20, 50, 80].map(|stale| stale + more), 1.0)
-        })
-        .collect();
-    let summary = SweepSummary::of(&sweep, &results);
-    let effect = |key: &str| summary.effects.iter().find(|it| it.key == key).unwrap();
-    let [one, two] = effect("clients").values.as_slice() else { panic!("{summary:?}") };
-    assert_eq!((one.stale.n, two.stale.n, one.increase), (1200, 1200, None));
-    assert!(one.stale.high > two.stale.low + 0.3, "each for itself says little: {summary:?}");
-    let more = two.increase.unwrap();
-    assert_eq!(more.pairs, 3 * 4);
-    assert!((more.mean.low - 0.1).abs() < 1e-9 && (more.mean.high - 0.1).abs() < 1e-9, "{more:?}");
-
-    let same: Vec<PointResult> =
-        sweep.configurations.iter().map(|point| outcome(point, &[0; 4], 1.0)).collect();
-    let none = SweepSummary::of(&sweep, &same).effects[0].values[1].increase.unwrap().mean;
-    assert!(none.low < -0.001 && none.high > 0.001, "nothing seen is not nothing: {none:?}");
-
-    let n = &effect("n").values;
-    assert_eq!((n[0].stale.n, n[1].stale.n), (800, 800), "r = 2 has no pair with n = 1");
-    assert!((n[1].increase.unwrap().mean.mean + 0.01).abs() < 1e-9, "{n:?}");
-}
-
-#[test]
-fn best_choices_are_pareto_optimal() {
-    let sweep = parse("seeds = 2\nr = [1, 2, 3]\nw = [1, 2]\n");
-    let costs = [(9, 1.0), (5, 2.0), (5, 3.0), (6, 2.5), (0, 9.0), (0, 8.0)];
-    let results = sweep.configurations.iter().zip(costs);
-    let results: Vec<PointResult> =
-        results.map(|(point, (stale, ms))| outcome(point, &[stale, stale], ms)).collect();
-    let summary = SweepSummary::of(&sweep, &results);
-    let best = summary.choices.iter().filter(|it| it.is_pareto_optimal).map(|it| it.name.as_str());
-    assert_eq!(best.collect::<Vec<_>>(), ["N=3 R=1 W=1", "N=3 R=1 W=2", "N=3 R=3 W=2"]);
-}
-
-/// Runs a small sweep from its file to its report. Longer delays cause more stale reads, crashes cause failed
-/// reads, and repeating a configuration gives the same results.
-#[test]
-fn longer_delays_make_more_reads_stale() {
-    let sweep =
-        parse("gets = 640\nseeds = 8\nnodes = 3\nclients = 20\ndelay = ['1ms', '40ms']\ndown = [0, 6]\n");
-    let results: Vec<PointResult> =
-        sweep.configurations.iter().map(|point| sweep.run(point).unwrap()).collect();
-    assert_eq!(results[0], sweep.run(&sweep.configurations[0]).unwrap());
-    assert!(results[0].runs.iter().all(|run| (run.reads, run.unanswered) == (80, 0)), "{results:?}");
-    let summary = SweepSummary::of(&sweep, &results);
-    let delay = &summary.effects[0].values;
-    assert!(delay[1].stale.rate > delay[0].stale.rate, "{delay:?}");
-    assert!(delay[1].increase.unwrap().mean.low > 0.0, "{delay:?}");
-    assert!(summary.effects[1].values[1].unanswered > 0.0, "{summary:?}");
-
-    let table = csv(&results);
-    assert_eq!(table.lines().count(), 1 + 4);
-    let columns = |line: &str| line.split(',').count();
-    assert!(table.lines().all(|line| columns(line) == 22), "{table}");
-    let info = SweepInfo { name: "a & b", command: "chinwag sweep <x>", file: "n = 3", program: "chinwag" };
-    let page = sweep_report(&sweep, &summary, info);
-    assert!(
-        page.contains("a &amp; b") && page.contains("&lt;x&gt;") && page.contains("default-src 'none'"),
-        "{page}"
-    );
-}
-
-#[test]
-fn same_seed_plans_same_operations_in_every_configuration() {
-    let sweep = parse("gets = 100\nseeds = 2\nr = [1, 3]\ndelay = ['1ms', '30ms']\nn = [3, 5]\n");
-    let planned = |point: &SweepPoint| {
-        let experiment = point.experiment(&["a", "b", "c"].map(str::to_owned), 50, 7).unwrap();
-        let reads = experiment.workload.plan().unwrap().take(50);
-        reads
-            .map(|operation| (operation.intended, operation.session, operation.key, operation.value))
-            .collect::<Vec<_>>()
-    };
-    let first = planned(&sweep.configurations[0]);
-    assert!(sweep.configurations.iter().all(|point| planned(point) == first));
+fn short_outage_fails_requests_and_queues_the_later_ones() {
+    let measured = &simulate(
+        "duration = '2s'\nmembers = 3\nreplication.levels = 'strict_all'\n\
+         workload = { mix = 'a', rate = 50, sessions = 3, sessions_at = 'pinned', records = 3 }\n\
+         step = [{ at = '100ms', crash = 'node1' }, { at = '900ms', restart = 'node1' }]",
+    )[0];
+    assert!(measured.failed().count > 0, "{measured:?}");
+    assert!(measured.read.mean_ms > measured.read_service.mean_ms.map(|mean| mean + 10.0), "{measured:?}");
 }

@@ -1,0 +1,155 @@
+//! Compares the configurations of a sweep. The replication settings of a configuration are its *choice*, and
+//! its topology, workload and faults are its *condition*. Choices are compared only under the same condition.
+
+use std::collections::BTreeMap;
+
+use super::{MeanEstimate, Measurements, PairedDifference, SweepResults, SweepRun};
+use crate::metrics::Rate;
+use crate::spec::{GridPoint, SweepGrid};
+
+/// The results of a sweep, grouped for comparison.
+#[derive(Debug, Clone, PartialEq)]
+pub struct SweepSummary<'a> {
+    /// The sweep.
+    pub grid: &'a SweepGrid,
+    /// True if a replication setting is swept. Otherwise the rows of each condition are the values of the last
+    /// axis, and none of them is Pareto-optimal.
+    pub has_choices: bool,
+    /// The conditions, in the order of the grid.
+    pub conditions: Vec<SweepCondition<'a>>,
+}
+
+/// The configurations that share a topology, a workload and faults.
+#[derive(Debug, Clone, PartialEq)]
+pub struct SweepCondition<'a> {
+    /// The swept settings that the rows share, such as `links.drop=0.1`. Empty if there are none.
+    pub name: String,
+    /// The configurations. There is at least one.
+    pub rows: Vec<SweepRow<'a>>,
+}
+
+/// One configuration, compared with the others of its condition.
+#[derive(Debug, Clone, PartialEq)]
+pub struct SweepRow<'a> {
+    /// The settings that distinguish the row, such as `N=3 R=1 W=2`.
+    pub name: String,
+    /// The configuration.
+    pub point: &'a GridPoint,
+    /// The configuration's results.
+    pub measured: &'a Measurements,
+    /// The fraction of successful reads that were stale.
+    pub stale: Rate,
+    /// The fraction of requests that failed.
+    pub failed: Rate,
+    /// The mean response time of reads plus that of writes, in milliseconds.
+    pub round_ms: Option<MeanEstimate>,
+    /// The stale rate minus that of the previous row. `None` in the first row, and if either row has no reads.
+    pub increase: Option<PairedDifference>,
+    /// True if staleness and latency were measured, and no other row is as good in both and better in one. A row
+    /// in which significantly more requests failed does not count as better.
+    pub is_pareto_optimal: bool,
+}
+
+impl<'a> SweepSummary<'a> {
+    /// Groups and compares the finished configurations.
+    #[must_use]
+    pub fn of(results: &'a SweepResults<'_>) -> Self {
+        let grid = results.grid;
+        let has_choices = grid.axes.iter().any(|axis| is_choice(axis));
+        let (row_axes, condition_axes): (Vec<usize>, Vec<usize>) = (0..grid.axes.len()).partition(|&axis| {
+            if has_choices { is_choice(&grid.axes[axis]) } else { axis + 1 == grid.axes.len() }
+        });
+        let rows = results.finished().map(|(point, result)| SweepRow {
+            name: if row_axes.is_empty() {
+                point.spec.treatment_name()
+            } else {
+                grid.label(point, &row_axes)
+            },
+            point,
+            measured: &result.measured,
+            stale: result.measured.stale(),
+            failed: result.measured.failed(),
+            round_ms: result.measured.round_ms(),
+            increase: None,
+            is_pareto_optimal: false,
+        });
+        let compare = |(name, mut rows): (String, Vec<SweepRow<'a>>)| {
+            for index in 0..rows.len() {
+                rows[index].increase = rows[..index].last().and_then(|previous| {
+                    PairedDifference::of(&previous.stale_by_seed(), &rows[index].stale_by_seed())
+                });
+                rows[index].is_pareto_optimal = has_choices
+                    && rows[index].costs().is_some()
+                    && !rows.iter().any(|other| other.dominates(&rows[index]));
+            }
+            SweepCondition { name, rows }
+        };
+        let groups = group_by(rows, |row| grid.label(row.point, &condition_axes));
+        Self { grid, has_choices, conditions: groups.into_iter().map(compare).collect() }
+    }
+
+    /// Returns the rows of all conditions.
+    pub fn rows(&self) -> impl Iterator<Item = &SweepRow<'a>> {
+        self.conditions.iter().flat_map(|condition| &condition.rows)
+    }
+}
+
+impl SweepRow<'_> {
+    fn stale_by_seed(&self) -> Vec<Rate> {
+        self.measured.runs.iter().map(SweepRun::stale_rate).collect()
+    }
+
+    fn costs(&self) -> Option<(f64, f64)> {
+        Some((self.stale.rate?, self.round_ms?.mean))
+    }
+
+    fn dominates(&self, other: &Self) -> bool {
+        let (Some(own), Some(others)) = (self.costs(), other.costs()) else { return false };
+        own.0 <= others.0 && own.1 <= others.1 && own != others && self.failed.low <= other.failed.high
+    }
+}
+
+impl SweepGrid {
+    /// Formats the values of `point` on the axes with the given indexes, as in `N=3 links.drop=0.1`.
+    ///
+    /// # Panics
+    /// If an index is not that of an axis.
+    #[must_use]
+    pub fn label(&self, point: &GridPoint, axes: &[usize]) -> String {
+        let setting = |&axis: &usize| format!("{}={}", axis_name(&self.axes[axis]), point.values[axis]);
+        axes.iter().map(setting).collect::<Vec<_>>().join(" ")
+    }
+}
+
+/// Returns true if the axis with this path is a replication setting.
+pub(crate) fn is_choice(path: &str) -> bool {
+    path == SweepGrid::TREATMENT_AXIS || path.split('.').next() == Some("replication")
+}
+
+/// Returns the short name of the axis with this path.
+pub(crate) fn axis_name(path: &str) -> &str {
+    match path.split_once('.') {
+        Some(("replication", "n")) => "N",
+        Some(("replication", "r")) => "R",
+        Some(("replication", "w")) => "W",
+        Some(("replication" | "topology" | "workload" | "nemesis", key)) => key,
+        _ => path,
+    }
+}
+
+/// Groups `items` by name, in the order of first appearance.
+pub(crate) fn group_by<T>(
+    items: impl Iterator<Item = T>,
+    name: impl Fn(&T) -> String,
+) -> Vec<(String, Vec<T>)> {
+    let mut positions = BTreeMap::new();
+    let mut groups = Vec::new();
+    for item in items {
+        let position = *positions.entry(name(&item)).or_insert_with_key(|name| {
+            groups.push((name.clone(), Vec::new()));
+            groups.len() - 1
+        });
+        groups[position].1.push(item);
+    }
+    groups
+}

@@ -1,0 +1,157 @@
+//! Reduces the simulations of one configuration, one per seed, to staleness, failure and latency figures.
+
+use serde::{Deserialize, Serialize};
+
+use super::statistics::{MeanEstimate, average, pool_over_seeds};
+use crate::lab::Trial;
+use crate::metrics::{LatencySamples, MetricsSettings, Rate, latencies, measure, nearest_rank};
+
+/// The results of one configuration, over all its seeds.
+#[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize)]
+#[serde(default)]
+pub struct Measurements {
+    /// The results of each seed, in the order of the seeds.
+    pub runs: Vec<SweepRun>,
+    /// The response time of reads: from the scheduled send time to completion.
+    pub read: LatencyStats,
+    /// The response time of writes.
+    pub write: LatencyStats,
+    /// The service time of reads: from the actual send time to completion.
+    pub read_service: LatencyStats,
+    /// The service time of writes.
+    pub write_service: LatencyStats,
+}
+
+/// The results of one configuration with one seed.
+#[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize)]
+#[serde(default)]
+pub struct SweepRun {
+    /// The seed.
+    pub seed: u64,
+    /// The number of successful reads.
+    pub reads: u64,
+    /// The number of successful reads that missed an acknowledged write.
+    pub stale: u64,
+    /// The number of reads that were rejected or timed out.
+    pub unanswered: u64,
+    /// The number of acknowledged writes.
+    pub writes: u64,
+    /// The number of writes that were rejected or timed out.
+    pub failed_writes: u64,
+    /// The number of operations that were still waiting for their client when the run ended.
+    pub unsent: u64,
+    /// The mean response time of reads plus that of writes, in milliseconds. A kind of request that was never
+    /// sent adds nothing. `None` if nothing was sent, or if all reads or all writes were rejected.
+    pub round_ms: Option<f64>,
+}
+
+/// Latencies in milliseconds. Timeouts count as at least one second, and rejected requests are excluded. A
+/// figure is `None` if there are [too few requests](crate::metrics::supports_quantile) for it.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Serialize, Deserialize)]
+pub struct LatencyStats {
+    /// The mean.
+    pub mean_ms: Option<f64>,
+    /// The median.
+    pub p50_ms: Option<f64>,
+    /// The 99th percentile.
+    pub p99_ms: Option<f64>,
+}
+
+/// The counts and the latency samples of one simulation, without its preload and warm-up.
+#[derive(Debug)]
+pub struct RunSamples {
+    counts: SweepRun,
+    reads: LatencySamples,
+    writes: LatencySamples,
+}
+
+impl From<Trial> for RunSamples {
+    fn from(Trial { history, compact_history, unsent }: Trial) -> Self {
+        let settings = MetricsSettings::default();
+        let mut counts = SweepRun {
+            seed: history.header.seed.unwrap_or_default(),
+            stale: measure(&compact_history, &settings).stale.rate.count,
+            unsent,
+            ..SweepRun::default()
+        };
+        for operation in history.operations.iter().filter(|it| it.sent >= history.measured_from_ns) {
+            match (operation.is_write(), operation.is_answered()) {
+                (false, true) => counts.reads += 1,
+                (false, false) => counts.unanswered += 1,
+                (true, true) => counts.writes += 1,
+                (true, false) => counts.failed_writes += 1,
+            }
+        }
+        let [reads, writes] = latencies(&compact_history, history.measured_from_ns, settings.timeout_ns);
+        counts.round_ms = [(counts.unanswered, &reads), (counts.failed_writes, &writes)]
+            .into_iter()
+            .filter(|(failed, samples)| *failed > 0 || !samples.response_ms.is_empty())
+            .map(|(_, samples)| average(&samples.response_ms))
+            .reduce(|read, write| Some(read? + write?))
+            .flatten()
+            .map(round_to_microseconds);
+        Self { counts, reads, writes }
+    }
+}
+
+impl FromIterator<RunSamples> for Measurements {
+    fn from_iter<I: IntoIterator<Item = RunSamples>>(runs: I) -> Self {
+        let runs: Vec<RunSamples> = runs.into_iter().collect();
+        let stats = |samples: fn(&RunSamples) -> &[f64]| {
+            let mut times: Vec<f64> = runs.iter().flat_map(samples).copied().collect();
+            times.sort_unstable_by(f64::total_cmp);
+            let quantile =
+                |thousandths| nearest_rank(&times, thousandths).copied().map(round_to_microseconds);
+            let mean_ms = average(&times).map(round_to_microseconds);
+            LatencyStats { mean_ms, p50_ms: quantile(500), p99_ms: quantile(990) }
+        };
+        Self {
+            read: stats(|run| &run.reads.response_ms),
+            write: stats(|run| &run.writes.response_ms),
+            read_service: stats(|run| &run.reads.service_ms),
+            write_service: stats(|run| &run.writes.service_ms),
+            runs: runs.into_iter().map(|run| run.counts).collect(),
+        }
+    }
+}
+
+impl Measurements {
+    /// Returns the fraction of successful reads that were stale.
+    #[must_use]
+    pub fn stale(&self) -> Rate {
+        self.pooled(SweepRun::stale_rate)
+    }
+
+    /// Returns the fraction of the reads and writes sent that were rejected or timed out.
+    #[must_use]
+    pub fn failed(&self) -> Rate {
+        self.pooled(|run| {
+            let failed = run.unanswered + run.failed_writes;
+            Rate::new(failed, failed + run.reads + run.writes)
+        })
+    }
+
+    /// Returns the mean of [`SweepRun::round_ms`] over the seeds that have one.
+    #[must_use]
+    pub fn round_ms(&self) -> Option<MeanEstimate> {
+        MeanEstimate::of(&self.runs.iter().filter_map(|run| run.round_ms).collect::<Vec<_>>())
+    }
+
+    pub(crate) fn pooled(&self, rate: impl Fn(&SweepRun) -> Rate) -> Rate {
+        pool_over_seeds(&self.runs.iter().map(rate).collect::<Vec<_>>())
+    }
+
+    pub(crate) fn total(&self, count: fn(&SweepRun) -> u64) -> u64 {
+        self.runs.iter().map(count).sum()
+    }
+}
+
+impl SweepRun {
+    pub(super) fn stale_rate(&self) -> Rate {
+        Rate::new(self.stale, self.reads)
+    }
+}
+
+fn round_to_microseconds(milliseconds: f64) -> f64 {
+    libm::round(milliseconds * 1000.0) / 1000.0
+}
