@@ -53,5 +53,5 @@ at = "17s"
 heal = true
 TOML
 printf "played here:      "
-chinwag observe "$out/cut.toml" --store redis --members 2 --rate 50 --levels one --out "$out" |
+chinwag observe "$out/cut.toml" --store redis --members 2 --rate 50 --levels one --verbose --out "$out" |
   grep "replicas agreed"

@@ -17,7 +17,7 @@ const ROWS: [(&str, SummaryFormatter); 7] = [
     ("failed requests", |run| percent(failed(run).rate)),
     ("latency, median", |run| quantile_cell(&run.latency.all, 0.5)),
     ("latency, p99", |run| quantile_cell(&run.latency.all, 0.99)),
-    ("  service time", |run| quantile_cell(&run.service_time.all, 0.99)),
+    ("service time, p99", |run| quantile_cell(&run.service_time.all, 0.99)),
 ];
 
 /// Formats the summaries of an experiment's treatments. Every line ends with a newline.
@@ -103,7 +103,7 @@ pub(crate) fn trade_off(runs: &[RunSummary]) -> Option<String> {
     let sloppy = runs.iter().find(|run| freshest.treatment.strip_prefix("strict_") == Some(&run.treatment));
     if let Some(sloppy) = sloppy.filter(|run| is_staler(run) && run.treatment != fastest.treatment) {
         sentences.push(format!(
-            "With {}, fallbacks replaced unreachable replicas, so {} of reads were stale.",
+            "With {}, {} were still stale, because fallbacks replaced unreachable replicas.",
             title(sloppy, runs),
             percent(stale(sloppy)),
         ));

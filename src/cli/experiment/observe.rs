@@ -162,10 +162,12 @@ impl ObserveCommand {
             .iter()
             .map(|failure| describe_seed(failure.seed, &failure.breach, &failure.replay))
             .collect();
-        text.push_str(&format!("{runs} runs, {} broke an invariant\n", broken.len()));
+        text.push_str(&format!("{runs} runs, {} broke an invariant", broken.len()));
         for TreatmentStaleness { treatment, stale } in treatments {
-            text.push_str(&format!("{treatment}: {} of {} reads stale: {stale}\n", stale.count, stale.n));
+            let prefix = if treatments.len() == 1 { ";".to_owned() } else { format!("\n{treatment}:") };
+            text.push_str(&format!("{prefix} {} of {} reads stale: {stale}", stale.count, stale.n));
         }
+        text.push('\n');
         text.extend(linearizability.map(|verdict| format!("{verdict}\n")));
         text.extend(sessions.as_ref().map(|told| format!("sessions: {}\n", told.describe())));
         text.push_str(&format!("{}\n", describe_repairs(*repairs)));

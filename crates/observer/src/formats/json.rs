@@ -3,7 +3,7 @@
 use serde::{Deserialize, Serialize};
 use serde_json::{Map, Value};
 
-use crate::history::DataModel;
+use crate::history::{DataModel, ScenarioEvent};
 use crate::invariants::InvariantViolation;
 use crate::metrics::{LevelMetrics, Rate};
 use crate::summary::{RunSummary, SCHEMA_VERSION};
@@ -24,6 +24,7 @@ struct ExperimentSummary<'a> {
     model: Option<DataModel>,
     /// The settings that all treatments have in common.
     configuration: Map<String, Value>,
+    events: Option<&'a [ScenarioEvent]>,
     levels: Vec<&'a LevelMetrics>,
     treatments: &'a [RunSummary],
 }
@@ -59,6 +60,7 @@ pub fn json(runs: &[RunSummary]) -> String {
         seed: runs.first().and_then(|run| run.seed),
         model: runs.first().map(|run| run.model),
         configuration,
+        events: runs.first().map(|run| run.events.as_slice()),
         levels: runs.iter().flat_map(|run| &run.levels).collect(),
         treatments: runs,
     };
