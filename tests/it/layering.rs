@@ -164,7 +164,7 @@ fn only_the_observer_enables_seeded_handshakes() {
             folder => root.join("crates").join(folder).join("Cargo.toml"),
         };
         let text = std::fs::read_to_string(manifest).expect("every crate has a manifest");
-        let turns_on = text.contains("features = [\"pinned\"]");
+        let turns_on = text.contains("\"pinned\"");
         assert_eq!(turns_on, *name == "observer", "{name}");
     }
 }

@@ -67,7 +67,9 @@ impl std::ops::AddAssign for FreshnessCounts {
 impl fmt::Display for FreshnessCounts {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let percent = 100.0 * self.stale as f64 / self.reads().max(1) as f64;
-        write!(f, "{} of {} stale ({percent:.2} %)", self.stale, self.reads())?;
+        // Any of the unverified reads may have been stale too.
+        let bound = if self.unverified > 0 { "at least " } else { "" };
+        write!(f, "{} of {} stale ({bound}{percent:.2} %)", self.stale, self.reads())?;
         if self.stale > 0 {
             write!(f, ", by up to {} ms", self.oldest_ms)?;
         }

@@ -14,7 +14,7 @@ use crate::cli::failure::{CliError, Exit};
 #[derive(Debug, clap::Args)]
 pub(crate) struct DemoCommand {
     /// Experiment to run: a TOML file or the name of a built-in experiment
-    #[arg(long, value_name = "FILE", default_value = "quickstart")]
+    #[arg(long, value_name = "FILE", default_value = "demo")]
     scenario: PathBuf,
 
     /// Run in real time, on this machine's sockets and disks

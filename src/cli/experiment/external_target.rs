@@ -70,7 +70,9 @@ impl ExternalTarget {
     /// Returns an error if this target does not support the faults or the consistency levels of `experiment`.
     pub(crate) fn check(&self, experiment: &Experiment) -> Result<(), ExternalStoreError> {
         match self {
-            Self::Store(store) => store.check(experiment),
+            Self::Store(store) => {
+                store.check(&experiment.scenario, &experiment.workload, experiment.cluster.shape)
+            }
             Self::Cluster(_) => require_no_faults(&experiment.scenario),
         }
     }

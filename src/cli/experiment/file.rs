@@ -9,9 +9,10 @@ use chinwag_observer::spec::ExperimentFile;
 use crate::cli::failure::{CliError, Diagnostic};
 
 /// Every scenario in `scenarios/`, by file stem.
-const BUILT_IN: [(&str, &str); 16] = [
+const BUILT_IN: [(&str, &str); 17] = [
     ("calm", include_str!("../../../scenarios/calm.toml")),
     ("churn", include_str!("../../../scenarios/churn.toml")),
+    ("demo", include_str!("../../../scenarios/demo.toml")),
     ("disk-faults", include_str!("../../../scenarios/disk-faults.toml")),
     ("disk-outage", include_str!("../../../scenarios/disk-outage.toml")),
     ("five-regions", include_str!("../../../scenarios/five-regions.toml")),

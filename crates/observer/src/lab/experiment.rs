@@ -104,7 +104,7 @@ impl Experiment {
             }
             SystemUnderTest::ExternalStore { store, directory } => {
                 let names = store.node_names(self.cluster.shape);
-                store.check(&self)?;
+                store.check(&self.scenario, &self.workload, self.cluster.shape)?;
                 let runner = self.into_runner(table.clone(), storage, on_progress)?;
                 match store.deploy(&names, &directory, &table).await? {
                     DeployedStore::Redis(redis) => runner.run(redis).await,

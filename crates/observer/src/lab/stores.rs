@@ -17,7 +17,6 @@ use super::convergence::wait_for_convergence;
 use super::deployment::{Deployment, FinishedRun};
 use super::driver::session_clients;
 use super::error::{ExperimentError, ExternalStoreError};
-use super::experiment::Experiment;
 use super::placement::{KeyPlacement, Placements, owners};
 use super::recorder::Recorder;
 use super::results::ExperimentResults;
@@ -255,13 +254,18 @@ impl StoreSpec {
         u16::try_from(self.addresses.len()).ok().filter(|&count| count > 0)
     }
 
-    /// Checks that this store supports the faults and the consistency levels of `experiment`.
+    /// Checks that this store supports the faults of `scenario` and the consistency levels of `workload`.
     ///
     /// # Errors
     /// Describes the first unsupported fault or level.
-    pub fn check(&self, experiment: &Experiment) -> Result<(), ExternalStoreError> {
-        self.check_faults(&experiment.scenario)?;
-        self.check_levels(&experiment.workload, self.node_names(experiment.cluster.shape).len())
+    pub fn check(
+        &self,
+        scenario: &Scenario,
+        workload: &Workload,
+        shape: ClusterShape,
+    ) -> Result<(), ExternalStoreError> {
+        self.check_faults(scenario)?;
+        self.check_levels(workload, self.node_names(shape).len())
     }
 
     /// Checks that all faults of `scenario` can be injected into this store.

@@ -217,6 +217,9 @@ pub(super) fn settings(spec: &ExperimentSpec, seeds: u32) -> Value {
     if let Value::Object(settings) = &mut settings {
         settings.retain(|key, _| !["name", "description", "seed"].contains(&key.as_str()));
     }
+    if let Some(replay) = &spec.workload.replay {
+        settings["workload"]["trace_sha256"] = json!(replay.file().sha256());
+    }
     settings["sweep"] = json!({ "seeds": seeds });
     settings
 }
