@@ -13,7 +13,7 @@ use chinwag_protocol::codec;
 use chinwag_protocol::credential::{DialError, Role};
 use chinwag_protocol::frame::Caller;
 use chinwag_protocol::wire::{Request, Response};
-use tokio::sync::{Mutex, Notify};
+use tokio::sync::Mutex;
 use tokio::time::{Instant, timeout, timeout_at};
 
 use crate::client::{SetupError, quic_config};
@@ -45,8 +45,6 @@ pub(crate) struct ConnectionManager {
     connecting_to_zone: Mutex<()>,
     /// `None` if all requests go to the contact node.
     replicas: Option<parking_lot::Mutex<ReplicaConnections>>,
-    /// Notified when a ring arrives or a replica is connected.
-    routes_changed: Notify,
 }
 
 #[derive(Debug, Default)]
@@ -100,7 +98,6 @@ impl ConnectionManager {
             zone: parking_lot::Mutex::default(),
             connecting_to_zone: Mutex::default(),
             replicas,
-            routes_changed: Notify::new(),
         })
     }
 
@@ -222,41 +219,7 @@ impl ConnectionManager {
         key: &[u8],
         ring_timeout: Duration,
     ) -> Vec<Arc<NodeConnection>> {
-        self.route(bucket, key, ring_timeout).0
-    }
-
-    /// Like [`replicas`](Self::replicas), but a new client first waits briefly for the ring and for a connection
-    /// to the register's first replica. Any other node would compete with that replica as a second proposer, and
-    /// could be preempted for hundreds of milliseconds while the register is busy.
-    pub(crate) async fn register_replicas(
-        self: &Arc<Self>,
-        bucket: &Option<String>,
-        key: &[u8],
-        ring_timeout: Duration,
-        deadline: Instant,
-    ) -> Vec<Arc<NodeConnection>> {
         let Some(replicas) = &self.replicas else { return Vec::new() };
-        let is_first_use = !replicas.lock().routes.knows(bucket);
-        if is_first_use && self.contact(deadline).await.is_ok() {
-            replicas.lock().routes.await_ring(bucket, Instant::now());
-        }
-        loop {
-            let changed = self.routes_changed.notified();
-            match self.route(bucket, key, ring_timeout) {
-                (_, Some(until)) if until < deadline => drop(timeout_at(until, changed).await),
-                (targets, _) => return targets,
-            }
-        }
-    }
-
-    /// Returns the connected replicas of `key`, and the time until which a better route may still be found.
-    fn route(
-        self: &Arc<Self>,
-        bucket: &Option<String>,
-        key: &[u8],
-        ring_timeout: Duration,
-    ) -> (Vec<Arc<NodeConnection>>, Option<Instant>) {
-        let Some(replicas) = &self.replicas else { return (Vec::new(), None) };
         let mut replicas = replicas.lock();
         let ReplicaConnections { routes, connected } = &mut *replicas;
         let is_open =
@@ -271,7 +234,7 @@ impl ConnectionManager {
         if route.refresh_ring {
             tokio::spawn(self.clone().refresh_ring(bucket.clone(), targets.first().cloned(), ring_timeout));
         }
-        (targets, route.incomplete_until)
+        targets
     }
 
     /// Marks the cached rings as possibly stale, after a replica failed to serve a request.
@@ -309,7 +272,6 @@ impl ConnectionManager {
         match (ring, members) {
             (Some(Response::Ring(ring)), Some(Response::Members(members))) => {
                 routes.set_ring(&bucket, ring, &members);
-                self.routes_changed.notify_waiters();
             }
             _ => routes.mark_stale(),
         }
@@ -338,7 +300,6 @@ impl ConnectionManager {
         if routes.was_attempted(&address) {
             connected.retain(|_, node| !node.caller.is_closed());
             connected.insert(address, replica);
-            self.routes_changed.notify_waiters();
         }
     }
 

@@ -26,8 +26,6 @@ use crate::ids::IssuedId;
 /// The timeout of one attempt if there is another node to try. Half of the operation's elapsed time is added
 /// to it.
 const ATTEMPT_TIMEOUT: Duration = Duration::from_millis(750);
-/// The longest time for connecting to the contact node and finding the replicas of a register.
-const ROUTING_TIMEOUT: Duration = Duration::from_secs(3);
 /// The number of attempts that are made without a delay between them.
 const IMMEDIATE_ATTEMPTS: usize = 3;
 const RETRY_DELAY: Duration = Duration::from_millis(50);
@@ -410,10 +408,7 @@ impl<'a> RegisterAttempts<'a> {
             }
         };
         loop {
-            // Finding the route leaves at least half of the remaining time for the operation.
-            let routed_by = Instant::now() + (self.time_left() / 2).min(ROUTING_TIMEOUT);
-            let replicas =
-                connections.register_replicas(&client.bucket, &self.key, client.timeout, routed_by).await;
+            let replicas = connections.replicas(&client.bucket, &self.key, client.timeout);
             let has_alternative = !replicas.is_empty() || connections.address_count() > 1;
             let attempt_timeout =
                 if has_alternative { ATTEMPT_TIMEOUT + self.started_at.elapsed() / 2 } else { Duration::MAX };
