@@ -1,6 +1,6 @@
 #!/bin/sh
 # Prints the peak memory of replaying a synthetic trace: 5,000 rows per second from 100 clients, of which 10 % are
-# puts of 100 bytes. Needs GNU time. See docs/traces.md.
+# puts of 100 bytes. Needs GNU time. See docs/how-to/traces.md.
 #
 # Usage: benches/trace-memory.sh ROWS KEYS [FLAGS OF OBSERVE]
 set -eu

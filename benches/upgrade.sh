@@ -1,5 +1,5 @@
 #!/usr/bin/env bash
-# A rolling upgrade of four members, as docs/upgrade.md has it, while clients of both builds write: benches/upgrade.sh OLD NEW.
+# A rolling upgrade of four members, as docs/how-to/upgrade.md has it, while clients of both builds write: benches/upgrade.sh OLD NEW.
 set -euo pipefail
 old=$(realpath "${1:?give the old binary}") new=$(realpath "${2:?give the new binary}")
 work=$(mktemp -d)

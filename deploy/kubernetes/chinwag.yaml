@@ -1,4 +1,4 @@
-# Four members. docs/deploy.md says how to make the image and the secret, and how to scale.
+# Four members. docs/how-to/deploy.md says how to make the image and the secret, and how to scale.
 apiVersion: v1
 kind: Service
 metadata: { name: chinwag }

@@ -86,7 +86,7 @@ async fn the_walk_through_runs_through_haproxy() {
 }
 
 async fn walk_through(proxy: Option<&str>) {
-    let blocks = include_str!("../../docs/http.md")
+    let blocks = include_str!("../../docs/how-to/http.md")
         .split("```console")
         .skip(1)
         .filter_map(|block| block.split("\n```").next());

@@ -140,7 +140,7 @@ async fn runs_are_compared_and_their_charts_render_and_export() {
 
 /// Returns the documentation's Python snippets for reading a history, each with the package that it uses.
 fn python_snippets() -> impl Iterator<Item = (&'static str, &'static str)> {
-    let blocks = include_str!("../../docs/history.md").split("```python\n").skip(1);
+    let blocks = include_str!("../../docs/reference/history.md").split("```python\n").skip(1);
     let blocks = blocks.map(|block| block.split("```").next().expect("there is a first part"));
     let package =
         |block: &'static str| block.lines().next().and_then(|line| line.split([' ', ',']).next_back());

@@ -1,6 +1,6 @@
 //! The history of a run: one record per client operation and per scenario event, on a single timeline. This
 //! module only records; other modules analyze. The file format is implemented in [`file`] and described in
-//! `docs/history.md`.
+//! `docs/reference/history.md`.
 
 use serde::{Deserialize, Serialize};
 use std::fmt;

@@ -1,5 +1,5 @@
 //! Import of other tools' histories: the output of Jepsen, Knossos, Elle, elle-cli and Maelstrom, Porcupine's
-//! logs, the reports of etcd's robustness tests, and CSV files. `docs/check.md` lists the formats.
+//! logs, the reports of etcd's robustness tests, and CSV files. `docs/how-to/check.md` lists the formats.
 //!
 //! Operations are converted to a chinwag history, so that every metric for which they have enough information
 //! can be computed. Values are compared by EDN equality. Events are ordered by their position in the file;

@@ -1,5 +1,5 @@
 //! The experiment file: one TOML document that defines the topology, replication, workload and faults of an
-//! experiment. `observe`, `sweep` and `advise` all read this format, which `docs/experiments.md` describes.
+//! experiment. `observe`, `sweep` and `advise` all read this format, which `docs/reference/experiments.md` describes.
 //!
 //! An [`ExperimentFile`] and some [`Override`]s resolve to an [`ExperimentSpec`], or to a [`SweepGrid`] of
 //! them. A spec lists one or more *treatments*: the consistency levels that it compares. Each treatment is a

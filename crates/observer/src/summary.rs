@@ -1,5 +1,5 @@
 //! The summary: one serializable record of a run's configuration, measurements and violations. The report and
-//! the table show nothing else. The schema is documented in `docs/summary.md`.
+//! the table show nothing else. The schema is documented in `docs/reference/summary.md`.
 
 use crate::explain::{StaleReadExplanation, worst_by_cause};
 use crate::failure_detection::FailureDetectorStats;

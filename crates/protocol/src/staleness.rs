@@ -1,5 +1,5 @@
 //! The types for measuring stale reads. A coordinator compares its response to a get with the replica
-//! responses that arrive later. `docs/live-staleness.md` has the definitions.
+//! responses that arrive later. `docs/how-to/live-staleness.md` has the definitions.
 
 use std::fmt;
 

@@ -14,7 +14,7 @@ use crate::cli::output;
 
 /// Convert a history to a Parquet file
 ///
-/// The file has one row per operation, with the columns described in docs/history.md. Versions, contexts and
+/// The file has one row per operation, with the columns described in docs/reference/history.md. Versions, contexts and
 /// replicas are list columns. The run's configuration and the scenario's steps are stored in the file's
 /// metadata.
 #[derive(Debug, Args)]

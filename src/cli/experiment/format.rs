@@ -11,7 +11,7 @@ use crate::cli::failure::Diagnostic;
 /// The values of `--format`.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, ValueEnum)]
 pub(crate) enum ResultsFormat {
-    /// The full summary, as described in docs/summary.md
+    /// The full summary, as described in docs/reference/summary.md
     Json,
     /// One row per consistency level and metric, with its confidence interval
     Csv,

@@ -26,7 +26,7 @@ use crate::cli::output;
 
 /// Run an experiment and report stale reads, failed requests and latency
 ///
-/// FILE defines the topology, the replication, the workload and the faults (see docs/experiments.md). Flags
+/// FILE defines the topology, the replication, the workload and the faults (see docs/reference/experiments.md). Flags
 /// override the file. Each consistency level runs separately, with the same seed and faults.
 ///
 /// By default, the nodes' real code runs on a simulated network, disks and clocks, as fast as the CPU allows.

@@ -32,7 +32,7 @@ const LISTED_MAX: usize = 60;
 ///
 /// The `[sweep]` table of the experiment file lists values for any settings. Every combination is simulated
 /// with the same seeds. A flag fixes a setting, even a swept one, and `--set 'sweep.n=[3,5]'` sweeps a setting.
-/// See docs/sweep.md.
+/// See docs/how-to/sweep.md.
 ///
 /// Each result is saved as soon as it is complete. After Ctrl-C, or after adding values to the file, run the
 /// same command again to simulate only the missing configurations.

@@ -1,6 +1,6 @@
 //! The history file format: JSON Lines, with a header followed by operations and events in order of
 //! completion. The reader rejects unknown fields, and every error names its line. The schema is in
-//! `docs/history.md`.
+//! `docs/reference/history.md`.
 
 use super::{
     History, HistoryHeader, LinkChange, Operation, OperationKind, RepairEvent, ReplicaSpan, ScenarioEvent,

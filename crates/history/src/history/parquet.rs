@@ -1,4 +1,4 @@
-//! Parquet export of a history: one row per operation, with the column names of `docs/history.md`. The export
+//! Parquet export of a history: one row per operation, with the column names of `docs/reference/history.md`. The export
 //! streams one row group at a time.
 
 use super::{

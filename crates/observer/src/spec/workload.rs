@@ -127,7 +127,7 @@ pub struct WorkloadSpec {
     /// CSV file of requests to replay instead of generated operations.
     ///
     /// The columns are time, client, operation, key and size, or those of Twitter's cache traces (see
-    /// docs/traces.md). A path in an experiment file is relative to that file. The duration defaults to the
+    /// docs/how-to/traces.md). A path in an experiment file is relative to that file. The duration defaults to the
     /// length of the trace.
     pub trace: Option<PathBuf>,
     /// Speed of the replay: 2 is twice as fast as the trace, and 0.5 is half as fast. Default: 1.

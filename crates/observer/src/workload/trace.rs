@@ -1,4 +1,4 @@
-//! Workload traces: CSV files of recorded requests, which `docs/traces.md` describes. A trace is read once to
+//! Workload traces: CSV files of recorded requests, which `docs/how-to/traces.md` describes. A trace is read once to
 //! validate it, and again for each replay. Memory holds its distinct keys and clients, but not its rows.
 
 use std::collections::BTreeMap;

@@ -3,7 +3,7 @@
 //! If most seeds lose their data directories while the other nodes are down, they bootstrap a new, empty
 //! cluster. A node that later returns with the earlier cluster's data is a *survivor*. A node that knows of a
 //! survivor rejects requests, because it would otherwise report the earlier cluster's keys as absent. It
-//! serves again once the survivor has joined this cluster or was removed from it. `docs/disaster-recovery.md`
+//! serves again once the survivor has joined this cluster or was removed from it. `docs/how-to/disaster-recovery.md`
 //! has the operator's steps.
 
 use std::collections::BTreeMap;
