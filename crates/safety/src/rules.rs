@@ -52,7 +52,7 @@ pub enum SafetyRule {
     /// still include the records.
     ResetClearsHistory,
 
-    // Paxos and registers (`docs/how-to/registers.md`).
+    // Paxos and registers (`docs/concepts/registers.md`).
     /// No ballot is promised twice.
     PromiseOnce,
     /// An acceptor persists a promise before it responds.
@@ -99,7 +99,7 @@ pub enum SafetyRule {
     /// retries of changes to a purged register.
     StartAboveWatermark,
 
-    // Deciding configurations (`docs/how-to/rebalance.md`).
+    // Deciding configurations (`docs/concepts/ring.md`).
     /// A proposer that finds an accepted value proposes that value.
     AdoptAcceptedValue,
     /// If another proposal is chosen, a proposer applies its change to the chosen configuration before it
@@ -135,7 +135,7 @@ pub enum SafetyRule {
     /// second marks it as having left.
     ReplaceVoterFirst,
 
-    // Moving partitions (`docs/how-to/rebalance.md`).
+    // Moving partitions (`docs/concepts/ring.md`).
     /// Once a move has switched reads to the new replicas, the set of replicas does not change until the move
     /// has ended.
     FreezeAfterSwitch,
@@ -186,7 +186,7 @@ pub enum SafetyRule {
     /// A hint for a member that is no longer a replica is delivered to the current replicas.
     RerouteHints,
 
-    // Moving registers (`docs/how-to/registers.md`).
+    // Moving registers (`docs/concepts/registers.md`).
     /// An acceptor of registers responds only to proposers that use the same set of acceptors.
     AcceptorChecksEpoch,
     /// Register state is copied only from nodes that know of the new set of acceptors. Such nodes have
