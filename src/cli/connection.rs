@@ -10,7 +10,7 @@ use std::time::Duration;
 use chinwag_client::wire::MemberState;
 use chinwag_client::{Client, Consistency, SetupError};
 
-use super::admin::secret;
+use super::auth::secret;
 use super::failure::{CliError, Diagnostic};
 use super::output;
 use super::request::read_failed;
@@ -21,8 +21,8 @@ use super::request::read_failed;
 pub(crate) struct ConnectionArgs {
     /// Nodes to connect to, as HOST or HOST:PORT, separated by commas and tried in order
     ///
-    /// Commands that concern a single node use only the first address: status, leave, recover, dump, repair,
-    /// anti-entropy, console, metrics, get --local and members --watch.
+    /// Commands that concern a single node use only the first address: status, decommission, recover, dump,
+    /// repair, anti-entropy, console, metrics, get --local and members --watch.
     #[arg(
         long,
         value_name = "ADDR",
@@ -38,11 +38,12 @@ pub(crate) struct ConnectionArgs {
 
     /// Timeout for each request, e.g. 500ms, 5s or 2m
     #[arg(long, value_name = "TIME", env = "CHINWAG_TIMEOUT", default_value = "5s", value_parser = parse_timeout)]
+    #[arg(hide_short_help = true)]
     timeout: Duration,
 
     /// Zone whose nodes serve local_one and local_quorum, and whose replicas are preferred at other levels
     /// [default for the local levels: the zone of the first node that responds]
-    #[arg(long, value_name = "NAME", env = "CHINWAG_CLIENT_ZONE")]
+    #[arg(long, value_name = "NAME", env = "CHINWAG_CLIENT_ZONE", hide_short_help = true)]
     zone: Option<String>,
 }
 
@@ -67,8 +68,10 @@ impl BucketArgs {
 /// The flag that selects the output format.
 #[derive(Debug, clap::Args)]
 pub(crate) struct OutputArgs {
-    /// Print JSON; binary data is base64-encoded, in fields whose names end in `_base64`
-    #[arg(long)]
+    /// Print JSON
+    ///
+    /// Binary data is base64-encoded, in fields whose names end in `_base64`.
+    #[arg(long, help_heading = None)]
     pub(crate) json: bool,
 }
 
@@ -80,17 +83,20 @@ pub(crate) struct ConsistencyArgs {
     #[arg(long, value_name = "LEVEL", default_value_t)]
     pub(crate) consistency: Consistency,
 
-    /// Count only the key's primaries toward the consistency level, not fallbacks (no sloppy quorum)
-    #[arg(long)]
-    pub(crate) primaries: bool,
+    /// Use a strict quorum: count only the key's primaries, not fallbacks
+    #[arg(long, alias = "primaries")]
+    pub(crate) strict: bool,
 }
 
 /// An address cannot be used. Nothing was sent.
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum AddressError {
     /// The address has no host, or an invalid port.
-    #[error("`{0}` is not an address")]
+    #[error("invalid node address `{0}`")]
     Malformed(String),
+    /// The address is a URL.
+    #[error("`{0}` is a URL, not the QUIC address of a node")]
+    Url(String),
     /// The host name does not resolve. The failure may be temporary.
     #[error("cannot resolve `{name}`: {source}")]
     Resolve {
@@ -103,10 +109,12 @@ pub(crate) enum AddressError {
 
 impl Diagnostic for AddressError {
     fn hint(&self) -> Option<String> {
-        match self {
-            Self::Malformed(_) => Some("an address is HOST:PORT, or HOST for port 7001".to_owned()),
-            Self::Resolve { .. } => None,
-        }
+        let hint = match self {
+            Self::Malformed(_) => "use HOST:PORT, or HOST for the default port 7001",
+            Self::Url(_) => "use the node's --listen address, such as 127.0.0.1:7001, not its HTTP address",
+            Self::Resolve { .. } => "check the host name, or use an IP address",
+        };
+        Some(hint.to_owned())
     }
 }
 
@@ -128,7 +136,7 @@ impl ConnectionArgs {
                 clients.push(self.client_at(&[member.address])?);
             } else {
                 output::print_stderr(&format!(
-                    "warning: {} is not asked: it is {}",
+                    "warning: skipping node {}, whose state is {}",
                     member.name, member.state
                 ));
             }
@@ -228,10 +236,13 @@ fn resolve(name: &str) -> Result<Vec<SocketAddr>, AddressError> {
     }
 }
 
-/// Normalizes an address to `HOST:DEFAULT_PORT`, adding the default port 7001 if it has none.
+/// Normalizes an address to `HOST:PORT`, adding the default port 7001 if it has none.
 pub(crate) fn with_port(address: &str) -> Result<String, AddressError> {
     const DEFAULT_PORT: u16 = 7001;
     let address = address.trim();
+    if address.contains("://") {
+        return Err(AddressError::Url(address.to_owned()));
+    }
     if let Ok(ip) = address.trim_start_matches('[').trim_end_matches(']').parse::<IpAddr>() {
         return Ok(SocketAddr::new(ip, DEFAULT_PORT).to_string());
     }
@@ -244,9 +255,9 @@ pub(crate) fn with_port(address: &str) -> Result<String, AddressError> {
 
 #[derive(Debug, PartialEq, thiserror::Error)]
 enum ParseTimeoutError {
-    #[error("a member needs at least 1ms")]
+    #[error("the timeout must be at least 1ms")]
     TooShort,
-    #[error("{0}; give a number and a unit, e.g. 5s")]
+    #[error("{0}; expected a number and a unit, e.g. 5s")]
     Malformed(#[from] humantime::DurationError),
 }
 
@@ -282,6 +293,9 @@ mod tests {
         }
         assert_eq!(with_port("db.internal").unwrap(), "db.internal:7001");
         assert_eq!(resolve_all(&names(&["127.0.0.1:port", "127.0.0.1:7002"])).unwrap(), both[..1]);
+        for url in ["http://127.0.0.1:8001", "https://db.internal/"] {
+            assert!(matches!(resolve_all(&names(&[url])), Err(AddressError::Url(_))), "{url}");
+        }
         for wrong in ["", ":7001", "127.0.0.1:", "127.0.0.1:70010"] {
             assert!(matches!(resolve_all(&names(&[wrong])), Err(AddressError::Malformed(_))), "{wrong}");
         }

@@ -9,13 +9,12 @@ use std::process::ExitCode;
 pub(crate) enum Exit {
     /// The command succeeded (exit code 0).
     Success,
-    /// Nothing failed, but the requested result is missing, such as an absent key or a repair that could not
-    /// reach every node (exit code 1).
+    /// The requested item, such as a key, does not exist (exit code 1).
     NotFound,
     /// No problem was found, but the check was inconclusive: for example, the search budget ran out, or the
     /// history has no responses (exit code 4).
     Undecided,
-    /// An experiment, or a check of a store or a history, found a violation (exit code 1).
+    /// The command ran, and a check or a condition failed (exit code 5).
     Violation,
     /// The command failed. A put or delete that fails this way has changed nothing (exit code 2).
     Failed,
@@ -25,16 +24,34 @@ pub(crate) enum Exit {
     Child(u8),
 }
 
+impl Exit {
+    /// The meaning of each exit code, for the help and the manual.
+    pub(crate) const DOCUMENTED: [(Self, &str); 6] = [
+        (Self::Success, "Success."),
+        (Self::NotFound, "Not found: the key has no value."),
+        (Self::Failed, "The command could not run. A put or delete has changed nothing."),
+        (Self::Unknown, "The outcome is unknown: the write may or may not have been applied."),
+        (Self::Undecided, "Undecided: a check was inconclusive, or a listing is incomplete."),
+        (Self::Violation, "A check or a condition failed, such as an invariant or a compare-and-set."),
+    ];
+
+    /// Returns the exit code of the process.
+    pub(crate) fn code(self) -> u8 {
+        match self {
+            Self::Success => 0,
+            Self::NotFound => 1,
+            Self::Failed => 2,
+            Self::Unknown => 3,
+            Self::Undecided => 4,
+            Self::Violation => 5,
+            Self::Child(code) => code,
+        }
+    }
+}
+
 impl From<Exit> for ExitCode {
     fn from(exit: Exit) -> Self {
-        Self::from(match exit {
-            Exit::Success => 0,
-            Exit::NotFound | Exit::Violation => 1,
-            Exit::Failed => 2,
-            Exit::Unknown => 3,
-            Exit::Undecided => 4,
-            Exit::Child(code) => code,
-        })
+        exit.code().into()
     }
 }
 
@@ -50,7 +67,7 @@ pub(crate) trait Diagnostic: std::error::Error + Send + Sync + 'static {
         None
     }
 
-    /// Whether the reader of standard output has closed the pipe. This is not a failure, as in `chinwag dump
+    /// Whether the reader of standard output has closed the pipe. This is not a failure, as in `chinwag cluster dump
     /// | head`.
     fn is_broken_pipe(&self) -> bool {
         false
@@ -89,7 +106,7 @@ impl std::ops::Deref for CliError {
 
 /// The operating system's random number generator failed. Nothing was sent or written.
 #[derive(Debug, thiserror::Error)]
-#[error("the operating system gives no randomness: {0}")]
+#[error("cannot read the operating system's random number generator: {0}")]
 pub(crate) struct RandomnessError(pub(crate) getrandom::Error);
 
 impl Diagnostic for RandomnessError {}
@@ -103,7 +120,7 @@ impl Diagnostic for RuntimeError {}
 
 /// The signal handlers cannot be installed.
 #[derive(Debug, thiserror::Error)]
-#[error("cannot wait for signals: {0}")]
+#[error("cannot install signal handlers: {0}")]
 pub(crate) struct SignalError(#[source] pub(crate) std::io::Error);
 
 impl Diagnostic for SignalError {}

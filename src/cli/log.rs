@@ -36,13 +36,21 @@ struct LogSink(Mutex<Option<File>>);
 /// The logger could not be configured. The previous setting stays in effect.
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum LogError {
-    #[error("`{0}` in CHINWAG_LOG or --log is neither a level nor levels of modules: {1}")]
+    #[error("invalid log filter `{0}`: {1}")]
     Filter(String, #[source] ParseError),
-    #[error("cannot log to {}: {}", .0.display(), .1)]
+    #[error("cannot open the log file {}: {}", .0.display(), .1)]
     File(PathBuf, #[source] io::Error),
 }
 
-impl Diagnostic for LogError {}
+impl Diagnostic for LogError {
+    fn hint(&self) -> Option<String> {
+        let hint = match self {
+            Self::Filter(..) => "set CHINWAG_LOG or --log to a level such as debug, or to MODULE=LEVEL,...",
+            Self::File(..) => "set --log-file to a path in an existing, writable directory",
+        };
+        Some(hint.to_owned())
+    }
+}
 
 impl Logger {
     /// Installs the global logger. Must be called only once per process. `filter` is a level, or a

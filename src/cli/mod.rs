@@ -1,186 +1,124 @@
-//! The command line: the list of subcommands.
+//! The command line: the top-level commands and their dispatch.
 //!
-//! Each subcommand has its own module with its flags, logic and output, in the folder of its group: [`data`],
-//! [`admin`], [`server`] or [`experiment`]. The other modules are shared by all groups.
+//! Each command has its own module with its flags, help, logic and output, in the folder of its group.
+//! [`syntax`] parses the arguments, and the remaining modules are shared by all groups.
 
-mod admin;
+mod auth;
+mod bucket;
+mod cluster;
 mod connection;
 mod data;
 mod experiment;
 pub(crate) mod failure;
-pub(crate) mod log;
-mod manual;
+mod generate;
+mod log;
 pub(crate) mod output;
 mod request;
 mod server;
 mod signals;
+mod store;
+pub(crate) mod syntax;
 
-use std::ffi::OsString;
-
-use clap::error::ErrorKind;
-use clap::{CommandFactory, Parser, Subcommand};
-
-use self::admin::{
-    anti_entropy, backup, bench, bucket, change, dump, members, metrics, recover, repair, ring, secret,
-    status, store,
-};
 use self::data::{console, get, list, lock, register, watch, write};
-use self::experiment::{
-    advise, check, compare, demo, explain, observe, predict, report, schema, soak, sweep,
-};
-use self::server::{gateway, node};
+use self::failure::{CliError, Exit, RuntimeError};
+use self::log::{LogFormat, Logger};
 
-/// A gossip-based, eventually consistent key-value cluster that measures its own staleness
-#[derive(Debug, Parser)]
-#[command(name = "chinwag", version, after_help = AFTER_HELP)]
-#[command(max_term_width = 100)]
-pub(crate) struct Cli {
-    #[command(subcommand)]
-    pub(crate) command: Command,
+/// The top-level commands, by their heading in the help.
+const HEADINGS: [(&str, &[&str]); 4] = [
+    ("Read and write data", &["get", "put", "delete", "list", "watch", "register", "console"]),
+    ("Run a cluster", &["node", "gateway", "cluster", "bucket", "auth", "store"]),
+    ("Study consistency", &["demo", "experiment"]),
+    ("Other", &["generate"]),
+];
+
+/// A parsed command line. Only the documented commands appear in help, completions and man pages.
+#[derive(Debug, clap::Subcommand)]
+pub(crate) enum Invocation {
+    #[command(flatten)]
+    Documented(Command),
+    Read(register::ReadCommand),
+    Write(register::WriteCommand),
+    LockHelper(lock::LockHelperCommand),
 }
 
-impl Cli {
-    /// Parses the process's arguments. Prints help or a usage error and exits if they do not form a command.
-    pub(crate) fn parse_or_exit() -> Self {
-        Self::try_parse().unwrap_or_else(|error| reject_accidental_help(error, std::env::args_os()).exit())
-    }
-}
-
-/// Turns a help or version request into an unknown-argument error if a value such as `-hidden` caused it.
-///
-/// clap reads `put key -hidden` as `-h`, so the command would otherwise print help and succeed without
-/// writing.
-fn reject_accidental_help(error: clap::Error, args: impl Iterator<Item = OsString>) -> clap::Error {
-    if !matches!(error.kind(), ErrorKind::DisplayHelp | ErrorKind::DisplayVersion) {
-        return error;
-    }
-    let args = args.take_while(|it| it != "--").map(|it| it.to_string_lossy().into_owned());
-    let mut values = args.filter(|arg| arg.len() > 2 && (arg.starts_with("-h") || arg.starts_with("-V")));
-    values.next().map_or(error, |value| {
-        let message = format!(
-            "unexpected argument '{value}' found\n\n  tip: to pass '{value}' as a value, use '-- {value}'"
-        );
-        Cli::command().error(ErrorKind::UnknownArgument, message)
-    })
-}
-
-const AFTER_HELP: &str = "\
-Environment:
-  CHINWAG_CONNECT  members to ask, HOST:PORT, separated by commas (--connect)
-  CHINWAG_SECRET   the file with the cluster secret (--secret)
-  CHINWAG_LOG      what is logged to standard error, e.g. debug or chinwag_client=trace
-  CHINWAG_...      any flag of node and gateway, in capitals and with _ for -
-
-
-Exit codes:
-  0  done
-  1  not there: get or read found no value, cas another one than it expected;
-     repair could not finish with every member; an invariant of
-     an experiment broke or a --fail-if holds, nothing that advise tried will do, a store or a
-     backup has faults, a history has anomalies, a read to explain was not stale; status finds that
-     the member should not be stopped now
-  2  failed: a write or delete has changed nothing
-  3  unknown: a write or delete that may or may not have been applied
-  4  undecided: a check could not tell whether a history has anomalies; a list is incomplete";
-
-#[derive(Debug, Subcommand)]
+#[derive(Debug, clap::Subcommand)]
 pub(crate) enum Command {
-    Demo(demo::DemoCommand),
-    Observe(observe::ObserveCommand),
-    Soak(soak::SoakCommand),
-    Sweep(sweep::SweepCommand),
-    Advise(advise::AdviseCommand),
-    Report(report::ReportCommand),
-    Compare(compare::CompareCommand),
-    Check(check::CheckCommand),
-    Explain(explain::ExplainCommand),
-    Predict(predict::PredictCommand),
-    Schema(schema::SchemaCommand),
-    #[cfg(feature = "parquet")]
-    Export(experiment::export::ExportCommand),
-    Node(Box<node::NodeCommand>),
-    Gateway(gateway::GatewayCommand),
-    #[command(subcommand)]
-    Token(gateway::TokenCommand),
-    #[command(subcommand)]
-    Secret(secret::SecretCommand),
     Get(get::GetCommand),
     Put(write::PutCommand),
     Delete(write::DeleteCommand),
     List(list::ListCommand),
     Watch(watch::WatchCommand),
-    Read(register::ReadCommand),
-    Write(register::WriteCommand),
-    Cas(register::CasCommand),
-    Resolve(register::ResolveCommand),
-    Lock(lock::LockCommand),
-    #[command(hide = true)]
-    LockHelper(lock::LockHelperCommand),
-    Status(status::StatusCommand),
-    Join(change::JoinCommand),
-    Leave(change::LeaveCommand),
-    Remove(change::RemoveCommand),
-    Replace(change::ReplaceCommand),
-    Recover(recover::RecoverCommand),
+    #[command(subcommand)]
+    Register(register::RegisterCommand),
+    Console(console::ConsoleCommand),
+    Node(Box<server::node::NodeCommand>),
+    Gateway(server::gateway::GatewayCommand),
+    #[command(subcommand)]
+    Cluster(cluster::ClusterCommand),
     #[command(subcommand)]
     Bucket(bucket::BucketCommand),
-    Members(members::MembersCommand),
-    Metrics(metrics::MetricsCommand),
-    Ring(ring::RingCommand),
-    Bench(bench::BenchCommand),
-    Dump(dump::DumpCommand),
-    Repair(repair::RepairCommand),
     #[command(subcommand)]
-    AntiEntropy(anti_entropy::AntiEntropyCommand),
-    Backup(backup::BackupCommand),
-    Restore(backup::RestoreCommand),
+    Auth(auth::AuthCommand),
     #[command(subcommand)]
     Store(store::StoreCommand),
-    Console(console::ConsoleCommand),
-    Completions(manual::CompletionsCommand),
-    Man(manual::ManCommand),
+    Demo(experiment::demo::DemoCommand),
+    #[command(subcommand)]
+    Experiment(experiment::command::ExperimentCommand),
+    #[command(subcommand)]
+    Generate(generate::GenerateCommand),
 }
 
-impl Command {
+impl Invocation {
+    /// Sets up logging, and runs the command.
+    pub(crate) fn run(self) -> Result<Exit, CliError> {
+        if let Some(default) = self.default_log_filter() {
+            Logger::start(std::env::var("CHINWAG_LOG").as_deref().unwrap_or(default), LogFormat::Text, None)?;
+        }
+        match self {
+            Self::Documented(command) => command.run(),
+            Self::Read(command) => block_on(command.run()),
+            Self::Write(command) => block_on(command.run()),
+            Self::LockHelper(command) => command.run(),
+        }
+    }
+
     /// Returns the log filter to use when `CHINWAG_LOG` is not set, or `None` for the servers, which set up
     /// logging themselves.
-    pub(crate) fn default_log_filter(&self) -> Option<&'static str> {
+    fn default_log_filter(&self) -> Option<&'static str> {
         match self {
-            Self::Node(_) | Self::Gateway(_) => None,
-            // These commands report corruption in their own output.
-            Self::Store(_) | Self::Backup(_) | Self::Restore(_) => Some("off"),
-            // Crashes and rejoins are expected in experiments, and these commands report them in their own
-            // output.
-            Self::Demo(_) | Self::Observe(_) | Self::Soak(_) | Self::Sweep(_) | Self::Advise(_) => {
-                Some("off")
-            }
+            Self::Documented(Command::Node(_) | Command::Gateway(_)) => None,
+            // These commands expect corruption, crashes and rejoins, and report them in their own output.
+            Self::Documented(Command::Store(_) | Command::Demo(_) | Command::Experiment(_)) => Some("off"),
             _ => Some("warn"),
         }
     }
 }
 
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn the_command_line_is_consistent() {
-        Cli::command().debug_assert();
-    }
-
-    #[test]
-    fn value_with_leading_dash_is_an_error_not_a_help_request() {
-        let kind = |line: &str| {
-            let args = || line.split(' ').map(OsString::from);
-            reject_accidental_help(Cli::try_parse_from(args()).unwrap_err(), args()).kind()
-        };
-        for line in ["chinwag put key -hidden", "chinwag get -hello", "chinwag put key -x"] {
-            assert_eq!(kind(line), ErrorKind::UnknownArgument, "{line}");
+impl Command {
+    fn run(self) -> Result<Exit, CliError> {
+        match self {
+            Self::Get(command) => block_on(command.run()),
+            Self::Put(command) => block_on(command.run()),
+            Self::Delete(command) => block_on(command.run()),
+            Self::List(command) => block_on(command.run()),
+            Self::Watch(command) => block_on(command.run()),
+            Self::Register(command) => command.run(),
+            Self::Console(command) => block_on(command.run()),
+            Self::Node(command) => command.run(),
+            Self::Gateway(command) => block_on(command.run()),
+            Self::Cluster(command) => command.run(),
+            Self::Bucket(command) => block_on(command.run()),
+            Self::Auth(command) => command.run(),
+            Self::Store(command) => command.run(),
+            Self::Demo(command) => block_on(command.run()),
+            Self::Experiment(command) => command.run(),
+            Self::Generate(command) => command.run(),
         }
-        for line in ["chinwag put -h", "chinwag get --help", "chinwag put -h -- -hidden"] {
-            assert_eq!(kind(line), ErrorKind::DisplayHelp, "{line}");
-        }
-        assert_eq!(kind("chinwag -V"), ErrorKind::DisplayVersion);
-        assert!(Cli::try_parse_from(["chinwag", "put", "key", "--", "-hidden"]).is_ok());
     }
+}
+
+/// Runs an asynchronous command to completion on the calling thread.
+fn block_on(command: impl Future<Output = Result<Exit, CliError>>) -> Result<Exit, CliError> {
+    let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().map_err(RuntimeError)?;
+    runtime.block_on(command)
 }

@@ -6,7 +6,7 @@ use super::failure::{CliError, Diagnostic, Exit};
 
 /// The hint for a write that may have been applied.
 pub(crate) const HINT_UNKNOWN: &str =
-    "get the key before you repeat this: if it was applied, repeating may leave a sibling";
+    "read the key before you retry: if the write was applied, a retry can create a sibling";
 
 /// A read-only request failed.
 #[derive(Debug, thiserror::Error)]
@@ -48,7 +48,11 @@ impl Diagnostic for AdminRequestError {
     }
 
     fn hint(&self) -> Option<String> {
-        if self.0.nothing_changed() { hint(&self.0) } else { Some("it is safe to repeat this".to_owned()) }
+        if self.0.nothing_changed() {
+            hint(&self.0)
+        } else {
+            Some("the command is idempotent, so it is safe to run it again".to_owned())
+        }
     }
 }
 
@@ -77,18 +81,20 @@ fn describe(error: &RequestError) -> String {
 pub(crate) fn hint(error: &RequestError) -> Option<String> {
     let hint = match error {
         RequestError::Connect { reason: DialError::Failed(_), .. } => {
-            "--connect HOST:PORT names a member that runs; it is reached over UDP"
+            "check that the node is running, and that --connect is its --listen address (UDP), not its \
+             HTTP address"
         }
         RequestError::Connect { reason: DialError::Rejected(_, HandshakeMismatch::Secret), .. } => {
-            "--secret FILE names the secret of the member's cluster"
+            "pass the secret file of the node's cluster with --secret"
         }
         RequestError::Connect { reason: DialError::Rejected(_, HandshakeMismatch::Protocol), .. }
-        | RequestError::Protocol(_) => "compare `chinwag --version` with the version the member runs",
+        | RequestError::Protocol(_) => "compare `chinwag --version` with the version of the node",
         RequestError::DependencyNotMet(_) => {
-            "try again, with a longer --timeout or at another member; outside the session an older value may be read"
+            "retry with a longer --timeout or on another node, or omit --session to accept an older value"
         }
         RequestError::DependencyLost(_) => {
-            "begin a new session, or give these writes up for all sessions: `chinwag get KEY --session FILE --accept-loss`"
+            "start a new session, or accept the loss for all sessions with `chinwag get KEY --session \
+             FILE --accept-loss`"
         }
         // The messages of these errors need no further hint.
         RequestError::Connect { reason: DialError::Rejected(_, HandshakeMismatch::Clock), .. }

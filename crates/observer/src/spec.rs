@@ -65,7 +65,7 @@ pub struct ExperimentSpec {
 }
 
 impl ExperimentSpec {
-    /// Returns one spec for each treatment, in the order of `replication.levels`.
+    /// Returns one spec for each treatment, in the order of `replication.consistency`.
     #[must_use]
     pub fn treatments(&self) -> Vec<Self> {
         let with_only = |treatment: Treatment| {
@@ -157,10 +157,10 @@ impl ExperimentSpec {
         let ReplicationSpec { kind, levels, r, w, .. } = &self.replication;
         let conflicts = [
             ("replication.kind", *kind == BucketKind::Lww),
-            ("replication.levels", levels.iter().any(|it| it.levels != [ConsistencyLevel::Quorum])),
+            ("replication.consistency", levels.iter().any(|it| it.levels != [ConsistencyLevel::Quorum])),
             ("replication.r", r.is_some_and(|level| level != ConsistencyLevel::Quorum)),
             ("replication.w", w.is_some()),
-            ("workload.sessions_guarantee", self.workload.sessions_guarantee.is_some()),
+            ("workload.guarantee", self.workload.sessions_guarantee.is_some()),
         ];
         match conflicts.into_iter().find(|(_, conflicts)| *conflicts) {
             Some((path, _)) if self.kind().has_registers() => Err(SpecProblem::NotForRegisters.at(path)),

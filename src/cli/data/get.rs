@@ -4,9 +4,10 @@ use std::ffi::OsString;
 
 use bytes::Bytes;
 use chinwag_client::wire::{CausalMetadata, WireDot};
-use chinwag_client::{GetResult, Sibling};
-use serde_json::{Map, Value as Json, json};
+use chinwag_client::{GetResult, RequestError, Sibling};
+use serde_json::{Value as Json, json};
 
+use super::register;
 use super::session::SessionArgs;
 use crate::cli::connection::{BucketArgs, ConnectionArgs, ConsistencyArgs, OutputArgs};
 use crate::cli::failure::{CliError, Diagnostic, Exit};
@@ -18,7 +19,20 @@ use crate::cli::request::read_failed;
 ///
 /// Prints each concurrent value (sibling), followed by the causal context. Pass the context to `chinwag put`
 /// to replace these values. Exits with 1 if the key has no value.
+///
+/// In an `lww` bucket, a key has one value and no context. In a `register` bucket, the command prints the
+/// value and its version; the read is linearizable and needs a majority of the replicas at any consistency
+/// level.
 #[derive(Debug, clap::Args)]
+#[command(after_long_help = "Examples:
+  # Read a key from a quorum of its replicas
+  chinwag get cart
+
+  # Accept the first response, which may be stale
+  chinwag get cart --consistency one
+
+  # Save a value to a file
+  chinwag get logo --bucket images --raw > logo.png")]
 pub(crate) struct GetCommand {
     /// Key to read
     #[arg(allow_negative_numbers = true)]
@@ -35,21 +49,21 @@ pub(crate) struct GetCommand {
 
     /// Read even if the session depends on writes that no replica has any more; all sessions then stop
     /// waiting for those writes
-    #[arg(long, requires = "session", conflicts_with = "local")]
+    #[arg(long, requires = "session", conflicts_with = "local", hide_short_help = true)]
     accept_loss: bool,
 
     /// Read only the first --connect node's local copy, without contacting other replicas or doing read
     /// repair
-    #[arg(long, conflicts_with_all = ["consistency", "primaries"])]
+    #[arg(long, conflicts_with_all = ["consistency", "strict"])]
     local: bool,
 
     /// Also print causal metadata: the versions, the contents of the context, the replicas that responded,
     /// and whether other replicas had newer data
-    #[arg(long)]
-    evidence: bool,
+    #[arg(long, alias = "evidence", hide_short_help = true)]
+    metadata: bool,
 
     /// Print only the value's bytes; fails if the key has more than one sibling
-    #[arg(long, conflicts_with_all = ["json", "evidence"])]
+    #[arg(long, conflicts_with_all = ["json", "metadata"])]
     raw: bool,
 
     #[command(flatten)]
@@ -59,14 +73,22 @@ pub(crate) struct GetCommand {
     connection: ConnectionArgs,
 }
 
-/// `--raw` was given for a key with several siblings. Nothing was printed.
+/// A flag does not apply to the key. Nothing was printed.
 #[derive(Debug, thiserror::Error)]
-#[error("the key has {0} siblings, and --raw prints exactly one value")]
-struct RawSiblingsError(usize);
+enum GetCommandError {
+    #[error("--raw prints exactly one value, but the key has {0} siblings")]
+    RawSiblings(usize),
+    #[error("--local cannot read a register, because a single replica does not determine its value")]
+    LocalRegister,
+}
 
-impl Diagnostic for RawSiblingsError {
+impl Diagnostic for GetCommandError {
     fn hint(&self) -> Option<String> {
-        Some("get without --raw shows them all".to_owned())
+        let hint = match self {
+            Self::RawSiblings(_) => "omit --raw, or use --json, to print all siblings",
+            Self::LocalRegister => "omit --local to read from a majority of the replicas",
+        };
+        Some(hint.to_owned())
     }
 }
 
@@ -76,14 +98,23 @@ impl GetCommand {
         let client =
             if self.local { self.connection.first_node_client()? } else { self.connection.client()? };
         let (mut requester, session_file) = self.session.open(self.bucket.apply_to(client))?;
-        let get =
-            requester.get(key.clone()).consistency(self.level.consistency).primaries(self.level.primaries);
+        let get = requester.get(key.clone()).consistency(self.level.consistency).primaries(self.level.strict);
         let result = get
             .local(self.local)
-            .include_metadata(self.evidence)
-            .staleness(self.evidence)
+            .include_metadata(self.metadata)
+            .staleness(self.metadata)
             .accept_loss(self.accept_loss)
             .await;
+        if let Err(RequestError::WrongKind(_)) = result {
+            if self.local {
+                return Err(GetCommandError::LocalRegister.into());
+            }
+            let found = requester.read(key.clone()).await;
+            requester.client.close().await;
+            let found = found.map_err(read_failed)?;
+            session_file.save(&requester)?;
+            return register::print_read(&key, found.as_ref(), self.raw, &self.output);
+        }
         requester.client.close().await;
         let value = result.map_err(read_failed)?;
         session_file.save(&requester)?;
@@ -92,12 +123,12 @@ impl GetCommand {
             _ if self.output.json => output::print_json(&to_json(&key, &value))?,
             [] => {
                 output::print_stderr(&format!("{} has no value", text::readable(&key)));
-                if self.evidence {
+                if self.metadata {
                     output::print(&render(&value))?;
                 }
             }
             [only] if self.raw => output::print_bytes(&only.value)?,
-            several if self.raw => return Err(RawSiblingsError(several.len()).into()),
+            several if self.raw => return Err(GetCommandError::RawSiblings(several.len()).into()),
             _ => output::print(&render(&value))?,
         }
         Ok(if value.siblings.is_empty() { Exit::NotFound } else { Exit::Success })
@@ -132,8 +163,8 @@ pub(crate) fn numbered_siblings(siblings: &[Sibling]) -> Vec<(String, String)> {
     siblings.iter().enumerate().map(row).collect()
 }
 
-fn format_dots(format_dots: &[WireDot]) -> String {
-    match format_dots {
+fn format_dots(dots: &[WireDot]) -> String {
+    match dots {
         [] => "none".to_owned(),
         dots => dots.iter().map(|&dot| text::dot(dot)).collect::<Vec<_>>().join(", "),
     }
@@ -162,8 +193,7 @@ fn to_json(key: &[u8], value: &GetResult) -> Json {
 }
 
 fn sibling_to_json(sibling: &Sibling) -> Json {
-    let mut object = Map::new();
-    text::insert_bytes(&mut object, "value", &sibling.value);
+    let mut object = text::object_with_value(&sibling.value);
     object.insert("dot".to_owned(), json!(text::dot(sibling.dot)));
     Json::Object(object)
 }

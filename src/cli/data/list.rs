@@ -17,12 +17,18 @@ use crate::cli::request::read_failed;
 /// Prints one key per line, omitting deleted keys. If too few replicas respond, prints the keys that were
 /// found and exits with 4, because the list may be incomplete.
 #[derive(Debug, clap::Args)]
+#[command(after_long_help = "Examples:
+  # List the keys that start with user:
+  chinwag list user:
+
+  # List the next 100 keys
+  chinwag list --after user:bob --limit 100")]
 pub(crate) struct ListCommand {
     /// List only keys that start with this prefix [default: all keys]
     prefix: Option<OsString>,
 
     /// Alternative to the PREFIX argument, for consistency with `chinwag watch`
-    #[arg(long = "prefix", value_name = "PREFIX", conflicts_with = "prefix")]
+    #[arg(long = "prefix", value_name = "PREFIX", conflicts_with = "prefix", hide_short_help = true)]
     prefix_flag: Option<OsString>,
 
     /// List only keys that sort after this key

@@ -1,4 +1,5 @@
-//! `chinwag read`, `write`, `cas` and `resolve`: operations on the keys of a bucket of kind `register`.
+//! `chinwag register`: conditional writes in a bucket of kind `register`. Also has the `read` and `write`
+//! commands of version 0.1, which differ from `get` and `put` by rejecting other bucket kinds.
 
 use std::ffi::OsString;
 
@@ -9,13 +10,36 @@ use chinwag_client::{
 use clap::ArgGroup;
 use serde_json::{Value as Json, json};
 
+use super::lock::LockCommand;
 use super::session::SessionArgs;
 use super::write::{print_write_result, value_of};
+use crate::cli::block_on;
 use crate::cli::connection::{BucketArgs, ConnectionArgs, OutputArgs};
 use crate::cli::failure::{CliError, Diagnostic, Exit};
 use crate::cli::output::table::fields;
 use crate::cli::output::{self, text};
 use crate::cli::request::{hint, read_failed};
+
+/// Use compare-and-set and locks on linearizable registers
+///
+/// A register is a key in a bucket of kind `register`. To read, overwrite or delete a register, use
+/// `chinwag get`, `chinwag put` and `chinwag delete`.
+#[derive(Debug, clap::Subcommand)]
+pub(crate) enum RegisterCommand {
+    Cas(CasCommand),
+    Resolve(ResolveCommand),
+    Lock(LockCommand),
+}
+
+impl RegisterCommand {
+    pub(crate) fn run(self) -> Result<Exit, CliError> {
+        match self {
+            Self::Cas(command) => block_on(command.run()),
+            Self::Resolve(command) => block_on(command.run()),
+            Self::Lock(command) => block_on(command.run()),
+        }
+    }
+}
 
 /// Read a linearizable register
 ///
@@ -50,9 +74,15 @@ pub(crate) struct WriteCommand {
 /// Write a register only if it has the expected value or version (compare-and-set)
 ///
 /// On success, prints the new version. On a mismatch, leaves the register unchanged, prints its current
-/// value, and exits with 1.
+/// value, and exits with 5.
 #[derive(Debug, clap::Args)]
 #[command(group = ArgGroup::new("expect").required(true))]
+#[command(after_long_help = "Examples:
+  # Claim a key that has no value
+  chinwag register cas leader alice --if-absent --bucket config
+
+  # Change the value, unless another client has changed it
+  chinwag register cas leader bob --if-value alice --bucket config")]
 pub(crate) struct CasCommand {
     /// Succeed only if the register has no value
     #[arg(long, group = "expect")]
@@ -80,15 +110,18 @@ pub(crate) struct CasCommand {
 
 /// Determine whether a register write with an unknown outcome was applied
 ///
-/// If the write was applied, prints its version. Otherwise exits with 1, and guarantees that the write will
+/// If the write was applied, prints its version. Otherwise exits with 5, and guarantees that the write will
 /// never be applied.
 #[derive(Debug, clap::Args)]
+#[command(after_long_help = "Examples:
+  # Check a write that exited with 3, with the ID from its error message
+  chinwag register resolve leader $OPERATION --bucket config")]
 pub(crate) struct ResolveCommand {
     #[command(flatten)]
     register: RegisterArgs,
 
     /// Operation ID from the "outcome unknown" error
-    #[arg(help_heading = None)]
+    #[arg(help_heading = None, hide_short_help = true)]
     operation: String,
 }
 
@@ -121,7 +154,7 @@ struct RegisterArgs {
     connection: ConnectionArgs,
 }
 
-/// `chinwag resolve` failed, so the outcome of the change is still unknown.
+/// `chinwag register resolve` failed, so the outcome of the change is still unknown.
 #[derive(Debug, thiserror::Error)]
 #[error(transparent)]
 struct UnresolvedError(RequestError);
@@ -141,7 +174,7 @@ impl Diagnostic for chinwag_client::OperationIdError {}
 impl Diagnostic for RegisterError {
     fn exit(&self) -> Exit {
         match self {
-            Self::Mismatch { .. } => Exit::NotFound,
+            Self::Mismatch { .. } => Exit::Violation,
             Self::NotApplied(_) => Exit::Failed,
             Self::Unknown { .. } => Exit::Unknown,
         }
@@ -149,10 +182,13 @@ impl Diagnostic for RegisterError {
 
     fn hint(&self) -> Option<String> {
         match self {
-            Self::Mismatch { current } => Some(format!("it holds {}", describe_value(current.as_ref()))),
+            Self::Mismatch { current } => {
+                Some(format!("the register holds {}", describe_value(current.as_ref())))
+            }
             Self::NotApplied(error) => hint(error),
             Self::Unknown { id, .. } => Some(format!(
-                "repeat a write or cas with --operation {id}, or settle it with `chinwag resolve KEY {id}` in the same --bucket"
+                "run the command again with --operation {id}, or find out the outcome with `chinwag \
+                 register resolve KEY {id}` in the same bucket"
             )),
         }
     }
@@ -176,12 +212,7 @@ impl ReadCommand {
         requester.client.close().await;
         let found = found.map_err(read_failed)?;
         session_file.save(&requester)?;
-        match &found {
-            _ if self.register.output.json => output::print_json(&to_json(&key, found.as_ref()))?,
-            Some(versioned) if self.raw => output::print_bytes(&versioned.value)?,
-            _ => print_value(&key, found.as_ref())?,
-        }
-        Ok(if found.is_some() { Exit::Success } else { Exit::NotFound })
+        print_read(&key, found.as_ref(), self.raw, &self.register.output)
     }
 }
 
@@ -212,9 +243,9 @@ impl ResolveCommand {
             None if self.register.output.json => {
                 output::print_json(&with_applied(to_json(&key, None), false))?
             }
-            None => output::print_stderr("it was not applied, and never will be"),
+            None => output::print_stderr("the operation was not applied, and never will be"),
         }
-        Ok(Exit::NotFound)
+        Ok(Exit::Violation)
     }
 }
 
@@ -239,6 +270,26 @@ impl RegisterChangeArgs {
     }
 }
 
+/// Prints the result of reading a register, and returns the matching exit status.
+pub(crate) fn print_read(
+    key: &[u8],
+    found: Option<&VersionedValue>,
+    raw: bool,
+    format: &OutputArgs,
+) -> Result<Exit, CliError> {
+    match found {
+        _ if format.json => {
+            let mut document = to_json(key, found);
+            // Scripts can use the field `siblings` with every bucket kind.
+            document["siblings"] = found.iter().map(|found| text::object_with_value(&found.value)).collect();
+            output::print_json(&document)?;
+        }
+        Some(versioned) if raw => output::print_bytes(&versioned.value)?,
+        _ => print_value(key, found)?,
+    }
+    Ok(if found.is_some() { Exit::Success } else { Exit::NotFound })
+}
+
 /// Prints the result of a register change, and returns the matching exit status.
 pub(crate) fn print_change(
     key: &[u8],
@@ -253,11 +304,11 @@ pub(crate) fn print_change(
         }
         Ok(version) => print_write_result(&fields(&[("version", version.to_string())])),
         Err(RegisterError::Mismatch { current }) if format.json => {
-            output::print_json(&with_applied(to_json(key, current.as_ref()), false)).map(|()| Exit::NotFound)
+            output::print_json(&with_applied(to_json(key, current.as_ref()), false)).map(|()| Exit::Violation)
         }
         Err(RegisterError::Mismatch { current }) => {
-            output::print_stderr("mismatch: nothing was changed");
-            print_value(key, current.as_ref()).map(|()| Exit::NotFound)
+            output::print_stderr("compare-and-set mismatch: the register was not changed");
+            print_value(key, current.as_ref()).map(|()| Exit::Violation)
         }
         Err(error @ RegisterError::Unknown { id, .. }) if format.json => {
             document["operation"] = json!(id.to_string());

@@ -19,12 +19,12 @@ use crate::cli::output;
 pub(crate) struct SessionArgs {
     /// File that stores the session token, created if missing. Commands that share the file get session
     /// guarantees, whichever node they contact
-    #[arg(long, value_name = "FILE")]
+    #[arg(long, value_name = "FILE", hide_short_help = true)]
     session: Option<PathBuf>,
 
     /// Guarantees of a new session: causal, or any of read-your-writes, monotonic-reads, monotonic-writes and
     /// writes-follow-reads [default: causal]
-    #[arg(long, value_name = "GUARANTEE,...", requires = "session")]
+    #[arg(long, value_name = "GUARANTEE,...", requires = "session", hide_short_help = true)]
     guarantee: Option<Guarantees>,
 }
 
@@ -44,22 +44,31 @@ pub(crate) struct SessionFile(Option<(PathBuf, File)>);
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum SessionFileError {
     /// The file cannot be opened, locked or read. Nothing was sent.
-    #[error("cannot use {} for a session: {}", .0.display(), .1)]
+    #[error("cannot open the session file {}: {}", .0.display(), .1)]
     Open(PathBuf, #[source] io::Error),
     /// The file does not contain a session token. Nothing was sent, and the file is unchanged.
-    #[error("{} holds something else than a session: name another file", .0.display())]
+    #[error("{} is not a session file", .0.display())]
     InvalidToken(PathBuf, #[source] SessionTokenError),
     /// `--guarantee` differs from the guarantees of the stored session. Nothing was sent.
-    #[error("the session in {} was begun with {}: leave --guarantee out, or name a new file", .0.display(), .1)]
+    #[error("--guarantee differs from the session in {}, which was started with {}", .0.display(), .1)]
     GuaranteeMismatch(PathBuf, Guarantees),
     /// The request was executed, but the updated token could not be written.
-    #[error("the request is done, but its session could not be written to {}: {}", .0.display(), .1)]
+    #[error("the request succeeded, but the session file {} cannot be updated: {}", .0.display(), .1)]
     Save(PathBuf, #[source] io::Error),
 }
 
 impl Diagnostic for SessionFileError {
     fn exit(&self) -> Exit {
         if let Self::Save(..) = self { Exit::Unknown } else { Exit::Failed }
+    }
+
+    fn hint(&self) -> Option<String> {
+        let hint = match self {
+            Self::InvalidToken(..) => "to start a session, pass a new file name to --session",
+            Self::GuaranteeMismatch(..) => "omit --guarantee, or pass a new file name to --session",
+            Self::Open(..) | Self::Save(..) => return None,
+        };
+        Some(hint.to_owned())
     }
 }
 
@@ -74,7 +83,7 @@ impl SessionArgs {
             File::options().read(true).write(true).create(true).truncate(false).open(path).and_then(|file| {
                 if let Err(TryLockError::WouldBlock) = file.try_lock() {
                     output::print_stderr(&format!(
-                        "waiting for another command in the session of {}",
+                        "waiting for another command that is using the session file {}",
                         path.display()
                     ));
                 }

@@ -4,7 +4,7 @@ use std::ffi::OsString;
 
 use bytes::Bytes;
 use chinwag_client::{ChangeBatch, ChangeCursor, Consistency, KeyEntry, KeySelector, Watch};
-use serde_json::{Map, Value as Json, json};
+use serde_json::{Value as Json, json};
 
 use crate::cli::connection::{BucketArgs, ConnectionArgs, OutputArgs};
 use crate::cli::failure::{CliError, Exit, SignalError};
@@ -20,6 +20,12 @@ use crate::cli::signals::shutdown_signal;
 /// The watch continues across node restarts and reports every key that changes. Rapid writes to one key may
 /// be reported as only the last value, and a value may be reported twice.
 #[derive(Debug, clap::Args)]
+#[command(after_long_help = "Examples:
+  # Follow one key
+  chinwag watch cart
+
+  # Follow all keys with a prefix, as JSON lines
+  chinwag watch --prefix config/ --json")]
 pub(crate) struct WatchCommand {
     /// Key to watch [default: all keys in the bucket]
     key: Option<OsString>,
@@ -61,7 +67,8 @@ impl WatchCommand {
         };
         client.close().await;
         result?;
-        self.cursor.inspect(|cursor| output::print_stderr(&format!("to go on from here: --cursor {cursor}")));
+        self.cursor
+            .inspect(|cursor| output::print_stderr(&format!("to resume this watch, pass --cursor {cursor}")));
         Ok(Exit::Success)
     }
 }
@@ -78,7 +85,8 @@ async fn print_all(
             Ok(changes) => {
                 if changes.is_reset && printed.is_some() {
                     output::print_stderr(
-                        "warning: it is not known what has changed meanwhile: all that has a value is told anew",
+                        "warning: the changes since the cursor are unavailable; printing all current \
+                         values again",
                     );
                 }
                 output::print_chunk(&if as_json {
@@ -89,7 +97,7 @@ async fn print_all(
                 *printed = Some(changes.cursor);
             }
             Err(error) if error.is_retryable() && printed.is_some() => {
-                output::print_stderr(&format!("warning: {error}; trying on"))
+                output::print_stderr(&format!("warning: {error}; retrying"))
             }
             Err(error) => return Err(read_failed(error)),
         }
@@ -101,14 +109,12 @@ fn render_entry(KeyEntry { key, values, .. }: &KeyEntry) -> String {
 }
 
 fn to_json(ChangeBatch { is_reset, entries, cursor }: &ChangeBatch) -> Json {
-    let sibling = |value: &Bytes| {
-        let mut object = Map::new();
-        text::insert_bytes(&mut object, "value", value);
-        object
-    };
     let entry = |entry: &KeyEntry| {
         let mut object = text::object_with_key(&entry.key);
-        object.insert("siblings".to_owned(), entry.values.iter().map(sibling).collect());
+        object.insert(
+            "siblings".to_owned(),
+            entry.values.iter().map(|value| text::object_with_value(value)).collect(),
+        );
         object.extend(entry.context.as_ref().map(|it| ("context".to_owned(), json!(it.to_string()))));
         object.extend(entry.version.map(|it| ("version".to_owned(), json!(it))));
         object

@@ -4,12 +4,12 @@ use std::ffi::OsString;
 use std::io::{self, Read};
 
 use bytes::Bytes;
-use chinwag_client::{Context, PutResult, RegisterError, RequestError};
+use chinwag_client::{Context, OperationId, PutResult, RegisterError, RequestError};
 use chinwag_protocol::codec::MESSAGE_BYTES_MAX;
 use serde_json::{Value as Json, json};
 
 use super::register;
-use super::session::SessionArgs;
+use super::session::{Requester, SessionArgs, SessionFile};
 use crate::cli::connection::{BucketArgs, ConnectionArgs, ConsistencyArgs, OutputArgs};
 use crate::cli::failure::{CliError, Diagnostic, Exit};
 use crate::cli::output::table::fields;
@@ -19,9 +19,19 @@ use crate::cli::request::write_failed;
 /// Write a value to a key
 ///
 /// With --context, the new value replaces the siblings that were read with that context. Without it, the new
-/// value is added as a sibling of any existing values. In an `lww` bucket, the new value replaces the
-/// existing one, and no context is used.
+/// value is added as a sibling of any existing values. In an `lww` or `register` bucket, the new value
+/// replaces the existing one, and no context is used. A register needs a majority of its replicas at any
+/// consistency level.
 #[derive(Debug, clap::Args)]
+#[command(after_long_help = "Examples:
+  # Write a new key
+  chinwag put cart tea
+
+  # Replace the value, with the context that `chinwag get cart` printed
+  chinwag put cart 'tea, milk' --context $CONTEXT
+
+  # Store the contents of a file
+  chinwag put logo - --bucket images < logo.png")]
 pub(crate) struct PutCommand {
     /// Key to write
     #[arg(allow_negative_numbers = true)]
@@ -44,6 +54,12 @@ pub(crate) struct PutCommand {
 /// Deletes the values that were read with the given --context. Values written later or concurrently are kept.
 /// In an `lww` or `register` bucket, the current value is deleted, and no context is used.
 #[derive(Debug, clap::Args)]
+#[command(after_long_help = "Examples:
+  # Delete a key, with the context that `chinwag get cart` printed
+  chinwag delete cart --context $CONTEXT
+
+  # Delete a key in an lww or register bucket
+  chinwag delete alice --bucket profiles")]
 pub(crate) struct DeleteCommand {
     /// Key to delete
     #[arg(allow_negative_numbers = true)]
@@ -68,6 +84,10 @@ struct WriteArgs {
     #[command(flatten)]
     session: SessionArgs,
 
+    /// Retry the register operation with this ID after an unknown outcome; it is applied at most once
+    #[arg(long, value_name = "ID", conflicts_with = "context", hide_short_help = true)]
+    operation: Option<OperationId>,
+
     #[command(flatten)]
     output: OutputArgs,
 
@@ -79,7 +99,7 @@ struct WriteArgs {
 #[derive(Debug, thiserror::Error)]
 enum WriteCommandError {
     /// A delete was given no context. Nothing was changed.
-    #[error("a delete needs the context of what it deletes")]
+    #[error("deleting a key in a siblings bucket requires a causal context")]
     ContextMissing {
         /// The key, formatted for the `chinwag get` command in the hint.
         key: String,
@@ -91,7 +111,7 @@ enum WriteCommandError {
     #[error("the value on standard input is larger than {0} bytes")]
     InputTooLong(usize),
     /// The write succeeded, but its result could not be printed.
-    #[error("the write is done, but standard output does not take the answer: {0}")]
+    #[error("the write succeeded, but its result cannot be printed: {0}")]
     PrintFailed(#[source] io::Error),
 }
 
@@ -103,7 +123,7 @@ impl Diagnostic for WriteCommandError {
     fn hint(&self) -> Option<String> {
         let Self::ContextMissing { key } = self else { return None };
         Some(format!(
-            "`chinwag get {key}` prints it, unless there is nothing to delete: give it with --context"
+            "run `chinwag get {key}` in the same bucket, and pass the printed context with --context"
         ))
     }
 }
@@ -129,26 +149,47 @@ impl WriteArgs {
         value: Option<Bytes>,
         context: Option<Context>,
     ) -> Result<Exit, CliError> {
-        let may_be_register = value.is_none() && context.is_none();
         let (mut requester, session_file) =
             self.session.open(self.bucket.apply_to(self.connection.client()?))?;
-        let put = requester.put_or_delete(key.clone(), value, context);
-        let response = put.consistency(self.level.consistency).primaries(self.level.primaries).await;
+        if self.operation.is_some() {
+            return self.write_register(requester, session_file, key, value).await;
+        }
+        let may_be_register = context.is_none();
+        let put = requester.put_or_delete(key.clone(), value.clone(), context);
+        let response = put.consistency(self.level.consistency).primaries(self.level.strict).await;
         if may_be_register && let Err(RequestError::WrongKind(_)) = response {
-            let deleted = requester.change_register(key.clone(), None).await;
-            requester.client.close().await;
-            if let Err(RegisterError::NotApplied(RequestError::WrongKind(_))) = deleted {
-                return Err(
-                    WriteCommandError::ContextMissing { key: text::readable(&key).into_owned() }.into()
-                );
-            }
-            session_file.save(&requester)?;
-            return register::print_change(&key, deleted, &self.output);
+            return self.write_register(requester, session_file, key, value).await;
         }
         requester.client.close().await;
         let put_result = response.map_err(write_failed)?;
         session_file.save(&requester)?;
         print_result(&key, &put_result, &self.output)
+    }
+
+    async fn write_register(
+        &self,
+        mut requester: Requester,
+        session_file: SessionFile,
+        key: Bytes,
+        value: Option<Bytes>,
+    ) -> Result<Exit, CliError> {
+        let mut change = requester.change_register(key.clone(), value);
+        if let Some(id) = self.operation {
+            change = change.repeating(id);
+        }
+        let changed = change.await;
+        requester.client.close().await;
+        match changed {
+            // Only a delete without a context in a `siblings` bucket is rejected in both forms.
+            Err(RegisterError::NotApplied(RequestError::WrongKind(_))) if self.operation.is_none() => {
+                return Err(
+                    WriteCommandError::ContextMissing { key: text::readable(&key).into_owned() }.into()
+                );
+            }
+            Ok(_) => session_file.save(&requester)?,
+            Err(_) => {}
+        }
+        register::print_change(&key, changed, &self.output)
     }
 }
 

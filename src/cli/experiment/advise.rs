@@ -27,15 +27,15 @@ const DEFAULT_CLUSTER_SIZE: u16 = 5;
 
 /// The override flags that apply. The advisor chooses R and W, and sends its own workload.
 const SUPPORTED_FLAGS: [&str; 10] = [
-    "members",
+    "nodes",
     "duration",
     "n",
     "kind",
     "read-repair",
     "hinted-handoff",
     "anti-entropy",
-    "sessions-at",
-    "sessions-guarantee",
+    "routing",
+    "guarantee",
     "value-bytes",
 ];
 

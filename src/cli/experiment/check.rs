@@ -1,4 +1,4 @@
-//! `chinwag check`: checks a history, from chinwag or another tool, for anomalies and staleness.
+//! `chinwag experiment check`: checks a history, from chinwag or another tool, for anomalies and staleness.
 
 use std::fs::File;
 use std::io::{self, BufRead as _};
@@ -30,10 +30,16 @@ use crate::cli::output;
 /// HISTORY may also be a CSV file with the header start,end,client,operation,key,value. The format is
 /// detected from the file's contents.
 ///
-/// Exits with 0 if all checks completed without finding an anomaly, 1 if an anomaly was found, and 2 if the
+/// Exits with 0 if all checks completed without finding an anomaly, 5 if an anomaly was found, and 2 if the
 /// file is unreadable or malformed. Exits with 4 if no anomaly was found but a check was inconclusive; the
 /// last line of output names that check.
 #[derive(Debug, Args)]
+#[command(after_long_help = "Examples:
+  # Check the latest run
+  chinwag experiment check
+
+  # Check a Jepsen history whose registers start at 0
+  chinwag experiment check history.edn --initial 0")]
 pub(crate) struct CheckCommand {
     /// History file, run directory, or `-` for standard input; for a directory of runs, the latest run is
     /// used
@@ -48,21 +54,21 @@ pub(crate) struct CheckCommand {
     #[arg(long, value_name = "VALUE", allow_negative_numbers = true)]
     initial: Option<String>,
     /// Compute only these metrics, named as in the report
-    #[arg(long, value_name = "METRIC", value_delimiter = ',')]
+    #[arg(long = "metrics", alias = "only", value_name = "METRIC", value_delimiter = ',')]
     only: Vec<CheckMetric>,
     /// Maximum clock skew between clients, e.g. 5ms; each operation's time interval is extended by this
     /// amount at both ends
     #[arg(long, value_name = "TIME", value_parser = humantime::parse_duration, default_value = "0s")]
     clock_bound: Duration,
     /// Maximum number of linearizability search steps per key; if it is exceeded, the result is "unknown"
-    #[arg(long, value_name = "STEPS", default_value_t = 10_000_000)]
+    #[arg(long, value_name = "STEPS", default_value_t = 10_000_000, hide_short_help = true)]
     budget: u64,
     /// Write one row per read to this file, with its ID, time, consistency level, key, staleness verdict,
     /// missed writes and age
     ///
     /// The format is CSV, or Parquet if the name ends in .parquet and chinwag was built with the `parquet`
     /// feature.
-    #[arg(long, value_name = "FILE")]
+    #[arg(long = "reads-out", alias = "reads", value_name = "FILE")]
     reads: Option<PathBuf>,
     /// Print the report as JSON, including all anomalies
     #[arg(long)]
@@ -70,6 +76,7 @@ pub(crate) struct CheckCommand {
     /// Test the checker itself, by comparing every metric with an independent implementation and with known
     /// results
     #[arg(long, conflicts_with_all = ["history", "model", "initial", "only", "clock_bound", "budget", "reads"])]
+    #[arg(hide_short_help = true)]
     self_test: bool,
 }
 
@@ -122,7 +129,7 @@ pub(crate) enum CheckError {
         "{0}: this history was written by chinwag, whose keys start without a value: leave out --initial"
     )]
     Initial(String),
-    /// `--only` or `--reads` was given for a history of transactions, to which they do not apply.
+    /// `--metrics` or `--reads-out` was given for a history of transactions, to which they do not apply.
     #[error(
         "{0}: this is a history of transactions, which have anomalies of isolation only: leave out --only and --reads"
     )]
@@ -214,7 +221,7 @@ impl CheckCommand {
         Ok(CheckOutcome::Report(Box::new(check_imported(&log, &history, &settings))))
     }
 
-    /// Writes the table of reads if `--reads` was given. Writes to a temporary file and renames it when
+    /// Writes the table of reads if `--reads-out` was given. Writes to a temporary file and renames it when
     /// complete.
     fn write_reads(&self, history: &CompactHistory, settings: &CheckSettings) -> Result<(), CheckError> {
         let Some(path) = &self.reads else { return Ok(()) };

@@ -1,4 +1,4 @@
-//! `chinwag compare`: prints the differences between finished experiments.
+//! `chinwag experiment compare`: prints the differences between finished experiments.
 
 use std::path::{Path, PathBuf};
 use std::{fs, io};
@@ -17,6 +17,9 @@ use crate::cli::output;
 /// statistically significant, and which settings differ. Runs with several treatments are compared treatment
 /// by treatment. Given only one run, compares its treatments with each other.
 #[derive(Debug, clap::Args)]
+#[command(after_long_help = "Examples:
+  # Compare two runs, and write a page with charts
+  chinwag experiment compare runs/before runs/after --html comparison.html")]
 pub(crate) struct CompareCommand {
     /// Run directories, RUN/TREATMENT directories or summary.json files, beginning with the baseline; for a
     /// directory of runs, the latest run is used

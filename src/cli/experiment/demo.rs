@@ -6,16 +6,22 @@ use super::file;
 use super::run::{RunArgs, RunMode};
 use crate::cli::failure::{CliError, Exit};
 
-/// Compare ONE, sloppy QUORUM and strict QUORUM under a crash and a network partition
+/// Compare three consistency levels under a crash and a network partition
 ///
-/// Simulates a four-node cluster once for each consistency level, with the same workload and faults, and prints
-/// stale reads, failed requests and latency side by side. Exits with 1 if an invariant was violated, for example
+/// Simulates a four-node cluster once each at ONE, sloppy QUORUM and strict QUORUM, with the same workload and faults, and prints
+/// stale reads, failed requests and latency side by side. Exits with 5 if an invariant was violated, for example
 /// if an acknowledged write was lost or the replicas did not converge.
 #[derive(Debug, clap::Args)]
+#[command(after_long_help = "Examples:
+  # Run the simulation, and write an HTML report
+  chinwag demo
+
+  # Watch the same experiment in real time
+  chinwag demo --live --live-view")]
 pub(crate) struct DemoCommand {
     /// Experiment to run: a TOML file or the name of a built-in experiment
-    #[arg(long, value_name = "FILE", default_value = "demo")]
-    scenario: PathBuf,
+    #[arg(long, alias = "scenario", value_name = "FILE", default_value = "demo", hide_short_help = true)]
+    experiment: PathBuf,
 
     /// Run in real time, on this machine's sockets and disks
     #[arg(long)]
@@ -27,14 +33,14 @@ pub(crate) struct DemoCommand {
 
 impl DemoCommand {
     pub(crate) async fn run(self) -> Result<Exit, CliError> {
-        let file = file::load(&self.scenario)?;
+        let file = file::load(&self.experiment)?;
         let overrides = self.run.settings.overrides();
         let mut spec = file.resolve(&overrides)?;
         // With registers, or with strict quorums throughout, there is no sloppy quorum to compare with.
         if !spec.replication.strict && !spec.kind().has_registers() {
-            spec = file.with_default("levels", "one,quorum,strict_quorum").resolve(&overrides)?;
+            spec = file.with_default("consistency", "one,quorum,strict_quorum").resolve(&overrides)?;
         }
         let mode = if self.live { RunMode::Live } else { RunMode::Simulated };
-        self.run.run(&self.scenario, &spec, mode).await
+        self.run.run(&self.experiment, &spec, mode).await
     }
 }

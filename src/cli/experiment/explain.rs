@@ -1,4 +1,4 @@
-//! `chinwag explain`: explains why reads in a recorded run were stale.
+//! `chinwag experiment explain`: explains why reads in a recorded run were stale.
 
 use std::path::PathBuf;
 
@@ -16,12 +16,18 @@ use crate::cli::output;
 
 /// Explain why a read in a recorded run was stale
 ///
-/// RUN must come from `chinwag demo` or `chinwag observe`. With --read, shows which write the read missed and
+/// RUN must come from `chinwag demo` or `chinwag experiment run`. With --read, shows which write the read missed and
 /// why that write had not reached the replicas that responded. Exits with 1 if the read was not stale.
 ///
 /// Without --read, lists the worst stale read of each key, ordered by the number of missed writes and then by
 /// their age.
 #[derive(Debug, Args)]
+#[command(after_long_help = "Examples:
+  # List the worst stale reads of the latest run
+  chinwag experiment explain
+
+  # Explain one of those reads
+  chinwag experiment explain --read 1234")]
 pub(crate) struct ExplainCommand {
     /// Run directory, its history.jsonl, or `-` for standard input; for a directory of runs, the latest run
     /// is used

@@ -1,4 +1,4 @@
-//! `chinwag export`: converts a history to a Parquet file.
+//! `chinwag experiment export`: converts a history to a Parquet file.
 
 use std::io;
 use std::path::{Path, PathBuf};
@@ -18,6 +18,9 @@ use crate::cli::output;
 /// replicas are list columns. The run's configuration and the scenario's steps are stored in the file's
 /// metadata.
 #[derive(Debug, Args)]
+#[command(after_long_help = "Examples:
+  # Convert the history of the latest run
+  chinwag experiment export chinwag-out history.parquet")]
 pub(crate) struct ExportCommand {
     /// Run directory, its history.jsonl, or `-` for standard input; for a directory of runs, the latest run
     /// is used

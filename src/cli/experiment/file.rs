@@ -78,10 +78,8 @@ pub(crate) fn built_in_names() -> String {
 
 #[cfg(test)]
 mod tests {
-    use clap::CommandFactory;
-
     use super::*;
-    use crate::cli::Cli;
+    use crate::cli::syntax;
 
     #[test]
     fn every_scenario_is_built_in_and_fits_its_cluster() {
@@ -106,10 +104,10 @@ mod tests {
     }
 
     #[test]
-    fn help_of_observe_lists_every_built_in_scenario() {
-        let cli = Cli::command();
-        let observe = cli.find_subcommand("observe").unwrap();
-        let help = observe.get_positionals().next().unwrap().get_help().unwrap().to_string();
+    fn help_of_run_lists_every_built_in_scenario() {
+        let cli = syntax::documented();
+        let run = cli.find_subcommand("experiment").unwrap().find_subcommand("run").unwrap();
+        let help = run.get_positionals().next().unwrap().get_long_help().unwrap().to_string();
         assert!(BUILT_IN.iter().all(|(name, _)| help.contains(name)), "{help}");
     }
 

@@ -55,10 +55,10 @@ impl ResultsFormat {
 #[derive(Debug, clap::Args)]
 pub(crate) struct ResultsOutputArgs {
     /// Print the results in a machine-readable format instead of a table
-    #[arg(long, value_enum)]
+    #[arg(long, value_enum, hide_short_help = true)]
     format: Option<ResultsFormat>,
 
-    /// Shorthand for --format json
+    /// Print the results as JSON, like --format json
     #[arg(long, conflicts_with = "format")]
     json: bool,
 
@@ -66,7 +66,7 @@ pub(crate) struct ResultsOutputArgs {
     ///
     /// The view is written to standard error: as a live display on a terminal, and otherwise as one line
     /// every five seconds.
-    #[arg(long)]
+    #[arg(long, hide_short_help = true)]
     live_view: bool,
 }
 

@@ -3,6 +3,7 @@
 
 pub(crate) mod advise;
 pub(crate) mod check;
+pub(crate) mod command;
 pub(crate) mod compare;
 pub(crate) mod demo;
 mod display;
@@ -20,7 +21,6 @@ pub(crate) mod report;
 mod run;
 mod run_directory;
 mod runs;
-pub(crate) mod schema;
 mod settings;
 pub(crate) mod soak;
 mod source;
@@ -145,7 +145,7 @@ pub(crate) fn exit_for_summaries(summaries: &[RunSummary]) -> Exit {
     summaries.iter().map(exit_for_summary).max().unwrap_or(Exit::Undecided)
 }
 
-/// Returns the exit status of a run: 0 if all invariants held, 1 if not, and 4 if no operation was answered
+/// Returns the exit status of a run: 0 if all invariants held, 5 if not, and 4 if no operation was answered
 /// or the linearizability check was undecided.
 fn exit_for_summary(summary: &RunSummary) -> Exit {
     let invariants_held = summary.violations.is_empty() && summary.converged_after_ms.is_some();

@@ -1,4 +1,4 @@
-//! `chinwag observe`: runs an experiment, simulated or on real sockets, for one seed or many.
+//! `chinwag experiment run`: runs an experiment, simulated or on real sockets, for one seed or many.
 
 use std::collections::BTreeMap;
 use std::ops::RangeInclusive;
@@ -26,25 +26,35 @@ use crate::cli::output;
 
 /// Run an experiment and report stale reads, failed requests and latency
 ///
-/// FILE defines the topology, the replication, the workload and the faults (see docs/reference/experiments.md). Flags
+/// EXPERIMENT defines the topology, the replication, the workload and the faults (see docs/reference/experiments.md). Flags
 /// override the file. Each consistency level runs separately, with the same seed and faults.
 ///
 /// By default, the nodes' real code runs on a simulated network, disks and clocks, as fast as the CPU allows.
 /// A simulation is deterministic: the same seed produces the same packets, which you can verify with the
-/// trace hash that --verbose prints. With --sessions-guarantee, each run is repeated without the guarantees
+/// trace hash that --verbose prints. With --guarantee, each run is repeated without the guarantees
 /// for comparison.
 ///
-/// Exits with 1 if an invariant was violated.
+/// Exits with 5 if an invariant was violated.
 #[derive(Debug, clap::Args)]
+#[command(after_long_help = "Examples:
+  # Compare two consistency levels under a network partition
+  chinwag experiment run halves --consistency one,quorum
+
+  # Simulate five nodes with 1% packet loss
+  chinwag experiment run --nodes 5 --set links.drop=0.01
+
+  # Fail a CI job if too many reads are stale
+  chinwag experiment run quickstart --consistency quorum --fail-if 'stale.rate > 1%'")]
 pub(crate) struct ObserveCommand {
-    #[arg(default_value = "quiet", help = format!(
+    /// TOML file, or the name of a built-in experiment
+    #[arg(value_name = "EXPERIMENT", default_value = "quiet", long_help = format!(
         "Experiment to run: a TOML file or the name of a built-in experiment ({})",
         file::built_in_names()
     ))]
     file: PathBuf,
 
     /// Run a deterministic simulation (the default)
-    #[arg(long, conflicts_with = "live")]
+    #[arg(long, conflicts_with = "live", hide_short_help = true)]
     sim: bool,
 
     /// Run in real time, on this machine's sockets and disks
@@ -57,11 +67,12 @@ pub(crate) struct ObserveCommand {
     /// and requires a scenario without faults: `chinwag://HOST:PORT`, `redis://HOST:PORT,HOST:PORT` (primary
     /// first) or `etcd://HOST:PORT,HOST:PORT`.
     #[arg(long, value_name = "STORE")]
-    #[arg(conflicts_with_all = ["sim", "live", "seeds", "live_view"])]
+    #[arg(conflicts_with_all = ["sim", "live", "seeds", "live_view"], hide_short_help = true)]
     store: Option<ExternalTarget>,
 
     /// Path to the cluster secret file, for `--store chinwag://HOST:PORT`
     #[arg(long, value_name = "FILE", env = "CHINWAG_SECRET", default_value = "cluster.secret")]
+    #[arg(hide_short_help = true)]
     secret: PathBuf,
 
     /// Simulate every seed in this inclusive range, e.g. 1..200, and report the seeds that violate an
@@ -108,7 +119,7 @@ impl ObserveCommand {
     fn resolve(&self, file: &ExperimentFile) -> Result<ExperimentSpec, CliError> {
         let mut overrides = self.run.settings.overrides();
         let Some(store) = &self.store else { return Ok(file.resolve(&overrides)?) };
-        if store.is_already_running() && self.run.settings.has("members") {
+        if store.is_already_running() && self.run.settings.has("nodes") {
             return Err(ExperimentCommandError::StoreMembers.into());
         }
         overrides.extend(store.node_count().map(|nodes| Override::new("--store", "nodes", u32::from(nodes))));

@@ -1,4 +1,4 @@
-//! `chinwag predict`: predicts read staleness from message delays, without running a cluster. Uses the WARS
+//! `chinwag experiment predict`: predicts read staleness from message delays, without running a cluster. Uses the WARS
 //! model of Bailis et al., "Probabilistically Bounded Staleness for Practical Partial Quorums", 2012.
 
 use std::path::{Path, PathBuf};
@@ -20,6 +20,12 @@ use crate::cli::output::table::{Align, table};
 /// the distributions published in that paper, from exponential distributions, or from a recorded run. The
 /// model assumes no failures and no read repair, and that a read uses the first R responses.
 #[derive(Debug, Args)]
+#[command(after_long_help = "Examples:
+  # Predict staleness at N=3, R=1 and W=1 in a wide-area network
+  chinwag experiment predict --fit wan --r 1 --w 1
+
+  # Compare the prediction with the latest run
+  chinwag experiment predict --from")]
 pub(crate) struct PredictCommand {
     /// Published latency distribution to use: lnkd-ssd, lnkd-disk, ymmr or wan [default: all four]
     #[arg(long, value_name = "NAME")]
@@ -40,7 +46,7 @@ pub(crate) struct PredictCommand {
     /// Number of responses that a read waits for [default: all combinations of R and W]
     #[arg(long, requires = "w")]
     r: Option<usize>,
-    /// Number of acknowledgements that a write waits for
+    /// Number of acknowledgments that a write waits for
     #[arg(long, requires = "r")]
     w: Option<usize>,
     /// Number of Monte Carlo trials, each with one write and one read

@@ -61,21 +61,21 @@ pub(crate) struct RunArgs {
     seed: Option<u64>,
 
     /// Do not search for a smaller experiment that violates the same invariant
-    #[arg(long)]
+    #[arg(long, hide_short_help = true)]
     no_shrink: bool,
 
     #[command(flatten)]
     pub(crate) settings: SettingsArgs,
 
-    #[command(flatten, next_help_heading = "Results")]
+    #[command(flatten)]
     pub(crate) output: ResultsOutputArgs,
 
     /// Also print all statistics of each run
-    #[arg(short, long)]
+    #[arg(short, long, hide_short_help = true)]
     verbose: bool,
 
     /// Directory in which each run creates a subdirectory for its results
-    #[arg(long, value_name = "DIR", default_value = DEFAULT_RUNS_DIRECTORY)]
+    #[arg(long, value_name = "DIR", default_value = DEFAULT_RUNS_DIRECTORY, hide_short_help = true)]
     out: PathBuf,
 
     #[command(flatten)]

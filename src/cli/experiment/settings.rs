@@ -9,6 +9,8 @@ use toml::Value;
 #[derive(Debug, Clone, Copy)]
 struct Flag {
     name: &'static str,
+    /// The name that the flag had in version 0.1, which is still accepted.
+    former_name: Option<&'static str>,
     /// The setting's key, which is also accepted as a name of the flag.
     key: &'static str,
     value: FlagValue,
@@ -29,7 +31,7 @@ enum FlagValue {
 use FlagValue::{Implied, Named, Switch};
 
 const fn flag(name: &'static str, key: &'static str, value: FlagValue) -> Flag {
-    Flag { name, key, value, help: None }
+    Flag { name, former_name: None, key, value, help: None }
 }
 
 /// The flags, by their heading in the help.
@@ -37,7 +39,7 @@ const FLAGS: [(&str, &[Flag]); 3] = [
     (
         "Experiment",
         &[
-            flag("members", "nodes", Named("COUNT")),
+            flag("nodes", "nodes", Named("COUNT")).formerly("members"),
             flag("duration", "duration", Named("TIME"))
                 .help("How long the workload runs, e.g. 2m. Default: 20s"),
         ],
@@ -46,10 +48,10 @@ const FLAGS: [(&str, &[Flag]); 3] = [
         "Replication",
         &[
             flag("n", "n", Named("N")),
-            flag("levels", "levels", Named("LEVEL,...")),
+            flag("consistency", "consistency", Named("LEVEL,...")).formerly("levels"),
             flag("r", "r", Named("LEVEL")),
-            flag("write-level", "w", Named("LEVEL")),
-            flag("primaries", "strict", Implied("true")),
+            flag("write-consistency", "w", Named("LEVEL")).formerly("write-level"),
+            flag("strict", "strict", Implied("true")).formerly("primaries"),
             flag("kind", "kind", Named("KIND")),
             flag("read-repair", "read_repair", Switch),
             flag("hinted-handoff", "hinted_handoff", Switch),
@@ -66,9 +68,9 @@ const FLAGS: [(&str, &[Flag]); 3] = [
             flag("arrivals", "arrivals", Named("PROCESS")),
             flag("closed", "workload.arrivals", Implied("closed")).help("Shorthand for --arrivals closed"),
             flag("think", "think", Named("TIME")),
-            flag("sessions", "sessions", Named("COUNT")),
-            flag("sessions-at", "sessions_at", Named("ROUTING")),
-            flag("sessions-guarantee", "sessions_guarantee", Named("GUARANTEE,...")),
+            flag("clients", "clients", Named("COUNT")).formerly("sessions"),
+            flag("routing", "routing", Named("ROUTING")).formerly("sessions-at"),
+            flag("guarantee", "guarantee", Named("GUARANTEE,...")).formerly("sessions-guarantee"),
             flag("probe-until", "probe_until", Named("TIME")),
             flag("records", "records", Named("COUNT")),
             flag("keys", "keys", Named("DISTRIBUTION")),
@@ -84,8 +86,11 @@ const FLAGS: [(&str, &[Flag]); 3] = [
     ),
 ];
 
+/// The flags that `-h` shows.
+const COMMON: [&str; 4] = ["nodes", "duration", "n", "consistency"];
+
 /// The pairs of flags that exclude each other.
-const CONFLICTS: [(&str, &str); 3] = [("levels", "r"), ("closed", "rate"), ("closed", "arrivals")];
+const CONFLICTS: [(&str, &str); 3] = [("consistency", "r"), ("closed", "rate"), ("closed", "arrivals")];
 
 /// The name of the flag that overrides any setting.
 const SET: &str = "set";
@@ -99,6 +104,10 @@ impl Flag {
         Self { help: Some(help), ..self }
     }
 
+    const fn formerly(self, name: &'static str) -> Self {
+        Self { former_name: Some(name), ..self }
+    }
+
     fn conflicts(self) -> impl Iterator<Item = &'static str> {
         CONFLICTS.into_iter().filter(move |(one, _)| *one == self.name).map(|(_, other)| other)
     }
@@ -110,6 +119,8 @@ impl Flag {
         let arg = Arg::new(self.name)
             .long(self.name)
             .visible_aliases(has_alias.then_some(self.key))
+            .aliases(self.former_name)
+            .hide_short_help(!COMMON.contains(&self.name))
             .conflicts_with_all(self.conflicts())
             .help(paragraphs[0].trim_end_matches('.').to_owned())
             .long_help(paragraphs.join("\n\n"));
@@ -210,7 +221,7 @@ impl clap::Args for SettingsArgs {
             .action(ArgAction::Append)
             .value_parser(parse_assignment)
             .help_heading(FLAGS[0].0)
-            .help("Override any setting of the experiment file, e.g. links.drop=0.01; may be repeated");
+            .help("Override any setting, e.g. links.drop=0.01; may be repeated");
         let flags = FLAGS
             .into_iter()
             .flat_map(|(heading, flags)| flags.iter().map(move |flag| flag.to_arg().help_heading(heading)));
@@ -289,8 +300,8 @@ mod tests {
     fn conflicting_flags_are_rejected_and_never_printed() {
         assert!(parse("--closed --rate 5").is_err() && parse("--r 1 --levels one").is_err());
         assert_eq!(
-            parse("--r 1 --set n=[1]").unwrap().with("levels", 1).flags(),
-            " --set 'n=[1]' --levels 1"
+            parse("--r 1 --set n=[1]").unwrap().with("consistency", 1).flags(),
+            " --set 'n=[1]' --consistency 1"
         );
     }
 

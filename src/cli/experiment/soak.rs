@@ -1,4 +1,4 @@
-//! `chinwag soak`: simulates consecutive seeds on all cores, until the time is up or a seed violates an
+//! `chinwag experiment soak`: simulates consecutive seeds on all cores, until the time is up or a seed violates an
 //! invariant.
 
 use std::path::PathBuf;
@@ -24,21 +24,24 @@ use crate::cli::output;
 use crate::cli::output::progress::ProgressReporter;
 use crate::cli::signals::shutdown_signal;
 
-/// The cluster size if neither `--members` nor the scenario sets it.
+/// The cluster size if neither `--nodes` nor the scenario sets it.
 const DEFAULT_CLUSTER_SIZE: u8 = 8;
 
 /// Simulate many seeds to search for an invariant violation
 ///
 /// Simulates consecutive seeds on all cores until the time is up or a seed violates an invariant. After a
 /// violation, prints the seed and the command that replays it, searches for a smaller scenario with the same
-/// violation, and exits with 1. Ctrl-C stops the search and prints the results so far.
+/// violation, and exits with 5. Ctrl-C stops the search and prints the results so far.
 ///
 /// Unless the file or the flags say otherwise, the cluster has 8 nodes and the level is `mixed`. If several
 /// levels are listed, consecutive seeds use them in turn.
 #[derive(Debug, clap::Args)]
+#[command(after_long_help = "Examples:
+  # Search for an invariant violation for ten minutes
+  chinwag experiment soak --minutes 10")]
 pub(crate) struct SoakCommand {
-    /// Scenario to run: a TOML file or the name of a built-in scenario
-    #[arg(default_value = "nemesis")]
+    /// Experiment to run: a TOML file or the name of a built-in experiment
+    #[arg(value_name = "EXPERIMENT", default_value = "nemesis")]
     scenario: PathBuf,
 
     /// Duration of the search in minutes, e.g. 10 or 0.5; simulations in progress at the end run to
@@ -51,11 +54,11 @@ pub(crate) struct SoakCommand {
     first_seed: Option<u64>,
 
     /// Do not search for a smaller scenario that violates the same invariant
-    #[arg(long)]
+    #[arg(long, hide_short_help = true)]
     no_shrink: bool,
 
     /// Directory in which a failing run creates a subdirectory for its results
-    #[arg(long, value_name = "DIR", default_value = DEFAULT_RUNS_DIRECTORY)]
+    #[arg(long, value_name = "DIR", default_value = DEFAULT_RUNS_DIRECTORY, hide_short_help = true)]
     out: PathBuf,
 
     #[command(flatten)]
@@ -118,7 +121,7 @@ impl SoakCommand {
         let overrides = self.settings.overrides();
         let mut spec = file.resolve(&overrides)?;
         if !spec.kind().has_registers() {
-            spec = file.with_default("levels", "mixed").resolve(&overrides)?;
+            spec = file.with_default("consistency", "mixed").resolve(&overrides)?;
         }
         let treatments = spec.treatments();
         let first_seed = match self.first_seed {
@@ -289,9 +292,9 @@ impl SoakSearch {
     fn replay_command(&self, seed: u64) -> String {
         let treatment = self.treatment(seed);
         let given = &self.command.settings;
-        // `observe` has another default for the number of nodes.
+        // `experiment run` has another default for the number of nodes.
         let settings =
-            treatment.topology.nodes.map_or_else(|| given.clone(), |nodes| given.with("members", nodes));
+            treatment.topology.nodes.map_or_else(|| given.clone(), |nodes| given.with("nodes", nodes));
         replay_command(RunMode::Simulated, &self.command.scenario, seed, &settings, treatment)
     }
 }

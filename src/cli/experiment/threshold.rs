@@ -16,12 +16,11 @@ use crate::cli::output;
 /// The flag that sets failure conditions on an experiment's results.
 #[derive(Debug, Clone, clap::Args)]
 pub(crate) struct ThresholdArgs {
-    /// Exit with 1 if this condition on summary.json is true, e.g. 'stale.rate > 0.1%' or
-    /// 'levels.one.latency.all.p99_ms > 20ms'; may be repeated
+    /// Exit with 5 if this condition on summary.json is true, e.g. 'stale.rate > 0.1%'; may be repeated
     ///
     /// A condition consists of a dotted field path, an operator (`>`, `>=`, `<` or `<=`), and a number with
     /// an optional unit (%, us, ms or s). Entries of `levels` are selected by the name of their consistency
-    /// level. A condition on a value that was not measured counts as true.
+    /// level, as in 'levels.one.latency.all.p99_ms > 20ms'. A condition on a value that was not measured counts as true.
     ///
     /// The condition applies to the run of each level. A prefix such as `treatments.strict_quorum.` selects one.
     #[arg(long, value_name = "CONDITION")]

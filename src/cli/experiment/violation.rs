@@ -27,11 +27,11 @@ pub(crate) fn replay_command(
     settings: &SettingsArgs,
     treatment: &ExperimentSpec,
 ) -> String {
-    observe_command(mode, file, seed) + &settings.with("levels", treatment.treatment()).flags()
+    observe_command(mode, file, seed) + &settings.with("consistency", treatment.treatment()).flags()
 }
 
 fn observe_command(mode: RunMode<'_>, file: &Path, seed: u64) -> String {
-    format!("chinwag observe {} {mode} --seed {seed}", quote(&file.to_string_lossy()))
+    format!("chinwag experiment run {} {mode} --seed {seed}", quote(&file.to_string_lossy()))
 }
 
 /// Formats the report for a failing seed. `violation` comes from [`describe_violation`], and `command`
@@ -200,12 +200,12 @@ mod tests {
         let (spec, mut results) = experiment_violating(Some(Invariant::AcknowledgedWriteKept));
         let violation = describe_violation(&results).unwrap();
         assert_eq!(violation, "acknowledged_write_kept: a value is gone (key k)");
-        let settings = SettingsArgs::default().with("members", 8);
+        let settings = SettingsArgs::default().with("nodes", 8);
         let command = replay_command(RunMode::Simulated, Path::new("a.toml"), 7, &settings, &spec);
         assert_eq!(
             describe_seed(7, &violation, &command),
             format!(
-                "seed 7 broke {violation}\n  replay: chinwag observe a.toml --sim --seed 7 --members 8 --levels one\n"
+                "seed 7 broke {violation}\n  replay: chinwag experiment run a.toml --sim --seed 7 --nodes 8 --consistency one\n"
             )
         );
 

@@ -54,6 +54,13 @@ pub(crate) fn object_with_key(key: &[u8]) -> Map<String, Value> {
     object
 }
 
+/// Returns a JSON object whose only field holds `value`.
+pub(crate) fn object_with_value(value: &[u8]) -> Map<String, Value> {
+    let mut object = Map::new();
+    insert_bytes(&mut object, "value", value);
+    object
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;

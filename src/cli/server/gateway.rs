@@ -1,16 +1,14 @@
-//! `chinwag gateway` and `chinwag token`: an HTTP front end for a cluster, and the bearer tokens that grant
-//! access to it.
+//! `chinwag gateway`: an HTTP front end for a cluster.
 
 use std::net::SocketAddr;
 use std::path::PathBuf;
-use std::time::{Duration, SystemTime};
 
 use chinwag_client::{Client, ClusterSecret};
-use chinwag_gateway::{BearerTokenKey, BindError, Gateway, GatewayListener, GatewaySettings, TokenGrant};
+use chinwag_gateway::{BearerTokenKey, BindError, Gateway, GatewayListener, GatewaySettings};
 use chinwag_node::WallClock;
 use chinwag_node::runtime::SystemClock;
 
-use crate::cli::admin::secret;
+use crate::cli::auth::secret;
 use crate::cli::connection::ConnectionArgs;
 use crate::cli::failure::{CliError, Diagnostic, Exit, SignalError};
 use crate::cli::log::{LogFormat, Logger};
@@ -23,13 +21,19 @@ use crate::cli::signals::{ServerAction, ServerSignals};
 /// member of the cluster. It routes each request to the key's replicas, and keeps working when a node is
 /// down. Its /metrics endpoint reports only the gateway's own metrics; scrape each node separately.
 #[derive(Debug, clap::Args)]
+#[command(after_long_help = "Examples:
+  # Serve HTTP to the applications on this machine
+  chinwag gateway --connect 10.0.0.1,10.0.0.2
+
+  # Serve HTTPS to other machines
+  chinwag gateway --http 0.0.0.0:8443 --http-cert cert.pem --http-key key.pem")]
 pub(crate) struct GatewayCommand {
     /// Address to listen on for HTTP, as IP:PORT. A non-loopback address requires --http-cert and --http-key
     #[arg(long, env = "CHINWAG_HTTP", value_name = "ADDR", default_value = "127.0.0.1:8001")]
     http: SocketAddr,
 
     /// PEM file with the TLS certificate chain. With TLS, every request needs a bearer token from
-    /// `chinwag token new`
+    /// `chinwag auth token new`
     #[arg(long, env = "CHINWAG_HTTP_CERT", value_name = "FILE", requires = "http_key")]
     http_cert: Option<PathBuf>,
 
@@ -42,60 +46,24 @@ pub(crate) struct GatewayCommand {
     ///
     /// Use this flag when a reverse proxy forwards requests to a gateway without TLS.
     #[arg(long, env = "CHINWAG_HTTP_ALLOW_HOST", value_name = "NAME", value_delimiter = ',')]
+    #[arg(hide_short_help = true)]
     http_allow_host: Vec<String>,
 
     /// Log filter: a level such as debug, or a comma-separated list of MODULE=LEVEL [default: info]
     #[arg(long, env = "CHINWAG_LOG", value_name = "FILTER")]
     log: Option<String>,
     /// Format of log lines [default: text]
-    #[arg(long, env = "CHINWAG_LOG_FORMAT", value_name = "FORMAT")]
+    #[arg(long, env = "CHINWAG_LOG_FORMAT", value_name = "FORMAT", hide_short_help = true)]
     log_format: Option<LogFormat>,
     /// File to append the log to; reopened on SIGHUP [default: standard error]
-    #[arg(long, env = "CHINWAG_LOG_FILE", value_name = "FILE")]
+    #[arg(long, env = "CHINWAG_LOG_FILE", value_name = "FILE", hide_short_help = true)]
     log_file: Option<PathBuf>,
 
     #[command(flatten)]
     connection: ConnectionArgs,
 }
 
-/// Create bearer tokens for the HTTP API
-#[derive(Debug, clap::Subcommand)]
-pub(crate) enum TokenCommand {
-    /// Create a bearer token and print it
-    ///
-    /// The token is signed with the cluster secret, without contacting the cluster. All of the cluster's
-    /// gateways accept it until it expires. An individual token cannot be revoked.
-    New {
-        /// Allow only read requests
-        #[arg(long)]
-        read_only: bool,
-
-        /// Allow access only to the keys of these buckets [default: all buckets, status and metrics]
-        #[arg(long, value_name = "NAME", value_delimiter = ',', value_parser = clap::builder::NonEmptyStringValueParser::new())]
-        bucket: Vec<String>,
-
-        /// Lifetime of the token, from 1s to 100y
-        #[arg(long, value_name = "TIME", default_value = "30d", value_parser = parse_lifetime)]
-        expires: Duration,
-
-        /// Path to the cluster secret file
-        #[arg(long, value_name = "FILE", env = "CHINWAG_SECRET", default_value = "cluster.secret")]
-        secret: PathBuf,
-    },
-}
-
 impl Diagnostic for BindError {}
-
-#[derive(Debug, thiserror::Error)]
-#[error("give a time from 1s to 100y, such as 30d")]
-struct ParseLifetimeError;
-
-fn parse_lifetime(text: &str) -> Result<Duration, ParseLifetimeError> {
-    let lifetime = humantime::parse_duration(text).ok();
-    lifetime
-        .filter(|duration| (1..=100 * 366 * 86_400).contains(&duration.as_secs()))
-        .ok_or(ParseLifetimeError)
-}
 
 /// Returns the settings of a standalone gateway, which sends all requests through `client` and uses this
 /// machine's wall clock.
@@ -121,7 +89,7 @@ pub(crate) fn refresh(gateway: &Gateway, secret: Option<&ClusterSecret>) {
         gateway.set_tokens(BearerTokenKey::new(secret));
     }
     if let Err(error) = gateway.reload_certificate() {
-        tracing::warn!(%error, "the certificate for HTTP stays as it was");
+        tracing::warn!(%error, "cannot reload the TLS certificate; keeping the previous one");
     }
 }
 
@@ -142,33 +110,18 @@ impl GatewayCommand {
         let gateway = listener.serve(settings(client.clone(), &secret_file.secret, self.http_allow_host));
         output::print(&format!("gateway serves {url}\n"))?;
         if let Err(error) = client.ready().await {
-            tracing::warn!(%error, "the cluster does not serve yet; each request tries anew");
+            tracing::warn!(%error, "the cluster is not ready; each request will try to connect again");
         }
         while let action @ (ServerAction::Reload | ServerAction::Refresh) = signals.next().await {
             if action == ServerAction::Reload
                 && let Err(error) = log.reopen(self.log_file.as_deref())
             {
-                tracing::warn!(%error, "the log goes where it went");
+                tracing::warn!(%error, "cannot reopen the log file; keeping the previous destination");
             }
             refresh(&gateway, secret_file.reload());
         }
         gateway.stop().await;
         client.close().await;
-        Ok(Exit::Success)
-    }
-}
-
-impl TokenCommand {
-    pub(crate) fn run(self) -> Result<Exit, CliError> {
-        let Self::New { read_only, bucket, expires, secret } = self;
-        let expires_at = SystemClock.now() + expires;
-        let grant =
-            TokenGrant { expires_secs: expires_at.as_secs(), is_read_only: read_only, buckets: bucket };
-        output::print(&format!("{}\n", BearerTokenKey::new(&secret::read(&secret)?).sign(&grant)))?;
-        output::print_stderr(&format!(
-            "it holds until {}",
-            humantime::format_rfc3339_seconds(SystemTime::UNIX_EPOCH + expires_at)
-        ));
         Ok(Exit::Success)
     }
 }

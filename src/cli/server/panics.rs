@@ -14,11 +14,11 @@ const EXIT_CODE: i32 = 101;
 pub(super) fn exit_on_panic() {
     panic::set_hook(Box::new(|panic| {
         let message = panic.payload_as_str().unwrap_or("no message");
-        let location = panic.location().map_or_else(|| "an unknown place".to_owned(), ToString::to_string);
+        let location = panic.location().map_or_else(|| "an unknown location".to_owned(), ToString::to_string);
         let thread = thread::current();
         let mut report = format!(
             "thread {} panicked at {location}: {message}. This is a bug in chinwag; exiting",
-            thread.name().unwrap_or("without a name")
+            thread.name().unwrap_or("<unnamed>")
         );
         let backtrace = Backtrace::capture();
         if backtrace.status() == BacktraceStatus::Captured {

@@ -10,7 +10,7 @@ use toml::Spanned;
 use toml::de::{DeTable, DeValue};
 
 use super::error::{InvalidSetting, SpecError, SpecProblem};
-use super::schema::full_path;
+use super::schema::{RENAMED, full_path};
 
 /// A TOML value and its position in [`Document::text`].
 pub(super) type SpannedValue<'a> = Spanned<DeValue<'a>>;
@@ -18,7 +18,7 @@ pub(super) type SpannedValue<'a> = Spanned<DeValue<'a>>;
 /// Pairs of paths that set the same thing. A file may use only one of each pair, and overriding one removes
 /// the other.
 pub(super) const ALTERNATIVES: [[&str; 2]; 2] =
-    [["replication.levels", "replication.r"], ["topology.nodes", "members"]];
+    [["replication.consistency", "replication.r"], ["topology.nodes", "members"]];
 
 /// A value that replaces a setting of an experiment file.
 #[derive(Debug, Clone, PartialEq)]
@@ -64,7 +64,24 @@ impl<'a> Document<'a> {
         let mut document = Self { path, text: text.to_owned(), origins: Vec::new(), root: DeTable::new() };
         let root = DeTable::parse(text).map_err(|error| document.malformed(&error))?;
         document.root = root.into_inner();
+        document.replace_former_keys()?;
         Ok(document)
+    }
+
+    fn replace_former_keys(&mut self) -> Result<(), SpecError> {
+        for (table, former, current) in RENAMED {
+            let Some(DeValue::Table(table)) = self.root.get_mut(table).map(Spanned::get_mut) else {
+                continue;
+            };
+            let Some(value) = table.remove(former) else { continue };
+            let span = value.span();
+            if table.insert(Spanned::new(span.clone(), current.into()), value).is_some() {
+                return Err(
+                    self.error_at(span.start, SpecProblem::Exclusive(current.to_owned(), former.to_owned()))
+                );
+            }
+        }
+        Ok(())
     }
 
     /// Parses a `text` that was generated from the file at `path`. Errors name that file without a line.

@@ -21,7 +21,7 @@ const IN_PROCESS_ONLY: [&str; 8] = [
     "replication.read_repair",
     "replication.hinted_handoff",
     "replication.anti_entropy",
-    "workload.sessions_guarantee",
+    "workload.guarantee",
 ];
 
 /// The text of an experiment file. See the [module documentation](super) for an example.
@@ -118,7 +118,7 @@ impl ExperimentFile {
         let (document, spec) = self.complete(self.document()?, overrides)?;
         let unsupported = IN_PROCESS_ONLY.map(|path| (path, document.is_set(path))).into_iter().chain([
             ("replication.strict", spec.replication.strict),
-            ("replication.levels", spec.replication.levels.iter().any(|treatment| treatment.is_strict)),
+            ("replication.consistency", spec.replication.levels.iter().any(|treatment| treatment.is_strict)),
             ("workload.mix", spec.kind().has_registers()),
         ]);
         for (path, is_used) in unsupported {
@@ -155,7 +155,7 @@ impl ExperimentFile {
         }
         let mut spec = read(&document)?;
         if let Some(replay) = &replay
-            && !document.is_set("workload.sessions")
+            && !document.is_set("workload.clients")
         {
             spec.workload.sessions = replay.sessions();
         }
@@ -191,7 +191,7 @@ fn check(document: &Document<'_>, spec: &ExperimentSpec) -> Result<(), SpecError
     spec.scenario_on_nodes().map_err(|error| document.scenario_error(error))?;
     let treatments = spec.replication.treatments(spec.kind());
     if let Some(treatment) = first_duplicate(&treatments) {
-        return Err(document.error("replication.levels", SpecProblem::Duplicate(treatment.to_string())));
+        return Err(document.error("replication.consistency", SpecProblem::Duplicate(treatment.to_string())));
     }
     if spec.workload.ramp.saturating_add(spec.workload.warm_up) >= spec.scenario.duration() {
         let path = if spec.workload.warm_up.is_zero() { "workload.ramp" } else { "workload.warm_up" };

@@ -122,7 +122,7 @@ impl ExperimentFile {
 }
 
 impl SweepGrid {
-    /// The axis of the treatments that `replication.levels` lists.
+    /// The axis of the treatments that `replication.consistency` lists.
     pub const TREATMENT_AXIS: &str = "level";
 
     /// Calls `resolve` on a copy of `base` for each combination of values of the axes that no override fixes.

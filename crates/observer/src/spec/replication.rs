@@ -35,8 +35,9 @@ pub struct ReplicationSpec {
     /// in which each operation draws its level at random; `mixed` means one+quorum.
     #[serde(deserialize_with = "parsed_list", skip_serializing_if = "Vec::is_empty")]
     #[schemars(schema_with = "parsed_list_schema")]
+    #[serde(rename = "consistency")]
     pub levels: Vec<Treatment>,
-    /// Consistency level R of reads, for a single run. An alternative to `levels`.
+    /// Consistency level R of reads, for a single run. An alternative to `consistency`.
     #[serde(deserialize_with = "some_parsed")]
     #[schemars(schema_with = "parsed_schema")]
     pub r: Option<ConsistencyLevel>,
@@ -105,7 +106,7 @@ impl ReplicationSpec {
             return Err(SpecProblem::TooFewNodes { n, nodes }.at("replication.n"));
         }
         let listed = self.levels.iter().flat_map(|treatment| &treatment.levels);
-        let listed = listed.map(|&level| ("replication.levels", Some(level)));
+        let listed = listed.map(|&level| ("replication.consistency", Some(level)));
         for (path, level) in listed.chain([("replication.r", self.r), ("replication.w", self.w)]) {
             if let Some(ConsistencyLevel::Count(required)) = level
                 && required.get() > n

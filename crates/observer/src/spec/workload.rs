@@ -55,12 +55,12 @@ pub struct WorkloadSpec {
     #[serde(deserialize_with = "some_fraction")]
     #[schemars(range(min = 0, max = 1))]
     pub deletes: Option<f64>,
-    /// Operations per second across all sessions; for `probe`, write-read pairs per second. Default: 500.
+    /// Operations per second across all clients; for `probe`, write-read pairs per second. Default: 500.
     #[serde(deserialize_with = "rate")]
     pub rate: f64,
     /// Arrival process: poisson, fixed or closed. Default: poisson.
     ///
-    /// `poisson` and `fixed` are open loops with random and equal intervals. In a closed loop, each session
+    /// `poisson` and `fixed` are open loops with random and equal intervals. In a closed loop, each client
     /// sends its next operation when the previous one completes, and the rate is ignored. A slow cluster then
     /// receives less load, so the results understate its latency.
     pub arrivals: Arrivals,
@@ -71,19 +71,22 @@ pub struct WorkloadSpec {
     /// Number of clients, each with at most one request in flight. Default: 64, or the clients of a trace.
     #[serde(deserialize_with = "integer::<_, _, 1, 1_000_000>")]
     #[schemars(range(min = 1, max = 1_000_000))]
+    #[serde(rename = "clients")]
     pub sessions: u32,
-    /// How a session chooses its node: failover, pinned, roaming, random or nearest. Default: failover.
+    /// How a client chooses its node: failover, pinned, roaming, random or nearest. Default: failover.
     ///
     /// `failover` uses one node until that node fails. `pinned` uses one node even while that node is down.
     /// `roaming` uses each node in turn, `random` draws a node for each request, and `nearest` uses the node
     /// with the lowest round-trip time.
+    #[serde(rename = "routing")]
     pub sessions_at: SessionRouting,
-    /// Guarantees of every session: causal, or any of read-your-writes, monotonic-reads, monotonic-writes and
+    /// Session guarantees of every client: causal, or any of read-your-writes, monotonic-reads, monotonic-writes and
     /// writes-follow-reads.
     ///
     /// A read that violates one of these guarantees counts as an invariant violation.
     #[serde(serialize_with = "some_displayed", deserialize_with = "some_parsed")]
     #[schemars(schema_with = "parsed_list_schema")]
+    #[serde(rename = "guarantee")]
     pub sessions_guarantee: Option<Guarantees>,
     /// Maximum delay between a probe's write and its read. Default: 200ms.
     #[serde(with = "humantime_serde")]
@@ -294,7 +297,7 @@ impl WorkloadSpec {
         workload.delete_share = self.deletes.unwrap_or(workload.delete_share);
         workload.clone().plan().map_err(|error| {
             let path = match error {
-                WorkloadError::TooManySessions | WorkloadError::NoReader => "workload.sessions",
+                WorkloadError::TooManySessions | WorkloadError::NoReader => "workload.clients",
                 _ => "workload.mix",
             };
             SpecProblem::Workload(error).at(path)

@@ -61,13 +61,13 @@ pub(super) enum CommandParseError {
     #[error(transparent)]
     Words(#[from] WordError),
     /// The first word is not a command.
-    #[error("there is no command `{0}`: `help` lists them")]
+    #[error("unknown command `{0}`")]
     NoSuchCommand(String),
     /// An argument is missing, unexpected or invalid.
     #[error("usage: {}", .0.usage)]
     Usage(&'static HelpEntry),
     /// More words than expected: most likely a value with spaces.
-    #[error("usage: {}; a value with spaces needs quotes", .0.usage)]
+    #[error("too many arguments; usage: {}", .0.usage)]
     Quotes(&'static HelpEntry),
     /// The argument is not a consistency level.
     #[error(transparent)]
@@ -94,36 +94,38 @@ pub(super) const HELP_ENTRIES: &[HelpEntry] = &[
         name: "get",
         usage: "get [--local] KEY",
         summary: "read a key",
-        detail: "Shows the value, or all siblings, and remembers the context for the next put, delete or resolve of\n\
-                 the key. --local shows what the coordinator itself holds, outside the session.",
+        detail: "Prints the value or all siblings, and remembers the causal context for the next\n\
+                 put, delete or resolve of the key. With --local, reads only the connected node's\n\
+                 replica, without session guarantees.",
     },
     HelpEntry {
         name: "put",
         usage: "put [--blind] KEY VALUE",
         summary: "write a value",
-        detail: "Replaces what this console has last read or written of the key: siblings it has not seen stay. The\n\
-                 answer says what was replaced. With --blind, or if nothing is known of the key yet, nothing is\n\
-                 replaced and the value becomes a sibling of whatever is there. Quote a VALUE that has spaces:\n\
-                 'as it is', or \"with escapes\\n\".",
+        detail: "Replaces the values that this console last read or wrote for the key. Concurrent\n\
+                 values remain as siblings. With --blind, or if the console has not used the key\n\
+                 yet, the value is added as a sibling. Quote a VALUE that contains spaces:\n\
+                 'literal text' or \"text with escapes\\n\".",
     },
     HelpEntry {
         name: "delete",
         usage: "delete KEY",
-        summary: "delete what was last read of a key",
-        detail: "Deletes what this console has last read or written of the key; siblings it has not seen stay.\n\
-                 A register is deleted whatever it holds.",
+        summary: "delete a key",
+        detail: "Deletes the values that this console last read or wrote for the key. Concurrent\n\
+                 values are kept. A register is deleted regardless of its value.",
     },
     HelpEntry {
         name: "siblings",
         usage: "siblings KEY",
         summary: "read a key and number its siblings",
-        detail: "Shows each concurrent value with the version it has on every replica; resolve takes the numbers.",
+        detail: "Prints each concurrent value with its version, and a number for `resolve`.",
     },
     HelpEntry {
         name: "resolve",
         usage: "resolve KEY N|VALUE",
-        summary: "replace the siblings last read by one of them, or by a value",
-        detail: "N is the number that get or siblings showed. Quote a VALUE that is itself a number.",
+        summary: "replace the siblings with one value",
+        detail: "N selects a sibling by the number that `get` or `siblings` printed. To write a\n\
+                 number as the VALUE, quote it.",
     },
     HelpEntry {
         name: "read",
@@ -135,43 +137,45 @@ pub(super) const HELP_ENTRIES: &[HelpEntry] = &[
     HelpEntry {
         name: "cas",
         usage: "cas KEY OLD|--version N|--absent NEW",
-        summary: "write a register if it holds what you expect",
-        detail: "Expects the value OLD, the version N, or no value. Otherwise it shows what the register holds.",
+        summary: "compare-and-set a register",
+        detail: "Writes NEW only if the register has the value OLD, the version N, or no value.\n\
+                 Otherwise prints the current value.",
     },
     HelpEntry {
         name: "consistency",
         usage: "consistency [LEVEL]",
-        summary: "show or choose how many replicas must answer",
+        summary: "show or set the consistency level",
         detail: "The level applies to all later reads and writes. It is one, quorum, all, local_one, local_quorum,\n\
                  each_quorum, or a number of replicas.",
     },
     HelpEntry {
         name: "session",
         usage: "session [off|GUARANTEE,...]",
-        summary: "show the session and its token, or begin another",
-        detail: "A read waits, or fails, rather than break the guarantee: causal (as at first), or any of read-your-writes,\n\
-                 monotonic-reads, monotonic-writes and writes-follow-reads. Put the token into a file, and `--session FILE`\n\
-                 goes on with it. With `off` reads may be stale, and fallbacks may answer them.",
+        summary: "show the session, or start a new one",
+        detail: "GUARANTEE is causal (the default), or any of read-your-writes, monotonic-reads,\n\
+                 monotonic-writes and writes-follow-reads. A read waits or fails if it would\n\
+                 violate a guarantee. To continue the session outside the console, save its token\n\
+                 in a file and pass --session FILE. With `off`, reads may be stale.",
     },
     HelpEntry {
         name: "members",
         usage: "members",
-        summary: "show the members as the coordinator sees them",
-        detail: "A member that is down or left still owns its partitions.",
+        summary: "list the members and their states",
+        detail: "A member in the state `down` or `left` still owns its partitions.",
     },
     HelpEntry {
         name: "ring",
         usage: "ring [KEY]",
-        summary: "show who owns which partitions, or where a key lives",
-        detail: "Owners stand in the order of the preference list.",
+        summary: "show the ring, or a key's replicas",
+        detail: "Owners are listed in preference list order.",
     },
     HelpEntry {
         name: "help",
         usage: "help [COMMAND]",
-        summary: "show this, or more about one command",
+        summary: "list the commands, or describe one",
         detail: "",
     },
-    HelpEntry { name: "quit", usage: "quit", summary: "leave; so does Ctrl-D", detail: "" },
+    HelpEntry { name: "quit", usage: "quit", summary: "exit the console (Ctrl-D)", detail: "" },
 ];
 
 /// Parses `line`. Returns `None` if it is empty or a comment (`# ...`).
@@ -182,7 +186,12 @@ pub(super) fn parse(line: &str) -> Result<Option<PromptCommand>, CommandParseErr
     let words = words::split(line)?;
     let Some((first, rest)) = words.split_first() else { return Ok(None) };
     let name = String::from_utf8_lossy(&first.bytes);
-    let name = if name == "exit" { "quit" } else { &name };
+    let name = match &*name {
+        "exit" => "quit",
+        "set" => "put",
+        "rm" | "del" => "delete",
+        name => name,
+    };
     let entry = find_entry(name).ok_or_else(|| CommandParseError::NoSuchCommand(name.to_owned()))?;
     let (options, arguments): (Vec<&Word>, Vec<&Word>) =
         rest.iter().partition(|word| word.bare().is_some_and(|text| text.starts_with("--")));
@@ -343,15 +352,12 @@ mod tests {
 
     #[test]
     fn parse_errors_show_usage() {
-        assert_eq!(error("got cart"), "there is no command `got`: `help` lists them");
+        assert_eq!(error("got cart"), "unknown command `got`");
         assert_eq!(error("get"), "usage: get [--local] KEY");
         assert_eq!(error("get --blind cart"), "usage: get [--local] KEY");
-        assert_eq!(
-            error("put cart 2 x tea"),
-            "usage: put [--blind] KEY VALUE; a value with spaces needs quotes"
-        );
+        assert_eq!(error("put cart 2 x tea"), "too many arguments; usage: put [--blind] KEY VALUE");
         assert!(error("consistency most").contains("`most` is not a consistency level"));
-        assert_eq!(error("help me"), "there is no command `me`: `help` lists them");
+        assert_eq!(error("help me"), "unknown command `me`");
     }
 
     #[test]

@@ -19,8 +19,8 @@ use crate::cli::request::read_failed;
 
 /// Open an interactive prompt
 ///
-/// The commands are get, put, delete, siblings, resolve, consistency, session, members and ring, and for
-/// registers read, write and cas. Type `help` for details.
+/// The commands are get, put, delete, siblings, resolve, consistency, session, members and ring, and cas
+/// for registers. Type `help` for details.
 ///
 /// The console remembers each key's latest causal context, so a put replaces the values that you have seen.
 /// All commands except `get --local` run in one causal session: a read never returns data older than what the
@@ -29,6 +29,12 @@ use crate::cli::request::read_failed;
 /// If standard input is not a terminal, the console reads one command per line, and exits with the code of
 /// the worst outcome.
 #[derive(Debug, clap::Args)]
+#[command(after_long_help = "Examples:
+  # Open a prompt on a remote node
+  chinwag console --connect 10.0.0.1:7001
+
+  # Run the commands in a file
+  chinwag console < commands.txt")]
 pub(crate) struct ConsoleCommand {
     /// Initial consistency level: one, quorum, all, local_one, local_quorum,
     /// each_quorum, or a number of replicas
@@ -50,15 +56,16 @@ impl ConsoleCommand {
     pub(crate) async fn run(self) -> Result<Exit, CliError> {
         let client = self.bucket.apply_to(self.connection.first_node_client()?);
         let members = client.members().await.map_err(read_failed)?;
+        let has_registers = client.ring().await.map_err(read_failed)?.has_registers;
         let input = ConsoleInput::open(!self.no_history)?;
         if input.is_terminal() {
             let members = text::counted(members.len(), "member", "members");
             let coordinator = self.connection.first_address();
             output::print(&format!(
-                "{coordinator} knows {members}. `help` lists the commands, Ctrl-D leaves.\n"
+                "Connected to {coordinator} ({members}). Type `help` for commands, or Ctrl-D to exit.\n"
             ))?;
         }
-        let mut session = ConsoleSession::new(client, self.consistency);
+        let mut session = ConsoleSession::new(client, self.consistency, has_registers);
         let exit = run_repl(&mut session, input).await;
         session.close().await;
         exit

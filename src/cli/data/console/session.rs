@@ -7,7 +7,7 @@ use chinwag_client::{Client, Consistency, Expectation, GetResult, Guarantees, Pu
 
 use super::command::{self, CommandParseError, PromptCommand, Resolution};
 use super::context_cache::{CachedResponse, ContextCache, ResponseSource};
-use crate::cli::admin::{members, ring};
+use crate::cli::cluster::{members, ring};
 use crate::cli::data::get::numbered_siblings;
 use crate::cli::data::register;
 use crate::cli::data::session::Requester;
@@ -22,6 +22,8 @@ pub(super) struct ConsoleSession {
     requester: Requester,
     consistency: Consistency,
     contexts: ContextCache,
+    /// Whether the bucket is of kind `register`.
+    has_registers: bool,
 }
 
 /// A command failed. The session continues.
@@ -34,14 +36,14 @@ pub(super) enum ConsoleError {
     #[error(transparent)]
     Request(#[from] CliError),
     /// `delete` or `resolve` was used on a key with no cached context. Nothing was sent.
-    #[error("nothing is known of {0} yet: get it first")]
+    #[error("the console has no causal context for {0}")]
     NoContext(String),
     /// A sibling number was used after the key was written, so the siblings last read are obsolete. Nothing
     /// was sent.
-    #[error("{0} was written since you read it: get it first")]
+    #[error("{0} was written since you last read it")]
     WrittenSinceRead(String),
     /// No sibling of the last read has this number. Nothing was sent.
-    #[error("{key} had {} when last read, and number {number} is none of them", text::counted(*.siblings, "value", "values"))]
+    #[error("{key} has no sibling {number}: the last read returned {}", text::counted(*.siblings, "value", "values"))]
     NoSuchSibling {
         /// The key, formatted for display.
         key: String,
@@ -72,23 +74,30 @@ impl Diagnostic for ConsoleError {
     }
 
     fn hint(&self) -> Option<String> {
-        match self {
-            Self::Request(failure) => failure.hint(),
-            Self::NoSuchSibling { number, .. } => {
-                Some(format!("siblings KEY numbers them anew; '{number}' in quotes is a value"))
+        let hint = match self {
+            Self::Request(failure) => return failure.hint(),
+            Self::NoContext(key) | Self::WrittenSinceRead(key) => &format!("run `get {key}` first"),
+            Self::NoSuchSibling { key, number, .. } => {
+                &format!("run `siblings {key}` to list them, or quote '{number}' to write it as a value")
             }
-            Self::Interrupted { is_write: true } => Some(HINT_UNKNOWN.to_owned()),
-            Self::Parse(_) | Self::NoContext(_) | Self::WrittenSinceRead(_) | Self::Interrupted { .. } => {
-                None
-            }
-        }
+            Self::Parse(CommandParseError::NoSuchCommand(_)) => "type `help` to list the commands",
+            Self::Parse(CommandParseError::Quotes(_)) => "quote a value that contains spaces",
+            Self::Interrupted { is_write: true } => HINT_UNKNOWN,
+            Self::Parse(_) | Self::Interrupted { .. } => return None,
+        };
+        Some(hint.to_owned())
     }
 }
 
 impl ConsoleSession {
-    pub(super) fn new(client: Client, consistency: Consistency) -> Self {
+    pub(super) fn new(client: Client, consistency: Consistency, has_registers: bool) -> Self {
         let session = Some(client.session(Guarantees::CAUSAL));
-        Self { requester: Requester { client, session }, consistency, contexts: ContextCache::default() }
+        Self {
+            requester: Requester { client, session },
+            consistency,
+            contexts: ContextCache::default(),
+            has_registers,
+        }
     }
 
     /// Returns the consistency level for subsequent requests.
@@ -99,6 +108,10 @@ impl ConsoleSession {
     /// Executes one command and returns the text to print.
     pub(super) async fn run(&mut self, command: PromptCommand) -> Result<String, ConsoleError> {
         match command {
+            PromptCommand::Get { key, local: false } if self.has_registers => self.read_register(key).await,
+            PromptCommand::Put { key, value, .. } if self.has_registers => {
+                self.write_register(key, None, Some(value)).await
+            }
             PromptCommand::Get { key, local } => {
                 let value = self.read(&key, local).await?;
                 Ok(render_value(&key, &value))
@@ -116,18 +129,11 @@ impl ConsoleSession {
                 let value = resolve_choice(&key, &cached, choice)?;
                 self.put(key, value, Some(cached)).await
             }
-            PromptCommand::Read { key } => {
-                let register_value = self.requester.read(key).await.map_err(read_failed)?;
-                Ok(register::describe_value(register_value.as_ref()) + "\n")
-            }
+            PromptCommand::Read { key } => self.read_register(key).await,
             PromptCommand::Write { key, expect, value } => {
                 self.write_register(key, expect, Some(value)).await
             }
-            PromptCommand::Delete { key }
-                if self.contexts.get(&key).is_none() && self.has_registers().await =>
-            {
-                self.write_register(key, None, None).await
-            }
+            PromptCommand::Delete { key } if self.has_registers => self.write_register(key, None, None).await,
             PromptCommand::Delete { key } => {
                 let cached = self.cached_response(&key)?;
                 let delete = self.requester.put_or_delete(key.clone(), None, cached.context());
@@ -169,7 +175,7 @@ impl ConsoleSession {
                 ("session", session.guarantees().to_string()),
                 ("token", session.token().to_string()),
             ]),
-            None => "there is no session\n".to_owned(),
+            None => "session guarantees are off\n".to_owned(),
         }
     }
 
@@ -199,8 +205,9 @@ impl ConsoleSession {
         Ok(self.record_write("replaced", key, &put_result, cached.as_ref()))
     }
 
-    async fn has_registers(&self) -> bool {
-        self.requester.client.ring().await.is_ok_and(|it| it.has_registers)
+    async fn read_register(&mut self, key: Bytes) -> Result<String, ConsoleError> {
+        let found = self.requester.read(key).await.map_err(read_failed)?;
+        Ok(register::describe_value(found.as_ref()) + "\n")
     }
 
     async fn write_register(
@@ -258,7 +265,10 @@ fn render_value(key: &[u8], value: &GetResult) -> String {
     match value.siblings.as_slice() {
         [] => format!("{key} has no value\n"),
         [only] => format!("{}\n", readable(&only.value)),
-        several => format!("{}`resolve {key} N|VALUE` replaces them\n", fields(&numbered_siblings(several))),
+        several => format!(
+            "{}use `resolve {key} N|VALUE` to replace the siblings\n",
+            fields(&numbered_siblings(several))
+        ),
     }
 }
 
@@ -281,10 +291,10 @@ fn render_put_result(
     cached: Option<(ResponseSource, Duration)>,
 ) -> String {
     let effect = match cached {
-        _ if put_result.context.is_empty() => format!("{verb} whatever was there"),
-        Some((ResponseSource::Read, age)) => format!("{verb} what you read {}", format_age(age)),
-        Some((ResponseSource::Write, age)) => format!("{verb} what you wrote {}", format_age(age)),
-        None => "replaced nothing, other values stay as siblings".to_owned(),
+        _ if put_result.context.is_empty() => format!("{verb} any previous value"),
+        Some((ResponseSource::Read, age)) => format!("{verb} the values you read {}", format_age(age)),
+        Some((ResponseSource::Write, age)) => format!("{verb} the value you wrote {}", format_age(age)),
+        None => "added the value; any existing values remain as siblings".to_owned(),
     };
     format!("ok on {}: {effect}\n", put_result.replicas.join(", "))
 }
@@ -314,7 +324,7 @@ mod tests {
         assert_eq!(render_value(b"cart", &value(&["tea"])), "tea\n");
         assert_eq!(
             render_value(b"cart", &value(&["tea", "milk"])),
-            "sibling 1  tea\nsibling 2  milk\n`resolve cart N|VALUE` replaces them\n"
+            "sibling 1  tea\nsibling 2  milk\nuse `resolve cart N|VALUE` to replace the siblings\n"
         );
         assert_eq!(
             render_siblings(b"cart", &value(&["tea", "milk"])),
@@ -329,15 +339,15 @@ mod tests {
         let cached = |by, seconds| Some((by, Duration::from_secs(seconds)));
         assert_eq!(
             render_put_result("replaced", &put_result, cached(ResponseSource::Read, 0)),
-            "ok on a, b: replaced what you read just now\n"
+            "ok on a, b: replaced the values you read just now\n"
         );
         assert_eq!(
             render_put_result("deleted", &put_result, cached(ResponseSource::Write, 65)),
-            "ok on a, b: deleted what you wrote 1m 5s ago\n"
+            "ok on a, b: deleted the value you wrote 1m 5s ago\n"
         );
         assert_eq!(
             render_put_result("replaced", &put_result, None),
-            "ok on a, b: replaced nothing, other values stay as siblings\n"
+            "ok on a, b: added the value; any existing values remain as siblings\n"
         );
     }
 
@@ -350,11 +360,11 @@ mod tests {
         assert_eq!(choose(&read, Resolution::Sibling(2)), Ok("milk".into()));
         assert_eq!(choose(&read, Resolution::Value("rum".into())), Ok("rum".into()));
         for number in [0, 3, usize::MAX] {
-            let expected = format!("cart had 2 values when last read, and number {number} is none of them");
+            let expected = format!("cart has no sibling {number}: the last read returned 2 values");
             assert_eq!(choose(&read, Resolution::Sibling(number)), Err(expected));
         }
         let written = CachedResponse { source: ResponseSource::Write, siblings: Vec::new(), ..read.clone() };
-        let stale = "cart was written since you read it: get it first".to_owned();
+        let stale = "cart was written since you last read it".to_owned();
         assert_eq!(choose(&written, Resolution::Sibling(1)), Err(stale));
         assert_eq!(choose(&written, Resolution::Value("rum".into())), Ok("rum".into()));
     }

@@ -26,13 +26,13 @@ impl Word {
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub(super) enum WordError {
     /// A quote is not closed.
-    #[error("the quote {0} is not closed")]
+    #[error("missing closing quote {0}")]
     UnclosedQuote(char),
     /// A closing quote is not followed by whitespace.
-    #[error("a quoted word ends with its quote: leave a space behind {0}")]
+    #[error("expected a space after the closing quote {0}")]
     TextAfterQuote(char),
     /// An escape sequence is unknown or malformed.
-    #[error(r#"unknown escape \{0}: there are \n \r \t \0 \\ \" \' \xff \u{{1f375}}"#)]
+    #[error(r#"unknown escape \{0}; the valid escapes are \n \r \t \0 \\ \" \' \xff \u{{1f375}}"#)]
     InvalidEscape(String),
 }
 

@@ -97,7 +97,7 @@ impl JobProcesses {
     fn forward(&self, origin: &Origin) {
         let Some(signal) = processes::signal_of(origin.signal) else { return };
         if STOPPING.contains(&signal) {
-            // A stopped `chinwag lock` does not renew its lease, so the job must stop too.
+            // A stopped `chinwag register lock` does not renew its lease, so the job must stop too.
             let mut stopped = self.running();
             stopped.push(self.child);
             processes::send(&stopped, Signal::STOP);

@@ -1,5 +1,5 @@
-//! `chinwag lock`: runs a command while holding a lock. [`Client::lock`] implements the lease; this module
-//! supervises the command's processes.
+//! `chinwag register lock`: runs a command while holding a lock. [`Client::lock`] implements the lease; this
+//! module supervises the command's processes.
 
 mod job;
 mod processes;
@@ -29,12 +29,18 @@ const DEFAULT_BUCKET: &str = "locks";
 ///
 /// Waits for the lock, runs the command with a fencing token in CHINWAG_FENCING_TOKEN, and exits with the
 /// command's exit code. Signals are forwarded to the command. On Linux, the lock is held until all of the
-/// command's descendants have exited too, and they are killed if `chinwag lock` is killed.
+/// command's descendants have exited too, and they are killed if `chinwag register lock` is killed.
 ///
 /// The lock is a lease. If the lease cannot be renewed, the command is terminated and the exit code is 3. If
-/// `chinwag lock` is paused, the command can outlive the lease, so the protected resource should reject any
-/// fencing token lower than the highest one it has seen.
+/// `chinwag register lock` is paused, the command can outlive the lease, so the protected resource should
+/// reject any fencing token lower than the highest one it has seen.
 #[derive(Debug, clap::Args)]
+#[command(after_long_help = "Examples:
+  # Run a job on one machine at a time
+  chinwag register lock nightly -- ./report.sh
+
+  # Give up if the lock is not free within 30 seconds
+  chinwag register lock nightly --wait 30s -- ./report.sh")]
 pub(crate) struct LockCommand {
     /// Name of the lock, which is used as the key of a register
     name: OsString,
@@ -47,7 +53,7 @@ pub(crate) struct LockCommand {
     #[arg(long, value_name = "TIME", default_value = "10s", value_parser = parse_lease)]
     lease: Duration,
 
-    /// Maximum time to wait for the lock before exiting with 1. Taking over from a dead holder requires
+    /// Maximum time to wait for the lock before exiting with 5. Taking over from a dead holder requires
     /// waiting for its full lease [default: no limit]
     #[arg(long, value_name = "TIME", value_parser = humantime::parse_duration)]
     wait: Option<Duration>,
@@ -65,18 +71,18 @@ pub(crate) struct LockCommand {
 enum LockCommandError {
     #[error(transparent)]
     Acquire(LockError),
-    #[error("the lock was not free in time: the command was not run")]
+    #[error("timed out waiting for the lock; the command was not run")]
     WaitTimedOut,
     #[error("cannot run {}: {}", .0.display(), .1)]
     Run(OsString, #[source] io::Error),
-    #[error("the lock was lost, and the command was ended: {0}")]
+    #[error("the lock was lost, so the command was terminated: {0}")]
     Lost(LeaseLost),
 }
 
 impl Diagnostic for LockCommandError {
     fn exit(&self) -> Exit {
         match self {
-            Self::WaitTimedOut => Exit::NotFound,
+            Self::WaitTimedOut => Exit::Violation,
             Self::Acquire(_) | Self::Run(..) => Exit::Failed,
             Self::Lost(_) => Exit::Unknown,
         }
@@ -84,7 +90,7 @@ impl Diagnostic for LockCommandError {
 }
 
 #[derive(Debug, thiserror::Error)]
-#[error("give a time from 1s to 24h")]
+#[error("expected a duration from 1s to 24h")]
 struct ParseLeaseError;
 
 fn parse_lease(text: &str) -> Result<Duration, ParseLeaseError> {
@@ -106,7 +112,9 @@ impl LockCommand {
         let mut lease = self.acquire(&client, key).await?;
         let exit = self.supervise(&mut lease).await;
         if let Err(error) = lease.release().await {
-            output::print_stderr(&format!("warning: the lock stays until its lease is over: {error}"));
+            output::print_stderr(&format!(
+                "warning: cannot release the lock before its lease expires: {error}"
+            ));
         }
         client.close().await;
         Ok(exit?)
@@ -157,7 +165,7 @@ impl LockCommand {
 /// Formats the reason for waiting for a terminal.
 fn describe(reason: &LockWaitReason) -> String {
     match reason {
-        LockWaitReason::Held { holder } => format!("it is held by {}", readable(holder.as_bytes())),
+        LockWaitReason::Held { holder } => format!("the lock is held by {}", readable(holder.as_bytes())),
         LockWaitReason::SlowWrite => "the cluster is too slow for this --lease".to_owned(),
         LockWaitReason::Read(_) | LockWaitReason::Write(_) => reason.to_string(),
     }
@@ -172,7 +180,7 @@ fn exit_of(code: Option<i32>, signal: Option<i32>) -> Exit {
 
 async fn ensure_default_bucket(client: &Client) -> Result<(), CliError> {
     if !client.buckets().await.map_err(read_failed)?.iter().any(|it| it.name == DEFAULT_BUCKET) {
-        output::print_stderr(&format!("making the bucket {DEFAULT_BUCKET}"));
+        output::print_stderr(&format!("creating the bucket {DEFAULT_BUCKET}"));
         let bucket = BucketSettings {
             name: DEFAULT_BUCKET.to_owned(),
             kind: Some(BucketKind::Register),

@@ -1,12 +1,12 @@
-//! The two helper stages between `chinwag lock` and its command, on Linux.
+//! The two helper stages between `chinwag register lock` and its command, on Linux.
 //!
 //! ```text
 //! chinwag lock ─► chinwag lock-helper supervise ─► chinwag lock-helper exec, which becomes the command
 //! ```
 //!
-//! The supervisor exists because a killed `chinwag lock` cannot clean up. It adopts the command's orphans,
-//! exits only after the last of them, and kills them all if `chinwag lock` dies. The second stage makes the
-//! command die if the supervisor is killed too.
+//! The supervisor exists because a killed `chinwag register lock` cannot clean up. It adopts the command's
+//! orphans, exits only after the last of them, and kills them all if `chinwag register lock` dies. The second
+//! stage makes the command die if the supervisor is killed too.
 
 use std::ffi::OsString;
 use std::io;
@@ -32,7 +32,7 @@ pub(super) const KILL_INTERVAL: Duration = Duration::from_millis(10);
 /// only to the command.
 const TERMINATING: [Signal; 4] = [Signal::HUP, Signal::INT, Signal::QUIT, Signal::TERM];
 
-/// Internal helper process of `chinwag lock`
+/// Internal helper process of `chinwag register lock`
 #[derive(Debug, clap::Args)]
 pub(crate) struct LockHelperCommand {
     stage: HelperStage,
@@ -99,8 +99,8 @@ impl LockHelperCommand {
             is_interrupted: false,
             is_ending: false,
         };
-        // The command stays in the process group of `chinwag lock`, with its terminal. The supervisor must
-        // survive a kill of that group.
+        // The command stays in the process group of `chinwag register lock`, with its terminal. The
+        // supervisor must survive a kill of that group.
         setpgid(None, None).ok();
         loop {
             for signal in signals.wait().filter_map(processes::signal_of) {
@@ -159,7 +159,7 @@ impl ProcessTree {
             });
         } else if self.status.is_some() && was_running {
             output::print_stderr(
-                "the command has ended; the lock is held until its background processes have ended too",
+                "the command has exited; holding the lock until its background processes exit",
             );
         }
         None

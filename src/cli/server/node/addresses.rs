@@ -21,7 +21,7 @@ pub(crate) struct PersistedAddresses {
 
 /// The persisted addresses cannot be read or parsed. The node was not started.
 #[derive(Debug, thiserror::Error)]
-#[error("{} does not say where the member listened: {source}", path.display())]
+#[error("cannot read the node's saved addresses from {}: {source}", path.display())]
 pub(crate) struct AddressesError {
     path: PathBuf,
     source: io::Error,

@@ -25,11 +25,9 @@ pub(crate) enum BucketTableError {
     Table { name: String, reason: String },
     #[error("[buckets.{name}]: {source}")]
     ReplicationFactor { name: String, source: ReplicationFactorError },
-    #[error("[buckets.{name}]: ttl {text}: {source}; give a number and a unit, e.g. 1h")]
+    #[error("[buckets.{name}]: invalid ttl `{text}`: {source}")]
     Ttl { name: String, text: String, source: humantime::DurationError },
-    #[error(
-        "[buckets.default] has kind = \"siblings\", and --last-write-wins asks for lww: leave one of them out"
-    )]
+    #[error("--last-write-wins conflicts with kind = \"siblings\" in [buckets.default]")]
     LastWriteWins,
     #[error(transparent)]
     Buckets(#[from] BucketsError),
@@ -107,7 +105,7 @@ mod tests {
         assert_eq!(flag("[buckets.carts]\nn = 5").unwrap(), by_table);
         assert_eq!(flag("[buckets.carts]\nn = 5\n[buckets.default]\nkind = \"lww\"").unwrap(), by_table);
         let error = flag("[buckets.default]\nkind = \"siblings\"").unwrap_err().to_string();
-        assert!(error.contains("leave one of them out"), "{error}");
+        assert!(error.contains("--last-write-wins conflicts"), "{error}");
     }
 
     #[test]
@@ -128,7 +126,7 @@ mod tests {
     fn error_names_the_invalid_table() {
         for (toml, expected) in [
             ("[buckets.carts]\nn = 16", "[buckets.carts]: n, the number of copies, is 1 to 15, not 16"),
-            ("[buckets.carts]\nttl = \"1\"", "[buckets.carts]: ttl 1:"),
+            ("[buckets.carts]\nttl = \"1\"", "[buckets.carts]: invalid ttl `1`"),
             ("[buckets.default]\nn = 3", "[buckets.default]: the bucket that is always there"),
             ("[buckets.carts]\nkind = \"sibling\"", "[buckets.carts]: unknown variant `sibling`"),
             ("[buckets.carts]\nttl = 5", "[buckets.carts]: invalid type"),

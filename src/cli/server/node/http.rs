@@ -48,7 +48,7 @@ impl NodeGateway {
         let renew =
             |credential| Ok(self.register_client.set_credential(&credential).map_err(SetupError::from)?);
         if let Err(error) = mint_client_credential(secret).and_then(renew) {
-            tracing::warn!(%error, "the gateway keeps its previous client certificate");
+            tracing::warn!(%error, "cannot renew the gateway's client certificate; keeping the previous one");
         }
     }
 

@@ -28,29 +28,41 @@ use self::running::NodeProcess;
 use self::settings::NodeSettings;
 use super::panics;
 use crate::allocator;
-use crate::cli::admin::backup::persist_client_address;
-use crate::cli::admin::{secret, store};
+use crate::cli::auth::secret;
 use crate::cli::connection::AddressError;
 use crate::cli::failure::{CliError, Diagnostic, Exit, RandomnessError, RuntimeError};
 use crate::cli::log::Logger;
 use crate::cli::signals::ServerSignals;
+use crate::cli::store::backup::persist_client_address;
+use crate::cli::store::inspect::START_EMPTY_HINT;
 
 /// Run a cluster node
 ///
 /// Flags take precedence over environment variables, which take precedence over the --config file. The file's
-/// keys are the flags' long names. SIGHUP reopens the log file, and reloads log, log-file, seed and
+/// keys are the flags' long names. SIGHUP reopens the log file, and reloads log, log-file, seed-node and
 /// repair-bandwidth from the --config file.
 ///
-/// A node with an empty data directory bootstraps a new cluster if it has no --seed. It also does so if it is
-/// the first of its own seeds, a majority of the seeds respond, and none of them knows of a cluster.
+/// A node with an empty data directory bootstraps a new cluster if it has no --seed-node. It also does so if
+/// it is the first of its own seeds, a majority of the seeds respond, and none of them knows of a cluster.
 /// Otherwise it waits to join an existing cluster.
 ///
 /// The node runs until Ctrl-C, SIGTERM or the closing of its terminal; use `nohup` to outlive the terminal. A
-/// stopped node keeps its partitions. To decommission a node, use `chinwag leave`.
+/// stopped node keeps its partitions. To decommission a node, use `chinwag cluster decommission`.
 #[derive(Debug, clap::Args)]
+#[command(after_long_help = "Examples:
+  # Start the first node of a new cluster, with the HTTP API
+  chinwag auth secret new --out cluster.secret
+  chinwag node --name a --http 127.0.0.1:8001
+
+  # Add a node to that cluster
+  chinwag node --name b --listen 127.0.0.1:7002 --seed-node 127.0.0.1:7001
+
+  # Read the settings from a file
+  chinwag node --config /etc/chinwag/node.toml")]
 pub(crate) struct NodeCommand {
-    /// TOML configuration file with any of the settings below, e.g. `name = "a"` and
-    /// `seed = ["10.0.0.1:7001"]`
+    /// TOML configuration file
+    ///
+    /// The file can hold any other flag, such as `name = "a"` or `seed-node = ["10.0.0.1:7001"]`.
     #[arg(long, env = "CHINWAG_CONFIG", value_name = "FILE")]
     config: Option<PathBuf>,
 
@@ -69,17 +81,17 @@ pub(crate) enum NodeCommandError {
     Replicas { path: PathBuf, source: ReplicasError },
     #[error("{}: {source}", path.display())]
     ReplicasOfPreset { path: PathBuf, source: PresetError },
-    #[error("{} has no line for a member named {name}", path.display())]
+    #[error("{} does not list the node {name}", path.display())]
     NotInReplicas { path: PathBuf, name: Name },
-    #[error("a member needs a name: give one with --name")]
+    #[error("the node has no name")]
     NameMissing,
-    #[error("--http-cert and --http-key go together, and with --http")]
+    #[error("the TLS settings are incomplete")]
     HttpTls,
     #[error(transparent)]
     Name(#[from] NameError),
     #[error(transparent)]
     Preset(#[from] PresetError),
-    #[error("a preset fixes {0}: leave --{0} out")]
+    #[error("--{0} conflicts with --preset, which sets its value")]
     FixedByPreset(&'static str),
     #[error(transparent)]
     Partitions(#[from] PartitionsError),
@@ -89,9 +101,9 @@ pub(crate) enum NodeCommandError {
     ReplicationFactor(#[from] ReplicationFactorError),
     #[error(transparent)]
     Buckets(#[from] BucketTableError),
-    #[error("--{flag} {text}: {source}; give a number and a unit, e.g. 5s")]
+    #[error("invalid value `{text}` for --{flag}: {source}")]
     Time { flag: &'static str, text: String, source: humantime::DurationError },
-    #[error("--{flag} {text}: a size is a number and a unit, e.g. 512MiB")]
+    #[error("invalid size `{text}` for --{flag}")]
     Size { flag: &'static str, text: String },
     #[error(transparent)]
     Seed(#[from] AddressError),
@@ -105,37 +117,52 @@ pub(crate) enum NodeCommandError {
     Start(#[from] StartError),
     #[error(transparent)]
     Failed(#[from] NodeFailure),
-    #[error("the store could not be closed cleanly: {0}")]
+    #[error("cannot close the store cleanly: {0}")]
     Close(#[from] chinwag_node::storage::CloseError),
-    #[error("cannot wait for signals: {0}")]
+    #[error("cannot install signal handlers: {0}")]
     Signal(#[source] io::Error),
-    #[error("cannot start the member's thread: {0}")]
+    #[error("cannot start the node's thread: {0}")]
     Thread(#[source] io::Error),
 }
 
 impl Diagnostic for NodeCommandError {
     fn hint(&self) -> Option<String> {
-        match self {
-            Self::Seed(error) => error.hint(),
-            Self::Open(EngineOpenError::Corrupt { .. }) => Some(store::START_EMPTY_HINT.to_owned()),
-            Self::Addresses(_) => Some("--listen HOST:PORT says it anew".to_owned()),
+        let hint = match self {
+            Self::Seed(error) => return error.hint(),
             Self::Start(StartError::Endpoint(EndpointError::Bind { channel, source, .. })) => {
-                bind_error_hint(if *channel == "gossip" { "--gossip-listen" } else { "--listen" }, source)
+                let flag = if *channel == "gossip" { "--gossip-listen" } else { "--listen" };
+                return bind_error_hint(flag, source);
             }
-            _ => None,
-        }
+            Self::Open(EngineOpenError::Corrupt { .. }) => START_EMPTY_HINT,
+            Self::Addresses(_) => "pass --listen IP:PORT to replace the saved addresses",
+            Self::NameMissing => "pass --name with a name that is unique in the cluster, such as --name a",
+            Self::NotInReplicas { .. } => "set --name to a name from the file, or add a line for this node",
+            Self::HttpTls => "pass all three of --http, --http-cert and --http-key",
+            Self::FixedByPreset(_) | Self::Buckets(BucketTableError::LastWriteWins) => {
+                "remove one of the two settings"
+            }
+            Self::Time { flag: "durability", .. } => "use buffered, fsync, or a sync interval, e.g. 5s",
+            Self::Time { .. } => "use off, or a number and a unit, e.g. 5s",
+            Self::Buckets(BucketTableError::Ttl { .. }) => "use a number and a unit, e.g. 1h",
+            Self::Size { .. } => "use a number and a unit, e.g. 512MiB",
+            _ => return None,
+        };
+        Some(hint.to_owned())
     }
 }
 
 /// Returns a hint for a failure to bind the address that `flag` sets.
 fn bind_error_hint(flag: &str, error: &io::Error) -> Option<String> {
     match error.kind() {
-        io::ErrorKind::AddrInUse => Some(format!("another process listens there: {flag} names another port")),
+        io::ErrorKind::AddrInUse => {
+            Some(format!("another process uses this port; choose a different port with {flag}"))
+        }
         io::ErrorKind::AddrNotAvailable => Some(format!(
-            "this machine has no such address: {flag} takes one of its own, and --advertise the one that others use"
+            "this machine has no such address; set {flag} to a local address, and --advertise to the \
+             address that peers use"
         )),
         io::ErrorKind::PermissionDenied => {
-            Some(format!("ports below 1024 are kept for the administrator: {flag} names a higher one"))
+            Some(format!("ports below 1024 require privileges; choose a higher port with {flag}"))
         }
         _ => None,
     }
@@ -231,18 +258,18 @@ fn persist_addresses(directory: &Path, config: &Config, advertise: Option<String
         gossip_listen: config.gossip_listen,
     };
     if let Err(error) = addresses.write(directory) {
-        tracing::warn!(%error, "the addresses could not be noted: give --listen at the next start, too");
+        tracing::warn!(%error, "cannot save the node's addresses; pass --listen again at the next start");
     }
 }
 
-/// Logs a hint if the node is alone in a cluster of its own. A node started without `--seed` by mistake would
-/// otherwise look healthy while lacking the intended cluster's data.
+/// Logs a hint if the node is alone in a cluster of its own. A node started without `--seed-node` by mistake
+/// would otherwise look healthy while lacking the intended cluster's data.
 fn log_if_alone(config: &Config, node: &Node) {
     let address = node.address();
     if !config.more_seeds && node.members().len() == 1 && config.seeds.iter().all(|&seed| seed == address) {
         tracing::info!(
-            "alone in a cluster of its own: others join it with --seed {address}; to join theirs, start it with --seed and \
-             the address of any of them"
+            "this node is the only member of its cluster; start more nodes with --seed-node {address}, \
+             or restart this node with --seed-node to join another cluster"
         );
     }
 }
@@ -251,7 +278,7 @@ fn log_if_alone(config: &Config, node: &Node) {
 /// newly created data directory, which exposes a mistyped path.
 fn announce(name: &Name, node: &Node, http: Option<&GatewayListener>, directory: &Path, is_new: bool) {
     let line = format!(
-        "member {name} listens on {} (gossip on {}){}, data in {}{}",
+        "node {name} listens on {} (gossip on {}){}, data in {}{}",
         node.address(),
         node.gossip_address(),
         http.map(|listener| format!(", serves {}", listener.url())).unwrap_or_default(),
@@ -271,7 +298,7 @@ mod tests {
     fn each_bind_error_has_its_own_hint() {
         let hint = |flag, kind: io::ErrorKind| bind_error_hint(flag, &kind.into()).unwrap_or_default();
         assert!(hint("--listen", io::ErrorKind::AddrInUse).contains("another process"));
-        assert!(hint("--gossip-listen", io::ErrorKind::AddrInUse).contains("--gossip-listen names"));
+        assert!(hint("--gossip-listen", io::ErrorKind::AddrInUse).contains("with --gossip-listen"));
         let not_available = hint("--listen", io::ErrorKind::AddrNotAvailable);
         assert!(
             not_available.contains("no such address") && !not_available.contains("process"),

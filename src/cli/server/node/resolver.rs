@@ -20,7 +20,7 @@ const REFRESH_INTERVAL: Duration = Duration::from_secs(5);
 /// The interval between lookups while a seed, or at startup the advertised name, has no address.
 const RETRY_INTERVAL: Duration = Duration::from_secs(1);
 
-/// The seeds and the advertised name, each as `HOST:DEFAULT_PORT`, with the addresses that they resolve to.
+/// The seeds and the advertised name, each as `HOST:PORT`, with the addresses that they resolve to.
 #[derive(Debug)]
 pub(super) struct AddressResolver {
     pub(super) seeds: Vec<String>,
@@ -74,13 +74,13 @@ impl AddressResolver {
             if self.applied_seeds.as_ref() != Some(&seeds) {
                 node.join(seeds.clone()).await;
                 if self.applied_seeds.replace(seeds.clone()).is_some() {
-                    tracing::info!(seeds = ?Vec::from_iter(seeds.iter().flatten()), "found seeds behind their names");
+                    tracing::info!(seeds = ?Vec::from_iter(seeds.iter().flatten()), "the addresses of the seed nodes changed");
                 }
             }
             if let Some(address) =
                 self.advertised().filter(|address| Some(*address) != self.applied_advertised)
             {
-                tracing::info!(%address, "this member's name has another address");
+                tracing::info!(%address, "the advertised name resolves to a new address");
                 node.advertise(address).await;
                 self.applied_advertised = Some(address);
             }
@@ -100,9 +100,12 @@ impl AddressResolver {
             if let Err(reason) = &found
                 && self.resolved.get(&name).is_none_or(|it| !it.is_empty())
             {
-                let role =
-                    if self.advertised.as_ref() == Some(&name) { "the name to advertise" } else { "seed" };
-                tracing::warn!(%name, %reason, "{role} has no address; will keep looking");
+                let role = if self.advertised.as_ref() == Some(&name) {
+                    "the advertised name"
+                } else {
+                    "a seed node"
+                };
+                tracing::warn!(%name, %reason, "cannot resolve {role}; retrying");
             }
             self.resolved.insert(name, found.unwrap_or_default());
         }

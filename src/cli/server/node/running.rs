@@ -10,7 +10,7 @@ use super::resolver::AddressResolver;
 use super::settings::NodeSettings;
 use super::{NodeCommand, NodeCommandError};
 use crate::allocator;
-use crate::cli::admin::secret;
+use crate::cli::auth::secret;
 use crate::cli::failure::{CliError, Exit};
 use crate::cli::log::Logger;
 use crate::cli::signals::{ServerAction, ServerSignals};
@@ -36,11 +36,11 @@ impl NodeProcess {
         let failure = self.run_until_stopped(&mut signals).await;
         notify(NotifyState::Stopping);
         match &failure {
-            None => tracing::info!("stopping; a second signal stops at once"),
+            None => tracing::info!("shutting down; send a second signal to exit immediately"),
             // Log the failure now, because a stalled disk may block the shutdown. It is not reported again
             // afterwards.
             Some(failure @ (NodeFailure::Store(_) | NodeFailure::Panicked(_))) => {
-                tracing::error!("{failure}; stopping")
+                tracing::error!("shutting down: {failure}")
             }
             Some(NodeFailure::Rejected(_)) => {}
         }
@@ -68,7 +68,7 @@ impl NodeProcess {
                 action = signals.next() => action,
                 failure = self.node.failure() => return Some(failure),
                 () = self.node.decommissioned() => {
-                    tracing::info!("this member has left or was removed, and holds nothing: its data directory can be deleted");
+                    tracing::info!("this node was decommissioned or removed; its data directory can be deleted");
                     ServerAction::Shutdown
                 }
                 never = self.resolver.run(&self.node) => match never {},
@@ -88,7 +88,7 @@ impl NodeProcess {
     fn refresh(&mut self) {
         let secret = self.secret_file.reload();
         if let Some(Err(error)) = secret.map(|secret| self.node.set_secret(secret)) {
-            tracing::error!(%error, "handshakes go by the secret as it was");
+            tracing::error!(%error, "cannot apply the new cluster secret; keeping the previous one");
         }
         self.gateway.as_ref().inspect(|gateway| gateway.refresh(&self.secret_file.secret));
     }
@@ -96,15 +96,18 @@ impl NodeProcess {
     fn reload(&mut self) {
         let needs_restart = self.reload_settings();
         if let Err(error) = self.log.reopen(self.initial_settings.log_file.as_deref()) {
-            tracing::warn!(%error, "the log goes where it went");
+            tracing::warn!(%error, "cannot reopen the log file; keeping the previous destination");
         }
         self.refresh();
         match needs_restart {
-            Ok(false) => tracing::info!("reloaded"),
+            Ok(false) => tracing::info!("reloaded the configuration"),
             Ok(true) => tracing::warn!(
-                "reloaded log, log-file, seed and repair-bandwidth; what else has changed needs a restart"
+                "reloaded log, log-file, seed-node and repair-bandwidth; the other changed settings \
+                 require a restart"
             ),
-            Err(error) => tracing::warn!(%error, "the settings stay as they were"),
+            Err(error) => {
+                tracing::warn!(%error, "cannot reload the configuration; keeping the previous settings")
+            }
         }
     }
 
@@ -127,6 +130,6 @@ impl NodeProcess {
 /// Reports `state` to systemd. Does nothing unless systemd asked for notifications.
 fn notify(state: NotifyState<'_>) {
     if let Err(error) = sd_notify::notify(&[state]) {
-        tracing::warn!(%error, "systemd was not told how the member stands");
+        tracing::warn!(%error, "cannot notify systemd of the node's state");
     }
 }

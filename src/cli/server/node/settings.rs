@@ -23,6 +23,7 @@ use super::resolver::AddressResolver;
 use crate::cli::connection::with_port;
 use crate::cli::failure::CliError;
 use crate::cli::log::LogFormat;
+use crate::cli::syntax::aliases::renamed_variable;
 
 /// The settings of a node, from flags, environment variables or the configuration file.
 #[derive(Debug, Clone, Default, PartialEq, clap::Args, Deserialize)]
@@ -43,47 +44,56 @@ pub(super) struct NodeSettings {
     pub(super) listen: Option<SocketAddr>,
     /// Address to advertise to peers and clients if it differs from --listen, as HOST or HOST:PORT
     #[arg(long, env = "CHINWAG_ADVERTISE", value_name = "ADDR")]
+    #[arg(help_heading = "Network", hide_short_help = true)]
     pub(super) advertise: Option<String>,
     /// UDP address to listen on for gossip, as IP:PORT [default: the IP address of --listen, with a port
     /// chosen by the operating system]
     #[arg(long, env = "CHINWAG_GOSSIP_LISTEN", value_name = "ADDR", value_parser = parse_listen_address)]
+    #[arg(help_heading = "Network", hide_short_help = true)]
     gossip_listen: Option<SocketAddr>,
-    /// Address on which to serve the HTTP API, dashboard and metrics, as IP:PORT. A non-loopback address
-    /// requires --http-cert and --http-key [default: disabled]
+    /// Address on which to serve the HTTP API, dashboard and metrics, as IP:PORT [default: disabled]
+    ///
+    /// A non-loopback address requires --http-cert and --http-key.
     #[arg(long, env = "CHINWAG_HTTP", value_name = "ADDR", value_parser = parse_listen_address)]
     http: Option<SocketAddr>,
     /// PEM file with the TLS certificate chain. With TLS, every request needs a bearer token from
-    /// `chinwag token new`
+    /// `chinwag auth token new`
     #[arg(long, env = "CHINWAG_HTTP_CERT", value_name = "FILE")]
+    #[arg(help_heading = "Network", hide_short_help = true)]
     http_cert: Option<PathBuf>,
     /// PEM file with the private key of the TLS certificate
     #[arg(long, env = "CHINWAG_HTTP_KEY", value_name = "FILE")]
+    #[arg(help_heading = "Network", hide_short_help = true)]
     http_key: Option<PathBuf>,
     /// Host header value to accept without a token, in addition to localhost and loopback addresses; may be
     /// repeated
     ///
     /// Use this flag when a reverse proxy forwards requests to a node without TLS.
     #[arg(long, env = "CHINWAG_HTTP_ALLOW_HOST", value_name = "NAME", value_delimiter = ',')]
+    #[arg(help_heading = "Network", hide_short_help = true)]
     pub(super) http_allow_host: Vec<String>,
     /// Address of a node through which to join the cluster, as HOST or HOST:PORT; may be repeated
-    #[arg(long, env = "CHINWAG_SEED", value_name = "ADDR", value_delimiter = ',')]
-    #[serde(alias = "seeds")]
-    seed: Vec<String>,
+    #[arg(long, alias = "seed", value_name = "ADDR", value_delimiter = ',')]
+    #[arg(env = renamed_variable("CHINWAG_SEED_NODE", "CHINWAG_SEED"))]
+    #[serde(alias = "seed", alias = "seeds")]
+    seed_node: Vec<String>,
     /// Use a predefined ring layout; the only preset is four-node
-    #[arg(long, env = "CHINWAG_PRESET")]
+    #[arg(long, env = "CHINWAG_PRESET", help_heading = "Ring", hide_short_help = true)]
     preset: Option<String>,
     /// File that lists the initial members, one `name ip port` per line
     ///
     /// The file must be the same on all initial members. It sets this node's listen address and the initial
     /// owners of the ring.
     #[arg(long, env = "CHINWAG_REPLICAS", value_name = "FILE")]
+    #[arg(help_heading = "Ring", hide_short_help = true)]
     pub(super) replicas: Option<PathBuf>,
     /// Number of partitions in the ring, a power of two; must be the same on all nodes [default: 256]
     #[arg(long, env = "CHINWAG_PARTITIONS", value_name = "Q")]
+    #[arg(help_heading = "Ring", hide_short_help = true)]
     partitions: Option<u32>,
     /// How keys are mapped to ring positions: md5 or byte-ordered; must be the same on all nodes
     /// [default: md5]
-    #[arg(long, env = "CHINWAG_PARTITIONER")]
+    #[arg(long, env = "CHINWAG_PARTITIONER", help_heading = "Ring", hide_short_help = true)]
     partitioner: Option<String>,
     /// Replication factor, from 1 to 15; must be the same on all nodes [default: 3]
     #[arg(long, env = "CHINWAG_N")]
@@ -91,33 +101,40 @@ pub(super) struct NodeSettings {
     /// Make the `default` bucket last-writer-wins instead of keeping concurrent writes as siblings; applies
     /// only when this node bootstraps the cluster
     #[arg(long, env = "CHINWAG_LAST_WRITE_WINS", value_parser = clap::builder::BoolishValueParser::new())]
+    #[arg(help_heading = "Ring", hide_short_help = true)]
     last_write_wins: bool,
-    /// Number of tokens (ring positions) of this node [default: 64]
+    /// Number of tokens (virtual nodes) that this node has on the ring [default: 64]
     #[arg(long, env = "CHINWAG_TOKENS", value_name = "COUNT")]
+    #[arg(help_heading = "Ring", hide_short_help = true)]
     tokens: Option<u16>,
     /// Failure domain of this node, such as a rack; a key's replicas are spread across zones [default: the
     /// previous zone]
-    #[arg(long, env = "CHINWAG_ZONE", value_name = "NAME")]
+    #[arg(long, env = "CHINWAG_ZONE", value_name = "NAME", help_heading = "Ring", hide_short_help = true)]
     zone: Option<Name>,
     /// Relative share of the partitions that this node owns, at least 1 [default: the previous weight, or 1
     /// for a new node]
     #[arg(long, env = "CHINWAG_WEIGHT", value_name = "NUMBER")]
+    #[arg(help_heading = "Ring", hide_short_help = true)]
     weight: Option<NonZeroU16>,
     /// When a new node joins the ring [default: auto]
-    #[arg(long, env = "CHINWAG_JOIN", value_name = "WHEN")]
+    #[arg(long, env = "CHINWAG_JOIN", value_name = "WHEN", help_heading = "Ring", hide_short_help = true)]
     join: Option<JoinMode>,
     /// Whether reads update the replicas that returned stale data [default: on]
     #[arg(long, env = "CHINWAG_READ_REPAIR", value_name = "SWITCH")]
+    #[arg(help_heading = "Repair", hide_short_help = true)]
     read_repair: Option<Switch>,
     /// Whether writes for an unreachable replica are stored as hints and delivered later [default: on]
     #[arg(long, env = "CHINWAG_HINTED_HANDOFF", value_name = "SWITCH")]
+    #[arg(help_heading = "Repair", hide_short_help = true)]
     hinted_handoff: Option<Switch>,
     /// Mean interval between anti-entropy rounds, or `off` [default: 10s]
     #[arg(long, env = "CHINWAG_ANTI_ENTROPY", value_name = "TIME")]
+    #[arg(help_heading = "Repair", hide_short_help = true)]
     anti_entropy: Option<String>,
     /// Maximum bytes per second that background repair sends; reduced to a quarter while the node is serving
     /// requests [default: 16777216]
     #[arg(long, env = "CHINWAG_REPAIR_BANDWIDTH", value_name = "BYTES")]
+    #[arg(help_heading = "Repair", hide_short_help = true)]
     repair_bandwidth: Option<u64>,
     /// When a write is acknowledged: buffered, fsync, or a sync interval such as 1s [default: buffered]
     ///
@@ -125,21 +142,29 @@ pub(super) struct NodeSettings {
     /// crash but not a power loss. `fsync` acknowledges a write once it is synced to disk. An interval acts
     /// like `buffered`, but also syncs each write within that time.
     #[arg(long, env = "CHINWAG_DURABILITY", value_name = "WHEN")]
+    #[arg(help_heading = "Storage", hide_short_help = true)]
     durability: Option<String>,
-    /// Maximum value size in bytes [default: 1048576]
-    #[arg(long, env = "CHINWAG_VALUE_LIMIT", value_name = "BYTES")]
-    value_limit: Option<usize>,
+    /// Maximum value size in bytes, in buckets that set no limit of their own [default: 1048576]
+    #[arg(long, alias = "value-limit", value_name = "BYTES")]
+    #[arg(env = renamed_variable("CHINWAG_VALUE_BYTES_MAX", "CHINWAG_VALUE_LIMIT"))]
+    #[arg(help_heading = "Storage", hide_short_help = true)]
+    #[serde(alias = "value-limit")]
+    value_bytes_max: Option<usize>,
     /// Memory limit, e.g. 1GiB; bursts of load may exceed it slightly [default: 512MiB]
     #[arg(long, env = "CHINWAG_MEMORY", value_name = "SIZE")]
+    #[arg(help_heading = "Storage", hide_short_help = true)]
     memory: Option<String>,
     /// Log filter: a level such as debug, or a comma-separated list of MODULE=LEVEL [default: info]
     #[arg(long, env = "CHINWAG_LOG", value_name = "FILTER")]
+    #[arg(help_heading = "Logging", hide_short_help = true)]
     log: Option<String>,
     /// Format of log lines [default: text]
     #[arg(long, env = "CHINWAG_LOG_FORMAT", value_name = "FORMAT")]
+    #[arg(help_heading = "Logging", hide_short_help = true)]
     pub(super) log_format: Option<LogFormat>,
     /// File to append the log to; reopened on SIGHUP [default: standard error]
     #[arg(long, env = "CHINWAG_LOG_FILE", value_name = "FILE")]
+    #[arg(help_heading = "Logging", hide_short_help = true)]
     pub(super) log_file: Option<PathBuf>,
     /// The `[buckets.NAME]` tables, which only the configuration file can set.
     #[arg(skip)]
@@ -147,7 +172,7 @@ pub(super) struct NodeSettings {
 }
 
 #[derive(Debug, thiserror::Error)]
-#[error("an address is IP:PORT, such as 127.0.0.1:7001")]
+#[error("expected IP:PORT, such as 127.0.0.1:7001")]
 struct ParseListenAddressError;
 
 /// Parses an address to listen on. Host names are rejected, because a name may resolve to several addresses.
@@ -162,7 +187,7 @@ enum JoinMode {
     /// Join after being up for five seconds, or immediately if the cluster has no data or fewer members than
     /// the replication factor
     Auto,
-    /// Wait for `chinwag join` or `chinwag replace`
+    /// Wait for `chinwag cluster join` or `chinwag cluster replace`
     Manual,
 }
 
@@ -192,7 +217,7 @@ impl NodeSettings {
             } else {
                 self.http_allow_host
             },
-            seed: if self.seed.is_empty() { file.seed } else { self.seed },
+            seed_node: if self.seed_node.is_empty() { file.seed_node } else { self.seed_node },
             preset: self.preset.or(file.preset),
             replicas: self.replicas.or(file.replicas),
             partitions: self.partitions.or(file.partitions),
@@ -208,7 +233,7 @@ impl NodeSettings {
             anti_entropy: self.anti_entropy.or(file.anti_entropy),
             repair_bandwidth: self.repair_bandwidth.or(file.repair_bandwidth),
             durability: self.durability.or(file.durability),
-            value_limit: self.value_limit.or(file.value_limit),
+            value_bytes_max: self.value_bytes_max.or(file.value_bytes_max),
             memory: self.memory.or(file.memory),
             log: self.log.or(file.log),
             log_format: self.log_format.or(file.log_format),
@@ -219,7 +244,7 @@ impl NodeSettings {
 
     /// Returns a copy without the settings that can be reloaded while the node runs.
     pub(super) fn without_reloadable(&self) -> Self {
-        Self { log: None, log_file: None, seed: Vec::new(), repair_bandwidth: None, ..self.clone() }
+        Self { log: None, log_file: None, seed_node: Vec::new(), repair_bandwidth: None, ..self.clone() }
     }
 
     pub(super) fn log_filter(&self) -> &str {
@@ -248,7 +273,7 @@ impl NodeSettings {
             Some(text) => Some(parse_time("anti-entropy", text)?),
         };
         config.limits.repair_bandwidth = self.repair_bandwidth.unwrap_or(config.limits.repair_bandwidth);
-        config.limits.value_bytes = self.value_limit.unwrap_or(config.limits.value_bytes);
+        config.limits.value_bytes = self.value_bytes_max.unwrap_or(config.limits.value_bytes);
         if let Some(text) = &self.memory {
             let size = text.parse::<ByteSize>();
             let invalid_size = |_reason| NodeCommandError::Size { flag: "memory", text: text.clone() };
@@ -297,11 +322,11 @@ impl NodeSettings {
         self.gossip_listen = self.gossip_listen.or(previous.gossip_listen);
     }
 
-    /// Returns the seeds as `HOST:DEFAULT_PORT`: first those of `--seed`, then those of the `--replicas`
+    /// Returns the seeds as `HOST:PORT`: first those of `--seed-node`, then those of the `--replicas`
     /// file.
     pub(super) fn seeds(&self, config: &Config) -> Result<Vec<String>, NodeCommandError> {
         let listed = config.seeds.iter().map(|it| Ok(it.to_string()));
-        Ok(self.seed.iter().map(|seed| with_port(seed)).chain(listed).collect::<Result<_, _>>()?)
+        Ok(self.seed_node.iter().map(|seed| with_port(seed)).chain(listed).collect::<Result<_, _>>()?)
     }
 
     /// Resolves the seeds and the advertised name, and stores their addresses in `config`.
@@ -387,6 +412,7 @@ fn apply_replicas_file(
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::cli::failure::Diagnostic;
 
     fn settings(toml: &str) -> NodeSettings {
         toml::from_str(toml).unwrap()
@@ -402,7 +428,7 @@ mod tests {
             (config.name.as_str(), config.parameters.n.get(), config.repair.read_repair),
             ("b", 5, false)
         );
-        assert_eq!(merged.seed, ["127.0.0.1:1"]);
+        assert_eq!(merged.seed_node, ["127.0.0.1:1"]);
     }
 
     #[test]
@@ -426,7 +452,7 @@ mod tests {
     #[test]
     fn a_preset_fixes_the_ring() {
         let error = settings("name = \"replica0\"\npreset = \"four-node\"\nn = 2").config().unwrap_err();
-        assert_eq!(error.to_string(), "a preset fixes n: leave --n out");
+        assert_eq!(error.to_string(), "--n conflicts with --preset, which sets its value");
         let error = settings("name = \"a\"\npreset = \"four-node\"").config().unwrap_err();
         assert!(error.to_string().contains("replica0"), "{error}");
     }
@@ -448,15 +474,15 @@ mod tests {
         node_settings.reuse_addresses(before.clone());
         let config = node_settings.config().unwrap();
         assert_eq!((Some(config.listen), node_settings.advertise), (before.listen, before.advertise));
-        assert_eq!(config.gossip_listen, "0.0.0.0:7102".parse().ok(), "what is told wins");
+        assert_eq!(config.gossip_listen, "0.0.0.0:7102".parse().ok(), "a flag takes precedence");
     }
 
     #[test]
     fn times_need_a_unit() {
         for text in ["anti-entropy = \"5\"", "durability = \"now\""] {
             let settings = settings(&format!("name = \"a\"\n{text}"));
-            let error = settings.config().and_then(|_| settings.durability()).unwrap_err().to_string();
-            assert!(error.contains("e.g. 5s"), "{error}");
+            let error = settings.config().and_then(|_| settings.durability()).unwrap_err();
+            assert!(error.hint().unwrap().contains("e.g. 5s"), "{error}");
         }
     }
 }

@@ -20,6 +20,12 @@ pub(crate) enum BucketCommand {
     /// Create a bucket
     ///
     /// A bucket cannot be deleted, and its kind and replication factor cannot be changed.
+    #[command(after_long_help = "Examples:
+  # Create a last-writer-wins bucket whose values expire after an hour
+  chinwag bucket create cache --kind lww --ttl 1h
+
+  # Create a bucket of linearizable registers
+  chinwag bucket create config --kind register")]
     Create {
         /// How concurrent writes are handled: `siblings` keeps all of them, `lww` keeps the last one
         /// (last-writer-wins), and `register` makes each key linearizable [default: siblings]
@@ -31,18 +37,24 @@ pub(crate) enum BucketCommand {
         #[command(flatten)]
         limits: BucketLimitArgs,
         #[command(flatten)]
-        asking: BucketRequestArgs,
+        request: BucketRequestArgs,
     },
     /// Change a bucket's limits
     ///
     /// The new limits apply to future writes. Limits that are not specified keep their current values.
+    #[command(after_long_help = "Examples:
+  # Keep future values for a day
+  chinwag bucket set cache --ttl 1d")]
     Set {
         #[command(flatten)]
         limits: BucketLimitArgs,
         #[command(flatten)]
-        asking: BucketRequestArgs,
+        request: BucketRequestArgs,
     },
     /// List all buckets and their settings
+    #[command(after_long_help = "Examples:
+  # Show all buckets
+  chinwag bucket list")]
     List(BucketRequestArgs),
 }
 
@@ -54,7 +66,8 @@ pub(crate) struct BucketLimitArgs {
     /// to `off`
     #[arg(long, value_name = "TIME", value_parser = parse_ttl)]
     ttl: Option<Duration>,
-    /// Maximum value size in bytes, up to 2097152 (2 MiB). A new bucket defaults to each node's --value-limit
+    /// Maximum value size in bytes, up to 2097152 (2 MiB). A new bucket defaults to each node's
+    /// --value-bytes-max
     #[arg(long, value_name = "BYTES")]
     value_bytes_max: Option<usize>,
     /// Maximum number of siblings per key; a put that would exceed it is rejected. A new bucket defaults to
@@ -72,7 +85,7 @@ pub(crate) struct BucketRequestArgs {
 }
 
 #[derive(Debug, thiserror::Error)]
-#[error("give a number above 0 and a unit, e.g. 1h, or `off`")]
+#[error("expected a positive duration such as 1h, or `off`")]
 struct ParseTtlError;
 
 fn parse_ttl(text: &str) -> Result<Duration, ParseTtlError> {
@@ -91,7 +104,7 @@ impl BucketLimitArgs {
 }
 
 /// Returns the parser of the `--kind` flag.
-pub(crate) fn bucket_kind_parser() -> impl TypedValueParser<Value = BucketKind> {
+fn bucket_kind_parser() -> impl TypedValueParser<Value = BucketKind> {
     PossibleValuesParser::new(BucketKind::ALL.map(BucketKind::name)).try_map(|name| {
         BucketKind::ALL.into_iter().find(|kind| kind.name() == name).ok_or("unknown bucket kind")
     })
@@ -99,8 +112,8 @@ pub(crate) fn bucket_kind_parser() -> impl TypedValueParser<Value = BucketKind> 
 
 impl BucketCommand {
     pub(crate) async fn run(self) -> Result<Exit, CliError> {
-        let (Self::Create { asking, .. } | Self::Set { asking, .. } | Self::List(asking)) = &self;
-        let client = asking.connection.client()?;
+        let (Self::Create { request, .. } | Self::Set { request, .. } | Self::List(request)) = &self;
+        let client = request.connection.client()?;
         let buckets = match &self {
             Self::Create { kind, n, limits, .. } => {
                 client.create_bucket(BucketSettings { kind: *kind, n: *n, ..limits.settings() }).await
@@ -110,7 +123,7 @@ impl BucketCommand {
         };
         client.close().await;
         let buckets: Vec<Json> = buckets.map_err(admin_failed)?.iter().map(to_json).collect();
-        if asking.output.json {
+        if request.output.json {
             output::print_json(&json!({ "buckets": buckets }))?;
         } else {
             output::print(&render(&buckets))?;

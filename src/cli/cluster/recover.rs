@@ -1,5 +1,5 @@
-//! `chinwag recover`: forced recovery after the loss of a majority of voters or of register replicas. Prints
-//! the consequences, and acts only with `--yes`.
+//! `chinwag cluster recover`: forced recovery after the loss of a majority of voters or of register replicas.
+//! Prints the consequences, and acts only with `--yes`.
 
 use super::status;
 use crate::cli::connection::ConnectionArgs;
@@ -8,15 +8,19 @@ use crate::cli::output;
 use crate::cli::request::admin_failed;
 
 const VOTER_RECOVERY_WARNING: &str = "\
-Recovering makes this member the only voter; members, partitions and keys stay as they are. These guarantees end:
-  - What only the lost voters knew to be decided is forgotten. A node that knows of it cannot rejoin with its data directory.
-  - If the lost voters run after all, beyond a cut, there are two clusters from now on, and quorums of the two need not meet.
-Run it on one member only. Afterwards `chinwag remove` those that will not come back.";
+Recovery makes this node the only voter. The members, partitions and keys do not change.
+It has two risks:
+  - Configuration changes that only the lost voters recorded are forgotten. A node that has seen
+    such a change cannot rejoin with its current data directory.
+  - If the lost voters are still running behind a network partition, the cluster splits into two
+    clusters whose quorums may not overlap.
+Run the recovery on one node only. Then remove the lost nodes with `chinwag cluster remove`.";
 
 const REGISTER_RECOVERY_WARNING: &str = "\
-Each register continues from the newest copy that any of its replicas has. Acknowledged writes may be undone, and deleted values
-may be back. A lock may be free although it has a holder, so stop all lock holders first. Every version and fencing token is raised
-to the current time in microseconds, which is above all that were issued.";
+Each register continues from the newest state on any of its replicas. Acknowledged writes may be
+undone, and deleted values may reappear. A held lock may become free, so stop all lock holders
+first. Every version and fencing token is raised to the current time in microseconds, which is
+higher than all versions issued before.";
 
 /// Force recovery after the permanent loss of a majority of voters
 ///
@@ -24,12 +28,15 @@ to the current time in microseconds, which is above all that were issued.";
 /// exactly one surviving node, which becomes the only voter. The command fails if a majority of the voters is
 /// reachable.
 ///
-/// Without --yes, the command only prints which guarantees the recovery would break, and exits with 1.
+/// Without --yes, the command only prints which guarantees the recovery would break, and exits with 5.
 #[derive(Debug, clap::Args)]
+#[command(after_long_help = "Examples:
+  # Print the consequences of a forced recovery, without starting it
+  chinwag cluster recover --connect 10.0.0.1")]
 pub(crate) struct RecoverCommand {
     /// Recover registers that have lost too many replicas, instead of the voters
     ///
-    /// Each register continues from its newest surviving copy. `chinwag status` reports when this is
+    /// Each register continues from its newest surviving copy. `chinwag cluster status` reports when this is
     /// necessary.
     #[arg(long)]
     registers: bool,
@@ -62,22 +69,25 @@ impl RecoverCommand {
         client.close().await;
         let count @ 1.. = partitions.map_err(admin_failed)?.len() else {
             output::print_stderr(
-                "no registers are known to be lost: that is told only once each of their owners answers or is removed",
+                "no registers are known to be lost\nhint: a loss is detected only after each replica has \
+                 responded or has been removed",
             );
             return Ok(Exit::NotFound);
         };
         output::print(&format!(
-            "The registers of {count} partitions have lost too many copies.\n{REGISTER_RECOVERY_WARNING}\n"
+            "The registers of {count} partitions have lost too many replicas.\n{REGISTER_RECOVERY_WARNING}\n"
         ))?;
         Ok(self.conclude())
     }
 
     fn conclude(&self) -> Exit {
         if self.yes {
-            output::print_stderr("recovery has started: `chinwag status --wait` waits for its end");
+            output::print_stderr(
+                "recovery has started; run `chinwag cluster status --wait` to wait until it completes",
+            );
             return Exit::Success;
         }
-        output::print_stderr("nothing was changed: --yes does it");
-        Exit::NotFound
+        output::print_stderr("nothing was changed\nhint: pass --yes to start the recovery");
+        Exit::Violation
     }
 }

@@ -1,7 +1,7 @@
-//! `chinwag store`: read-only inspection of a stopped node's data directory.
+//! `chinwag store check`, `stats` and `dump`: read-only inspection of a stopped node's data directory.
 
 use std::io::{self, BufWriter, Write};
-use std::path::{Path, PathBuf};
+use std::path::Path;
 use std::time::{Duration, SystemTime};
 
 use chinwag_node::NodeMetadata;
@@ -13,7 +13,6 @@ use indicatif::{ProgressBar, ProgressStyle};
 use serde_json::{Map, Value as Json, json};
 use tokio::time::Instant;
 
-use crate::cli::connection::OutputArgs;
 use crate::cli::failure::{CliError, Diagnostic, Exit};
 use crate::cli::output::StdoutError;
 use crate::cli::output::table::{Align, fields, table};
@@ -23,36 +22,6 @@ use crate::cli::output::{self, text};
 const BAR_AFTER: Duration = Duration::from_secs(2);
 /// The progress bar is updated once per this many records.
 const BAR_STEP: u64 = 1024;
-
-/// Inspect the data directory of a stopped node
-///
-/// These commands do not modify the data directory; they write their scratch files to $TMPDIR. The node
-/// cannot start while one of them is running.
-#[derive(Debug, clap::Subcommand)]
-pub(crate) enum StoreCommand {
-    /// Verify the integrity of every record
-    ///
-    /// Checks that every record is readable and not corrupt, that each partition's replica clock includes the
-    /// stored versions, and that the directory's identity is intact. If a check fails, prints a remedy and
-    /// exits with 1.
-    Check(StoreArgs),
-    /// Show record counts and sizes, and statistics on tombstones, siblings and hints
-    Stats(StoreArgs),
-    /// Print all keys, versions and hints as JSON lines
-    ///
-    /// Exits with 1 if corrupt records were skipped.
-    Dump(StoreArgs),
-}
-
-#[derive(Debug, clap::Args)]
-pub(crate) struct StoreArgs {
-    /// Data directory of the stopped node
-    #[arg(long, value_name = "DIR")]
-    data: PathBuf,
-
-    #[command(flatten)]
-    output: OutputArgs,
-}
 
 /// The data directory could not be inspected. It was not changed.
 #[derive(Debug, thiserror::Error)]
@@ -72,29 +41,11 @@ impl Diagnostic for StoreCommandError {
     fn hint(&self) -> Option<String> {
         match self {
             Self::Open(EngineOpenError::InUse { .. }) => {
-                Some("stop the member first; `chinwag dump` asks a running one".to_owned())
+                Some("stop the node first, or read a running node with `chinwag cluster dump`".to_owned())
             }
             Self::Open(EngineOpenError::Corrupt { .. }) => Some(START_EMPTY_HINT.to_owned()),
-            Self::Scratch(_) => Some("TMPDIR=DIR names another".to_owned()),
+            Self::Scratch(_) => Some("set TMPDIR to a writable directory".to_owned()),
             Self::Open(_) | Self::Read(_) => None,
-        }
-    }
-}
-
-impl StoreCommand {
-    pub(crate) fn run(self) -> Result<Exit, CliError> {
-        match self {
-            Self::Check(StoreArgs { data, output }) => check(&data, output.json),
-            Self::Stats(StoreArgs { data, output }) => {
-                let (inspection, metadata) = OfflineStore::open(&data)?.scan()?;
-                if output.json {
-                    output::print_json(&stats_json(&inspection, &metadata))?;
-                } else {
-                    output::print(&render_stats(&inspection, &metadata))?;
-                }
-                Ok(Exit::Success)
-            }
-            Self::Dump(StoreArgs { data, output: _ }) => dump(&data),
         }
     }
 }
@@ -164,7 +115,7 @@ impl ScanProgress {
     }
 }
 
-fn check(data: &Path, as_json: bool) -> Result<Exit, CliError> {
+pub(super) fn check(data: &Path, as_json: bool) -> Result<Exit, CliError> {
     let (inspection, _) = OfflineStore::open(data)?.scan()?;
     if as_json {
         output::print_json(&faults_json(&inspection))?;
@@ -212,25 +163,39 @@ fn faults_json(inspection: &Inspection) -> Json {
 }
 
 /// The remedy for a data directory that cannot be opened.
-pub(crate) const START_EMPTY_HINT: &str = "move the directory away, keep it, and start the node on an empty one: other replicas, if there are any, fill it";
+pub(crate) const START_EMPTY_HINT: &str = "move the data directory to a safe place, and start the node with an empty one; the node then copies \
+     its keys from the other replicas, if there are any";
 
 /// Returns the operator's remedy for the faults that were found.
 fn fault_hint(inspection: &Inspection) -> &'static str {
     if inspection.identity.is_none() {
-        "the member will not start here: move the directory away and start it on an empty one, the others fill it"
+        START_EMPTY_HINT
     } else {
-        "start the node: it serves no damaged record, and copies the lost ones from the other replicas. \
-         If a disk is failing, move the directory away and start on an empty one"
+        "start the node, which skips corrupt records and copies them from the other replicas. If the \
+         disk is failing, replace it and start the node with an empty data directory"
     }
+}
+
+pub(super) fn stats(data: &Path, as_json: bool) -> Result<Exit, CliError> {
+    let (inspection, metadata) = OfflineStore::open(data)?.scan()?;
+    if as_json {
+        output::print_json(&stats_json(&inspection, &metadata))?;
+    } else {
+        output::print(&render_stats(&inspection, &metadata))?;
+    }
+    Ok(Exit::Success)
 }
 
 fn render_stats(inspection: &Inspection, metadata: &NodeMetadata) -> String {
     let unknown = || "unknown".to_owned();
     let mut out = fields(&[
-        ("directory", inspection.identity.map_or_else(unknown, |(directory, _)| format!("{directory:016x}"))),
+        (
+            "directory id",
+            inspection.identity.map_or_else(unknown, |(directory, _)| format!("{directory:016x}")),
+        ),
         ("generation", inspection.identity.map_or_else(unknown, |(_, generation)| generation.to_string())),
         ("partitions", inspection.partitions.map_or_else(unknown, |it| it.to_string())),
-        ("clocks", inspection.clocks.len().to_string()),
+        ("replica clocks", inspection.clocks.len().to_string()),
         ("tombstones", inspection.tombstones.to_string()),
         ("faults", inspection.fault_count.to_string()),
     ]);
@@ -239,7 +204,7 @@ fn render_stats(inspection: &Inspection, metadata: &NodeMetadata) -> String {
         let size = inspection.size(family);
         vec![family.name().to_owned(), size.records.to_string(), size.bytes.to_string()]
     };
-    let headings = [("table", Align::Left), ("records", Align::Right), ("bytes", Align::Right)];
+    let headings = [("column family", Align::Left), ("records", Align::Right), ("bytes", Align::Right)];
     out.push_str(&table(&headings, &ColumnFamily::ALL.map(row)));
     if !inspection.siblings.is_empty() {
         out.push('\n');
@@ -268,8 +233,8 @@ fn render_stats(inspection: &Inspection, metadata: &NodeMetadata) -> String {
     out
 }
 
-fn hint_target_name(hint_target_name: u64, metadata: &NodeMetadata) -> String {
-    metadata.names.get(&hint_target_name).cloned().unwrap_or_else(|| format!("{hint_target_name:016x}"))
+fn hint_target_name(target: u64, metadata: &NodeMetadata) -> String {
+    metadata.names.get(&target).cloned().unwrap_or_else(|| format!("{target:016x}"))
 }
 
 /// Formats the time elapsed since a wall-clock time, given in milliseconds since the Unix epoch.
@@ -307,7 +272,7 @@ fn stats_json(inspection: &Inspection, metadata: &NodeMetadata) -> Json {
     })
 }
 
-fn dump(data: &Path) -> Result<Exit, CliError> {
+pub(super) fn dump(data: &Path) -> Result<Exit, CliError> {
     let store = OfflineStore::open(data)?;
     // The metadata determines how keys are displayed, so read it in a first pass.
     let (inspection, metadata) = store.scan()?;
@@ -331,11 +296,13 @@ fn dump(data: &Path) -> Result<Exit, CliError> {
     if inspection.fault_count == 0 {
         return Ok(Exit::Success);
     }
-    output::print_stderr("what is damaged was left out: `chinwag store check` says what");
+    output::print_stderr(
+        "warning: corrupt records were skipped\nhint: run `chinwag store check` for details",
+    );
     Ok(Exit::Violation)
 }
 
-/// Converts one key to JSON, in the format of `chinwag dump --json`.
+/// Converts one key to JSON, in the format of `chinwag cluster dump --json`.
 fn key_to_json(
     metadata: &NodeMetadata,
     key: &StoreKey,

@@ -1,5 +1,5 @@
-//! `chinwag backup` and `chinwag restore`: write a node's store to one file, and create a data directory from
-//! such a file.
+//! `chinwag store backup` and `chinwag store restore`: write a node's store to one file, and create a data
+//! directory from such a file.
 
 use std::fs::{self, File};
 use std::io::{self, BufReader, BufWriter};
@@ -14,7 +14,7 @@ use chinwag_node::storage::{
 use chinwag_protocol::codec;
 use serde_json::json;
 
-use super::store::ScanProgress;
+use super::inspect::ScanProgress;
 use crate::cli::connection::{OutputArgs, client_at};
 use crate::cli::failure::{CliError, Diagnostic, Exit};
 use crate::cli::output::{self, text};
@@ -22,8 +22,8 @@ use crate::cli::request::read_failed;
 
 /// The hint printed after a restore: repair this node before restoring or stopping the next one.
 const RESTORE_HINT: &str = "\
-hint: it holds nothing that was written since the backup was made. Start its member there, and run `chinwag repair` with
-      --connect and its address, before you restore or stop another one";
+hint: the directory lacks all writes made after the backup. Start the node, and run \
+`chinwag cluster repair --connect ADDRESS` against it before you restore or stop another node";
 
 /// The file in a data directory that holds the node's client address.
 const ADDRESS_FILE: &str = "address";
@@ -34,10 +34,13 @@ const PAGE_TIMEOUT: Duration = Duration::from_secs(30);
 ///
 /// A running node sends its data over the network and keeps serving requests. If the node is stopped, its
 /// data directory is read directly. The output file gets its final name only when the backup is complete. Use
-/// `chinwag restore` to restore it.
+/// `chinwag store restore` to restore it.
 ///
-/// Exits with 1 if corrupt records were left out of the backup.
+/// Exits with 5 if corrupt records were left out of the backup.
 #[derive(Debug, clap::Args)]
+#[command(after_long_help = "Examples:
+  # Back up a running or stopped node
+  store backup --data /var/lib/chinwag --out a.backup")]
 pub(crate) struct BackupCommand {
     /// Data directory of the node to back up
     #[arg(long, value_name = "DIR")]
@@ -59,9 +62,12 @@ pub(crate) struct BackupCommand {
 /// previous settings, and its peers will bring it up to date.
 ///
 /// A restored node lacks all writes made after the backup, and those writes are lost if every replica of a
-/// key is restored. Restore one node at a time, and run `chinwag repair` against it before you restore or
-/// stop the next node.
+/// key is restored. Restore one node at a time, and run `chinwag cluster repair` against it before you
+/// restore or stop the next node.
 #[derive(Debug, clap::Args)]
+#[command(after_long_help = "Examples:
+  # Restore a backup into a new directory
+  chinwag store restore --from a.backup --data /var/lib/chinwag")]
 pub(crate) struct RestoreCommand {
     /// Backup file to restore
     #[arg(long, value_name = "FILE")]
@@ -84,16 +90,16 @@ pub(crate) enum BackupCommandError {
     #[error(transparent)]
     Read(#[from] ReadError),
     /// The node is running, but its address file cannot be read.
-    #[error("{} is in use by a member that does not say where it listens: {source}", path.display())]
+    #[error("cannot read the address of the node that is using {}: {source}", path.display())]
     Address { path: PathBuf, source: io::Error },
     /// The node's response is not a valid backup page.
-    #[error("the member's answer makes no sense: {0}")]
+    #[error("cannot decode the backup data from the node: {0}")]
     Page(#[from] codec::DecodeError),
     /// The output path already exists.
-    #[error("{} exists already", .0.display())]
+    #[error("{} already exists", .0.display())]
     Exists(PathBuf),
     /// The output path ends in `.` or `..`, so the finished output cannot be renamed to it.
-    #[error("{} cannot be replaced; run the command in the parent directory and give the name", .0.display())]
+    #[error("the path {} does not end in a name", .0.display())]
     Unnamed(PathBuf),
     /// A file cannot be read or written.
     #[error("{}: {source}", path.display())]
@@ -102,20 +108,32 @@ pub(crate) enum BackupCommandError {
     #[error("cannot use the temporary directory: {0}")]
     Scratch(#[source] io::Error),
     /// The backup file failed verification.
-    #[error("{} cannot be restored: {source}", path.display())]
+    #[error("cannot restore {}: {source}", path.display())]
     Backup { path: PathBuf, source: BackupError },
     /// Writing the new data directory failed.
-    #[error("{} could not be filled: {source}", path.display())]
+    #[error("cannot write the restored data to {}: {source}", path.display())]
     Restore { path: PathBuf, source: RestoreError },
 }
 
-impl Diagnostic for BackupCommandError {}
+impl Diagnostic for BackupCommandError {
+    fn hint(&self) -> Option<String> {
+        let hint = match self {
+            Self::Address { .. } => "stop or restart the node, and run the backup again",
+            Self::Page(_) => "use the same version of chinwag as the node",
+            Self::Exists(_) => "choose another path, or move the existing one away",
+            Self::Unnamed(_) => "run the command in the parent directory, and pass the name",
+            Self::Scratch(_) => "set TMPDIR to a writable directory",
+            _ => return None,
+        };
+        Some(hint.to_owned())
+    }
+}
 
-/// Writes the node's client address to its data directory, so that `chinwag backup` can contact the node when
-/// the directory is locked.
+/// Writes the node's client address to its data directory, so that `chinwag store backup` can contact the
+/// node when the directory is locked.
 pub(crate) fn persist_client_address(data: &Path, address: SocketAddr) {
     if let Err(error) = fs::write(data.join(ADDRESS_FILE), format!("{address}\n")) {
-        tracing::warn!(%error, "the address could not be noted: `chinwag backup` will not find this member");
+        tracing::warn!(%error, "cannot save the node's address; a backup will require stopping the node");
     }
 }
 
@@ -141,11 +159,11 @@ impl BackupCommand {
     }
 
     fn report(&self, summary: BackupSummary) -> Result<Exit, CliError> {
-        print_summary(&self.output, &self.out, summary, "in")?;
+        print_summary(&self.output, &self.out, summary, "backed up to")?;
         if summary.corrupt == 0 {
             return Ok(Exit::Success);
         }
-        output::print_stderr("hint: `chinwag store check` says what is damaged; the other members have it");
+        output::print_stderr("hint: run `chinwag store check` on the stopped node for details");
         Ok(Exit::Violation)
     }
 
@@ -292,15 +310,19 @@ fn print_summary(
     summary: BackupSummary,
     relation: &str,
 ) -> Result<(), CliError> {
-    let BackupSummary { records, corrupt: damaged } = summary;
+    let BackupSummary { records, corrupt } = summary;
     if format.json {
         let path = path.display().to_string();
-        return output::print_json(&json!({ "path": path, "records": records, "damaged": damaged }));
+        return output::print_json(&json!({ "path": path, "records": records, "damaged": corrupt }));
     }
     let mut line = format!("{records} records {relation} {}\n", path.display());
-    if damaged > 0 {
-        let damaged = text::counted(usize::try_from(damaged).unwrap_or(usize::MAX), "place", "places");
-        line.push_str(&format!("what was stored in {damaged} is damaged, and not in it\n"));
+    if corrupt > 0 {
+        let corrupt = text::counted(
+            usize::try_from(corrupt).unwrap_or(usize::MAX),
+            "corrupt region",
+            "corrupt regions",
+        );
+        line.push_str(&format!("the backup omits {corrupt}\n"));
     }
     output::print(&line)
 }

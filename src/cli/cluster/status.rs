@@ -1,4 +1,5 @@
-//! `chinwag status`: a one-screen overview of the cluster, and waiting until no change is in progress.
+//! `chinwag cluster status`: a one-screen overview of the cluster, and waiting until no change is in
+//! progress.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -27,8 +28,14 @@ const FAILURES_MAX: u32 = 3;
 /// node is safe to stop if no change is in progress, and if the voters and every partition keep a majority
 /// without it.
 ///
-/// Exits with 0 if the node is safe to stop. Otherwise prints the reasons and exits with 1.
+/// Exits with 0 if the node is safe to stop. Otherwise prints the reasons and exits with 5.
 #[derive(Debug, clap::Args)]
+#[command(after_long_help = "Examples:
+  # Show the nodes and any warnings
+  chinwag cluster status
+
+  # Wait until a node can be restarted safely
+  chinwag cluster status --connect 10.0.0.2 --until-safe")]
 pub(crate) struct StatusCommand {
     /// Wait until all joins, streaming and ownership handoffs are complete before printing the status
     #[arg(long)]
@@ -69,7 +76,7 @@ impl StatusCommand {
         } else {
             output::print(&render(&status))?;
         }
-        Ok(if status.unsafe_to_stop.is_empty() { Exit::Success } else { Exit::NotFound })
+        Ok(if status.unsafe_to_stop.is_empty() { Exit::Success } else { Exit::Violation })
     }
 }
 
@@ -113,7 +120,7 @@ async fn poll_until(
 
 fn changes_in_progress(status: &ClusterStatus) -> Vec<String> {
     let copied =
-        (status.moving > 0).then(|| format!("{} of {} partitions copied", status.moved, status.moving));
+        (status.moving > 0).then(|| format!("{} of {} partitions streamed", status.moved, status.moving));
     copied.into_iter().chain(status.under_way.iter().cloned()).collect()
 }
 
@@ -121,17 +128,17 @@ pub(super) fn render(status: &ClusterStatus) -> String {
     use Align::{Left, Right};
     let title = match &status.cluster {
         Some(cluster) => format!("cluster {cluster}, epoch {}", status.epoch),
-        None => "nothing has been decided yet".to_owned(),
+        None => "the cluster has no committed configuration yet".to_owned(),
     };
     let headings = [
         ("name", Left),
-        ("is", Left),
-        ("answers", Left),
+        ("status", Left),
+        ("reachable", Left),
         ("zone", Left),
         ("weight", Right),
         ("partitions", Right),
         ("keys", Right),
-        ("hints owed", Right),
+        ("pending hints", Right),
     ];
     let members = table(&headings, &status.members.iter().map(row).collect::<Vec<_>>());
     let mut lines = Vec::new();
@@ -141,7 +148,7 @@ pub(super) fn render(status: &ClusterStatus) -> String {
         let names = std::iter::once(name).chain(std::iter::repeat("")).map(str::to_owned);
         lines.extend(names.zip(items.into_iter().chain(otherwise)));
     };
-    list("under way", changes_in_progress(status), Some("nothing"));
+    list("changes in progress", changes_in_progress(status), Some("none"));
     let under_replicated = text::counted(
         usize::try_from(status.under_replicated).unwrap_or(usize::MAX),
         "partition",
@@ -157,7 +164,7 @@ pub(super) fn render(status: &ClusterStatus) -> String {
             .collect(),
         None,
     );
-    list("to see to", status.obstacles.clone(), None);
+    list("warnings", status.obstacles.clone(), None);
     list(&stop, status.unsafe_to_stop.iter().map(|reason| format!("no: {reason}")).collect(), Some("yes"));
     format!("{title}\n\n{members}\n{}", fields(&lines))
 }

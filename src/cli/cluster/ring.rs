@@ -1,4 +1,4 @@
-//! `chinwag ring`: shows ring ownership by partition, by integer key, or for a single key.
+//! `chinwag cluster ring`: shows ring ownership by partition, by integer key, or for a single key.
 
 use std::ffi::OsString;
 
@@ -19,10 +19,13 @@ const INTEGER_KEYS: usize = 256;
 ///
 /// Owners are listed in preference list order. Adjacent partitions with the same owners share a line.
 #[derive(Debug, clap::Args)]
+#[command(after_long_help = "Examples:
+  # Show which nodes store a key
+  chinwag cluster ring --key cart")]
 pub(crate) struct RingCommand {
     /// Show key ranges instead of partitions; only for clusters whose keys are the integers 0 to 255
-    #[arg(long, conflicts_with = "key")]
-    keys: bool,
+    #[arg(long, alias = "keys", conflicts_with = "key")]
+    key_ranges: bool,
 
     /// Show the partition, primaries and fallbacks of this key
     #[arg(long, value_name = "KEY", allow_negative_numbers = true)]
@@ -38,14 +41,14 @@ pub(crate) struct RingCommand {
     connection: ConnectionArgs,
 }
 
-/// `--keys` was given for a cluster whose keys are not integers.
+/// `--key-ranges` was given for a cluster whose keys are not integers.
 #[derive(Debug, thiserror::Error)]
-#[error("this cluster's keys are not the integers 0 to 255: there is no table of all its keys")]
+#[error("--key-ranges requires a cluster whose keys are the integers 0 to 255")]
 struct KeysNotIntegersError;
 
 impl Diagnostic for KeysNotIntegersError {
     fn hint(&self) -> Option<String> {
-        Some("ring without --keys shows partitions, ring --key KEY one key".to_owned())
+        Some("omit --key-ranges to show the partitions, or use --key KEY to locate one key".to_owned())
     }
 }
 
@@ -62,7 +65,7 @@ impl RingCommand {
             let response = client.ring().await;
             client.close().await;
             let ring = response.map_err(read_failed)?;
-            if self.keys {
+            if self.key_ranges {
                 let ranges = key_ranges(&ring).ok_or(KeysNotIntegersError)?;
                 (render_keys(&ranges, ring.n), json!({ "keys": ranges_to_json(&ranges) }))
             } else {
@@ -89,7 +92,7 @@ struct OwnerRange {
 /// Formats the ring: a summary, then one line per range of partitions.
 pub(crate) fn render(ring: &RingInfo) -> String {
     let summary = format!(
-        "{} on {}, {} per key, placed by {}\n\n",
+        "{} on {}, {} per key, partitioner {}\n\n",
         text::counted(ring.owners.len(), "partition", "partitions"),
         text::counted(ring.members.len(), "member", "members"),
         text::counted(ring.n.into(), "replica", "replicas"),
@@ -245,7 +248,7 @@ mod tests {
         };
         assert_eq!(
             render(&ring),
-            "4 partitions on 2 members, 2 replicas per key, placed by md5\n\n\
+            "4 partitions on 2 members, 2 replicas per key, partitioner md5\n\n\
              partitions  owners\n0-1         a, b\n2           b, a\n3           a, b\n"
         );
         assert_eq!(

@@ -1,5 +1,5 @@
-//! `chinwag bench`: measures a cluster's throughput and latency. It does not check the responses for
-//! staleness; `chinwag observe` does, at a higher cost in the client.
+//! `chinwag cluster bench`: measures a cluster's throughput and latency. It does not check the responses for
+//! staleness; `chinwag experiment run` does, at a higher cost in the client.
 
 use std::pin::pin;
 use std::sync::Arc;
@@ -25,24 +25,28 @@ use crate::cli::signals::shutdown_signal;
 
 /// Measure a cluster's throughput and latency
 ///
-/// Concurrent sessions send gets and puts to all live nodes. The benchmark first writes its own keys
+/// Concurrent clients send gets and puts to all live nodes. The benchmark first writes its own keys
 /// (`bench:0`, `bench:1` and so on), and does not delete them afterwards. Each put carries the last causal
-/// context seen for its key. If a put is rejected because the key has too many siblings, the session reads
+/// context seen for its key. If a put is rejected because the key has too many siblings, the client reads
 /// the key and retries; this counts as one put.
 ///
 /// The benchmark does not detect stale reads. To measure staleness, use
-/// `chinwag observe --store chinwag://HOST:PORT`.
+/// `chinwag experiment run --store chinwag://HOST:PORT`.
 #[derive(Debug, clap::Args)]
-pub(crate) struct BenchCommand {
-    #[command(flatten)]
-    load: BenchLoad,
+#[command(after_long_help = "Examples:
+  # Measure the maximum throughput
+  chinwag cluster bench
 
+  # Measure latency at a fixed rate, with 90% reads
+  chinwag cluster bench --rate 5000 --read-percent 90")]
+pub(crate) struct BenchCommand {
     /// Duration of the measurement; Ctrl-C stops early and prints the results so far
     #[arg(long, value_name = "TIME", value_parser = humantime::parse_duration, default_value = "10s")]
     duration: Duration,
 
-    /// Number of connections to each node, shared by all sessions
+    /// Number of connections to each node, shared by all clients
     #[arg(long, value_name = "COUNT", default_value_t = 1, value_parser = clap::value_parser!(u16).range(1..))]
+    #[arg(hide_short_help = true)]
     connections: u16,
 
     #[command(flatten)]
@@ -55,6 +59,9 @@ pub(crate) struct BenchCommand {
     output: OutputArgs,
 
     #[command(flatten)]
+    load: BenchLoad,
+
+    #[command(flatten)]
     connection: ConnectionArgs,
 }
 
@@ -62,29 +69,33 @@ pub(crate) struct BenchCommand {
 #[derive(Debug, Clone, clap::Args)]
 #[command(next_help_heading = "Load")]
 struct BenchLoad {
-    /// Total operations per second across all sessions [default: unlimited]
+    /// Total operations per second [default: unlimited]
     ///
     /// With a rate, the load is open-loop: latency is measured from each operation's scheduled start, even if
-    /// its session was still waiting for an earlier response. Without a rate, the load is closed-loop: each
-    /// session sends its next operation when the previous one completes. A slow cluster then receives less
+    /// its client was still waiting for an earlier response. Without a rate, the load is closed-loop: each
+    /// client sends its next operation when the previous one completes. A slow cluster then receives less
     /// load, so the results understate its latency.
     #[arg(long, value_name = "OPS", value_parser = clap::value_parser!(u32).range(1..))]
     rate: Option<u32>,
 
-    /// Number of concurrent sessions, each with at most one request in flight
+    /// Number of concurrent clients, each with at most one request in flight
     #[arg(long, value_name = "COUNT", default_value_t = 64, value_parser = clap::value_parser!(u32).range(1..=100_000))]
-    sessions: u32,
+    #[arg(alias = "sessions")]
+    clients: u32,
 
     /// Percentage of operations that are gets; the rest are puts
     #[arg(long, value_name = "PERCENT", default_value_t = 50, value_parser = clap::value_parser!(u8).range(..=100))]
-    reads: u8,
+    #[arg(alias = "reads")]
+    read_percent: u8,
 
     /// Number of keys; each operation chooses one uniformly at random
     #[arg(long, value_name = "COUNT", default_value_t = 10_000, value_parser = clap::value_parser!(u32).range(1..))]
+    #[arg(hide_short_help = true)]
     records: u32,
 
     /// Size of each written value in bytes, up to 2097152 (2 MiB)
     #[arg(long, value_name = "BYTES", default_value_t = 100, value_parser = clap::value_parser!(u32).range(1..=2 << 20))]
+    #[arg(hide_short_help = true)]
     value_bytes: u32,
 }
 
@@ -94,7 +105,7 @@ impl BenchLoad {
             arrivals: self.rate.map_or(Arrivals::Closed, |rate| Arrivals::Periodic { rate: rate.into() }),
             keys: self.records as usize,
             key_choice: KeyChoice::Uniform,
-            read_percent: self.reads,
+            read_percent: self.read_percent,
             value_bytes: self.value_bytes as usize,
             value_contents: ValueContents::Overlapping,
             seed,
@@ -122,7 +133,7 @@ impl BenchCommand {
         let stats = result?;
         for (operation, stats) in [("get", &stats.gets), ("put", &stats.puts)] {
             if let Some(error) = stats.first_error() {
-                output::print_stderr(&format!("the first {operation} that failed: {error}"));
+                output::print_stderr(&format!("warning: the first failed {operation} returned: {error}"));
             }
         }
         if self.output.json {
@@ -142,7 +153,7 @@ impl BenchCommand {
         let mut clients = Vec::new();
         for _ in 0..self.connections {
             for client in self.connection.client_per_live_node().await? {
-                clients.push(self.bucket.apply_to(client).primaries(self.level.primaries));
+                clients.push(self.bucket.apply_to(client).primaries(self.level.strict));
             }
         }
         Ok(clients)
@@ -156,13 +167,12 @@ impl BenchCommand {
             consistency: self.level.consistency,
             contexts: contexts.clone(),
         };
-        let sessions: Vec<_> =
-            clients.iter().cycle().take(self.load.sessions as usize).map(session).collect();
+        let sessions: Vec<_> = clients.iter().cycle().take(self.load.clients as usize).map(session).collect();
 
         let records = u64::from(self.load.records);
         let preload_progress = || {
             let done = generator.preloaded();
-            (done, format!("{done} of {records} keys are there"))
+            (done, format!("{done} of {records} keys preloaded"))
         };
         with_progress(generator.preload(sessions.clone()), records, preload_progress).await?;
 
@@ -281,11 +291,11 @@ fn render(stats: &LoadStats) -> String {
     let right = |heading| (heading, Align::Right);
     let headings = [
         ("", Align::Left),
-        right("per second"),
+        right("ops/s"),
         right("p50 ms"),
         right("p99 ms"),
         right("p99.9 ms"),
-        right("longest ms"),
+        right("max ms"),
         right("failed"),
     ];
     let row = |name: &str, results: &OperationStats| {

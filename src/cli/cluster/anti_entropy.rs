@@ -1,5 +1,5 @@
-//! `chinwag anti-entropy status`: shows when a node's partitions were last in sync with each peer, and the
-//! cost of the exchanges.
+//! `chinwag cluster anti-entropy status`: shows when a node's partitions were last in sync with each peer,
+//! and the cost of the exchanges.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -22,6 +22,9 @@ pub(crate) enum AntiEntropyCommand {
     /// with since it started. Each line shows the number of shared partitions, the longest time since one of
     /// them was found equal ("never" if one has not been found equal yet), and the cost of the exchanges that
     /// repaired differences.
+    #[command(after_long_help = "Examples:
+  # Show when a node was last in sync with each peer
+  chinwag cluster anti-entropy status --connect 10.0.0.2")]
     Status(AntiEntropyStatusCommand),
 }
 
@@ -72,9 +75,9 @@ fn render_pairs(pairs: &[AntiEntropyStatus]) -> String {
     let headings = [
         ("partition", Align::Right),
         ("n", Align::Right),
-        ("member", Align::Left),
-        ("compared", Align::Right),
-        ("equal", Align::Right),
+        ("peer", Align::Left),
+        ("last compared", Align::Right),
+        ("last in sync", Align::Right),
     ];
     let rows: Vec<_> = pairs
         .iter()
@@ -110,8 +113,7 @@ fn render_summary(pairs: &[AntiEntropyStatus]) -> String {
             }
         }
     }
-    let headings =
-        [("member", Align::Left), ("partitions", Align::Right), ("all equal within", Align::Right)];
+    let headings = [("peer", Align::Left), ("partitions", Align::Right), ("oldest sync", Align::Right)];
     let rows: Vec<_> = members
         .into_iter()
         .map(|(member, (count, sum))| {
@@ -171,8 +173,8 @@ mod tests {
     fn summary_aggregates_per_peer() {
         assert_eq!(
             render_summary(&[pair(1, Some(1234)), pair(2, Some(61_250))]),
-            "member  partitions  all equal within  exchanges  round trips  bytes  keys sent  keys received\n\
-             b                2             61.2s          4           10   3000          6              2\n"
+            "peer  partitions  oldest sync  exchanges  round trips  bytes  keys sent  keys received\n\
+             b              2        61.2s          4           10   3000          6              2\n"
         );
         assert!(render_summary(&[pair(1, Some(1234)), pair(2, None)]).contains("never"), "one never was");
     }
@@ -181,8 +183,8 @@ mod tests {
     fn each_pair_has_a_row() {
         assert_eq!(
             render_pairs(&[pair(7, None)]),
-            "partition  n  member  compared  equal  exchanges  round trips  bytes  keys sent  keys received\n        \
-             7  3  b           1.2s  never          2            5   1500          3              1\n"
+            "partition  n  peer  last compared  last in sync  exchanges  round trips  bytes  keys sent  keys received\n        \
+             7  3  b              1.2s         never          2            5   1500          3              1\n"
         );
         assert_eq!(to_json(&pair(7, None))["equal_ago_ms"], Json::Null);
     }

@@ -1,5 +1,5 @@
-//! `chinwag join`, `leave`, `remove` and `replace`. Each command submits one ring change, prints the
-//! rebalance plan, and waits until the change is complete.
+//! `chinwag cluster join`, `decommission`, `remove` and `replace`. Each command submits one ring change,
+//! prints the rebalance plan, and waits until the change is complete.
 
 use bytesize::ByteSize;
 use chinwag_client::Client;
@@ -20,6 +20,9 @@ use crate::cli::request::{admin_failed, read_failed};
 /// started with --join manual; other nodes normally join automatically. Naming a node that is leaving cancels
 /// its decommission.
 #[derive(Debug, clap::Args)]
+#[command(after_long_help = "Examples:
+  # Add two nodes in one rebalance
+  chinwag cluster join d e")]
 pub(crate) struct JoinCommand {
     /// Names of the nodes to add
     #[arg(required = true, value_name = "NAME")]
@@ -33,7 +36,13 @@ pub(crate) struct JoinCommand {
 /// Each node hands off all its partitions to other nodes, leaves the cluster permanently, and exits. To take
 /// a node offline temporarily, stop its process instead: a stopped node keeps its partitions.
 #[derive(Debug, clap::Args)]
-pub(crate) struct LeaveCommand {
+#[command(after_long_help = "Examples:
+  # Preview the decommission of node c
+  chinwag cluster decommission c --dry-run
+
+  # Move the data off node c, and stop it
+  chinwag cluster decommission c")]
+pub(crate) struct DecommissionCommand {
     /// Names of the nodes to decommission [default: the first --connect node]
     #[arg(value_name = "NAME")]
     names: Vec<String>,
@@ -46,6 +55,12 @@ pub(crate) struct LeaveCommand {
 /// Writes that only the removed nodes stored, such as writes at consistency level one, are lost. If writes
 /// that a quorum acknowledged could be lost, the command fails unless --data-is-lost is given.
 #[derive(Debug, clap::Args)]
+#[command(after_long_help = "Examples:
+  # Preview the removal of the failed node c
+  chinwag cluster remove c --dry-run
+
+  # Remove the node
+  chinwag cluster remove c")]
 pub(crate) struct RemoveCommand {
     /// Names of the nodes to remove
     #[arg(required = true, value_name = "NAME")]
@@ -61,6 +76,12 @@ pub(crate) struct RemoveCommand {
 /// Start the new node with --join manual first. The old node is decommissioned if it is running, and removed
 /// otherwise.
 #[derive(Debug, clap::Args)]
+#[command(after_long_help = "Examples:
+  # Preview the replacement of node c with node d
+  chinwag cluster replace c d --dry-run
+
+  # Replace the node
+  chinwag cluster replace c d")]
 pub(crate) struct ReplaceCommand {
     /// Name of the node to replace
     old: String,
@@ -90,13 +111,17 @@ struct RingChangeArgs {
     connection: ConnectionArgs,
 }
 
-/// `leave` was given no node name, and the `--connect` name resolves to several nodes. Whichever node
+/// `decommission` was given no node name, and the `--connect` name resolves to several nodes. Whichever node
 /// answered would leave, and repeating the command would decommission another one.
 #[derive(Debug, thiserror::Error)]
-#[error("{0} stands for several members: name the one that is to leave")]
+#[error("{0} resolves to several nodes")]
 struct AmbiguousNodeError(String);
 
-impl Diagnostic for AmbiguousNodeError {}
+impl Diagnostic for AmbiguousNodeError {
+    fn hint(&self) -> Option<String> {
+        Some("name the node, as in `chinwag cluster decommission NAME`".to_owned())
+    }
+}
 
 impl JoinCommand {
     pub(crate) async fn run(self) -> Result<Exit, CliError> {
@@ -105,7 +130,7 @@ impl JoinCommand {
     }
 }
 
-impl LeaveCommand {
+impl DecommissionCommand {
     pub(crate) async fn run(self) -> Result<Exit, CliError> {
         let Self { names: mut leave, how } = self;
         let client =
@@ -153,17 +178,20 @@ impl RingChangeArgs {
         }
         client.close().await;
         if self.dry_run {
-            output::print_stderr("nothing was changed");
+            output::print_stderr("dry run: nothing was changed");
             return Ok(Exit::Success);
         }
         output::print_stderr(&format!(
-            "decided as of epoch {}; the cluster goes on with it if this command is interrupted",
+            "the change was committed at epoch {}; the rebalance continues if you interrupt this command",
             plan.epoch
         ));
         let client = self.connection.client_with_extra_nodes(staying.iter().map(|it| it.address))?;
         let settled = status::wait_until_stable(&client, plan.epoch).await;
         client.close().await;
-        output::print_stderr(&format!("done as of epoch {}", settled.map_err(admin_failed)?.epoch));
+        output::print_stderr(&format!(
+            "the rebalance completed at epoch {}",
+            settled.map_err(admin_failed)?.epoch
+        ));
         Ok(Exit::Success)
     }
 }
@@ -184,10 +212,10 @@ fn render(plan: &RebalancePlan) -> String {
         ("partitions out", Right),
         ("partitions in", Right),
         ("keys in", Right),
-        ("about", Right),
+        ("estimated size", Right),
     ];
     let mut out = match &plan.moves[..] {
-        [] => "no partition moves\n".to_owned(),
+        [] => "no partitions need to move\n".to_owned(),
         moves => table(&headings, &moves.iter().map(row).collect::<Vec<_>>()),
     };
     if !plan.endangered.is_empty() {
@@ -197,7 +225,8 @@ fn render(plan: &RebalancePlan) -> String {
         let ranges: Vec<String> =
             plan.endangered.chunk_by(|a, b| a.checked_add(1) == Some(*b)).map(range).collect();
         out += &format!(
-            "acknowledged writes may be lost in partitions {}; `chinwag ring --key` tells a key's\n",
+            "acknowledged writes may be lost in partitions {}\nto find the partition of a key, run \
+             `chinwag cluster ring --key KEY`\n",
             ranges.join(", ")
         );
     }

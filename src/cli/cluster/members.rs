@@ -1,4 +1,4 @@
-//! `chinwag members`: prints one node's membership list, and optionally follows its changes.
+//! `chinwag cluster members`: prints one node's membership list, and optionally follows its changes.
 
 use std::time::Duration;
 
@@ -20,6 +20,9 @@ use crate::cli::request::read_failed;
 /// left still owns its partitions. Members that reject writes, for example because their disk is full, are
 /// listed below the table with the reason.
 #[derive(Debug, clap::Args)]
+#[command(after_long_help = "Examples:
+  # Follow failures and restarts as they are detected
+  chinwag cluster members --watch")]
 pub(crate) struct MembersCommand {
     /// Keep running and print each membership change until Ctrl-C; with --json, print one object per line
     ///
@@ -72,8 +75,8 @@ async fn watch_changes(client: &Client, as_json: bool) -> Result<(), CliError> {
     let mut is_disconnected = false;
     loop {
         match client.watch_members(cursor, LONG_POLL_TIMEOUT).await {
-            Ok(WatchResponse { cursor: next, update: news }) => {
-                output::print_chunk(&render_update(&news, as_json))?;
+            Ok(WatchResponse { cursor: next, update }) => {
+                output::print_chunk(&render_update(&update, as_json))?;
                 cursor = Some(next);
                 is_disconnected = false;
             }
@@ -85,7 +88,10 @@ async fn watch_changes(client: &Client, as_json: bool) -> Result<(), CliError> {
             ) => return Err(read_failed(error)),
             Err(error) => {
                 if !is_disconnected {
-                    output::print_stderr(&format!("{}; trying again until it answers", read_failed(error)));
+                    output::print_stderr(&format!(
+                        "{}; retrying until the node responds",
+                        read_failed(error)
+                    ));
                 }
                 is_disconnected = true;
                 sleep(RETRY_DELAY).await;
@@ -114,7 +120,7 @@ fn format_time(change: &MemberChange) -> String {
 
 fn change_line(change: &MemberChange) -> String {
     let MemberChange { kind, name, address, incarnation, generation, by, .. } = change;
-    let by = by.as_ref().map(|by| format!(", says {by}")).unwrap_or_default();
+    let by = by.as_ref().map(|by| format!(", reported by {by}")).unwrap_or_default();
     format!(
         "{}  {name}  {kind}{by}  ({address}, incarnation {incarnation}, generation {generation})\n",
         format_time(change)
@@ -154,7 +160,7 @@ pub(crate) fn render(members: &[MemberInfo]) -> String {
     let mut out = table(&headings, &members.iter().map(row).collect::<Vec<_>>());
     for member in members {
         if let Some(reason) = &member.refuses_writes {
-            out.push_str(&format!("{} takes no writes: {reason}\n", member.name));
+            out.push_str(&format!("{} rejects writes: {reason}\n", member.name));
         }
     }
     out
@@ -216,7 +222,7 @@ mod tests {
         let update = WatchUpdate::Changes(vec![change.clone(), MemberChange { by: None, ..change }]);
         assert_eq!(
             render_update(&update, false),
-            "2026-11-20T10:55:08.250Z  b  suspect, says c  (127.0.0.1:7002, incarnation 3, generation 9)\n\
+            "2026-11-20T10:55:08.250Z  b  suspect, reported by c  (127.0.0.1:7002, incarnation 3, generation 9)\n\
              2026-11-20T10:55:08.250Z  b  suspect  (127.0.0.1:7002, incarnation 3, generation 9)\n"
         );
         let lines = render_update(&update, true);
@@ -240,7 +246,7 @@ mod tests {
     fn member_rejecting_writes_is_listed_with_reason() {
         let mut members = members();
         members[1].refuses_writes = Some("the disk of /data is full".to_owned());
-        assert!(render(&members).ends_with("1\nwest-2 takes no writes: the disk of /data is full\n"));
+        assert!(render(&members).ends_with("1\nwest-2 rejects writes: the disk of /data is full\n"));
         assert_eq!(to_json(&members)["members"][1]["refuses_writes"], "the disk of /data is full");
     }
 }

@@ -1,4 +1,4 @@
-//! `chinwag repair`: runs one round of anti-entropy on demand and reports the result.
+//! `chinwag cluster repair`: runs one round of anti-entropy on demand and reports the result.
 
 use std::cell::Cell;
 use std::collections::BTreeSet;
@@ -20,23 +20,26 @@ use crate::cli::request::read_failed;
 const PARTITIONS_PER_REQUEST: u16 = 16;
 
 const INCOMPLETE_HINT: &str =
-    "hint: keys that only these members hold are not repaired: run this again once they are back";
+    "hint: the repair is incomplete; run it again when the listed peers are reachable";
 
 /// Run anti-entropy now between a node and its peers
 ///
 /// The node compares its data, including the most recent writes, with every peer that shares a partition with
 /// it. Differences are repaired on both sides.
 ///
-/// Exits with 1, and lists the peers, if the repair could not be completed with some of them. The node may
+/// Exits with 5, and lists the peers, if the repair could not be completed with some of them. The node may
 /// then still lack data that only those peers store. Completed repairs are kept after a failure or Ctrl-C.
 #[derive(Debug, clap::Args)]
+#[command(after_long_help = "Examples:
+  # Synchronize a node with all its peers
+  chinwag cluster repair --connect 10.0.0.2")]
 pub(crate) struct RepairCommand {
     /// Repair only this partition
     #[arg(long, value_name = "NUMBER")]
     partition: Option<u16>,
 
     /// Repair only with this peer
-    #[arg(long, value_name = "MEMBER")]
+    #[arg(long, value_name = "NAME")]
     with: Option<String>,
 
     #[command(flatten)]
@@ -61,7 +64,7 @@ impl RepairCommand {
             return Ok(Exit::Success);
         }
         output::print_stderr(INCOMPLETE_HINT);
-        Ok(Exit::NotFound)
+        Ok(Exit::Violation)
     }
 }
 
@@ -133,7 +136,7 @@ impl RepairRun<'_> {
             merge_report(&mut combined, report);
             let done = self.done.get() + u64::from(to - from) + 1;
             self.done.set(done);
-            self.progress.show(done, &format!("{} % of the repair is done", 100 * done / self.total));
+            self.progress.show(done, &format!("repair {}% complete", 100 * done / self.total));
             if to == self.last {
                 return Ok(combined);
             }

@@ -1,4 +1,4 @@
-//! `chinwag metrics`: prints one node's metrics.
+//! `chinwag cluster metrics`: prints one node's metrics.
 
 use chinwag_client::metrics::{Metric, prometheus_text};
 use serde_json::{Map, Value as Json, json};
@@ -12,6 +12,9 @@ use crate::cli::request::read_failed;
 ///
 /// The output is in the Prometheus text format. Counters start at zero when the node starts.
 #[derive(Debug, clap::Args)]
+#[command(after_long_help = "Examples:
+  # Show the metrics of hinted handoff
+  chinwag cluster metrics | grep hint")]
 pub(crate) struct MetricsCommand {
     #[command(flatten)]
     output: OutputArgs,

@@ -1,5 +1,5 @@
-//! The cluster secret file: `chinwag secret new` and `chinwag secret rotate`, and reading the file for the
-//! commands that contact a cluster.
+//! The cluster secret file: `chinwag auth secret new` and `chinwag auth secret rotate`, and reading the file
+//! for the commands that contact a cluster.
 
 use std::fs::{File, OpenOptions};
 use std::io::{self, IsTerminal, Write};
@@ -19,12 +19,18 @@ pub(crate) enum SecretCommand {
     ///
     /// All nodes and clients of a cluster need the same secret to connect. Store it in a file that only its
     /// owner can read (mode 0600); --out creates such a file.
+    #[command(after_long_help = "Examples:
+  # Create the secret of a new cluster
+  chinwag auth secret new --out cluster.secret")]
     New(SecretNewCommand),
     /// Perform the next of the three steps that replace the secret of a running cluster
     ///
     /// This command only rewrites the secret file, and does not contact the cluster. After each step, copy
     /// the file to all nodes, gateways and clients before you run the next step. They reload the file
     /// automatically.
+    #[command(after_long_help = "Examples:
+  # Advance the rotation by one step
+  chinwag auth secret rotate --secret cluster.secret")]
     Rotate {
         /// Path to the cluster secret file
         #[arg(long, value_name = "FILE", env = "CHINWAG_SECRET", default_value = "cluster.secret")]
@@ -43,7 +49,7 @@ pub(crate) struct SecretNewCommand {
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum SecretWriteError {
     /// The file already exists. Overwriting a secret would lock everyone out of its cluster.
-    #[error("{0} exists already and is left as it is")]
+    #[error("{0} already exists")]
     Exists(String),
     /// The file could not be written.
     #[error("cannot write {path}: {source}")]
@@ -55,7 +61,17 @@ pub(crate) enum SecretWriteError {
     },
 }
 
-impl Diagnostic for SecretWriteError {}
+impl Diagnostic for SecretWriteError {
+    fn hint(&self) -> Option<String> {
+        let hint = match self {
+            Self::Exists(_) => {
+                "choose another path, or change the secret of a cluster with `chinwag auth secret rotate`"
+            }
+            Self::Write { .. } => return None,
+        };
+        Some(hint.to_owned())
+    }
+}
 
 /// The cluster secret could not be loaded.
 #[derive(Debug, thiserror::Error)]
@@ -82,11 +98,12 @@ impl Diagnostic for SecretFileError {
     fn hint(&self) -> Option<String> {
         match self {
             Self::Read { source, .. } if source.kind() == io::ErrorKind::NotFound => Some(
-                "--secret FILE names it; `chinwag secret new --out FILE` makes one for a new cluster"
+                "pass the secret file with --secret, or create one for a new cluster with `chinwag auth \
+                 secret new --out cluster.secret`"
                     .to_owned(),
             ),
             Self::Read { source, .. } if source.kind() == io::ErrorKind::PermissionDenied => {
-                Some("a secret is for the user who owns the file: run this as that user".to_owned())
+                Some("run the command as the user who owns the secret file".to_owned())
             }
             Self::Read { .. } | Self::Content { .. } => None,
         }
@@ -129,13 +146,16 @@ fn rotate(path: &Path, fresh: [u8; ClusterSecret::BYTES]) -> Result<(), CliError
     replace().map_err(|source| SecretWriteError::Write { path: path.display().to_string(), source })?;
     output::print(match secret.rotation() {
         Some(RotationPhase::Announced) => {
-            "step 1 of 3: a new secret is taken too. Once everybody has this file, rotate again\n"
+            "step 1 of 3: a new secret is accepted in addition to the old one.\nCopy the file to all \
+             nodes, gateways and clients, and then run this command again.\n"
         }
         Some(RotationPhase::Switched) => {
-            "step 2 of 3: the new secret is used. Once everybody has this file, and all HTTP tokens are made anew, rotate again\n"
+            "step 2 of 3: the new secret is in use, and the old one is still accepted.\nCopy the file \
+             again, reissue all HTTP tokens, and then run this command again.\n"
         }
         None => {
-            "step 3 of 3: the old secret and its tokens are no longer taken. Open connections stay: if it has leaked, restart the members in turn\n"
+            "step 3 of 3: the old secret and its tokens are no longer accepted.\nCopy the file again. If \
+             the old secret was leaked, restart the nodes one at a time to close existing connections.\n"
         }
     })
 }
@@ -165,14 +185,16 @@ impl ReloadableSecret {
                 let step = secret
                     .rotation()
                     .map_or(3, |rotation| if rotation == RotationPhase::Announced { 1 } else { 2 });
-                tracing::info!(step, "the secret has changed");
+                tracing::info!(step, "reloaded the cluster secret");
                 self.secret = secret;
                 return Some(&self.secret);
             }
             Ok(_) => {
-                tracing::warn!(file = %self.path.display(), "another cluster's secret is not taken: see `chinwag secret rotate`")
+                tracing::warn!(file = %self.path.display(), "ignoring a secret of another cluster; use `chinwag auth secret rotate` to change it")
             }
-            Err(error) => tracing::warn!(%error, "the secret stays as it was"),
+            Err(error) => {
+                tracing::warn!(%error, "cannot reload the cluster secret; keeping the previous one")
+            }
         }
         None
     }
@@ -187,7 +209,9 @@ pub(crate) fn read(path: &Path) -> Result<ClusterSecret, SecretFileError> {
 pub(crate) fn warn_if_world_readable(path: &Path) {
     if path.is_file() && File::open(path).is_ok_and(|file| others_can_read(&file)) {
         let path = path.display();
-        output::print_stderr(&format!("warning: everyone on this machine can read {path}: chmod 600 {path}"));
+        output::print_stderr(&format!(
+            "warning: {path} is readable by all users\nhint: run `chmod 600 {path}`"
+        ));
     }
 }
 
@@ -226,11 +250,11 @@ fn advise_about_stdout() {
     let stdout = io::stdout();
     if stdout.is_terminal() {
         output::print_stderr(
-            "hint: keep it in a file that only you can read: chinwag secret new --out cluster.secret",
+            "hint: pass --out cluster.secret to save the secret in a file that only you can read",
         );
     } else if duplicate_of(&stdout).is_ok_and(|file| others_can_read(&file)) {
         output::print_stderr(
-            "hint: everyone on this machine can read that file: chmod 600 it, or use --out FILE",
+            "hint: the output file is readable by all users; run `chmod 600` on it, or use --out FILE",
         );
     }
 }

@@ -1,4 +1,4 @@
-//! `chinwag dump`: prints all data that one node stores locally, page by page.
+//! `chinwag cluster dump`: prints all data that one node stores locally, page by page.
 
 use std::io::{self, BufWriter, Write};
 
@@ -18,6 +18,9 @@ use crate::cli::request::read_failed;
 /// order, followed by hints (writes that the node holds for unreachable replicas). With --json, each line is
 /// a JSON object for one key.
 #[derive(Debug, clap::Args)]
+#[command(after_long_help = "Examples:
+  # Save the contents of one node as JSON lines
+  chinwag cluster dump --connect 10.0.0.2 --json > node.jsonl")]
 pub(crate) struct DumpCommand {
     #[command(flatten)]
     output: OutputArgs,
@@ -52,7 +55,7 @@ async fn print_all(client: &Client, as_json: bool) -> Result<(), CliError> {
             return Ok(());
         }
         if page.next == after {
-            let repeated = "a page that was shown before".to_owned();
+            let repeated = "the node returned the same page twice".to_owned();
             return Err(read_failed(RequestError::Protocol(repeated)));
         }
         after = page.next;

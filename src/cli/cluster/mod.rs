@@ -1,0 +1,54 @@
+//! `chinwag cluster`: the commands that inspect and administer a running cluster.
+
+mod anti_entropy;
+mod bench;
+mod change;
+mod dump;
+pub(crate) mod members;
+mod metrics;
+mod recover;
+mod repair;
+pub(crate) mod ring;
+mod status;
+
+use crate::cli::block_on;
+use crate::cli::failure::{CliError, Exit};
+
+/// Inspect a running cluster, and add, remove or repair nodes
+#[derive(Debug, clap::Subcommand)]
+pub(crate) enum ClusterCommand {
+    Status(status::StatusCommand),
+    Members(members::MembersCommand),
+    Ring(ring::RingCommand),
+    Join(change::JoinCommand),
+    Decommission(change::DecommissionCommand),
+    Remove(change::RemoveCommand),
+    Replace(change::ReplaceCommand),
+    Recover(recover::RecoverCommand),
+    Repair(repair::RepairCommand),
+    #[command(subcommand)]
+    AntiEntropy(anti_entropy::AntiEntropyCommand),
+    Metrics(metrics::MetricsCommand),
+    Dump(dump::DumpCommand),
+    Bench(bench::BenchCommand),
+}
+
+impl ClusterCommand {
+    pub(crate) fn run(self) -> Result<Exit, CliError> {
+        match self {
+            Self::Status(command) => block_on(command.run()),
+            Self::Members(command) => block_on(command.run()),
+            Self::Ring(command) => block_on(command.run()),
+            Self::Join(command) => block_on(command.run()),
+            Self::Decommission(command) => block_on(command.run()),
+            Self::Remove(command) => block_on(command.run()),
+            Self::Replace(command) => block_on(command.run()),
+            Self::Recover(command) => block_on(command.run()),
+            Self::Repair(command) => block_on(command.run()),
+            Self::AntiEntropy(command) => block_on(command.run()),
+            Self::Metrics(command) => block_on(command.run()),
+            Self::Dump(command) => block_on(command.run()),
+            Self::Bench(command) => block_on(command.run()),
+        }
+    }
+}

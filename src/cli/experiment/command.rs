@@ -1,0 +1,39 @@
+//! `chinwag experiment`: the list of subcommands.
+
+use super::{advise, check, compare, explain, observe, predict, report, soak, sweep};
+use crate::cli::block_on;
+use crate::cli::failure::{CliError, Exit};
+
+/// Run experiments with injected faults, and analyze their results
+#[derive(Debug, clap::Subcommand)]
+pub(crate) enum ExperimentCommand {
+    Run(observe::ObserveCommand),
+    Sweep(sweep::SweepCommand),
+    Advise(advise::AdviseCommand),
+    Soak(soak::SoakCommand),
+    Report(report::ReportCommand),
+    Compare(compare::CompareCommand),
+    Explain(explain::ExplainCommand),
+    Check(check::CheckCommand),
+    Predict(predict::PredictCommand),
+    #[cfg(feature = "parquet")]
+    Export(super::export::ExportCommand),
+}
+
+impl ExperimentCommand {
+    pub(crate) fn run(self) -> Result<Exit, CliError> {
+        match self {
+            Self::Run(command) => block_on(command.run()),
+            Self::Sweep(command) => block_on(command.run()),
+            Self::Advise(command) => command.run(),
+            Self::Soak(command) => block_on(command.run()),
+            Self::Report(command) => command.run(),
+            Self::Compare(command) => command.run(),
+            Self::Explain(command) => command.run(),
+            Self::Check(command) => command.run(),
+            Self::Predict(command) => command.run(),
+            #[cfg(feature = "parquet")]
+            Self::Export(command) => command.run(),
+        }
+    }
+}
