@@ -54,4 +54,4 @@ heal = true
 TOML
 printf "played here:      "
 chinwag observe "$out/cut.toml" --store redis --members 2 --rate 50 --levels one --verbose --out "$out" |
-  grep "replicas agreed"
+  grep "^Convergence"

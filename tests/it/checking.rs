@@ -23,7 +23,7 @@ fn stdout_text(output: &CommandOutput) -> String {
 async fn anomaly_is_reported_with_its_operations_and_exits_with_1() {
     let output = run_check("read-your-writes.jsonl", &[]).await;
     assert_eq!(output.code, Some(1), "{}", output.stderr);
-    let expected = "read-your-writes: 1\n  key k: get 2 missed put 1, which its own session had completed 10 ms before\n";
+    let expected = "read-your-writes: 1\n  key k: get 2 missed put 1, which the same session had completed 10 ms earlier\n";
     assert!(stdout_text(&output).ends_with(expected), "{}", stdout_text(&output));
 
     let output = run_check("monotonic-writes.jsonl", &["--json"]).await;
@@ -37,7 +37,7 @@ async fn a_clean_history_exits_with_0() {
     for model in ["siblings", "register"] {
         let output = run_check("clean.jsonl", &["--model", model]).await;
         assert_eq!(output.code, Some(0), "{}", stdout_text(&output));
-        assert!(stdout_text(&output).ends_with("\nno anomaly\n"), "{}", stdout_text(&output));
+        assert!(stdout_text(&output).ends_with("\nno anomaly found\n"), "{}", stdout_text(&output));
     }
     // Only the requested properties are checked.
     assert_eq!(run_check("stale.jsonl", &["--only", "causal"]).await.code, Some(0));
@@ -74,12 +74,12 @@ async fn every_third_party_history_format_is_checked() {
         ("elle-cli-set.jsonl", 0, "elements                           1 tried; 1 stable"),
         ("elle-list-append.edn", 1, "\nG1c: 1\n"),
         ("elle-rw-register.jsonl", 1, "\nG1c: 1\n"),
-        ("etcd-robustness.json", 1, "not judged                         1 operations such as leases"),
+        ("etcd-robustness.json", 1, "not checked                        1 operations such as leases"),
         ("jepsen-0.1.log", 0, "no anomaly"),
         ("jepsen-0.2.log", 1, "key 0: get 7 missed put 2, acknowledged before"),
         ("jepsen-0.3-history.edn", 1, "key 7: get 8 missed put 6, acknowledged 0.4 ms before"),
         ("jepsen-history.txt", 0, "no anomaly"),
-        ("jepsen-set-full.edn", 1, "3 tried; 1 stable, 0 of them stale before; 1 lost, 1 never read"),
+        ("jepsen-set-full.edn", 1, "3 attempted; 1 stable (0 initially stale), 1 lost, 1 never read"),
         ("knossos-cas-register.edn", 1, "\nmonotonic-reads: 1\n"),
         ("knossos-mutex.edn", 1, "\nlinearizability: 1\n"),
         ("list-append.edn", 1, "\nlinearizability: 1\n"),
@@ -118,7 +118,11 @@ async fn malformed_line_is_reported_and_exits_with_2() {
     let edn = b"{:process 0 :type :invoke :f :read}\n{:process 1 :type :ok :f :read}";
     let output = CommandOutput::run(chinwag().args(["check", "-"]), edn).await;
     assert_eq!(output.code, Some(2));
-    assert!(output.stderr.starts_with("error: -: line 2: an answer to nothing"), "{}", output.stderr);
+    assert!(
+        output.stderr.starts_with("error: -: line 2: the response has no matching invocation"),
+        "{}",
+        output.stderr
+    );
 
     let output = CommandOutput::run(chinwag().args(["check", "-"]), b"what is this\n").await;
     assert_eq!(output.code, Some(2));
@@ -153,7 +157,7 @@ async fn explain_describes_stale_reads_and_rejects_other_operations() {
     let listed = explain(&[]).await;
     assert_eq!(listed.code, Some(0), "{}", listed.stderr);
     assert!(
-        stdout_text(&listed).contains("\n  2       1  10.0 ms  k    this history does not tell"),
+        stdout_text(&listed).contains("\n  2       1  10.0 ms  k    the history has no trace"),
         "{}",
         stdout_text(&listed)
     );
@@ -163,7 +167,7 @@ async fn explain_describes_stale_reads_and_rejects_other_operations() {
     let fresh = explain(&["--read", "3"]).await;
     assert_eq!(fresh.code, Some(1));
     assert!(stdout_text(&fresh).contains("was not stale"), "{}", stdout_text(&fresh));
-    for (read, expected_text) in [("1", "is a put"), ("77", "there is no operation 77")] {
+    for (read, expected_text) in [("1", "is a put"), ("77", "operation 77 does not exist")] {
         let rejected = explain(&["--read", read]).await;
         assert_eq!(rejected.code, Some(2));
         assert!(rejected.stderr.contains(expected_text), "{}", rejected.stderr);
@@ -200,7 +204,7 @@ async fn predict_is_deterministic_and_accepts_flags_or_a_history() {
 
     let output = CommandOutput::run(chinwag().args(["predict", "--r", "4", "--w", "1"]), b"").await;
     assert_eq!(output.code, Some(2));
-    assert!(output.stderr.contains("R is 4; it must be 1 to N, which is 3"), "{}", output.stderr);
+    assert!(output.stderr.contains("R is 4, but must be from 1 to N (3)"), "{}", output.stderr);
 }
 
 #[tokio::test]
@@ -211,7 +215,7 @@ async fn commands_default_to_the_latest_run_unless_one_is_named() {
     };
     let readers = [&["check"][..], &["explain"], &["report", "--format", "csv"], &["predict", "--from"]];
     for reader in readers {
-        run(reader).await.assert_failed(2, &["chinwag-out has no results of a run", "chinwag demo"]);
+        run(reader).await.assert_failed(2, &["no experiment results found in chinwag-out", "chinwag demo"]);
     }
 
     std::fs::write(directory.path().join("short.toml"), "name = \"short\"\nduration = \"2s\"\n").unwrap();

@@ -35,7 +35,7 @@ async fn results_of_a_level_do_not_depend_on_the_other_levels() {
     assert_eq!(treatments[0]["events"], treatments[1]["events"], "both levels get the same faults");
 
     assert_eq!(run(&directory, "report together --format json").await.text(), together.text());
-    run(&directory, "report together --format hdr").await.assert_failed(2, &["2 runs", "--levels"]);
+    run(&directory, "report together --format hdr").await.assert_failed(2, &["2 runs", "--consistency"]);
     let explained = run(&directory, "explain together").await;
     assert!(explained.stderr.contains("only the history of strict_quorum; for one,"), "{explained:?}");
 }

@@ -21,7 +21,7 @@ fn search_scenario(scenario: &str, seeds: &str, flags: &[&str]) {
     let output = command.output().expect("the binary under test can be started");
     let stdout = String::from_utf8_lossy(&output.stdout);
     assert!(output.status.success(), "{stdout}{}", String::from_utf8_lossy(&output.stderr));
-    assert!(stdout.contains(" 0 broke an invariant"), "{stdout}");
+    assert!(stdout.contains(" 0 violated an invariant"), "{stdout}");
 }
 
 #[test]
@@ -125,7 +125,8 @@ fn same_seed_gives_the_same_run_in_two_processes() {
             command.args(["--levels", "mixed", "--verbose"]);
             let output = command.arg(&path).arg("--out").arg(&out).output();
             let stdout = String::from_utf8(output.expect("the binary can be started").stdout).expect("text");
-            let trace = stdout.lines().find(|line| line.starts_with("trace ")).map(str::to_owned);
+            let trace =
+                stdout.lines().find(|line| line.starts_with("Packet trace hash: ")).map(str::to_owned);
             let results = std::fs::read_dir(&out).expect("results were written").next().expect("one run");
             let history = results.expect("a directory").path().join("history.jsonl");
             (trace.expect("a simulation prints its trace"), std::fs::read(history).expect("a history"))

@@ -145,10 +145,16 @@ async fn unsupported_options_of_other_stores_are_rejected_before_the_run() {
         output.assert_failed(2, words);
     };
     assert_rejected("redis", "", "--levels all", &["no get at `all`", "--write-level"]).await;
-    assert_rejected("redis", "", "--levels one --write-level 4", &["no put at `4`", "fewer members"]).await;
+    assert_rejected(
+        "redis",
+        "",
+        "--levels one --write-level 4",
+        &["no put at `4`", "does not exceed the number of nodes"],
+    )
+    .await;
     assert_rejected("redis", "", "--read-repair off", &["--store", "--read-repair"]).await;
     assert_rejected("etcd", "", "--levels one --write-level all", &["no put at `all`", "majority"]).await;
     assert_rejected("redis://127.0.0.1:1", "drop = 0.1", "--levels one", &["faults", "quiet.toml"]).await;
-    assert_rejected("redis://127.0.0.1", "", "--levels one", &["no HOST:PORT"]).await;
-    assert_rejected("mongo", "", "--levels one", &["write redis"]).await;
+    assert_rejected("redis://127.0.0.1", "", "--levels one", &["expected HOST:PORT"]).await;
+    assert_rejected("mongo", "", "--levels one", &["expected redis"]).await;
 }

@@ -55,16 +55,16 @@ async fn printed_commands_replay_the_violation_and_its_shrunk_form() {
     let arguments = [&["observe", "down.toml", "--seed", "3"], &FLAGS[..]].concat();
     let report = run_expecting_violation(directory.path(), &arguments).await;
     let violation = lines_with_prefix(&report, "seed ")[0];
-    assert!(violation.starts_with("3 broke converged: node2 "), "{report}");
-    assert!(report.contains("1 of 3 faults, 1 of 2 sessions, "), "{report}");
+    assert!(violation.starts_with("3 failed: converged: node2 "), "{report}");
+    assert!(report.contains("1 of 3 faults, 1 of 2 clients, "), "{report}");
 
     let before_shrinking =
-        report.lines().take_while(|line| !line.starts_with("shrunk in ")).collect::<Vec<_>>().join("\n");
+        report.lines().take_while(|line| !line.contains(" shrinking runs, ")).collect::<Vec<_>>().join("\n");
     assert_eq!(replay_all(directory.path(), &before_shrinking, violation).await, 1);
     let shrunk = lines_with_prefix(&report, "  replay: chinwag ")[1];
     let again = run_expecting_violation(directory.path(), &shrunk.split(' ').collect::<Vec<_>>()).await;
-    assert!(lines_with_prefix(&again, "seed ")[0].starts_with("3 broke converged: node2 "), "{again}");
-    assert!(again.contains("1 of 1 faults, 1 of 1 sessions, "), "{again}");
+    assert!(lines_with_prefix(&again, "seed ")[0].starts_with("3 failed: converged: node2 "), "{again}");
+    assert!(again.contains("1 of 1 faults, 1 of 1 clients, "), "{again}");
 }
 
 #[tokio::test]
@@ -75,6 +75,6 @@ async fn soak_stops_at_first_violation() {
     let report = run_expecting_violation(directory.path(), &arguments).await;
     assert!(report.contains("an invariant broke"), "{report}");
     let violations = lines_with_prefix(&report, "seed ");
-    assert!(violations[0].contains(" broke converged: node2 "), "{report}");
+    assert!(violations[0].contains(" failed: converged: node2 "), "{report}");
     assert_eq!(replay_all(directory.path(), &report, violations[0]).await, 1);
 }

@@ -67,7 +67,7 @@ impl<'de> Deserialize<'de> for ClockOffset {
             type Value = ClockOffset;
 
             fn expecting(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-                f.write_str("how far the clock is off, such as \"2s\" or \"-300ms\"")
+                f.write_str("a clock offset, such as \"2s\" or \"-300ms\"")
             }
 
             fn visit_str<E: serde::de::Error>(self, text: &str) -> Result<ClockOffset, E> {
@@ -81,9 +81,9 @@ impl<'de> Deserialize<'de> for ClockOffset {
 /// The text is not a valid clock offset.
 #[derive(Debug, thiserror::Error)]
 enum ParseOffsetError {
-    #[error("{text:?} is no time a clock can be off ({source}): write it like \"2s\" or \"-300ms\"")]
+    #[error("invalid clock offset {text:?} ({source}): expected a value such as \"2s\" or \"-300ms\"")]
     Malformed { text: String, source: DurationError },
-    #[error("a clock can be off by 292 years at most, not by {0:?}")]
+    #[error("clock offset {0:?} exceeds the limit of 292 years")]
     TooLarge(String),
 }
 
@@ -123,9 +123,9 @@ mod tests {
     fn invalid_offsets_are_rejected_with_a_hint() {
         for text in ["soon", "", "-", "--2s"] {
             let error = parse(text).unwrap_err();
-            assert!(error.contains("write it like \"2s\" or \"-300ms\""), "{text:?}: {error}");
+            assert!(error.contains("expected a value such as \"2s\" or \"-300ms\""), "{text:?}: {error}");
         }
-        assert!(parse("300years").unwrap_err().contains("292 years at most"));
+        assert!(parse("300years").unwrap_err().contains("limit of 292 years"));
     }
 
     #[test]

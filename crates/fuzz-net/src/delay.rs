@@ -99,7 +99,7 @@ impl<T: DelayedItem> Drop for DelayLine<T> {
         if let Some(thread) = self.thread.take()
             && thread.join().is_err()
         {
-            tracing::error!("the delay thread had panicked; packets under way were lost");
+            tracing::error!("the packet delay thread panicked; packets in flight were lost");
         }
     }
 }

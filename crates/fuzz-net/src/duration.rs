@@ -30,7 +30,9 @@ impl Visitor<'_> for DurationVisitor {
 
     fn visit_str<E: serde::de::Error>(self, text: &str) -> Result<Duration, E> {
         parse_duration(text).map_err(|error| {
-            E::custom(format!("{text:?} is not a duration ({error}): write it like \"2s\" or \"500ms\""))
+            E::custom(format!(
+                "invalid duration {text:?} ({error}): expected a value such as \"2s\" or \"500ms\""
+            ))
         })
     }
 }

@@ -144,13 +144,13 @@ impl fmt::Display for LinkFaults {
             }
         }
         if self.reorder > 0.0 {
-            write!(f, ", {} % held back by {:?}", percent(self.reorder), self.reorder_by)?;
+            write!(f, ", {} % delayed by another {:?}", percent(self.reorder), self.reorder_by)?;
         }
         if let Some(Bandwidth { bytes_per_second, queue_bytes }) = self.bandwidth {
-            write!(f, ", {bytes_per_second} bytes/s behind a queue of {queue_bytes}")?;
+            write!(f, ", limited to {bytes_per_second} bytes/s with a queue of {queue_bytes} bytes")?;
         }
         if let Some(mtu) = self.mtu {
-            write!(f, ", nothing above {mtu} bytes")?;
+            write!(f, ", MTU {mtu} bytes")?;
         }
         Ok(())
     }
@@ -163,7 +163,7 @@ pub(crate) fn probability<'de, D: Deserializer<'de>>(deserializer: D) -> Result<
         Ok(value)
     } else {
         Err(D::Error::custom(format!(
-            "{value} is not a probability: give a number from 0 to 1 (2 % is 0.02)"
+            "invalid probability {value}: expected a number from 0 to 1, such as 0.02 for 2 %"
         )))
     }
 }
@@ -180,31 +180,34 @@ pub(crate) fn mtu<'de, D: Deserializer<'de>>(deserializer: D) -> Result<Option<u
     match usize::deserialize(deserializer)? {
         mtu if mtu >= QUIC_PACKET_MIN => Ok(Some(mtu)),
         mtu => Err(D::Error::custom(format!(
-            "an mtu of {mtu} lets nothing of QUIC through: give at least {QUIC_PACKET_MIN}, or drop = 1"
+            "`mtu` is {mtu}, but QUIC needs at least {QUIC_PACKET_MIN} bytes\n\
+             hint: to drop all packets, use `drop = 1`"
         ))),
     }
 }
 
 fn leave<'de, D: Deserializer<'de>>(deserializer: D) -> Result<f64, D::Error> {
     match probability(deserializer)? {
-        0.0 => {
-            Err(D::Error::custom("a burst that is never left loses all: give leave more than 0, or drop = 1"))
-        }
+        0.0 => Err(D::Error::custom(
+            "`leave` must be above 0, or a burst would never end\n\
+                 hint: to drop all packets, use `drop = 1`",
+        )),
         leave => Ok(leave),
     }
 }
 
 fn rate<'de, D: Deserializer<'de>>(deserializer: D) -> Result<NonZeroU64, D::Error> {
     let rate = u64::deserialize(deserializer)?;
-    NonZeroU64::new(rate)
-        .ok_or_else(|| D::Error::custom("0 bytes per second carry nothing: give more, or drop = 1"))
+    NonZeroU64::new(rate).ok_or_else(|| {
+        D::Error::custom("`bytes_per_second` must be above 0\nhint: to drop all packets, use `drop = 1`")
+    })
 }
 
 fn queue<'de, D: Deserializer<'de>>(deserializer: D) -> Result<u64, D::Error> {
     match u64::deserialize(deserializer)? {
         bytes if bytes >= QUIC_PACKET_MIN as u64 => Ok(bytes),
         bytes => Err(D::Error::custom(format!(
-            "a queue of {bytes} bytes has no room for a packet of QUIC: give at least {QUIC_PACKET_MIN}"
+            "`queue_bytes` is {bytes}, but a QUIC packet needs at least {QUIC_PACKET_MIN} bytes"
         ))),
     }
 }

@@ -37,14 +37,14 @@ const PER_MINUTE_MAX: f64 = 600.0;
 /// Each kind of fault arrives as a Poisson process, and durations are exponentially distributed. A fault is
 /// skipped if its kind is already at its limit.
 ///
-/// - `links`: some or all links get one to three of the faults in [`LinkFaults`](crate::LinkFaults), one
+/// - `links`: some or all links get one to three of the possible link faults, one
 ///   episode at a time.
 /// - `partition` and `block`: a network partition, or a one-way block. Only one episode of either kind is
 ///   active at a time.
 /// - `crash`: at most `at_once` nodes (default 1) are down at a time. A fraction `lose_disk` of the crashes
 ///   (default 0) wipes the disk, until `disks_lost_max` disks (default 1) have been lost. A fraction
 ///   `power_loss` (default 0) drops unsynced pages. With `per_node`, the rate applies to each node.
-/// - `disk`: any [`DiskFault`](crate::DiskFault), one at a time, always on the same `nodes` nodes (default
+/// - `disk`: any disk fault, one at a time, always on the same `nodes` nodes (default
 ///   1). Only those nodes are removed by `ring`, and no other fault happens around a rollback.
 /// - `outage`: all nodes lose power at the same moment, once. With `damage`, one file of each node is
 ///   corrupted, in different records. No node is removed by `ring`.
@@ -55,7 +55,7 @@ const PER_MINUTE_MAX: f64 = 600.0;
 ///   three nodes always stay in the ring. With `keep_majority`, a node is not removed in a run in which
 ///   another node loses its disk.
 ///
-/// [`Scenario::with_nemesis`](crate::Scenario::with_nemesis) turns these settings into steps.
+/// The steps are generated from these settings and the seed before a run begins.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
 pub struct Nemesis {
@@ -240,7 +240,7 @@ fn per_minute<'de, D: Deserializer<'de>>(deserializer: D) -> Result<f64, D::Erro
         Ok(rate)
     } else {
         Err(D::Error::custom(format!(
-            "{rate} per minute is no rate: give a number from 0 to {PER_MINUTE_MAX}"
+            "invalid rate {rate} per minute: expected a number from 0 to {PER_MINUTE_MAX}"
         )))
     }
 }
@@ -254,7 +254,7 @@ fn some_time<'de, D: Deserializer<'de>>(deserializer: D) -> Result<Duration, D::
     } else {
         let min = human(*allowed.start());
         let max = human(*allowed.end());
-        Err(D::Error::custom(format!("{} is not between {min} and {max}", human(time))))
+        Err(D::Error::custom(format!("duration {} is not between {min} and {max}", human(time))))
     }
 }
 

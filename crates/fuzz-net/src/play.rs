@@ -73,7 +73,10 @@ pub trait NodeSupervisor {
 pub enum PlayError<E: std::error::Error + 'static> {
     /// The nemesis has not been expanded into steps; nothing was done. Play the scenario that
     /// [`with_nemesis`](Scenario::with_nemesis) returns.
-    #[error("the nemesis of this scenario has not been drawn")]
+    #[error(
+        "the random faults of this scenario have not been generated\n\
+         hint: call `Scenario::with_nemesis` first"
+    )]
     NotDrawn,
     /// The supervisor could not stop a node.
     #[error("cannot crash {node:?} at {at:?}")]
@@ -86,7 +89,7 @@ pub enum PlayError<E: std::error::Error + 'static> {
         source: E,
     },
     /// The supervisor could not wipe a crashed node's disk.
-    #[error("cannot empty the disk of {node:?} at {at:?}")]
+    #[error("cannot wipe the disk of {node:?} at {at:?}")]
     LoseDisk {
         /// The node.
         node: String,

@@ -152,7 +152,7 @@ async fn relay(mut downstream: TcpStream, routing: Arc<RelayRouting>, table: Fau
                 let requested = socks::read_destination(&mut downstream).await?;
                 *nodes
                     .get(&requested)
-                    .ok_or_else(|| io::Error::other(format!("no node is known as {requested}")))?
+                    .ok_or_else(|| io::Error::other(format!("no node has the address {requested}")))?
             }
         };
         let links = [(from, Some(node)), (node, Some(from))];
@@ -178,7 +178,7 @@ async fn relay(mut downstream: TcpStream, routing: Arc<RelayRouting>, table: Fau
     };
     let result: io::Result<_> = relaying.await;
     if let Err(error) = result {
-        tracing::debug!(%error, "a relayed connection broke");
+        tracing::debug!(%error, "a relayed connection failed");
     }
 }
 

@@ -84,7 +84,9 @@ impl<'de> Deserialize<'de> for NodeSelector {
                     names.insert(name);
                 }
                 if names.is_empty() {
-                    return Err(A::Error::custom("an empty list chooses no node: name one, or say \"all\""));
+                    return Err(A::Error::custom(
+                        "the list of nodes is empty: expected at least one name, or \"all\"",
+                    ));
                 }
                 Ok(NodeSelector::Nodes(names))
             }

@@ -119,7 +119,7 @@ impl FaultySocket {
         let rejected = match self.delay_line() {
             Ok(line) => line.push(at + after, burst).err(),
             Err(error) => {
-                tracing::debug!(%error, "no thread for delayed packets; they are lost");
+                tracing::debug!(%error, "failed to start the packet delay thread; dropping delayed packets");
                 Some(burst)
             }
         };
@@ -242,7 +242,7 @@ impl DelayedItem for DelayedBurst {
             src_ip: self.src_ip,
         });
         if let Err(error) = sent {
-            tracing::trace!(%error, destination = %self.destination, "delayed packets lost");
+            tracing::trace!(%error, destination = %self.destination, "failed to send delayed packets");
             self.table.count_overflow(Some(self.ends), self.packets());
         }
     }

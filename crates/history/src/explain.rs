@@ -86,16 +86,16 @@ pub struct ReplicaTimeline {
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum NotStaleError {
     /// No operation has the id.
-    #[error("there is no operation {0} in this history; without an id the worst stale reads are listed")]
+    #[error("operation {0} does not exist in this history\nhint: omit --read to list the worst stale reads")]
     Absent(u64),
     /// The operation is a write.
     #[error("operation {0} is a {1}: only a get can be stale")]
     Write(u64, OperationKind),
     /// The read was not answered.
-    #[error("get {0} was not answered, so it was not stale: it told its client nothing")]
+    #[error("get {0} failed, so it is neither fresh nor stale")]
     Unanswered(u64),
     /// The read saw every write acknowledged before it was sent.
-    #[error("get {0} was not stale: it knew every write of key {1} acknowledged before it was sent")]
+    #[error("get {0} was not stale: it reflected every previously acknowledged write of key {1}")]
     Fresh(u64, String),
 }
 

@@ -271,7 +271,9 @@ impl Operation {
             dot: None,
             returned: Vec::new(),
             seen: None,
-            outcome: OperationOutcome::Unknown { reason: "the run ended first".to_owned() },
+            outcome: OperationOutcome::Unknown {
+                reason: "the run ended before the response arrived".to_owned(),
+            },
             replicas: Vec::new(),
             legs: Vec::new(),
         }
@@ -394,7 +396,8 @@ pub enum ConsistencyLevel {
 /// The string is not a consistency level. The message lists the valid levels.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[error(
-    "`{0}` is not a consistency level: write one, quorum, all, local_one, local_quorum, each_quorum, or a number from 1 to 255"
+    "invalid consistency level `{0}`: expected one, quorum, all, local_one, local_quorum, each_quorum, or \
+     a number from 1 to 255"
 )]
 pub struct ParseLevelError(String);
 

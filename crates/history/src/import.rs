@@ -49,7 +49,8 @@ pub enum ImportError {
     },
     /// The text is valid, but chinwag does not support its workload.
     #[error(
-        "line {line}: {what} is not judged: what can be are registers (read, write, cas), mutexes (acquire, release), sets (add, \
+        "line {line}: unsupported workload: {what}\n\
+         hint: chinwag checks registers (read, write, cas), mutexes (acquire, release), sets (add, \
          broadcast), lists (append) and transactions of reads with writes or appends"
     )]
     Unsupported {
@@ -205,7 +206,7 @@ pub fn read_with_initial(source: impl BufRead, initial: Option<&str>) -> Result<
     let initial = initial.map(initial::parse).transpose()?.flatten();
     if bytes.len() as u64 > FILE_BYTES_MAX {
         return Err(ImportError::Format(
-            "this is longer than 1 GiB, which other tools' histories may have".to_owned(),
+            "the file exceeds the limit of 1 GiB for imported histories".to_owned(),
         ));
     }
     let format = FileFormat::detect(&bytes)?;

@@ -207,9 +207,9 @@ fn lost_on_key(
 fn lost_write_violation(key: &str, write: &Operation) -> InvariantViolation {
     let what = match &write.value {
         Some(value) => {
-            format!("{value} was acknowledged at {} and is neither held nor overwritten", write.level)
+            format!("{value} was acknowledged at {}, but is neither stored nor superseded", write.level)
         }
-        None => format!("a delete was acknowledged at {}, and a value it deleted is held", write.level),
+        None => format!("a delete was acknowledged at {}, but a deleted value is still stored", write.level),
     };
     InvariantViolation {
         invariant: Invariant::AcknowledgedWriteKept,
@@ -246,10 +246,10 @@ fn unwritten_on_key(
         let value = version.value.as_deref()?;
         let put = puts.get(value).copied();
         let fault = match put {
-            None => "which no put wrote there",
-            Some(put) if matches!(put.outcome, OperationOutcome::Refused { .. }) => "whose put was refused",
+            None => "which was never written to this key",
+            Some(put) if matches!(put.outcome, OperationOutcome::Refused { .. }) => "whose put was rejected",
             Some(put) if read.and_then(|read| read.done).is_some_and(|done| done < put.sent) => {
-                "which was put only later"
+                "which had not been written yet"
             }
             Some(_) => return None,
         };
@@ -260,7 +260,7 @@ fn unwritten_on_key(
     let reads = operations.iter().flat_map(|read| read.returned.iter().map(move |version| (read, version)));
     let read = reads.filter_map(|(read, version)| check(version, Some(read), "a get returned"));
     let stored =
-        stored.iter().filter_map(|(replica, version)| check(version, None, &format!("{replica} holds")));
+        stored.iter().filter_map(|(replica, version)| check(version, None, &format!("{replica} stores")));
     read.chain(stored).collect()
 }
 
@@ -280,7 +280,7 @@ pub fn not_converged(state: &FinalState, owners: &BTreeMap<String, Vec<String>>)
         }
         let sets = by_versions
             .iter()
-            .map(|(versions, owners)| format!("{} hold {}", owners.join(", "), format_versions(versions)));
+            .map(|(versions, owners)| format!("on {}: {}", owners.join(", "), format_versions(versions)));
         (by_versions.len() > 1).then(|| InvariantViolation {
             invariant: Invariant::Converged,
             key: key.clone(),
@@ -355,7 +355,7 @@ fn reused_dots_in_partition(
                 invariant: Invariant::DotUnique,
                 key: values.keys().next().map_or_else(String::new, |(key, _)| (*key).to_owned()),
                 operations: values.into_values().flatten().collect::<BTreeSet<u64>>().into_iter().collect(),
-                what: format!("dot ({}, {}) names {names}", dot.actor, dot.seq),
+                what: format!("dot ({}, {}) was assigned to several versions: {names}", dot.actor, dot.seq),
             }
         })
         .collect()

@@ -157,11 +157,11 @@ impl LoadSummary {
         if behind > BEHIND_MAX {
             let percent = behind * 100.0;
             return Some(format!(
-                "{percent:.1} % of operations were sent more than 2 ms after they were due though their session was free"
+                "{percent:.1} % of operations were sent more than 2 ms late although their client was idle"
             ));
         }
         let share = self.cpu_share.filter(|&share| share > CPU_MAX)?;
-        Some(format!("the process that made it took {:.0} % of a core", share * 100.0))
+        Some(format!("its process used {:.0} % of a CPU core", share * 100.0))
     }
 }
 
@@ -197,7 +197,7 @@ mod tests {
     #[test]
     fn saturated_core_is_a_bottleneck() {
         let busy = LoadSummary { cpu_share: Some(0.97), ..LoadSummary::default() };
-        assert_eq!(busy.bottleneck().unwrap(), "the process that made it took 97 % of a core");
+        assert_eq!(busy.bottleneck().unwrap(), "its process used 97 % of a CPU core");
         assert_eq!(LoadSummary { cpu_share: Some(0.9), ..busy }.bottleneck(), None);
     }
 }

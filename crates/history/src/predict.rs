@@ -76,10 +76,10 @@ pub struct FreshAfter {
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum PredictError {
     /// N is out of range.
-    #[error("N is {0}; it must be 1 to {N_MAX}")]
+    #[error("N is {0}, but must be from 1 to {N_MAX}")]
     Replicas(usize),
     /// R or W is out of range.
-    #[error("{name} is {given}; it must be 1 to N, which is {n}")]
+    #[error("{name} is {given}, but must be from 1 to N ({n})")]
     Quorum {
         /// The parameter: `R` or `W`.
         name: &'static str,
@@ -89,7 +89,7 @@ pub enum PredictError {
         n: usize,
     },
     /// There are too few trials for the predicted percentiles.
-    #[error("{0} trials are too few for a 99.9th percentile; use 4000 or more")]
+    #[error("{0} trials are too few for a 99.9th percentile\nhint: use at least 4000 trials")]
     TooFewTrials(usize),
 }
 

@@ -121,8 +121,8 @@ fn measurements(summary: &RunSummary) -> Vec<Measurement> {
     let converged_help = "From the end of writes until all replicas agreed.";
     let mut all = vec![
         count("operations", "Operations sent.", summary.operations),
-        count("unsent", "Operations that were planned and not sent.", summary.unsent),
-        count("violations", "Breaches of invariants.", summary.violations.len() as u64),
+        count("unsent", "Operations that were scheduled but not sent.", summary.unsent),
+        count("violations", "Invariant violations.", summary.violations.len() as u64),
         Measurement {
             value: summary.converged_after_ms,
             ..Measurement::new("converged_after", converged_help, Unit::Milliseconds)
@@ -140,7 +140,7 @@ fn measurements(summary: &RunSummary) -> Vec<Measurement> {
     all
 }
 
-const STALE_HELP: &str = "Reads that missed any write acknowledged before them.";
+const STALE_HELP: &str = "Fraction of reads that missed a previously acknowledged write.";
 
 fn level_measurements(level: &LevelMetrics) -> Vec<Measurement> {
     let rejected = Rate::new(level.errors, level.operations);
@@ -150,11 +150,22 @@ fn level_measurements(level: &LevelMetrics) -> Vec<Measurement> {
             value: Some(level.operations as f64),
             ..Measurement::new("operations", "Operations sent.", Unit::Count)
         },
-        Measurement::new("refused", "Operations that were refused.", Unit::Ratio).with_rate(&rejected),
-        Measurement::new("unknown", "Operations of unknown outcome.", Unit::Ratio).with_rate(&unknown),
+        Measurement::new("refused", "Fraction of operations that were rejected.", Unit::Ratio)
+            .with_rate(&rejected),
+        Measurement::new("unknown", "Fraction of operations with an unknown outcome.", Unit::Ratio)
+            .with_rate(&unknown),
         stale("stale", STALE_HELP, &level.stale),
-        stale("stale_lenient", "Reads that knew none of the newest such writes.", &level.stale_lenient),
-        stale("stale_observed", "As stale, counting writes that were observed.", &level.stale_observed),
+        stale(
+            "stale_lenient",
+            "Fraction of reads that missed all of the newest acknowledged writes.",
+            &level.stale_lenient,
+        ),
+        stale(
+            "stale_observed",
+            "Fraction of reads that missed a write that was acknowledged or that an earlier read had \
+             returned.",
+            &level.stale_observed,
+        ),
         mean(
             "writes_missed",
             "Acknowledged writes missed per read.",
@@ -164,7 +175,7 @@ fn level_measurements(level: &LevelMetrics) -> Vec<Measurement> {
         ),
         mean(
             "values_returned",
-            "Values per read that returned any.",
+            "Mean number of values per read of an existing key.",
             level.siblings.mean,
             level.siblings.mean_within,
             level.siblings.reads_by_count.iter().skip(1).sum(),

@@ -59,7 +59,7 @@ impl LinearizabilityResult {
             }
             if let Some(ids @ [one, other]) = versions_out_of_order(&operations) {
                 let what =
-                    format!("writes {one} and {other} have the same version, or the later has the lower");
+                    format!("the versions of writes {one} and {other} do not increase in real-time order");
                 broken.entry(key.to_owned()).or_insert_with(|| (ids.into(), what));
             }
         }
@@ -101,15 +101,19 @@ impl fmt::Display for LinearizabilityResult {
             (1.., _) => write!(f, "NOT LINEARIZABLE: {broken} of {keys} registers"),
             (0, 1..) => write!(
                 f,
-                "undecided: too much at once on {undecided} of {keys} registers (use fewer --sessions)"
+                "undecided: the search reached its step limit on {undecided} of {keys} registers (use \
+                 fewer --clients)"
             ),
             (0, 0) if self.is_decided() => write!(f, "linearizable: all {keys} registers"),
-            (0, 0) => write!(f, "undecided: nothing was written and read"),
+            (0, 0) => {
+                write!(f, "undecided: the check needs at least one successful read and one successful write")
+            }
         }?;
         let all = reads + writes + compare_and_sets;
         write!(
             f,
-            ", by {all} answered operations ({reads} reads and mismatches, {writes} writes, {compare_and_sets} cas; {unknown} more of unknown outcome)"
+            "; checked {all} completed operations ({reads} reads or failed comparisons, {writes} writes, \
+             {compare_and_sets} compare-and-sets) and {unknown} with an unknown outcome"
         )
     }
 }
@@ -160,7 +164,7 @@ mod tests {
     fn double_cas_success_and_non_increasing_versions_are_detected() {
         assert!(
             verdict(&[(Some(0), 1), (Some(1), 2), (None, 7)])
-                .starts_with("linearizable: all 1 registers, by 4 ")
+                .starts_with("linearizable: all 1 registers; checked 4 ")
         );
         for wrong in [[(Some(0), 1), (Some(0), 2)], [(None, 1), (None, 1)], [(None, 2), (None, 1)]] {
             assert!(verdict(&wrong).starts_with("NOT LINEARIZABLE"), "{wrong:?}");

@@ -93,8 +93,9 @@ impl SessionCounters {
         let share = percent((reads > 0).then(|| waited as f64 / reads as f64));
         let how_long = if waited > 0 { format!(" ({share}; p50 {p50}, p99 {p99})") } else { String::new() };
         format!(
-            "{waited} of {reads} answered reads waited{how_long}; dependencies not met {not_met} times, lost {lost}; \
-             tokens of {} bytes on average, {token_bytes_max} at most",
+            "{waited} of {reads} successful reads waited for dependencies{how_long}; {not_met} reads timed \
+             out waiting, and {lost} depended on a lost write; session token size: mean {} bytes, max \
+             {token_bytes_max}",
             token_bytes / reads.max(1)
         )
     }
@@ -168,7 +169,7 @@ impl SessionResults {
         };
         let mut rows = vec![
             ("violations".to_owned(), both(&|it| it.violations.to_string())),
-            ("operations not answered".to_owned(), both(&|it| it.unanswered.to_string())),
+            ("failed requests".to_owned(), both(&|it| it.unanswered.to_string())),
         ];
         for (level, times) in &self.with.latency_ms {
             let names = [("reads", "p50"), ("reads", "p99"), ("writes", "p50"), ("writes", "p99")];

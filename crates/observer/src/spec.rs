@@ -108,7 +108,7 @@ impl ExperimentSpec {
         self.topology.shape(
             self.replication.replication_factor(),
             &self.scenario,
-            self.workload.trace.is_some(),
+            self.workload.trace.is_some() || self.workload.mix.has_inserts(),
         )
     }
 
@@ -160,6 +160,7 @@ impl ExperimentSpec {
             ("replication.consistency", levels.iter().any(|it| it.levels != [ConsistencyLevel::Quorum])),
             ("replication.r", r.is_some_and(|level| level != ConsistencyLevel::Quorum)),
             ("replication.w", w.is_some()),
+            ("workload.mix", self.workload.mix == OperationMix::E),
             ("workload.guarantee", self.workload.sessions_guarantee.is_some()),
         ];
         match conflicts.into_iter().find(|(_, conflicts)| *conflicts) {

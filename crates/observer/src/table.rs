@@ -45,7 +45,7 @@ pub(crate) const ROWS: &[MetricRow] = &[
     MetricRow::new("operations", |level| level.operations.to_string()),
     MetricRow::new("  reads answered", |level| level.reads.to_string()),
     MetricRow::new("  unknown outcomes", |level| level.unknown.to_string()),
-    MetricRow::new("  errors", |level| level.errors.to_string()),
+    MetricRow::new("  rejected", |level| level.errors.to_string()),
     MetricRow::new("stale reads", |level| level.stale.rate.count.to_string()),
     MetricRow::new("  rate", |level| percent(level.stale.rate.rate))
         .within(|level| interval(&level.stale.widest())),
@@ -63,7 +63,7 @@ pub(crate) const ROWS: &[MetricRow] = &[
         let (low, high) = wilson(missed_more_than_one(level).unwrap_or(0.0), level.reads.max(1));
         interval(&Rate { low, high, ..level.stale.rate })
     }),
-    MetricRow::new("  most", |level| level.k_staleness.max.to_string()),
+    MetricRow::new("  max", |level| level.k_staleness.max.to_string()),
     MetricRow::heading("fresh after (no write in flight)"),
     MetricRow::new("  50 % of reads", |level| threshold_time(&level.visibility.settled, 0)),
     MetricRow::new("  90 %", |level| threshold_time(&level.visibility.settled, 1)),
@@ -72,7 +72,7 @@ pub(crate) const ROWS: &[MetricRow] = &[
     MetricRow::new("values per read", |level| decimal(level.siblings.mean, 3))
         .within(|level| mean_interval(level.siblings.mean_within)),
     MetricRow::new("  p99", |level| decimal(level.siblings.p99.map(|values| values as f64), 0)),
-    MetricRow::new("  most", |level| level.siblings.max.to_string()),
+    MetricRow::new("  max", |level| level.siblings.max.to_string()),
     MetricRow::heading("response time (from schedule)"),
     MetricRow::new("  p50", |level| quantile_cell(&level.latency.all, 0.5))
         .within(|level| quantile_interval(&level.latency.all, 0.5)),
@@ -107,8 +107,8 @@ pub fn table(summary: &RunSummary) -> String {
         &summary.linearizability.map_or_else(|| describe_replicas(summary), |verdict| format!("{verdict}\n")),
     );
     text.push_str(&match summary.violations.len() {
-        0 => "no invariant broke\n".to_owned(),
-        count => format!("INVARIANTS BROKEN: {count}\n"),
+        0 => "No invariant was violated.\n".to_owned(),
+        count => format!("INVARIANT VIOLATIONS: {count}\n"),
     });
     for violation in summary.violations.iter().take(MAX_VIOLATIONS_SHOWN) {
         text.push_str(&format!("  {}: {}\n", violation.key, violation.what));
@@ -121,8 +121,7 @@ pub fn table(summary: &RunSummary) -> String {
             let cells = [queue.high_water, queue.bound].map(|count| count.to_string());
             (format!("  {}", queue.name), cells.into())
         };
-        let mut lines =
-            vec![("queues of members".to_owned(), vec!["fullest".to_owned(), "may hold".to_owned()])];
+        let mut lines = vec![("node queues".to_owned(), vec!["peak".to_owned(), "capacity".to_owned()])];
         lines.extend(summary.queues.iter().map(row));
         text.push('\n');
         text.push_str(&aligned(&lines));
@@ -134,13 +133,13 @@ pub fn table(summary: &RunSummary) -> String {
 fn describe_replicas(summary: &RunSummary) -> String {
     let mut text = String::new();
     if summary.model == DataModel::Register {
-        text.push_str("model: register (a put overwrites whatever is there)\n");
+        text.push_str("Data model: register (each put overwrites the previous value)\n");
         text.push_str(&staleness_by_node(summary));
     }
     if let Some((mean, max)) = summary.divergence.mean_and_max() {
         let mean = percent(Some(mean));
         let max = percent(Some(max));
-        text.push_str(&format!("owners differed in {mean} of keys on average, {max} at most\n"));
+        text.push_str(&format!("Divergent keys: mean {mean}, max {max}\n"));
     }
     let predicted = summary.predictions.summary_table();
     if !predicted.is_empty() {
@@ -153,10 +152,10 @@ fn describe_replicas(summary: &RunSummary) -> String {
                 [0.5, 0.99].map(|share| milliseconds(summary.convergence.time_to_reach_ms(share)));
             let all = milliseconds(Some(after));
             format!(
-                "replicas agreed {all} after writes stopped (on half of the keys by {p50}, on 99 % by {p99})\n"
+                "Convergence: {all} after writes stopped (50 % of keys within {p50}, 99 % within {p99})\n"
             )
         }
-        None => "replicas were not seen to agree\n".to_owned(),
+        None => "Convergence: not observed\n".to_owned(),
     });
     text
 }
@@ -177,10 +176,11 @@ fn staleness_by_node(summary: &RunSummary) -> String {
         let readers = names(|it| &it.member);
         let writers = names(|it| &it.writer);
         text.push_str(&format!(
-            "stale at {}, by the member asked, and that through which the newest write had gone\n",
+            "Stale reads at {}, by the node of the read (rows) and the node of the latest write (columns)\n",
             level.level
         ));
-        let mut lines = vec![("  asked".to_owned(), writers.iter().map(|(_, name)| role(name)).collect())];
+        let mut lines =
+            vec![("  read from".to_owned(), writers.iter().map(|(_, name)| role(name)).collect())];
         lines.extend(readers.iter().map(|(_, reader)| {
             let rate = |(_, writer): &(usize, &String)| {
                 let mut pairs = level.stale_after.iter();
@@ -198,15 +198,17 @@ fn staleness_by_node(summary: &RunSummary) -> String {
 /// steady, and whether the load generator was the bottleneck.
 pub(crate) fn load(load: &LoadSummary) -> Vec<String> {
     let LoadSummary { late, measured_from_ms, steadiness, writes_stopped, .. } = load;
-    let mut lines = vec![format!("{late} operations sent late because their session still waited")];
+    let mut lines = vec![format!("Operations sent late because their client was busy: {late}")];
     // On a real clock the workload begins a few microseconds after the history, which is not worth reporting.
     if *measured_from_ms >= 1.0 {
-        lines.push(format!("measured from {} on", milliseconds(Some(*measured_from_ms))));
+        lines.push(format!("Measurement began at {}", milliseconds(Some(*measured_from_ms))));
     }
-    lines.extend(writes_stopped.map(|stop| stop.to_string()));
+    lines.extend(writes_stopped.map(|stop| format!("Note: {stop}")));
     lines.extend(describe_steadiness(steadiness));
     lines.extend(load.bottleneck().map(|why| {
-        format!("the load generator was the bottleneck: {why}; run it while the machine is idle, or with a lower --rate")
+        format!(
+            "Warning: the load generator was the bottleneck: {why}. Use an idle machine or a lower --rate."
+        )
     }));
     lines
 }
@@ -216,12 +218,12 @@ fn describe_steadiness(
 ) -> Option<String> {
     let score = |z: &Option<f64>| z.map_or_else(|| "-".to_owned(), |z| format!("{z:.1}"));
     let scores =
-        format!("Mann-Kendall z {} of latency, {} of throughput", score(latency_z), score(throughput_z));
+        format!("Mann-Kendall z: {} for latency, {} for throughput", score(latency_z), score(throughput_z));
     match verdict {
         // The run is too short for a trend test.
         SteadyStateVerdict::TooShort => None,
-        SteadyStateVerdict::Steady => Some(format!("what was measured was steady ({scores})")),
-        SteadyStateVerdict::NotSteady => Some(format!("what was measured was not steady ({scores})")),
+        SteadyStateVerdict::Steady => Some(format!("Steady state: yes ({scores})")),
+        SteadyStateVerdict::NotSteady => Some(format!("Steady state: no ({scores})")),
     }
 }
 
@@ -249,7 +251,7 @@ pub(crate) fn quantile_interval(latency: &LatencyDistribution, quantile: f64) ->
     let Some(found) = latency.at(quantile) else { return "-".to_owned() };
     let low = milliseconds(Some(found.low_ms));
     match found.high_ms.map(|high| milliseconds(Some(high))) {
-        None => format!("from {low}"),
+        None => format!("at least {low}"),
         Some(high) if high == low => "below resolution".to_owned(),
         Some(high) => format!("{low} - {high}"),
     }

@@ -13,6 +13,7 @@ use std::ops::RangeInclusive;
 use std::time::Duration;
 
 mod distribution;
+mod error;
 mod keys;
 mod probe;
 mod records;
@@ -22,6 +23,7 @@ mod write_period;
 mod ycsb;
 
 pub use distribution::KeyDistribution;
+pub use error::WorkloadError;
 pub use keys::{WorkloadKeys, WorkloadKeysError};
 use probe::{PlannedProbe, ProbePlanner};
 pub use records::PlannedKey;
@@ -65,6 +67,9 @@ pub struct Workload {
     pub guarantees: Option<Guarantees>,
     /// The fraction of operations that are gets, from 0 to 1.
     pub read_share: f64,
+    /// The maximum number of following keys that a read also fetches, up to 1,000. Each read draws its number
+    /// uniformly from 0 to this value. With the default of 0, there are no scans.
+    pub scan_ahead_max: u16,
     /// The fraction of writes that are deletes, from 0 to 1.
     pub delete_share: f64,
     /// The fraction of puts that insert a new key, from 0 to 1. Only [`WorkloadKeys::records`] supports
@@ -127,72 +132,13 @@ pub enum SessionRouting {
     /// node responded with an error.
     Failover,
     /// Each request goes to a uniformly random node, drawn from the workload's seed. Sessions retry requests
-    /// and avoid unresponsive nodes as with [`Failover`](Self::Failover).
+    /// and avoid unresponsive nodes as with failover routing.
     Random,
     /// Each session sends each request to the next node, round-robin.
     Roaming,
     /// Sessions use the node with the shortest round-trip time, measured before the run. They are assigned
     /// round-robin to equally near nodes.
     Nearest,
-}
-
-/// A setting of a workload is invalid.
-#[derive(Debug, Clone, PartialEq, thiserror::Error)]
-pub enum WorkloadError {
-    /// The number of sessions is 0.
-    #[error("a workload needs at least one session")]
-    NoSessions,
-    /// There are too many sessions for the session guarantee checker.
-    #[error("a guarantee is checked for {GUARANTEED_MAX} sessions at most")]
-    TooManySessions,
-    /// Probes were requested with only one session, but their reader must differ from their writer.
-    #[error("probes need at least two sessions: one writes, the other reads")]
-    NoReader,
-    /// Probes were requested in a closed loop, but they need planned send times.
-    #[error("probes are sent open loop: how long after its write a read comes is what they are about")]
-    ProbesInClosedLoop,
-    /// Inserts were requested in a closed loop, which has no global order for new keys.
-    #[error(
-        "keys can be inserted open loop only: sessions of a closed loop do not know of each other's keys"
-    )]
-    InsertsInClosedLoop,
-    /// Inserts were requested, but the key set cannot grow.
-    #[error("these keys are all there are: nothing can be inserted")]
-    FixedKeySet,
-    /// The rate is not a positive, finite number.
-    #[error("the rate must be above 0 operations per second, not {0}")]
-    Rate(f64),
-    /// A share is not between 0 and 1.
-    #[error("the {name} must be between 0 and 1, not {share}")]
-    Share {
-        /// The name of the share.
-        name: &'static str,
-        /// The invalid value.
-        share: f64,
-    },
-    /// The list of consistency levels is empty.
-    #[error("a workload needs at least one consistency level")]
-    NoLevels,
-    /// A level's weight is not a positive, finite number.
-    #[error("the weight of level {level} must be above 0, not {weight}")]
-    Weight {
-        /// The consistency level.
-        level: ConsistencyLevel,
-        /// The invalid weight.
-        weight: f64,
-    },
-    /// The speed of a trace is not a positive, finite number.
-    #[error("the trace speed must be above 0, not {0}")]
-    TraceSpeed(f64),
-    /// A trace was combined with a setting that generates operations.
-    #[error("a trace cannot be combined with a closed loop, probes or inserts")]
-    TraceWithGenerator,
-    /// The trace could not be read.
-    #[error(transparent)]
-    Trace(#[from] TraceError),
-    /// The key set is invalid.
-    #[error(transparent)]
-    Keys(#[from] WorkloadKeysError),
 }
 
 /// One operation to send. `K` is the key's name, or in a plan a [`PlannedKey`] that may still have to be
@@ -219,6 +165,8 @@ pub struct PlannedOperation<K = String> {
     pub value: Option<String>,
     /// The size of the value that a put writes, in bytes. 0 means the length of its name.
     pub value_bytes: u32,
+    /// For a scan, the number of keys to read after `key`. 0 for all other operations.
+    pub scan_ahead: u16,
     /// For the put of a probe, the get that follows it.
     pub then_read: Option<ProbeRead>,
 }
@@ -227,8 +175,19 @@ impl PlannedOperation<PlannedKey> {
     /// Resolves the key against the records that exist now. For an insert, also returns the new record's
     /// number, for [`RecordSet::finish_insert`].
     pub(crate) fn choose_key(self, records: &RecordSet) -> (PlannedOperation, Option<usize>) {
-        let Self { intended, session, kind, key, level, write_level, basis, value, value_bytes, then_read } =
-            self;
+        let Self {
+            intended,
+            session,
+            kind,
+            key,
+            level,
+            write_level,
+            basis,
+            value,
+            value_bytes,
+            scan_ahead,
+            then_read,
+        } = self;
         let (key, inserted) = records.choose(key);
         let chosen = PlannedOperation {
             intended,
@@ -240,6 +199,7 @@ impl PlannedOperation<PlannedKey> {
             basis,
             value,
             value_bytes,
+            scan_ahead,
             then_read,
         };
         (chosen, inserted)
@@ -259,6 +219,7 @@ impl PlannedOperation {
             basis: ContextSource::Blind,
             value: Some(format!("s{session}-{number}")),
             value_bytes,
+            scan_ahead: 0,
             then_read: None,
         }
     }
@@ -318,6 +279,7 @@ impl Workload {
             sessions_at: SessionRouting::Pinned,
             guarantees: None,
             read_share: 0.6,
+            scan_ahead_max: 0,
             delete_share: 0.03,
             insert_share: 0.0,
             context_share: 0.95,
@@ -501,7 +463,7 @@ impl WorkloadPlan {
 
     fn probe(&mut self, intended: Duration) -> PlannedOperation<PlannedKey> {
         let level = self.rng.random();
-        let probes = self.probes.as_mut().expect("a plan of probes has them");
+        let probes = self.probes.as_mut().expect("a probe workload has a probe planner");
         let PlannedProbe { writer, key, then_read } = probes.next();
         let put = self.operation(
             intended,
@@ -533,6 +495,10 @@ impl WorkloadPlan {
             format!("s{session}-{written}")
         });
         let value_bytes = if value.is_some() { self.value_bytes() } else { 0 };
+        let scan_ahead = match (kind, self.workload.scan_ahead_max) {
+            (OperationKind::Get, max @ 1..) => self.size_rng.random_range(0..=max),
+            _ => 0,
+        };
         let then_read = None;
         PlannedOperation {
             intended,
@@ -544,6 +510,7 @@ impl WorkloadPlan {
             basis,
             value,
             value_bytes,
+            scan_ahead,
             then_read,
         }
     }

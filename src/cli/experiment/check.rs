@@ -126,12 +126,14 @@ pub(crate) enum CheckError {
     },
     /// `--initial` was given for a chinwag history.
     #[error(
-        "{0}: this history was written by chinwag, whose keys start without a value: leave out --initial"
+        "{0}: --initial does not apply to chinwag histories, whose keys start without a value\n\
+         hint: remove --initial"
     )]
     Initial(String),
     /// `--metrics` or `--reads-out` was given for a history of transactions, to which they do not apply.
     #[error(
-        "{0}: this is a history of transactions, which have anomalies of isolation only: leave out --only and --reads"
+        "{0}: --metrics and --reads-out do not apply to a history of transactions\n\
+         hint: remove these flags to check for isolation anomalies"
     )]
     Transactions(String),
 }
@@ -271,7 +273,8 @@ fn write_parquet(reads: &ReadTable<'_>, file: &mut File) -> io::Result<()> {
 #[cfg(not(feature = "parquet"))]
 fn write_parquet(_: &ReadTable<'_>, _: &mut File) -> io::Result<()> {
     Err(io::Error::other(
-        "this chinwag was built without Parquet: name a .csv, or build it with --features parquet",
+        "this build of chinwag does not support Parquet\n\
+         hint: use a .csv file, or build with --features parquet",
     ))
 }
 

@@ -38,9 +38,9 @@ pub(crate) struct CompareCommand {
 /// The runs cannot be compared, or the page cannot be written. No comparison was printed.
 #[derive(Debug, thiserror::Error)]
 enum CompareError {
-    #[error("the run has only one treatment, so there is nothing to compare")]
+    #[error("the run has only one consistency level, so there is nothing to compare")]
     SingleTreatment,
-    #[error("the runs have no treatment in common: {}", .0.join(", "))]
+    #[error("the runs have no consistency level in common: {}", .0.join(", "))]
     NoCommonTreatment(Vec<String>),
     #[error("cannot write {}: {source}", path.display())]
     Write { path: PathBuf, source: io::Error },
@@ -49,9 +49,9 @@ enum CompareError {
 impl Diagnostic for CompareError {
     fn hint(&self) -> Option<String> {
         let hint = match self {
-            Self::SingleTreatment => "name a second run: `chinwag compare RUN RUN`",
+            Self::SingleTreatment => "name a second run: `chinwag experiment compare RUN RUN`",
             Self::NoCommonTreatment(_) => {
-                "to compare different treatments, name their directories, as in RUN/quorum"
+                "to compare different levels, name their directories, as in RUN/quorum"
             }
             Self::Write { .. } => "give --html a file in an existing, writable directory",
         };

@@ -50,7 +50,7 @@ impl ExplainCommand {
         match self.read {
             Some(read) => self.explain(&history, read),
             None if !history.operations.iter().any(Operation::is_answered_read) => {
-                output::print_stderr("undecided: no read of this history was answered");
+                output::print_stderr("undecided: the history has no successful read");
                 Ok(Exit::Undecided)
             }
             None => self.list(&worst_stale_reads(&history, self.limit)),

@@ -38,7 +38,10 @@ pub(crate) enum ExportCommandError {
     #[error(transparent)]
     Run(#[from] LocateRunError),
     /// The history comes from standard input, so there is no default output path.
-    #[error("standard input has no place for the file: name it, as in `chinwag export - history.parquet`")]
+    #[error(
+        "an output file is required when the history comes from standard input\n\
+         hint: run `chinwag experiment export - history.parquet`"
+    )]
     FileMissing,
     /// The history cannot be opened.
     #[error(transparent)]

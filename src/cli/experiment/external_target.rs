@@ -96,7 +96,7 @@ impl ExternalTarget {
                 clients.insert(member.name, client_at(secret, &[member.address], TIMEOUT)?);
             } else {
                 output::print_stderr(&format!(
-                    "warning: {} is not asked: it is {}",
+                    "warning: skipping node {}, which is {}",
                     member.name, member.state
                 ));
             }

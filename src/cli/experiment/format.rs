@@ -28,7 +28,8 @@ pub(crate) struct SeveralTreatmentsError(usize);
 impl Diagnostic for SeveralTreatmentsError {
     fn hint(&self) -> Option<String> {
         Some(
-            "choose one level with --levels, or give `chinwag report` the subdirectory of one level"
+            "choose one level with --consistency, or give `chinwag experiment report` the subdirectory of \
+             one level"
                 .to_owned(),
         )
     }

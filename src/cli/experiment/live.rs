@@ -132,15 +132,15 @@ fn render_frame(
     let mut lines = vec![format!("{time}[{}]", done.collect::<String>()), String::new()];
     lines.push(format!("phase     {}", phase(progress)));
     lines.push(format!("faults    {}", or_none(&progress.faults.join("; "))));
-    lines.push(format!("members   {}", render_nodes(progress, width.saturating_sub(10))));
+    lines.push(format!("nodes     {}", render_nodes(progress, width.saturating_sub(10))));
     lines.push(format!("replicas  {}", divergence(progress)));
-    lines.push(format!("load      {operations} operations ended"));
+    lines.push(format!("load      {operations} operations completed"));
     lines.push(String::new());
     lines.extend(render_levels(levels).lines().map(str::to_owned));
     lines.push(String::new());
-    for (title, fractions) in [("stale", &series.stale), ("differ", &series.differing)] {
+    for (title, fractions) in [("stale", &series.stale), ("divergent", &series.differing)] {
         let max = fractions.iter().copied().fold(0.0, f64::max);
-        let label = format!("  {} at most", format_percent(Some(max)));
+        let label = format!("  max {}", format_percent(Some(max)));
         let sparkline_width = width.saturating_sub(10 + label.len());
         lines.push(format!("{title:<10}{}{label}", sparkline(fractions, max, sparkline_width)));
     }
@@ -167,7 +167,7 @@ fn render_levels(levels: &[LevelStats]) -> String {
 fn render_line(progress: &ExperimentProgress, levels: &[LevelStats]) -> String {
     let levels = levels.iter().map(|stats| {
         format!(
-            "; {}: {} stale, {} lately, {:.0} operations/s, p99 {}",
+            "; {}: {} stale, {} in the last 5 s, {:.0} operations/s, p99 {}",
             stats.level,
             format_percent(stats.stale.rate),
             format_percent(stats.stale_recent.rate),
@@ -189,14 +189,18 @@ fn render_line(progress: &ExperimentProgress, levels: &[LevelStats]) -> String {
 /// Describes how many keys differ between their replicas. Registers and other stores are not inspected.
 fn divergence(progress: &ExperimentProgress) -> String {
     match progress.keys {
-        0 => "keys are not compared".to_owned(),
+        0 => "divergence is not measured".to_owned(),
         keys => format!("{} of {keys} keys differ", progress.divergent_keys),
     }
 }
 
 /// Returns the name of the current phase. After the scenario's end, the run waits for convergence.
 pub(crate) fn phase(progress: &ExperimentProgress) -> &str {
-    if progress.elapsed < progress.duration { &progress.phase } else { "waiting until the replicas agree" }
+    if progress.elapsed < progress.duration {
+        &progress.phase
+    } else {
+        "waiting for the replicas to converge"
+    }
 }
 
 /// Lists all nodes if they fit `width`, and otherwise only the nodes that are down.

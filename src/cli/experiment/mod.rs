@@ -53,17 +53,20 @@ use crate::cli::output;
 pub(crate) enum ExperimentCommandError {
     #[error(transparent)]
     Settings(#[from] InvalidSetting),
-    #[error("cannot make a directory for the members' data: {0}")]
+    #[error("cannot create a data directory for the nodes: {0}")]
     Data(#[source] io::Error),
     #[error(transparent)]
     Store(#[from] ExternalStoreError),
-    #[error("a store that runs has the members that are named: leave --members out")]
+    #[error(
+        "--nodes does not apply to a store that is already running\n\
+         hint: remove --nodes; the URL of --store determines the nodes"
+    )]
     StoreMembers,
     #[error(transparent)]
     Experiment(Box<ExperimentError>),
     #[error("cannot write {}: {source}", path.display())]
     Write { path: PathBuf, source: io::Error },
-    #[error("interrupted; nothing was kept")]
+    #[error("interrupted; no results were saved")]
     Interrupted,
 }
 
@@ -153,7 +156,7 @@ fn exit_for_summary(summary: &RunSummary) -> Exit {
     match (invariants_held, answered) {
         (false, _) => Exit::Violation,
         (true, 0) => {
-            output::print_stderr("undecided: no operation was answered, so no invariant was put to the test");
+            output::print_stderr("undecided: no operation succeeded, so the invariants were not tested");
             Exit::Undecided
         }
         (true, _) if summary.linearizability.is_some_and(|it| !it.is_decided()) => Exit::Undecided,
@@ -164,19 +167,19 @@ fn exit_for_summary(summary: &RunSummary) -> Exit {
 /// Formats all statistics of one treatment: the metrics table, repair counts and a simulation's trace hash.
 pub(crate) fn describe_details(results: &ExperimentResults, summary: &RunSummary) -> String {
     let mut text = format!("== {}\n{}", summary.treatment, table(summary));
-    let unsent = format!("operations not sent in time: {}\n", results.unsent);
+    let unsent = format!("Operations never sent: {}\n", results.unsent);
     // For another store only the responses are known, not the nodes' activity.
     if results.activity.is_empty() {
         text.push_str(&format!("\n{unsent}"));
     } else {
-        text.push_str(&format!("\n{}; {unsent}", describe_repairs(summary.repairs)));
+        text.push_str(&format!("\n{}\n{unsent}", describe_repairs(summary.repairs)));
         text.push_str(&describe_failure_detection(&results.failure_detector));
     }
     if results.verdicts().reads() > 0 {
-        text.push_str(&format!("by the members' own count: {}\n", results.verdicts()));
+        text.push_str(&format!("Staleness as counted by the nodes: {}\n", results.verdicts()));
     }
     if let Some(trace) = &results.trace {
-        text.push_str(&format!("trace {trace}\n"));
+        text.push_str(&format!("Packet trace hash: {trace}\n"));
     }
     text.push('\n');
     text
@@ -186,22 +189,20 @@ pub(crate) fn describe_details(results: &ExperimentResults, summary: &RunSummary
 pub(crate) fn describe_repairs(repairs: RepairTotals) -> String {
     let RepairTotals { by_reads, hints_delivered, keys_by_anti_entropy, rounds } = repairs;
     format!(
-        "repairs: {by_reads} by reads, {hints_delivered} hints delivered, {keys_by_anti_entropy} keys by anti-entropy \
-         in {rounds} rounds"
+        "Repairs: {by_reads} read repairs, {hints_delivered} hints delivered, {keys_by_anti_entropy} keys \
+         by anti-entropy in {rounds} rounds"
     )
 }
 
 /// Formats the failure detector's statistics as one line.
 pub(crate) fn describe_failure_detection(stats: &FailureDetectorStats) -> String {
     let false_positives = stats.wrongly_down.len();
-    let mut text = format!(
-        "members: {false_positives} times was a healthy one believed down by another that could reach it"
-    );
+    let mut text = format!("Failure detector: {false_positives} false positives");
     if let Some(after) = stats.one_view_after_ms {
-        text.push_str(&format!("; one view {after:.0} ms after the last heal"));
+        text.push_str(&format!("; membership converged {after:.0} ms after the last heal"));
     }
     if let Some(after) = stats.restart_known_after_ms {
-        text.push_str(&format!("; a restart known to all within {after:.0} ms"));
+        text.push_str(&format!("; all nodes detected each restart within {after:.0} ms"));
     }
     text.push('\n');
     text

@@ -103,7 +103,9 @@ impl ObserveCommand {
         let file = file::load(&self.file)?;
         let spec = self.resolve(&file)?;
         if file.has_sweep() {
-            output::print_stderr("note: the [sweep] table is ignored; `chinwag sweep` runs its combinations");
+            output::print_stderr(
+                "note: the [sweep] table is ignored; `chinwag experiment sweep` runs its combinations",
+            );
         }
         if let Some(seeds) = self.seeds.clone() {
             return self.run_many(&spec, seeds);
@@ -173,18 +175,20 @@ impl ObserveCommand {
             .iter()
             .map(|failure| describe_seed(failure.seed, &failure.breach, &failure.replay))
             .collect();
-        text.push_str(&format!("{runs} runs, {} broke an invariant", broken.len()));
+        text.push_str(&format!("{runs} runs, {} violated an invariant", broken.len()));
         for TreatmentStaleness { treatment, stale } in treatments {
             let prefix = if treatments.len() == 1 { ";".to_owned() } else { format!("\n{treatment}:") };
             text.push_str(&format!("{prefix} {} of {} reads stale: {stale}", stale.count, stale.n));
         }
         text.push('\n');
         text.extend(linearizability.map(|verdict| format!("{verdict}\n")));
-        text.extend(sessions.as_ref().map(|told| format!("sessions: {}\n", told.describe())));
+        text.extend(sessions.as_ref().map(|told| format!("Session guarantees: {}\n", told.describe())));
         text.push_str(&format!("{}\n", describe_repairs(*repairs)));
         text.push_str(&describe_failure_detection(beliefs));
         if self.run.output.format().is_some() {
-            output::print_json(&serde_json::to_value(totals).expect("every map of it has string keys"))?;
+            output::print_json(
+                &serde_json::to_value(totals).expect("every map of the totals has string keys"),
+            )?;
         } else {
             output::print(&text)?;
         }

@@ -125,7 +125,7 @@ fn render_predictions(predictions: &[PbsPrediction]) -> String {
     let headings = [
         "R",
         "W",
-        "fresh at once",
+        "fresh at 0 ms",
         "99 % after",
         "99.9 % after",
         "misses last 1",

@@ -34,7 +34,7 @@ impl RunFile {
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum LocateRunError {
     /// The directory contains no completed run.
-    #[error("{} has no results of a run", .0.display())]
+    #[error("no experiment results found in {}", .0.display())]
     Missing(PathBuf),
     /// The directory cannot be listed.
     #[error("cannot read {}: {source}", path.display())]
@@ -45,7 +45,8 @@ impl Diagnostic for LocateRunError {
     fn hint(&self) -> Option<String> {
         match self {
             Self::Missing(_) => Some(format!(
-                "`chinwag demo` and `chinwag observe` leave them in {DEFAULT_RUNS_DIRECTORY}; name a run by its directory"
+                "`chinwag demo` and `chinwag experiment run` save results in {DEFAULT_RUNS_DIRECTORY}; \
+                 pass the directory of one run"
             )),
             Self::Read { .. } => None,
         }
@@ -63,9 +64,7 @@ pub(crate) enum ReadSummaryError {
     Read { path: String, source: io::Error },
     #[error("{path} is not the summary.json of an experiment: {source}")]
     Malformed { path: String, source: serde_json::Error },
-    #[error(
-        "{path} was written by another chinwag: its schema has version {version}, and {SCHEMA_VERSION} is read here"
-    )]
+    #[error("{path} has schema version {version}, but this chinwag reads only version {SCHEMA_VERSION}")]
     Version { path: String, version: u32 },
 }
 
@@ -106,7 +105,7 @@ pub(crate) fn locate(location: &Path, file: RunFile) -> Result<PathBuf, LocateRu
         return Ok(first_treatment(location).map_or(inside, |directory| directory.join(file.name())));
     }
     let latest = latest_run(location)?.ok_or_else(|| LocateRunError::Missing(location.to_owned()))?;
-    output::print_stderr(&format!("the latest run: {}", latest.display()));
+    output::print_stderr(&format!("using the latest run: {}", latest.display()));
     locate(&latest, file)
 }
 

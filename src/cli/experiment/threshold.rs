@@ -99,10 +99,13 @@ const UNITS: [(&str, f64); 4] = [("%", 0.01), ("ms", 1.0), ("us", 0.001), ("s", 
 #[derive(Debug, PartialEq, Eq, thiserror::Error)]
 pub(crate) enum ThresholdError {
     /// The condition has no comparison operator or no path.
-    #[error("`{0}` compares nothing: write PATH > NUMBER, with >, >=, < or <=, such as `stale.rate > 0.1%`")]
+    #[error(
+        "invalid condition `{0}`: expected a path, one of >, >=, < and <=, and a number, such as \
+         `stale.rate > 0.1%`"
+    )]
     Comparison(String),
     /// The right-hand side is not a finite number.
-    #[error("`{0}` is no number: write one such as 0.001, 0.1% or 10ms")]
+    #[error("invalid number `{0}`: expected a value such as 0.001, 0.1% or 10ms")]
     Number(String),
 }
 
@@ -110,10 +113,10 @@ pub(crate) enum ThresholdError {
 #[derive(Debug, PartialEq, Eq, thiserror::Error)]
 pub(crate) enum ThresholdPathError {
     /// The summary has no such field.
-    #[error("the summary has no `{path}`{}", .known.as_ref().map_or(String::new(), |it| format!("; there are {it}")))]
+    #[error("the summary has no field `{path}`{}", .known.as_ref().map_or(String::new(), |it| format!("\nhint: the available fields are {it}")))]
     Field { path: String, known: Option<String> },
     /// The field is not a number.
-    #[error("`{0}` of the summary is no number")]
+    #[error("the summary's field `{0}` is not a number")]
     Number(String),
 }
 
@@ -238,7 +241,7 @@ impl fmt::Display for MetThreshold<'_> {
         let Threshold { path, comparison, text, .. } = self.threshold;
         let sign = COMPARISONS.iter().find(|(_, it)| it == comparison).map_or("", |(sign, _)| sign);
         match self.value {
-            Some(value) => write!(f, "{path} is {value}: {sign} {text}"),
+            Some(value) => write!(f, "{path} is {value}, which is {sign} {text}"),
             None => write!(f, "{path} was not measured, and could be {sign} {text}"),
         }
     }

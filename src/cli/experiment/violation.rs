@@ -37,14 +37,14 @@ fn observe_command(mode: RunMode<'_>, file: &Path, seed: u64) -> String {
 /// Formats the report for a failing seed. `violation` comes from [`describe_violation`], and `command`
 /// replays the run.
 pub(crate) fn describe_seed(seed: u64, violation: &str, command: &str) -> String {
-    format!("seed {seed} broke {violation}\n  replay: {command}\n")
+    format!("seed {seed} failed: {violation}\n  replay: {command}\n")
 }
 
 /// Describes the first violated invariant in one line. Returns `None` if all invariants held.
 pub(crate) fn describe_violation(results: &ExperimentResults) -> Option<String> {
     let invariant = primary_invariant(results)?;
     let violation = results.violations.iter().find(|violation| violation.invariant == invariant);
-    let description = violation.map_or("the replicas did not agree in time", |it| it.what.as_str());
+    let description = violation.map_or("the replicas did not converge in time", |it| it.what.as_str());
     let key = violation.map(|it| it.key.as_str()).filter(|key| !key.is_empty());
     let key_suffix = key.map(|key| format!(" (key {key})")).unwrap_or_default();
     Some(format!("{}: {description}{key_suffix}", invariant_name(invariant)))
@@ -100,7 +100,7 @@ pub(crate) fn shrink_into(
             bar.set_position(runs.try_into().unwrap_or(u64::MAX));
             let Experiment { scenario, workload, .. } = smallest;
             let size = ExperimentSize::new(scenario, workload.sessions, workload.rate);
-            bar.set_message(format!("{} still break it", size.out_of(&before)));
+            bar.set_message(format!("still fails with {}", size.out_of(&before)));
         },
     );
     bar.finish_and_clear();
@@ -112,7 +112,7 @@ pub(crate) fn shrink_into(
         .map_err(|source| ExperimentCommandError::Write { path: file.clone(), source })?;
     let after = ExperimentSize::new(&shrunk.scenario, shrunk.sessions, shrunk.rate);
     Ok(Some(format!(
-        "shrunk in {} runs: {} break it as well: {}\n  replay: {}\n",
+        "after {} shrinking runs, the violation also occurs with {}: {}\n  replay: {}\n",
         shrunk.runs,
         after.out_of(&before),
         file.display(),
@@ -137,7 +137,7 @@ impl ExperimentSize {
 
     fn out_of(&self, original: &Self) -> String {
         format!(
-            "{} of {} faults, {} of {} sessions, {} of {} operations a second and {} of {} s",
+            "{} of {} faults, {} of {} clients, {} of {} operations per second and {} of {} s",
             self.faults,
             original.faults,
             self.sessions,
@@ -155,7 +155,7 @@ fn progress_bar() -> ProgressBar {
     let style = ProgressStyle::with_template("shrinking {bar:30} run {pos} of {len}  {msg}");
     let bar = ProgressBar::new(SHRINK_RUNS_MAX.try_into().unwrap_or(u64::MAX));
     if bar.is_hidden() {
-        output::print_stderr(&format!("shrinking the scenario, in {SHRINK_RUNS_MAX} runs at most"));
+        output::print_stderr(&format!("shrinking the scenario (at most {SHRINK_RUNS_MAX} runs)"));
     }
     bar.with_style(style.unwrap_or_else(|_| ProgressStyle::default_bar()))
 }
@@ -205,13 +205,13 @@ mod tests {
         assert_eq!(
             describe_seed(7, &violation, &command),
             format!(
-                "seed 7 broke {violation}\n  replay: chinwag experiment run a.toml --sim --seed 7 --nodes 8 --consistency one\n"
+                "seed 7 failed: {violation}\n  replay: chinwag experiment run a.toml --sim --seed 7 --nodes 8 --consistency one\n"
             )
         );
 
         results.violations.clear();
         results.converged_after = None;
-        assert_eq!(describe_violation(&results).unwrap(), "converged: the replicas did not agree in time");
+        assert_eq!(describe_violation(&results).unwrap(), "converged: the replicas did not converge in time");
         results.converged_after = Some(Duration::ZERO);
         assert_eq!(describe_violation(&results), None);
     }

@@ -124,16 +124,16 @@ impl Latency {
 /// The parameters of a latency distribution are invalid.
 #[derive(Debug, thiserror::Error)]
 pub(super) enum LatencyError {
-    #[error("a latency of {} is too long: at most {}", human(*.0), human(LATENCY_MAX))]
+    #[error("latency {} exceeds the limit of {}", human(*.0), human(LATENCY_MAX))]
     TooLong(Duration),
-    #[error("uniform latency: min {} is above max {}; swap them", human(*.min), human(*.max))]
+    #[error("uniform latency: min {} must not be above max {}", human(*.min), human(*.max))]
     MinAboveMax { min: Duration, max: Duration },
     #[error("log_normal latency: sigma {0} must be 0 or more")]
     InvalidSigma(f64),
-    #[error("log_normal latency: cap {} is below the median {}; raise the cap", human(*.cap), human(*.median))]
+    #[error("log_normal latency: cap {} must not be below the median {}", human(*.cap), human(*.median))]
     CapBelowMedian { cap: Duration, median: Duration },
     #[error(
-        "exponential latency: cap {} is below min {} and mean {} together; raise the cap",
+        "exponential latency: cap {} must not be below the sum of min {} and mean {}",
         human(*.cap), human(*.min), human(*.mean)
     )]
     CapBelowMean { cap: Duration, min: Duration, mean: Duration },
@@ -144,9 +144,9 @@ impl fmt::Display for Latency {
         match self {
             Self::Fixed(latency) => write!(f, "{latency:?}"),
             Self::Uniform { min, max } => write!(f, "{min:?} to {max:?}"),
-            Self::LogNormal { median, cap, .. } => write!(f, "about {median:?}, {cap:?} at most"),
+            Self::LogNormal { median, cap, .. } => write!(f, "median {median:?}, max {cap:?}"),
             Self::Exponential { min, mean, cap } => {
-                write!(f, "{:?} on average, {cap:?} at most", min.saturating_add(*mean))
+                write!(f, "mean {:?}, max {cap:?}", min.saturating_add(*mean))
             }
         }
     }

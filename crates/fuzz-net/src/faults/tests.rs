@@ -110,25 +110,25 @@ fn display_lists_enabled_faults() {
     assert_eq!(
         faults.unwrap().to_string(),
         "2ms, 50 % dropped, 100 % dropped in bursts over 25.0 % of the time, 25 % duplicated, \
-         12.5 % held back by 5ms, 5 bytes/s behind a queue of 2000, nothing above 1300 bytes"
+         12.5 % delayed by another 5ms, limited to 5 bytes/s with a queue of 2000 bytes, MTU 1300 bytes"
     );
 }
 
 #[test]
 fn out_of_range_values_are_rejected_with_a_hint() {
     for (text, hint) in [
-        ("drop = 2", "2 is not a probability: give a number from 0 to 1 (2 % is 0.02)"),
-        ("duplicate = -0.1", "-0.1 is not a probability"),
-        ("drop = nan", "NaN is not a probability"),
-        ("latency = 'soon'", "\"soon\" is not a duration"),
-        ("latency = '2h'", "a latency of 2h is too long: at most 1h"),
+        ("drop = 2", "invalid probability 2: expected a number from 0 to 1"),
+        ("duplicate = -0.1", "invalid probability -0.1"),
+        ("drop = nan", "invalid probability NaN"),
+        ("latency = 'soon'", "invalid duration \"soon\""),
+        ("latency = '2h'", "latency 2h exceeds the limit of 1h"),
         ("latency = { uniform = { min = '1s', max = '2h' } }", "at most 1h"),
         ("latency = 3", "expected a latency: \"2ms\", or a table with one of `fixed`"),
         (
             "latency = { normal = 1 }",
             "unknown variant `normal`, expected one of `fixed`, `uniform`, `log_normal`",
         ),
-        ("latency = { uniform = { min = '3ms', max = '1ms' } }", "min 3ms is above max 1ms; swap them"),
+        ("latency = { uniform = { min = '3ms', max = '1ms' } }", "min 3ms must not be above max 1ms"),
         ("latency = { uniform = { min = '3ms' } }", "missing field `max`"),
         ("latency = { uniform = { min = '1ms', max = '2ms', mean = '1ms' } }", "unknown field `mean`"),
         (
@@ -141,24 +141,24 @@ fn out_of_range_values_are_rejected_with_a_hint() {
         ),
         (
             "latency = { log_normal = { median = '3ms', sigma = 0.5, cap = '1ms' } }",
-            "cap 1ms is below the median 3ms",
+            "cap 1ms must not be below the median 3ms",
         ),
         (
             "latency = { exponential = { mean = '3ms', cap = '1ms' } }",
-            "cap 1ms is below min 0s and mean 3ms together",
+            "cap 1ms must not be below the sum of min 0s and mean 3ms",
         ),
         ("latency = { exponential = { mean = '3ms' } }", "missing field `cap`"),
-        ("corrupt = 1.5", "1.5 is not a probability"),
-        ("reorder = -1", "-1 is not a probability"),
-        ("reorder_by = '2h'", "a latency of 2h is too long: at most 1h"),
-        ("mtu = 1199", "an mtu of 1199 lets nothing of QUIC through: give at least 1200"),
+        ("corrupt = 1.5", "invalid probability 1.5"),
+        ("reorder = -1", "invalid probability -1"),
+        ("reorder_by = '2h'", "latency 2h exceeds the limit of 1h"),
+        ("mtu = 1199", "`mtu` is 1199, but QUIC needs at least 1200"),
         ("mtu = -1", "invalid value"),
-        ("burst_loss = { enter = 2, leave = 0.1 }", "2 is not a probability"),
-        ("burst_loss = { enter = 0.1, leave = 0 }", "a burst that is never left loses all"),
+        ("burst_loss = { enter = 2, leave = 0.1 }", "invalid probability 2"),
+        ("burst_loss = { enter = 0.1, leave = 0 }", "`leave` must be above 0"),
         ("burst_loss = { enter = 0.1 }", "missing field `leave`"),
         ("burst_loss = { enter = 0.1, leave = 0.1, loss = 1 }", "unknown field `loss`"),
-        ("bandwidth = { bytes_per_second = 0, queue_bytes = 9000 }", "0 bytes per second carry nothing"),
-        ("bandwidth = { bytes_per_second = 9, queue_bytes = 100 }", "a queue of 100 bytes has no room"),
+        ("bandwidth = { bytes_per_second = 0, queue_bytes = 9000 }", "`bytes_per_second` must be above 0"),
+        ("bandwidth = { bytes_per_second = 9, queue_bytes = 100 }", "`queue_bytes` is 100, but"),
         ("bandwidth = { bytes_per_second = 9 }", "missing field `queue_bytes`"),
         ("loss = 0.1", "unknown field `loss`, expected one of `latency`, `drop`, `burst_loss`, `duplicate`"),
     ] {

@@ -349,5 +349,5 @@ fn random_index(count: usize, random: &mut RandomStream) -> usize {
 }
 
 fn scale_to_index(count: usize, unit: f64) -> usize {
-    usize::try_from(below(count as u64, unit)).expect("it is below a usize")
+    usize::try_from(below(count as u64, unit)).expect("the value is below a usize bound")
 }

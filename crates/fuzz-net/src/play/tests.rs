@@ -152,7 +152,7 @@ async fn supervisor_error_stops_the_scenario() {
     assert_eq!(steps_started, 4);
     assert_eq!(probe(), "blocked", "the partition stays");
     for (action, message) in [
-        ("crash = { node = 'a', lose_disk = true }", "cannot empty the disk of \"a\" at 1s"),
+        ("crash = { node = 'a', lose_disk = true }", "cannot wipe the disk of \"a\" at 1s"),
         ("clock_skew = { node = 'a', by = '1s' }", "cannot set the clock of \"a\" at 1s"),
     ] {
         let scenario = format!("name = 'x'\nduration = '2s'\n[[step]]\nat = '1s'\n{action}");

@@ -16,14 +16,14 @@ pub(super) async fn read_destination(
     let unsupported = |message: &str| io::Error::new(io::ErrorKind::Unsupported, message.to_owned());
     let [version, methods] = read(stream).await?;
     if version != VERSION {
-        return Err(unsupported("no SOCKS5"));
+        return Err(unsupported("unsupported proxy protocol: expected SOCKS5"));
     }
     stream.read_exact(&mut vec![0; usize::from(methods)]).await?;
     // Select the method "no authentication required".
     stream.write_all(&[VERSION, 0]).await?;
     let [_version, request @ ..]: [u8; 4] = read(stream).await?;
     if request != CONNECT_IPV4 {
-        return Err(unsupported("neither a plain connection nor an IPv4 address"));
+        return Err(unsupported("unsupported SOCKS5 request: expected CONNECT to an IPv4 address"));
     }
     let ip: [u8; 4] = read(stream).await?;
     let port = u16::from_be_bytes(read(stream).await?);

@@ -25,7 +25,7 @@ pub enum ScenarioProblem {
     NoDuration,
     /// A step's time is after the end of the scenario.
     #[error(
-        "the step at {} comes after the end: move it, or make the duration ({}) longer",
+        "the step at {} is after the end of the scenario ({})\nhint: move the step, or raise `duration`",
         human(*at),
         human(*duration)
     )]
@@ -36,7 +36,8 @@ pub enum ScenarioProblem {
         duration: Duration,
     },
     /// A pause would outlast the scenario.
-    #[error("the pause ends at {}, after the end ({}): make it shorter, or the duration longer", human(*ends), human(*duration))]
+    #[error("the pause ends at {}, after the end of the scenario ({})\n\
+         hint: shorten the pause, or raise `duration`", human(*ends), human(*duration))]
     PauseAfterEnd {
         /// The time at which the pause would end.
         ends: Duration,
@@ -45,7 +46,8 @@ pub enum ScenarioProblem {
     },
     /// The nemesis's quiet period leaves no time for faults.
     #[error(
-        "the quiet at the end ({}) leaves no time for faults: make it shorter, or the duration ({}) longer",
+        "the quiet period ({}) leaves no time for faults in a scenario of {}\n\
+         hint: lower `quiet`, or raise `duration`",
         human(*quiet),
         human(*duration)
     )]
@@ -57,70 +59,85 @@ pub enum ScenarioProblem {
     },
     /// The nemesis names no kind of fault.
     #[error(
-        "the nemesis does nothing: give it a rate of links, partition, block, crash, pause, ring, disk, clock_skew or clock_jump"
+        "the nemesis has no faults\n\
+         hint: set a rate for links, partition, block, crash, pause, ring, disk, clock_skew or clock_jump"
     )]
     IdleNemesis,
     /// The scenario has both steps and a nemesis, which could conflict.
-    #[error("the nemesis on line {nemesis_line} draws all steps: remove it, or the steps")]
+    #[error(
+        "steps cannot be combined with the nemesis on line {nemesis_line}\n\
+         hint: remove either [nemesis] or all steps"
+    )]
     NemesisAndSteps {
         /// The line of the nemesis.
         nemesis_line: usize,
     },
     /// The step has no action.
     #[error(
-        "the step does nothing: give it one of links, clear_links, partition, block, heal, crash, restart, pause, \
-         clock_skew, clock_jump, ring, disk"
+        "the step has no action\n\
+         hint: add one of links, clear_links, partition, block, heal, crash, restart, pause, clock_skew, \
+         clock_jump, ring, disk"
     )]
     NoAction,
     /// The step has more than one action.
-    #[error("the step does several things ({}): split it into steps at the same time", actions.join(", "))]
+    #[error("the step has several actions ({})\n\
+         hint: use one step for each action; steps may have the same time", actions.join(", "))]
     SeveralActions {
         /// The TOML names of the step's actions.
         actions: Vec<&'static str>,
     },
     /// `heal = false` or `clear_links = false`.
-    #[error("`{action} = false` does nothing: write `{action} = true`, or remove the step")]
+    #[error("`{action} = false` has no effect\nhint: write `{action} = true`, or remove the step")]
     DisabledAction {
         /// The field.
         action: &'static str,
     },
     /// A network partition has fewer than two groups.
-    #[error("a partition needs at least two groups, such as [[\"a\", \"b\"], [\"c\"]]")]
+    #[error("a network partition needs at least two groups, such as [[\"a\", \"b\"], [\"c\"]]")]
     TooFewGroups,
     /// A disk fault lacks a required field, or has a field that does not apply to it.
     #[error("{0}")]
     DiskFields(&'static str),
     /// A disk fault that would outlast the experiment.
-    #[error("the disk fault ends after the end ({}): make it shorter, or the duration longer", human(*duration))]
+    #[error("the disk fault ends after the end of the scenario ({})\n\
+         hint: shorten the fault, or raise `duration`", human(*duration))]
     DiskFaultAfterEnd {
         /// The scenario's duration.
         duration: Duration,
     },
     /// A disk fault that needs a stopped node targets a running node.
-    #[error("this disk fault needs {node:?} to be down: add a step `crash = {node:?}` before it")]
+    #[error(
+        "this disk fault requires {node:?} to be down\nhint: add an earlier step with `crash = {node:?}`"
+    )]
     DiskInUse {
         /// The node.
         node: String,
     },
     /// A network partition has an empty group.
-    #[error("a group of the partition is empty: name its nodes, or remove it")]
+    #[error("the network partition has an empty group\nhint: add nodes to the group, or remove the group")]
     EmptyGroup,
     /// A network partition names a node twice.
     #[error(
-        "{node:?} is named twice in the partition: name it once, or leave it out so that it talks to every group"
+        "{node:?} is listed twice in the network partition\n\
+         hint: to let a node reach every group, do not list it"
     )]
     DuplicateNode {
         /// The node.
         node: String,
     },
     /// A node name is empty or is the reserved word `all`.
-    #[error("{name:?} cannot be the name of a node (only `from` and `to` take \"all\", by itself)")]
+    #[error(
+        "invalid node name {name:?}\nhint: \"all\" is allowed only as the entire value of `from` or `to`"
+    )]
     InvalidNodeName {
         /// The name.
         name: String,
     },
     /// A crash of a node that is down.
-    #[error("{node:?} is down since line {crashed_line}: restart it before it can crash again")]
+    #[error(
+        "cannot crash {node:?}: the node already crashed on line {crashed_line}\n\
+         hint: restart the node first"
+    )]
     AlreadyCrashed {
         /// The node.
         node: String,
@@ -128,7 +145,7 @@ pub enum ScenarioProblem {
         crashed_line: usize,
     },
     /// A pause of a node that is down.
-    #[error("{node:?} is down since line {crashed_line}: restart it before it can pause, or remove the step")]
+    #[error("cannot pause {node:?}: the node crashed on line {crashed_line}\nhint: restart the node first")]
     PausedWhileDown {
         /// The node.
         node: String,
@@ -136,13 +153,16 @@ pub enum ScenarioProblem {
         crashed_line: usize,
     },
     /// A restart of a node that is running.
-    #[error("{node:?} is running at this time: crash it before this step, or remove the step")]
+    #[error(
+        "this step requires {node:?} to be down, but the node is running\n\
+         hint: crash the node in an earlier step"
+    )]
     NotCrashed {
         /// The node.
         node: String,
     },
     /// A step that applies to a single node names a region.
-    #[error("{region:?} is a region, but this step needs a node: name one of {}", nodes.join(", "))]
+    #[error("{region:?} is a region, but this step needs a node\nhint: the region's nodes are {}", nodes.join(", "))]
     RegionAsNode {
         /// The region's name.
         region: String,
@@ -150,7 +170,7 @@ pub enum ScenarioProblem {
         nodes: Vec<String>,
     },
     /// A step names a node that does not exist.
-    #[error("there is no node {node:?}: the nodes are {}", known.join(", "))]
+    #[error("unknown node {node:?}\nhint: the nodes are {}", known.join(", "))]
     UnknownNode {
         /// The name.
         node: String,

@@ -114,13 +114,13 @@ fn steps_are_sorted_by_time_and_keep_the_order_of_the_file_within_it() {
 fn errors_report_their_line() {
     assert_errors(&[
         ("speed = 3", 3, "unknown field `speed`, expected one of `name`, `description`, `seed`"),
-        ("[links]\ndrop = 2.0", 4, "2 is not a probability"),
-        ("[links]\n\nlatency = { uniform = { min = '2ms', max = '1ms' } }", 5, "swap them"),
+        ("[links]\ndrop = 2.0", 4, "invalid probability 2"),
+        ("[links]\n\nlatency = { uniform = { min = '2ms', max = '1ms' } }", 5, "must not be above max"),
         ("[[step]]\nheal = true", 3, "missing field `at`"),
         (
             "[[step]]\nat = 'soon'\nheal = true",
             4,
-            "\"soon\" is not a duration (expected number at 0): write it like \"2s\"",
+            "invalid duration \"soon\" (expected number at 0): expected a value such as \"2s\"",
         ),
         (
             "[[step]]\nat = '1s'\n\ncrush = 'a'",
@@ -132,49 +132,49 @@ fn errors_report_their_line() {
             5,
             "unknown field `dorp`, expected one of `from`, `to`",
         ),
-        ("[[step]]\nat = '1s'\n[step.links]\nlatency = '1ms'\ndrop = -1.0", 7, "-1 is not a probability"),
-        ("[[step]]\nat = '1s'\n[step.links]\ncorrupt = 0.1\nmtu = 9", 7, "lets nothing of QUIC through"),
-        ("[links]\nbandwidth = { bytes_per_second = 0, queue_bytes = 1 }", 4, "carry nothing"),
-        ("[[step]]\nat = '1s'\nlinks = { from = [] }", 5, "an empty list chooses no node"),
+        ("[[step]]\nat = '1s'\n[step.links]\nlatency = '1ms'\ndrop = -1.0", 7, "invalid probability -1"),
+        ("[[step]]\nat = '1s'\n[step.links]\ncorrupt = 0.1\nmtu = 9", 7, "QUIC needs at least"),
+        ("[links]\nbandwidth = { bytes_per_second = 0, queue_bytes = 1 }", 4, "must be above 0"),
+        ("[[step]]\nat = '1s'\nlinks = { from = [] }", 5, "the list of nodes is empty"),
         ("[[step]]\nat = '1s'\nlinks = { from = 3 }", 5, "expected \"all\", the name of a node, or a list"),
         ("[[step]]\nat = '1s'\nblock = { from = 'a' }", 5, "missing field `to`"),
+        ("[[step]]\n\nat = '11s'\nheal = true", 5, "at 11s is after the end of the scenario (10s)"),
         (
-            "[[step]]\n\nat = '11s'\nheal = true",
-            5,
-            "at 11s comes after the end: move it, or make the duration (10s)",
+            "[[step]]\nat = '1s'\nphase = 'x'",
+            4,
+            "has no action\nhint: add one of links, clear_links, partition",
         ),
-        ("[[step]]\nat = '1s'\nphase = 'x'", 4, "does nothing: give it one of links, clear_links, partition"),
-        ("[[step]]\nat = '1s'\nheal = true\ncrash = 'a'", 4, "several things (heal, crash): split it"),
-        ("[[step]]\nat = '1s'\nheal = false", 5, "`heal = false` does nothing: write `heal = true`"),
+        ("[[step]]\nat = '1s'\nheal = true\ncrash = 'a'", 4, "several actions (heal, crash)"),
+        ("[[step]]\nat = '1s'\nheal = false", 5, "`heal = false` has no effect\nhint: write `heal = true`"),
         ("[[step]]\nat = '1s'\nclear_links = false", 5, "write `clear_links = true`"),
         ("[[step]]\nat = '1s'\npartition = [['a', 'b']]", 5, "at least two groups"),
-        ("[[step]]\nat = '1s'\npartition = [['a'], []]", 5, "a group of the partition is empty"),
-        ("[[step]]\nat = '1s'\npartition = [['a'], ['b', 'a']]", 5, "\"a\" is named twice"),
-        ("[[step]]\nat = '1s'\ncrash = 'all'", 5, "\"all\" cannot be the name of a node"),
-        ("[[step]]\nat = '1s'\nblock = { from = '', to = 'all' }", 5, "\"\" cannot be the name of a node"),
-        (
-            "[[step]]\nat = '1s'\nblock = { from = ['all'], to = 'a' }",
-            5,
-            "\"all\" cannot be the name of a node",
-        ),
+        ("[[step]]\nat = '1s'\npartition = [['a'], []]", 5, "has an empty group"),
+        ("[[step]]\nat = '1s'\npartition = [['a'], ['b', 'a']]", 5, "\"a\" is listed twice"),
+        ("[[step]]\nat = '1s'\ncrash = 'all'", 5, "invalid node name \"all\""),
+        ("[[step]]\nat = '1s'\nblock = { from = '', to = 'all' }", 5, "invalid node name \"\""),
+        ("[[step]]\nat = '1s'\nblock = { from = ['all'], to = 'a' }", 5, "invalid node name \"all\""),
     ]);
 }
 
 #[test]
 fn nemesis_errors_report_their_line() {
     assert_errors(&[
-        ("\n[nemesis]", 4, "the nemesis does nothing: give it a rate of links, partition"),
+        ("\n[nemesis]", 4, "the nemesis has no faults\nhint: set a rate for links, partition"),
         (
             "[nemesis]\nquiet = '10s'\nlinks = { per_minute = 1, mean = '1s' }",
             3,
-            "the quiet at the end (10s) leaves no time for faults: make it shorter, or the duration (10s) longer",
+            "the quiet period (10s) leaves no time for faults in a scenario of 10s",
         ),
         (
             "[nemesis]\nquiet = '1s'\nlinks = { per_minute = 1, mean = '1s' }\n[[step]]\nat = '1s'\nheal = true",
             7,
             "the nemesis on line 3 draws all steps",
         ),
-        ("[nemesis]\nquiet = '1s'\nlinks = { per_minute = -1, mean = '1s' }", 5, "-1 per minute is no rate"),
+        (
+            "[nemesis]\nquiet = '1s'\nlinks = { per_minute = -1, mean = '1s' }",
+            5,
+            "invalid rate -1 per minute",
+        ),
         ("[nemesis]\nquiet = '1s'\nlinks = { per_minute = 601, mean = '1s' }", 5, "from 0 to 600"),
         (
             "[nemesis]\nquiet = '1s'\nlinks = { per_minute = 1, mean = '0s' }",
@@ -182,7 +182,7 @@ fn nemesis_errors_report_their_line() {
             "0s is not between 1ms and 1day",
         ),
         ("[nemesis]\nflood = 1", 4, "unknown field `flood`, expected one of `quiet`, `links`"),
-        ("[nemesis]\ncrash = { per_minute = 1, mean = '1s', lose_disk = 2 }", 4, "is not a probability"),
+        ("[nemesis]\ncrash = { per_minute = 1, mean = '1s', lose_disk = 2 }", 4, "invalid probability"),
     ]);
 }
 
@@ -196,30 +196,26 @@ fn large_seeds_are_negative_in_toml() {
 #[test]
 fn node_fault_errors_report_their_line() {
     assert_errors(&[
-        ("[[step]]\nat = '1s'\nrestart = 'a'", 5, "\"a\" is running at this time: crash it before"),
-        (
-            "[[step]]\nat = '2s'\ncrash = 'a'\n[[step]]\nat = '1s'\nrestart = 'a'",
-            8,
-            "\"a\" is running at this time",
-        ),
+        ("[[step]]\nat = '1s'\nrestart = 'a'", 5, "\"a\" to be down, but the node is running"),
+        ("[[step]]\nat = '2s'\ncrash = 'a'\n[[step]]\nat = '1s'\nrestart = 'a'", 8, "\"a\" to be down"),
         (
             "[[step]]\nat = '1s'\ncrash = 'a'\n[[step]]\nat = '2s'\ncrash = 'a'",
             8,
-            "\"a\" is down since line 5: restart it",
+            "cannot crash \"a\": the node already crashed on line 5",
         ),
         ("[[step]]\nat = '1s'\nheal = tru", 5, ""),
         (
             "[[step]]\nat = '1s'\ncrash = 'a'\n[[step]]\nat = '2s'\npause = { node = 'a', for = '1s' }",
             8,
-            "\"a\" is down since line 5: restart it before it can pause",
+            "cannot pause \"a\": the node crashed on line 5",
         ),
         (
             "[[step]]\nat = '9s'\npause = { node = 'a', for = '1500ms' }",
             5,
-            "the pause ends at 10s 500ms, after the end (10s)",
+            "the pause ends at 10s 500ms, after the end of the scenario (10s)",
         ),
         ("[[step]]\nat = '1s'\npause = 'a'", 5, "invalid type: string"),
-        ("[[step]]\nat = '1s'\npause = { node = 'all', for = '1s' }", 5, "\"all\" cannot be the name"),
+        ("[[step]]\nat = '1s'\npause = { node = 'all', for = '1s' }", 5, "invalid node name \"all\""),
         ("[[step]]\nat = '1s'\npause = { node = 'a' }", 5, "missing field `for`"),
         (
             "[[step]]\nat = '1s'\ncrash = 3",
@@ -227,8 +223,8 @@ fn node_fault_errors_report_their_line() {
             "expected the name of a node, or a table with `node` and `lose_disk`",
         ),
         ("[[step]]\nat = '1s'\ncrash = { node = 'a', lose_disc = true }", 5, "unknown field `lose_disc`"),
-        ("[[step]]\nat = '1s'\nclock_skew = { node = 'a', by = 'soon' }", 5, "is no time a clock can be off"),
-        ("[[step]]\nat = '1s'\nclock_jump = { node = '', by = '1s' }", 5, "\"\" cannot be the name"),
+        ("[[step]]\nat = '1s'\nclock_skew = { node = 'a', by = 'soon' }", 5, "invalid clock offset"),
+        ("[[step]]\nat = '1s'\nclock_jump = { node = '', by = '1s' }", 5, "invalid node name \"\""),
     ]);
 }
 
@@ -263,7 +259,7 @@ fn unknown_nodes_are_found_wherever_they_are_named() {
     ] {
         let scenario = steps(&["at = '0s'\nheal = true", &format!("at = '1s'\n{step}")]);
         let error = scenario.check_nodes(["b", "a"]).unwrap_err();
-        assert_eq!(error.to_string(), "line 8: there is no node \"ghost\": the nodes are a, b");
+        assert_eq!(error.to_string(), "line 8: unknown node \"ghost\"\nhint: the nodes are a, b");
         assert_eq!(scenario.check_nodes(["a", "b", "ghost"]), Ok(()));
     }
 }
@@ -357,11 +353,11 @@ fn the_shipped_scenario_is_valid_and_ends_quietly() {
     assert_eq!(
         labels,
         [
-            "a quiet network",
+            "no faults",
             "slow and lossy links",
             "replica2 crashed",
             "replica2 is back",
-            "cut in two",
+            "network partition",
             "healing"
         ]
     );
@@ -400,10 +396,10 @@ fn disk_faults_are_read_and_written_back() {
 #[test]
 fn a_disk_fault_that_cannot_be_played_is_rejected_with_a_remedy() {
     for (fields, remedy) in [
-        ("node = 'up', fault = 'flip_bit', file = 'wal'", "add a step `crash = \"up\"`"),
+        ("node = 'up', fault = 'flip_bit', file = 'wal'", "add an earlier step with `crash = \"up\"`"),
         ("node = 'down', fault = 'flip_bit'", "needs `file`"),
         ("node = 'up', fault = 'full'", "needs a duration"),
-        ("node = 'up', fault = 'full', for = '9s'", "make it shorter"),
+        ("node = 'up', fault = 'full', for = '9s'", "shorten the fault"),
         ("node = 'up', fault = 'full', for = '1s', file = 'wal'", "take `file`"),
         ("node = 'down', fault = 'rollback', for = '1s'", "take `for`"),
     ] {

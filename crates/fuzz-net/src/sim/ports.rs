@@ -64,7 +64,7 @@ impl PortTable {
         owner: Option<PortOwner>,
     ) -> io::Result<(SocketAddr, PortId)> {
         if address.ip().is_unspecified() {
-            let message = format!("{address} is no address others could send to: name one");
+            let message = format!("cannot bind {address}: a simulated socket needs a specific IP address");
             return Err(io::Error::new(io::ErrorKind::InvalidInput, message));
         }
         if address.port() == 0 {

@@ -30,24 +30,24 @@ pub(super) fn describe(
     let before = millis(read.sent_ns.saturating_sub(write.done_ns));
     let before = if is_timed { format!(" {before} ms") } else { String::new() };
     let because = match (name, through) {
-        (CheckMetric::ReadYourWrites, _) => format!("which its own session had completed{before} before"),
+        (CheckMetric::ReadYourWrites, _) => format!("which the same session had completed{before} earlier"),
         (CheckMetric::MonotonicReads, Some((_, earlier))) => {
             format!("which get {earlier} of the same session had returned")
         }
         (CheckMetric::MonotonicWrites, Some((kind, later))) => {
             format!(
-                "though its session knew {}, which the same writer wrote after it",
+                "although the session had seen {}, a later write by the same writer",
                 format_operation(kind, later)
             )
         }
         (CheckMetric::WritesFollowReads, Some((kind, later))) => {
             format!(
-                "though its session knew {}, whose writer had read it before",
+                "although the session had seen {}, whose writer had read the missed write",
                 format_operation(kind, later)
             )
         }
-        (CheckMetric::Causal, _) => "which is in its causal past".to_owned(),
-        _ => format!("acknowledged{before} before"),
+        (CheckMetric::Causal, _) => "which causally precedes the read".to_owned(),
+        _ => format!("which was acknowledged{before} earlier"),
     };
     Anomaly {
         name,

@@ -149,7 +149,7 @@ impl fmt::Display for CheckMetric {
 
 /// The string is not the name of a metric.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
-#[error("`{0}` is no metric: choose from {list}", list = CheckMetric::ALL.map(CheckMetric::name).join(", "))]
+#[error("unknown metric `{0}`: expected one of {list}", list = CheckMetric::ALL.map(CheckMetric::name).join(", "))]
 pub struct ParseMetricError(String);
 
 impl FromStr for CheckMetric {

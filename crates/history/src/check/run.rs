@@ -209,14 +209,14 @@ impl<'a> CheckRun<'a> {
                 operations: [write.id].into_iter().chain(read).collect(),
                 what: if elements > 0 {
                     format!(
-                        "{} was there, and the last reads lack it",
+                        "the element that {} added is missing from the final reads",
                         format_operation(write.kind, write.id)
                     )
                 } else {
                     format!(
-                        "{} was acknowledged, and no get after the end of all writing to the key knows it{}",
+                        "{} was acknowledged, but every read after the key's last write missed it{}",
                         format_operation(write.kind, write.id),
-                        read.map_or_else(String::new, |read| format!(", the last of them {read}"))
+                        read.map_or_else(String::new, |read| format!(" (the last read was get {read})"))
                     )
                 },
             });
@@ -235,12 +235,12 @@ impl<'a> CheckRun<'a> {
                 key: self.history.key(key.number).to_owned(),
                 operations: [read.id].into_iter().chain(writer.map(|writer| writer.id)).collect(),
                 what: match writer {
-                    None => format!("get {} returned {value}, which nobody wrote to the key", read.id),
+                    None => format!("get {} returned {value}, which was never written to the key", read.id),
                     Some(put) if put.sent > read.done.unwrap_or(0) => {
-                        format!("get {} returned {value}, which put {} wrote only later", read.id, put.id)
+                        format!("get {} returned {value} before put {} wrote that value", read.id, put.id)
                     }
                     Some(put) => {
-                        format!("get {} returned {value} of put {}, which had been refused", read.id, put.id)
+                        format!("get {} returned {value} from put {}, which was rejected", read.id, put.id)
                     }
                 },
             });
@@ -294,7 +294,7 @@ impl<'a> CheckRun<'a> {
             self.report.anomalies.add(CheckMetric::Linearizability, || Anomaly {
                 name: CheckMetric::Linearizability,
                 key: self.history.key(key.number).to_owned(),
-                what: format!("no order of the operations on the key explains {}", format_ids(&evidence)),
+                what: format!("no linearizable order exists for {}", format_ids(&evidence)),
                 operations: evidence,
             });
         }

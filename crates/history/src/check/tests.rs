@@ -68,7 +68,7 @@ fn clean_history_has_no_anomalies_under_either_model() {
     for model in [DataModel::Siblings, DataModel::Register] {
         let report = check_file("clean", &CheckSettings::new(model));
         assert!(report.anomalies.is_empty(), "{}", render(&report));
-        assert!(render(&report).ends_with("no anomaly\n"));
+        assert!(render(&report).ends_with("no anomaly found\n"));
     }
 }
 
@@ -132,8 +132,8 @@ fn exhausted_budget_is_reported_as_undecided() {
         (report.verdict, report.undecided.as_slice()),
         (CheckVerdict::Undecided, &[UndecidedReason::Budget(1)][..])
     );
-    let last = "undecided: no anomaly was found, but whether 1 key is linearizable was not decided within the budget: raise \
-                --budget\n";
+    let last = "undecided: no anomaly was found, but \
+         the linearizability search reached its step limit on 1 key (raise --budget)\n";
     assert!(render(&report).ends_with(last), "{}", render(&report));
     assert_eq!(check_log(&text, &CheckSettings::new(DataModel::Register)).verdict, CheckVerdict::NoAnomaly);
     // A metric that was not requested cannot be undecided.
@@ -298,7 +298,8 @@ fn requested_metric_that_cannot_be_computed_is_reported() {
         let report = check_log(text, &only);
         assert_eq!(report.verdict, CheckVerdict::Undecided, "{metric}: {}", render(&report));
         assert!(report.undecided.contains(&UndecidedReason::Untold(metric)), "{metric}: {}", render(&report));
-        let last = format!("undecided: no anomaly was found, but {metric} cannot be told of this history");
+        let last =
+            format!("undecided: no anomaly was found, but {metric} cannot be computed for this history");
         assert!(render(&report).contains(&last), "{}", render(&report));
     }
     assert_eq!(

@@ -32,7 +32,8 @@ pub fn render(report: &CheckReport) -> String {
         &mut out,
         "history",
         &format!(
-            "{} operations on {} keys in {} sessions{length}; {} reads, {} writes, {} unknown, {} refused",
+            "{} operations on {} keys in {} sessions{length}; {} reads, {} writes, {} with unknown \
+             outcome, {} rejected",
             report.operations,
             report.keys,
             report.sessions,
@@ -44,19 +45,18 @@ pub fn render(report: &CheckReport) -> String {
     );
     write_line(&mut out, "model", model);
     if let Some(interpretation) = &report.interpretation {
-        write_line(&mut out, "read as", &interpretation.read_as.join("; "));
-        interpretation.not_judged.iter().for_each(|part| write_line(&mut out, "not judged", part));
+        write_line(&mut out, "parsed as", &interpretation.read_as.join("; "));
+        interpretation.not_judged.iter().for_each(|part| write_line(&mut out, "not checked", part));
     }
     if operations > 0 {
         let text = format!("{operations} operations such as leases, compactions and reads of old revisions");
-        write_line(&mut out, "not judged", &text);
+        write_line(&mut out, "not checked", &text);
     }
     if times {
-        write_line(&mut out, "times", "not told: what is measured in time is left out");
+        write_line(&mut out, "times", "not recorded; metrics that need timestamps are omitted");
     }
     if writers {
-        let least =
-            "some were written more than once: only what is certain is counted, so rates are \"at least\"";
+        let least = "some values were written more than once, so the rates are lower bounds";
         write_line(&mut out, "values", least);
     }
     for level in &report.levels {
@@ -85,32 +85,32 @@ fn render_level(out: &mut String, level: &LevelReport, missing: MissingInformati
         format!("{least}{}", missed(staleness))
     };
     if let Some(seed) = &level.seed {
-        write_line(out, "  seed's stale rate", &estimate(seed));
+        write_line(out, "  stale (baseline rule)", &estimate(seed));
     }
     write_both(out, "  stale", level.stale.as_ref(), estimate);
-    write_both(out, "  stale, knowing nothing new", level.stale_lenient.as_ref(), estimate);
+    write_both(out, "  stale (lenient)", level.stale_lenient.as_ref(), estimate);
     write_both(out, "  writes missed", level.missed.as_ref(), missed);
     write_both(out, "  longest chain missed", level.chain.as_ref(), missed);
-    write_both(out, "  age of what is missed", level.age.as_ref(), ages);
-    write_both(out, "  fresh after, settled", level.visibility.as_ref(), |it| curve(&it.settled));
-    write_both(out, "  fresh after, write in flight", level.visibility.as_ref(), |it| curve(&it.contended));
+    write_both(out, "  age of oldest missed write", level.age.as_ref(), ages);
+    write_both(out, "  fresh after (no write in flight)", level.visibility.as_ref(), |it| curve(&it.settled));
+    write_both(out, "  fresh after (write in flight)", level.visibility.as_ref(), |it| curve(&it.contended));
     if let Some(kt) = &level.kt {
         for cells in kt.acknowledged.chunk_by(|one, next| one.k == next.k) {
             let times =
-                cells.iter().map(|cell| format!("{} {} ms on", percent(cell.missed.rate.rate), cell.t_ms));
-            let label = format!("  misses last {}", cells[0].k);
+                cells.iter().map(|cell| format!("{} after {} ms", percent(cell.missed.rate.rate), cell.t_ms));
+            let label = format!("  missed the last {}", cells[0].k);
             write_line(out, &label, &times.collect::<Vec<_>>().join(", "));
         }
     }
     for (metric, found) in &level.guarantees {
-        write_line(out, &format!("  {metric} broken"), &estimate(found));
+        write_line(out, &format!("  {metric} violations"), &estimate(found));
     }
     if let Some(siblings) = &level.siblings {
         let tenths: Vec<String> = siblings.mean_by_tenth.iter().map(|&mean| decimal(mean, 2)).collect();
         write_line(
             out,
             "  values per read",
-            &format!("at most {}; by tenths of the run {}", siblings.max, tenths.join(" ")),
+            &format!("max {}; mean in each tenth of the run: {}", siblings.max, tenths.join(" ")),
         );
     }
 }
@@ -126,7 +126,7 @@ fn write_both<T: PartialEq>(
     let Some(by_write_set) = by_write_set else { return };
     write_line(out, label, &text(&by_write_set.acknowledged));
     if by_write_set.observed != by_write_set.acknowledged {
-        write_line(out, "    or observed", &text(&by_write_set.observed));
+        write_line(out, "    with observed writes", &text(&by_write_set.observed));
     }
 }
 
@@ -135,14 +135,14 @@ fn estimate(estimate: &RateEstimate) -> String {
     let mut text = rate_text(rate);
     if let Some(blocks) = blocks {
         let wide = Rate { low: blocks.low, high: blocks.high, ..*rate };
-        write!(text, "; by blocks {}, design effect {:.1}", interval(&wide), blocks.design_effect).ok();
+        write!(text, "; block bootstrap {}, design effect {:.1}", interval(&wide), blocks.design_effect).ok();
     }
     text
 }
 
 fn rate_text(rate: &Rate) -> String {
     if rate.n == 0 {
-        return "none to judge".to_owned();
+        return "no data".to_owned();
     }
     format!("{} ({} of {}; {})", percent(rate.rate), rate.count, rate.n, interval(rate))
 }
@@ -150,18 +150,24 @@ fn rate_text(rate: &Rate) -> String {
 fn missed(missed: &KStaleness) -> String {
     let above = |j: usize| percent(missed.mean.map(|_| missed.exceeding.get(j).copied().unwrap_or(0.0)));
     let mean = decimal(missed.mean, 3);
-    format!("mean {mean}, most {}; more than 0: {}, 1: {}, 3: {}", missed.max, above(0), above(1), above(3))
+    format!(
+        "mean {mean}, max {}; more than 0: {}, more than 1: {}, more than 3: {}",
+        missed.max,
+        above(0),
+        above(1),
+        above(3)
+    )
 }
 
 fn ages(ages: &StalenessAges) -> String {
     let StalenessAges { n, p50_ms, p99_ms, max_ms } = ages;
     let [p50, p99, max] = [p50_ms, p99_ms, max_ms].map(|age_ms| milliseconds(*age_ms));
-    format!("p50 {p50}, p99 {p99}, oldest {max} ({n} stale reads)")
+    format!("p50 {p50}, p99 {p99}, max {max} ({n} stale reads)")
 }
 
 fn curve(curve: &VisibilityCurve) -> String {
     if curve.bins.is_empty() {
-        return "no read to judge".to_owned();
+        return "no reads".to_owned();
     }
     let targets = ["50 %", "90 %", "99 %", "99.9 %"].into_iter().enumerate();
     let times = targets.map(|(target, share)| format!("{share} {}", threshold_time(curve, target)));
@@ -171,21 +177,21 @@ fn curve(curve: &VisibilityCurve) -> String {
 fn render_history_metrics(out: &mut String, report: &CheckReport) {
     out.push('\n');
     if let Some(windows) = &report.windows {
-        let closed = windows
-            .closed
-            .iter()
-            .map(|closed| format!("{} by {}", percent(Some(closed.share)), milliseconds(closed.after_ms)));
+        let closed = windows.closed.iter().map(|closed| {
+            format!("{} within {}", percent(Some(closed.share)), milliseconds(closed.after_ms))
+        });
         let closed = closed.collect::<Vec<_>>().join(", ");
         let of = format!("{} writes, {} of them censored", windows.writes, windows.censored);
         write_line(
             out,
-            "windows closed",
+            "inconsistency windows",
             &format!("{closed}; longest {} ({of})", milliseconds(Some(windows.longest_ms))),
         );
     }
     if let Some(ElementCounts { tried, stable, stale, lost, never_read }) = report.elements {
         let text = format!(
-            "{tried} tried; {stable} stable, {stale} of them stale before; {lost} lost, {never_read} never read"
+            "{tried} attempted; {stable} stable ({stale} initially stale), {lost} lost, {never_read} never \
+             read"
         );
         write_line(out, "elements", &text);
     }
@@ -193,17 +199,19 @@ fn render_history_metrics(out: &mut String, report: &CheckReport) {
         write_line(out, "acknowledged writes lost", &rate_text(lost));
     }
     if !report.causality_checked {
-        write_line(out, "causality", "not looked into: more than 4096 sessions");
+        write_line(out, "causality", "not checked: the history has more than 4096 sessions");
     }
     let registers = &report.registers;
     let requested = [registers.gamma.is_some(), registers.delta.is_some(), registers.linearizable.is_some()];
     if !requested.contains(&true) && registers.two_atomic.is_none() {
         return;
     }
-    let of =
-        format!("{} of {} keys, {} of them with zones", registers.registers, registers.keys, registers.zoned);
+    let of = format!(
+        "{} of {} keys, {} of them with unique values",
+        registers.registers, registers.keys, registers.zoned
+    );
     if report.elements.is_none() {
-        write_line(out, "keys that are registers", &of);
+        write_line(out, "keys without siblings", &of);
     }
     for (label, distances) in [("  gamma", &registers.gamma), ("  delta", &registers.delta)] {
         if let Some(distances) = distances {
@@ -214,7 +222,7 @@ fn render_history_metrics(out: &mut String, report: &CheckReport) {
         write_line(out, "  2-atomic", &format!("{two_atomic} of {} keys", registers.zoned));
     }
     if let Some(keys) = registers.linearizable {
-        let text = format!("{} keys; {} not, {} unknown within the budget", keys.yes, keys.no, keys.unknown);
+        let text = format!("{} keys; {} not linearizable, {} undecided", keys.yes, keys.no, keys.unknown);
         write_line(out, "  linearizable", &text);
     }
 }
@@ -222,7 +230,7 @@ fn render_history_metrics(out: &mut String, report: &CheckReport) {
 fn distances_text(distances: &AtomicityDistances) -> String {
     let [p50, max] = [distances.p50_ms, distances.max_ms].map(milliseconds);
     format!(
-        "0 for {} keys; else p50 {p50}, greatest {max}; none is enough for {}",
+        "zero for {} keys, infinite for {}; other keys: p50 {p50}, max {max}",
         distances.none, distances.endless
     )
 }
@@ -250,9 +258,9 @@ fn render_verdict(out: &mut String, report: &CheckReport) {
     let reasons = reasons.join("; ");
     match report.verdict {
         CheckVerdict::Unasked => Ok(()),
-        CheckVerdict::NoAnomaly => writeln!(out, "\nno anomaly"),
+        CheckVerdict::NoAnomaly => writeln!(out, "\nno anomaly found"),
         CheckVerdict::Anomalies if reasons.is_empty() => Ok(()),
-        CheckVerdict::Anomalies => writeln!(out, "\nnot decided besides: {reasons}"),
+        CheckVerdict::Anomalies => writeln!(out, "\nsome checks were undecided: {reasons}"),
         CheckVerdict::Undecided => writeln!(out, "\nundecided: no anomaly was found, but {reasons}"),
     }
     .ok();

@@ -66,13 +66,13 @@ pub fn check_transactions(imported: &ImportedTransactions) -> IsolationReport {
     let mut undecided = Vec::new();
     if imported.ambiguous_keys > 0 {
         undecided.push(format!(
-            "{} of the keys were left out, as a value was written to them more than once, or reads returned lists of some keys \
-             and single values of others",
+            "{} of the keys were skipped: the check needs unique written values, and reads that return \
+             either only lists or only single values",
             imported.ambiguous_keys
         ));
     }
     if !imported.has_reads {
-        undecided.push("no read was answered".to_owned());
+        undecided.push("the history has no successful read".to_owned());
     }
     for (name, all) in result.anomalies {
         for anomaly in all {
@@ -101,15 +101,15 @@ impl IsolationReport {
     #[must_use]
     pub fn render(&self) -> String {
         let mut out = format!(
-            "history      {} transactions on {}\nread as      {}\n",
+            "history      {} transactions on {}\nparsed as    {}\n",
             self.transactions,
             self.keys,
             self.interpretation.read_as.join("; ")
         );
         for part in &self.interpretation.not_judged {
-            writeln!(out, "not judged   {part}").ok();
+            writeln!(out, "not checked  {part}").ok();
         }
-        out.push_str("held against strict serializability\n");
+        out.push_str("checked for  strict serializability\n");
         for (name, all) in &self.anomalies {
             // Writing to a string cannot fail.
             writeln!(out, "\n{name}: {}", all.len()).ok();
@@ -122,18 +122,18 @@ impl IsolationReport {
         }
         match self.verdict {
             CheckVerdict::Anomalies => {
-                writeln!(out, "\nruled out: {}", self.not.join(", ")).ok();
+                writeln!(out, "\nviolated models: {}", self.not.join(", ")).ok();
                 if !self.also_not.is_empty() {
-                    writeln!(out, "and so what is stronger: {}", self.also_not.join(", ")).ok();
+                    writeln!(out, "stronger models, also violated: {}", self.also_not.join(", ")).ok();
                 }
                 if !self.undecided.is_empty() {
-                    writeln!(out, "not decided besides: {}", self.undecided.join("; ")).ok();
+                    writeln!(out, "some checks were undecided: {}", self.undecided.join("; ")).ok();
                 }
             }
             CheckVerdict::Undecided => {
                 writeln!(out, "\nundecided: no anomaly was found, but {}", self.undecided.join("; ")).ok();
             }
-            CheckVerdict::NoAnomaly | CheckVerdict::Unasked => out.push_str("\nno anomaly\n"),
+            CheckVerdict::NoAnomaly | CheckVerdict::Unasked => out.push_str("\nno anomaly found\n"),
         }
         out
     }
@@ -166,7 +166,7 @@ mod tests {
         let result = check_sequential(&[&retried[..], &stale[..]].concat());
         assert_eq!(result.verdict, CheckVerdict::Anomalies, "{}", result.render());
         assert!(
-            result.render().contains("\nnot decided besides: 1 of the keys were left out"),
+            result.render().contains("\nsome checks were undecided: 1 of the keys were skipped"),
             "{}",
             result.render()
         );
@@ -198,7 +198,7 @@ mod tests {
         ]);
         assert_eq!(
             (result.verdict, result.undecided),
-            (CheckVerdict::Undecided, vec!["no read was answered".to_owned()])
+            (CheckVerdict::Undecided, vec!["the history has no successful read".to_owned()])
         );
     }
 }

@@ -61,30 +61,38 @@ pub enum UndecidedReason {
 
 impl fmt::Display for UndecidedReason {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let keys = |keys: u64| if keys == 1 { "1 key is".to_owned() } else { format!("{keys} keys are") };
+        let keys = |keys: u64| if keys == 1 { "1 key".to_owned() } else { format!("{keys} keys") };
         match *self {
-            Self::NoReads => f.write_str("no read was answered"),
+            Self::NoReads => f.write_str("the history has no successful read"),
             Self::Budget(n) => {
+                write!(f, "the linearizability search reached its step limit on {} (raise --budget)", keys(n))
+            }
+            Self::TooLong(n) => {
                 write!(
                     f,
-                    "whether {} linearizable was not decided within the budget: raise --budget",
+                    "the linearizability search reached its limit of 64 MiB of appended text on {}",
                     keys(n)
                 )
             }
-            Self::TooLong(n) => {
-                write!(f, "whether {} linearizable was not decided within 64 MiB of appended texts", keys(n))
-            }
             Self::Repeated(n) => {
-                write!(f, "{} lists with an element that was appended more than once", keys(n))
+                write!(
+                    f,
+                    "the order of appends is unknown for {}, because an element was appended more than once",
+                    keys(n)
+                )
             }
-            Self::NoRegisters(n) => write!(f, "{} no registers, as reads returned several values", keys(n)),
-            Self::KeysLeftOut(n) => write!(f, "{} left out because of operations that cannot be judged", keys(n)),
-            Self::Causality => f.write_str("causality was not looked into, with more than 4096 sessions"),
-            Self::NothingAtRest => f.write_str("no key was read at rest, so no write can be called lost"),
-            Self::Clocks => f.write_str(
-                "the history tells no times, so that clocks may be apart cannot be allowed for: leave out --clock-bound",
+            Self::NoRegisters(n) => write!(f, "linearizability does not apply to {} with siblings", keys(n)),
+            Self::KeysLeftOut(n) => write!(f, "the check skipped {} with unsupported operations", keys(n)),
+            Self::Causality => f.write_str(
+                "causal consistency was not checked, because the history has more than 4096 sessions",
             ),
-            Self::Untold(metric) => write!(f, "{metric} cannot be told of this history"),
+            Self::NothingAtRest => f.write_str(
+                "lost updates cannot be detected, because no key was read after its writes had ended",
+            ),
+            Self::Clocks => {
+                f.write_str("--clock-bound cannot be applied, because the history has no timestamps")
+            }
+            Self::Untold(metric) => write!(f, "{metric} cannot be computed for this history"),
         }
     }
 }

@@ -18,7 +18,7 @@ pub struct StalenessCause {
     pub replica: String,
     /// The link responsible, as sender and receiver.
     pub link: Option<(String, String)>,
-    /// A one-sentence description, in which "it" is the write.
+    /// A one-sentence description.
     pub text: String,
     /// A sentence on when the replica eventually received the write; may be empty.
     pub arrival: String,
@@ -87,12 +87,12 @@ impl StalenessCause {
             (_, Some(RecordedLinkState::Cut)) if is_reverse_blocked => (
                 CauseKind::Cut,
                 format!(
-                    "the link {} was cut, and without answers {from} could send nothing",
+                    "the link {} was blocked, which stalled the connection from {from}",
                     format_link(&link)
                 ),
             ),
             (_, Some(RecordedLinkState::Cut)) => {
-                (CauseKind::Cut, format!("the link {} was cut", format_link(&link)))
+                (CauseKind::Cut, format!("the link {} was blocked", format_link(&link)))
             }
             (None, _) => (CauseKind::NotSent, describe_not_sent(from, replica)),
             (Some(replica_span), _) => {
@@ -116,7 +116,7 @@ impl StalenessCause {
     pub(super) fn not_traced(write: &Operation) -> Self {
         let kind = write.kind;
         let id = write.id;
-        let text = format!("this history does not tell how {kind} {id} went from replica to replica");
+        let text = format!("the history has no trace of the messages of {kind} {id}");
         Self { why: CauseKind::NotFollowed, replica: String::new(), link: None, text, arrival: String::new() }
     }
 }
@@ -173,38 +173,40 @@ fn diagnose_in_flight(
     let sent = format_time(replica_span.asked);
     let SpanPacketStats { lost, cut, slowest } = replica_span.there.unwrap_or_default();
     let took = replica_span.served.map(|served| served - replica_span.asked);
-    let lasting = took.map_or_else(
-        || "and never arrived".to_owned(),
-        |took| format!("and {} under way", format_duration(took)),
-    );
+    let lasting = took
+        .map_or_else(|| "and never arrived".to_owned(), |took| format!("and took {}", format_duration(took)));
     if cut > 0 {
         return (
             CauseKind::Cut,
-            format!("the link {link} was cut while it was on its way, sent at {sent} {lasting}"),
+            format!("the link {link} became blocked; the write was sent at {sent} {lasting}"),
         );
     }
     if lost > 0 {
         let packets = if lost == 1 { "a packet".to_owned() } else { format!("{lost} packets") };
         return (
             CauseKind::Lost,
-            format!("the link {link} lost {packets} while it was on its way, sent at {sent} {lasting}"),
+            format!("the link {link} lost {packets}; the write was sent at {sent} {lasting}"),
         );
     }
     let normal_delay = if is_steady { slowest } else { 0 };
     match took {
-        None => (CauseKind::Lost, format!("it was sent on {link} at {sent} {lasting}")),
+        None => (CauseKind::Lost, format!("the write was sent on {link} at {sent} {lasting}")),
         Some(took) if took.saturating_sub(normal_delay) > LATE_THRESHOLD_NS => {
             let packets = if slowest > 0 {
-                format!(", packets taking up to {}", format_duration(slowest))
+                format!(", with packet delays of up to {}", format_duration(slowest))
             } else {
                 String::new()
             };
-            (CauseKind::Late, format!("{link} was slow: it was sent at {sent} {lasting}{packets}"))
+            (
+                CauseKind::Late,
+                format!("the link {link} was slow; the write was sent at {sent} {lasting}{packets}"),
+            )
         }
         Some(took) => {
             let early = format_duration((replica_span.asked + took).saturating_sub(read_served_ns));
             let text = format!(
-                "nothing was wrong: it was sent on {link} at {sent} {lasting}, and came {early} too late"
+                "the write was still in flight on {link}; it was sent at {sent} {lasting}, arriving \
+                 {early} too late"
             );
             (CauseKind::OnItsWay, text)
         }
@@ -212,15 +214,16 @@ fn diagnose_in_flight(
 }
 
 fn describe_not_sent(from: &str, replica: &ReplicaTimeline) -> String {
-    format!("{from} did not send it to {}, which it took for down or for no owner of the key", replica.name)
+    format!(
+        "{from} did not send the write to {}, which it did not consider a reachable replica of the key",
+        replica.name
+    )
 }
 
 fn describe_gone(served: u64, replica: &ReplicaTimeline) -> String {
     let name = &replica.name;
     let since = format_time(served);
-    format!(
-        "{name} had it from {since} on and no longer: it lost its disk, or had kept it for another and handed it over"
-    )
+    format!("{name} stored the write at {since}, but later lost its disk or handed the write off")
 }
 
 /// Describes when a link fault began, the scenario phase, and the kind of fault.
@@ -242,8 +245,8 @@ fn describe_arrival(replica: &ReplicaTimeline, write: u64, read_served_ns: u64) 
         Some(delivery) => {
             let name = &replica.name;
             let late = format_duration(delivery.at.saturating_sub(read_served_ns));
-            format!("{name} had it {late} after it had answered, {}", delivery.describe(write))
+            format!("{name} received the write {late} after serving the read, {}", delivery.describe(write))
         }
-        None => format!("{} did not get it while the run lasted", replica.name),
+        None => format!("{} did not receive the write before the run ended", replica.name),
     }
 }

@@ -7,8 +7,8 @@ use super::text::format_duration;
 use super::{ReplicaTimeline, WriteDelivery};
 use crate::history::{History, Operation};
 
-/// Returns the changes, each phrased to complete "it would have been fresh if". `deliveries` has the delivery
-/// times per replica of each missed write that no other missed write superseded.
+/// Returns the changes, each phrased to complete "the read would have been fresh if". `deliveries` has the
+/// delivery times per replica of each missed write that no other missed write superseded.
 pub(super) fn fresh_if(
     history: &History,
     write: &Operation,
@@ -55,7 +55,7 @@ fn if_more_responses(
         Some(_) => " (all)",
         None => "",
     };
-    Some(format!("it had waited for {responses} answers{level}, {} longer", format_duration(longer)))
+    Some(format!("the read had waited for {responses} responses{level}, {} longer", format_duration(longer)))
 }
 
 /// Suggests the replicas that had all missed writes, but whose responses came too late to count.
@@ -66,8 +66,8 @@ fn if_other_replica(read: &Operation, replicas: &[ReplicaTimeline]) -> Option<St
             && served.zip(replica.had_all).is_some_and(|(served, delivered)| delivered <= served)
     };
     let names: Vec<&str> = replicas.iter().filter(has_all).map(|it| &*it.name).collect();
-    let whose = if read.replicas.len() == 1 { "the answer" } else { "one of the answers" };
-    (!names.is_empty()).then(|| format!("{whose} had been that of {}", names.join(" or ")))
+    let whose = if read.replicas.len() == 1 { "the response" } else { "one of the responses" };
+    (!names.is_empty()).then(|| format!("{whose} had come from {}", names.join(" or ")))
 }
 
 /// Suggests the delay after which the responding replicas would have had all missed writes.
@@ -81,7 +81,7 @@ fn if_sent_later(read: &Operation, deliveries: &[BTreeMap<&str, WriteDelivery>])
         waits.min()
     };
     let wait = deliveries.iter().map(wait_for).collect::<Option<Vec<u64>>>()?.into_iter().max()?;
-    Some(format!("it had come {} later", format_duration(wait.max(1))))
+    Some(format!("the read had been sent {} later", format_duration(wait.max(1))))
 }
 
 /// Suggests acknowledging the write only after the replicas that answered the read had stored it.

@@ -104,16 +104,19 @@ fn slow_link_is_reported_as_late() {
     assert_eq!((explanation.cause.why, &explanation.cause.link), (CauseKind::Late, &a_to_c()));
     assert_eq!(
         explanation.cause.text,
-        "a → c was slow: it was sent at 0.1000 s and 50.0 ms under way, packets taking up to 50.0 ms (since 0.0400 s, in the \
+        "the link a → c was slow; the write was sent at 0.1000 s and took 50.0 ms, with packet delays of up to 50.0 ms (since 0.0400 s, in the \
          phase \"trouble\": 50ms)"
     );
-    assert_eq!(explanation.cause.arrival, "c had it 40.0 ms after it had answered, by its own message");
+    assert_eq!(
+        explanation.cause.arrival,
+        "c received the write 40.0 ms after serving the read, from the coordinator"
+    );
     assert_eq!(
         explanation.fresh_if,
         [
-            "it had waited for 2 answers (quorum), 3.00 ms longer",
-            "the answer had been that of b",
-            "it had come 40.0 ms later",
+            "the read had waited for 2 responses (quorum), 3.00 ms longer",
+            "the response had come from b",
+            "the read had been sent 40.0 ms later",
             "put 1 had waited for c, 51.0 ms longer",
         ]
     );
@@ -124,12 +127,12 @@ fn slow_link_is_reported_as_late() {
     );
     assert!(
         text.contains(
-            "\nb  from 0.1020 s on, by its own message  at 0.1120 s with it, heard 3.00 ms too late\n"
+            "\nb  at 0.1020 s, from the coordinator  at 0.1120 s, fresh; response 3.00 ms too late\n"
         ),
         "{text}"
     );
     assert!(
-        text.contains("\nc  from 0.1500 s on, by its own message  at 0.1100 s without it: this counted\n"),
+        text.contains("\nc  at 0.1500 s, from the coordinator  at 0.1100 s, stale; response used\n"),
         "{text}"
     );
 }
@@ -147,7 +150,7 @@ fn packet_loss_is_reported_for_delayed_and_undelivered_writes() {
     assert_eq!(explanation.cause.why, CauseKind::Lost);
     assert!(explanation.cause.text.contains("never arrived"), "{}", explanation.cause.text);
     assert!(
-        explanation.cause.arrival.ends_with("did not get it while the run lasted"),
+        explanation.cause.arrival.ends_with("did not receive the write before the run ended"),
         "{}",
         explanation.cause.text
     );
@@ -161,7 +164,7 @@ fn link_cut_before_or_during_send_is_reported() {
     let cause = explained(&history).cause;
     assert_eq!((cause.why, cause.link), (CauseKind::Cut, a_to_c()));
     assert_eq!(cause.text, "the link a → c was cut (since 0.0400 s, in the phase \"trouble\")");
-    assert_eq!(cause.arrival, "c had it 800 ms after it had answered, by anti-entropy");
+    assert_eq!(cause.arrival, "c received the write 800 ms after serving the read, by anti-entropy");
     let there = Some(SpanPacketStats { cut: 1, ..SpanPacketStats::default() });
     let mut history = history_with(there);
     let cause = explained(&history).cause;
@@ -194,11 +197,11 @@ fn down_replica_receives_write_by_hinted_handoff() {
     assert_eq!(explanation.cause.why, CauseKind::Down);
     assert!(explanation.cause.text.starts_with("c was down (since 0.0400 s"), "{}", explanation.cause.text);
     assert!(
-        explanation.cause.arrival.ends_with("15.0 ms after it had answered, by a hint"),
+        explanation.cause.arrival.ends_with("15.0 ms after serving the read, by hinted handoff"),
         "{}",
         explanation.cause.text
     );
-    assert!(explanation.fresh_if.contains(&"it had come 15.0 ms later".to_owned()));
+    assert!(explanation.fresh_if.contains(&"the read had been sent 15.0 ms later".to_owned()));
 }
 
 #[test]
@@ -206,7 +209,7 @@ fn write_still_in_flight_is_reported_without_fault() {
     let explanation = explained(&history(Some(span("c", 109, Some(111), Some(113)))));
     assert_eq!((explanation.cause.why, explanation.cause.link), (CauseKind::OnItsWay, a_to_c()));
     assert!(
-        explanation.cause.text.contains("and 2.00 ms under way, and came 1.00 ms too late"),
+        explanation.cause.text.contains("and took 2.00 ms, arriving 1.00 ms too late"),
         "{}",
         explanation.cause.text
     );
@@ -268,8 +271,7 @@ fn worst_reads_are_ranked_by_missed_writes_then_age() {
     );
     assert_eq!(reads[0].later, [4]);
     let text = format_stale_reads(&reads);
-    let begin =
-        "get  missed      for  key  because\n  6       2  39.0 ms  k    it was sent on a → c at 0.1000 s";
+    let begin = "get  missed      age  key  cause\n  6       2  39.0 ms  k    the write was sent on a → c at 0.1000 s";
     assert!(text.starts_with(begin), "{text}");
     assert_eq!(worst_by_cause(&history), reads[..1], "both were lost");
     history.measured_from_ns = 140 * MS;

@@ -24,12 +24,12 @@ impl WriteDelivery {
     /// Describes how the write with the id `write` was delivered.
     pub(super) fn describe(self, write: u64) -> String {
         match self.by {
-            DeliveryMechanism::Write(id) if id == write => "by its own message".to_owned(),
+            DeliveryMechanism::Write(id) if id == write => "from the coordinator".to_owned(),
             DeliveryMechanism::Write(id) => format!("with write {id}"),
             DeliveryMechanism::ReadRepair(id) => format!("by read repair after get {id}"),
-            DeliveryMechanism::Hint => "by a hint".to_owned(),
+            DeliveryMechanism::Hint => "by hinted handoff".to_owned(),
             DeliveryMechanism::Exchange => "by anti-entropy".to_owned(),
-            DeliveryMechanism::ShownBy(id) => format!("at the latest, as get {id} shows"),
+            DeliveryMechanism::ShownBy(id) => format!("or earlier, as get {id} shows"),
         }
     }
 }
@@ -39,10 +39,10 @@ impl fmt::Display for StaleReadExplanation {
         let Self { key, read, missed, write, later, cause, replicas, fresh_if } = self;
         let more = match missed - 1 {
             0 => String::new(),
-            more => format!(" and {more} later"),
+            more => format!(" and {more} more"),
         };
         writeln!(f, "get {} of key {key} was stale: it missed {} {}{more}\n", read.id, write.kind, write.id)?;
-        writeln!(f, "because  {}", cause.text)?;
+        writeln!(f, "cause:   {}", cause.text)?;
         if !cause.arrival.is_empty() {
             writeln!(f, "         {}", cause.arrival)?;
         }
@@ -57,10 +57,10 @@ impl fmt::Display for StaleReadExplanation {
                 0 => String::new(),
                 rest => format!(" and {rest} more"),
             };
-            writeln!(f, "\nit missed, too: {}{rest}", ids.join(", "))?;
+            writeln!(f, "\nother missed writes: {}{rest}", ids.join(", "))?;
         }
         if !fresh_if.is_empty() {
-            writeln!(f, "\nit would have been fresh if")?;
+            writeln!(f, "\nthe read would have been fresh if")?;
         }
         fresh_if.iter().try_for_each(|change| writeln!(f, "  {change}"))
     }
@@ -74,7 +74,7 @@ fn replica_table(replicas: &[ReplicaTimeline], write: &OperationSummary, read: &
     let rows = replicas.iter().map(|replica| {
         [replica.name.clone(), describe_delivery(replica, write), describe_response(replica, read)]
     });
-    let head = ["", "had the write", "answered the read"].map(str::to_owned);
+    let head = ["", "received the write", "served the read"].map(str::to_owned);
     let rows: Vec<[String; 3]> = std::iter::once(head).chain(rows).collect();
     let width = |column: usize| rows.iter().map(|row| row[column].chars().count()).max().unwrap_or(0);
     let first = width(0);
@@ -88,10 +88,7 @@ impl fmt::Display for OperationSummary {
         let Self { id, kind, level, session, coordinator, sent, done } = self;
         let done = format_duration(done.saturating_sub(*sent));
         let sent = format_time(*sent);
-        write!(
-            f,
-            "{sent}  {kind} {id} at {level}, by session {session} through {coordinator}, answered after {done}"
-        )
+        write!(f, "{sent}  {kind} {id} at {level}, client {session}, coordinator {coordinator}, took {done}")
     }
 }
 
@@ -99,32 +96,31 @@ impl fmt::Display for OperationSummary {
 fn describe_delivery(replica: &ReplicaTimeline, write: &OperationSummary) -> String {
     match replica.had {
         Some(delivery) if replica.name == write.coordinator => {
-            format!("from {} on, as its coordinator", format_time(delivery.at))
+            format!("at {}, as the coordinator", format_time(delivery.at))
         }
-        Some(delivery) => format!("from {} on, {}", format_time(delivery.at), delivery.describe(write.id)),
-        None if replica.write.is_some() => "never: it was lost on the way".to_owned(),
-        None => "never, as far as is known".to_owned(),
+        Some(delivery) => format!("at {}, {}", format_time(delivery.at), delivery.describe(write.id)),
+        None if replica.write.is_some() => "never (the message was lost)".to_owned(),
+        None => "no delivery recorded".to_owned(),
     }
 }
 
 /// Describes a replica's response to the read, and whether the coordinator received it in time.
 fn describe_response(replica: &ReplicaTimeline, read: &OperationSummary) -> String {
     let Some(replica_span) = &replica.read else {
-        return if replica.cause.is_some() { "without it" } else { "was not asked" }.to_owned();
+        return if replica.cause.is_some() { "stale" } else { "not queried" }.to_owned();
     };
-    let Some(served) = replica_span.served else { return "was asked and never had the question".to_owned() };
+    let Some(served) = replica_span.served else { return "never (the request was lost)".to_owned() };
     let at = format_time(served);
     if replica.cause.is_some() {
-        return format!("at {at} without it: this counted");
+        return format!("at {at}, stale; response used");
     }
-    let with =
-        if replica.had.is_some_and(|delivery| delivery.at <= served) { "with it" } else { "without it" };
+    let with = if replica.had.is_some_and(|delivery| delivery.at <= served) { "fresh" } else { "stale" };
     match replica_span.heard {
         Some(heard) if heard > read.done => {
-            format!("at {at} {with}, heard {} too late", format_duration(heard - read.done))
+            format!("at {at}, {with}; response {} too late", format_duration(heard - read.done))
         }
-        Some(_) => format!("at {at} {with}, not waited for"),
-        None => format!("at {at} {with}, never heard"),
+        Some(_) => format!("at {at}, {with}; response not needed"),
+        None => format!("at {at}, {with}; response lost"),
     }
 }
 
@@ -141,7 +137,7 @@ pub fn format_stale_reads(reads: &[StaleReadExplanation]) -> String {
             explanation.cause.text.clone(),
         ]
     };
-    let head = ["get", "missed", "for", "key", "because"].map(str::to_owned);
+    let head = ["get", "missed", "age", "key", "cause"].map(str::to_owned);
     let rows: Vec<[String; 5]> = std::iter::once(head).chain(reads.iter().map(row)).collect();
     let width = |column: usize| rows.iter().map(|row| row[column].chars().count()).max().unwrap_or(0);
     let [id, missed, age, key] = [0, 1, 2, 3].map(width);

@@ -158,28 +158,28 @@ pub enum HistoryReadError {
         source: serde_json::Error,
     },
     /// The line is longer than [`LINE_BYTES_MAX`].
-    #[error("line {line}: longer than {LINE_BYTES_MAX} bytes")]
+    #[error("line {line} is longer than {LINE_BYTES_MAX} bytes")]
     TooLong {
         /// The line number, starting at 1.
         line: usize,
     },
     /// The file does not begin with a header, so it is not a history.
-    #[error("line 1: a history begins with its `chinwag_history` header")]
+    #[error("line 1: the `chinwag_history` header is missing")]
     HeaderMissing,
     /// The file has a second header. The times of two histories are not comparable.
-    #[error("line {line}: a second header; one file holds one history")]
+    #[error("line {line}: duplicate header; a file can contain only one history")]
     HeaderRepeated {
         /// The line number, starting at 1.
         line: usize,
     },
     /// The format version is newer or invalid. Use the version of chinwag that wrote the file.
-    #[error("line 1: history version {found}; this chinwag reads versions 1 to {FORMAT_VERSION}")]
+    #[error("line 1: unsupported history version {found}; this chinwag reads versions 1 to {FORMAT_VERSION}")]
     Version {
         /// The version in the file.
         found: u32,
     },
     /// Two operations have the same id, so references to them are ambiguous.
-    #[error("line {line}: operation {id} was already on line {first}")]
+    #[error("line {line}: operation id {id} is already used on line {first}")]
     IdRepeated {
         /// The line number, starting at 1.
         line: usize,
@@ -394,24 +394,24 @@ impl Operation {
     pub(crate) fn validate(&self, line: usize) -> Result<(), HistoryReadError> {
         let what = match self {
             Self { done: Some(done), sent, .. } if done < sent => "ended before it was sent",
-            Self { done: None, .. } if self.is_answered() => "was answered at no time",
+            Self { done: None, .. } if self.is_answered() => "succeeded but has no `done` time",
             _ if self.legs.iter().any(|span| !span.is_consistent()) => {
-                "has a leg whose end was before its beginning"
+                "has an entry in `legs` whose times are out of order"
             }
             Self { kind: OperationKind::Put, value: None, .. } => "is a put without a value",
-            Self { id: u64::MAX, .. } => "has the one id that is taken to be none",
+            Self { id: u64::MAX, .. } => "uses a reserved id",
             Self { kind: OperationKind::Get | OperationKind::Delete, value: Some(_), .. } => {
-                "has a value and is not a put"
+                "has a `value` but is not a put"
             }
-            Self { kind: OperationKind::Get, dot: Some(_), .. } => "is a get with a dot of its own",
-            Self { kind: OperationKind::Get, basis: Some(_), .. } => "is a get that supplies a context",
+            Self { kind: OperationKind::Get, dot: Some(_), .. } => "is a get but has a `dot`",
+            Self { kind: OperationKind::Get, basis: Some(_), .. } => "is a get but has a `basis`",
             Self { kind: OperationKind::Put | OperationKind::Delete, seen: Some(_), .. } => {
-                "has a context and is not a get"
+                "has a `seen` context but is not a get"
             }
             Self { kind: OperationKind::Put | OperationKind::Delete, returned, .. }
                 if !returned.is_empty() =>
             {
-                "returned versions and is not a get"
+                "has `returned` versions but is not a get"
             }
             _ => return Ok(()),
         };

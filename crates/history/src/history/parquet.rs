@@ -88,7 +88,7 @@ pub enum ParquetExportError {
     #[error(transparent)]
     Read(#[from] HistoryReadError),
     /// The file could not be written.
-    #[error("cannot write it: {0}")]
+    #[error("cannot write the Parquet file: {0}")]
     Write(#[from] ParquetError),
 }
 
@@ -124,7 +124,7 @@ pub fn export(source: impl BufRead, sink: impl Write + Send) -> Result<u64, Parq
         }
     }
     rows.write(file.next_row_group()?)?;
-    let json = |value: Result<String, serde_json::Error>| value.expect("what was read as JSON is JSON");
+    let json = |value: Result<String, serde_json::Error>| value.expect("the header was parsed from JSON");
     let run = json(serde_json::to_string(reader.header()));
     file.append_key_value_metadata(KeyValue::new("chinwag.run".to_owned(), run));
     let events = json(serde_json::to_string(&events));

@@ -227,7 +227,7 @@ fn malformed_line_error_names_line() {
     let error = read_error(&[misspelt]).to_string();
     assert!(error.starts_with("line 2: unknown field `retuned`"), "{error}");
     let error = read_error(&[line(get()).replace("\"one\"", "\"two\"")]).to_string();
-    assert!(error.starts_with("line 2: `two` is not a consistency level"), "{error}");
+    assert!(error.starts_with("line 2: invalid consistency level `two`"), "{error}");
 }
 
 #[test]
@@ -293,7 +293,7 @@ fn consistency_levels_parse_and_display() {
     }
     for text in ["", "0", "256", "-1", "ONE", "most"] {
         let error = text.parse::<ConsistencyLevel>().unwrap_err().to_string();
-        assert!(error.contains(&format!("`{text}` is not a consistency level")), "{error}");
+        assert!(error.contains(&format!("invalid consistency level `{text}`")), "{error}");
     }
 }
 

@@ -13,18 +13,18 @@ use crate::history::DataModel;
 
 /// Unsupported workloads, each recognized by an operation name that only it uses.
 const UNSUPPORTED_WORKLOADS: [(&str, &str); 15] = [
-    ("transfer", "a bank's accounts"),
+    ("transfer", "bank accounts"),
     ("enqueue", "a queue"),
     ("dequeue", "a queue"),
     ("drain", "a queue"),
     ("generate", "unique ids"),
     ("echo", "an echo service"),
-    ("assign", "a log of topics (Kafka)"),
-    ("subscribe", "a log of topics (Kafka)"),
-    ("send", "a log of topics (Kafka)"),
-    ("poll", "a log of topics (Kafka)"),
-    ("remove", "a set that shrinks"),
-    ("delete", "keys that are deleted"),
+    ("assign", "a Kafka-style log"),
+    ("subscribe", "a Kafka-style log"),
+    ("send", "a Kafka-style log"),
+    ("poll", "a Kafka-style log"),
+    ("remove", "a set with removals"),
+    ("delete", "key deletions"),
     ("increment", "a counter"),
     ("inc", "a counter"),
     ("decrement", "a counter"),
@@ -144,7 +144,7 @@ fn key_layout(pairs: &[EventPair]) -> Result<KeyLayout, ImportError> {
         return Ok(majority);
     };
     let what = format!(
-        "this operation has {}, but {} others have {}: correct or remove it",
+        "this operation has {}, but {} others have {}\nhint: correct or remove this operation",
         actual.shape(),
         support(majority),
         majority.shape()
@@ -167,7 +167,7 @@ fn extract_key(pair: &mut EventPair) -> Result<(), ImportError> {
     };
     let what = match split_key(&mut pair.output) {
         key if key == pair.key => return Ok(()),
-        Some(_) => "is on another key",
+        Some(_) => "has a different key",
         None => "has no [key value] pair as :value",
     };
     Err(ImportError::new(
@@ -238,7 +238,7 @@ fn infer_model(pairs: &[EventPair]) -> Result<DataModel, ImportError> {
     {
         Ok(model)
     } else {
-        Err(unsupported(read, "a read of all that was written (Jepsen's comments)"))
+        Err(unsupported(read, "a read of all written values (Jepsen's comments workload)"))
     }
 }
 
@@ -260,8 +260,9 @@ fn import_call(pair: EventPair, model: DataModel) -> Result<ImportedCall, Import
         Edn::Text(text) if is_text && text.is_empty() => None,
         other => Some(other.to_string()),
     };
-    let required_value =
-        |form: &Edn| value(form).ok_or_else(|| ImportError::new(pair.line, "nothing is no value to add"));
+    let required_value = |form: &Edn| {
+        value(form).ok_or_else(|| ImportError::new(pair.line, "the element to add is missing or empty"))
+    };
     let action = match f {
         "read" | "get" if model == DataModel::Register => CallAction::Read(value(&pair.output)),
         "read" | "get" => CallAction::ReadAll(elements(&pair)?),
@@ -273,7 +274,7 @@ fn import_call(pair: EventPair, model: DataModel) -> Result<ImportedCall, Import
         "release" => CallAction::CompareAndSet(Some(LOCKED.to_owned()), None),
         _ => match pair.input.items() {
             Some([old, new]) => CallAction::CompareAndSet(value(old), value(new)),
-            _ => return Err(ImportError::new(pair.line, "a :cas has a pair [old new] as its value")),
+            _ => return Err(ImportError::new(pair.line, "the value of a :cas must be a pair [old new]")),
         },
     };
     Ok(ImportedCall {
@@ -293,7 +294,10 @@ fn elements(pair: &EventPair) -> Result<Vec<String>, ImportError> {
         Edn::Nil => Ok(Vec::new()),
         other => match other.items() {
             Some(items) => Ok(items.iter().map(ToString::to_string).collect()),
-            None => Err(ImportError::new(pair.line, format!("the answer `{other}` is no set and no list"))),
+            None => Err(ImportError::new(
+                pair.line,
+                format!("invalid read result `{other}`: expected a set or a list"),
+            )),
         },
     }
 }

@@ -43,7 +43,7 @@ fn parse_event(line: usize, text: &str) -> Result<Option<JepsenEvent>, ImportErr
     }
     let f = word();
     if f.is_empty() {
-        return Err(ImportError::new(line, "an event ends early: the name of its operation is missing"));
+        return Err(ImportError::new(line, "the event has no operation name"));
     }
     // A `:fail` or `:info` event may have an error in place of its value.
     let value = if matches!(kind, ":invoke" | ":ok") { edn::parse_first(rest, line)? } else { Edn::Nil };

@@ -79,8 +79,8 @@ fn order_calls(calls: &mut [ImportedCall]) -> Result<(), ImportError> {
             && end > Some(call.start)
         {
             let what = format!(
-                "the operation overlaps the same client's operation on line {other}; give each thread its own \
-                 client name"
+                "the operation overlaps the same client's operation on line {other}\n\
+                 hint: give each thread its own client name"
             );
             return Err(ImportError::new(line, what));
         }

@@ -196,7 +196,7 @@ pub(super) fn read(
         on_form(line, form)?;
     }
     if is_open {
-        Err(ImportError::new(reader.line, "nothing closes the vector around the history"))
+        Err(ImportError::new(reader.line, "the history's opening `[` is not closed"))
     } else {
         Ok(())
     }
@@ -240,10 +240,10 @@ impl EdnReader<'_> {
 
     fn form(&mut self, depth: usize) -> Result<Edn, ImportError> {
         if depth > DEPTH_MAX {
-            return Err(self.error("nested too deep for a history"));
+            return Err(self.error("values are nested too deeply"));
         }
         if !self.skip_blank(depth)? {
-            return Err(self.error("the file ends within a form"));
+            return Err(self.error("unexpected end of file"));
         }
         if self.rest.starts_with("#{") {
             return Ok(Edn::set(self.delimited("#{", '}', depth)?));
@@ -263,7 +263,7 @@ impl EdnReader<'_> {
                 let mut items = items.into_iter();
                 Ok(Edn::map(std::iter::from_fn(|| Some((items.next()?, items.next()?))).collect()))
             }
-            Some(other @ (']' | ')' | '}')) => Err(self.error(format!("a stray `{other}`"))),
+            Some(other @ (']' | ')' | '}')) => Err(self.error(format!("unexpected `{other}`"))),
             _ => {
                 let word = self.word();
                 Ok(word
@@ -280,7 +280,7 @@ impl EdnReader<'_> {
         let mut items = Vec::new();
         loop {
             if !self.skip_blank(depth)? {
-                return Err(ImportError::new(line, format!("nothing closes this `{open}`")));
+                return Err(ImportError::new(line, format!("`{open}` is not closed")));
             }
             if self.rest.starts_with(close) {
                 self.advance(1);
@@ -317,9 +317,7 @@ impl EdnReader<'_> {
                     Some((_, 'f')) => text.push('\u{c}'),
                     Some((from, 'u')) => {
                         let code = self.rest.get(from + 1..from + 5).and_then(unicode);
-                        text.push(
-                            code.ok_or_else(|| self.error("`\\u` is followed by no character's number"))?,
-                        );
+                        text.push(code.ok_or_else(|| self.error("invalid Unicode escape after `\\u`"))?);
                         chars.nth(3);
                     }
                     Some((_, other)) => text.push(other),
@@ -328,13 +326,15 @@ impl EdnReader<'_> {
                 other => text.push(other),
             }
         }
-        Err(self.error("nothing closes this string"))
+        Err(self.error("the string is not closed"))
     }
 
     fn character(&mut self) -> Result<Edn, ImportError> {
         self.advance(1);
         // The character itself may be a delimiter.
-        let Some(first) = self.rest.chars().next() else { return Err(self.error("a `\\` ends the file")) };
+        let Some(first) = self.rest.chars().next() else {
+            return Err(self.error("unexpected end of file after `\\`"));
+        };
         self.advance(first.len_utf8());
         let more = self.word();
         let name = format!("{first}{more}");
@@ -348,7 +348,9 @@ impl EdnReader<'_> {
             "backspace" => Some('\u{8}'),
             _ => name.strip_prefix('u').and_then(unicode),
         };
-        character.map(Edn::Character).ok_or_else(|| self.error(format!("`\\{name}` is no character")))
+        character
+            .map(Edn::Character)
+            .ok_or_else(|| self.error(format!("invalid character literal `\\{name}`")))
     }
 
     /// Consumes everything up to the next delimiter.
@@ -439,7 +441,7 @@ mod tests {
         };
         assert_eq!(count("#jepsen.History [{} #jepsen.history.Op{} {}]").unwrap(), 3);
         assert_eq!(count("{} #_{} {}").unwrap(), 2);
-        assert!(count("[{} {}").unwrap_err().to_string().contains("nothing closes"));
+        assert!(count("[{} {}").unwrap_err().to_string().contains("is not closed"));
         assert!(count("{} ]").is_err());
     }
 }

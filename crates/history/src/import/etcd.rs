@@ -179,7 +179,7 @@ impl EtcdImporter {
     /// Adds one operation.
     pub(super) fn push(&mut self, line: usize, object: serde_json::Value) -> Result<(), ImportError> {
         let operation: EtcdOperation = serde_json::from_value(object).map_err(|error| {
-            ImportError::new(line, format!("no operation of etcd's robustness tests: {error}"))
+            ImportError::new(line, format!("invalid operation in an etcd robustness report: {error}"))
         })?;
         self.event_count += 1;
         let next = u32::try_from(self.processes.len()).expect("there are fewer clients than lines");

@@ -94,8 +94,7 @@ impl PairedEvents {
         let events: u64 = self.other_processes.values().sum();
         let mut names: Vec<_> = self.other_processes.keys().take(NAMED_MAX).map(Edn::to_string).collect();
         names.extend((self.other_processes.len() > NAMED_MAX).then(|| "and others".to_owned()));
-        (events > 0)
-            .then(|| format!("{events} events of processes that are not numbered: {}", names.join(", ")))
+        (events > 0).then(|| format!("{events} events of non-client processes: {}", names.join(", ")))
     }
 }
 
@@ -104,27 +103,32 @@ impl JepsenEvent {
     pub(super) fn from_edn(line: usize, form: &Edn) -> Result<Self, ImportError> {
         let field = |key: &str| form.get(key).filter(|value| **value != Edn::Nil).cloned();
         let missing = |what: &str| match form.get("valid?").or_else(|| form.get("workload")) {
-            Some(_) => {
-                ImportError::new(line, "this is what Jepsen found (results.edn): history.edn is beside it")
-            }
+            Some(_) => ImportError::new(
+                line,
+                "the file contains Jepsen's results, not a history\n\
+                     hint: check history.edn in the same directory",
+            ),
             None => ImportError::new(
                 line,
-                format!("{what}: an event is a map such as {{:process 0, :type :invoke, :f :read}}"),
+                format!("{what}: expected a map such as {{:process 0, :type :invoke, :f :read}}"),
             ),
         };
         if !matches!(form, Edn::Map(_)) {
-            return Err(missing("no map"));
+            return Err(missing("invalid event"));
         }
         let time = match field("time") {
             None => None,
             Some(Edn::Number(text)) => Some(nanoseconds(&text)),
             Some(other) => {
-                return Err(ImportError::new(line, format!("`{other}` is no :time in nanoseconds")));
+                return Err(ImportError::new(
+                    line,
+                    format!("invalid :time `{other}`: expected a number of nanoseconds"),
+                ));
             }
         };
         Ok(Self {
             line,
-            kind: field("type").ok_or_else(|| missing("no :type"))?,
+            kind: field("type").ok_or_else(|| missing("the event has no :type"))?,
             // Elle assigns events without a process to a single process.
             process: field("process").unwrap_or_else(|| Edn::Number("0".to_owned())),
             f: field("f").map(|f| f.keyword().map_or_else(|| f.to_string(), str::to_owned)),
@@ -166,7 +170,9 @@ impl EventPairer {
         }
         let id = event.index.unwrap_or(self.event_count);
         let time = self.assign_time(event.time).ok_or_else(|| {
-            malformed("its :time is more than 36 years after the first: it counts nanoseconds".to_owned())
+            malformed(
+                ":time is more than 36 years after the first event; its unit must be nanoseconds".to_owned(),
+            )
         })?;
         let outcome = match event.kind.keyword() {
             Some("invoke") => return self.invoke(event, id, time),
@@ -174,7 +180,7 @@ impl EventPairer {
             Some("fail") => CallOutcome::Failed,
             Some("info") => CallOutcome::Unknown,
             _ => {
-                let what = format!("`{}` is no :type: it is :invoke, :ok, :fail or :info", event.kind);
+                let what = format!("invalid :type `{}`: expected :invoke, :ok, :fail or :info", event.kind);
                 return Err(malformed(what));
             }
         };
@@ -182,12 +188,12 @@ impl EventPairer {
             // A client may log an `:info` event that belongs to no operation.
             return match outcome {
                 CallOutcome::Unknown => Ok(()),
-                _ => Err(malformed("an answer to nothing: its process has invoked nothing".to_owned())),
+                _ => Err(malformed("the response has no matching invocation by the same process".to_owned())),
             };
         };
         let pair = &mut self.pairs[pair_index];
         if event.f.is_some() && event.f != pair.f {
-            return Err(malformed("an answer to another :f than its process invoked".to_owned()));
+            return Err(malformed("the response has a different :f than its invocation".to_owned()));
         }
         pair.outcome = outcome;
         pair.completion = Some(CompletionEvent { line: event.line, id, time });
@@ -216,8 +222,10 @@ impl EventPairer {
         let next = u32::try_from(self.processes.len()).expect("there are fewer processes than lines");
         let process = *self.processes.entry(event.process.clone()).or_insert(next);
         if let Some(&pending) = self.pending.get(&event.process) {
-            let what =
-                format!("a process invokes while its call of line {} is open", self.pairs[pending].line);
+            let what = format!(
+                "the process invokes an operation while its operation on line {} is still pending",
+                self.pairs[pending].line
+            );
             return Err(ImportError::new(event.line, what));
         }
         self.pending.insert(event.process, self.pairs.len());

@@ -27,16 +27,26 @@ pub(super) enum FileFormat {
 
 /// The magic bytes of unsupported formats, each with its error message.
 const UNSUPPORTED_FORMATS: [(&[u8], &str); 7] = [
-    (b"JEPSEN", "this is Jepsen's binary form (test.jepsen): history.edn is beside it"),
-    (b"\x1f\x8b", "this is compressed (gzip): unpack it, as in `gunzip -c FILE | chinwag check -`"),
-    (b"\x28\xb5\x2f\xfd", "this is compressed (zstd): unpack it, as in `zstd -dc FILE | chinwag check -`"),
-    (b"PK\x03\x04", "this is an archive (zip): unpack it"),
-    (b"PAR1", "this is a Parquet file: check the history that it was made of"),
     (
-        b"<",
-        "this is a page (HTML or SVG), as porcupine and Jepsen draw them: check the history that it was made of",
+        b"JEPSEN",
+        "Jepsen's binary format (test.jepsen) is not supported\n\
+         hint: check history.edn in the same directory",
     ),
-    (b"id,sent_ms,", "this is a table of reads (CSV): check the history that it was made of"),
+    (
+        b"\x1f\x8b",
+        "the file is compressed with gzip\nhint: run `gunzip -c FILE | chinwag experiment check -`",
+    ),
+    (
+        b"\x28\xb5\x2f\xfd",
+        "the file is compressed with zstd\nhint: run `zstd -dc FILE | chinwag experiment check -`",
+    ),
+    (b"PK\x03\x04", "the file is a zip archive\nhint: extract the history first"),
+    (b"PAR1", "Parquet files cannot be checked\nhint: check the history from which the file was exported"),
+    (b"<", "the file is an HTML or SVG document\nhint: check the history from which the file was generated"),
+    (
+        b"id,sent_ms,",
+        "the file is a CSV table of reads\nhint: check the history from which the file was generated",
+    ),
 ];
 
 impl FileFormat {

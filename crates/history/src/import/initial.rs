@@ -16,7 +16,10 @@ pub(super) fn parse(text: &str) -> Result<Option<Edn>, ImportError> {
 
 /// Returns the error for an initial value given for a history without registers.
 pub(super) fn without_registers() -> ImportError {
-    ImportError::Format("this history has sets or lists, which start empty: leave out --initial".to_owned())
+    ImportError::Format(
+        "--initial does not apply to sets or lists, which always start empty\nhint: remove --initial"
+            .to_owned(),
+    )
 }
 
 /// Describes the initial value for the report.

@@ -37,7 +37,7 @@ pub(super) fn read(
         let mut values = serde_json::Deserializer::from_str(rest).into_iter::<Value>();
         match values.next() {
             None if is_open => {
-                return Err(ImportError::new(line, "nothing closes the array around the history"));
+                return Err(ImportError::new(line, "the history's opening `[` is not closed"));
             }
             None => return Ok(()),
             Some(Err(error)) => return Err(ImportError::new(line + error.line() - 1, error.to_string())),

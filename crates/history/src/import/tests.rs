@@ -70,7 +70,7 @@ fn any_time_origin_is_accepted_but_huge_gap_is_rejected() {
         assert_eq!((read.calls[0].start, read.calls[0].end), (0, Some(5)), "{origin_ns}");
     }
     let error = import_error(&[event("invoke", 0), event("ok", u64::MAX)].concat());
-    assert!(error.starts_with("line 2: its :time is more than 36 years after the first"), "{error}");
+    assert!(error.starts_with("line 2: :time is more than 36 years after the first"), "{error}");
 }
 
 #[test]
@@ -93,7 +93,7 @@ fn operations_on_shared_lines_are_identified_by_index() {
     assert_eq!(ids(&json.replace('\n', "")), [1, 3]);
     assert!(
         import_error("[{\"type\": \"invoke\", \"process\": 0, \"f\": \"read\"}")
-            .contains("nothing closes the array")
+            .contains("opening `[` is not closed")
     );
 }
 
@@ -239,17 +239,23 @@ fn data_model_is_inferred_from_operations() {
 fn unsupported_workload_is_named_in_error() {
     let f = |f: &str| import_error(&format!("{{:process 1 :type :invoke :f :{f} :value 1}}"));
     assert!(
-        f("enqueue").starts_with("line 1: a queue (`:enqueue`) is not judged: what can be are registers")
+        f("enqueue").starts_with(
+            "line 1: unsupported workload: a queue (`:enqueue`)\nhint: chinwag checks registers"
+        )
     );
-    assert!(f("frobnicate").starts_with("line 1: `:frobnicate` is not judged"));
+    assert!(f("frobnicate").starts_with("line 1: unsupported workload: `:frobnicate`"));
     let counter = "{:process 0 :type :invoke :f :add :value 1}\n{:process 0 :type :ok :f :add :value 1}\n\
         {:process 0 :type :invoke :f :read}\n{:process 0 :type :ok :f :read :value 1}";
-    assert!(import_error(counter).starts_with("line 3: a counter"), "{}", import_error(counter));
+    assert!(
+        import_error(counter).starts_with("line 3: unsupported workload: a counter"),
+        "{}",
+        import_error(counter)
+    );
     for found in ["#{1}", "#{}"] {
         let comments =
             counter.replace(":add", ":write").replace(":read :value 1", &format!(":read :value {found}"));
         let error = import_error(&comments);
-        assert!(error.starts_with("line 3: a read of all that was written (Jepsen's comments)"), "{error}");
+        assert!(error.starts_with("line 3: unsupported workload: a read of all written values"), "{error}");
     }
 }
 
@@ -372,10 +378,7 @@ fn skipped_events_are_reported_and_rest_is_checked() {
     assert_eq!((report.verdict, report.keys), (CheckVerdict::Undecided, 1));
     assert_eq!(
         report.interpretation.unwrap().not_judged,
-        [
-            "1 events of processes that are not numbered: \"1\"",
-            "1 keys with operations such as `:delete` (line 3)"
-        ]
+        ["1 events of non-client processes: \"1\"", "1 keys with operations such as `:delete` (line 3)"]
     );
     assert_eq!(
         import_and_check(&text.replace(":read :value [x 1]", ":read :value [x 2]"), None).verdict,

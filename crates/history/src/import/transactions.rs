@@ -68,7 +68,7 @@ pub(super) fn import_transactions(
         let line = pairs.first().map_or(1, |pair| pair.line);
         return Err(ImportError::Unsupported {
             line,
-            what: "a history whose transactions both write and append".to_owned(),
+            what: "transactions that mix writes and appends".to_owned(),
         });
     }
     if !are_lists {
@@ -135,7 +135,7 @@ fn micro_op(micro_op: &Edn, interner: &mut Interner, line: usize) -> Result<Mop,
     let Some([name, key, value]) = micro_op.items() else {
         return Err(ImportError::new(
             line,
-            format!("`{micro_op}` is no part of a transaction: one is [:r key nil]"),
+            format!("invalid transaction operation `{micro_op}`: expected a vector such as [:r key nil]"),
         ));
     };
     let key = interner.intern(scalar(key));
@@ -154,7 +154,7 @@ fn micro_op(micro_op: &Edn, interner: &mut Interner, line: usize) -> Result<Mop,
         }
         _ => Err(ImportError::new(
             line,
-            format!("`{name}` is no part of a transaction: it is :r, :w or :append"),
+            format!("unknown transaction operation `{name}`: expected :r, :w or :append"),
         )),
     }
 }

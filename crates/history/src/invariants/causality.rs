@@ -50,7 +50,7 @@ fn ordered_siblings(
             let old = order.write(old);
             let new = order.write(new);
             let what = format!(
-                "a get returned {} beside {}, whose writer knew it",
+                "a get returned {} as a sibling of {}, which supersedes it",
                 format_value(old.value.as_deref()),
                 format_value(new.value.as_deref())
             );
@@ -90,7 +90,7 @@ pub(super) fn resurrected_on(
         let new = order.write(new);
         let value = format_value(old.value.as_deref());
         let by = format_value(new.value.as_deref());
-        let what = format!("{value} is held, although the writer of {by}, which was acknowledged, knew it");
+        let what = format!("{value} is still stored, although the acknowledged write of {by} superseded it");
         violation(Invariant::OverwrittenStaysGone, key, [old.id, new.id], what)
     };
     resurrected.map(to_violation).collect()
@@ -130,7 +130,8 @@ fn silently_dropped(order: &WriteOrder<'_>, index: usize, key: &str) -> Vec<Inva
         .map(|write_index| {
             let write = order.write(write_index);
             let what = format!(
-                "a get's context covers {}, which it did not return and no writer of what it returned knew",
+                "a get's context covers {}, but the get returned neither that version nor one that \
+                 supersedes it",
                 format_value(write.value.as_deref())
             );
             violation(Invariant::FalseDominance, key, [read.id, write.id], what)

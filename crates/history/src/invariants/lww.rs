@@ -58,7 +58,7 @@ fn lost_to_older_on_key(
         key: key.to_owned(),
         operations: vec![write.id, winner.id],
         what: format!(
-            "{} was acknowledged at {}, and {} is in its place, {:.1} s older",
+            "{} was acknowledged at {}, but lost to {}, which is {:.1} s older",
             format_write(write),
             write.level,
             format_write(winner),
@@ -74,7 +74,11 @@ fn lost(key: &str, writes: &[&Operation], disks_lost: usize) -> Vec<InvariantVio
         invariant: Invariant::LatestWriteKept,
         key: key.to_owned(),
         operations: vec![write.id],
-        what: format!("{} was acknowledged at {}, and nothing is held", format_write(write), write.level),
+        what: format!(
+            "{} was acknowledged at {}, but no version is stored",
+            format_write(write),
+            write.level
+        ),
     };
     durable_writes(writes, disks_lost).map(violation).collect()
 }

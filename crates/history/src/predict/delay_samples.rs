@@ -85,7 +85,7 @@ impl DelaySamples {
         let mut delays = |samples: &[(f64, f64)], coordinator_index: usize| -> (Vec<f64>, Vec<f64>) {
             let delay_pair =
                 |replica| if replica == coordinator_index { Some(&(0.0, 0.0)) } else { samples.choose(rng) };
-            (0..n).map(delay_pair).map(|pair| *pair.expect("some were seen")).unzip()
+            (0..n).map(delay_pair).map(|pair| *pair.expect("there is at least one sample")).unzip()
         };
         let (write, acknowledgement) = delays(&self.writes, 0);
         let (read, response) = delays(&self.reads, reader);

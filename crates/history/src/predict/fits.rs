@@ -54,7 +54,7 @@ pub struct LatencyFit {
 
 /// The string is not the name of a published fit.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
-#[error("`{0}` is no published fit: choose from lnkd-ssd, lnkd-disk, ymmr and wan")]
+#[error("unknown latency model `{0}`: expected lnkd-ssd, lnkd-disk, ymmr or wan")]
 pub struct ParseFitError(String);
 
 impl LatencyFit {
@@ -90,7 +90,9 @@ impl LatencyFit {
             first: MixtureComponent::Exponential { mean },
             second: MixtureComponent::Exponential { mean },
         };
-        let name = format!("exponential, writes {write_mean} ms, others {other_mean} ms");
+        let name = format!(
+            "exponential delays (mean {write_mean} ms for writes, {other_mean} ms for other messages)"
+        );
         Self { name, write: delay(write_mean), other: delay(other_mean), apart_ms: None }
     }
 

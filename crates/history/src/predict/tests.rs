@@ -78,7 +78,7 @@ fn invalid_parameters_are_rejected() {
     let fit = LatencyFit::exponential(1.0, 1.0);
     assert_eq!(predict(&fit, 16, &[], 1, 1).unwrap_err(), PredictError::Replicas(16));
     let error = predict(&fit, 3, &[(1, 4)], 1, 1).unwrap_err();
-    assert_eq!(error.to_string(), "W is 4; it must be 1 to N, which is 3");
+    assert_eq!(error.to_string(), "W is 4, but must be from 1 to N (3)");
     assert_eq!(predict(&fit, 3, &[(1, 1)], 300, 1).unwrap_err(), PredictError::TooFewTrials(300));
     assert!("lnkd".parse::<LatencyFit>().is_err());
 }

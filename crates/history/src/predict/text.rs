@@ -15,7 +15,8 @@ impl PbsComparison {
             return String::new();
         }
         let heads = ["reads", "fresh", "predicted", "RMSE", "noise floor"];
-        let mut all = vec![("predicted from the delays (PBS)".to_owned(), heads.map(str::to_owned).into())];
+        let mut all =
+            vec![("PBS prediction from message delays".to_owned(), heads.map(str::to_owned).into())];
         all.extend(lines);
         aligned(&all)
     }
@@ -38,7 +39,7 @@ impl FreshnessComparison {
 }
 
 fn row_label(what: &str, faults: bool) -> String {
-    format!("  {what}{}", if faults { ", faults" } else { "" })
+    format!("  {what}{}", if faults { ", during faults" } else { "" })
 }
 
 /// Formats the full comparison: the scores, the curves, the missed writes, the latencies and the excluded
@@ -60,7 +61,8 @@ impl fmt::Display for PbsComparison {
         let excluded = &self.left_out;
         writeln!(
             f,
-            "\nnot compared: {} reads before any write of their key, {} with a write in flight, {} that were not followed",
+            "\nexcluded: {} reads before the first write of their key, {} with a write in flight, {} \
+             without a trace",
             excluded.before_any_write, excluded.contended, excluded.not_followed
         )
     }
@@ -68,7 +70,7 @@ impl fmt::Display for PbsComparison {
 
 fn format_curve(reads: &FreshnessComparison) -> String {
     let heads = ["reads", "fresh", "95 % interval", "predicted"].map(str::to_owned);
-    let mut lines = vec![(format!("{}, fresh after", reads.name().trim()), heads.to_vec())];
+    let mut lines = vec![(format!("{}, by time since the write", reads.name().trim()), heads.to_vec())];
     let row = |name: String, measured: &Rate, share: Option<f64>, predicted: f64| {
         let cells =
             vec![measured.n.to_string(), percent(share), interval(measured), percent(Some(predicted))];
@@ -82,9 +84,9 @@ fn format_curve(reads: &FreshnessComparison) -> String {
     let missed = reads.missed.iter().take_while(|entry| entry.measured.count > 0 || entry.predicted > 0.0);
     lines.extend(missed.map(|entry| {
         let name = if entry.k == 1 {
-            "  missed the last".to_owned()
+            "  missed the last write".to_owned()
         } else {
-            format!("  missed the last {}", entry.k)
+            format!("  missed the last {} writes", entry.k)
         };
         row(name, &entry.measured, entry.measured.rate, entry.predicted)
     }));

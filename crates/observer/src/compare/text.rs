@@ -75,7 +75,7 @@ impl Comparison {
     pub(crate) fn notes(&self) -> impl Iterator<Item = String> {
         let unpaired = (!self.unpaired.is_empty()).then(|| {
             format!(
-                "These treatments are in only one run and were not compared: {}.",
+                "These consistency levels are in only one run and were not compared: {}.",
                 self.unpaired.join(", ")
             )
         });
@@ -85,8 +85,8 @@ impl Comparison {
              p50 and p99 are percentiles of response time, and pp means percentage points.",
             self.comparisons
         );
-        let limits = "Each run has one seed, so the intervals cannot show how results vary with other random faults or\n\
-                      key placements. To measure that, run `chinwag sweep` with several seeds.";
+        let limits = "Each run has one seed, so the intervals cannot show how results vary with other random faults \
+             or\nkey placements. To measure that, run `chinwag experiment sweep` with several seeds.";
         unpaired.into_iter().chain([method, limits.to_owned()])
     }
 }

@@ -32,15 +32,15 @@ pub fn prometheus(summaries: &[RunSummary]) -> String {
             (unit.to_owned(), measurement.help.to_owned(), measurement.value.map(|value| value * scale)),
             (
                 format!("_low{unit}"),
-                format!("The lower end of the 95 % interval of {name}."),
+                format!("Lower bound of the 95 % confidence interval of {name}."),
                 low.map(|bound| bound * scale),
             ),
             (
                 format!("_high{unit}"),
-                format!("The upper end of the 95 % interval of {name}."),
+                format!("Upper bound of the 95 % confidence interval of {name}."),
                 high.map(|bound| bound * scale),
             ),
-            ("_n".to_owned(), format!("How many {name} was measured of."), measurement.n.map(|n| n as f64)),
+            ("_n".to_owned(), format!("Sample size of {name}."), measurement.n.map(|n| n as f64)),
         ];
         for (suffix, help, value) in values {
             let Some(value) = value else { continue };
@@ -63,7 +63,7 @@ fn info_metric(summary: &RunSummary) -> Metric<f64> {
     let labels = labels.into_iter().filter_map(|(name, value)| Some((name.to_owned(), value?)));
     Metric {
         name: "chinwag_experiment_info".to_owned(),
-        help: "What was run.".to_owned(),
+        help: "Information about the experiment, as labels.".to_owned(),
         kind: MetricKind::Gauge,
         samples: vec![MetricSample { labels: labels.collect(), value: 1.0 }],
     }

@@ -307,7 +307,7 @@ impl Cluster {
             if let Some(node) = entry.node
                 && let Err(error) = into_exclusive(node).shutdown().await
             {
-                tracing::warn!(%name, %error, "a member did not stop cleanly");
+                tracing::warn!(%name, %error, "a node did not stop cleanly");
             }
         }
         drop(self.clients);
@@ -377,7 +377,7 @@ impl Cluster {
 
 /// Takes exclusive ownership of a node, in order to stop it.
 fn into_exclusive(node: Arc<Node>) -> Node {
-    Arc::into_inner(node).expect("who looks at a member lets go of it before anything else happens")
+    Arc::into_inner(node).expect("inspectors release the node before yielding")
 }
 
 /// Keeps the highest high-water mark of each kind of queue.
@@ -422,7 +422,7 @@ impl NodeSupervisor for Cluster {
 
     async fn lose_disk(&mut self, node: &str) -> Result<(), ClusterError> {
         if self.nodes.get(node).is_none_or(|entry| entry.node.is_some()) {
-            return Err(ClusterError::NoSuchNode(node.to_owned(), "robbed of its disk"));
+            return Err(ClusterError::NoSuchNode(node.to_owned(), "wiped"));
         }
         self.replicas.record_disk_loss(node);
         self.testbed.lose_disk(node)
@@ -460,7 +460,7 @@ impl NodeSupervisor for Cluster {
                         change.remove.join(", ")
                     ));
                 }
-                tracing::debug!(%error, "the ring was not changed");
+                tracing::debug!(%error, "the ring change failed");
                 sleep(RING_CHANGE_RETRY.1).await;
             }
             None

@@ -22,7 +22,7 @@ pub(super) async fn read_replicas<T: Target>(clients: &BTreeMap<String, T>, keys
     for (name, client) in clients {
         match client.dump(keys).await {
             Some(dump) => drop(replicas.insert(name.clone(), dump)),
-            None => tracing::debug!(%name, "a replica cannot be looked at"),
+            None => tracing::debug!(%name, "failed to read a replica's data"),
         }
     }
     FinalState { replicas }

@@ -26,14 +26,17 @@ pub enum ExperimentError {
     Workload(#[from] WorkloadError),
     /// The scenario has simulated disks, and the experiment is not a simulation. Nothing was started.
     #[error(
-        "the scenario has disk faults or a [disk] table, which need the simulation: run it without --live or --store"
+        "disk faults and the [disk] table work only in a simulation\nhint: run without --live or --store"
     )]
     NeedsSimulation,
     /// The cluster plan has regions, but the system under test is not an in-process cluster.
-    #[error("regions apply only to chinwag nodes that the experiment starts; remove the regions")]
+    #[error(
+        "regions apply only to chinwag nodes that the experiment starts\n\
+         hint: remove the regions, or run without --store"
+    )]
     RegionsOfExternalStore,
     /// The placement of the keys could not be fetched from the cluster.
-    #[error("cannot ask a member for the ring: {0}")]
+    #[error("cannot fetch the ring from the cluster: {0}")]
     Ring(#[source] RequestError),
     /// The history could not be written.
     #[error("cannot write the history: {0}")]
@@ -68,10 +71,12 @@ pub enum ClusterError {
         source: io::Error,
     },
     /// The temporary directory for simulated disks could not be created.
-    #[error("cannot create a directory for the simulated disks: {0}; set TMPDIR to another place")]
+    #[error(
+        "cannot create a directory for the simulated disks: {0}\nhint: set TMPDIR to a writable directory"
+    )]
     TempDirectory(#[source] io::Error),
     /// The nodes did not discover each other in time.
-    #[error("the members did not all find each other within {} s; {member} knows only {known:?}", timeout.as_secs())]
+    #[error("the nodes did not discover each other within {} s; {member} knows only {known:?}", timeout.as_secs())]
     Join {
         /// The first node whose view is incomplete.
         member: String,
@@ -81,7 +86,7 @@ pub enum ClusterError {
         timeout: Duration,
     },
     /// A scenario step names a node that is not in the state that the step requires.
-    #[error("{0} is not a member that can be {1} now")]
+    #[error("node {0} cannot be {1} in its current state")]
     NoSuchNode(String, &'static str),
     /// The client side could not be set up.
     #[error(transparent)]
@@ -98,7 +103,7 @@ pub enum ClusterError {
 #[derive(Debug, thiserror::Error)]
 pub enum ExternalStoreError {
     /// The store does not support a consistency level. Nothing was started.
-    #[error("{store} has no {kind} at `{level}`: {instead}")]
+    #[error("{store} does not support a {kind} at consistency level `{level}`\nhint: {instead}")]
     UnsupportedLevel {
         /// The name of the store.
         store: &'static str,
@@ -113,7 +118,10 @@ pub enum ExternalStoreError {
     #[error("{0}")]
     UnsupportedFault(&'static str),
     /// The store's server program could not be run.
-    #[error("cannot run {program}: {source}; install it, or name a store that runs")]
+    #[error(
+        "cannot run {program}: {source}\n\
+         hint: install the program, or pass the URL of a running store to --store"
+    )]
     Program {
         /// The name of the program, or of its alternatives.
         program: String,
@@ -129,7 +137,7 @@ pub enum ExternalStoreError {
         what: String,
     },
     /// A node's directory, port or process could not be set up.
-    #[error("cannot make room for {member}: {source}")]
+    #[error("cannot set up {member}: {source}")]
     Setup {
         /// The node's name.
         member: String,

@@ -206,16 +206,18 @@ fn describe(action: &ScenarioAction) -> String {
         ScenarioAction::Crash { node, lose_disk: true } => format!("{node} crashes and loses its disk"),
         ScenarioAction::Ring(change) => {
             let requested =
-                [(&change.join, "join"), (&change.leave, "leave"), (&change.remove, "be removed")];
-            let requested = requested
-                .iter()
-                .flat_map(|(nodes, verb)| nodes.iter().map(move |node| format!("{node} is to {verb}")));
+                [(&change.join, "join"), (&change.leave, "decommission"), (&change.remove, "removal")];
+            let requested = requested.iter().flat_map(|(nodes, action)| {
+                nodes.iter().map(move |node| format!("{action} of {node} is requested"))
+            });
             requested.collect::<Vec<_>>().join(", ")
         }
         ScenarioAction::Disk { node, fault } => format!("the disk of {node} {fault}"),
         ScenarioAction::Restart(node) => format!("{node} restarts"),
         ScenarioAction::Pause { node, lasting } => format!("{node} pauses for {lasting:?}"),
-        ScenarioAction::ClockSkew { node, by: ClockOffset::NONE } => format!("the clock of {node} is right"),
+        ScenarioAction::ClockSkew { node, by: ClockOffset::NONE } => {
+            format!("the clock of {node} is corrected")
+        }
         ScenarioAction::ClockSkew { node, by } => format!("the clock of {node} is off by {by}"),
         ScenarioAction::ClockJump { node, by } => format!("the clock of {node} jumps by {by}"),
     }

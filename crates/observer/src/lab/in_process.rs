@@ -134,7 +134,7 @@ impl<C: Target> Deployment for InProcessDeployment<C> {
         results.tombstones = cluster.tombstones();
         results.trace = cluster.trace_hash();
         violations.extend(queue_violations(&results.queues));
-        violations.extend(task_violations(cluster.shutdown().await, "after all members had stopped"));
+        violations.extend(task_violations(cluster.shutdown().await, "after all nodes had stopped"));
     }
 }
 
@@ -161,16 +161,19 @@ pub(super) async fn begin_traced_history(
 /// leaked tasks.
 fn node_violations(cluster: &Cluster) -> impl Iterator<Item = InvariantViolation> {
     let incomplete_views = cluster.not_seen_alive().into_iter().map(|(node, peer)| {
-        violation(Invariant::ViewComplete, format!("{node} does not believe {peer} alive at the end"))
+        violation(
+            Invariant::ViewComplete,
+            format!("{node} does not consider {peer} alive at the end of the run"),
+        )
     });
     let hints = cluster.hints_due().into_iter().map(|(node, hints)| {
-        let description = format!("{node} has not delivered {hints} hints to members it believes alive");
+        let description = format!("{node} has {hints} undelivered hints for nodes that it considers alive");
         violation(Invariant::HintsDrained, description)
     });
     let trees = cluster.merkle_mismatches().into_iter().map(|(node, description)| {
-        violation(Invariant::TreesHonest, format!("the trees of {node} {description}"))
+        violation(Invariant::TreesHonest, format!("the Merkle trees of {node} {description}"))
     });
-    let leaked_tasks = task_violations(cluster.leaked_tasks().clone(), "after it had crashed");
+    let leaked_tasks = task_violations(cluster.leaked_tasks().clone(), "after the node had crashed");
     incomplete_views.chain(hints).chain(trees).chain(leaked_tasks)
 }
 
@@ -184,10 +187,16 @@ fn operational_violations(cluster: &mut Cluster) -> impl Iterator<Item = Invaria
 
 fn ring_violations(cluster: &Cluster) -> impl Iterator<Item = InvariantViolation> {
     let fork = |epoch| {
-        violation(Invariant::OneRingPerEpoch, format!("members went by two configurations of epoch {epoch}"))
+        violation(
+            Invariant::OneRingPerEpoch,
+            format!("nodes used two different configurations in epoch {epoch}"),
+        )
     };
     let unsettled = |node| {
-        violation(Invariant::RingSettled, format!("{node} is not done with the ring's changes at the end"))
+        violation(
+            Invariant::RingSettled,
+            format!("{node} has not finished rebalancing at the end of the run"),
+        )
     };
     cluster
         .replicas()
@@ -225,15 +234,15 @@ fn quorums_intact_until(scenario: &Scenario, plan: &ClusterPlan, workload: &Work
 fn queue_violations(queues: &[QueuePeak]) -> impl Iterator<Item = InvariantViolation> {
     let full = queues.iter().filter(|queue| queue.high_water >= queue.bound);
     full.map(|QueuePeak { name, high_water, bound, member }| {
-        let description = format!("{name}: a queue of {member} filled up ({high_water} of {bound})");
+        let description = format!("{name}: this queue of {member} filled up ({high_water} of {bound})");
         violation(Invariant::QueuesBounded, description)
     })
 }
 
 fn task_violations(leaked: BTreeMap<String, usize>, when: &str) -> impl Iterator<Item = InvariantViolation> {
     leaked.into_iter().map(move |(node, tasks)| {
-        let owner = if node.is_empty() { "nobody" } else { &node };
-        violation(Invariant::TasksEnded, format!("{tasks} tasks of {owner} ran on {when}"))
+        let owner = if node.is_empty() { "the test harness" } else { &node };
+        violation(Invariant::TasksEnded, format!("{tasks} tasks of {owner} were still running {when}"))
     })
 }
 

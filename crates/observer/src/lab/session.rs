@@ -92,6 +92,9 @@ impl<T: Target> ClientSession<T> {
             operation.intended = self.since_zero(due);
             operation.sent = sent;
             let result = match kind {
+                OperationKind::Get if planned.scan_ahead > 0 => {
+                    client.scan(&mut operation, planned.scan_ahead, self.timeout, self.handle.as_mut()).await
+                }
                 OperationKind::Get => client.get(&mut operation, self.timeout, self.handle.as_mut()).await,
                 OperationKind::Put | OperationKind::Delete => {
                     operation.value = planned.value.clone().filter(|_| kind == OperationKind::Put);

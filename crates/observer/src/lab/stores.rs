@@ -80,12 +80,12 @@ impl StoreKind {
 pub enum ParseStoreError {
     /// The kind of store is not supported.
     #[error(
-        "write redis or etcd, or for one that runs chinwag://HOST:PORT, redis://HOST:PORT,HOST:PORT with the primary first, or \
-         etcd://HOST:PORT"
+        "expected redis, etcd, or the URL of a running store: chinwag://HOST:PORT, \
+         redis://HOST:PORT,HOST:PORT (primary first) or etcd://HOST:PORT"
     )]
     UnknownKind,
     /// A node's address is not of the form `HOST:PORT`.
-    #[error("`{0}` is no HOST:PORT")]
+    #[error("invalid address `{0}`: expected HOST:PORT")]
     InvalidAddress(String),
 }
 
@@ -171,7 +171,7 @@ impl<T: StoreNode> Deployment for ExternalDeployment<T> {
         if self.is_shared
             && let Err(error) = T::clear(&self.nodes, run.placements).await
         {
-            tracing::warn!(%error, "the experiment's keys are not all deleted: their names begin with {PREFIX}");
+            tracing::warn!(%error, "failed to delete the experiment's keys, which have the prefix {PREFIX}");
         }
         results.violations = T::violations(&run, results);
         results.leader = self.leader;
@@ -226,7 +226,7 @@ pub(super) trait StoreNode: Target {
             let mut delete = Operation::new(0, 0, name, OperationKind::Delete, ConsistencyLevel::One, key);
             let deleted = client.write(&mut delete, None, None, CLEAR_TIMEOUT, None).await;
             deleted.map_err(|outcome| {
-                node_error(name, format!("does not let a key be deleted: {}", outcome.reason()))
+                node_error(name, format!("failed to delete a key: {}", outcome.reason()))
             })?;
         }
         let converged = wait_for_convergence(
@@ -237,7 +237,8 @@ pub(super) trait StoreNode: Target {
             Instant::now() + CLEAR_TIMEOUT,
         )
         .await;
-        let what = "and the others do not come to agree: are they replicas of one primary, named first?";
+        let what = "and the other nodes did not converge\n\
+             hint: list only nodes of one cluster; for Redis, list the primary first";
         converged.all.map(drop).ok_or_else(|| node_error(name, what.to_owned()))
     }
 }
@@ -275,19 +276,22 @@ impl StoreSpec {
         };
         if scenario.steps().iter().any(|step| sets_clock(step.action())) {
             return Err(ExternalStoreError::UnsupportedFault(
-                "the scenario sets members' clocks, which can only be done to chinwag's own members: take these steps out",
+                "clock faults cannot be injected into another store\n\
+                 hint: remove clock_skew and clock_jump from the scenario",
             ));
         }
         if scenario.steps().iter().any(|step| matches!(step.action(), ScenarioAction::Ring(_))) {
             return Err(ExternalStoreError::UnsupportedFault(
-                "the scenario changes the ring, which can only be done to chinwag's own members: take these steps out",
+                "ring changes cannot be applied to another store\n\
+                 hint: remove the ring changes from the scenario",
             ));
         }
         let loses_disk =
             |action: &ScenarioAction| matches!(action, ScenarioAction::Crash { lose_disk: true, .. });
         if self.kind == StoreKind::Etcd && scenario.steps().iter().any(|step| loses_disk(step.action())) {
             return Err(ExternalStoreError::UnsupportedFault(
-                "the scenario takes a member's disk, and etcd takes no member back without it: let it crash only",
+                "an etcd member cannot rejoin after losing its disk\n\
+                 hint: remove lose_disk from the scenario",
             ));
         }
         if self.node_count().is_some() { require_no_faults(scenario) } else { Ok(()) }
@@ -408,8 +412,9 @@ pub fn require_no_faults(scenario: &Scenario) -> Result<(), ExternalStoreError> 
     let has_steps = !scenario.steps().is_empty() || scenario.nemesis().is_some();
     if has_steps || *scenario.links() != LinkFaults::default() {
         return Err(ExternalStoreError::UnsupportedFault(
-            "the scenario has faults, which cannot be played on a store that runs already: give --store redis or \
-             --store etcd for one that is started here, or a scenario without faults such as scenarios/quiet.toml",
+            "faults cannot be injected into a store that is already running\n\
+             hint: use a scenario without faults, such as `quiet`, or let chinwag start the store with \
+             --store redis or --store etcd",
         ));
     }
     Ok(())

@@ -33,6 +33,20 @@ pub trait Target: Clone + Debug + Send + Sync + 'static {
         session: Option<&mut SessionHandle>,
     ) -> impl Future<Output = Result<Self::Context, OperationOutcome>> + Send;
 
+    /// Reads the operation's key and up to `ahead` following keys. Records the result for the first key as
+    /// [`get`](Self::get) does, and fails if any key cannot be read. By default, a store rejects scans.
+    fn scan(
+        &self,
+        _operation: &mut Operation,
+        _ahead: u16,
+        _timeout: Duration,
+        _session: Option<&mut SessionHandle>,
+    ) -> impl Future<Output = Result<Self::Context, OperationOutcome>> + Send {
+        async {
+            Err(OperationOutcome::Refused { reason: "scans are not supported for this store".to_owned() })
+        }
+    }
+
     /// Writes `value` to the operation's key at its level, or deletes the key if `value` is `None`. `basis`
     /// is the id and context of the earlier operation that the write is based on. Records the basis, the
     /// result and the outcome in `operation`.
@@ -135,6 +149,26 @@ impl Target for Client {
         Ok(value.context)
     }
 
+    async fn scan(
+        &self,
+        operation: &mut Operation,
+        ahead: u16,
+        timeout: Duration,
+        session: Option<&mut SessionHandle>,
+    ) -> Result<Context, OperationOutcome> {
+        let client = self.clone().consistency(to_consistency(operation.level)).with_timeout(timeout);
+        // A failed scan must not record the versions of its first key.
+        let mut first = operation.clone();
+        let (context, following) = tokio::join!(
+            Target::get(self, &mut first, timeout, session),
+            read_keys_after(&client, operation.key.clone(), ahead),
+        );
+        let context = context?;
+        following?;
+        *operation = first;
+        Ok(context)
+    }
+
     async fn write(
         &self,
         operation: &mut Operation,
@@ -200,6 +234,15 @@ impl Target for Client {
             }
         }
     }
+}
+
+/// Lists up to `count` keys after `key`, and reads their values.
+async fn read_keys_after(client: &Client, key: String, count: u16) -> Result<(), OperationOutcome> {
+    let page = client.list("").after(key).limit(count.into()).await.map_err(error_outcome)?;
+    if let Some(reason) = page.incomplete {
+        return Err(OperationOutcome::Refused { reason });
+    }
+    client.get_many(page.keys).await.into_iter().try_for_each(|read| read.map(drop).map_err(error_outcome))
 }
 
 fn to_consistency(level: ConsistencyLevel) -> Consistency {

@@ -7,6 +7,7 @@ mod doubles;
 mod explained;
 mod regions;
 mod routing;
+mod scans;
 mod sessions;
 mod staleness;
 mod stored_state;

@@ -193,6 +193,7 @@ impl ModelValidation {
             basis: ContextSource::Cached,
             value: (kind == OperationKind::Put).then(|| format!("v{number}")),
             value_bytes: 0,
+            scan_ahead: 0,
             then_read: None,
         }
     }

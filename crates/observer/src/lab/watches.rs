@@ -177,7 +177,7 @@ impl Listing {
             operations.iter().filter(is_applied).filter(|op| op.sent < self.done_ns)
         };
         if self.keys.contains(key.as_bytes()) {
-            let what = "a listing has a key that nobody had written".to_owned();
+            let what = "a listing contains a key that was never written".to_owned();
             return may_have_applied(OperationKind::Put)
                 .next()
                 .is_none()
@@ -199,7 +199,7 @@ impl Listing {
         let put = may_have_applied(OperationKind::Put)
             .find(is_visible)
             .filter(|_| self.done_ns <= strict_until_ns)?;
-        let what = "a complete listing omits a key that a quorum had acknowledged before".to_owned();
+        let what = "a complete listing omits a key whose write a quorum had already acknowledged".to_owned();
         Some(InvariantViolation {
             operations: vec![put.id],
             ..violation(Invariant::ListingComplete, key, what)

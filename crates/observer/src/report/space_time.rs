@@ -74,8 +74,8 @@ fn caption(read: &StaleReadExplanation) -> String {
     let id = read.read.id;
     let missed = read.write.id;
     format!(
-        "<strong>get {id}</strong> of key <code>{}</code> at <em>{}</em> missed {} {missed}{more}, because {}. \
-         <code>chinwag explain history.jsonl --read {id}</code> shows the details.",
+        "<strong>get {id}</strong> of key <code>{}</code> at <em>{}</em> missed {} {missed}{more}, because \
+         {}. <code>chinwag experiment explain history.jsonl --read {id}</code> shows the details.",
         escape(&read.key),
         read.read.level,
         read.write.kind,

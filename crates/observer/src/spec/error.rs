@@ -60,10 +60,10 @@ pub enum SpecProblem {
         table: &'static str,
     },
     /// A dotted path leads through a value that is not a table, or beyond the end of a list.
-    #[error("`{0}` does not name a setting of this experiment; the entries of a list are numbered from 0")]
+    #[error("`{0}` is not a setting of this experiment\nhint: the entries of a list are numbered from 0")]
     NoSuchPath(String),
     /// Two settings exclude each other.
-    #[error("`{0}` and `{1}` cannot be combined; remove one of them")]
+    #[error("`{0}` and `{1}` cannot be combined\nhint: remove one of the two settings")]
     Exclusive(String, String),
     /// A setting has no effect without another one, which is described here.
     #[error("this setting requires {0}")]
@@ -73,7 +73,8 @@ pub enum SpecProblem {
     Duplicate(String),
     /// The replication factor exceeds the number of nodes.
     #[error(
-        "a replication factor of {n} needs {n} nodes, but the cluster has {nodes}; raise `nodes` (--members)"
+        "a replication factor of {n} needs {n} nodes, but the cluster has {nodes}\n\
+         hint: raise `nodes` (--nodes)"
     )]
     TooFewNodes {
         /// The replication factor.
@@ -82,7 +83,9 @@ pub enum SpecProblem {
         nodes: usize,
     },
     /// R or W exceeds the replication factor.
-    #[error("a request cannot wait for {required} of {n} replicas; choose 1 to {n}, or raise `n` (--n)")]
+    #[error(
+        "a request cannot wait for {required} of {n} replicas\nhint: choose 1 to {n}, or raise `n` (--n)"
+    )]
     TooFewReplicas {
         /// R or W.
         required: u8,
@@ -90,21 +93,28 @@ pub enum SpecProblem {
         n: u8,
     },
     /// The workload needs keys that the four-node preset does not have.
-    #[error("the four-node preset has only the keys 0 to 255; set `nodes` (--members) to use other keys")]
+    #[error("the four-node preset has only the keys 0 to 255\nhint: set `nodes` (--nodes) to use other keys")]
     PresetKeys,
     /// Only this many keys fit the key pattern.
-    #[error("only {0} keys fit this pattern; lower `records` (--records)")]
+    #[error("only {0} keys fit this pattern\nhint: lower `records` (--records)")]
     TooFewKeys(usize),
     /// The ramp and the warm-up cover the whole run.
     #[error(
-        "the ramp and the warm-up leave no time to measure; shorten them, or raise `duration` (--duration)"
+        "the ramp and the warm-up leave no time to measure\n\
+         hint: shorten them, or raise `duration` (--duration)"
     )]
     NothingMeasured,
     /// The setting does not apply to registers.
-    #[error("registers are always linearizable and use a majority of their replicas; remove this setting")]
+    #[error(
+        "this setting does not apply to linearizable registers\n\
+         hint: remove the setting, or use another bucket kind"
+    )]
     NotForRegisters,
     /// The setting applies only to the chinwag nodes that an experiment starts.
-    #[error("this setting applies only to chinwag nodes that the experiment starts; remove it, or --store")]
+    #[error(
+        "this setting applies only to chinwag nodes that the experiment starts\n\
+         hint: remove the setting, or run without --store"
+    )]
     NotForExternalStores,
     /// A swept setting has no list of values.
     #[error("`{0}` needs a list of one or more values to sweep over, such as [1, 2]")]

@@ -2,12 +2,12 @@
 
 use std::path::{Path, PathBuf};
 
-use super::ExperimentSpec;
 use super::document::{ALTERNATIVES, Document, Override};
 use super::error::{SpecError, SpecProblem};
 use super::regions::check_regions;
 use super::schema::{SETTING_TABLES, table_of, top_level_keys};
 use super::trace::TraceCache;
+use super::{ExperimentSpec, OperationMix};
 
 /// The duration of an experiment whose file sets none.
 const DEFAULT_DURATION: &str = "20s";
@@ -119,7 +119,7 @@ impl ExperimentFile {
         let unsupported = IN_PROCESS_ONLY.map(|path| (path, document.is_set(path))).into_iter().chain([
             ("replication.strict", spec.replication.strict),
             ("replication.consistency", spec.replication.levels.iter().any(|treatment| treatment.is_strict)),
-            ("workload.mix", spec.kind().has_registers()),
+            ("workload.mix", spec.kind().has_registers() || spec.workload.mix == OperationMix::E),
         ]);
         for (path, is_used) in unsupported {
             if is_used {

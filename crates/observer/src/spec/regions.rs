@@ -44,14 +44,16 @@ fn share<'de, D: Deserializer<'de>>(deserializer: D) -> Result<f64, D::Error> {
 pub enum RegionProblem {
     /// This name is malformed, reserved or already in use.
     #[error(
-        "{0:?} cannot name this region; use a short name of letters, digits, `.`, `_` and `-` that is not \"all\" or the name of a node or another region"
+        "invalid region name {0:?}\n\
+         hint: use a short name of letters, digits, `.`, `_` and `-` that is not \"all\" or the name of a \
+         node or another region"
     )]
     Name(String),
     /// The regions have this many nodes, which is too many.
-    #[error("the regions have {0} nodes in total; use at most {NODES_MAX}")]
+    #[error("the regions have {0} nodes in total, but the limit is {NODES_MAX}")]
     TooManyNodes(usize),
     /// All client shares are 0.
-    #[error("no region has clients; give at least one region a `client_share` above 0")]
+    #[error("no region has clients\nhint: give at least one region a `client_share` above 0")]
     NoClients,
     /// The matrix does not have a row and a column for each of this many regions.
     #[error("`rtt_ms` needs one row and one column for each of the {0} regions")]
@@ -60,7 +62,7 @@ pub enum RegionProblem {
     #[error("a round-trip time must be above 0 and at most {RTT_MAX_MS} ms, not {0}")]
     RoundTrip(f64),
     /// The matrix has two different round-trip times for one pair of regions.
-    #[error("the round-trip time between {} and {} is both {} and {} ms; make `rtt_ms` symmetric", regions[0], regions[1], rtt_ms[0], rtt_ms[1])]
+    #[error("the round-trip time between {} and {} is both {} and {} ms\nhint: make `rtt_ms` symmetric", regions[0], regions[1], rtt_ms[0], rtt_ms[1])]
     Asymmetric {
         /// The names of the two regions.
         regions: [String; 2],
@@ -178,12 +180,12 @@ mod tests {
         let block = "block = { from = 'b', to = ['a', 'node3'] }";
         for (valid, invalid, line, message) in [
             ("from = 'b'", "from = 'c'", 1, "a, b, node0"),
-            (block, "crash = 'b'", 1, "name one of node1, node2"),
-            (block, "partition = [['b'], ['node1']]", 1, "named twice"),
+            (block, "crash = 'b'", 1, "nodes are node1, node2"),
+            (block, "partition = [['b'], ['node1']]", 1, "listed twice"),
             ("[topology]", "[topology]\nnodes = 5", 3, "cannot be combined"),
-            ("name = 'b'", "name = 'a'", 4, "cannot name this region"),
-            ("name = 'b'", "name = 'node0'", 4, "cannot name this region"),
-            ("name = 'b'", "name = 'b c'", 4, "cannot name this region"),
+            ("name = 'b'", "name = 'a'", 4, "invalid region name"),
+            ("name = 'b'", "name = 'node0'", 4, "invalid region name"),
+            ("name = 'b'", "name = 'b c'", 4, "invalid region name"),
             ("nodes = 4", "nodes = 0", 4, "1 to 200"),
             ("nodes = 4", "nodes = 200", 3, "201 nodes"),
             ("nodes = 4", "nodes = 4, client_share = 0", 3, "no region has clients"),

@@ -32,13 +32,18 @@ pub struct TopologySpec {
 
 impl TopologySpec {
     /// Returns the cluster on which `scenario` runs with the replication factor `n`. The preset does not
-    /// accept the arbitrary keys of a trace.
-    pub(super) fn shape(&self, n: ReplicationFactor, scenario: &Scenario, has_trace: bool) -> ClusterShape {
+    /// accept the arbitrary keys of a trace or of inserts.
+    pub(super) fn shape(
+        &self,
+        n: ReplicationFactor,
+        scenario: &Scenario,
+        has_custom_keys: bool,
+    ) -> ClusterShape {
         let in_regions = self.regions.iter().map(|region| region.nodes).reduce(u16::saturating_add);
         let nodes = match in_regions.or(self.nodes) {
             Some(nodes) => nodes,
             None if usize::from(n.get()) > Preset::FourNode.members().len() => n.get().into(),
-            None if has_trace => 4,
+            None if has_custom_keys => 4,
             None => return ClusterShape::Preset(Preset::FourNode, n),
         };
         let fits =

@@ -33,7 +33,7 @@ const ZIPF_THETA: f64 = 0.99;
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields, default)]
 pub struct WorkloadSpec {
-    /// Mix of operations: mixed, probe, registers, or a YCSB core workload (a, b, c, d or f). Default: mixed.
+    /// Mix of operations: mixed, probe, registers, or a YCSB core workload (a to f). Default: mixed.
     ///
     /// `mixed`: 60% reads and 40% writes, most of which read their key first.
     ///
@@ -42,8 +42,8 @@ pub struct WorkloadSpec {
     /// `registers`: 50% reads; the rest are compare-and-sets, writes and deletes. Implies the kind `register`.
     ///
     /// The YCSB workloads run on preloaded keys. `a`: 50% reads and 50% updates. `b`: 95% reads and 5%
-    /// updates. `c`: only reads. `d`: 95% reads of recent keys and 5% inserts. `f`: 50% reads and 50%
-    /// read-modify-writes.
+    /// updates. `c`: only reads. `d`: 95% reads of recent keys and 5% inserts. `e`: 95% scans of up to 100 keys
+    /// and 5% inserts. `f`: 50% reads and 50% read-modify-writes.
     pub mix: OperationMix,
     /// Fraction of operations that are reads, from 0 to 1. Default: the fraction of the mix.
     ///
@@ -195,8 +195,17 @@ pub enum OperationMix {
     C,
     /// YCSB workload D: 95% reads of recent keys and 5% inserts.
     D,
+    /// YCSB workload E: 95% scans of up to 100 keys and 5% inserts.
+    E,
     /// YCSB workload F: 50% reads and 50% read-modify-writes.
     F,
+}
+
+impl OperationMix {
+    /// Returns true if the mix inserts new keys.
+    pub(super) const fn has_inserts(self) -> bool {
+        matches!(self, Self::D | Self::E)
+    }
 }
 
 /// How operations are spaced in time.
@@ -291,6 +300,7 @@ impl WorkloadSpec {
             OperationMix::B => YcsbWorkload::B.apply_to(common),
             OperationMix::C => YcsbWorkload::C.apply_to(common),
             OperationMix::D => YcsbWorkload::D.apply_to(common),
+            OperationMix::E => YcsbWorkload::E.apply_to(common),
             OperationMix::F => YcsbWorkload::F.apply_to(common),
         };
         workload.read_share = self.reads.unwrap_or(workload.read_share);
@@ -311,11 +321,9 @@ impl WorkloadSpec {
         if is_preset && self.records > PRESET_KEYS {
             return Err(SpecProblem::PresetKeys.at("workload.records"));
         }
-        if is_preset && self.mix == OperationMix::D {
-            return Err(SpecProblem::PresetKeys.at("workload.mix"));
-        }
-        if self.pattern.is_some() && self.mix == OperationMix::D {
-            return Err(SpecProblem::Requires("a mix without inserts, unlike `d`").at("workload.pattern"));
+        if self.pattern.is_some() && self.mix.has_inserts() {
+            return Err(SpecProblem::Requires("a mix other than `d` and `e`, which insert keys")
+                .at("workload.pattern"));
         }
         if self.deletes.is_some() && !matches!(self.mix, OperationMix::Mixed | OperationMix::Registers) {
             return Err(SpecProblem::Requires("the mix `mixed` or `registers`").at("workload.deletes"));
@@ -370,9 +378,7 @@ impl WorkloadSpec {
             KeyChoice::Sequential => KeyDistribution::Sequential,
         };
         let chooser = match self.pattern {
-            None if self.mix == OperationMix::D => {
-                WorkloadKeys::records(KEY_PREFIX, keys.len(), distribution)
-            }
+            None if self.mix.has_inserts() => WorkloadKeys::records(KEY_PREFIX, keys.len(), distribution),
             None | Some(KeyPattern::DifferentLists | KeyPattern::SameList) => {
                 WorkloadKeys::distributed(vec![keys.to_vec()], distribution)
             }

@@ -27,9 +27,9 @@ fn one_column_per_level() {
     ] {
         assert!(rows.iter().any(|row| *row == expected), "{expected:?} is missing in\n{text}");
     }
-    assert!(text.contains("\nreplicas agreed 812 ms after writes stopped (on half of the keys by -, on 99 % by -)\nno invariant broke\n"), "{text}");
+    assert!(text.contains("\nConvergence: 812 ms after writes stopped (50 % of keys within -, 99 % within -)\nNo invariant was violated.\n"), "{text}");
 
-    assert!(text.contains("\nowners differed in 8.33 % of keys on average, 25.0 % at most\n"), "{text}");
+    assert!(text.contains("\nDivergent keys: mean 8.33 %, max 25.0 %\n"), "{text}");
     assert!(rows.iter().any(|row| *row == ["frames", "3", "1024"]), "{text}");
 
     let ends: Vec<usize> = text.lines().take(2).map(str::len).collect();
@@ -40,14 +40,18 @@ fn one_column_per_level() {
 fn table_reports_load_pacing() {
     let mut summary = small_summary();
     let text = table(&summary);
-    assert!(text.contains("\n40 operations sent late because their session still waited\n"), "{text}");
+    assert!(text.contains("\nOperations sent late because their client was busy: 40\n"), "{text}");
     assert!(
         text.contains(
-            "\nthe load generator was the bottleneck: 3.0 % of operations were sent more than 2 ms after"
+            "\nWarning: the load generator was the bottleneck: 3.0 % of operations were sent more than 2 ms late"
         ),
         "{text}"
     );
-    assert!(!text.contains("measured") && crate::report::report(&summary).contains("the load generator"));
+    assert!(
+        !text.contains("Measurement began")
+            && !text.contains("Steady state")
+            && crate::report::report(&summary).contains("the load generator")
+    );
 
     let steadiness = SteadyStateTest {
         verdict: SteadyStateVerdict::NotSteady,
@@ -58,7 +62,7 @@ fn table_reports_load_pacing() {
     let text = table(&summary);
     assert!(
         text.contains(
-            "\nmeasured from 1.50 s on\nwhat was measured was not steady (Mann-Kendall z 3.2 of latency, -0.5 of"
+            "\nMeasurement began at 1.50 s\nSteady state: no (Mann-Kendall z: 3.2 for latency, -0.5 for"
         ),
         "{text}"
     );
@@ -76,9 +80,11 @@ fn table_reports_violations() {
     let mut summary = small_summary();
     (summary.violations, summary.converged_after_ms) = (vec![violation; 12], None);
     let text = table(&summary);
-    assert!(text.contains(
-        "replicas were not seen to agree\nINVARIANTS BROKEN: 12\n  k: a hold v1; b hold nothing\n"
-    ));
+    assert!(
+        text.contains(
+            "Convergence: not observed\nINVARIANT VIOLATIONS: 12\n  k: a hold v1; b hold nothing\n"
+        )
+    );
     assert_eq!(text.matches("a hold v1").count(), 10, "a few examples are enough");
 }
 
@@ -97,7 +103,7 @@ fn numbers_are_formatted_with_suitable_precision() {
 #[test]
 fn leader_based_store_shows_staleness_by_node() {
     let mut summary = small_summary();
-    assert!(!table(&summary).contains("by the member asked"), "chinwag's members are peers");
+    assert!(!table(&summary).contains("by the node of the read"), "chinwag's members are peers");
     (summary.model, summary.leader) = (DataModel::Register, Some("replica1".to_owned()));
     let after = |member: &str, writer: &str, stale| NodePairStaleness {
         member: member.to_owned(),
@@ -110,7 +116,7 @@ fn leader_based_store_shows_staleness_by_node() {
         after("replica1", "replica1", 0),
     ];
     let text = table(&summary);
-    let at = text.find("  asked").expect("a heading");
+    let at = text.find("  read from").expect("a heading");
     let cells: Vec<&str> =
         text[at..].lines().take(3).flat_map(|line| line.split("  ")).map(str::trim).collect();
     let cells: Vec<&str> = cells.into_iter().filter(|cell| !cell.is_empty()).skip(1).collect();

@@ -39,7 +39,7 @@ pub enum WorkloadKeysError {
     #[error("there are no preference lists to choose keys from")]
     NoGroups,
     /// A chosen preference list does not exist.
-    #[error("there is no preference list {chosen}; there are {groups}, counted from 0")]
+    #[error("preference list {chosen} does not exist; the cluster has {groups} lists, numbered from 0")]
     NoSuchGroup {
         /// The chosen index.
         chosen: usize,
@@ -147,7 +147,7 @@ impl WorkloadKeys {
     /// Returns the name of the inserted key with this number. The key set must be one that [can
     /// grow](Self::can_grow).
     pub(super) fn name(&self, number: usize) -> String {
-        format!("{}{number}", self.prefix.as_deref().expect("a plan inserts where it can"))
+        format!("{}{number}", self.prefix.as_deref().expect("only a growable key set receives inserts"))
     }
 
     /// Sets the expected number of inserts.

@@ -54,9 +54,9 @@ impl ProbePlanner {
         let round = self.planned / pairs;
         self.planned += 1;
         let keys_each = self.keys.len() as u64 / pairs;
-        let key =
-            usize::try_from(pair + pairs * (round % keys_each)).expect("it is below the number of keys");
-        let writer = 2 * u32::try_from(pair).expect("it is below the number of pairs");
+        let key = usize::try_from(pair + pairs * (round % keys_each))
+            .expect("the index is below the number of keys");
+        let writer = 2 * u32::try_from(pair).expect("the index is below the number of pairs");
         let then_read = ProbeRead { session: writer + 1, after: self.next_delay() };
         PlannedProbe { writer, key: self.keys[key].clone(), then_read }
     }

@@ -157,7 +157,10 @@ fn clustered_keys_stay_on_the_chosen_preference_lists() {
         WorkloadKeys::clustered(groups.clone(), chosen, KeyDistribution::Uniform).unwrap_err()
     };
     assert_eq!(error_of(&[]), WorkloadKeysError::NoGroups);
-    assert_eq!(error_of(&[4]).to_string(), "there is no preference list 4; there are 4, counted from 0");
+    assert_eq!(
+        error_of(&[4]).to_string(),
+        "preference list 4 does not exist; the cluster has 4 lists, numbered from 0"
+    );
     assert_eq!(error_of(&[2, 2]), WorkloadKeysError::ChosenTwice { chosen: 2 });
 }
 
@@ -292,17 +295,19 @@ fn invalid_workloads_are_rejected_with_specific_errors() {
         change(&mut changed);
         changed.plan().map(|_: WorkloadPlan| ()).unwrap_err().to_string()
     };
-    assert_eq!(error_of(|w| w.sessions = 0), "a workload needs at least one session");
+    assert_eq!(error_of(|w| w.sessions = 0), "a workload needs at least one client");
     fn closed(w: &mut Workload) {
         w.arrivals = ArrivalProcess::Closed { think: Duration::ZERO };
     }
     let closed_probe = |w: &mut Workload| (closed(w), w.probe = Some(Duration::ZERO..=Duration::ZERO)).1;
-    assert!(error_of(closed_probe).starts_with("probes are sent open loop"));
+    assert!(error_of(closed_probe).starts_with("probes cannot run in a closed loop"));
     let closed_inserts = |w: &mut Workload| (closed(w), w.insert_share = 0.5).1;
-    assert!(error_of(closed_inserts).starts_with("keys can be inserted open loop only"));
-    assert!(error_of(|w| w.insert_share = 0.5).starts_with("these keys are all there are"));
+    assert!(error_of(closed_inserts).starts_with("a workload with inserts cannot run in a closed loop"));
+    assert!(
+        error_of(|w| w.insert_share = 0.5).starts_with("the workload inserts keys, but its key set is fixed")
+    );
     let alone = |w: &mut Workload| (w.sessions, w.probe) = (1, Some(Duration::ZERO..=Duration::ZERO));
-    assert_eq!(error_of(alone), "probes need at least two sessions: one writes, the other reads");
+    assert_eq!(error_of(alone), "probes need at least two clients: a writer and a reader");
     assert_eq!(error_of(|w| w.rate = 0.0), "the rate must be above 0 operations per second, not 0");
     assert_eq!(error_of(|w| w.read_share = 1.5), "the share of reads must be between 0 and 1, not 1.5");
     assert_eq!(

@@ -26,7 +26,7 @@ impl ValueSize {
             Self::Uniform(min, max) => {
                 let sizes = u64::from(max.saturating_sub(min)) + 1;
                 let extra = (u64::from(draw) * sizes) >> u32::BITS;
-                min + u32::try_from(extra).expect("it is below the number of sizes")
+                min + u32::try_from(extra).expect("the offset is below the number of sizes")
             }
         }
     }

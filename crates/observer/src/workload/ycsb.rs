@@ -1,8 +1,10 @@
 //! YCSB's core workloads (Cooper et al., "Benchmarking Cloud Serving Systems with YCSB", SoCC 2010, and its
-//! `workloads/workload*` files) as settings of a [`Workload`]. Workload E, which scans key ranges, is not
-//! supported.
+//! `workloads/workload*` files) as settings of a [`Workload`].
 
 use super::{ContextSource, Workload};
+
+/// YCSB's `maxscanlength` in workload E.
+const SCAN_LENGTH_MAX: u16 = 100;
 
 /// A YCSB core workload.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -15,6 +17,8 @@ pub enum YcsbWorkload {
     C,
     /// 95 % reads, mostly of recent records, and 5 % inserts.
     D,
+    /// 95 % scans of 1 to 100 records, and 5 % inserts.
+    E,
     /// 50 % reads, 50 % read-modify-writes.
     F,
 }
@@ -33,11 +37,12 @@ impl YcsbWorkload {
             Self::A => (0.5, 0.0, ContextSource::Cached),
             Self::B => (0.95, 0.0, ContextSource::Cached),
             Self::C => (1.0, 0.0, ContextSource::Cached),
-            Self::D => (0.95, 1.0, ContextSource::Cached),
+            Self::D | Self::E => (0.95, 1.0, ContextSource::Cached),
             Self::F => (0.5, 0.0, ContextSource::Read),
         };
         Workload {
             read_share,
+            scan_ahead_max: if self == Self::E { SCAN_LENGTH_MAX - 1 } else { 0 },
             insert_share,
             update,
             delete_share: 0.0,

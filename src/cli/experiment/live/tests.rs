@@ -48,10 +48,10 @@ fn frame_fits_terminal_width() {
     for line in [
         "phase     replica2 crashed",
         "faults    cut into a | b; replica2 is down",
-        "members   replica0 up  replica1 up  replica2 DOWN  replica3 up",
+        "nodes     replica0 up  replica1 up  replica2 DOWN  replica3 up",
         "replicas  34 of 256 keys differ",
         "one             2.30 %         -           250  2.7 ms    -",
-        "stale     ▁▁▄█  80.00 % at most",
+        "stale     ▁▁▄█  max 80.00 %",
     ] {
         assert!(lines.iter().any(|it| it == line), "{line} is not in {lines:#?}");
     }
@@ -67,8 +67,9 @@ fn a_pipe_gets_a_line_without_escapes() {
     let line = render_line(&progress(4), &levels());
     assert_eq!(
         line,
-        " 12.4 s  replica2 crashed; one: 2.30 % stale, - lately, 250 operations/s, p99 -; quorum: 0.00 % stale, - lately, \
-         250 operations/s, p99 -; 34 of 256 keys differ; cut into a | b; replica2 is down"
+        " 12.4 s  replica2 crashed; one: 2.30 % stale, - in the last 5 s, 250 operations/s, p99 -; \
+         quorum: 0.00 % stale, - in the last 5 s, 250 operations/s, p99 -; 34 of 256 keys differ; \
+         cut into a | b; replica2 is down"
     );
 }
 

@@ -107,7 +107,7 @@ impl Cluster {
             .supervisor
             .exited
             .iter()
-            .map(|(name, exited)| format!("{name} does not start: {}", exited.reason));
+            .map(|(name, exited)| format!("{name} failed to start: {}", exited.reason));
         self.supervisor.unexpected.iter().cloned().chain(down).collect()
     }
 

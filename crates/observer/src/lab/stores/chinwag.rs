@@ -70,7 +70,7 @@ impl StoreNode for PrefixedClient {
     async fn model(nodes: &BTreeMap<String, Self>) -> Result<DataModel, ExternalStoreError> {
         let (name, node) = nodes.iter().next().expect("a store has members");
         let read = node.client.get(node.key("")).consistency(Consistency::One).await;
-        let read = read.map_err(|error| node_error(name, format!("answers no read: {error}")))?;
+        let read = read.map_err(|error| node_error(name, format!("failed to serve a read: {error}")))?;
         Ok(if read.context.is_empty() { DataModel::Register } else { DataModel::Siblings })
     }
 
@@ -81,7 +81,9 @@ impl StoreNode for PrefixedClient {
         let (name, node) = nodes.iter().next().expect("a store has members");
         let prefixed_keys: Vec<String> = keys.iter().map(|key| node.key(key)).collect();
         let found = fetch_placements(&node.client, &prefixed_keys).await;
-        let mut found = found.map_err(|error| node_error(name, format!("places no keys: {error}")))?;
+        let mut found = found.map_err(|error| {
+            node_error(name, format!("failed to locate the replicas of the keys: {error}"))
+        })?;
         let unprefixed = |(key, prefixed): (&String, &String)| {
             let mut placement = found.remove(prefixed)?;
             // A node that is down cannot report its data.
@@ -111,7 +113,7 @@ impl StoreNode for PrefixedClient {
         for keys in placements.keys().collect::<Vec<_>>().chunks(CONCURRENCY) {
             let deleted = join_all(keys.iter().map(|key| delete(nodes[name].key(key)))).await;
             let deleted: Result<(), _> = deleted.into_iter().collect();
-            deleted.map_err(|error| node_error(name, format!("does not let a key be deleted: {error}")))?;
+            deleted.map_err(|error| node_error(name, format!("failed to delete a key: {error}")))?;
         }
         Ok(())
     }

@@ -42,10 +42,8 @@ pub(in crate::lab) struct EtcdClient {
 /// Checks that etcd supports `level` for this kind of operation.
 pub(super) fn check_level(kind: OperationKind, level: ConsistencyLevel) -> Result<(), ExternalStoreError> {
     let instead = match kind {
-        OperationKind::Get => "a read is serializable (`one`) or linearizable (`quorum`)",
-        OperationKind::Put | OperationKind::Delete => {
-            "a write is always a majority's (`quorum`, and the same for `one`)"
-        }
+        OperationKind::Get => "use `one` for serializable reads, or `quorum` for linearizable reads",
+        OperationKind::Put | OperationKind::Delete => "use `quorum`; etcd always writes to a majority",
     };
     match level {
         ConsistencyLevel::One | ConsistencyLevel::Quorum => Ok(()),
@@ -67,7 +65,9 @@ pub(super) async fn attach(
     let mut client = client(HeaderMap::new());
     if let Some(login) = login {
         let token = authenticate(&EtcdClient::new(&addresses[0], &client), login).await;
-        let token = token.map_err(|reason| node_error(&addresses[0], format!("lets nobody in: {reason}")))?;
+        let token = token.map_err(|reason| {
+            node_error(&addresses[0], format!("did not authenticate the client: {reason}"))
+        })?;
         client = self::client([(AUTHORIZATION, token)].into_iter().collect());
     }
     let nodes = addresses.iter().map(|address| (address.clone(), EtcdClient::new(address, &client)));
@@ -79,11 +79,11 @@ pub(super) async fn attach(
 /// The login to a running cluster failed.
 #[derive(Debug, thiserror::Error)]
 enum LoginError {
-    #[error("give USER:PASSWORD before the @")]
+    #[error("the URL needs USER:PASSWORD before the @")]
     NoPassword,
     #[error("{}", .0.reason())]
     Request(OperationOutcome),
-    #[error("it gave no token")]
+    #[error("the response has no token")]
     NoToken,
 }
 
@@ -158,7 +158,7 @@ async fn wait_for_leader(
             if Instant::now() > deadline {
                 let time = timeout.as_secs();
                 let reason = outcome.reason();
-                let what = format!("has answered no linearizable read within {time} s: {reason}");
+                let what = format!("did not serve a linearizable read within {time} s: {reason}");
                 return Err(node_error(name, what));
             }
             sleep(POLL_INTERVAL).await;

@@ -66,10 +66,11 @@ pub(super) fn check_level(
         (_, ConsistencyLevel::One | ConsistencyLevel::Quorum) => Ok(()),
         _ if level.is_zone_aware() => unsupported("Redis has no zones; use `one` or `quorum`"),
         (OperationKind::Get, _) => unsupported(
-            "one member answers a read, that of its session (`one`) or the primary (`quorum`); --write-level is for writes",
+            "use `one` to read from the client's node, or `quorum` to read from the primary; \
+             --write-consistency sets the level of writes",
         ),
         _ if level.required_responses(node_count) > Some(node_count) => {
-            unsupported("there are fewer members")
+            unsupported("use a level that does not exceed the number of nodes")
         }
         _ => Ok(()),
     }
@@ -136,7 +137,8 @@ async fn wait_for_replicas(primary: &RedisPool, replicas: usize) -> Result<(), E
             return Ok(());
         }
         if Instant::now() > deadline {
-            let what = format!("is not followed by {replicas} replicas after {} s", SYNC_TIMEOUT.as_secs());
+            let what =
+                format!("does not have {replicas} synchronized replicas after {} s", SYNC_TIMEOUT.as_secs());
             return Err(node_error(&primary.name, what));
         }
         sleep(POLL_INTERVAL).await;
@@ -164,7 +166,7 @@ struct RedisPool {
 impl RedisPool {
     fn new(name: &str, url: String) -> Result<Self, ExternalStoreError> {
         let client = Client::open(url);
-        let client = client.map_err(|error| node_error(name, format!("cannot be asked: {error}")))?;
+        let client = client.map_err(|error| node_error(name, format!("cannot be queried: {error}")))?;
         Ok(Self { name: name.to_owned(), client, idle: Mutex::default() })
     }
 
@@ -184,7 +186,7 @@ impl RedisPool {
                 let refused = |reason: String| OperationOutcome::Refused { reason };
                 let connected = timeout_at(deadline, connecting).await;
                 connected
-                    .map_err(|_elapsed| refused("no connection in time".to_owned()))?
+                    .map_err(|_elapsed| refused("the connection attempt timed out".to_owned()))?
                     .map_err(|error| refused(error.to_string()))?
             }
         };
@@ -198,7 +200,7 @@ impl RedisPool {
                 self.idle().clear();
                 Err(outcome(&error))
             }
-            Err(_elapsed) => Err(OperationOutcome::Unknown { reason: "no answer in time".to_owned() }),
+            Err(_elapsed) => Err(OperationOutcome::Unknown { reason: "the request timed out".to_owned() }),
         }
     }
 

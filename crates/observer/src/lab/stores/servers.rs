@@ -105,7 +105,8 @@ impl ServerProcesses {
                 if Instant::now() > deadline {
                     let time = START_TIMEOUT.as_secs();
                     let log = server.log_tail();
-                    let what = format!("takes no connection after {time} s; it last wrote:\n{log}");
+                    let what =
+                        format!("did not accept connections within {time} s; its log ends with:\n{log}");
                     return Err(ExternalStoreError::Node { member: node.clone(), what });
                 }
                 sleep(POLL_INTERVAL).await;
@@ -115,8 +116,10 @@ impl ServerProcesses {
     }
 
     fn server(&mut self, node: &str) -> Result<&mut Server, ExternalStoreError> {
-        let unknown =
-            || ExternalStoreError::Node { member: node.to_owned(), what: "is not run here".to_owned() };
+        let unknown = || ExternalStoreError::Node {
+            member: node.to_owned(),
+            what: "was not started by this experiment".to_owned(),
+        };
         self.servers.get_mut(node).ok_or_else(unknown)
     }
 }
@@ -141,7 +144,7 @@ impl Server {
         wrapper.stdin(Stdio::piped()).stdout(log.try_clone()?).stderr(log);
         // Use a separate process group, so that Ctrl-C reaches only this process, which handles it.
         let mut process = wrapper.process_group(0).spawn()?;
-        let pipe = process.stdin.take().expect("it was asked for");
+        let pipe = process.stdin.take().expect("standard input is piped");
         let control = ControlPipe { pipe, paused_until: Instant::now() };
         Ok(RunningServer { process, control: Some(Arc::new(Mutex::new(control))) })
     }
@@ -172,7 +175,7 @@ struct ControlPipe {
 impl ControlPipe {
     fn signal(&mut self, name: &str) {
         if let Err(error) = writeln!(self.pipe, "{name}") {
-            tracing::debug!(%error, name, "a signal was not sent");
+            tracing::debug!(%error, name, "failed to signal a server process");
         }
     }
 }
@@ -206,7 +209,7 @@ impl Drop for RunningServer {
     fn drop(&mut self) {
         self.control = None;
         if let Err(error) = self.process.wait() {
-            tracing::debug!(%error, "a process cannot be waited for");
+            tracing::debug!(%error, "failed to wait for a server process");
         }
     }
 }
@@ -225,7 +228,7 @@ impl NodeSupervisor for ServerProcesses {
     }
 
     async fn set_clock(&mut self, node: &str, _offset: ClockOffset) -> Result<(), ExternalStoreError> {
-        let what = "has the machine's clock".to_owned();
+        let what = "uses the system clock, which an experiment cannot change".to_owned();
         Err(ExternalStoreError::Node { member: node.to_owned(), what })
     }
 

@@ -67,7 +67,7 @@ fn a_node_that_cannot_start_again_is_a_violation() {
     let violations = simulate_disks(&scenario, BucketKind::Register, 1).violations;
     let failure = violations.iter().find(|violation| violation.invariant == Invariant::NodesSurvive);
     assert!(
-        failure.is_some_and(|failure| failure.what.starts_with("node1 does not start")),
+        failure.is_some_and(|failure| failure.what.starts_with("node1 failed to start")),
         "{violations:?}"
     );
 }

@@ -211,9 +211,12 @@ fn leaked_node_tasks_are_detected() {
     });
     assert_violates(&results, [Invariant::TasksEnded]);
     let messages: Vec<&str> = results.violations.iter().map(|it| it.what.as_str()).collect();
-    assert!(messages.iter().any(|it| it.ends_with("of node1 ran on after it had crashed")), "{messages:?}");
     assert!(
-        messages.iter().any(|it| it.ends_with("of node1 ran on after all members had stopped")),
+        messages.iter().any(|it| it.ends_with("of node1 were still running after the node had crashed")),
+        "{messages:?}"
+    );
+    assert!(
+        messages.iter().any(|it| it.ends_with("of node1 were still running after all nodes had stopped")),
         "{messages:?}"
     );
 }
@@ -222,7 +225,7 @@ fn leaked_node_tasks_are_detected() {
 fn leaked_unowned_tasks_are_detected() {
     let results = simulate(experiment(4, NO_FAULTS), with_defect("node1", LeaksTasks));
     assert_violates(&results, [Invariant::TasksEnded]);
-    assert!(results.violations[0].what.contains(" of nobody "), "{:?}", results.violations);
+    assert!(results.violations[0].what.contains(" of the test harness "), "{:?}", results.violations);
 }
 
 #[test]

@@ -141,10 +141,13 @@ impl TraceReader {
         row.require_width(self.columns.width)?;
         let time_ns = row.time_ns(self.columns.time)?;
         if time_ns < self.previous_ns {
-            return Err(row.error("the time is earlier than the previous row's; sort the rows by time"));
+            return Err(row.error("the time is earlier than the previous row's\nhint: sort the rows by time"));
         }
         if self.has_whole_seconds() && !time_ns.is_multiple_of(SECONDS.unit_ns) {
-            return Err(row.error("Twitter's layout has whole seconds; add a header to use other times"));
+            return Err(row.error(
+                "times in Twitter's trace format must be whole seconds\n\
+                 hint: add a header to use fractional times",
+            ));
         }
         self.previous_ns = time_ns;
         let kind = row.operation(self.columns.operation, &OPERATIONS)?;
