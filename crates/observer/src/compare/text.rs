@@ -43,7 +43,8 @@ impl ComparedMetric {
         };
         match difference.abs() {
             size if self.is_rate() => format!("{sign}{} pp", percent_digits(size)),
-            size if size > 0.0 && size < 0.01 => format!("{sign}{size:.4} ms"),
+            // Round away from zero, so that the output shows whether an interval includes zero.
+            size if size > 0.0 && size < 0.01 => format!("{sign}0.01 ms"),
             size => format!("{sign}{}", milliseconds(Some(size))),
         }
     }
