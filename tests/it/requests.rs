@@ -98,3 +98,16 @@ async fn the_longest_client_timeout_does_not_overflow() {
     assert_eq!(client.get("key").await.unwrap().siblings.len(), 1);
     client.watch_members(None, Duration::MAX).await.unwrap();
 }
+
+#[tokio::test]
+async fn first_register_operation_skips_an_unresponsive_address() {
+    let cluster = TestCluster::start(&["a"], &["--n", "1"]).await;
+    cluster.run("a", &["bucket", "create", "r", "--kind", "register"]).await.text();
+    cluster.wait_until_stable().await;
+    let silent = std::net::UdpSocket::bind("127.0.0.1:0").unwrap();
+    let both = format!("{},{}", silent.local_addr().unwrap(), cluster.address("a"));
+    let mut write = chinwag();
+    write.env("CHINWAG_SECRET", cluster.secret_path());
+    write.args(["write", "k", "v", "--bucket", "r", "--connect", &both]);
+    assert_eq!(CommandOutput::run(&mut write, b"").await.text(), "version  1\n");
+}

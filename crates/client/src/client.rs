@@ -645,7 +645,9 @@ impl Client {
                         continue;
                     }
                     response => {
-                        if lacks_coverage(request, &response) && connections.address_count() > 1 {
+                        if lacks_coverage(request, &response)
+                            && (stays_in_zone || connections.address_count() > 1)
+                        {
                             connections.rotate_contact(caller);
                         }
                         return response;

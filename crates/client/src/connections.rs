@@ -13,7 +13,7 @@ use chinwag_protocol::codec;
 use chinwag_protocol::credential::{DialError, Role};
 use chinwag_protocol::frame::Caller;
 use chinwag_protocol::wire::{Request, Response};
-use tokio::sync::Mutex;
+use tokio::sync::{Mutex, Notify};
 use tokio::time::{Instant, timeout, timeout_at};
 
 use crate::client::{SetupError, quic_config};
@@ -45,6 +45,8 @@ pub(crate) struct ConnectionManager {
     connecting_to_zone: Mutex<()>,
     /// `None` if all requests go to the contact node.
     replicas: Option<parking_lot::Mutex<ReplicaConnections>>,
+    /// Notified when a ring arrives or a replica is connected.
+    routes_changed: Notify,
 }
 
 #[derive(Debug, Default)]
@@ -98,6 +100,7 @@ impl ConnectionManager {
             zone: parking_lot::Mutex::default(),
             connecting_to_zone: Mutex::default(),
             replicas,
+            routes_changed: Notify::new(),
         })
     }
 
@@ -219,7 +222,47 @@ impl ConnectionManager {
         key: &[u8],
         ring_timeout: Duration,
     ) -> Vec<Arc<NodeConnection>> {
-        let Some(replicas) = &self.replicas else { return Vec::new() };
+        self.route(bucket, key, ring_timeout).0
+    }
+
+    /// Prepares the first register operation on `bucket`: connects to the contact node, from which
+    /// [`register_replicas`](Self::register_replicas) then requests the ring. The operation itself reports a
+    /// failure to connect.
+    pub(crate) async fn announce_registers(self: &Arc<Self>, bucket: &Option<String>, deadline: Instant) {
+        let Some(replicas) = &self.replicas else { return };
+        let is_first_use = !replicas.lock().routes.knows(bucket);
+        if is_first_use && self.contact(deadline).await.is_ok() {
+            replicas.lock().routes.await_ring(bucket, Instant::now());
+        }
+    }
+
+    /// Like [`replicas`](Self::replicas), but a new client first waits briefly for the ring and for a connection
+    /// to the register's first replica. Any other node would compete with that replica as a second proposer, and
+    /// could be preempted for hundreds of milliseconds while the register is busy.
+    pub(crate) async fn register_replicas(
+        self: &Arc<Self>,
+        bucket: &Option<String>,
+        key: &[u8],
+        ring_timeout: Duration,
+        deadline: Instant,
+    ) -> Vec<Arc<NodeConnection>> {
+        loop {
+            let changed = self.routes_changed.notified();
+            match self.route(bucket, key, ring_timeout) {
+                (_, Some(until)) if until < deadline => drop(timeout_at(until, changed).await),
+                (targets, _) => return targets,
+            }
+        }
+    }
+
+    /// Returns the connected replicas of `key`, and the time until which a better route may still be found.
+    fn route(
+        self: &Arc<Self>,
+        bucket: &Option<String>,
+        key: &[u8],
+        ring_timeout: Duration,
+    ) -> (Vec<Arc<NodeConnection>>, Option<Instant>) {
+        let Some(replicas) = &self.replicas else { return (Vec::new(), None) };
         let mut replicas = replicas.lock();
         let ReplicaConnections { routes, connected } = &mut *replicas;
         let is_open =
@@ -234,7 +277,7 @@ impl ConnectionManager {
         if route.refresh_ring {
             tokio::spawn(self.clone().refresh_ring(bucket.clone(), targets.first().cloned(), ring_timeout));
         }
-        targets
+        (targets, route.incomplete_until)
     }
 
     /// Marks the cached rings as possibly stale, after a replica failed to serve a request.
@@ -244,8 +287,8 @@ impl ConnectionManager {
         }
     }
 
-    /// Fetches a bucket's ring from `replica`, or else from the contact node. Opens no connection, because
-    /// the client may have been closed.
+    /// Fetches a bucket's ring from `replica`, or else from the contact node. Leaves no new connection open,
+    /// because the client may have been closed.
     async fn refresh_ring(
         self: Arc<Self>,
         bucket: Option<String>,
@@ -264,16 +307,16 @@ impl ConnectionManager {
         };
         let ring = call(Request::Ring { bucket: bucket.clone() }).await;
         let members = call(Request::Members).await;
-        let uses_zone = self.zone.lock().is_in_use();
-        if uses_zone && let Some(Response::Zones(zones)) = call(Request::Zones).await {
-            self.zone.lock().refresh(zones);
-        }
-        let routes = &mut replicas.lock().routes;
         match (ring, members) {
             (Some(Response::Ring(ring)), Some(Response::Members(members))) => {
-                routes.set_ring(&bucket, ring, &members);
+                replicas.lock().routes.set_ring(&bucket, ring, &members);
+                self.routes_changed.notify_waiters();
             }
-            _ => routes.mark_stale(),
+            _ => self.mark_rings_stale(),
+        }
+        let uses_zone = self.zone.lock().is_in_use();
+        if uses_zone && let Some(node) = node {
+            self.refresh_zone(node.address, Instant::now() + CONNECT_TIMEOUT).await.ok();
         }
     }
 
@@ -300,6 +343,7 @@ impl ConnectionManager {
         if routes.was_attempted(&address) {
             connected.retain(|_, node| !node.caller.is_closed());
             connected.insert(address, replica);
+            self.routes_changed.notify_waiters();
         }
     }
 

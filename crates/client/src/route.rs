@@ -15,6 +15,8 @@ use tokio::time::Instant;
 const REFRESH_INTERVAL: Duration = Duration::from_secs(10);
 /// The ring's refresh interval after a replica failed to serve a request.
 const STALE_REFRESH_INTERVAL: Duration = Duration::from_secs(1);
+/// How long register operations wait for a bucket's first ring, and for the first connection to a replica.
+const DISCOVERY_TIMEOUT: Duration = Duration::from_millis(100);
 
 /// A client's routing table, which maps keys to the addresses of their replicas.
 #[derive(Debug, Default)]
@@ -23,6 +25,8 @@ pub(crate) struct RoutingTable {
     rings: BTreeMap<Option<String>, CachedRing>,
     /// The time of the last connection attempt to each address.
     connect_attempts: BTreeMap<SocketAddr, Instant>,
+    /// For each replica, the time until which register operations wait for the first connection to it.
+    awaited_until: BTreeMap<SocketAddr, Instant>,
 }
 
 /// The cached ring of one bucket.
@@ -33,6 +37,8 @@ struct CachedRing {
     requested_at: Option<Instant>,
     /// Whether a replica has failed to serve a request since then.
     may_be_stale: bool,
+    /// The time until which register operations wait for the first ring.
+    awaited_until: Option<Instant>,
 }
 
 /// The routing decision for one request.
@@ -45,6 +51,8 @@ pub(crate) struct Route {
     pub(crate) connect: Vec<SocketAddr>,
     /// Whether to refresh the ring.
     pub(crate) refresh_ring: bool,
+    /// Set if a register's first replica is expected to be known and connected by this time, but is not yet.
+    pub(crate) incomplete_until: Option<Instant>,
 }
 
 impl RoutingTable {
@@ -87,15 +95,40 @@ impl RoutingTable {
             !self.connect_attempts.get(address).is_some_and(|&attempted_at| is_recent(attempted_at, now))
         };
         let connect: Vec<_> = closed.filter(may_try).copied().collect();
-        self.connect_attempts.extend(connect.iter().map(|&address| (address, now)));
-        Route { targets: replicas.into_iter().filter(is_open).collect(), connect, refresh_ring }
+        for &address in &connect {
+            self.connect_attempts.insert(address, now);
+            self.awaited_until.entry(address).or_insert(now + DISCOVERY_TIMEOUT);
+        }
+        let awaited_until = match replicas.first() {
+            Some(first) if wants_all && !is_open(first) => self.awaited_until.get(first).copied(),
+            _ => cached.awaited_until,
+        };
+        Route {
+            targets: replicas.into_iter().filter(is_open).collect(),
+            connect,
+            refresh_ring,
+            incomplete_until: awaited_until.filter(|&until| now < until),
+        }
+    }
+
+    /// Returns true if a request for `bucket` has been routed or announced.
+    pub(crate) fn knows(&self, bucket: &Option<String>) -> bool {
+        self.rings.contains_key(bucket)
+    }
+
+    /// Announces the first register operation on `bucket`, so that its route already asks for the ring.
+    pub(crate) fn await_ring(&mut self, bucket: &Option<String>, now: Instant) {
+        let awaited = CachedRing { awaited_until: Some(now + DISCOVERY_TIMEOUT), ..CachedRing::default() };
+        self.rings.entry(bucket.clone()).or_insert(awaited);
     }
 
     /// Caches the ring that the cluster returned for a bucket.
     pub(crate) fn set_ring(&mut self, bucket: &Option<String>, ring: RingInfo, members: &[MemberInfo]) {
         if let Some(cached) = self.rings.get_mut(bucket) {
             cached.ring = RoutingRing::new(ring, members);
+            cached.awaited_until = None;
         }
+        self.awaited_until.retain(|address, _| members.iter().any(|member| member.address == *address));
     }
 
     /// Marks all rings as possibly stale. A replica that failed to serve a request may have lost the
@@ -311,6 +344,25 @@ mod tests {
         routes.set_ring(&carts, four_nodes(1), &members(4));
         assert_eq!(routes.route(&carts, b"0", &[], |_| true, now), route_to(&[0]));
         assert_eq!(routes.route(&None, b"0", &[], |_| true, now), route_to(&[0, 1, 2]));
+    }
+
+    #[test]
+    fn register_operations_wait_once_for_the_ring_and_for_the_first_replica() {
+        let now = Instant::now();
+        let deadline = now + DISCOVERY_TIMEOUT;
+        let mut routes = RoutingTable::default();
+        routes.await_ring(&None, now);
+        let first = routes.route(&None, b"0", &[], |_| false, now);
+        assert_eq!(first, Route { refresh_ring: true, incomplete_until: Some(deadline), ..Route::default() });
+        assert_eq!(routes.route(&None, b"0", &[], |_| false, deadline), Route::default());
+
+        routes.set_ring(&None, RingInfo { has_registers: true, ..four_nodes(3) }, &members(4));
+        let all_but_first = |address: &SocketAddr| *address != address_of(0);
+        assert_eq!(routes.route(&None, b"0", &[], all_but_first, now).incomplete_until, Some(deadline));
+        assert_eq!(routes.route(&None, b"0", &[], |_| true, now), route_to(&[0, 1, 2]));
+        assert_eq!(routes.route(&None, b"0", &[], all_but_first, deadline), route_to(&[1, 2]));
+        let retry = routes.route(&None, b"0", &[], all_but_first, now + REFRESH_INTERVAL);
+        assert_eq!((retry.connect, retry.incomplete_until), (vec![address_of(0)], None));
     }
 
     #[test]

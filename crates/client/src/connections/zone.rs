@@ -4,7 +4,7 @@
 //! the client's own local write.
 //!
 //! Nodes before version 0.2.0 close a connection on which they receive [`Request::Zones`]. A client therefore
-//! sends that request only after it was given a zone or has used a local level.
+//! sends that request on a separate connection, and only after it was given a zone or has used a local level.
 
 use std::net::SocketAddr;
 use std::sync::Arc;
@@ -31,7 +31,7 @@ pub(super) struct ClientZone {
 
 impl ClientZone {
     /// Updates the addresses of the zone's members, and drops a contact that is now in another zone.
-    pub(super) fn refresh(&mut self, zones: ZoneInfo) {
+    fn refresh(&mut self, zones: ZoneInfo) {
         self.addresses.clear();
         for (address, zone) in zones.members {
             if zone == self.name {
@@ -108,7 +108,9 @@ impl ConnectionManager {
         }
         let contact = self.contact(deadline).await;
         let contact = contact.map_err(|(address, reason)| RequestError::Connect { address, reason })?;
-        if self.adopt_if_in_zone(&contact).await? {
+        let is_in_zone = self.refresh_zone(contact.address, deadline).await;
+        if is_in_zone.inspect_err(|_| self.rotate_contact(&contact.caller))? {
+            self.zone.lock().contact = Some(contact.clone());
             return Ok(contact);
         }
         self.connect_to_zone_member(deadline).await.ok_or_else(|| self.zone_unreachable())
@@ -116,33 +118,46 @@ impl ConnectionManager {
 
     async fn connect_to_zone_member(self: &Arc<Self>, deadline: Instant) -> Option<Arc<NodeConnection>> {
         let addresses = self.zone.lock().addresses.clone();
-        let attempts = addresses.into_iter().map(|address| self.clone().connect(address, deadline));
+        let attempts = addresses.into_iter().map(|address| {
+            let manager = self.clone();
+            async move {
+                match manager.refresh_zone(address, deadline).await {
+                    Ok(true) => manager.connect(address, deadline).await.map_err(drop),
+                    Ok(false) | Err(_) => Err(()),
+                }
+            }
+        });
         let (_, (member, driver)) = first_success(attempts).await.ok()?;
         tokio::spawn(driver);
-        self.adopt_if_in_zone(&member).await.ok()?.then_some(member)
+        self.zone.lock().contact = Some(member.clone());
+        Some(member)
     }
 
-    /// Requests the zones from `node`. If the node is in the client's zone, makes it the zone's contact and
-    /// returns true. A client without a zone adopts the node's zone.
-    async fn adopt_if_in_zone(&self, node: &Arc<NodeConnection>) -> Result<bool, RequestError> {
-        let response = node.caller.request(&Request::Zones).await;
-        match response.ok().and_then(|bytes| codec::decode(&bytes).ok()) {
+    /// Requests the zones from the node at `address`, and returns true if that node is in the client's zone. A
+    /// client without a zone adopts the node's zone.
+    pub(super) async fn refresh_zone(
+        self: &Arc<Self>,
+        address: SocketAddr,
+        deadline: Instant,
+    ) -> Result<bool, RequestError> {
+        let connected = self.clone().connect(address, deadline).await;
+        let (node, driver) =
+            connected.map_err(|(address, reason)| RequestError::Connect { address, reason })?;
+        tokio::spawn(driver);
+        let response = timeout_at(deadline, node.caller.request(&Request::Zones)).await;
+        node.connection.close(0u32.into(), b"done");
+        match response.ok().and_then(|bytes| codec::decode(&bytes.ok()?).ok()) {
             Some(Response::Zones(zones)) => {
                 let mut zone = self.zone.lock();
                 zone.name = zone.name.take().or_else(|| zones.own.clone());
                 let is_in_zone = zones.own == zone.name;
                 zone.refresh(zones);
-                zone.contact = is_in_zone.then(|| node.clone());
                 Ok(is_in_zone)
             }
             Some(Response::Error(error)) => Err(error.into()),
-            _ => {
-                self.rotate_contact(&node.caller);
-                Err(RequestError::Unavailable(format!(
-                    "{} did not report its zone: check that the node is running chinwag 0.2.0 or later",
-                    node.address
-                )))
-            }
+            _ => Err(RequestError::Unavailable(format!(
+                "{address} did not report its zone: check that the node is running chinwag 0.2.0 or later"
+            ))),
         }
     }
 
