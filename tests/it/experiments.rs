@@ -7,7 +7,7 @@ use std::process::Command;
 use serde_json::Value;
 use tempfile::TempDir;
 
-use crate::process::{CommandOutput, chinwag, is_installed};
+use crate::process::{CommandOutput, Process, chinwag, is_installed, satisfied, wait_until};
 
 async fn run(directory: &TempDir, line: &str) -> CommandOutput {
     CommandOutput::run(chinwag().current_dir(directory).args(line.split(' ')), &[]).await
@@ -90,4 +90,31 @@ async fn shipped_schema_is_current_and_accepts_the_shipped_experiments() {
     let typo = directory.path().join("typo.toml");
     std::fs::write(&typo, "workload.rte = 1").unwrap();
     assert_eq!(validate(&[typo]).await.code, Some(1));
+}
+
+#[tokio::test]
+async fn closed_loop_ends_although_its_requests_fail_instantly() {
+    let directory = TempDir::new().unwrap();
+    let text = "duration = '14s'\ntopology.nodes = 3\n\
+                step = [{ at = '100ms', crash = 'node0' }, { at = '13s', restart = 'node0' }]";
+    std::fs::write(directory.path().join("down.toml"), text).unwrap();
+    let line = "observe down.toml --levels one --closed --think 0s --sessions 1 --sessions-at pinned --json";
+    let summary = run(&directory, line).await.json();
+    assert!(summary["errors"].as_u64().unwrap() > 100, "{}", summary["errors"]);
+}
+
+#[tokio::test]
+async fn interrupted_experiment_keeps_its_finished_runs() {
+    let directory = TempDir::new().unwrap();
+    std::fs::write(directory.path().join("calm.toml"), "duration = '2s'\nworkload.rate = 20").unwrap();
+    let line = "observe calm.toml --live --levels one,quorum,strict_quorum,all --out .";
+    let mut process = Process::spawn(chinwag().current_dir(&directory).args(line.split(' ')));
+    let exists = |name: &str| {
+        std::fs::read_dir(&directory).unwrap().any(|run| run.unwrap().path().join(name).exists())
+    };
+    wait_until("the first run has finished", async || satisfied(exists("one/summary.json"), ())).await;
+    Command::new("kill").args(["-TERM", &process.id().to_string()]).status().unwrap();
+    wait_until("the command has exited", async || satisfied(process.try_wait().is_some(), ())).await;
+    assert!(exists("one/history.jsonl") && exists("one/report.html"));
+    assert!(!exists("all") && !exists("summary.json"));
 }

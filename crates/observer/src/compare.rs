@@ -111,11 +111,11 @@ impl ComparisonGroup {
 }
 
 fn warnings(ComparedRun { label, summary, .. }: &ComparedRun) -> impl Iterator<Item = String> {
-    let RunSummary { unsent, operations, .. } = *summary;
+    let unsent = summary.unsent;
     let warnings = [
         (!summary.violations.is_empty()).then(|| format!("Run {label} violated an invariant; see its report.")),
         summary.load.bottleneck().map(|why| format!("The load generator limited run {label}: {why}.")),
-        (unsent > operations / 100).then(|| {
+        summary.fell_behind().then(|| {
             format!("Run {label} fell behind its schedule. Its figures exclude {unsent} operations that were never sent.")
         }),
         (summary.levels.len() > 1).then(|| format!("The figures of run {label} combine several consistency levels.")),

@@ -1,7 +1,6 @@
 //! The one-screen result of an experiment for a terminal: the treatments side by side, the trade-off between
 //! them, and the caveats. [`table`](crate::table) has all statistics of a single treatment.
 
-use crate::metrics::Rate;
 use crate::regions::RegionTable;
 use crate::summary::RunSummary;
 use crate::table::quantile_cell;
@@ -14,7 +13,7 @@ const ROWS: [(&str, SummaryFormatter); 7] = [
     ("requests", |run| run.operations.to_string()),
     ("stale reads", |run| percent(run.stale.rate.rate)),
     ("  95 % interval", |run| interval(&run.stale.widest())),
-    ("failed requests", |run| percent(failed(run).rate)),
+    ("failed requests", |run| percent(run.failed().rate)),
     ("latency, median", |run| quantile_cell(&run.latency.all, 0.5)),
     ("latency, p99", |run| quantile_cell(&run.latency.all, 0.99)),
     ("service time, p99", |run| quantile_cell(&run.service_time.all, 0.99)),
@@ -69,11 +68,6 @@ fn title(run: &RunSummary, all: &[RunSummary]) -> String {
     }
 }
 
-/// Returns the fraction of requests that were rejected or whose outcome is unknown.
-fn failed(run: &RunSummary) -> Rate {
-    Rate::new(run.errors + run.unknown, run.operations)
-}
-
 /// States what the freshest treatment costs, compared with the fastest one. Returns `None` unless there are
 /// several treatments, all with successful reads.
 pub(crate) fn trade_off(runs: &[RunSummary]) -> Option<String> {
@@ -82,12 +76,11 @@ pub(crate) fn trade_off(runs: &[RunSummary]) -> Option<String> {
     }
     let median = |run: &RunSummary| run.latency.all.p50_ms;
     let stale = |run: &RunSummary| run.stale.rate.rate;
-    let best = |figure: fn(&RunSummary) -> Option<f64>| {
-        let measured: Vec<_> = runs.iter().map(|run| Some((figure(run)?, run))).collect::<Option<_>>()?;
-        measured.into_iter().min_by(|one, other| one.0.total_cmp(&other.0)).map(|(_, run)| run)
-    };
-    let fastest = best(median)?;
-    let freshest = best(stale)?;
+    let measured =
+        runs.iter().map(|run| Some((median(run)?, stale(run)?, run))).collect::<Option<Vec<_>>>()?;
+    // The other figure breaks a tie, so that the order of the treatments does not matter.
+    let (.., fastest) = *measured.iter().min_by(|a, b| a.0.total_cmp(&b.0).then(a.1.total_cmp(&b.1)))?;
+    let (.., freshest) = *measured.iter().min_by(|a, b| a.1.total_cmp(&b.1).then(a.0.total_cmp(&b.0)))?;
     let is_staler = |run: &RunSummary| run.stale.widest().low > freshest.stale.widest().high;
     if !is_staler(fastest) {
         return Some(format!(
@@ -112,8 +105,8 @@ pub(crate) fn trade_off(runs: &[RunSummary]) -> Option<String> {
         0 => "no read was stale".to_owned(),
         _ => format!("{} of reads were stale", percent(stale(freshest))),
     };
-    let cost = if failed(freshest).low > failed(fastest).high {
-        format!("but {} of requests failed", percent(failed(freshest).rate))
+    let cost = if freshest.failed().low > fastest.failed().high {
+        format!("but {} of requests failed", percent(freshest.failed().rate))
     } else {
         format!("at a median latency of {}", milliseconds(median(freshest)))
     };
@@ -128,7 +121,7 @@ fn verdicts(runs: &[RunSummary]) -> String {
         let remarks = [
             run.linearizability.map(|verdict| verdict.to_string()),
             run.load.bottleneck().map(|why| format!("the load generator was the bottleneck: {why}")),
-            (run.unsent * 100 > run.operations).then(|| {
+            run.fell_behind().then(|| {
                 format!(
                     "{} more requests were never sent, because their clients were still waiting",
                     run.unsent

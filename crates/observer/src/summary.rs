@@ -356,6 +356,18 @@ pub struct RunDetails {
 }
 
 impl RunSummary {
+    /// Returns the fraction of requests that were rejected or whose outcome is unknown.
+    #[must_use]
+    pub fn failed(&self) -> Rate {
+        Rate::new(self.errors.saturating_add(self.unknown), self.operations)
+    }
+
+    /// Returns true if the unsent requests exceed 1 % of the sent ones, so that the figures are too optimistic.
+    #[must_use]
+    pub fn fell_behind(&self) -> bool {
+        self.unsent > self.operations / 100
+    }
+
     /// Builds the summary of a history from its metrics. The seed, scenario and configuration come from the
     /// history's header.
     #[must_use]

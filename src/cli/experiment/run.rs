@@ -131,13 +131,14 @@ impl RunArgs {
             if self.verbose {
                 details.push_str(&describe_details(&results, &summary));
             }
+            directory.write_treatment(&summary)?;
             summaries.push(summary);
             if let Some(violation) = describe_violation(&results) {
                 first_failure
                     .get_or_insert_with(|| (treatment, describe_seed(seed, &violation, &command), results));
             }
         }
-        let report = directory.write(&summaries)?;
+        let report = directory.finish(&summaries)?;
         output::print(&match format {
             Some(format) => format.render(&summaries)?,
             None => format!("{details}{}Report: {}\n", overview(&summaries), report.display()),

@@ -18,15 +18,17 @@ use chinwag_observer::summary::RunSummary;
 
 use super::ExperimentCommandError;
 use super::runs::RunFile;
+use crate::cli::output;
 
 const REPORT_FILE: &str = "report.html";
 
-/// The directory for one run's results. Dropping it before the results are complete deletes the directory.
+/// The directory for one run's results. Dropping it deletes the files of the treatments that did not finish.
 #[derive(Debug)]
 pub(crate) struct RunDirectory {
     path: PathBuf,
     has_subdirectories: bool,
-    is_complete: bool,
+    /// The directories of the treatments whose results are not written yet.
+    unfinished: Vec<PathBuf>,
 }
 
 impl RunDirectory {
@@ -36,10 +38,11 @@ impl RunDirectory {
         treatments: &[ExperimentSpec],
     ) -> Result<Self, ExperimentCommandError> {
         let path = create_timestamped(parent).map_err(write_error(parent))?;
-        let directory = Self { path, has_subdirectories: treatments.len() > 1, is_complete: false };
+        let mut directory = Self { path, has_subdirectories: treatments.len() > 1, unfinished: Vec::new() };
         for treatment in treatments {
             let path = directory.of_treatment(&treatment.treatment_name());
             fs::create_dir_all(&path).map_err(write_error(&path))?;
+            directory.unfinished.push(path);
         }
         Ok(directory)
     }
@@ -64,15 +67,19 @@ impl RunDirectory {
         write().map_err(write_error(&path))
     }
 
-    /// Writes the summaries and the reports, marks the results complete, and returns the main report's path.
-    pub(crate) fn write(&mut self, summaries: &[RunSummary]) -> Result<PathBuf, ExperimentCommandError> {
+    /// Writes the summary and the report of one treatment, whose files are kept from now on.
+    pub(crate) fn write_treatment(&mut self, summary: &RunSummary) -> Result<(), ExperimentCommandError> {
+        let path = self.of_treatment(&summary.treatment);
+        write_results(&path, std::slice::from_ref(summary))?;
+        self.unfinished.retain(|unfinished| *unfinished != path);
+        Ok(())
+    }
+
+    /// Writes the summary and the report that cover all treatments, and returns the report's path.
+    pub(crate) fn finish(&self, summaries: &[RunSummary]) -> Result<PathBuf, ExperimentCommandError> {
         if self.has_subdirectories {
-            for summary in summaries {
-                write_results(&self.of_treatment(&summary.treatment), std::slice::from_ref(summary))?;
-            }
+            write_results(&self.path, summaries)?;
         }
-        write_results(&self.path, summaries)?;
-        self.is_complete = true;
         Ok(self.path.join(REPORT_FILE))
     }
 
@@ -83,8 +90,15 @@ impl RunDirectory {
 
 impl Drop for RunDirectory {
     fn drop(&mut self) {
-        if !self.is_complete {
-            fs::remove_dir_all(&self.path).ok();
+        for path in &self.unfinished {
+            fs::remove_dir_all(path).ok();
+        }
+        let has_results = fs::remove_dir(&self.path).is_err() && self.path.exists();
+        if has_results && !self.unfinished.is_empty() {
+            output::print_stderr(&format!(
+                "The results of the finished runs are in {}.",
+                self.path.display()
+            ));
         }
     }
 }

@@ -260,7 +260,9 @@ impl SoakSearch {
         let violation = describe_violation(&results).unwrap_or_default();
         let name = treatment.treatment_name();
         run_directory.write_history(&name, &results.history)?;
-        let report = run_directory.write(&[summarize(&results, name, command.clone())])?;
+        let summary = summarize(&results, name, command.clone());
+        run_directory.write_treatment(&summary)?;
+        let report = run_directory.finish(&[summary])?;
         output::print(&format!(
             "{}Report: {}\n",
             describe_seed(seed, &violation, &command),

@@ -67,8 +67,11 @@ impl ComparedMetric {
                 return Measurement::Rate(rate);
             }
             Self::FailureRate => {
-                let total = Rate::new(summary.errors.saturating_add(summary.unknown), summary.operations);
-                return Measurement::Rate(RateOverTime::new(summary, total, TimelineBucket::failed));
+                return Measurement::Rate(RateOverTime::new(
+                    summary,
+                    summary.failed(),
+                    TimelineBucket::failed,
+                ));
             }
             Self::ReadP50Ms => (0.5, reads),
             Self::ReadP99Ms => (0.99, reads),

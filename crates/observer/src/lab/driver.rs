@@ -297,9 +297,12 @@ impl<T: Target> SessionDriver<T> {
                 // Writes have stopped, so go straight on to the next read.
                 continue;
             }
-            self.execute(id, planned, Instant::now()).await;
+            let started = Instant::now();
+            self.execute(id, planned, started).await;
             self.config.finished.fetch_add(1, Ordering::Relaxed);
-            due = Instant::now() + think;
+            // A request that fails inside the client takes no simulated time, so the loop would never end.
+            let pause = if started.elapsed().is_zero() { think.max(Duration::from_millis(1)) } else { think };
+            due = Instant::now() + pause;
         }
         self.pacing
     }

@@ -6,7 +6,7 @@ use std::path::Path;
 use std::time::Duration;
 
 use chinwag_history::csv_rows::{CsvRows, TimeColumn};
-use chinwag_node::config::VALUE_BYTES_LIMIT;
+use chinwag_node::NodeLimits;
 use chinwag_node::membership::KEY_BYTES_MAX;
 
 use crate::history::OperationKind;
@@ -166,12 +166,11 @@ impl TraceReader {
 
     fn value_bytes(&self) -> Result<Option<u32>, ImportError> {
         let text = self.columns.size.map_or(Ok(""), |index| self.rows.text(index))?;
+        let limit = NodeLimits::default().value_bytes;
         match text.parse::<u32>() {
             _ if text.is_empty() => Ok(None),
-            Ok(bytes) if bytes as usize <= VALUE_BYTES_LIMIT => Ok(Some(bytes)),
-            _ => Err(self
-                .rows
-                .error(format!("invalid size {text:?}: expected 0 to {VALUE_BYTES_LIMIT} bytes"))),
+            Ok(bytes) if bytes as usize <= limit => Ok(Some(bytes)),
+            _ => Err(self.rows.error(format!("invalid size {text:?}: expected 0 to {limit} bytes"))),
         }
     }
 }
