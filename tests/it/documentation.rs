@@ -1,5 +1,5 @@
-//! Checks that the documentation names files that exist, has no broken links, and shows commands that chinwag
-//! accepts.
+//! Checks that the documentation names files that exist, has no broken links, shows commands that chinwag
+//! accepts, and uses standard terms.
 
 use std::path::{Path, PathBuf};
 use std::process::Command;
@@ -18,6 +18,82 @@ fn documents(files: &[PathBuf]) -> impl Iterator<Item = (&Path, String)> {
     documents.map(|path| (path.as_path(), std::fs::read_to_string(path).unwrap()))
 }
 
+fn manual() -> PathBuf {
+    Path::new(env!("CARGO_MANIFEST_DIR")).join("docs")
+}
+
+/// Returns the anchor that mdBook and GitHub give to a heading.
+fn anchor_of(heading: &str) -> String {
+    let title = heading.trim_start_matches('#').trim().to_lowercase().replace(' ', "-");
+    title.chars().filter(|&c| c.is_alphanumeric() || "-_".contains(c)).collect()
+}
+
+/// A link must lead to an existing file and heading. The manual is published alone, so its links stay inside it.
+fn is_valid_link(document: &Path, link: &str) -> bool {
+    let (path, anchor) = link.split_once('#').unwrap_or((link, ""));
+    let target = if path.is_empty() { document.to_owned() } else { document.parent().unwrap().join(path) };
+    let Ok(target) = target.canonicalize() else { return false };
+    if document.starts_with(manual()) && !target.starts_with(manual().canonicalize().unwrap()) {
+        return false;
+    }
+    let is_heading = |line: &str| line.starts_with('#') && anchor_of(line) == anchor;
+    anchor.is_empty() || std::fs::read_to_string(target).is_ok_and(|text| text.lines().any(is_heading))
+}
+
+#[test]
+fn every_page_is_in_the_table_of_contents() {
+    let contents = std::fs::read_to_string(manual().join("SUMMARY.md")).unwrap();
+    for (page, _) in documents(&files(&manual())).filter(|(page, _)| !page.ends_with("SUMMARY.md")) {
+        let link = format!("({})", page.strip_prefix(manual()).unwrap().display());
+        assert!(contents.contains(&link), "docs/SUMMARY.md lacks {link}");
+    }
+}
+
+#[test]
+fn tests_that_the_guarantees_name_exist() {
+    let text = std::fs::read_to_string(manual().join("concepts/guarantees.md")).unwrap();
+    let pieces: Vec<&str> = text.split('`').collect();
+    let mut checked = 0;
+    for [test, between, file] in pieces.array_windows() {
+        if between.trim() == "in" && file.ends_with(".rs") {
+            let source = std::fs::read_to_string(Path::new(env!("CARGO_MANIFEST_DIR")).join(file));
+            assert!(
+                source.is_ok_and(|source| source.contains(&format!("fn {test}("))),
+                "{file} lacks {test}"
+            );
+            checked += 1;
+        }
+    }
+    assert!(checked > 20, "only {checked} tests were found");
+}
+
+/// Phrases of an earlier private vocabulary, with the standard terms that replace them.
+const PRIVATE_PHRASES: [(&str, &str); 10] = [
+    ("stand-in", "fallback"),
+    ("patience", "timeout"),
+    ("to see to", "warnings"),
+    ("who may enter", "authentication"),
+    ("turned away", "rejected"),
+    ("hearsay", "gossip"),
+    ("newcomer", "joining node"),
+    ("believed down", "marked down"),
+    ("broke an invariant", "violated an invariant"),
+    ("steady clock", "monotonic clock"),
+];
+
+/// The generated reference pages contain all help texts, so this test covers the help too.
+#[test]
+fn documentation_and_help_use_standard_terms() {
+    let mut wrong = Vec::new();
+    for (document, text) in documents(&files(Path::new(env!("CARGO_MANIFEST_DIR")))) {
+        let text = text.to_lowercase().split_whitespace().collect::<Vec<_>>().join(" ");
+        for (phrase, term) in PRIVATE_PHRASES.iter().filter(|(phrase, _)| text.contains(phrase)) {
+            wrong.push(format!("{}: write {term:?} instead of {phrase:?}", document.display()));
+        }
+    }
+    assert!(wrong.is_empty(), "{}", wrong.join("\n"));
+}
+
 #[test]
 fn documented_files_and_links_exist() {
     let files = files(Path::new(env!("CARGO_MANIFEST_DIR")));
@@ -25,8 +101,7 @@ fn documented_files_and_links_exist() {
     for (document, text) in documents(&files) {
         let links = text.split("](").skip(1).filter_map(|rest| rest.split_once(')')).map(|(link, _)| link);
         for link in links.filter(|link| !link.contains("://")) {
-            let path = link.split('#').next().unwrap_or_default();
-            if !document.parent().unwrap().join(path).exists() {
+            if !is_valid_link(document, link) {
                 wrong.push(format!("{} links to {link}", document.display()));
             }
         }
