@@ -17,7 +17,7 @@ const KEY: &str = "carts/alice";
 /// A cart that counts how often each item was added or removed. An item with an odd count is in the cart.
 ///
 /// This is a causal-length set (Yu and Rostad, "A Low-Cost Set CRDT Based on Causal Lengths", 2020).
-#[derive(Debug, Default)]
+#[derive(Debug)]
 struct Cart {
     changes: BTreeMap<String, u64>,
     /// Identifies the versions that were read. Saving the cart replaces exactly those versions.
