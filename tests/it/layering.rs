@@ -122,6 +122,7 @@ const LAB_LAYERS: &[&[&str]] = &[
     &["disks", "error", "live_stats", "placement", "regions", "time"],
     &["divergence", "events", "tracing", "watches"],
     &["recorder", "testbed"],
+    &["sim_cluster"],
     &["cluster", "results", "target"],
     &["routing"],
     &["convergence", "deployment", "registers", "session"],

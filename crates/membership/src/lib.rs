@@ -64,5 +64,5 @@ pub use swim::{
     INTERVAL_MAX, Incarnation, JoinRejection, MEMBERS_MAX, Member, MemberIncarnation, MemberMetadata,
     MemberRecord, MemberRecordError, MemberState, Membership, MembershipEvent, MonotonicTime,
     ParameterMismatch, PersistedMember, SEEDS_MAX, SwimConfigError, SwimCounters, SwimInput, SwimOutput,
-    VERSION_BYTES_MAX, ValidatedConfig, WireError,
+    VERSION_BYTES_MAX, ValidatedConfig, WireError, describe_datagram,
 };

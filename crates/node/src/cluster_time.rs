@@ -50,7 +50,7 @@ pub(crate) const SAMPLED_PEERS_MAX: usize = 8;
 
 /// A node's response to a time request. Times are in milliseconds since the Unix epoch.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
-pub(crate) struct TimeResponse {
+pub struct TimeResponse {
     /// The responding node.
     pub(crate) node: NodeId,
     /// The node's wall clock time.

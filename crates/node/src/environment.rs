@@ -10,7 +10,7 @@ use std::time::Duration;
 use chinwag_protocol::TlsEnvironment;
 use chinwag_storage::Engine;
 
-use crate::tracer::RequestTracer;
+use crate::tracer::{MessageTap, RequestTracer};
 
 /// Opens UDP sockets: real, faulty or simulated ones.
 pub trait SocketFactory: fmt::Debug + Send + Sync {
@@ -93,4 +93,6 @@ pub struct Environment {
     pub seed: [u8; 32],
     /// The tracer that receives the events of traced requests. Production uses none.
     pub tracer: Option<Arc<dyn RequestTracer>>,
+    /// The observer of all messages to and from peers. Production uses none.
+    pub message_tap: Option<Arc<dyn MessageTap>>,
 }

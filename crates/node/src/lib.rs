@@ -51,5 +51,12 @@ pub use environment::{Environment, SocketFactory, UdpSockets, WallClock};
 pub use metadata::NodeMetadata;
 pub use node::{CrashReport, Node, NodeActivity, StartError};
 pub use repair::log::RepairLogEntry;
-pub use tracer::{MergeSource, RequestTracer, TraceEvent};
+pub use tracer::{MergeSource, MessageTap, RequestTracer, TraceEvent};
 pub use transport::endpoint::EndpointError;
+
+/// The messages between nodes, for a [`MessageTap`] that decodes them. These types are not a stable API.
+#[doc(hidden)]
+pub mod peer_protocol {
+    pub use crate::cluster::wire::*;
+    pub use crate::repair::page::decode_state_page;
+}

@@ -463,6 +463,7 @@ async fn serve(service: Arc<NodeService>, endpoint: Endpoint) {
         stop: service.context.stop.clone(),
         streams: service.listeners.streams.clone(),
         rejections: endpoint.rejections.clone(),
+        message_tap: endpoint.message_tap.clone(),
     };
     let handle = move |role, connection: quinn::Connection| {
         if role == Role::Member {

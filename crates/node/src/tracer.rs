@@ -1,9 +1,25 @@
-//! Hooks for tracing the messages of individual requests. The tracer takes its own timestamps, so events from
+//! Hooks for tracing a node's messages and requests. A tracer takes its own timestamps, so events from
 //! several nodes are comparable only if those nodes share one tracer in one process.
 
 use std::fmt;
+use std::net::SocketAddr;
+use std::sync::Arc;
 
 use chinwag_membership::NodeId;
+use chinwag_protocol::frame::StreamTap;
+
+/// Observes all encoded messages between one node and its peers. The methods run on the node's own tasks and
+/// must not block.
+pub trait MessageTap: fmt::Debug + Send + Sync {
+    /// Returns the tap for this node's end of a new stream to or from a peer.
+    fn on_stream(&self, connection: &quinn::Connection, stream: quinn::StreamId) -> Arc<dyn StreamTap>;
+
+    /// Called when the membership protocol sends a datagram to the gossip address `to`.
+    fn on_datagram_sent(&self, to: SocketAddr, datagram: &[u8]);
+
+    /// Called when a datagram arrives from the gossip address `from`.
+    fn on_datagram_received(&self, from: SocketAddr, datagram: &[u8]);
+}
 
 /// Receives the events of traced requests as they happen. The methods run on the node's own tasks and must
 /// not block.

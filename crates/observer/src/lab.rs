@@ -3,8 +3,8 @@
 //! traces of the nodes' messages, and observing does not change the cluster's state.
 //!
 //! In reading order: `experiment` starts the system under test, which is a `deployment`: a cluster in this
-//! process (`in_process`, `cluster`, `testbed`) or an external store (`stores`). `runner` runs the experiment
-//! on that deployment, and `driver` sends the workload's operations.
+//! process (`in_process`, `cluster`, `sim_cluster`, `testbed`) or an external store (`stores`). `runner` runs
+//! the experiment on that deployment, and `driver` sends the workload's operations.
 
 mod cluster;
 mod convergence;
@@ -26,6 +26,7 @@ mod routing;
 mod runner;
 mod session;
 mod shrink;
+mod sim_cluster;
 mod stores;
 mod target;
 mod testbed;
@@ -44,8 +45,10 @@ pub use recorder::{HistoryStorage, Recorder};
 pub use registers::RegisterClient;
 pub use results::{ExperimentProgress, ExperimentResults};
 pub use shrink::{ShrunkExperiment, shrink};
+pub use sim_cluster::SimCluster;
 pub use stores::{ParseStoreError, StoreSpec, require_no_faults};
 pub use target::{NodeClient, ReplicaDump, SessionHandle, Target};
+pub use time::virtual_time_runtime;
 pub use trial::Trial;
 pub use validation::{MAX_READ_DELAY_MS, ModelValidation, ReadSchedule};
 

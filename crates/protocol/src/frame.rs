@@ -11,8 +11,10 @@
 //! responding side.
 
 mod call;
+mod tap;
 
 use std::collections::VecDeque;
+use std::future::poll_fn;
 use std::pin::pin;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering::Relaxed};
@@ -27,6 +29,7 @@ use crate::codec::{self, MESSAGE_BYTES_MAX};
 use crate::socket::JUMBO_BYTES;
 
 pub use call::{CallError, Caller, ResponseListener};
+pub use tap::StreamTap;
 
 const HEADER_BYTES: usize = 12;
 /// The maximum number of queued frames. Beyond it, senders that can wait are blocked.
@@ -79,12 +82,13 @@ pub struct FrameReader {
     buffer: BytesMut,
     /// The bytes of frames that were returned since the last yield.
     bytes_since_yield: usize,
+    tap: Option<Arc<dyn StreamTap>>,
 }
 
 impl FrameReader {
     /// Creates a reader at the start of `stream`.
     pub fn new(stream: quinn::RecvStream) -> Self {
-        Self { stream, buffer: BytesMut::new(), bytes_since_yield: 0 }
+        Self { stream, buffer: BytesMut::new(), bytes_since_yield: 0, tap: None }
     }
 
     /// Returns the next frame, or `None` at the end of the stream. This method is cancel-safe.
@@ -97,6 +101,9 @@ impl FrameReader {
             yield_now().await;
         }
         loop {
+            if let Some(tap) = self.tap.as_ref().filter(|_| !self.buffer.is_empty()) {
+                poll_fn(|context| tap.poll_readable(context)).await;
+            }
             if let Some(frame) = self.next_buffered()? {
                 return Ok(Some(frame));
             }
@@ -115,6 +122,9 @@ impl FrameReader {
         while let Some(frame) = split_frame(&mut self.buffer)? {
             if frame.call != KEEPALIVE {
                 self.bytes_since_yield += frame.body.len();
+                if let Some(tap) = &self.tap {
+                    tap.on_receive(&frame);
+                }
                 return Ok(Some(frame));
             }
         }
@@ -428,11 +438,26 @@ impl Drop for FrameQueue {
 /// ends when all senders are dropped or the stream fails.
 pub fn frame_writer(stream: quinn::SendStream) -> (FrameSender, impl Future<Output = ()> + Send + 'static) {
     let (sender, queue) = frame_queue();
-    (sender, write_frames(stream, queue))
+    (sender, write_frames(stream, queue, None))
 }
 
-async fn write_frames(mut stream: quinn::SendStream, mut queue: FrameQueue) {
+/// Frames both directions of a stream. Returns a [`FrameReader`] and the two results of [`frame_writer`].
+/// `tap`, if given, observes all frames.
+pub fn framed(
+    send: quinn::SendStream,
+    recv: quinn::RecvStream,
+    tap: Option<Arc<dyn StreamTap>>,
+) -> (FrameReader, FrameSender, impl Future<Output = ()> + Send + 'static) {
+    let (sender, queue) = frame_queue();
+    (FrameReader { tap: tap.clone(), ..FrameReader::new(recv) }, sender, write_frames(send, queue, tap))
+}
+
+async fn write_frames(mut stream: quinn::SendStream, mut queue: FrameQueue, tap: Option<Arc<dyn StreamTap>>) {
+    let mut partial_frame = BytesMut::new();
     while let Some(frames) = queue.next().await {
+        if let Some(tap) = &tap {
+            tap::report_sent(&**tap, &mut partial_frame, &frames);
+        }
         if let Err(error) = stream.write_chunk(frames).await {
             tracing::debug!(%error, "stream cannot be written");
             return;

@@ -72,11 +72,15 @@ impl RegisterKey {
         ReplicaGroup { partition: u16::from_be_bytes([self.0[0], self.0[1]]), n: self.0[2] }
     }
 
-    pub(crate) fn bucket(&self) -> BucketId {
+    /// The register's bucket.
+    #[must_use]
+    pub fn bucket(&self) -> BucketId {
         BucketId(u32::from_be_bytes([self.0[3], self.0[4], self.0[5], self.0[6]]))
     }
 
-    pub(crate) fn key(&self) -> &[u8] {
+    /// The register's key, as given by the client.
+    #[must_use]
+    pub fn key(&self) -> &[u8] {
         &self.0[Self::PREFIX_BYTES..]
     }
 }

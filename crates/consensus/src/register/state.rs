@@ -68,7 +68,8 @@ impl RegisterState {
         self.value.is_none()
     }
 
-    pub(super) fn current(&self) -> Option<VersionedValue> {
+    /// Returns the register's value and version, or `None` if it has no value.
+    pub fn current(&self) -> Option<VersionedValue> {
         self.value.clone().map(|value| VersionedValue { value, version: self.version })
     }
 

@@ -32,4 +32,4 @@ pub use record::{
     VERSION_BYTES_MAX,
 };
 pub use time::MonotonicTime;
-pub use wire::{DATAGRAM_BYTES_MAX, EXCHANGE_BYTES_MAX, MEMBERS_MAX, WireError};
+pub use wire::{DATAGRAM_BYTES_MAX, EXCHANGE_BYTES_MAX, MEMBERS_MAX, WireError, describe_datagram};

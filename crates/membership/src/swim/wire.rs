@@ -25,7 +25,7 @@ use thiserror::Error;
 use super::member::Member;
 use super::parameters::ClusterParameters;
 use super::record::{CounterError, Generation, MemberRecord, MemberRecordError};
-use super::update::Update;
+use super::update::{ClaimedState, Update};
 use crate::identity::{NameError, NodeId};
 
 pub(super) use self::record_list::FullUpdate;
@@ -155,7 +155,12 @@ impl Datagram {
         if *digest != short_digest(parameters_digest) {
             return Err(WireError::ParameterMismatch);
         }
-        let (Header { from, message }, mut rest) = postcard::take_from_bytes(rest)?;
+        Self::decode_body(rest)
+    }
+
+    /// Decodes the part of a datagram that follows the parameters digest.
+    fn decode_body(body: &[u8]) -> Result<Self, WireError> {
+        let (Header { from, message }, mut rest) = postcard::take_from_bytes(body)?;
         let mut updates = Vec::new();
         while !rest.is_empty() {
             let (update, after) = postcard::take_from_bytes(rest)?;
@@ -164,6 +169,31 @@ impl Datagram {
         }
         Ok(Self { from, message, updates })
     }
+}
+
+/// Describes an encoded datagram in words, such as `ping; b suspects c`. `name_of` returns a member's name.
+/// Returns `None` if the datagram is malformed.
+pub fn describe_datagram(bytes: &[u8], name_of: impl Fn(NodeId) -> String) -> Option<String> {
+    let (_digest, body) = strip_version(bytes, DATAGRAM_BYTES_MAX).ok()?.split_first_chunk::<4>()?;
+    let Datagram { message, updates, .. } = Datagram::decode_body(body).ok()?;
+    let mut parts = vec![match message {
+        Message::Ping { .. } => "ping".to_owned(),
+        Message::Ack { .. } => "ack".to_owned(),
+        Message::Nack { .. } => "nack: the indirect ping got no ack".to_owned(),
+        Message::IndirectPing { target, .. } => format!("request to ping {}", name_of(target)),
+        Message::Gossip => "gossip".to_owned(),
+    }];
+    for Update { subject, claim, .. } in updates {
+        let subject = name_of(subject);
+        parts.push(match claim {
+            ClaimedState::Restored => format!("{subject} is a member"),
+            ClaimedState::Alive => format!("{subject} is alive"),
+            ClaimedState::Suspect { by } => format!("{} suspects {subject}", name_of(by)),
+            ClaimedState::Down => format!("{subject} is down"),
+            ClaimedState::Left => format!("{subject} has left"),
+        });
+    }
+    Some(parts.join("; "))
 }
 
 /// Builds a datagram.

@@ -21,6 +21,7 @@ mod rpc;
 pub(crate) mod time_sync;
 pub(crate) mod topology;
 pub(crate) mod view;
+#[doc(hidden)]
 pub(crate) mod wire;
 
 pub(crate) use features::Feature;

@@ -21,12 +21,12 @@ use chinwag_topology::{
 };
 use serde::{Deserialize, Serialize};
 
-use crate::cluster_time::TimeResponse;
+pub use crate::cluster_time::TimeResponse;
 
 /// A request from one node to another. A request with an epoch tag is served only if the receiver has the
 /// same tag.
 #[derive(Debug, Clone, Serialize, Deserialize)]
-pub(crate) enum PeerRequest {
+pub enum PeerRequest {
     /// Reads a key's state, including any hints held for other nodes. `known_hash` is the entry hash of the
     /// coordinator's own record. `trace` is the trace id of the client request, if it is traced.
     Read {
@@ -114,7 +114,7 @@ impl PeerRequest {
 
 /// A query over many keys of one replica's store.
 #[derive(Debug, Clone, Serialize, Deserialize)]
-pub(crate) enum ScanRequest {
+pub enum ScanRequest {
     /// Lists the keys that have a value.
     Index { prefix: Bytes, after: Bytes, limit: usize },
     /// Lists the keys that have changed, and registers `reader` to be notified of further changes.
@@ -123,14 +123,14 @@ pub(crate) enum ScanRequest {
 
 /// The response to a [`ScanRequest`].
 #[derive(Debug, Clone, Serialize, Deserialize)]
-pub(crate) enum ScanResponse {
+pub enum ScanResponse {
     Index(IndexPage),
     ChangeLog(ChangeLogSegment),
 }
 
 /// A measure of how far a data directory has progressed in voting. Peers use it to detect a rollback.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
-pub(crate) struct VoteWatermark {
+pub struct VoteWatermark {
     /// The generation in which the watermark was set.
     pub(crate) generation: u64,
     /// A counter that increases soon after any vote.
@@ -139,7 +139,7 @@ pub(crate) struct VoteWatermark {
 
 /// One page of a node's acceptor state for the registers of a replica group.
 #[derive(Debug, Clone, Serialize, Deserialize)]
-pub(crate) struct FetchRegistersResponse {
+pub struct FetchRegistersResponse {
     pub(crate) status: AcceptorStatus,
     pub(crate) page: RegisterPage<register::RegisterRecord>,
     pub(crate) gc_watermark: register::GcWatermark,
@@ -147,7 +147,7 @@ pub(crate) struct FetchRegistersResponse {
 
 /// The options of a read from one replica.
 #[derive(Debug, Clone, Copy, Default, Serialize, Deserialize)]
-pub(crate) struct ReadOptions {
+pub struct ReadOptions {
     /// The read uses a strict quorum: only primaries count, and only if they have confirmed that their
     /// configuration is the newest.
     pub(crate) is_strict: bool,
@@ -161,7 +161,7 @@ pub(crate) struct ReadOptions {
 
 /// A node's replica clock entries for the requested actors.
 #[derive(Debug, Clone, Serialize, Deserialize)]
-pub(crate) struct ReplicaClocksResponse {
+pub struct ReplicaClocksResponse {
     pub(crate) seen: ReplicaClocks,
     /// True if the node certainly holds no other versions by these actors, not even as hints.
     pub(crate) is_complete: bool,
@@ -169,13 +169,13 @@ pub(crate) struct ReplicaClocksResponse {
 
 /// A put that is forwarded to a replica, which then coordinates it.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub(crate) struct ForwardedPut {
+pub struct ForwardedPut {
     /// The key's bucket. `None` means `default`.
-    pub(crate) bucket: Option<String>,
+    pub bucket: Option<String>,
     /// The key as the client gave it.
-    pub(crate) key: Bytes,
+    pub key: Bytes,
     /// The value, or `None` for a delete.
-    pub(crate) value: Option<Bytes>,
+    pub value: Option<Bytes>,
     /// The causal context, still sealed.
     pub(crate) context: Option<Bytes>,
     /// The client's options, with the timeout reduced to the remaining time.
@@ -186,7 +186,7 @@ pub(crate) struct ForwardedPut {
 
 /// The response to a [`PeerRequest`].
 #[derive(Debug, Clone, Serialize, Deserialize)]
-pub(crate) enum PeerResponse {
+pub enum PeerResponse {
     /// The key's full state, in response to a read. If the replica has no record, the state has no siblings
     /// and its causal context covers all superseded versions.
     State(Arc<KeyState>),
@@ -249,7 +249,7 @@ pub(crate) enum PeerResponse {
 }
 
 /// The settings that should be equal on all nodes: the name of each flag, and its value as text.
-pub(crate) type NodeSettings = BTreeMap<String, String>;
+pub type NodeSettings = BTreeMap<String, String>;
 
 impl PeerResponse {
     pub(crate) fn failed(reason: &str) -> Self {
@@ -259,7 +259,7 @@ impl PeerResponse {
 
 /// The amount of data that a node stores.
 #[derive(Debug, Clone, Default, Serialize, Deserialize)]
-pub(crate) struct StorageUsage {
+pub struct StorageUsage {
     /// The number of keys in each non-empty replica group.
     pub(crate) keys: Vec<(ReplicaGroup, u64)>,
     /// The mean size of a key with its values, from a sample.
@@ -269,7 +269,7 @@ pub(crate) struct StorageUsage {
 /// A frame on the dedicated stream of an anti-entropy exchange. The two sides take turns. The side that
 /// opened the stream is the initiator.
 #[derive(Debug, Clone, Serialize, Deserialize)]
-pub(crate) enum ExchangeFrame {
+pub enum ExchangeFrame {
     /// The initiator's first frame: its id, the replica group, the cutoff, its current replica clock, and the
     /// dots of that clock that are newer than the cutoff.
     Open {

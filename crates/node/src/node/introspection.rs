@@ -5,9 +5,10 @@ use std::ops::AddAssign;
 use std::sync::Arc;
 
 use bytes::Bytes;
+use chinwag_membership::NodeId;
 use chinwag_protocol::staleness::FreshnessCounts;
-use chinwag_protocol::wire::{MemberChange, WireDot};
-use chinwag_storage::{Content, ReadError};
+use chinwag_protocol::wire::{ErrorResponse, LocateResponse, MemberChange, WireDot};
+use chinwag_storage::{Content, ReadError, Store};
 use chinwag_topology::{ClusterConfiguration, MovePhase};
 use tokio::time::Instant;
 
@@ -116,6 +117,30 @@ impl Node {
             .filter(|_| !is_deleted)
             .map(|sibling| (sibling.dot.actor.0, sibling.dot.seq))
             .collect())
+    }
+
+    /// Returns the node's store, for inspection. A write through this reference would bypass replication.
+    pub fn store(&self) -> &Store {
+        &self.service.store
+    }
+
+    /// Returns the preference list of `key` in this node's view. `None` stands for the default bucket.
+    ///
+    /// # Errors
+    /// Fails if the key is invalid, the bucket does not exist, or the node knows no cluster yet.
+    pub fn locate(&self, bucket: Option<&str>, key: &Bytes) -> Result<LocateResponse, ErrorResponse> {
+        self.service.locate(bucket, key)
+    }
+
+    /// Returns true if the node knows cluster time, so that it can timestamp last-writer-wins writes.
+    pub fn knows_cluster_time(&self) -> bool {
+        self.service.context.cluster_time.is_ready()
+    }
+
+    /// Returns true if this node's attempts to connect to `peer` have been failing, so that requests avoid
+    /// that peer. In that case the node starts another attempt, as it does for a request.
+    pub fn is_connection_failing(&self, peer: NodeId) -> bool {
+        self.service.peers.is_connection_failing(&self.service.peers.view(), peer)
     }
 
     /// Returns a hash of all local records, which changes whenever a record changes.

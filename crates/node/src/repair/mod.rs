@@ -19,7 +19,7 @@ pub(crate) mod handoff;
 pub(crate) mod hints;
 pub(crate) mod log;
 pub(crate) mod on_demand;
-mod page;
+pub(crate) mod page;
 pub(crate) mod recovery;
 pub(crate) mod scrubber;
 mod stream;

@@ -43,6 +43,11 @@ pub(super) fn unpack(packed: &[u8]) -> Result<KeyStates, ExchangeError> {
     Ok(codec::decode::<Vec<PageEntry>>(&bytes)?.into_iter().map(state).collect())
 }
 
+/// Decodes the key states in a frame of an anti-entropy exchange. Returns `None` if the page is malformed.
+pub fn decode_state_page(packed: &[u8]) -> Option<KeyStates> {
+    unpack(packed).ok()
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;

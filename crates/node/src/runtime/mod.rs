@@ -102,6 +102,7 @@ impl NodeRuntime {
             engine,
             seed,
             tracer: None,
+            message_tap: None,
         }
     }
 

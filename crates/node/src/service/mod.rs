@@ -229,21 +229,7 @@ impl NodeService {
             }
             Request::Members => Ok(Response::Members(self.member_infos())),
             Request::Ring { bucket } => self.ring_info(bucket.as_deref()).map(Response::Ring),
-            Request::Locate { bucket, key } => {
-                let view = self.peers.view();
-                let location = view.locate(bucket.as_deref(), &key)?;
-                Ok(Response::Locate(LocateResponse {
-                    position: location.key.position,
-                    partition: location.group.partition,
-                    owners: view
-                        .placement(location.group)
-                        .read_replicas()
-                        .iter()
-                        .map(|&node| view.name(node))
-                        .collect(),
-                    fallbacks: view.fallbacks(location.group).map(|node| view.name(node)).collect(),
-                }))
-            }
+            Request::Locate { bucket, key } => self.locate(bucket.as_deref(), &key).map(Response::Locate),
             Request::Zones => self.zone_info().map(Response::Zones),
             Request::Ready => self.check_ready().map(|()| Response::Ready),
             Request::List(request) => self.list(request).await.map(Response::List),
@@ -295,6 +281,23 @@ impl NodeService {
         Err(ErrorResponse::unavailable(
             "this member is not admitted, or has not met the voters since its start",
         ))
+    }
+
+    /// Returns the ring position, the partition and the preference list of a key.
+    pub(crate) fn locate(&self, bucket: Option<&str>, key: &Bytes) -> Result<LocateResponse, ErrorResponse> {
+        let view = self.peers.view();
+        let location = view.locate(bucket, key)?;
+        Ok(LocateResponse {
+            position: location.key.position,
+            partition: location.group.partition,
+            owners: view
+                .placement(location.group)
+                .read_replicas()
+                .iter()
+                .map(|&node| view.name(node))
+                .collect(),
+            fallbacks: view.fallbacks(location.group).map(|node| view.name(node)).collect(),
+        })
     }
 
     fn zone_info(&self) -> Result<ZoneInfo, ErrorResponse> {

@@ -8,9 +8,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use chinwag_protocol::credential::{DialError, certificate_rejection};
-use chinwag_protocol::frame::{
-    CallError, Caller, Frame, FrameReader, FrameSender, ResponseListener, frame_writer,
-};
+use chinwag_protocol::frame::{CallError, Caller, Frame, FrameReader, FrameSender, ResponseListener, framed};
 use parking_lot::Mutex;
 use serde::Serialize;
 use tokio::sync::oneshot;
@@ -245,11 +243,12 @@ impl ConnectionPool {
         let not_sent = |reason: String| PeerConnectionError::NotSent { address, reason };
         let (connection, _) = self.open(address).await?;
         let (send, recv) = connection.open_bi().await.map_err(|error| not_sent(error.to_string()))?;
-        let (writer, writing) = frame_writer(send);
+        let tap = self.endpoint.message_tap.as_ref().map(|tap| tap.on_stream(&connection, send.id()));
+        let (reader, writer, writing) = framed(send, recv, tap);
         self.tasks.spawn(writing.in_current_span());
         let frame = Frame { call: OPENING_CALL, body: opening };
         writer.send(frame).await.map_err(|closed| not_sent(closed.to_string()))?;
-        Ok((FrameReader::new(recv), writer))
+        Ok((reader, writer))
     }
 
     /// Closes the connection to `address` because the peer is down or has restarted.
@@ -328,7 +327,8 @@ impl ConnectionPool {
         let mut callers = Vec::with_capacity(STREAMS);
         for _ in 0..STREAMS {
             let (send, recv) = connection.open_bi().await?;
-            let (caller, driver) = Caller::new(connection.clone(), send, recv, listener.clone());
+            let tap = self.endpoint.message_tap.as_ref().map(|tap| tap.on_stream(&connection, send.id()));
+            let (caller, driver) = Caller::with_tap(connection.clone(), send, recv, listener.clone(), tap);
             self.tasks.spawn(driver.in_current_span());
             callers.push(caller);
         }

@@ -16,6 +16,7 @@ use rand::rngs::StdRng;
 
 use crate::counters::RejectionCounters;
 use crate::environment::{Environment, SocketFactory, WallClock};
+use crate::tracer::MessageTap;
 
 /// The size of one connection's datagram send buffer, in bytes.
 pub(crate) const DATAGRAM_BUFFER_BYTES: usize = 64 << 10;
@@ -81,6 +82,7 @@ pub(crate) struct Endpoint {
     sockets: Arc<dyn SocketFactory>,
     handshake_config: Arc<Mutex<HandshakeConfig>>,
     pub(crate) rejections: Arc<RejectionCounters>,
+    pub(crate) message_tap: Option<Arc<dyn MessageTap>>,
 }
 
 /// The TLS and QUIC settings for future handshakes.
@@ -138,6 +140,7 @@ impl Endpoint {
             quic,
             runtime,
             sockets: environment.sockets.clone(),
+            message_tap: environment.message_tap.clone(),
             handshake_config: Arc::new(Mutex::new(handshake_config)),
             rejections: Arc::default(),
         })

@@ -107,6 +107,9 @@ impl GossipTransport {
 
     /// Sends one datagram to a peer's gossip address. Never blocks or fails, but the datagram may be lost.
     pub(crate) fn send(&self, to: SocketAddr, datagram: Bytes) {
+        if let Some(tap) = &self.endpoint.message_tap {
+            tap.on_datagram_sent(to, &datagram);
+        }
         let mut peers = self.peers.lock();
         match peers.get_mut(&to) {
             Some(GossipPeerState::Open(GossipConnection { connection, .. }))
@@ -222,6 +225,9 @@ impl GossipTransport {
         let remote = connection.remote_address();
         while let Ok(datagram) = connection.read_datagram().await {
             self.datagrams.received.increment();
+            if let Some(tap) = &self.endpoint.message_tap {
+                tap.on_datagram_received(remote, &datagram);
+            }
             if self.received.try_send((remote, datagram)).is_err() {
                 self.datagrams.dropped.increment();
                 tracing::debug!(%remote, "datagram dropped: the membership task lags behind");

@@ -10,7 +10,7 @@ use std::vec::Drain;
 
 use bytes::Bytes;
 use chinwag_protocol::Role;
-use chinwag_protocol::frame::{Frame, FrameError, FrameReader, FrameSender, GOODBYE, frame_writer};
+use chinwag_protocol::frame::{Frame, FrameError, FrameReader, FrameSender, GOODBYE, framed};
 use chinwag_protocol::wire::Request;
 use rustls::pki_types::CertificateDer;
 use tokio::sync::Semaphore;
@@ -21,6 +21,7 @@ use tracing::Instrument;
 use crate::context::TaskGroup;
 use crate::counters::{QueueHighWaterMarks, RejectionCounters};
 use crate::reply::{ReplyBatch, ReplyHandle, ResponseStream};
+use crate::tracer::MessageTap;
 use crate::transport::admission::{ADMISSION_TIMEOUT, MemoryLimiter};
 use crate::transport::endpoint::Endpoint;
 
@@ -130,6 +131,8 @@ pub(crate) struct ServerContext {
     pub(crate) streams: TaskGroup,
     /// Counts protocol errors and rejected requests.
     pub(crate) rejections: Arc<RejectionCounters>,
+    /// Observes the streams that peers open.
+    pub(crate) message_tap: Option<Arc<dyn MessageTap>>,
 }
 
 /// Serves the streams of one connection until it closes.
@@ -139,9 +142,10 @@ pub(crate) async fn serve_connection<S: StreamService>(
     connection: quinn::Connection,
     context: ServerContext,
 ) {
+    let message_tap = context.message_tap.as_ref().filter(|_| role == Role::Member);
     while let Ok((send, recv)) = connection.accept_bi().await {
-        let (writer, writing) = frame_writer(send);
-        let reader = FrameReader::new(recv);
+        let tap = message_tap.map(|tap| tap.on_stream(&connection, send.id()));
+        let (reader, writer, writing) = framed(send, recv, tap);
         let service = service.clone();
         let context = context.clone();
         let connection = connection.clone();

@@ -112,6 +112,7 @@ pub(crate) fn environment_with(engine: Arc<dyn Engine>) -> Environment {
         engine,
         seed: [1; 32],
         tracer: None,
+        message_tap: None,
     }
 }
 

@@ -5,24 +5,22 @@ mod plan;
 mod supervisor;
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::net::SocketAddr;
-use std::sync::Arc;
 use std::time::Duration;
 
 use chinwag_client::wire::{MemberChange, MemberState};
-use chinwag_client::{Client, ClusterSecret, admin};
+use chinwag_client::{Client, admin};
 use chinwag_fuzz_net::{ClockOffset, DiskFault, NodeSupervisor, RingAction};
 use chinwag_node::membership::Name;
 use chinwag_node::{Config, CrashReport, Node, NodeActivity, QueueLoad, RepairConfig, RepairLogEntry};
 use futures_util::FutureExt as _;
-use rand::rngs::StdRng;
-use rand::{RngExt as _, SeedableRng as _};
+use rand::RngExt as _;
 use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep, sleep_until};
 
 use super::divergence::ReplicaInspector;
 use super::error::ClusterError;
 use super::regions::set_latencies;
+use super::sim_cluster::SimCluster;
 use super::testbed::Testbed;
 use super::tracing::TraceResolver;
 use crate::failure_detection::NodeRun;
@@ -42,10 +40,9 @@ const POLL_INTERVAL: Duration = Duration::from_millis(20);
 #[derive(Debug)]
 pub(super) struct Cluster {
     plan: ClusterPlan,
-    testbed: Testbed,
-    secret: ClusterSecret,
-    rng: StdRng,
-    nodes: BTreeMap<String, ClusterNode>,
+    nodes: SimCluster,
+    /// The latest start of each node.
+    starts: BTreeMap<String, NodeStart>,
     clients: BTreeMap<String, Client>,
     /// The activity counters of the node runs that ended in a crash, by node.
     crashed_activity: BTreeMap<String, NodeActivity>,
@@ -81,24 +78,6 @@ struct NodeStart {
     generation: u64,
 }
 
-#[derive(Debug)]
-struct ClusterNode {
-    address: SocketAddr,
-    started: NodeStart,
-    /// `None` while the node is crashed. Observers hold a strong reference only for the duration of one
-    /// inspection.
-    node: Option<Arc<Node>>,
-}
-
-impl ClusterNode {
-    fn new(started_at: Instant, node: Node) -> Self {
-        let address = node.address();
-        let own_entry = node.members().into_iter().find(|member| member.address == address);
-        let started = NodeStart { at: started_at, generation: own_entry.map_or(0, |it| it.generation) };
-        Self { address, started, node: Some(Arc::new(node)) }
-    }
-}
-
 impl Cluster {
     /// Starts all nodes, with the first as the gossip seed of the others, and waits until each considers all
     /// others alive.
@@ -107,14 +86,10 @@ impl Cluster {
     /// were already started run until the runtime is dropped.
     pub(super) async fn start(plan: ClusterPlan, testbed: Testbed, seed: u64) -> Result<Self, ClusterError> {
         set_latencies(testbed.table(), &plan.regions);
-        let mut rng = StdRng::seed_from_u64(seed);
-        let secret = ClusterSecret::from_bytes(rng.random());
         let mut cluster = Self {
             plan,
-            testbed,
-            secret,
-            rng,
-            nodes: BTreeMap::new(),
+            nodes: SimCluster::on_testbed(testbed, seed),
+            starts: BTreeMap::new(),
             clients: BTreeMap::new(),
             crashed_activity: BTreeMap::new(),
             crashed_runs: Vec::new(),
@@ -125,14 +100,10 @@ impl Cluster {
             ring_changes: JoinSet::new(),
             supervisor: Supervisor::default(),
         };
-        for (number, name) in (0..).zip(cluster.plan.shape.names()) {
-            let listen = cluster.testbed.listen_address(number);
-            let started = Instant::now();
-            let node = cluster.start_node(&name, listen).await?;
-            cluster.insert(name.as_str(), ClusterNode::new(started, node));
+        for name in cluster.plan.shape.names() {
+            cluster.start_node(&name).await?;
         }
-        let addresses = cluster.nodes.iter().map(|(name, entry)| (name, entry.address));
-        cluster.clients = cluster.testbed.clients(&cluster.secret, addresses, &mut cluster.rng)?;
+        cluster.clients = cluster.nodes.connect()?;
         cluster.wait_until_formed().await?;
         Ok(cluster)
     }
@@ -158,18 +129,18 @@ impl Cluster {
         let names = self.plan.shape.names().into_iter().map(|name| (name.id(), name)).collect();
         let key_space = self.plan.shape.key_space();
         TraceResolver {
-            collector: self.testbed.traces(),
+            collector: self.nodes.testbed.traces(),
             zero,
             names,
             key_space,
-            table: self.testbed.table_with_packet_log(),
+            table: self.nodes.testbed.table_with_packet_log(),
         }
     }
 
     /// Returns each node's activity counters, summed over all its runs.
     pub(super) fn activity(&self) -> BTreeMap<String, NodeActivity> {
         let mut activity = self.crashed_activity.clone();
-        for (name, node) in self.running() {
+        for (name, node) in self.nodes.running() {
             *activity.entry(name.clone()).or_default() += node.activity();
         }
         activity
@@ -178,7 +149,7 @@ impl Cluster {
     /// Returns the highest high-water mark of each kind of queue, over all nodes and all their runs.
     pub(super) fn queues(&self) -> Vec<QueuePeak> {
         let mut queues = self.queues.clone();
-        for (name, node) in self.running() {
+        for (name, node) in self.nodes.running() {
             record_queue_peaks(&mut queues, name, node.queues());
         }
         queues.into_values().collect()
@@ -207,9 +178,10 @@ impl Cluster {
             .crashed_runs
             .iter()
             .map(|run| node_run(&run.node, run.started, Some(run.until), &run.changes));
-        let running = self.nodes.iter().filter_map(|(name, entry)| {
-            Some(node_run(name, entry.started, None, &entry.node.as_ref()?.membership_changes()))
-        });
+        let running = self
+            .nodes
+            .running()
+            .map(|(name, node)| node_run(name, self.starts[name], None, &node.membership_changes()));
         crashed.chain(running).collect()
     }
 
@@ -217,7 +189,7 @@ impl Cluster {
     /// Times are relative to `start`.
     pub(super) fn exchanges(&self, start: Instant) -> Vec<ExchangeRecord> {
         let crashed = self.crashed_runs.iter().map(|run| (&run.node, run.repaired.clone()));
-        let running = self.running().map(|(name, node)| (name, node.repair_log()));
+        let running = self.nodes.running().map(|(name, node)| (name, node.repair_log()));
         let exchange = |name: &str, RepairLogEntry { at, peer: with, partition, keys }| {
             let at = at.saturating_duration_since(start).as_nanos();
             let at = u64::try_from(at).unwrap_or(u64::MAX);
@@ -237,8 +209,9 @@ impl Cluster {
             node.members().iter().any(|member| member.name == *name && member.state == MemberState::Alive)
         };
         let pairs = self
+            .nodes
             .running()
-            .flat_map(|(observer, node)| self.running().map(move |(peer, _)| (observer, node, peer)));
+            .flat_map(|(observer, node)| self.nodes.running().map(move |(peer, _)| (observer, node, peer)));
         pairs
             .filter(|(_, node, peer)| !sees_alive(node, peer))
             .map(|(observer, _, peer)| (observer.clone(), peer.clone()))
@@ -248,7 +221,7 @@ impl Cluster {
     /// Returns the number of undelivered hints whose target is considered alive, by the node that stores
     /// them.
     pub(super) fn hints_due(&self) -> BTreeMap<String, u64> {
-        let due = self.running().map(|(name, node)| (name.clone(), node.deliverable_hints()));
+        let due = self.nodes.running().map(|(name, node)| (name.clone(), node.deliverable_hints()));
         due.filter(|(_, hints)| *hints > 0).collect()
     }
 
@@ -261,7 +234,7 @@ impl Cluster {
 
     /// Returns the number of tombstones on each running node.
     pub(super) fn tombstones(&self) -> BTreeMap<String, u64> {
-        self.running().map(|(name, node)| (name.clone(), node.tombstones())).collect()
+        self.nodes.running().map(|(name, node)| (name.clone(), node.tombstones())).collect()
     }
 
     /// Returns a description of the problem for each node whose Merkle trees do not match its records.
@@ -274,13 +247,12 @@ impl Cluster {
             };
             Some((name.clone(), description))
         };
-        self.running().filter_map(mismatch).collect()
+        self.nodes.running().filter_map(mismatch).collect()
     }
 
     /// Returns true if the node has left or was removed, and reports that its data directory can be deleted.
     pub(super) fn is_decommissioned(&self, name: &str) -> bool {
-        let node = self.nodes.get(name).and_then(|entry| entry.node.as_ref());
-        node.is_some_and(|node| node.decommissioned().now_or_never().is_some())
+        self.nodes.node(name).is_some_and(|node| node.decommissioned().now_or_never().is_some())
     }
 
     /// Returns the errors of node removals that were rejected for data loss although all remaining replicas
@@ -293,7 +265,7 @@ impl Cluster {
 
     /// Returns the hash of all traffic on a simulated network.
     pub(super) fn trace_hash(&self) -> Option<String> {
-        self.testbed.trace_hash()
+        self.nodes.trace_hash()
     }
 
     /// Stops all nodes gracefully. In a simulation, returns the number of tasks that are still running, by
@@ -303,35 +275,26 @@ impl Cluster {
         for client in self.clients.values() {
             client.close().await;
         }
-        for (name, entry) in self.nodes {
-            if let Some(node) = entry.node
-                && let Err(error) = into_exclusive(node).shutdown().await
-            {
-                tracing::warn!(%name, %error, "a node did not stop cleanly");
-            }
-        }
         drop(self.clients);
-        self.testbed.leaked_tasks().await
+        Box::pin(self.nodes.shutdown()).await
     }
 
-    fn running(&self) -> impl Iterator<Item = (&String, &Node)> {
-        self.nodes.iter().filter_map(|(name, entry)| Some((name, entry.node.as_deref()?)))
+    async fn start_node(&mut self, name: &Name) -> Result<(), ClusterError> {
+        let at = Instant::now();
+        let config = self.node_config(name);
+        let members = self.nodes.start(config).await?.members();
+        let own_entry = members.iter().find(|member| member.name == name.as_str());
+        self.starts
+            .insert(name.to_string(), NodeStart { at, generation: own_entry.map_or(0, |it| it.generation) });
+        let node = self.nodes.shared_node(name.as_str()).expect("the node has just started");
+        self.replicas.record_start(name.as_str(), node);
+        Ok(())
     }
 
-    fn insert(&mut self, name: &str, entry: ClusterNode) {
-        if let Some(node) = &entry.node {
-            self.replicas.record_start(name, node);
-        }
-        self.nodes.insert(name.to_owned(), entry);
-    }
-
-    async fn start_node(&mut self, name: &Name, listen: SocketAddr) -> Result<Node, ClusterError> {
-        let environment = self.testbed.environment(name.as_str(), &mut self.rng)?;
-        let seed =
-            self.nodes.iter().find(|(other, _)| *other != name.as_str()).map(|(_, entry)| entry.address);
+    fn node_config(&mut self, name: &Name) -> Config {
+        let listen = self.nodes.address(name.as_str());
         let mut config = Config {
-            seeds: seed.into_iter().collect(),
-            gossip_listen: self.testbed.gossip_address(listen),
+            seeds: self.nodes.peer_addresses(name.as_str()).take(1).collect(),
             repair: RepairConfig {
                 anti_entropy: self.plan.anti_entropy,
                 read_repair: self.plan.read_repair,
@@ -344,12 +307,9 @@ impl Cluster {
         config.placement.zone = config.initial_zones.get(name).cloned();
         if self.rejoining.contains(name.as_str()) {
             config.initial_members.clear();
-            config.seeds =
-                self.nodes.values().map(|peer| peer.address).filter(|peer| *peer != listen).collect();
+            config.seeds = self.nodes.peer_addresses(name.as_str()).collect();
         }
-        Node::start(config, &self.secret, environment)
-            .await
-            .map_err(|source| ClusterError::Start { member: name.to_string(), source: Box::new(source) })
+        config
     }
 
     async fn wait_until_formed(&self) -> Result<(), ClusterError> {
@@ -367,17 +327,12 @@ impl Cluster {
                 let is_unseen = |name: &&String| {
                     not_alive.iter().any(|(observer, peer)| observer == member && peer == *name)
                 };
-                let known = self.nodes.keys().filter(|name| !is_unseen(name)).cloned().collect();
+                let known = self.starts.keys().filter(|name| !is_unseen(name)).cloned().collect();
                 return Err(ClusterError::Join { member: member.clone(), known, timeout: JOIN_TIMEOUT });
             }
             sleep(POLL_INTERVAL).await;
         }
     }
-}
-
-/// Takes exclusive ownership of a node, in order to stop it.
-fn into_exclusive(node: Arc<Node>) -> Node {
-    Arc::into_inner(node).expect("inspectors release the node before yielding")
 }
 
 /// Keeps the highest high-water mark of each kind of queue.
@@ -397,39 +352,32 @@ impl NodeSupervisor for Cluster {
         if self.supervisor.cancel_start(node) {
             return Ok(());
         }
-        let entry = self.nodes.get_mut(node);
-        let running = entry.and_then(|entry| Some((entry.started, entry.node.take()?)));
-        let (started, running) =
-            running.ok_or_else(|| ClusterError::NoSuchNode(node.to_owned(), "crashed"))?;
-        let address = running.address();
+        let running =
+            self.nodes.node(node).ok_or_else(|| ClusterError::NoSuchNode(node.to_owned(), "crashed"))?;
+        let started = self.starts[node];
         let until = Instant::now();
         let changes = running.membership_changes();
         let repaired = running.repair_log();
         self.crashed_runs.push(CrashedRun { node: node.to_owned(), started, until, changes, repaired });
-        self.supervisor.check(node, &running);
+        self.supervisor.check(node, running);
         self.replicas.record_crash(node);
-        self.testbed.kill_engine(node);
-        self.testbed.resume(node);
-        let CrashReport { activity, queues, tasks } = into_exclusive(running).crash().await;
+        let CrashReport { activity, queues, tasks } = self.nodes.crash(node).await?;
         *self.crashed_activity.entry(node.to_owned()).or_default() += activity;
         record_queue_peaks(&mut self.queues, node, queues);
         if tasks > 0 {
             *self.leaked_tasks.entry(node.to_owned()).or_default() += tasks;
         }
-        self.testbed.wait_until_released(node, address).await;
         Ok(())
     }
 
     async fn lose_disk(&mut self, node: &str) -> Result<(), ClusterError> {
-        if self.nodes.get(node).is_none_or(|entry| entry.node.is_some()) {
-            return Err(ClusterError::NoSuchNode(node.to_owned(), "wiped"));
-        }
+        self.nodes.wipe(node)?;
         self.replicas.record_disk_loss(node);
-        self.testbed.lose_disk(node)
+        Ok(())
     }
 
     async fn set_clock(&mut self, node: &str, offset: ClockOffset) -> Result<(), ClusterError> {
-        self.testbed.set_clock(node, offset);
+        self.nodes.set_clock(node, offset);
         Ok(())
     }
 
@@ -444,8 +392,8 @@ impl NodeSupervisor for Cluster {
         }
         let RingAction { join, leave, remove } = change.clone();
         let change = admin::RingChange { join, leave, remove, ..admin::RingChange::default() };
-        let clients: Vec<Client> = self.running().map(|(name, _)| self.clients[name].clone()).collect();
-        let first = self.rng.random_range(0..=clients.len());
+        let clients: Vec<Client> = self.nodes.running().map(|(name, _)| self.clients[name].clone()).collect();
+        let first = self.nodes.rng.random_range(0..=clients.len());
         let replicas = self.replicas.clone();
         self.ring_changes.spawn(async move {
             for client in clients.iter().cycle().skip(first).take(RING_CHANGE_RETRY.0) {
@@ -470,11 +418,11 @@ impl NodeSupervisor for Cluster {
 
     fn disk_fault(&mut self, node: &str, fault: DiskFault) -> Result<bool, ClusterError> {
         self.supervisor.record_fault(node, fault);
-        self.testbed.disk_fault(node, fault)
+        self.nodes.testbed.disk_fault(node, fault)
     }
 
     async fn wait_until(&mut self, deadline: Instant) -> Result<(), ClusterError> {
-        if self.testbed.has_faulty_disks() {
+        if self.nodes.testbed.has_faulty_disks() {
             return self.supervise_until(deadline).await;
         }
         sleep_until(deadline).await;
@@ -482,20 +430,21 @@ impl NodeSupervisor for Cluster {
     }
 
     fn pause(&mut self, node: &str, lasting: Duration) {
-        self.testbed.pause(node, lasting);
+        self.nodes.pause(node, lasting);
     }
 
     async fn restart(&mut self, node: &str) -> Result<(), ClusterError> {
         let not_restartable = || ClusterError::NoSuchNode(node.to_owned(), "restarted");
         let name = Name::new(node).map_err(|_no_name| not_restartable())?;
-        let address =
-            self.nodes.get(node).filter(|entry| entry.node.is_none()).ok_or_else(not_restartable)?.address;
-        let started = Instant::now();
-        match self.start_node(&name, address).await {
-            Ok(restarted) => self.insert(node, ClusterNode::new(started, restarted)),
-            Err(error) if self.testbed.has_faulty_disks() => {
-                self.testbed.kill_engine(node);
-                self.testbed.wait_until_released(node, address).await;
+        if !self.starts.contains_key(node) || self.nodes.node(node).is_some() {
+            return Err(not_restartable());
+        }
+        let address = self.nodes.address(node);
+        match self.start_node(&name).await {
+            Ok(()) => {}
+            Err(error) if self.nodes.testbed.has_faulty_disks() => {
+                self.nodes.testbed.kill_engine(node);
+                self.nodes.testbed.wait_until_released(node, address).await;
                 self.supervisor.schedule_start(node, error.to_string());
             }
             Err(error) => return Err(error),

@@ -177,6 +177,7 @@ impl Testbed {
             engine,
             seed,
             tracer: Some(self.traces.clone()),
+            message_tap: None,
         };
         #[cfg(test)]
         let environment = (self.environment_hook.0)(node, environment);

@@ -10,7 +10,7 @@ pub(super) fn nanos(time: Duration) -> u64 {
 }
 
 /// Creates a runtime whose clock jumps to the next timer whenever all tasks are idle.
-pub(super) fn virtual_time_runtime() -> Runtime {
+pub fn virtual_time_runtime() -> Runtime {
     tokio::runtime::Builder::new_current_thread()
         .enable_time()
         .start_paused(true)

@@ -109,6 +109,7 @@ impl ScriptedCluster {
                 engine: disk,
                 seed: self.rng.random(),
                 tracer: None,
+                message_tap: None,
             };
             self.nodes.insert(node, Node::start(config, &secret(), environment).await.unwrap());
         }

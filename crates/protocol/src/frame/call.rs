@@ -13,7 +13,9 @@ use serde::Serialize;
 use tokio::sync::{Notify, oneshot};
 use tokio::time::{Instant, sleep_until};
 
-use super::{EnqueueError, Frame, FrameReader, FrameSender, GOODBYE, KEEPALIVE, SenderHandle, frame_writer};
+use super::{
+    EnqueueError, Frame, FrameReader, FrameSender, GOODBYE, KEEPALIVE, SenderHandle, StreamTap, framed,
+};
 use crate::codec::MESSAGE_BYTES_MAX;
 
 /// If more bytes than this are queued, calls that cannot wait are rejected.
@@ -116,7 +118,18 @@ impl Caller {
         recv: quinn::RecvStream,
         listener: Option<Arc<dyn ResponseListener>>,
     ) -> (Self, impl Future<Output = ()> + Send + 'static) {
-        let (frames, writer) = frame_writer(send);
+        Self::with_tap(connection, send, recv, listener, None)
+    }
+
+    /// Like [`new`](Self::new), but `tap`, if given, observes the stream's frames.
+    pub fn with_tap(
+        connection: quinn::Connection,
+        send: quinn::SendStream,
+        recv: quinn::RecvStream,
+        listener: Option<Arc<dyn ResponseListener>>,
+        tap: Option<Arc<dyn StreamTap>>,
+    ) -> (Self, impl Future<Output = ()> + Send + 'static) {
+        let (reader, frames, writer) = framed(send, recv, tap);
         let calls = Arc::new(CallState {
             pending: Mutex::default(),
             is_closed: false.into(),
@@ -132,7 +145,7 @@ impl Caller {
             let error = tokio::select! {
                 biased;
                 () = writer => CallError::Lost,
-                error = read_responses(recv, &driven) => error,
+                error = read_responses(reader, &driven) => error,
                 () = detect_silence(&connection, &driven, &keepalive_sender) => {
                     connection.close(0u32.into(), b"silent");
                     CallError::Lost
@@ -263,8 +276,7 @@ impl Drop for CancelGuard<'_> {
 }
 
 /// Dispatches responses until the stream ends, and returns the error for the calls that are still in flight.
-async fn read_responses(stream: quinn::RecvStream, calls: &CallState) -> CallError {
-    let mut reader = FrameReader::new(stream);
+async fn read_responses(mut reader: FrameReader, calls: &CallState) -> CallError {
     loop {
         match reader.next().await {
             Ok(Some(Frame { call: GOODBYE, .. })) => return CallError::NotSent,

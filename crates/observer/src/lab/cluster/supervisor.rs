@@ -82,7 +82,7 @@ impl Cluster {
         while Instant::now() < deadline {
             sleep_until(deadline.min(Instant::now() + POLL_INTERVAL)).await;
             for (name, reason) in self.failed_nodes() {
-                self.testbed.table().unplug(&name);
+                self.nodes.network().unplug(&name);
                 self.crash(&name).await?;
                 self.supervisor.schedule_start(&name, reason);
             }
@@ -92,7 +92,6 @@ impl Cluster {
                 .extract_if(.., |_, exited| exited.next_start <= Instant::now())
                 .collect();
             for (name, _) in due {
-                self.testbed.table().plug(&name);
                 self.restart(&name).await?;
             }
         }
@@ -112,7 +111,7 @@ impl Cluster {
     }
 
     fn failed_nodes(&mut self) -> Vec<(String, String)> {
-        let running = self.nodes.iter().filter_map(|(name, entry)| Some((name, entry.node.as_ref()?)));
+        let running = self.nodes.running();
         running.filter_map(|(name, node)| Some((name.clone(), self.supervisor.check(name, node)?))).collect()
     }
 }
