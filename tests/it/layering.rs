@@ -169,3 +169,21 @@ fn only_the_observer_enables_seeded_handshakes() {
         assert_eq!(turns_on, *name == "observer", "{name}");
     }
 }
+
+/// Cargo unifies features, so the insecure handshakes are compiled into the binary that also runs real nodes.
+#[test]
+fn only_the_simulated_testbed_refers_to_seeded_handshakes() {
+    let root = Path::new(env!("CARGO_MANIFEST_DIR"));
+    let mut users = Vec::new();
+    for (name, _) in CRATE_DEPENDENCIES {
+        let folder = if *name == "chinwag" { "src".to_owned() } else { format!("crates/{name}/src") };
+        for path in
+            files(&root.join(folder)).iter().filter(|path| path.extension().is_some_and(|it| it == "rs"))
+        {
+            let text = std::fs::read_to_string(path).unwrap();
+            let code = text.split("#[cfg(test)]\nmod tests {").next().unwrap();
+            users.extend(code.contains("pinned::").then(|| path.strip_prefix(root).unwrap().to_owned()));
+        }
+    }
+    assert_eq!(users, [Path::new("crates/observer/src/lab/testbed.rs")]);
+}

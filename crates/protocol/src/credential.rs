@@ -364,6 +364,17 @@ mod tests {
         member.quic_server().unwrap();
     }
 
+    #[cfg(feature = "pinned")]
+    #[tokio::test]
+    async fn real_and_simulated_endpoints_reject_each_other_despite_the_same_secret() {
+        let real = credential(1, Role::Member);
+        let simulated = credential(1, Role::Member).with_tls(crate::pinned::tls([1; 32], NOW));
+        for (client, server) in [(&real, &simulated), (&simulated, &real)] {
+            let error = handshake_error(client, server.quic_server().unwrap()).await;
+            assert!(matches!(error, DialError::Rejected(_, HandshakeMismatch::Protocol)), "{error}");
+        }
+    }
+
     /// Connects `client` to `server`, and returns the client's error for the rejected handshake.
     async fn handshake_error(
         client: &Credential,

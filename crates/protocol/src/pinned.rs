@@ -1,40 +1,58 @@
-//! Deterministic TLS for simulations: all randomness in a handshake comes from a seed, so that a run is
-//! reproducible byte for byte.
+//! TLS for simulations: handshakes that are deterministic and need no public-key cryptography.
 //!
-//! These handshakes are insecure, because anyone who knows the seed can decrypt them. The module requires the
-//! feature `pinned`, which only the observer enables, and only for its simulations.
+//! A simulated handshake has the messages and round trips of a real one, and its key shares and signatures
+//! have the real sizes. The names and validity periods of certificates are checked, and packets are encrypted.
+//! However, the shared secret is public and signatures are not verified, so the handshake protects nothing.
+//!
+//! Real nodes and clients cannot be made to use these handshakes. No setting selects this module, and only the
+//! observer may refer to it. The only key exchange here has a private group id, so a handshake with a real
+//! endpoint fails in either direction.
 
-use std::fmt;
 use std::sync::Arc;
 use std::time::Duration;
 
 use parking_lot::Mutex;
 use rand::rngs::StdRng;
-use rand::{Rng, RngExt, SeedableRng};
+use rand::{Rng, SeedableRng};
 use rustls::crypto::{
-    ActiveKeyExchange, CryptoProvider, GetRandomFailed, SecureRandom, SharedSecret, SupportedKxGroup,
+    ActiveKeyExchange, CryptoProvider, GetRandomFailed, KeyProvider, SecureRandom, SharedSecret,
+    SupportedKxGroup, WebPkiSupportedAlgorithms,
 };
-use rustls::pki_types::UnixTime;
+use rustls::pki_types::{
+    AlgorithmIdentifier, InvalidSignature, PrivateKeyDer, SignatureVerificationAlgorithm, UnixTime, alg_id,
+};
+use rustls::sign::{Signer, SigningKey};
 use rustls::time_provider::TimeProvider;
-use rustls::{CipherSuite, NamedGroup};
-use x25519_dalek::{PublicKey, StaticSecret};
+use rustls::{CipherSuite, NamedGroup, SignatureAlgorithm, SignatureScheme};
 
 use crate::credential::{TlsEnvironment, provider};
 
-/// Returns seeded TLS settings for one simulated endpoint. Their clock is fixed at `now`, the time since the
-/// Unix epoch.
+/// A group id from the range for private use (RFC 8446, section 4.2.7).
+const NULL_GROUP: NamedGroup = NamedGroup::Unknown(0xfe00);
+/// The key share and the shared secret of every handshake, as long as those of X25519. Connections still have
+/// different keys, because TLS also derives them from the random numbers in the hello messages.
+const NULL_KEY: &[u8] = &[0; 32];
+/// The signature of every handshake, as long as an Ed25519 signature.
+const NULL_SIGNATURE: &[u8] = &[0; 64];
+
+/// Returns insecure, seeded TLS settings for one simulated endpoint. Their clock is fixed at `now`, the time
+/// since the Unix epoch.
 ///
-/// rustls requires `'static` references, so each call leaks about 100 bytes. A simulation makes a few calls
-/// per node.
+/// rustls requires a `'static` source of randomness, so each call leaks about 300 bytes. A simulation makes
+/// one call for each start of a node.
 pub fn tls(seed: [u8; 32], now: Duration) -> TlsEnvironment {
-    let mut rng = StdRng::from_seed(seed);
-    let mut provider = provider();
+    let mut cipher_suites = provider().cipher_suites;
     // Allow only one cipher suite, so that the packets do not depend on the hardware.
-    provider.cipher_suites.retain(|suite| suite.suite() == CipherSuite::TLS13_AES_128_GCM_SHA256);
+    cipher_suites.retain(|suite| suite.suite() == CipherSuite::TLS13_AES_128_GCM_SHA256);
     let provider = CryptoProvider {
-        secure_random: Box::leak(Box::new(SeededRandom(Mutex::new(StdRng::from_rng(&mut rng))))),
-        kx_groups: vec![Box::leak(Box::new(SeededX25519(Mutex::new(StdRng::from_rng(&mut rng)))))],
-        ..provider
+        cipher_suites,
+        kx_groups: vec![&NullKeyExchange],
+        signature_verification_algorithms: WebPkiSupportedAlgorithms {
+            all: &[&NullSignatures],
+            mapping: &[(SignatureScheme::ED25519, &[&NullSignatures])],
+        },
+        secure_random: Box::leak(Box::new(SeededRandom(Mutex::new(StdRng::from_seed(seed))))),
+        key_provider: &NullSignatures,
     };
     TlsEnvironment { provider: Arc::new(provider), time: Arc::new(FixedClock(now)) }
 }
@@ -58,47 +76,79 @@ impl SecureRandom for SeededRandom {
     }
 }
 
-/// X25519 (RFC 7748) with key pairs generated from a seed.
+/// A key exchange that always yields [`NULL_KEY`].
 #[derive(Debug)]
-struct SeededX25519(Mutex<StdRng>);
+struct NullKeyExchange;
 
-impl SupportedKxGroup for SeededX25519 {
+impl SupportedKxGroup for NullKeyExchange {
     fn start(&self) -> Result<Box<dyn ActiveKeyExchange>, rustls::Error> {
-        let bytes: [u8; 32] = self.0.lock().random();
-        let secret = StaticSecret::from(bytes);
-        let public = PublicKey::from(&secret).to_bytes();
-        Ok(Box::new(Exchange { secret, public }))
+        Ok(Box::new(Self))
     }
 
     fn name(&self) -> NamedGroup {
-        NamedGroup::X25519
+        NULL_GROUP
     }
 }
 
-struct Exchange {
-    secret: StaticSecret,
-    public: [u8; 32],
-}
-
-impl fmt::Debug for Exchange {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str("Exchange(..)")
-    }
-}
-
-impl ActiveKeyExchange for Exchange {
-    fn complete(self: Box<Self>, peer_key: &[u8]) -> Result<SharedSecret, rustls::Error> {
-        let peer_key: [u8; 32] =
-            peer_key.try_into().map_err(|_wrong_length| rustls::PeerMisbehaved::InvalidKeyShare)?;
-        let shared = self.secret.diffie_hellman(&PublicKey::from(peer_key));
-        Ok(SharedSecret::from(&shared.as_bytes()[..]))
+impl ActiveKeyExchange for NullKeyExchange {
+    fn complete(self: Box<Self>, _peer_key: &[u8]) -> Result<SharedSecret, rustls::Error> {
+        Ok(NULL_KEY.into())
     }
 
     fn pub_key(&self) -> &[u8] {
-        &self.public
+        NULL_KEY
     }
 
     fn group(&self) -> NamedGroup {
-        NamedGroup::X25519
+        NULL_GROUP
+    }
+}
+
+/// A replacement for Ed25519 that always signs with [`NULL_SIGNATURE`], and accepts any signature.
+#[derive(Debug)]
+struct NullSignatures;
+
+impl KeyProvider for NullSignatures {
+    fn load_private_key(&self, _key: PrivateKeyDer<'static>) -> Result<Arc<dyn SigningKey>, rustls::Error> {
+        Ok(Arc::new(Self))
+    }
+}
+
+impl SigningKey for NullSignatures {
+    fn choose_scheme(&self, _offered: &[SignatureScheme]) -> Option<Box<dyn Signer>> {
+        Some(Box::new(Self))
+    }
+
+    fn algorithm(&self) -> SignatureAlgorithm {
+        SignatureAlgorithm::ED25519
+    }
+}
+
+impl Signer for NullSignatures {
+    fn sign(&self, _message: &[u8]) -> Result<Vec<u8>, rustls::Error> {
+        Ok(NULL_SIGNATURE.to_vec())
+    }
+
+    fn scheme(&self) -> SignatureScheme {
+        SignatureScheme::ED25519
+    }
+}
+
+impl SignatureVerificationAlgorithm for NullSignatures {
+    fn verify_signature(
+        &self,
+        _key: &[u8],
+        _message: &[u8],
+        _signature: &[u8],
+    ) -> Result<(), InvalidSignature> {
+        Ok(())
+    }
+
+    fn public_key_alg_id(&self) -> AlgorithmIdentifier {
+        alg_id::ED25519
+    }
+
+    fn signature_alg_id(&self) -> AlgorithmIdentifier {
+        alg_id::ED25519
     }
 }
