@@ -15,8 +15,9 @@ const RETENTION_NS: u64 = 15_000_000_000;
 /// The maximum number of outcomes retained per link, which takes 384 KiB.
 const PACKETS_MAX: usize = 1 << 14;
 
-/// The maximum number of unfetched link changes. Further changes are discarded.
-const CHANGES_MAX: usize = 1 << 16;
+/// The maximum number of unfetched link changes: four for each link of 1,024 nodes. Further changes are
+/// discarded.
+const CHANGES_MAX: usize = 1 << 22;
 
 /// The packet loss and delay on one link within a time window.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]

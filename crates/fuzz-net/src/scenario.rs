@@ -297,6 +297,13 @@ impl Scenario {
         &self.links
     }
 
+    /// Returns true if any link has an [MTU](LinkFaults::mtu) at any time.
+    #[must_use]
+    pub fn limits_mtu(&self) -> bool {
+        let sets_mtu = |step: &ScenarioStep| matches!(&step.action, ScenarioAction::Links { faults, .. } if faults.mtu.is_some());
+        self.links.mtu.is_some() || self.steps.iter().any(sets_mtu)
+    }
+
     /// Returns the steps, ordered by time. Steps with equal times keep their order in the file.
     #[must_use]
     pub fn steps(&self) -> &[ScenarioStep] {

@@ -85,6 +85,7 @@ struct NetState {
     in_flight: InFlightQueue,
     trace: TraceHasher,
     stats: SimStats,
+    is_mtu_discovery_disabled: bool,
     /// Wakes the dispatcher, which sleeps until the earliest packet that it knows of is due.
     dispatcher: Option<Waker>,
 }
@@ -146,6 +147,13 @@ impl SimNet {
         for (address, owner) in closed {
             self.0.table.unregister(address, owner);
         }
+    }
+
+    /// Disables path MTU discovery for the QUIC endpoints that are created from now on. Their packets then
+    /// have at most 1200 bytes, which every link carries. This saves about eight full-size probes for each
+    /// connection, but [`LinkFaults::mtu`](crate::LinkFaults::mtu) no longer has any effect.
+    pub fn disable_mtu_discovery(&self) {
+        self.0.state.lock().is_mtu_discovery_disabled = true;
     }
 
     /// Returns the network's counters.

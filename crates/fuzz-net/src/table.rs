@@ -1,11 +1,14 @@
 //! The fault table: the active faults between the nodes of one network, and the state of every link. Faulty
 //! sockets and the simulated network consult the table for each packet's verdict.
 
+mod links;
+
 use crate::faults::LinkFaults;
 use crate::link::{Link, LinkStats, PacketVerdict, nanos};
 use crate::packet_log::{LinkFaultChange, LinkFaultCondition, LinkWindowStats, PacketLog, PacketOutcome};
 use crate::plan::FaultPlan;
 use crate::selector::NodeSelector;
+use links::LinkMatrix;
 use parking_lot::Mutex;
 use serde::Serialize;
 use std::collections::BTreeMap;
@@ -84,8 +87,7 @@ struct TableState {
     nodes: Vec<NodeEntry>,
     ids: BTreeMap<Arc<str>, NodeIndex>,
     addresses: BTreeMap<SocketAddr, NodeIndex>,
-    /// One link for each ordered pair of distinct nodes.
-    links: BTreeMap<(NodeIndex, NodeIndex), Link>,
+    links: LinkMatrix,
     /// Boxed, because few tables enable the packet log.
     packet_log: Option<Box<PacketLog>>,
 }
@@ -112,7 +114,7 @@ impl FaultTable {
             nodes: Vec::new(),
             ids: BTreeMap::new(),
             addresses: BTreeMap::new(),
-            links: BTreeMap::new(),
+            links: LinkMatrix::default(),
             packet_log: None,
         };
         Self(Arc::new(TableShared { start: Instant::now(), state: Mutex::new(state) }))
@@ -121,20 +123,19 @@ impl FaultTable {
     /// Registers `address` as an address of `node`, so that the faults of links to `node` apply to packets
     /// sent there. The last registration of an address wins.
     pub fn register(&self, address: SocketAddr, node: &str) {
-        self.change(|state| {
-            let id = state.get_or_add_node(node);
-            state.addresses.insert(canonical(address), id);
-        });
+        let (id, _) = self.attach(node);
+        self.0.state.lock().addresses.insert(canonical(address), id);
     }
 
     /// Sets the one-way propagation delay of links, each given as sender, receiver and delay. The default is
     /// zero. A base latency is not a fault: the latency of a link's faults is added to it, and no other method
     /// removes it. An entry from a node to itself is ignored.
     pub fn set_base_latencies<'a>(&self, links: impl IntoIterator<Item = (&'a str, &'a str, Duration)>) {
+        let (_, now_ns) = self.now();
         self.change(|state| {
             for (from, to, latency) in links {
-                let ends = (state.get_or_add_node(from), state.get_or_add_node(to));
-                if let Some(link) = state.links.get_mut(&ends) {
+                let ends = (state.get_or_add_node(from, now_ns), state.get_or_add_node(to, now_ns));
+                if let Some(link) = state.links.get_mut(ends) {
                     link.set_base_latency(latency);
                 }
             }
@@ -204,10 +205,10 @@ impl FaultTable {
         let state = self.0.state.lock();
         let name = |id: NodeIndex| state.nodes[id.0].name.to_string();
         let mut reports: Vec<_> = state
-            .links
-            .iter()
-            .filter(|(_, link)| link.stats() != LinkStats::default())
-            .map(|(&(from, to), link)| LinkReport { from: name(from), to: name(to), stats: link.stats() })
+            .node_indexes()
+            .flat_map(|from| state.links.outgoing(from).map(move |(to, link)| (from, to, link)))
+            .filter(|(_, _, link)| link.stats() != LinkStats::default())
+            .map(|(from, to, link)| LinkReport { from: name(from), to: name(to), stats: link.stats() })
             .collect();
         reports.sort_unstable_by(|a, b| (&a.from, &a.to).cmp(&(&b.from, &b.to)));
         reports
@@ -253,20 +254,18 @@ impl FaultTable {
     /// Unregisters `address` if it still belongs to `node`. The operating system may give the port to a
     /// client next.
     pub(crate) fn unregister(&self, address: SocketAddr, node: NodeIndex) {
-        self.change(|state| {
-            let address = canonical(address);
-            if state.addresses.get(&address) == Some(&node) {
-                state.addresses.remove(&address);
-            }
-        });
+        let addresses = &mut self.0.state.lock().addresses;
+        let address = canonical(address);
+        if addresses.get(&address) == Some(&node) {
+            addresses.remove(&address);
+        }
     }
 
     /// Returns the index and flags of the named node, adding the node if it is new.
     pub(crate) fn attach(&self, node: &str) -> (NodeIndex, Arc<NodeFlags>) {
-        self.change(|state| {
-            let id = state.get_or_add_node(node);
-            (id, Arc::clone(&state.nodes[id.0].flags))
-        })
+        let mut state = self.0.state.lock();
+        let id = state.get_or_add_node(node, self.now().1);
+        (id, Arc::clone(&state.nodes[id.0].flags))
     }
 
     /// Evaluates a burst of packets with the given lengths that `from` sends now.
@@ -284,7 +283,7 @@ impl FaultTable {
         let pause_left_ns = node.flags.paused_until_ns(now_ns).map_or(0, |until_ns| until_ns - now_ns);
         let pause_left = Duration::from_nanos(pause_left_ns);
         let to = addresses.get(&canonical(destination)).copied();
-        match to.and_then(|to| Some((to, links.get_mut(&(from, to))?))) {
+        match to.and_then(|to| Some((to, links.get_mut((from, to))?))) {
             Some((to, link)) => {
                 let verdicts = link
                     .evaluate_burst(now_ns, lens)
@@ -313,7 +312,7 @@ impl FaultTable {
     pub(crate) fn evaluate_segment(&self, (from, to): LinkEnds, len: usize) -> PacketVerdict {
         let mut state = self.0.state.lock();
         let (_, now_ns) = self.now();
-        let link = to.and_then(|to| state.links.get_mut(&(from, to)));
+        let link = to.and_then(|to| state.links.get_mut((from, to)));
         let immediate = PacketVerdict::Deliver { after: Duration::ZERO, again_after: None, corruption: None };
         link.map_or(immediate, |link| link.evaluate(now_ns, len))
     }
@@ -323,7 +322,7 @@ impl FaultTable {
     pub(crate) fn check_delivery(&self, (from, to): LinkEnds, packets: u64) -> bool {
         let mut state = self.0.state.lock();
         let TableState { plan, nodes, links, packet_log, .. } = &mut *state;
-        let Some(link) = to.and_then(|to| links.get_mut(&(from, to))) else {
+        let Some(link) = to.and_then(|to| links.get_mut((from, to))) else {
             return !plan.is_unplugged(&nodes[from.0].name);
         };
         if link.is_blocked() {
@@ -340,7 +339,7 @@ impl FaultTable {
         let mut state = self.0.state.lock();
         let TableState { links, packet_log, .. } = &mut *state;
         if let Some((from, Some(to))) = ends
-            && let Some(link) = links.get_mut(&(from, to))
+            && let Some(link) = links.get_mut((from, to))
         {
             link.stats_mut().overflowed += packets;
             if let Some(packet_log) = packet_log {
@@ -374,12 +373,11 @@ impl FaultTable {
     }
 
     /// Modifies the state, then applies the plan to all links and node flags.
-    fn change<T>(&self, change: impl FnOnce(&mut TableState) -> T) -> T {
+    fn change(&self, change: impl FnOnce(&mut TableState)) {
         let mut state = self.0.state.lock();
         let (_, now_ns) = self.now();
-        let result = change(&mut state);
+        change(&mut state);
         state.apply_plan(now_ns);
-        result
     }
 }
 
@@ -401,52 +399,73 @@ impl NodeFlags {
 }
 
 impl TableState {
-    fn get_or_add_node(&mut self, name: &str) -> NodeIndex {
+    fn node_indexes(&self) -> impl Iterator<Item = NodeIndex> + use<> {
+        (0..self.nodes.len()).map(NodeIndex)
+    }
+
+    /// Returns the index of the named node. If the node is new, adds it and applies the plan to its links.
+    fn get_or_add_node(&mut self, name: &str, now_ns: u64) -> NodeIndex {
         if let Some(&id) = self.ids.get(name) {
             return id;
         }
         let id = NodeIndex(self.nodes.len());
-        for (other, node) in self.nodes.iter().enumerate() {
-            self.links.insert((id, NodeIndex(other)), Link::new(self.seed, name, &node.name));
-            self.links.insert((NodeIndex(other), id), Link::new(self.seed, &node.name, name));
-        }
         let name: Arc<str> = name.into();
         self.nodes.push(NodeEntry { name: Arc::clone(&name), flags: Arc::default(), fast_path_at_ns: None });
         self.ids.insert(name, id);
+        self.links
+            .add_node(|(from, to)| Link::new(self.seed, &self.nodes[from.0].name, &self.nodes[to.0].name));
+        for other in self.node_indexes() {
+            self.update_link((id, other), now_ns);
+            self.update_link((other, id), now_ns);
+            if self.links.get_mut((other, id)).is_some_and(|link| !link.is_transparent()) {
+                self.update_flags(other, now_ns);
+            }
+        }
+        self.update_flags(id, now_ns);
         id
     }
 
     /// Applies the plan to every link and to every node's flags.
     fn apply_plan(&mut self, now_ns: u64) {
-        let Self { plan, nodes, links, packet_log, .. } = self;
-        for (&ends, link) in links.iter_mut() {
-            let from = &nodes[ends.0.0].name;
-            let to = &nodes[ends.1.0].name;
-            link.set_faults(plan.faults(from, to));
-            link.set_blocked(plan.is_blocked(from, to));
-            if let Some(packet_log) = packet_log {
-                let condition = match [from, to].into_iter().find(|node| plan.is_unplugged(node)) {
-                    Some(node) => LinkFaultCondition::Unplugged(node.to_string()),
-                    None if link.is_blocked() => LinkFaultCondition::Blocked,
-                    None => LinkFaultCondition::Open(link.faults().clone()),
-                };
-                packet_log.record_condition(ends, now_ns, condition);
+        for from in self.node_indexes() {
+            for to in self.node_indexes() {
+                self.update_link((from, to), now_ns);
             }
+            self.update_flags(from, now_ns);
         }
-        for (i, node) in nodes.iter_mut().enumerate() {
-            let outgoing = links
-                .range((NodeIndex(i), NodeIndex(0))..(NodeIndex(i + 1), NodeIndex(0)))
-                .map(|(_, link)| link);
-            let unplugged = plan.is_unplugged(&node.name);
-            let fault_free = !unplugged && outgoing.clone().all(Link::is_transparent);
-            let paused_until_ns = plan.paused_until_ns(&node.name);
-            node.flags.unplugged.store(unplugged, Relaxed);
-            node.flags.paused_until_ns.store(paused_until_ns, Relaxed);
-            node.flags.faulty.store(true, Relaxed);
-            let last_due_ns = outgoing.map(Link::last_due_ns).max().unwrap_or(now_ns);
-            node.fast_path_at_ns = fault_free.then(|| last_due_ns.max(paused_until_ns));
-            node.enable_fast_path_if_due(now_ns);
+    }
+
+    /// Applies the plan to one link.
+    fn update_link(&mut self, ends: (NodeIndex, NodeIndex), now_ns: u64) {
+        let Self { plan, nodes, links, packet_log, .. } = self;
+        let Some(link) = links.get_mut(ends) else { return };
+        let from = &nodes[ends.0.0].name;
+        let to = &nodes[ends.1.0].name;
+        link.set_faults(plan.faults(from, to));
+        link.set_blocked(plan.is_blocked(from, to));
+        if let Some(packet_log) = packet_log {
+            let condition = match [from, to].into_iter().find(|node| plan.is_unplugged(node)) {
+                Some(node) => LinkFaultCondition::Unplugged(node.to_string()),
+                None if link.is_blocked() => LinkFaultCondition::Blocked,
+                None => LinkFaultCondition::Open(link.faults().clone()),
+            };
+            packet_log.record_condition(ends, now_ns, condition);
         }
+    }
+
+    /// Sets a node's flags from the plan and from the node's outgoing links.
+    fn update_flags(&mut self, id: NodeIndex, now_ns: u64) {
+        let node = &mut self.nodes[id.0];
+        let outgoing = self.links.outgoing(id).map(|(_, link)| link);
+        let unplugged = self.plan.is_unplugged(&node.name);
+        let fault_free = !unplugged && outgoing.clone().all(Link::is_transparent);
+        let paused_until_ns = self.plan.paused_until_ns(&node.name);
+        node.flags.unplugged.store(unplugged, Relaxed);
+        node.flags.paused_until_ns.store(paused_until_ns, Relaxed);
+        node.flags.faulty.store(true, Relaxed);
+        node.fast_path_at_ns =
+            fault_free.then(|| outgoing.map(Link::last_due_ns).max().unwrap_or(now_ns).max(paused_until_ns));
+        node.enable_fast_path_if_due(now_ns);
     }
 }
 

@@ -3,7 +3,6 @@
 use crate::link::PacketVerdict;
 use crate::socket::segments;
 use crate::table::LinkEnds;
-use bytes::Bytes;
 use quinn::udp::{EcnCodepoint, Transmit};
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
@@ -20,7 +19,7 @@ pub(super) struct SimPacket {
     /// `None` if a client sent the packet.
     pub(super) ends: Option<LinkEnds>,
     pub(super) ecn: Option<EcnCodepoint>,
-    pub(super) contents: Bytes,
+    pub(super) contents: Vec<u8>,
 }
 
 /// A packet's due time in nanoseconds since the table was created, and its sequence number as a tiebreaker.
@@ -78,21 +77,19 @@ impl SimPacket {
 
 /// Returns the delay and contents of each delivered packet of a burst: first the originals, then the
 /// duplicates.
-pub(super) fn deliveries(transmit: &Transmit<'_>, verdicts: &[PacketVerdict]) -> Vec<(Duration, Bytes)> {
-    let mut unread = Bytes::copy_from_slice(transmit.contents);
-    let mut originals = Vec::with_capacity(verdicts.len());
-    let mut duplicates = Vec::new();
-    for (segment, verdict) in segments(transmit).zip(verdicts) {
-        let mut contents = unread.split_to(segment.len());
-        let PacketVerdict::Deliver { after, again_after, corruption } = *verdict else { continue };
-        if let Some(corruption) = corruption {
-            let mut corrupted = contents.to_vec();
-            corruption.apply(&mut corrupted);
-            contents = corrupted.into();
-        }
-        duplicates.extend(again_after.map(|after| (after, contents.clone())));
-        originals.push((after, contents));
-    }
-    originals.append(&mut duplicates);
-    originals
+pub(super) fn deliveries(
+    transmit: &Transmit<'_>,
+    verdicts: &[PacketVerdict],
+) -> impl Iterator<Item = (Duration, Vec<u8>)> {
+    [false, true].into_iter().flat_map(move |is_duplicate| {
+        segments(transmit).zip(verdicts).filter_map(move |(segment, verdict)| {
+            let PacketVerdict::Deliver { after, again_after, corruption } = *verdict else { return None };
+            let delay = if is_duplicate { again_after? } else { after };
+            let mut contents = segment.to_vec();
+            if let Some(corruption) = corruption {
+                corruption.apply(&mut contents);
+            }
+            Some((delay, contents))
+        })
+    })
 }

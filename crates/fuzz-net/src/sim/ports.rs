@@ -1,7 +1,6 @@
 //! The bound addresses of a simulated network, and their receive buffers.
 
 use crate::table::{NodeFlags, NodeIndex};
-use bytes::Bytes;
 use quinn::udp::EcnCodepoint;
 use std::collections::{BTreeMap, VecDeque};
 use std::io;
@@ -34,7 +33,7 @@ pub(super) struct PortOwner {
 pub(super) struct ReceivedPacket {
     pub(super) from: SocketAddr,
     pub(super) ecn: Option<EcnCodepoint>,
-    pub(super) contents: Bytes,
+    pub(super) contents: Vec<u8>,
 }
 
 /// A bound address and its receive buffer.

@@ -90,7 +90,8 @@ impl AsyncUdpSocket for SimSocket {
     }
 
     fn may_fragment(&self) -> bool {
-        false
+        // quinn does not probe the MTU through a socket that may fragment its probes.
+        self.net.state.lock().is_mtu_discovery_disabled
     }
 }
 

@@ -4,7 +4,6 @@ use super::*;
 use crate::faults::{Bandwidth, Latency, LinkFaults};
 use crate::selector::NodeSelector;
 use crate::socket::FaultySocket;
-use bytes::Bytes;
 use quinn::AsyncUdpSocket;
 use quinn::udp::RecvMeta;
 use std::io::{ErrorKind, IoSliceMut};
@@ -270,13 +269,12 @@ async fn full_receive_buffer_drops_packets() {
 
 #[test]
 fn in_flight_queue_is_bounded() {
-    let contents = Bytes::from(vec![0; 64 << 20]);
     let packet = || SimPacket {
         from: address(1, 1),
         to: address(2, 2),
         ends: None,
         ecn: None,
-        contents: contents.clone(),
+        contents: vec![0; 64 << 20],
     };
     let mut in_flight = InFlightQueue::default();
     for due_ns in [3, 2, 1] {
