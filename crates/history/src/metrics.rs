@@ -196,6 +196,25 @@ pub struct SiblingStats {
     pub reads_by_count: Vec<u64>,
 }
 
+/// Returns the fraction of reads that were stale, as in [`HistoryMetrics::stale`]. Unlike [`measure`], the
+/// function computes no bootstrap interval and no other metric.
+#[must_use]
+pub fn stale_rate(history: &CompactHistory) -> Rate {
+    let mut stale = 0;
+    let mut reads = 0;
+    for key in 0..history.key_count() {
+        let operations = history.operations(key);
+        let order =
+            WriteOrder::new(operations.iter().collect(), VisibilityEvidence::for_model(history.model()));
+        let verdicts = StalenessChecker::new(&order).verdicts();
+        for verdict in verdicts.iter().filter(|verdict| verdict.sent_ns >= history.measured_from_ns()) {
+            stale += u64::from(verdict.acknowledged.missing > 0);
+            reads += 1;
+        }
+    }
+    Rate::new(stale, reads)
+}
+
 /// Computes the metrics of a history. Operations sent before the start of the measurement are not counted,
 /// but later reads are still expected to see their writes.
 #[must_use]
