@@ -741,6 +741,8 @@ fn transport_config() -> quinn::TransportConfig {
     let mut ack = quinn::AckFrequencyConfig::default();
     ack.ack_eliciting_threshold(3_u8.into());
     transport.ack_frequency_config(Some(ack));
+    // Nodes open no streams to clients, and QUIC allocates state for every stream that it allows.
+    transport.max_concurrent_bidi_streams(0_u8.into()).max_concurrent_uni_streams(0_u8.into());
     // Jumbo datagrams never exceed the size that the node accepts.
     socket::enable_jumbo_discovery(&mut transport);
     transport.keep_alive_interval(Some(Duration::from_secs(3)));

@@ -225,6 +225,16 @@ impl Config {
         }
     }
 
+    /// Returns the configuration at epoch 0 of a cluster that is bootstrapped from the initial members.
+    pub(crate) fn listed_configuration(&self) -> ClusterConfiguration {
+        ClusterConfiguration::from_zoned_member_list(
+            self.parameters.clone(),
+            self.buckets.to_vec(),
+            self.initial_members.clone(),
+            &self.initial_zones,
+        )
+    }
+
     /// Returns the initial configuration of a cluster that this node bootstraps alone.
     pub(crate) fn bootstrap_configuration(&self, storage_id: StorageId) -> ClusterConfiguration {
         let first_member = (self.name.clone(), self.placement.tokens.clone());

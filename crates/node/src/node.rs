@@ -1,5 +1,6 @@
 //! A running node: starts its components in order and stops them in reverse order.
 
+mod formed;
 mod introspection;
 mod startup;
 
@@ -39,10 +40,10 @@ use crate::replica::{Replica, ReplicaHandler};
 use crate::service::{Listeners, NodeService, WatchRegistry};
 use crate::transport::admission::MemoryLimiter;
 use crate::transport::data::ConnectionPool;
-use crate::transport::endpoint::{Endpoint, EndpointError, EndpointKind};
+use crate::transport::endpoint::{Endpoint, EndpointError};
 use crate::transport::gossip::GossipTransport;
 use crate::transport::serve::{ServerContext, accept_loop, serve_connection};
-use startup::StartupState;
+use startup::{OpenedNode, StartupState};
 
 /// The timeout for announcing that this node leaves. If the announcement fails, the peers' failure detectors
 /// notice instead.
@@ -64,6 +65,7 @@ pub struct Node {
     service: Arc<NodeService>,
     address: SocketAddr,
     gossip_address: SocketAddr,
+    gossip: GossipTransport,
     failures: tokio::sync::Mutex<mpsc::Receiver<NodeFailure>>,
 }
 
@@ -131,21 +133,7 @@ impl Node {
         secret: &ClusterSecret,
         environment: Environment,
     ) -> Result<Self, StartError> {
-        config.validate()?;
-
-        let mut rng = StdRng::from_seed(environment.seed);
-        // Bind first, so that a port conflict is reported before the store is touched.
-        let name = config.name.as_str();
-        let data = Endpoint::open(EndpointKind::Data, name, config.listen, secret, &environment, &mut rng)?;
-        let gossip =
-            Endpoint::open(EndpointKind::Gossip, name, config.gossip_bind(), secret, &environment, &mut rng)?;
-        let endpoints = [data, gossip];
-        let [address, gossip_address] = startup::advertised(&config, &endpoints);
-        let startup_state =
-            startup::load(&config, secret, &environment, [address, gossip_address], &mut rng).await?;
-        let (failure_sender, failures) = mpsc::channel(1);
-        let service = run(config, secret, &environment, endpoints, startup_state, failure_sender, &mut rng);
-        Ok(Self { service, address, gossip_address, failures: tokio::sync::Mutex::new(failures) })
+        Ok(run(OpenedNode::open(config, secret, environment, None).await?, secret))
     }
 
     /// Returns the advertised address for clients and peers. If the system chose the port, the address
@@ -296,20 +284,14 @@ impl Node {
 }
 
 /// Assembles a node's components and starts its tasks.
-fn run(
-    config: Config,
-    secret: &ClusterSecret,
-    environment: &Environment,
-    endpoints: [Endpoint; 2],
-    startup_state: StartupState,
-    failure_sender: mpsc::Sender<NodeFailure>,
-    rng: &mut StdRng,
-) -> Arc<NodeService> {
-    let StartupState { cluster_time, hlc, store, membership, voter_state, gossip_address, dial_timeout } =
-        startup_state;
+fn run(opened: OpenedNode, secret: &ClusterSecret) -> Node {
+    let OpenedNode { config, environment, endpoints, state, mut rng } = opened;
+    let StartupState { cluster_time, hlc, store, membership, voter_state, dial_timeout, is_formed } = state;
+    let [address, gossip_address] = startup::advertised(&config, &endpoints);
+    let (failure_sender, failures) = mpsc::channel(1);
     let new_tasks = || TaskGroup::new(environment.runtime.clone(), failure_sender.clone());
     let context =
-        NodeContext::new(new_tasks(), environment.clock.clone(), cluster_time, StdRng::from_rng(rng));
+        NodeContext::new(new_tasks(), environment.clock.clone(), cluster_time, StdRng::from_rng(&mut rng));
     let config = Arc::new(config);
     let context = Arc::new(context);
     let store = Arc::new(store);
@@ -324,6 +306,9 @@ fn run(
     let peers = Arc::new(Peers::new(&config, context.clone(), connections, inputs, view));
     let topology =
         Arc::new(Topology::new(config.clone(), context.clone(), peers.clone(), store.clone(), voter_state));
+    if is_formed {
+        topology.skip_startup_checks();
+    }
     let tracer = environment.tracer.clone();
     let replica = Arc::new(Replica::new(peers.me, context.clone(), store.clone(), hlc, tracer));
     let coordinator = Coordinator::new(
@@ -375,7 +360,7 @@ fn run(
         topology.clone(),
         store.clone(),
         membership,
-        gossip,
+        gossip.clone(),
     );
     let service = Arc::new(NodeService {
         watches: WatchRegistry::new(store.change_logs()),
@@ -392,8 +377,8 @@ fn run(
         listeners,
     });
     service.peers.set_response_handler(Arc::<NodeService>::downgrade(&service));
-    start_tasks(&service, gossip_task.run(input_receiver, datagram_receiver), data, environment);
-    service
+    start_tasks(&service, gossip_task.run(input_receiver, datagram_receiver), data, &environment);
+    Node { service, address, gossip_address, gossip, failures: tokio::sync::Mutex::new(failures) }
 }
 
 fn start_tasks(

@@ -1,7 +1,7 @@
 //! The cluster configuration: the members, voters, buckets and replica placement at one epoch.
 
 use std::cmp::Reverse;
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::num::NonZeroU16;
 
 use md5::{Digest, Md5};
@@ -245,6 +245,17 @@ impl ClusterConfiguration {
     /// Returns the placements of all replica groups, ordered by replication factor and then by partition.
     pub fn placements(&self) -> impl Iterator<Item = (ReplicaGroup, &Placement)> {
         self.placements.iter()
+    }
+
+    /// Returns the other current members that share a replica group with `member`, as old or new replicas.
+    /// Their number depends on the member's share of the partitions, so it does not grow with the cluster.
+    pub fn replica_peers(&self, member: NodeId) -> BTreeSet<NodeId> {
+        let mut peers = BTreeSet::new();
+        for (_, placement) in self.placements().filter(|(_, placement)| placement.contains(member)) {
+            peers.extend(placement.replicas().iter().chain(placement.old_replicas()));
+        }
+        peers.retain(|&peer| peer != member && self.is_current_member(peer));
+        peers
     }
 
     /// Returns the tag that requests for a replica group carry. Nodes that compute the same tag agree on the

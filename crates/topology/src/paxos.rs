@@ -36,9 +36,9 @@ pub struct VoterState {
 impl VoterState {
     /// Returns the state of a voter that knows `configuration` and has not voted on its successor. The caller
     /// sets the storage id and the acceptor statuses.
-    pub fn new(configuration: ClusterConfiguration) -> Self {
+    pub fn new(configuration: impl Into<ProposedConfiguration>) -> Self {
         Self {
-            configuration: Arc::new(configuration),
+            configuration: configuration.into(),
             acceptor: AcceptorState::default(),
             storage_id: 0,
             acceptor_statuses: AcceptorStatuses::default(),

@@ -29,10 +29,15 @@ impl RumorSchedule {
         self.rounds_left = ROUNDS;
     }
 
+    /// Returns true if fast rounds are left.
+    pub fn is_active(&self) -> bool {
+        self.rounds_left > 0
+    }
+
     /// Returns the peers among `peers` to contact now, and the delay until the next round.
     pub fn next_round<T: Copy>(&mut self, peers: &[T], rng: &mut impl Rng) -> (Vec<T>, Duration) {
-        let targets = peers.sample(rng, if self.rounds_left > 0 { FANOUT } else { 1 }).copied().collect();
+        let targets = peers.sample(rng, if self.is_active() { FANOUT } else { 1 }).copied().collect();
         self.rounds_left = self.rounds_left.saturating_sub(1);
-        (targets, if self.rounds_left > 0 { ACTIVE_INTERVAL } else { IDLE_INTERVAL })
+        (targets, if self.is_active() { ACTIVE_INTERVAL } else { IDLE_INTERVAL })
     }
 }

@@ -193,10 +193,12 @@ fn preference_lists(
     members: &[NodeId],
     stride: usize,
 ) -> Vec<NodeId> {
-    let mut order = members.to_vec();
+    // Only the first `stride` members of the list matter. A member that is not among them displaces the last.
+    let mut order = members[..stride].to_vec();
     let move_to_front = |order: &mut Vec<NodeId>, member: NodeId| {
-        let index = order.iter().position(|&other| other == member);
-        order[..=index.expect("every token's member is listed")].rotate_right(1);
+        let index = order.iter().position(|&other| other == member).unwrap_or(stride - 1);
+        order.copy_within(..index, 1);
+        order[0] = member;
     };
     // A first lap accounts for the tokens that the last partition reaches by wrapping around position 0.
     tokens.iter().rev().for_each(|&(_, member)| move_to_front(&mut order, member));
@@ -208,7 +210,7 @@ fn preference_lists(
         {
             move_to_front(&mut order, *member);
         }
-        reversed.extend(order.iter().take(stride).rev());
+        reversed.extend(order.iter().rev());
     }
     reversed.reverse();
     reversed

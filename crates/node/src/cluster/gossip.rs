@@ -204,6 +204,7 @@ impl GossipTask {
         mut inputs: mpsc::Receiver<GossipInput>,
         mut received: mpsc::Receiver<ReceivedDatagram>,
     ) {
+        self.record_initial_peers();
         let seeds = self.config.seeds.clone();
         if !seeds.is_empty() {
             self.feed(SwimInput::Join { seeds });
@@ -241,6 +242,20 @@ impl GossipTask {
                 }
             };
             self.execute_outputs(trigger);
+        }
+    }
+
+    /// Logs and persists the peers that are live from the start, as in a cluster that starts already formed.
+    fn record_initial_peers(&mut self) {
+        let peers =
+            self.membership.members().filter(|member| member.is_live() && member.id() != self.peers.me);
+        let changes: Vec<MemberChange> = peers
+            .map(|peer| member_incarnation(peer.record(), peer.incarnation()))
+            .filter_map(|peer| self.log_change(MemberChangeKind::Up, peer, GossipTrigger::Input))
+            .collect();
+        if !changes.is_empty() {
+            self.persist_members();
+            self.peers.changes.record(changes);
         }
     }
 
@@ -485,11 +500,11 @@ impl GossipTask {
     fn publish(&mut self) {
         let old = self.peers.view();
         let view = self.topology.update_view(|it| it.with_membership(&self.membership));
-        let mut returned = false;
+        let mut returned = Vec::new();
         for (id, current) in &view.members {
             let Some(before) = old.members.get(id) else {
                 self.peers.connections.reset_failures(current.info.address);
-                returned = true;
+                returned.push(*id);
                 continue;
             };
             let gone = matches!(current.info.state, MemberState::Down | MemberState::Left);
@@ -499,13 +514,15 @@ impl GossipTask {
                 self.peers.connections.disconnect(before.info.address);
                 self.gossip.disconnect(before.record.gossip);
             }
-            returned |= current.info.state == MemberState::Alive && before.info.state != MemberState::Alive;
+            if current.info.state == MemberState::Alive && before.info.state != MemberState::Alive {
+                returned.push(*id);
+            }
         }
         self.warn_if_too_few_partitions(view.listed().count());
 
-        if returned {
+        if !returned.is_empty() {
             self.peers.peer_returned.notify_one();
-            self.topology.disseminate();
+            self.topology.disseminate_to(returned);
             self.context.cluster_time.sync_requested.notify_one();
         }
         self.persist_members();

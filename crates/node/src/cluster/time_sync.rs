@@ -8,7 +8,7 @@ use std::time::Duration;
 use chinwag_membership::NodeId;
 use chinwag_protocol::wire::MemberState;
 use futures_util::future::join_all;
-use rand::seq::IndexedRandom;
+use rand::seq::SliceRandom;
 use tokio::time::{Instant, sleep, timeout};
 
 use super::Peers;
@@ -45,13 +45,22 @@ fn other_members(view: &ClusterView, me: NodeId) -> Vec<NodeId> {
 }
 
 /// Chooses the addresses to ask for the time.
-fn time_sources(context: &NodeContext, view: &ClusterView, others: &[NodeId]) -> BTreeSet<SocketAddr> {
+///
+/// Peers with an open connection are preferred, which saves handshakes and gives shorter round trips. One peer
+/// is drawn regardless of connections, so that the two sides of a healed network partition mix again.
+fn time_sources(
+    context: &NodeContext,
+    peers: &Peers,
+    view: &ClusterView,
+    others: &[NodeId],
+) -> BTreeSet<SocketAddr> {
     let reachable = others.iter().filter(|it| view.is_reachable(**it));
-    let reachable: Vec<SocketAddr> = reachable.filter_map(|it| view.address(*it)).collect();
-    let mut sources: BTreeSet<SocketAddr> =
-        context.with_rng(|rng| reachable.sample(rng, SAMPLED_PEERS_MAX).copied().collect());
-    sources.extend(context.cluster_time.extra_sources());
-    sources
+    let mut candidates: Vec<SocketAddr> = reachable.filter_map(|it| view.address(*it)).collect();
+    context.with_rng(|rng| candidates.shuffle(rng));
+    if let [_drawn, rest @ ..] = &mut candidates[..] {
+        rest.sort_by_cached_key(|&address| !peers.connections.is_open(address));
+    }
+    candidates.into_iter().take(SAMPLED_PEERS_MAX).chain(context.cluster_time.extra_sources()).collect()
 }
 
 async fn run_round(context: &NodeContext, peers: &Peers) {
@@ -60,7 +69,7 @@ async fn run_round(context: &NodeContext, peers: &Peers) {
     let me = peers.me;
     let others = other_members(&view, me);
     let began = Instant::now();
-    let requests = time_sources(context, &view, &others).into_iter().map(|address| async move {
+    let requests = time_sources(context, peers, &view, &others).into_iter().map(|address| async move {
         let response = timeout(TIME_REQUEST_TIMEOUT, peers.request_time(address)).await.ok()?.ok()?;
         Some((response.node, cluster_time.measure(began, response)))
     });

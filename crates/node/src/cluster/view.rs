@@ -6,7 +6,7 @@
 
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
-use std::sync::Arc;
+use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -55,8 +55,8 @@ pub(crate) struct ClusterView {
     pub(crate) survivors: Arc<Survivors>,
     /// The configuration's bucket table.
     buckets: Buckets,
-    /// The ring, which determines the order of fallbacks.
-    ring: Arc<Ring>,
+    /// The ring, which determines the order of fallbacks. It is built when the first fallback is needed.
+    ring: Arc<OnceLock<Ring>>,
     /// The end of the period in which members that were only loaded from disk count as reachable.
     grace_until: Instant,
 }
@@ -120,13 +120,12 @@ impl ClusterView {
     /// Creates the view of a node that has just started and knows no members.
     pub(crate) fn new(configuration: Arc<ClusterConfiguration>) -> Self {
         let buckets = buckets_of(&configuration);
-        let ring = Arc::new(configuration.ring());
         Self {
             members: BTreeMap::new(),
             configuration,
             survivors: Arc::default(),
             buckets,
-            ring,
+            ring: Arc::default(),
             grace_until: Instant::now() + STARTUP_GRACE,
         }
     }
@@ -171,7 +170,14 @@ impl ClusterView {
                 },
             );
         }
-        Self { members, ..self.clone() }
+        Self {
+            members,
+            configuration: self.configuration.clone(),
+            survivors: self.survivors.clone(),
+            buckets: self.buckets.clone(),
+            ring: self.ring.clone(),
+            grace_until: self.grace_until,
+        }
     }
 
     /// Returns a copy of this view with other survivors.
@@ -308,6 +314,7 @@ impl ClusterView {
     /// in ring order.
     pub(crate) fn fallbacks(&self, group: ReplicaGroup) -> impl Iterator<Item = NodeId> {
         self.ring
+            .get_or_init(|| self.configuration.ring())
             .preference_list(PartitionId(group.partition))
             .iter()
             .copied()

@@ -7,7 +7,7 @@ use std::sync::Arc;
 use bytes::Bytes;
 use chinwag_membership::NodeId;
 use chinwag_protocol::staleness::FreshnessCounts;
-use chinwag_protocol::wire::{ErrorResponse, LocateResponse, MemberChange, WireDot};
+use chinwag_protocol::wire::{ErrorResponse, LocateResponse, MemberChange, MemberState, WireDot};
 use chinwag_storage::{Content, ReadError, Store};
 use chinwag_topology::{ClusterConfiguration, MovePhase};
 use tokio::time::Instant;
@@ -52,6 +52,25 @@ impl Node {
     /// Returns the last 1024 membership changes, each with the instant at which this node learned of it.
     pub fn membership_changes(&self) -> Vec<(Instant, MemberChange)> {
         self.service.peers.changes.retained()
+    }
+
+    /// Returns the node's id, which is derived from its name.
+    pub fn id(&self) -> NodeId {
+        self.service.peers.me
+    }
+
+    /// Returns the peers that this node considers alive, and the node itself, sorted by id.
+    pub fn alive_members(&self) -> Vec<NodeId> {
+        let view = self.service.peers.view();
+        view.listed()
+            .filter(|(_, member)| member.info.state == MemberState::Alive)
+            .map(|(id, _)| id)
+            .collect()
+    }
+
+    /// Returns the number of this node's QUIC connections, to peers and clients and in both directions.
+    pub fn open_connections(&self) -> usize {
+        self.service.listeners.endpoints.iter().map(|endpoint| endpoint.quic.open_connections()).sum()
     }
 
     /// Returns the newest configuration that this node knows.

@@ -6,13 +6,13 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use chinwag_membership::{
-    Generation, MemberRecord, Membership, MonotonicTime, PersistedMember, ValidatedConfig,
+    Generation, Member, MemberRecord, Membership, MonotonicTime, PersistedMember, ValidatedConfig,
 };
 use chinwag_protocol::ClusterSecret;
 use chinwag_storage::{Store, StoreOptions};
 use chinwag_topology::{AcceptorStatuses, ClusterConfiguration, StorageId, VoterState};
-use rand::RngExt;
 use rand::rngs::StdRng;
+use rand::{RngExt, SeedableRng};
 
 use super::{StartError, tree_key};
 use crate::cluster::topology::{check_buckets, persist_configuration};
@@ -22,7 +22,38 @@ use crate::environment::Environment;
 use crate::metadata;
 use crate::registers;
 use crate::replica::hlc::HybridLogicalClock;
-use crate::transport::endpoint::Endpoint;
+use crate::transport::endpoint::{Endpoint, EndpointKind};
+
+/// A node whose endpoints and store are open, and whose tasks have not started.
+pub(super) struct OpenedNode {
+    pub(super) config: Config,
+    pub(super) environment: Environment,
+    pub(super) endpoints: [Endpoint; 2],
+    pub(super) state: StartupState,
+    pub(super) rng: StdRng,
+}
+
+impl OpenedNode {
+    /// Validates the settings, and opens the endpoints and the store. `listed` is the result of
+    /// [`Config::listed_configuration`], if the caller has it already.
+    pub(super) async fn open(
+        config: Config,
+        secret: &ClusterSecret,
+        environment: Environment,
+        listed: Option<Arc<ClusterConfiguration>>,
+    ) -> Result<Self, StartError> {
+        config.validate()?;
+        let mut rng = StdRng::from_seed(environment.seed);
+        // Bind first, so that a port conflict is reported before the store is touched.
+        let name = config.name.as_str();
+        let mut bind = |kind, address| Endpoint::open(kind, name, address, secret, &environment, &mut rng);
+        let endpoints =
+            [bind(EndpointKind::Data, config.listen)?, bind(EndpointKind::Gossip, config.gossip_bind())?];
+        let addresses = advertised(&config, &endpoints);
+        let state = load(&config, secret, &environment, addresses, listed, &mut rng).await?;
+        Ok(Self { config, environment, endpoints, state, rng })
+    }
+}
 
 /// The opened store and the state with which a node starts.
 pub(super) struct StartupState {
@@ -31,10 +62,38 @@ pub(super) struct StartupState {
     pub(super) store: Store,
     pub(super) membership: Membership,
     pub(super) voter_state: VoterState,
-    /// The advertised gossip address.
-    pub(super) gossip_address: SocketAddr,
     /// The timeout for connecting to a peer's gossip endpoint, which equals the probe timeout.
     pub(super) dial_timeout: Duration,
+    /// Whether [`skip_bootstrap`](Self::skip_bootstrap) was called.
+    pub(super) is_formed: bool,
+}
+
+impl StartupState {
+    /// Advances a new node to the state after a bootstrap, in which it has met all `members` and has learned
+    /// the `decided` configuration.
+    pub(super) async fn skip_bootstrap(
+        &mut self,
+        members: &[Member],
+        decided: &Arc<ClusterConfiguration>,
+        rng: &mut StdRng,
+    ) -> Result<(), StartError> {
+        let me = self.membership.id();
+        self.membership = Membership::converged(
+            chinwag_membership::Config::default().validate()?,
+            MemberRecord::clone(self.membership.me().record()),
+            self.membership.parameters().clone(),
+            members.iter().filter(|member| member.id() != me).cloned(),
+            rng.random(),
+            MonotonicTime::ORIGIN,
+        )?;
+        if let Some(learned) = self.voter_state.after_learning(decided, me) {
+            persist_configuration(&self.store, me, &self.voter_state.configuration, &learned)?;
+            self.store.barrier().await?;
+            self.voter_state = learned;
+            self.is_formed = true;
+        }
+        Ok(())
+    }
 }
 
 /// Returns the advertised addresses of the data and gossip endpoints.
@@ -50,11 +109,12 @@ pub(super) fn advertised(config: &Config, [data, gossip]: &[Endpoint; 2]) -> [So
 }
 
 /// Opens the store and creates the membership state machine of a node with these advertised addresses.
-pub(super) async fn load(
+async fn load(
     config: &Config,
     secret: &ClusterSecret,
     environment: &Environment,
     [address, gossip]: [SocketAddr; 2],
+    listed: Option<Arc<ClusterConfiguration>>,
     rng: &mut StdRng,
 ) -> Result<StartupState, StartError> {
     let cluster_time = Arc::new(ClusterTime::new(environment.clock.clone()));
@@ -82,15 +142,15 @@ pub(super) async fn load(
         tokens: config.placement.tokens.clone(),
         version: env!("CARGO_PKG_VERSION").to_owned(),
     };
-    match load_membership(config, &store, settings, record, rng).await {
+    match load_membership(config, &store, settings, record, listed, rng).await {
         Ok((membership, voter_state)) => Ok(StartupState {
             cluster_time,
             hlc,
             store,
             membership,
             voter_state,
-            gossip_address: gossip,
             dial_timeout,
+            is_formed: false,
         }),
         Err(error) => {
             // A failed start leaves the data directory unchanged.
@@ -107,6 +167,7 @@ async fn load_membership(
     store: &Store,
     settings: ValidatedConfig,
     record: MemberRecord,
+    listed: Option<Arc<ClusterConfiguration>>,
     rng: &mut StdRng,
 ) -> Result<(Membership, VoterState), StartError> {
     let stored: Option<VoterState> = read_metadata(store, metadata::VOTER_STATE)?;
@@ -127,7 +188,7 @@ async fn load_membership(
     let known = known_members(store)?;
     let before =
         stored.unwrap_or_else(|| VoterState::new(ClusterConfiguration::empty(config.parameters.clone())));
-    let first = first_configuration(config, &before.configuration, storage_id, known.is_empty());
+    let first = first_configuration(config, &before.configuration, listed, storage_id, known.is_empty());
     let mut voter_state = first.map_or_else(|| before.clone(), VoterState::new);
     voter_state.storage_id = storage_id;
     let statuses: AcceptorStatuses = read_metadata(store, metadata::ACCEPTOR_STATUSES)?.unwrap_or_default();
@@ -160,26 +221,19 @@ async fn load_membership(
 fn first_configuration(
     config: &Config,
     known: &ClusterConfiguration,
+    listed: Option<Arc<ClusterConfiguration>>,
     storage_id: StorageId,
     knows_no_peers: bool,
-) -> Option<ClusterConfiguration> {
-    let parameters = config.parameters.clone();
-    let buckets = config.buckets.to_vec();
+) -> Option<Arc<ClusterConfiguration>> {
     if known.id().epoch() > 0 {
         None
     } else if !config.initial_members.is_empty() {
-        let members = config.initial_members.clone();
-        Some(ClusterConfiguration::from_zoned_member_list(
-            parameters,
-            buckets,
-            members,
-            &config.initial_zones,
-        ))
-        .filter(|listed| listed != known)
+        let listed = listed.unwrap_or_else(|| Arc::new(config.listed_configuration()));
+        (*listed != *known).then_some(listed)
     } else {
         let is_alone =
             known.members().is_empty() && knows_no_peers && config.seeds.is_empty() && !config.more_seeds;
-        is_alone.then(|| config.bootstrap_configuration(storage_id))
+        is_alone.then(|| Arc::new(config.bootstrap_configuration(storage_id)))
     }
 }
 

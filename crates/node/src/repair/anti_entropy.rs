@@ -233,9 +233,14 @@ pub(crate) async fn handle_compare_roots(
 /// Returns the reachable peers that share at least one replica group with this node.
 fn repair_peers(repair: &RepairService) -> Vec<NodeId> {
     let view = repair.peers.view();
-    let others =
-        view.members.keys().copied().filter(|&node| node != repair.peers.me && view.is_reachable(node));
-    others.filter(|&peer| !shared_groups(repair, peer).is_empty()).collect()
+    if !view.configuration.is_current_member(repair.peers.me) {
+        return Vec::new();
+    }
+    view.configuration
+        .replica_peers(repair.peers.me)
+        .into_iter()
+        .filter(|&peer| view.is_reachable(peer))
+        .collect()
 }
 
 /// Returns the replica groups of which both this node and `peer` are primaries.
@@ -253,7 +258,10 @@ pub(crate) fn owned_pairs(repair: &RepairService) -> Vec<(ReplicaGroup, NodeId)>
 }
 
 fn groups_of(view: &ClusterView, node: NodeId) -> impl Iterator<Item = ReplicaGroup> {
-    view.configuration.placements().map(|(group, _)| group).filter(move |&group| view.is_primary(group, node))
+    let is_member = view.configuration.is_current_member(node);
+    let owned =
+        view.configuration.placements().filter(move |(_, placement)| is_member && placement.contains(node));
+    owned.map(|(group, _)| group)
 }
 
 /// Returns the cutoff for background rounds.

@@ -193,6 +193,11 @@ impl ConnectionPool {
         }
     }
 
+    /// Returns true if a request to `address` needs no handshake.
+    pub(crate) fn is_open(&self, address: SocketAddr) -> bool {
+        self.if_open(address, |_| ()).is_some()
+    }
+
     /// Ensures that there is a connection to the peer at `address`. No request has been sent if this fails.
     pub(crate) async fn ready(&self, address: SocketAddr) -> Result<(), PeerConnectionError> {
         self.open(address).await.map(drop)

@@ -10,7 +10,7 @@ use chinwag_protocol::ids::{SeededIds, initial_id_provider};
 use chinwag_protocol::socket::{accept_jumbo_datagrams, enable_jumbo_discovery};
 use chinwag_protocol::{ClusterSecret, Credential, CredentialError, Role, TlsEnvironment};
 use parking_lot::Mutex;
-use quinn::{AckFrequencyConfig, IdleTimeout, TimeSource, VarInt};
+use quinn::{AckFrequencyConfig, IdleTimeout, Side, TimeSource, VarInt};
 use rand::RngExt;
 use rand::rngs::StdRng;
 
@@ -92,6 +92,7 @@ struct HandshakeConfig {
     tls: TlsEnvironment,
     server: quinn::ServerConfig,
     client: quinn::ClientConfig,
+    client_transport: Arc<quinn::TransportConfig>,
     /// The time at which the certificate was issued, since the Unix epoch.
     issued_at: Duration,
 }
@@ -121,8 +122,9 @@ impl Endpoint {
         server.time_source(Arc::new(TokenTime(environment.clock.clone())));
         let has_jumbos =
             matches!(channel, EndpointKind::Data) && environment.sockets.may_support_jumbo_frames();
-        server.transport_config(Arc::new(transport(channel, has_jumbos)));
-        let client = client_config(&credential, &server, rng)?;
+        server.transport_config(transport(channel, Side::Server, has_jumbos));
+        let client_transport = transport(channel, Side::Client, has_jumbos);
+        let client = client_config(&credential, &client_transport, rng)?;
         let mut config = endpoint_config(channel, name, secret, rng);
         let socket = if has_jumbos { accept_jumbo_datagrams(&mut config, socket) } else { socket };
         let quic =
@@ -133,6 +135,7 @@ impl Endpoint {
             tls: environment.tls.clone(),
             server,
             client,
+            client_transport,
             issued_at,
         };
         Ok(Self {
@@ -157,7 +160,7 @@ impl Endpoint {
         let secret = secret.unwrap_or(&config.secret).clone();
         let credential = self.channel.credential(&secret, &config.tls, now, rng)?;
         (config.server.crypto, config.client) =
-            (Arc::new(credential.quic_server()?), client_config(&credential, &config.server, rng)?);
+            (Arc::new(credential.quic_server()?), client_config(&credential, &config.client_transport, rng)?);
         (config.secret, config.issued_at) = (secret, now);
         self.quic.set_server_config(Some(config.server.clone()));
         Ok(())
@@ -183,14 +186,14 @@ impl Endpoint {
     }
 }
 
-/// Returns the settings for outgoing connections, which use the same transport settings as `server`.
+/// Returns the settings for outgoing connections.
 fn client_config(
     credential: &Credential,
-    server: &quinn::ServerConfig,
+    transport: &Arc<quinn::TransportConfig>,
     rng: &mut StdRng,
 ) -> Result<quinn::ClientConfig, CredentialError> {
     let mut client = quinn::ClientConfig::new(Arc::new(credential.quic_client()?));
-    client.initial_dst_cid_provider(initial_id_provider(rng)).transport_config(server.transport.clone());
+    client.initial_dst_cid_provider(initial_id_provider(rng)).transport_config(transport.clone());
     Ok(client)
 }
 
@@ -219,8 +222,14 @@ impl TimeSource for TokenTime {
     }
 }
 
-fn transport(channel: EndpointKind, has_jumbos: bool) -> quinn::TransportConfig {
+fn transport(channel: EndpointKind, side: Side, has_jumbos: bool) -> Arc<quinn::TransportConfig> {
     let mut transport = quinn::TransportConfig::default();
+    // QUIC allocates state for every stream that the other side may open. The only streams are bidirectional
+    // ones, which the dialing side of a data connection opens.
+    transport.max_concurrent_uni_streams(0_u8.into());
+    if !matches!((channel, side), (EndpointKind::Data, Side::Server)) {
+        transport.max_concurrent_bidi_streams(0_u8.into());
+    }
     if has_jumbos {
         enable_jumbo_discovery(&mut transport);
     }
@@ -234,6 +243,8 @@ fn transport(channel: EndpointKind, has_jumbos: bool) -> quinn::TransportConfig 
             transport.max_idle_timeout(Some(idle(Duration::from_secs(600))));
             transport.datagram_send_buffer_size(DATAGRAM_BUFFER_BYTES);
             transport.datagram_receive_buffer_size(Some(256 << 10));
+            // Every gossip datagram fits into QUIC's minimum MTU.
+            transport.mtu_discovery_config(None);
         }
         EndpointKind::Data => {
             // Outlast a short network partition, so that service resumes immediately when it heals.
@@ -247,7 +258,7 @@ fn transport(channel: EndpointKind, has_jumbos: bool) -> quinn::TransportConfig 
             transport.ack_frequency_config(Some(ack));
         }
     }
-    transport
+    Arc::new(transport)
 }
 
 fn idle(timeout: Duration) -> IdleTimeout {

@@ -27,6 +27,9 @@ use crate::transport::serve::{accept_loop, role_of};
 
 /// A replaced connection is still read for this long, because datagrams may be in flight on it.
 const DRAIN_PERIOD: Duration = Duration::from_millis(500);
+/// The maximum number of open connections. SWIM probes every peer in turn, so a node would otherwise keep a
+/// connection to each. With more peers than this, some probes begin with a handshake.
+const CONNECTIONS_MAX: usize = 128;
 
 /// A received datagram with the gossip address of its sender.
 pub(crate) type ReceivedDatagram = (SocketAddr, Bytes);
@@ -58,7 +61,7 @@ pub(crate) struct GossipTransport {
 #[derive(Debug)]
 enum GossipPeerState {
     /// A handshake is in progress. Only the newest datagram waits for it.
-    Dialling(Bytes),
+    Dialling(Option<Bytes>),
     Open(GossipConnection),
 }
 
@@ -117,17 +120,27 @@ impl GossipTransport {
             {
                 self.send_on(connection, datagram);
             }
-            Some(GossipPeerState::Dialling(waiting)) => *waiting = datagram,
+            Some(GossipPeerState::Dialling(waiting)) => *waiting = Some(datagram),
             Some(GossipPeerState::Open(_)) | None => {
-                peers.insert(to, GossipPeerState::Dialling(datagram));
-                let gossip = self.clone();
-                let stop = self.context.stop.clone();
-                let dialling = async move {
-                    tokio::select! { biased; () = stop.cancelled() => {}, () = gossip.dial(to) => {} }
-                };
-                self.tasks().spawn(dialling.in_current_span());
+                peers.insert(to, self.start_dial(to, Some(datagram)));
             }
         }
+    }
+
+    /// Starts to connect to a peer's gossip address, unless there is a connection.
+    pub(crate) fn connect(&self, to: SocketAddr) {
+        self.peers.lock().entry(to).or_insert_with(|| self.start_dial(to, None));
+    }
+
+    /// Spawns a dial, and returns the peer's state during that dial.
+    fn start_dial(&self, to: SocketAddr, waiting: Option<Bytes>) -> GossipPeerState {
+        let gossip = self.clone();
+        let stop = self.context.stop.clone();
+        let dialling = async move {
+            tokio::select! { biased; () = stop.cancelled() => {}, () = gossip.dial(to) => {} }
+        };
+        self.tasks().spawn(dialling.in_current_span());
+        GossipPeerState::Dialling(waiting)
     }
 
     /// Waits until every queued datagram has been sent, or was lost with its connection.
@@ -187,7 +200,7 @@ impl GossipTransport {
         let previous = peers.remove(&remote);
         let mut open = GossipConnection { connection, dialled, since: Instant::now() };
         match previous {
-            Some(GossipPeerState::Dialling(waiting)) => self.send_on(&open.connection, waiting),
+            Some(GossipPeerState::Dialling(Some(waiting))) => self.send_on(&open.connection, waiting),
             Some(GossipPeerState::Open(before)) if before.connection.close_reason().is_none() => {
                 let apart = before.since.elapsed();
                 if keeps_older(self.me < remote, before.dialled, dialled, apart, self.dial_timeout) {
@@ -196,9 +209,25 @@ impl GossipTransport {
                     self.retire(before);
                 }
             }
-            Some(GossipPeerState::Open(_)) | None => {}
+            Some(GossipPeerState::Open(_) | GossipPeerState::Dialling(None)) | None => {}
         }
+        self.retire_oldest_if_full(&mut peers);
         peers.insert(remote, GossipPeerState::Open(open));
+    }
+
+    /// Retires the oldest connection if `CONNECTIONS_MAX` are open. Gossip chooses its peers at random, so no
+    /// connection is more likely to be needed again than another.
+    fn retire_oldest_if_full(&self, peers: &mut BTreeMap<SocketAddr, GossipPeerState>) {
+        let open = peers.iter().filter_map(|(address, state)| match state {
+            GossipPeerState::Open(open) => Some((open.since, *address)),
+            GossipPeerState::Dialling(_) => None,
+        });
+        if open.clone().count() >= CONNECTIONS_MAX
+            && let Some((_, address)) = open.min()
+            && let Some(GossipPeerState::Open(oldest)) = peers.remove(&address)
+        {
+            self.retire(oldest);
+        }
     }
 
     /// Closes a replaced connection after the datagrams in flight on it have had time to arrive.

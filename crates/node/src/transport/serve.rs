@@ -179,7 +179,8 @@ async fn serve_stream<S: StreamService>(
     };
     match outcome {
         Some(Some(opening)) => {
-            let exchange = service.serve_exchange(role, opening, reader, stream.frames.clone());
+            // Boxed, so that the task of a request stream does not reserve the large state of an exchange.
+            let exchange = Box::pin(service.serve_exchange(role, opening, reader, stream.frames.clone()));
             if context.closing.run_until_cancelled(exchange).await == Some(None) {
                 stream.close_for_protocol_error();
             }

@@ -1,18 +1,18 @@
 //! A node's lifecycle in the cluster: it bootstraps or joins a cluster, verifies that it missed no
-//! configuration, disseminates its configuration, and finishes its decommission.
+//! configuration, and finishes its decommission.
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
 use std::time::Duration;
 
-use chinwag_topology::{NodeReports, RumorSchedule};
+use chinwag_topology::NodeReports;
 use futures_util::future::join_all;
 use futures_util::stream::{FuturesUnordered, StreamExt};
 use tokio::time::{Instant, timeout};
 
 use super::Topology;
 use super::controller::TopologyController;
-use super::{RPC_TIMEOUT, rollback, survivors};
+use super::{RPC_TIMEOUT, dissemination, rollback, survivors};
 
 /// The initial pause between reconciliation passes while work is pending. The pause doubles up to
 /// `PAUSE_MAX`.
@@ -28,31 +28,14 @@ pub(crate) async fn run(topology: Arc<Topology>) {
     let tasks = async {
         tokio::join!(
             biased;
-            disseminate(&topology),
+            dissemination::spread_to_all(&topology),
+            dissemination::spread_to_returned(&topology),
             run_lifecycle(&topology),
             rollback::run_detector(&topology),
             survivors::watch(&topology),
         )
     };
     topology.context.run_until_cancelled(tasks).await;
-}
-
-/// Disseminates this node's configuration by rumor mongering.
-async fn disseminate(topology: &Arc<Topology>) {
-    let mut rumor = RumorSchedule::default();
-    loop {
-        let others: Vec<_> = topology.peers.view().reachable().filter(|&node| node != topology.me).collect();
-        let (peers, pause) = topology.context.with_rng(|rng| rumor.next_round(&others, rng));
-        for peer in peers {
-            let this = topology.clone();
-            topology.context.tasks.spawn(async move {
-                drop(this.context.run_until_cancelled(this.sync_configuration(peer)).await)
-            });
-        }
-        if timeout(pause, topology.dissemination_due.notified()).await.is_ok() {
-            rumor.activate();
-        }
-    }
 }
 
 async fn run_lifecycle(topology: &Topology) {

@@ -12,6 +12,7 @@
 
 mod acceptors;
 mod controller;
+mod dissemination;
 mod lifecycle;
 mod persist;
 mod propose;
@@ -48,6 +49,7 @@ use super::wire::{PeerRequest, PeerResponse};
 use crate::config::Config;
 use crate::context::{NodeContext, NodeFailure};
 use acceptors::AcceptorTracker;
+use dissemination::Dissemination;
 use rollback::RollbackDetector;
 
 /// The timeout of configuration sync and vote requests.
@@ -94,8 +96,7 @@ pub(crate) struct Topology {
     rollback: RollbackDetector,
     /// Notified when a peer turns out to follow another cluster.
     other_cluster_seen: Notify,
-    /// Notified when the configuration should be disseminated again.
-    dissemination_due: Notify,
+    dissemination: Dissemination,
     reconcile_due: Notify,
 }
 
@@ -121,7 +122,7 @@ impl Topology {
             acceptors: AcceptorTracker::new(&store),
             rollback: RollbackDetector::new(&store),
             other_cluster_seen: Notify::new(),
-            dissemination_due: Notify::new(),
+            dissemination: Dissemination::default(),
             reconcile_due: Notify::new(),
             peers,
             me,
@@ -138,9 +139,11 @@ impl Topology {
         self.rollback.due.notify_one();
     }
 
-    /// Restarts the dissemination of this node's configuration.
-    pub(super) fn disseminate(&self) {
-        self.dissemination_due.notify_one();
+    /// Skips the checks for a missed configuration and for a rolled-back data directory. Neither is possible
+    /// at the first start of a cluster that starts already formed.
+    pub(crate) fn skip_startup_checks(&self) {
+        self.is_confirmed.store(true, Relaxed);
+        self.rule_out_rollback();
     }
 
     /// Replaces the view with the result of `next`, and wakes the tasks that depend on the view.
@@ -177,8 +180,10 @@ impl Topology {
     /// says whether the local replica was complete before.
     pub(crate) fn incoming_groups(&self, view: &ClusterView) -> BTreeMap<ReplicaGroup, bool> {
         let mut incoming = BTreeMap::new();
-        for (group, placement) in
-            view.configuration.placements().filter(|(group, _)| view.must_keep(*group, self.me))
+        for (group, placement) in view
+            .configuration
+            .placements()
+            .filter(|(group, placement)| placement.contains(self.me) && view.must_keep(*group, self.me))
         {
             let stays = placement.replicas().contains(&self.me);
             without_rule!(ResyncRetained, let stays = false);

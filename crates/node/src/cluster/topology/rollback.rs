@@ -2,11 +2,12 @@
 //! votes on registers or on the configuration.
 //!
 //! A directory cannot tell that it is an old copy, so peers keep the evidence. Soon after it votes, a node
-//! raises its [`VoteWatermark`] and sends it to its peers. Before its first vote after a start, the node asks
-//! the peers whether they have seen a higher watermark. A rollback goes undetected if it loses no watermark,
-//! or if all peers that saw the lost watermark are unreachable.
+//! raises its [`VoteWatermark`] and sends it to its [watermark holders](watermark_holders). Before its first
+//! vote after a start, the node asks all voting peers whether they have seen a higher watermark, and needs a
+//! response from a holder. A rollback goes undetected if it loses no watermark, or if all peers that saw the
+//! lost watermark are unreachable.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
 use std::time::Duration;
 
@@ -63,13 +64,28 @@ impl RollbackDetector {
     }
 }
 
-/// Returns the nodes that vote on anything and therefore keep each other's watermarks: all members if the
-/// cluster has registers, otherwise the voters.
+/// Returns the nodes that vote on anything: all members if the cluster has registers, otherwise the voters.
 fn voting_nodes(configuration: &ClusterConfiguration) -> Vec<NodeId> {
     match configuration.register_placements().next() {
         Some(_) => configuration.current_members().collect(),
         None => configuration.voters().collect(),
     }
+}
+
+/// Returns the peers to which `node` sends each new watermark: the voters and, if the cluster has registers,
+/// the members that share a replica group with `node`. Every quorum that includes `node` lies within this set,
+/// whose size does not grow with the cluster.
+fn watermark_holders(configuration: &ClusterConfiguration, node: NodeId) -> BTreeSet<NodeId> {
+    let mut holders: BTreeSet<NodeId> = configuration.voters().filter(|&voter| voter != node).collect();
+    if configuration.register_placements().next().is_some() {
+        holders.retain(|&voter| configuration.is_current_member(voter));
+        holders.extend(configuration.replica_peers(node));
+        // The only voter of a tiny cluster with N = 1 shares no quorum with any peer.
+        if holders.is_empty() {
+            holders.extend(configuration.current_members().filter(|&member| member != node));
+        }
+    }
+    holders
 }
 
 /// Exchanges watermarks with peers forever, starting once this node votes on anything.
@@ -83,7 +99,7 @@ pub(super) async fn run_detector(topology: &Topology) {
         .lock()
         .get(&topology.me)
         .map_or_else(VoteWatermark::default, |(_, watermark)| *watermark);
-    while !exchange_watermarks(topology, at_startup, at_startup).await {
+    while !rollback.is_ruled_out() && !exchange_watermarks(topology, at_startup, at_startup).await {
         sleep(RETRY).await;
     }
     let generation = topology.store.identity().generation;
@@ -108,16 +124,22 @@ async fn exchange_watermarks(
 ) -> bool {
     let view = topology.peers.view();
     let storage_id = topology.voter_state.lock().storage_id;
-    let request = PeerRequest::VoteWatermark { member: topology.me, storage_id, at_startup, watermark };
-    let others: Vec<_> =
-        voting_nodes(&view.configuration).into_iter().filter(|&node| node != topology.me).collect();
-    let addresses = others.iter().filter_map(|&it| topology.peers.voting_address(&view, it));
-    let mut responses: FuturesUnordered<_> =
-        addresses.map(|address| timeout(RPC_TIMEOUT, topology.peers.call(address, &request))).collect();
-    let mut has_response = others.is_empty();
+    let request = &PeerRequest::VoteWatermark { member: topology.me, storage_id, at_startup, watermark };
+    let holders = watermark_holders(&view.configuration, topology.me);
+    // The startup check also asks the other peers, which may have been holders under another configuration.
+    let is_startup_check = !topology.rollback.is_ruled_out();
+    let mut responses: FuturesUnordered<_> = voting_nodes(&view.configuration)
+        .into_iter()
+        .filter(|&peer| peer != topology.me && (is_startup_check || holders.contains(&peer)))
+        .filter_map(|peer| Some((peer, topology.peers.voting_address(&view, peer)?)))
+        .map(|(peer, address)| async move {
+            (peer, timeout(RPC_TIMEOUT, topology.peers.call(address, request)).await)
+        })
+        .collect();
+    let mut has_response = holders.is_empty();
     while let Some(response) = timeout(CONNECT_TIMEOUT, responses.next()).await.transpose() {
         match response {
-            Ok(Ok(Ok(PeerResponse::RolledBack(true)))) => {
+            Ok((_, Ok(Ok(PeerResponse::RolledBack(true))))) => {
                 without_rule!(DetectRollback, {
                     has_response = true;
                     continue;
@@ -127,7 +149,7 @@ async fn exchange_watermarks(
                 }
                 return false;
             }
-            Ok(Ok(Ok(PeerResponse::RolledBack(false)))) => has_response = true,
+            Ok((peer, Ok(Ok(PeerResponse::RolledBack(false))))) => has_response |= holders.contains(&peer),
             // The other peers are down or slow. Their responses are still processed, but voting no longer
             // waits for them.
             Err(_elapsed) if has_response => topology.rule_out_rollback(),
@@ -179,7 +201,7 @@ impl Topology {
         self.store.put_metadata(metadata::VOTE_WATERMARKS, &metadata::encode(&*watermarks)).map(drop)
     }
 
-    fn rule_out_rollback(&self) {
+    pub(super) fn rule_out_rollback(&self) {
         if !self.rollback.is_ruled_out.swap(true, Relaxed) {
             self.acceptors.due.notify_one();
         }
