@@ -133,7 +133,8 @@ async fn run_client(
             client.write(&mut operation, Some(id.to_string().into()), basis, TIMEOUT_DEFAULT, None).await
         };
         operation.done = Some(elapsed_ns(run_start));
-        basis = result.map(|observed| (id, observed)).map_err(|outcome| operation.outcome = outcome).ok();
+        basis =
+            result.map(|observed| (id, observed)).map_err(|failure| operation.outcome = failure.outcome).ok();
         if !operation.is_answered_read() {
             sleep(THINK_TIME).await;
         }

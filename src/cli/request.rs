@@ -72,7 +72,7 @@ impl Diagnostic for SetupError {}
 /// Formats a read error without the words "outcome unknown", which only make sense for writes.
 fn describe(error: &RequestError) -> String {
     match error {
-        RequestError::Unknown(reason) => reason.clone(),
+        RequestError::Unknown(reason) => reason.to_string(),
         other => other.to_string(),
     }
 }
@@ -96,14 +96,7 @@ pub(crate) fn hint(error: &RequestError) -> Option<String> {
             "start a new session, or accept the loss for all sessions with `chinwag get KEY --session \
              FILE --accept-loss`"
         }
-        // The messages of these errors need no further hint.
-        RequestError::Connect { reason: DialError::Rejected(_, HandshakeMismatch::Clock), .. }
-        | RequestError::Unavailable(_)
-        | RequestError::Invalid(_)
-        | RequestError::TokenTooLarge(_)
-        | RequestError::WrongKind(_)
-        | RequestError::Unknown(_)
-        | RequestError::Internal(_) => return None,
+        _ => error.hint()?,
     };
     Some(hint.to_owned())
 }
@@ -114,7 +107,8 @@ mod tests {
 
     #[test]
     fn only_a_write_that_may_have_been_applied_is_unknown() {
-        let unknown = || RequestError::Unknown("2 of 3 replicas".to_owned());
+        let unknown =
+            || RequestError::Unknown(chinwag_client::UnknownCause::Reported("2 of 3 replicas".to_owned()));
         let unavailable = RequestError::Unavailable("1 of 3 replicas".to_owned());
         assert_eq!(write_failed(unknown()).exit(), Exit::Unknown);
         assert_eq!(write_failed(RequestError::Internal("disk".to_owned())).exit(), Exit::Unknown);

@@ -100,7 +100,7 @@ async fn offline_inspection_does_not_modify_the_data_directory() {
     cluster.restart(&[hinting_node]).await;
     let foreign =
         run_with_secret(&cluster, &["store", "check", "--data", path_str(&cluster.path("nowhere"))]).await;
-    foreign.assert_failed(2, &["there is no such directory"]);
+    foreign.assert_failed(2, &["no such directory"]);
 }
 
 #[tokio::test]
@@ -171,9 +171,9 @@ async fn assert_corrupt_backups_are_rejected(cluster: &TestCluster, file: &Path,
     let mut flipped = intact.clone();
     flipped[intact.len() / 2] ^= 1;
     for (bytes, expected_text) in [
-        (&intact[..intact.len() - 1], "it is cut short"),
-        (&flipped[..], "it is damaged"),
-        (&b"#!/bin/sh\necho something else\n"[..], "it is no chinwag backup"),
+        (&intact[..intact.len() - 1], "is truncated"),
+        (&flipped[..], "is corrupt near"),
+        (&b"#!/bin/sh\necho something else\n"[..], "is not a chinwag backup"),
     ] {
         let broken = cluster.path("broken.backup");
         std::fs::write(&broken, bytes).unwrap();

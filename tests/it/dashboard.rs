@@ -49,5 +49,5 @@ async fn dashboard_resolves_siblings_and_shows_killed_node_as_down() {
     cluster.kill("c");
     browser.wait_for_text("c\tdown").await;
     cluster.kill("a");
-    browser.wait_for_text("Not up to date").await;
+    browser.wait_for_text("Cannot refresh").await;
 }

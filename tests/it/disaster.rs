@@ -49,7 +49,7 @@ async fn bootstrapped_twice() -> TestCluster {
     for node in ["a", "b"] {
         wait_for_exit_code(&cluster, node, &["status", "--ready"], 2).await;
         for read in [&["get", "key", "--consistency", "one"][..], &["list"], &["put", "key", "new"]] {
-            cluster.run(node, read).await.assert_failed(2, &["c holds data of another cluster"]);
+            cluster.run(node, read).await.assert_failed(2, &["c still holds data"]);
         }
     }
     cluster
@@ -57,7 +57,7 @@ async fn bootstrapped_twice() -> TestCluster {
 
 /// Runs both `recover` commands on `node`, and waits until registers respond.
 async fn recover(cluster: &TestCluster, node: &str) {
-    wait_for_warnings(cluster, node, &["chinwag recover`"]).await;
+    wait_for_warnings(cluster, node, &["chinwag cluster recover --help"]).await;
     cluster.run(node, &["recover", "--yes"]).await.text();
     wait_for_exit_code(cluster, node, &["recover", "--registers", "--yes"], 0).await;
     cluster.run(node, &["status", "--wait"]).await.text();
@@ -77,7 +77,8 @@ async fn nodes_that_bootstrapped_again_stop_serving_and_can_return_to_the_data()
     ["a", "b"].iter().for_each(|node| cluster.kill(node));
     ["a", "b"].iter().for_each(|node| rename_directory(&cluster, node, "second"));
     cluster.restart(&["a", "b"]).await;
-    wait_for_warnings(&cluster, "c", &["a has lost its vote", "b has lost its vote"]).await;
+    wait_for_warnings(&cluster, "c", &["a has lost its data directory", "b has lost its data directory"])
+        .await;
     recover(&cluster, "c").await;
     for node in NODES {
         assert!(cluster.run(node, &["get", "key", "--local"]).await.text().contains("value"));
@@ -89,8 +90,8 @@ async fn earlier_cluster_is_remembered_until_an_operator_removes_its_node() {
     let mut cluster = bootstrapped_twice().await;
     assert!(cluster.interrupt("c").await.success() && cluster.interrupt("b").await.success());
     cluster.restart(&["b"]).await;
-    cluster.run("b", &["get", "key"]).await.assert_failed(2, &["c holds data of another cluster"]);
-    wait_for_warnings(&cluster, "b", &["c (1 keys)", "chinwag remove c --data-is-lost"]).await;
+    cluster.run("b", &["get", "key"]).await.assert_failed(2, &["c still holds data"]);
+    wait_for_warnings(&cluster, "b", &["c (1 keys)", "chinwag cluster remove c --data-is-lost"]).await;
     cluster.run("b", &["remove", "c"]).await.assert_failed(2, &["--data-is-lost"]);
     wait_for_exit_code(&cluster, "b", &["remove", "c", "--data-is-lost"], 0).await;
     for node in ["a", "b"] {
@@ -135,10 +136,12 @@ async fn after_all_nodes_are_restored_no_version_or_fencing_token_is_issued_agai
 async fn status_does_not_suggest_removing_nodes_that_may_have_the_only_copy() {
     let mut cluster = cluster_with_data().await;
     cluster.kill("c");
-    wait_for_warnings(&cluster, "a", &["`chinwag remove c`"]).await;
+    wait_for_warnings(&cluster, "a", &["`chinwag cluster remove c`"]).await;
     cluster.kill("b");
     wait_for_warnings(&cluster, "a", &["keep its data directory"]).await;
-    assert!(!cluster.client(&["a"]).status().await.unwrap().obstacles.concat().contains("chinwag remove"));
+    assert!(
+        !cluster.client(&["a"]).status().await.unwrap().obstacles.concat().contains("chinwag cluster remove")
+    );
 }
 
 #[tokio::test]
@@ -155,9 +158,9 @@ async fn a_node_without_a_zone_waits_and_status_names_differing_settings() {
     wait_for_warnings(
         &cluster,
         "a",
-        &[&["c is not admitted, because it has no zone"][..], &differences].concat(),
+        &[&["c has not joined the ring, because it has no zone"][..], &differences].concat(),
     )
     .await;
     cluster.run("a", &["join", "c"]).await.text();
-    wait_for_warnings(&cluster, "a", &["these do not: c"]).await;
+    wait_for_warnings(&cluster, "a", &["additional zone: c"]).await;
 }

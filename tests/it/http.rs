@@ -120,7 +120,7 @@ async fn walk_through(proxy: Option<&str>) {
 async fn standalone_gateway_serves_binary_keys_over_tls_with_a_token() {
     let cluster = single_node_with_http(&[]).await;
     let [chain, key] = write_certificate(&cluster, 2099);
-    cluster.run("a", &["gateway", "--http", "192.0.2.1:1"]).await.assert_failed(2, &["needs TLS"]);
+    cluster.run("a", &["gateway", "--http", "192.0.2.1:1"]).await.assert_failed(2, &["requires TLS"]);
     let mut command = chinwag();
     command
         .args([

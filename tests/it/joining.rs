@@ -62,13 +62,13 @@ async fn node_joins_through_a_seed_that_starts_later() {
     cluster.add("early", &["--seed", &seed.to_string()]).await;
     wait_until("the member says that it keeps trying", async || {
         let log = cluster.log("early");
-        let reports_retry = |line: &str| line.contains("keep trying") && line.contains(&seed.to_string());
+        let reports_retry = |line: &str| line.contains("retrying") && line.contains(&seed.to_string());
         satisfied(log.lines().any(reports_retry), log)
     })
     .await;
     assert!(!cluster.log("early").contains('\x1b'), "a log in a file has no colours");
     let alone = cluster.run("early", &["put", "k", "v", "--consistency", "one"]).await;
-    alone.assert_failed(2, &["waits to be admitted"]);
+    alone.assert_failed(2, &["has not joined a cluster"]);
 
     drop(socket);
     cluster.add_at("late", seed, &[]).await;

@@ -170,7 +170,7 @@ async fn sloppy_quorum_uses_fallbacks_unless_primaries_are_required() {
     cluster.wait_until_seen_as("d", "down").await;
 
     let strict = cluster.run("a", &["put", &key, "strict", "--primaries"]).await;
-    strict.assert_failed(2, &["2 replicas must answer and 1 of the key's primaries"]);
+    strict.assert_failed(2, &["2 of the key's primaries required, 1 reachable"]);
     let sloppy = cluster.run("a", &["put", &key, "sloppy", "--json"]).await.json();
     assert_eq!(sloppy["replicas"].as_array().unwrap().len(), 2, "{sloppy}");
     let read = cluster.run("b", &["get", &key, "--json"]).await.json();

@@ -46,7 +46,7 @@ async fn listing_is_correct_with_a_stale_replica_and_reports_when_incomplete() {
     client.delete("k/2", written.pop().unwrap().unwrap().context).await.unwrap();
     client.put("k/4", "v").await.unwrap();
     let incomplete = cluster.run("a", &["list", "k/", "--consistency", "all"]).await;
-    incomplete.assert_failed(4, &["incomplete", "c: it cannot be reached"]);
+    incomplete.assert_failed(4, &["incomplete", "c: node is unreachable"]);
     assert_eq!(incomplete.stdout, b"k/1\nk/3\nk/4\n");
     let mut watch = client
         .consistency(Consistency::All)

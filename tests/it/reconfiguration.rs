@@ -35,9 +35,9 @@ async fn waiting_node_owns_nothing_until_it_replaces_a_member() {
     let mut cluster = TestCluster::start(&["a", "b", "c"], &[]).await;
     cluster.run("a", &["put", "k", "v", "--consistency", "all"]).await.text();
     assert_output(&cluster.run("a", &["status"]).await, 0, "safe to stop a    yes");
-    cluster.run("a", &["leave"]).await.assert_failed(2, &["add one first"]);
-    cluster.run("a", &["remove", "b"]).await.assert_failed(2, &["chinwag leave b"]);
-    cluster.run("a", &["replace", "a", "d"]).await.assert_failed(2, &["d does not wait"]);
+    cluster.run("a", &["leave"]).await.assert_failed(2, &["add a node first"]);
+    cluster.run("a", &["remove", "b"]).await.assert_failed(2, &["chinwag cluster decommission b"]);
+    cluster.run("a", &["replace", "a", "d"]).await.assert_failed(2, &["no node named d is waiting"]);
 
     cluster
         .add("d", &["--seed", &cluster.address("a").to_string(), "--join", "manual", "--zone", "east"])
@@ -64,11 +64,11 @@ async fn one_survivor_of_three_recovers_and_removes_the_others() {
     let mut cluster = TestCluster::start(&["a", "b", "c"], &[]).await;
     cluster.run("a", &["put", "k", "v", "--consistency", "all"]).await.text();
     cluster.interrupt("b").await;
-    assert_output(&cluster.run("a", &["status"]).await, 1, "256 partitions have no quorum without it");
-    cluster.run("a", &["recover", "--yes"]).await.assert_failed(2, &["nothing to recover"]);
+    assert_output(&cluster.run("a", &["status"]).await, 1, "256 partitions would have no quorum");
+    cluster.run("a", &["recover", "--yes"]).await.assert_failed(2, &["recovery is not needed"]);
     cluster.interrupt("c").await;
     assert_output(&cluster.run("a", &["recover"]).await, 1, "These guarantees end");
-    cluster.run("a", &["remove", "b"]).await.assert_failed(2, &["majority", "chinwag recover"]);
+    cluster.run("a", &["remove", "b"]).await.assert_failed(2, &["majority", "chinwag cluster recover"]);
     cluster.run("a", &["join", "a"]).await.assert_failed(2, &["majority"]);
     cluster.run("a", &["recover", "--yes"]).await.text();
     cluster.run("a", &["remove", "b", "c"]).await.assert_failed(2, &["256 partitions", "--data-is-lost"]);
@@ -107,7 +107,7 @@ async fn nodes_with_identical_seeds_bootstrap_one_cluster() {
             cluster
                 .run("a", &["put", "k", "v", "--consistency", "one"])
                 .await
-                .assert_failed(2, &["waits to be admitted"]);
+                .assert_failed(2, &["has not joined a cluster"]);
         }
     }
     cluster.wait_until_stable().await;
@@ -121,7 +121,7 @@ async fn buckets_can_be_created_and_changed_while_a_node_is_down() {
     for _again in 0..2 {
         cluster.run("a", &["bucket", "create", "seen", "--kind", "lww", "--n", "3"]).await.text();
     }
-    cluster.run("a", &["bucket", "create", "seen"]).await.assert_failed(2, &["other settings"]);
+    cluster.run("a", &["bucket", "create", "seen"]).await.assert_failed(2, &["different settings"]);
     cluster.run("a", &["bucket", "set", "sean", "--ttl", "1h"]).await.assert_failed(2, &["default, seen"]);
     for value in ["first", "last"] {
         cluster.run("b", &["put", "k", value, "--bucket", "seen"]).await.text();
@@ -133,6 +133,9 @@ async fn buckets_can_be_created_and_changed_while_a_node_is_down() {
     cluster.run("b", &["bucket", "set", "seen", "--value-bytes-max", "4"]).await.text();
     cluster.restart(&["c"]).await;
     cluster.wait_until_stable().await;
-    cluster.run("c", &["put", "k", "longer", "--bucket", "seen"]).await.assert_failed(2, &["the limit is 4"]);
+    cluster
+        .run("c", &["put", "k", "longer", "--bucket", "seen"])
+        .await
+        .assert_failed(2, &["limit of 4 bytes"]);
     assert_eq!(cluster.run("c", &["bucket", "list", "--json"]).await.json()["buckets"][1]["kind"], "lww");
 }

@@ -48,7 +48,10 @@ async fn register_stays_consistent_across_crash_restart_and_join() {
         run_in_register_bucket(&cluster, "a", line).await.assert_failed(2, &["are registers"]);
     }
     cluster.run("a", &["write", "leader", "x"]).await.assert_failed(2, &["not applied", "--kind register"]);
-    cluster.run("a", &["bucket", "set", "config", "--ttl", "1h"]).await.assert_failed(2, &["do not expire"]);
+    cluster
+        .run("a", &["bucket", "set", "config", "--ttl", "1h"])
+        .await
+        .assert_failed(2, &["do not support expiry"]);
 }
 
 #[tokio::test]

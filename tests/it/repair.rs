@@ -87,7 +87,10 @@ async fn repair_with_a_stopped_peer_names_it_and_fails() {
     repaired.assert_failed(1, &["run this again once they are back"]);
     let stdout = String::from_utf8_lossy(&repaired.stdout);
     assert!(stdout.starts_with("1  exchanges\n"), "with the third one it was done: {stdout}");
-    assert!(stdout.ends_with("\n256 partitions not compared with b: it has left\n"), "{stdout}");
+    assert!(
+        stdout.ends_with("\n256 partitions not compared with b: the peer has left the cluster\n"),
+        "{stdout}"
+    );
 }
 
 #[tokio::test]

@@ -21,7 +21,7 @@ async fn binary_values_round_trip_and_size_limits_are_enforced() {
         .run_with_input("a", &["put", "long", "-"], &oversized)
         .await
         .assert_failed(2, &["1048577 bytes", "1048576"]);
-    cluster.run("a", &["put", "", "v"]).await.assert_failed(2, &["the key is empty"]);
+    cluster.run("a", &["put", "", "v"]).await.assert_failed(2, &["must not be empty"]);
     let long_key = "k".repeat(4097);
     cluster.run("a", &["put", &long_key, "v"]).await.assert_failed(2, &["4096"]);
     cluster.run("a", &["get", "absent"]).await.assert_failed(1, &["absent has no value"]);
@@ -38,10 +38,10 @@ async fn forged_context_or_context_of_another_key_is_rejected() {
     let (start, end) = context.split_at(context.len() - 2);
     let forged = format!("{start}{}{}", if end.starts_with('A') { 'B' } else { 'A' }, &end[1..]);
     for (key, context, expected_text) in [
-        ("other", context, "not made for this key"),
-        ("k", &forged, "or was altered"),
-        ("k", "!", "this is not a context"),
-        ("k", "abc", "this is not a context"),
+        ("other", context, "belongs to another key"),
+        ("k", &forged, "is corrupt"),
+        ("k", "!", "malformed causal context"),
+        ("k", "abc", "malformed causal context"),
     ] {
         let put = cluster.run("a", &["put", key, "w", "--context", context]).await;
         put.assert_failed(2, &[expected_text]);
@@ -55,10 +55,10 @@ async fn unreachable_consistency_level_is_rejected_without_writing() {
     // A single node, with a replication factor of 3.
     let cluster = TestCluster::start(&["a"], &[]).await;
     for command in [&["put", "k", "v"][..], &["get", "k"]] {
-        cluster
-            .run("a", command)
-            .await
-            .assert_failed(2, &["2 replicas must answer and 1", "has met no other", "--seed"]);
+        cluster.run("a", command).await.assert_failed(
+            2,
+            &["2 of the key's replicas required, 1 reachable", "hint: this node has no peers"],
+        );
     }
     let four = cluster.run("a", &["put", "k", "v", "--consistency", "4"]).await;
     four.assert_failed(2, &["consistency 4", "N = 3"]);
@@ -84,7 +84,7 @@ async fn nodes_are_tried_in_order_until_one_responds() {
     let (put, unreachable) =
         tokio::join!(CommandOutput::run(&mut first_silent, b""), CommandOutput::run(&mut all_silent, b""));
     put.text();
-    unreachable.assert_failed(2, &["cannot reach", &silent, "--connect"]);
+    unreachable.assert_failed(2, &["cannot reach", &silent, "HTTP"]);
     CommandOutput::run(&mut command("127.0.0.1:port"), b"")
         .await
         .assert_failed(2, &["not an address", "HOST:PORT"]);

@@ -60,7 +60,7 @@ async fn node_notifies_systemd_and_reloads_files_on_sighup() {
     for (settings, expected_text) in [
         ("log = 'info'", r#""message":"reloaded""#),
         ("n = 2", "needs a restart"),
-        ("repair-bandwidth = 0", "too little"),
+        ("repair-bandwidth = 0", "must be at least"),
     ] {
         fs::remove_file(cluster.path("a.log")).unwrap();
         configure(settings);
@@ -101,7 +101,7 @@ async fn secret_rotates_while_nodes_and_clients_run() {
         .await;
         assert_eq!(got.text() == "v", accepts_old_token, "{got:?}");
     }
-    cluster.run("a", &["get", "k", "--secret", &old]).await.assert_failed(2, &["same cluster secret"]);
+    cluster.run("a", &["get", "k", "--secret", &old]).await.assert_failed(2, &["different cluster secrets"]);
     cluster.run("b", &["put", "k", "w", "--context", &context.to_string()]).await.text();
     cluster.run("b", &["repair"]).await.text();
 }

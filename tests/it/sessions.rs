@@ -25,7 +25,7 @@ async fn causal_session_never_reads_an_effect_without_its_cause() {
     run_in_session(&cluster, "b", "carol", &["get", "comment"]).await.text();
     for session in ["alice", "bob", "carol"] {
         let output = run_in_session(&cluster, "b", session, &["get", "photo", "--timeout", "1s"]).await;
-        output.assert_failed(2, &["dependency not met", ":1 of partition", "b: it is behind"]);
+        output.assert_failed(2, &["dependency not met", ":1 of partition", "b: replica is not up to date"]);
     }
     cluster.restart(&["a"]).await;
     cluster.wait_until_all_alive().await;
@@ -35,7 +35,7 @@ async fn causal_session_never_reads_an_effect_without_its_cause() {
         run_in_session(&cluster, "b", "carol", &["get", "photo", "--guarantee", "monotonic-reads"]).await;
     other.assert_failed(2, &["was begun with causal"]);
     let token = std::fs::read_to_string(cluster.path("carol")).unwrap();
-    for (text, expected_text) in [("my notes", "something else than a session"), (&token[..32], "altered")] {
+    for (text, expected_text) in [("my notes", "something else than a session"), (&token[..32], "corrupt")] {
         std::fs::write(cluster.path("file"), text).unwrap();
         run_in_session(&cluster, "b", "file", &["put", "other", "value"])
             .await

@@ -19,13 +19,13 @@ async fn wrong_secret_is_rejected_for_clients_and_nodes() {
             .env("CHINWAG_SECRET", other_cluster.secret_path())
             .args(arguments);
         let rejected = CommandOutput::run(&mut command, b"").await;
-        rejected.assert_failed(2, &[&address, "is it the same cluster secret?"]);
+        rejected.assert_failed(2, &[&address, "different cluster secrets"]);
     }
 
     other_cluster.add("b", &["--n", "1", "--seed", &address]).await;
     let (status, log) = other_cluster.wait_for_exit("b").await;
     assert_eq!(status.code(), Some(2), "{log}");
-    assert_last_line(&log, &["error: ", &address, "is it the same cluster secret?"]);
+    assert_final_error(&log, &["error: ", &address, "different cluster secrets"]);
     assert_eq!(cluster.member_states("a").await.into_keys().collect::<Vec<_>>(), ["a"]);
     assert_eq!(cluster.dump("a").await, []);
 }
@@ -38,7 +38,7 @@ async fn foreign_node_at_a_seed_address_does_not_stop_the_cluster() {
     other_cluster.add_at("x", cluster.address("a"), &[]).await;
     wait_until("the member says whom it has met", async || {
         let log = cluster.log("b");
-        satisfied(log.contains("is it the same cluster secret?"), log)
+        satisfied(log.contains("different cluster secrets"), log)
     })
     .await;
     cluster.run("b", &["put", "k", "v", "--consistency", "one"]).await.text();
@@ -59,10 +59,10 @@ async fn unresolvable_seed_does_not_prevent_startup() {
     assert!(log.contains("nobody.invalid:7001") && log.contains("seed has no address"), "{log}");
 }
 
-/// Asserts that the last line of `log` contains each of `words`.
+/// Asserts that the last error in `log`, with its hint, contains each of `words`.
 #[track_caller]
-fn assert_last_line(log: &str, words: &[&str]) {
-    let last = log.lines().last().unwrap_or_default();
+fn assert_final_error(log: &str, words: &[&str]) {
+    let last = &log[log.rfind("error: ").expect(log)..];
     for word in words {
         assert!(last.contains(word), "nothing is said of `{word}`: {log}");
     }
@@ -80,7 +80,7 @@ async fn node_with_different_cluster_parameters_is_rejected() {
         cluster.add(name, &["--seed", &seed, flag, value]).await;
         let (status, log) = cluster.wait_for_exit(name).await;
         assert_eq!(status.code(), Some(2), "{log}");
-        assert_last_line(&log, &["error: ", &flag[2..], value, theirs, &seed]);
+        assert_final_error(&log, &["error: ", &flag[2..], value, theirs, &seed]);
         assert_eq!(cluster.member_states("a").await.into_keys().collect::<Vec<_>>(), ["a"]);
     }
     // The rejected start created the data directory, which must not prevent a start with the right
@@ -103,7 +103,7 @@ async fn rejected_start_leaves_the_data_directory_usable() {
     command.args(["--n", "2", "--listen", "127.0.0.1:0", "--seed", &seed, "--config"]);
     command.arg(cluster.path("more.toml")).arg("--data").arg(&data);
     let rejected = CommandOutput::run(&mut command, b"").await;
-    rejected.assert_failed(2, &["this member is started with kind lww and n 2"]);
+    rejected.assert_failed(2, &["this node is configured with kind lww and n 2"]);
 
     // Neither the data directory nor a restored copy of it keeps the rejected bucket settings.
     let path = |name: &str| cluster.path(name).to_str().unwrap().to_owned();
@@ -136,13 +136,13 @@ async fn node_adopts_cluster_buckets_unless_its_config_conflicts() {
     cluster.add("a", &["--config", &carts]).await;
     let seed = cluster.address("a").to_string();
     for (name, flags, ours, theirs) in [
-        ("b", &["--config", &wider][..], "kind siblings and n 2", "carts with kind siblings and n 1"),
-        ("c", &["--last-write-wins"], "kind lww and n 3", "default with kind siblings and n 3"),
+        ("b", &["--config", &wider][..], "kind siblings and n 2", "`carts` has kind siblings and n 1"),
+        ("c", &["--last-write-wins"], "kind lww and n 3", "`default` has kind siblings and n 3"),
     ] {
         cluster.add(name, &[&["--seed", &seed], flags].concat()).await;
         let (status, log) = cluster.wait_for_exit(name).await;
         assert_eq!(status.code(), Some(2), "{log}");
-        assert_last_line(&log, &["error: ", ours, theirs, "so leave [buckets."]);
+        assert_final_error(&log, &["error: ", ours, theirs, "remove [buckets."]);
     }
     cluster.add("d", &["--seed", &seed]).await;
     cluster.wait_until_stable().await;
@@ -153,7 +153,7 @@ async fn node_adopts_cluster_buckets_unless_its_config_conflicts() {
     assert!(got.text().starts_with("value    v\ncontext  "), "{got:?}");
     assert_eq!(run(&["get", "k"]).await.code, Some(1), "in another bucket it is another key");
     let rejected = run(&["put", "k", "v", "--bucket", "cart"]).await;
-    rejected.assert_failed(2, &["there is no bucket \"cart\"", "carts, default, seen"]);
+    rejected.assert_failed(2, &["bucket \"cart\" does not exist", "carts, default, seen"]);
     let written = run(&["put", "k", "v", "--bucket", "seen", "--consistency", "one"]).await;
     assert!(!written.text().contains("context"), "{written:?}");
     run(&["delete", "k", "--bucket", "seen", "--consistency", "one"]).await.text();
@@ -259,10 +259,10 @@ async fn assert_secret_and_name_are_required(cluster: &TestCluster) {
     std::fs::write(cluster.path("half.secret"), &whole[..whole.len() / 2]).unwrap();
     for (flags, words) in [
         (&["--secret", "cluster.secret"][..], &["needs a name", "--name"][..]),
-        (&["--secret", "cluster.secret", "--name", "a b"], &["name", "not allowed"]),
+        (&["--secret", "cluster.secret", "--name", "a b"], &["name", "invalid character"]),
         (&["--secret", "absent", "--name", "a"], &["cannot read the cluster secret absent", "secret new"]),
-        (&["--secret", "no.secret", "--name", "a"], &["no.secret", "not a cluster secret"]),
-        (&["--secret", "half.secret", "--name", "a"], &["half.secret", "not whole"]),
+        (&["--secret", "no.secret", "--name", "a"], &["no.secret", "invalid cluster secret"]),
+        (&["--secret", "half.secret", "--name", "a"], &["half.secret", "truncated"]),
     ] {
         CommandOutput::run(&mut node(flags), b"").await.assert_failed(2, words);
     }

@@ -79,8 +79,8 @@ fn last_move(cluster: &TestCluster, node: &str) -> Range<SystemTime> {
     let ends = cluster
         .names()
         .into_iter()
-        .filter_map(|name| last(&name, &["no partitions move", "deleted what other members own"]));
-    last(node, &["new owners are being filled"]).unwrap()..ends.max().unwrap()
+        .filter_map(|name| last(&name, &["no rebalance is in progress", "deleted the local copies"]));
+    last(node, &["streaming partitions"]).unwrap()..ends.max().unwrap()
 }
 
 /// Reads and writes all keys in a loop, with one last pass after `is_over` is set.

@@ -141,11 +141,11 @@ def test_server_sent_events_are_not_buffered(client: Client, urls: list[str]) ->
 def test_failures_raise_the_matching_exception(client: Client, urls: list[str]) -> None:
     with pytest.raises(Mismatch):
         client.bucket("register").cas("absent", 7, "v")
-    with pytest.raises(Refused, match="another kind"):
+    with pytest.raises(Refused, match="does not support"):
         client.bucket("lww").update("absent", INCREMENT)
-    with pytest.raises(Refused, match="the limit is"):
+    with pytest.raises(Refused, match="exceeds the limit"):
         client.update("absent", lambda _: bytes(2**20 + 1))
-    with pytest.raises(Refused, match="no token"), Client(urls, token="wrong") as unauthorized:
+    with pytest.raises(Refused, match="bearer token"), Client(urls, token="wrong") as unauthorized:
         unauthorized.get("absent")
     with pytest.raises(Unavailable), Client("http://127.0.0.1:1", timeout=0.01) as unreachable:
         unreachable.put("absent", "v")

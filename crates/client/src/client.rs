@@ -1,6 +1,7 @@
-//! The [`Client`]: its requests, their results and their errors.
+//! The [`Client`] and its basic requests.
 
 mod admin;
+mod error;
 mod lock;
 mod multi_key;
 mod register;
@@ -21,9 +22,8 @@ use chinwag_protocol::frame::CallError;
 use chinwag_protocol::metrics::Metric;
 use chinwag_protocol::socket;
 use chinwag_protocol::wire::{
-    AntiEntropyStatus, Consistency, DumpPage, ErrorCode, ErrorResponse, LocateResponse, MemberInfo,
-    RepairReport, RepairScope, Request, RequestHandler, RequestOptions, Response, RingInfo, WatchCursor,
-    WatchResponse,
+    AntiEntropyStatus, Consistency, DumpPage, ErrorResponse, LocateResponse, MemberInfo, RepairReport,
+    RepairScope, Request, RequestHandler, RequestOptions, Response, RingInfo, WatchCursor, WatchResponse,
 };
 use tokio::time::{Instant, timeout_at};
 
@@ -31,6 +31,7 @@ use crate::connections::{ConnectionManager, NodeConnection};
 use crate::context::Context;
 use crate::ids::OperationIdGenerator;
 use crate::system::ConnectConfig;
+pub use error::{RequestError, SetupError, UnknownCause};
 pub use lock::{LEASE_DEFAULT, LEASE_RANGE, Lease, LeaseLost, LockError, LockRequest, LockWaitReason};
 pub use multi_key::{KeyEntry, KeyPage, List};
 pub use register::{RegisterChange, RegisterError};
@@ -76,106 +77,6 @@ enum Transport {
     InProcess(Arc<dyn RequestHandler>),
 }
 
-/// An error in creating a [`Client`]. Nothing was sent.
-#[derive(Debug, thiserror::Error)]
-pub enum SetupError {
-    /// No node address was given.
-    #[error("no member to connect to: give the address of at least one")]
-    NoAddress,
-    /// None of the given host names resolves to an address.
-    #[error("cannot resolve `{0}`, which is to be HOST:PORT with commas between several: {1}")]
-    Resolve(String, #[source] std::io::Error),
-    /// The secret file cannot be read, or does not contain a cluster secret.
-    #[error("cannot read the cluster secret {}: {}", .0.display(), .1)]
-    Secret(PathBuf, #[source] std::io::Error),
-    /// The local UDP socket could not be opened.
-    #[error("cannot open a UDP socket: {0}")]
-    Socket(#[from] std::io::Error),
-    /// The credential cannot be used.
-    #[error(transparent)]
-    Credential(#[from] CredentialError),
-}
-
-/// The error of a failed request.
-///
-/// Any request can fail with `Connect`, `Unavailable`, `Unknown`, `Internal` or `Protocol`.
-/// [`RequestError::nothing_changed`] tells whether a failed write is known to have had no effect, and
-/// [`RequestError::is_retryable`] whether a retry can succeed.
-#[derive(Debug, thiserror::Error)]
-pub enum RequestError {
-    /// No node could be reached. Nothing was changed, so a retry is safe.
-    #[error("cannot reach {address}: {reason}")]
-    Connect {
-        /// The last address tried.
-        address: SocketAddr,
-        /// The cause, which also tells whether a retry can succeed.
-        reason: DialError,
-    },
-    /// The request is invalid. Nothing was changed, and a retry fails in the same way.
-    #[error("{0}")]
-    Invalid(String),
-    /// The request does not fit the bucket's kind: a get or put in a register bucket, a register operation in
-    /// another bucket, a causal context in a last-writer-wins bucket, or a delete without a context in a
-    /// siblings bucket. Nothing was changed, and a retry fails in the same way.
-    #[error("{0}")]
-    WrongKind(String),
-    /// Too few replicas are reachable, or the node cannot serve requests now. Nothing was changed, so a retry
-    /// is safe.
-    #[error("{0}")]
-    Unavailable(String),
-    /// The request timed out, or its connection was lost. A write may have been applied: read the key to find
-    /// out.
-    #[error("outcome unknown: {0}")]
-    Unknown(String),
-    /// The node failed while it processed the request. A write may have been applied.
-    #[error("the member failed: {0}")]
-    Internal(String),
-    /// The response cannot be decoded or does not match the request: the node runs an incompatible version. A
-    /// write may have been applied.
-    #[error("the member answered with something else than was asked for: {0}")]
-    Protocol(String),
-    /// No replica that responded in time had the [`Session`]'s dependencies. The message names the partition
-    /// and the versions. A retry is safe, on any node.
-    #[error("dependency not met: {0}")]
-    DependencyNotMet(String),
-    /// The session depends on writes that are lost on every replica. Retries fail in the same way until an
-    /// operator [accepts the loss](Get::accept_loss).
-    #[error("dependency lost: {0}")]
-    DependencyLost(String),
-    /// The session token would exceed 16 KiB. Nothing was changed. The token shrinks once all replicas are up
-    /// to date.
-    #[error("{0}")]
-    TokenTooLarge(String),
-}
-
-impl RequestError {
-    /// Returns true if a write that failed with this error is known to have had no effect.
-    pub fn nothing_changed(&self) -> bool {
-        match self {
-            Self::Connect { .. }
-            | Self::Invalid(_)
-            | Self::WrongKind(_)
-            | Self::Unavailable(_)
-            | Self::DependencyNotMet(_)
-            | Self::DependencyLost(_)
-            | Self::TokenTooLarge(_) => true,
-            Self::Unknown(_) | Self::Internal(_) | Self::Protocol(_) => false,
-        }
-    }
-
-    /// Returns true if the error is transient, so that the same request may succeed later. Before retrying a
-    /// write, also check [`nothing_changed`](Self::nothing_changed).
-    pub fn is_retryable(&self) -> bool {
-        matches!(
-            self,
-            Self::Connect { reason: DialError::Failed(_), .. }
-                | Self::Unavailable(_)
-                | Self::Unknown(_)
-                | Self::DependencyNotMet(_)
-        )
-    }
-}
-
 impl Client {
     /// Creates a client for the cluster that `nodes` belong to: a comma-separated list of `HOST:PORT`, tried
     /// in order. `secret` is the path of the file that contains the cluster secret.
@@ -188,6 +89,7 @@ impl Client {
     /// The defaults are the bucket `default`, quorum consistency, sloppy quorums and a timeout of 5 s.
     ///
     /// # Errors
+    /// - [`SetupError::Url`]: one of the addresses is a URL.
     /// - [`SetupError::Resolve`]: none of the names resolves.
     /// - [`SetupError::Secret`]: the file cannot be read, or contains no secret.
     /// - [`SetupError::Credential`]: no usable certificate can be created from the secret.
@@ -658,7 +560,7 @@ impl Client {
                 }
                 Ok(Err(error)) => error,
                 Err(_elapsed) => {
-                    return Err(RequestError::Unknown(format!("{address} did not answer in time")));
+                    return Err(RequestError::Unknown(UnknownCause::TimedOut(address)));
                 }
             };
             if is_replica {
@@ -673,7 +575,7 @@ impl Client {
             }
             match error {
                 CallError::Lost if is_write || attempts_left == 0 => {
-                    return Err(RequestError::Unknown(format!("{address}: {error}")));
+                    return Err(RequestError::Unknown(UnknownCause::ConnectionLost(address)));
                 }
                 error if attempts_left == 0 => {
                     return Err(RequestError::Connect {
@@ -750,25 +652,10 @@ fn transport_config() -> quinn::TransportConfig {
     transport
 }
 
-impl From<ErrorResponse> for RequestError {
-    fn from(error: ErrorResponse) -> Self {
-        match error.code {
-            ErrorCode::Invalid => Self::Invalid(error.message),
-            ErrorCode::WrongKind => Self::WrongKind(error.message),
-            ErrorCode::Unavailable => Self::Unavailable(error.message),
-            ErrorCode::Unknown => Self::Unknown(error.message),
-            ErrorCode::Internal => Self::Internal(error.message),
-            ErrorCode::DependencyNotMet => Self::DependencyNotMet(error.message),
-            ErrorCode::DependencyLost => Self::DependencyLost(error.message),
-            ErrorCode::TokenTooLarge => Self::TokenTooLarge(error.message),
-        }
-    }
-}
-
 /// Sets no timer, because the node enforces the request's timeout.
 async fn send_in_process(node: &Arc<dyn RequestHandler>, request: Request) -> Result<Response, RequestError> {
     let response = node.clone().handle_request(request).await;
-    into_result(response.map_err(|_dropped| RequestError::Unknown("the member has stopped".to_owned()))?)
+    into_result(response.map_err(|_dropped| ErrorResponse::unknown("the node stopped before it responded"))?)
 }
 
 /// Returns true if the node reached too few replicas for a listing or a watch. Another node may reach more.

@@ -372,5 +372,5 @@ impl ConnectionManager {
 }
 
 fn timeout_error() -> DialError {
-    DialError::Failed("no answer in time".to_owned())
+    DialError::Failed("connection timed out".to_owned())
 }

@@ -19,7 +19,7 @@ pub struct Context(Bytes);
 
 /// The error of parsing text that is not a causal context.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
-#[error("this is not a context: give the one that `get` or `put` printed, whole")]
+#[error("malformed causal context\nhint: pass the context exactly as a get or put returned it")]
 pub struct ContextError;
 
 impl Context {

@@ -38,6 +38,9 @@ impl ConnectConfig {
 
     /// Resolves the names, skipping those that fail unless all do. Blocks.
     pub(crate) fn resolve_blocking(&self) -> Result<Vec<SocketAddr>, SetupError> {
+        if let Some(url) = self.names().find(|name| name.contains("://")) {
+            return Err(SetupError::Url(url.to_owned()));
+        }
         let (found, failed): (Vec<_>, Vec<_>) =
             self.names().map(str::to_socket_addrs).partition(Result::is_ok);
         match failed.into_iter().find_map(Result::err) {
@@ -59,6 +62,6 @@ impl ConnectConfig {
 
 pub(crate) fn random<const N: usize>() -> [u8; N] {
     let mut bytes = [0; N];
-    getrandom::fill(&mut bytes).expect("a system that shakes hands has randomness");
+    getrandom::fill(&mut bytes).expect("the operating system provides random numbers");
     bytes
 }

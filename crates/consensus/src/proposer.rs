@@ -99,7 +99,7 @@ impl<V: Clone> Proposal<V> {
     pub fn propose(&mut self, value: V) -> PaxosRequest<V> {
         assert!(
             matches!(self.phase, ProposalPhase::Prepared),
-            "a ballot carries one value, once it is prepared"
+            "a value is proposed only once, after the prepare phase"
         );
         self.agreed.clear();
         self.phase = ProposalPhase::Accepting(value.clone());

@@ -53,7 +53,7 @@ impl ApiCall {
         let reject = |code, detail: &str| Err(Problem::new(code, detail));
         let Some(header) = self.head.headers.get(AUTHORIZATION) else {
             if self.gateway.needs_token {
-                return reject(Code::Unauthorized, "there is no token");
+                return reject(Code::Unauthorized, "the request has no bearer token");
             }
             return self.check_host();
         };
@@ -63,7 +63,10 @@ impl ApiCall {
             .and_then(|text| text.split_once(' '))
             .filter(|(scheme, _)| scheme.eq_ignore_ascii_case("bearer"));
         let Some(grant) = token.and_then(|(_, token)| self.gateway.tokens.lock().verify(token.trim())) else {
-            return reject(Code::Unauthorized, "this is no token of this cluster");
+            return reject(
+                Code::Unauthorized,
+                "the bearer token is malformed or was not issued for this cluster",
+            );
         };
         if (self.gateway.settings.now)().as_secs() >= grant.expires_secs {
             reject(Code::Unauthorized, "the token has expired")
@@ -76,7 +79,10 @@ impl ApiCall {
         } else {
             reject(
                 Code::Forbidden,
-                &format!("the token is for the keys of {} alone", grant.buckets.join(", ")),
+                &format!(
+                    "the token grants access only to keys in these buckets: {}",
+                    grant.buckets.join(", ")
+                ),
             )
         }
     }
@@ -94,11 +100,13 @@ impl ApiCall {
         let mut hosts = in_target.into_iter().chain(in_header);
         let Some(host) = hosts.find(|&host| !host.try_into().is_ok_and(is_allowed)) else { return Ok(()) };
         let detail = format!(
-            "the Host header is {:?}, and a request without a token must be addressed to localhost, a loopback address, or \
-             a name that the node or gateway was given with --http-allow-host",
+            "the host name {:?} is not allowed in a request without a token",
             String::from_utf8_lossy(host)
         );
-        Err(Problem::new(Code::Unauthorized, detail))
+        Err(Problem::new(Code::Unauthorized, detail).with_hint(
+            "use localhost or a loopback address, send a bearer token, or allow the name with \
+             --http-allow-host",
+        ))
     }
 
     /// Rejects unknown and duplicate query parameters. Otherwise a misspelt parameter could silently change
@@ -112,14 +120,12 @@ impl ApiCall {
                 .map(|parameter| parameter.name)
         };
         for (index, (name, _)) in self.query_pairs().enumerate() {
-            if !known().any(|known_name| known_name == name)
-                || self.query_pairs().take(index).any(|(earlier, _)| earlier == name)
-            {
-                let known = known().collect::<Vec<_>>().join(", ");
-                return Err(Problem::new(
-                    Code::Invalid,
-                    format!("the parameter `{name}` is there twice, or is none of: {known}"),
-                ));
+            if !known().any(|known_name| known_name == name) {
+                return Err(unknown_parameter(name, &Vec::from_iter(known())));
+            }
+            if self.query_pairs().take(index).any(|(earlier, _)| earlier == name) {
+                let detail = format!("the query parameter `{name}` occurs more than once");
+                return Err(Problem::new(Code::Invalid, detail).with_hint("send each parameter only once"));
             }
         }
         Ok(())
@@ -127,13 +133,20 @@ impl ApiCall {
 
     /// Reads the body, within the limits on its size, its duration and the client's memory.
     pub(crate) async fn read_body(&mut self, client_ip: ClientIp, body: Body) -> Result<(), Problem> {
-        let too_large = || Problem::new(Code::TooLarge, format!("a body has {BODY_BYTES_MAX} bytes at most"));
+        let too_large = || {
+            Problem::new(
+                Code::TooLarge,
+                format!("the request body exceeds the limit of {BODY_BYTES_MAX} bytes"),
+            )
+        };
         let announced =
             body.size_hint().exact().map_or(Some(BODY_BYTES_MAX), |length| length.try_into().ok());
         let bytes = announced.filter(|length| *length <= BODY_BYTES_MAX).ok_or_else(too_large)?;
         let memory = self.gateway.memory.try_acquire(client_ip, bytes);
-        self._memory =
-            Some(memory.ok_or_else(|| Problem::new(Code::TooMuch, "too many large bodies are under way"))?);
+        self._memory = Some(
+            memory
+                .ok_or_else(|| Problem::new(Code::TooMuch, "too many large request bodies are in flight"))?,
+        );
         // Copy each chunk as it arrives, because a reference to it would keep the connection's whole buffer
         // alive.
         let reading = async {
@@ -147,11 +160,13 @@ impl ApiCall {
         self.body = match timeout(TRANSFER_TIMEOUT, reading).await {
             Ok(Ok(body)) => body.into(),
             Ok(Err(error)) if error.is::<LengthLimitError>() => return Err(too_large()),
-            Ok(Err(error)) => return Err(Problem::new(Code::Invalid, error.to_string())),
+            Ok(Err(error)) => {
+                return Err(Problem::new(Code::Invalid, format!("cannot read the request body: {error}")));
+            }
             Err(_elapsed) => {
                 return Err(Problem::new(
                     Code::TooSlow,
-                    format!("the body took more than {TRANSFER_TIMEOUT:?}"),
+                    format!("the request body did not arrive within {TRANSFER_TIMEOUT:?}"),
                 ));
             }
         };
@@ -168,7 +183,7 @@ impl ApiCall {
     pub(crate) fn key(&self) -> Result<Bytes, Problem> {
         let in_path = self.segments().nth(5).map(|key| percent_decode(key).collect());
         let key = in_path.or_else(|| self.query_bytes("key"));
-        key.ok_or_else(|| Problem::new(Code::Invalid, "the parameter `key` is missing"))
+        key.ok_or_else(|| Problem::new(Code::Invalid, "the required query parameter `key` is missing"))
     }
 
     fn segments(&self) -> impl Iterator<Item = &[u8]> {
@@ -204,9 +219,11 @@ impl ApiCall {
                 .next()
                 .is_some_and(|media_type| media_type.trim().eq_ignore_ascii_case("application/json"))
         }) {
-            return Err(Problem::new(Code::Invalid, "send `Content-Type: application/json`"));
+            return Err(Problem::new(Code::Invalid, "the request body is not declared as JSON")
+                .with_hint("send the header `Content-Type: application/json`"));
         }
-        serde_json::from_slice(&self.body).map_err(|error| Problem::new(Code::Invalid, error.to_string()))
+        serde_json::from_slice(&self.body)
+            .map_err(|error| Problem::new(Code::Invalid, format!("invalid JSON body: {error}")))
     }
 
     pub(crate) fn flag(&self, name: &str) -> Result<bool, Problem> {
@@ -220,7 +237,9 @@ impl ApiCall {
             (value, None) => value
                 .map(|value| parse(name.as_str(), &String::from_utf8_lossy(value.as_bytes())))
                 .transpose(),
-            (_, Some(_)) => Err(Problem::new(Code::Invalid, format!("the header {name} is there twice"))),
+            (_, Some(_)) => {
+                Err(Problem::new(Code::Invalid, format!("the header `{name}` occurs more than once")))
+            }
         }
     }
 
@@ -235,8 +254,24 @@ impl ApiCall {
     }
 }
 
+/// Returns the error for a query parameter that is not among `known`. If the name is one that Riak or the
+/// command line uses, the hint gives the equivalent.
+fn unknown_parameter(name: &str, known: &[&str]) -> Problem {
+    let hint = match name {
+        "r" | "w" | "rw" | "level" if known.contains(&"consistency") => {
+            "use `consistency`, as in `?consistency=2` or `?consistency=quorum`".to_owned()
+        }
+        "pr" | "pw" | "strict" | "sloppy_quorum" if known.contains(&"primaries") => {
+            "use `?primaries=true` for a strict quorum".to_owned()
+        }
+        _ if known.is_empty() => "this endpoint accepts no query parameters".to_owned(),
+        _ => format!("this endpoint accepts these parameters: {}", known.join(", ")),
+    };
+    Problem::new(Code::Invalid, format!("unknown query parameter `{name}`")).with_hint(hint)
+}
+
 fn parse<T: FromStr<Err: Display>>(name: &str, text: &str) -> Result<T, Problem> {
-    text.parse().map_err(|error| Problem::new(Code::Invalid, format!("{name}: {error}")))
+    text.parse().map_err(|error| Problem::new(Code::Invalid, format!("invalid value for `{name}`: {error}")))
 }
 
 fn is_loopback(authority: &Authority) -> bool {
@@ -246,7 +281,7 @@ fn is_loopback(authority: &Authority) -> bool {
 
 /// Returns a response whose body is one line of JSON.
 pub(crate) fn json(body: &impl Serialize) -> Response {
-    let mut text = serde_json::to_vec(body).expect("every map of an answer has string keys");
+    let mut text = serde_json::to_vec(body).expect("every map in a response has string keys");
     text.push(b'\n');
     ([(CONTENT_TYPE, "application/json")], text).into_response()
 }

@@ -75,7 +75,7 @@ pub(crate) async fn serve(gateway: Arc<GatewayState>, client_ip: ClientIp, strea
     http.http1().timer(TokioTimer::new()).header_read_timeout(HEAD_TIMEOUT).max_buf_size(HEAD_BYTES_MAX);
     http.http2()
         .max_concurrent_streams(STREAMS_MAX)
-        .max_header_list_size(HEAD_BYTES_MAX.try_into().expect("it is a few kilobytes"))
+        .max_header_list_size(HEAD_BYTES_MAX.try_into().expect("the header size limit fits in 32 bits"))
         .max_send_buf_size(UNCHARGED_RESPONSE_BYTES);
     let service = service_fn(|request| this.begin_response().respond(request));
     let mut connection = pin!(http.serve_connection(TokioIo::new(stream), service));
@@ -107,7 +107,7 @@ impl PendingResponse {
                     None,
                     Box::pin(ready(Err(Problem::new(
                         Code::TooMuch,
-                        "this connection has given up too many requests",
+                        "too many requests were canceled on this connection",
                     )))),
                 )
             };
@@ -151,8 +151,9 @@ impl HttpConnection {
         let (head, body) = response.into_parts();
         let bytes = body.collect().now_or_never().and_then(Result::ok).map(|it| it.to_bytes());
         let bytes = self.charge_bytes(bytes.expect("a body whose length is known is in memory"));
-        let bytes =
-            bytes.ok_or_else(|| Problem::new(Code::TooMuch, "too many large answers are not taken yet"))?;
+        let bytes = bytes.ok_or_else(|| {
+            Problem::new(Code::TooMuch, "too many large responses are waiting for clients to read them")
+        })?;
         Ok(Response::from_parts(head, bytes.into()))
     }
 

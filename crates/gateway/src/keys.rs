@@ -59,7 +59,7 @@ struct Sibling {
 struct BucketClient {
     client: Client,
     session: Option<Box<Session>>,
-    is_register: bool,
+    kind: BucketKind,
 }
 
 /// A register's version in quotes. A proxy that compresses a response marks its ETag as weak with `W/`, which
@@ -87,7 +87,7 @@ impl FromStr for DurationParameter {
         let timeout = count("ms").map(Duration::from_millis).or_else(|| count("s").map(Duration::from_secs));
         timeout
             .map(|duration| Self(TIMEOUT_MAX.min(duration)))
-            .ok_or("give seconds or milliseconds, such as 2s or 500ms")
+            .ok_or("expected 1 to 99999 seconds or milliseconds, such as 2s or 500ms")
     }
 }
 
@@ -116,11 +116,15 @@ impl BucketClient {
             session.map(Box::new).map_err(|_no_token| {
                 Problem::new(
                     Code::Refused,
-                    "Chinwag-Session is neither a guarantee, such as `causal`, nor that of an answer",
+                    "the header Chinwag-Session contains neither a session guarantee nor a session token",
+                )
+                .with_hint(
+                    "send a guarantee such as `causal` to start a session, and then the Chinwag-Session \
+                     header of the latest response",
                 )
             })
         });
-        Ok(Self { session: session.transpose()?, client, is_register: kind.has_registers() })
+        Ok(Self { session: session.transpose()?, client, kind })
     }
 
     fn with_session(&self, mut response: Response) -> Response {
@@ -135,7 +139,7 @@ pub(crate) async fn get(call: &ApiCall) -> HandlerResult {
     let local = call.flag("local")?;
     let staleness = call.flag("staleness")?;
     let mut bucket_client = BucketClient::from_call(call).await?;
-    if bucket_client.is_register {
+    if bucket_client.kind.has_registers() {
         return Box::pin(read_register(call, bucket_client)).await;
     }
     let get = match &mut bucket_client.session {
@@ -184,25 +188,26 @@ pub(crate) async fn write(call: ApiCall, is_delete: bool) -> HandlerResult {
         (Some(EntityTag(version)), None) => Some(Expectation::Version(version)),
         (None, Some("*")) => Some(Expectation::Absent),
         (Some(_), Some("*")) => {
-            return Err(Problem::new(Code::Refused, "nothing meets both If-Match and If-None-Match"));
+            return Err(Problem::new(Code::Refused, "If-Match and If-None-Match cannot be used together")
+                .with_hint(
+                    "send If-Match to replace a version, or `If-None-Match: *` to create the register",
+                ));
         }
-        (_, Some(_)) => return Err(Problem::new(Code::Invalid, "If-None-Match is `*` in a write")),
+        (_, Some(_)) => {
+            return Err(Problem::new(Code::Invalid, "If-None-Match must be `*` in a PUT or DELETE request"));
+        }
     };
     let context = opaque_header::<Context>(&call, &CONTEXT)?;
     let value = (!is_delete).then(|| call.body.clone());
     let write = WriteRequest { key: call.key()?, value, expect, retry: RetryIdentity::from_call(&call)? };
-    let has_register_headers = write.expect.is_some() || matches!(write.retry, RetryIdentity::Operation(_));
     let mut bucket_client = match BucketClient::from_call(&call).await {
-        Err(problem) if has_register_headers => return Err(write.unknown_if_retried(&call, problem)),
+        Err(problem) if write.register_header().is_some() => {
+            return Err(write.unknown_if_retried(&call, problem));
+        }
         bucket_client => bucket_client?,
     };
-    if if bucket_client.is_register { context.is_some() } else { has_register_headers } {
-        return Err(Problem::new(
-            Code::WrongKind,
-            format!("the bucket {} is of another kind than these headers", call.bucket()),
-        ));
-    }
-    let response = if bucket_client.is_register {
+    write.check_headers(&call.bucket(), bucket_client.kind, context.is_some())?;
+    let response = if bucket_client.kind.has_registers() {
         write.change_register(&call, &mut bucket_client).await?
     } else {
         let WriteRequest { key, value, .. } = write;
@@ -229,6 +234,34 @@ struct WriteRequest {
 }
 
 impl WriteRequest {
+    /// Returns the name of a header of this request that only registers support.
+    fn register_header(&self) -> Option<&'static str> {
+        match (&self.expect, &self.retry) {
+            (Some(Expectation::Absent), _) => Some("If-None-Match"),
+            (Some(_), _) => Some("If-Match"),
+            (None, RetryIdentity::Operation(_)) => Some("Chinwag-Operation"),
+            (None, _) => None,
+        }
+    }
+
+    /// Fails if the request has a header that the bucket's kind does not support, or lacks a required one.
+    fn check_headers(&self, bucket: &str, kind: BucketKind, has_context: bool) -> Result<(), Problem> {
+        let unsupported = if kind.has_registers() {
+            has_context.then_some("Chinwag-Context")
+        } else {
+            self.register_header()
+        };
+        if let Some(header) = unsupported {
+            let detail = format!("bucket {bucket:?} is of kind {kind}, which does not support {header}");
+            return Err(Problem::new(Code::WrongKind, detail));
+        }
+        if kind == BucketKind::Siblings && self.value.is_none() && !has_context {
+            let detail = "a delete in a siblings bucket requires a causal context";
+            return Err(Problem::new(Code::ContextRequired, detail));
+        }
+        Ok(())
+    }
+
     async fn change_register(&self, call: &ApiCall, bucket_client: &mut BucketClient) -> HandlerResult {
         let key = self.key.clone();
         let change = match (&mut bucket_client.session, self.value.clone()) {
@@ -258,7 +291,9 @@ impl WriteRequest {
             Err(RegisterError::NotApplied(error)) => {
                 Err(self.unknown_if_retried(call, Problem::from_read_error(error)))
             }
-            Err(RegisterError::Unknown { id, reason }) => Err(Problem::unknown_outcome(id, reason)),
+            Err(RegisterError::Unknown { id, reason }) => {
+                Err(Problem::unknown_outcome(id, reason.to_string()))
+            }
         }
     }
 
@@ -328,9 +363,8 @@ impl RetryIdentity {
 fn opaque_header<T: FromStr>(call: &ApiCall, name: &HeaderName) -> Result<Option<T>, Problem> {
     let parsed = call.header::<String>(name)?.map(|it| it.parse()).transpose();
     parsed.map_err(|_malformed| {
-        Problem::new(
-            Code::Refused,
-            format!("{name} is not as an answer had it: send all of it, an ETag with its quotes"),
+        Problem::new(Code::Refused, format!("the header `{name}` is malformed")).with_hint(
+            "send the value exactly as an earlier response returned it, including the quotes around an ETag",
         )
     })
 }
@@ -393,7 +427,7 @@ fn raw_response(value: Bytes) -> Response {
 }
 
 fn no_value() -> Response {
-    Problem::new(Code::NoValue, "the key has no value").into_response()
+    Problem::new(Code::NoValue, "key not found").into_response()
 }
 
 fn format_dot((actor, seq): WireDot) -> impl Display {
@@ -407,7 +441,7 @@ fn set_header(response: &mut Response, name: HeaderName, value: impl Display) {
         Ok(unused) => HeaderValue::from_bytes(&buffer[..buffer.len() - unused]),
         Err(_longer) => value.to_string().try_into(),
     };
-    let mut value = value.expect("base64, digits and plain words may be in a header");
+    let mut value = value.expect("the header value is printable ASCII");
     // Few responses share this value, so keep it out of the HPACK table.
     value.set_sensitive(true);
     response.headers_mut().insert(name, value);

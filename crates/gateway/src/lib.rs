@@ -23,5 +23,7 @@ mod tests;
 mod tls;
 mod token;
 
+pub use metrics::METRICS;
+pub use problem::{ErrorDescription, error_codes};
 pub use server::{BindError, Gateway, GatewayListener, GatewaySettings};
 pub use token::{BearerTokenKey, TokenGrant};

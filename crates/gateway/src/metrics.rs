@@ -4,11 +4,24 @@ use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 use std::time::Duration;
 
-use chinwag_client::metrics::{Histogram, Metric, MetricKind, sample};
+use chinwag_client::metrics::{Histogram, Metric, sample};
 use hyper::http::StatusCode;
 use parking_lot::Mutex;
 
 use crate::routes::ROUTES;
+
+chinwag_protocol::describe_metrics! {
+    HTTP_REQUESTS = Counter("chinwag_http_requests_total", ["code"]),
+        "HTTP requests served, by status code.";
+    HTTP_REQUEST_DURATION = Histogram("chinwag_http_request_duration_seconds", ["handler"]),
+        "HTTP request latency, from receiving the headers to producing the response.";
+    HTTP_CONNECTIONS = Gauge("chinwag_http_connections", []),
+        "Open HTTP connections.";
+    HTTP_CONNECTIONS_REFUSED = Counter("chinwag_http_connections_refused_total", []),
+        "HTTP connections rejected because the total or per-address connection limit was reached.";
+    HTTP_CERTIFICATE_EXPIRY = Gauge("chinwag_http_certificate_expiry_timestamp_seconds", []),
+        "Expiry time of the HTTP certificate, in seconds since the Unix epoch.";
+}
 
 #[derive(Debug)]
 pub(crate) struct GatewayMetrics {
@@ -36,12 +49,6 @@ impl GatewayMetrics {
     }
 
     pub(crate) fn collect(&self, connections: usize, certificate_expires: Option<u64>) -> Vec<Metric> {
-        let metric = |name: &str, help: &str, kind, samples| Metric {
-            name: name.into(),
-            help: help.into(),
-            kind,
-            samples,
-        };
         let durations = ROUTES
             .iter()
             .zip(&self.durations)
@@ -53,36 +60,12 @@ impl GatewayMetrics {
             .map(|(code, count)| sample(&[("code", code.as_str())], *count))
             .collect();
         vec![
-            metric(
-                "chinwag_http_requests_total",
-                "HTTP requests that were answered, by status.",
-                MetricKind::Counter,
-                statuses,
-            ),
-            metric(
-                "chinwag_http_request_duration_seconds",
-                "From the end of a request's headers to its answer.",
-                MetricKind::Histogram,
-                durations.collect(),
-            ),
-            metric(
-                "chinwag_http_connections",
-                "HTTP connections that are open.",
-                MetricKind::Gauge,
-                vec![sample(&[], connections as u64)],
-            ),
-            metric(
-                "chinwag_http_connections_refused_total",
-                "Connections that were closed at once: there were too many, in all or from their address.",
-                MetricKind::Counter,
-                vec![sample(&[], self.rejected_connections.load(Relaxed))],
-            ),
-            metric(
-                "chinwag_http_certificate_expiry_timestamp_seconds",
-                "When the certificate of --http-cert ends, since 1970.",
-                MetricKind::Gauge,
-                Vec::from_iter(certificate_expires.map(|expires| sample(&[], expires))),
-            ),
+            HTTP_REQUESTS.with_samples(statuses),
+            HTTP_REQUEST_DURATION.with_samples(durations.collect()),
+            HTTP_CONNECTIONS.with_value(connections as u64),
+            HTTP_CONNECTIONS_REFUSED.with_value(self.rejected_connections.load(Relaxed)),
+            HTTP_CERTIFICATE_EXPIRY
+                .with_samples(Vec::from_iter(certificate_expires.map(|expires| sample(&[], expires)))),
         ]
     }
 }

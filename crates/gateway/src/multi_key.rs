@@ -35,7 +35,7 @@ const BATCH_GET_BYTES: usize = 4 << 20;
 
 /// Bytes: a string if they are valid UTF-8, and otherwise an object with their base64 encoding.
 #[derive(Debug, Serialize, Deserialize, JsonSchema)]
-#[serde(untagged, deny_unknown_fields, expecting = "bytes are a string, or an object with `base64`")]
+#[serde(untagged, deny_unknown_fields, expecting = "expected a string, or an object with the field `base64`")]
 pub(crate) enum Data {
     Text(String),
     Binary { base64: String },
@@ -55,7 +55,7 @@ impl Data {
             Self::Binary { base64 } => STANDARD
                 .decode(base64)
                 .map(Bytes::from)
-                .map_err(|error| Problem::new(Code::Refused, format!("base64: {error}"))),
+                .map_err(|error| Problem::new(Code::Refused, format!("invalid base64: {error}"))),
         }
     }
 }
@@ -157,7 +157,8 @@ impl From<chinwag_client::ChangeBatch> for Changes {
 /// session.
 async fn sessionless_client(call: &ApiCall) -> Result<Client, Problem> {
     if call.header::<String>(&SESSION)?.is_some() {
-        return Err(Problem::new(Code::Refused, "a session asks for one key at a time"));
+        return Err(Problem::new(Code::Refused, "listings, watches and batches do not support sessions")
+            .with_hint("remove the Chinwag-Session header"));
     }
     let (client, _kind) = client_for(call).await?;
     Ok(client)
@@ -166,7 +167,11 @@ async fn sessionless_client(call: &ApiCall) -> Result<Client, Problem> {
 fn parse_batch<T: serde::de::DeserializeOwned>(call: &ApiCall) -> Result<Vec<T>, Problem> {
     let Batch(items) = call.json()?;
     if items.len() > BATCH_KEYS_MAX {
-        return Err(Problem::new(Code::Invalid, format!("a batch has {BATCH_KEYS_MAX} keys at most")));
+        return Err(Problem::new(
+            Code::Invalid,
+            format!("the batch exceeds the limit of {BATCH_KEYS_MAX} keys"),
+        )
+        .with_hint("split the batch into several requests"));
     }
     Ok(items)
 }
@@ -175,7 +180,10 @@ pub(crate) async fn list(call: ApiCall) -> HandlerResult {
     let [prefix, after] = ["prefix", "after"].map(|name| call.query_bytes(name).unwrap_or_default());
     let limit = call.query("limit")?.unwrap_or(PAGE_KEYS_MAX);
     if !(1..=PAGE_KEYS_MAX).contains(&limit) {
-        return Err(Problem::new(Code::Invalid, format!("limit: give 1 to {PAGE_KEYS_MAX}")));
+        return Err(Problem::new(
+            Code::Invalid,
+            format!("invalid value for `limit`: expected 1 to {PAGE_KEYS_MAX}"),
+        ));
     }
     let page = sessionless_client(&call)
         .await?
@@ -212,7 +220,8 @@ pub(crate) async fn get(call: ApiCall) -> HandlerResult {
         }
     }
     items.resize_with(keys.len(), || Item::Failed {
-        error: Problem::new(Code::TooMuch, "the answer is full: ask for this key again"),
+        error: Problem::new(Code::TooMuch, "the batch response reached its size limit")
+            .with_hint("request this key again in another batch"),
     });
     Ok(json(&items))
 }
@@ -243,7 +252,13 @@ pub(crate) async fn watch(call: ApiCall) -> HandlerResult {
     let keys = match (call.query_bytes("key"), call.query_bytes("prefix")) {
         (Some(key), None) => KeySelector::One(key),
         (None, prefix) => KeySelector::Prefix(prefix.unwrap_or_default()),
-        (Some(_), Some(_)) => return Err(Problem::new(Code::Refused, "give either key or prefix")),
+        (Some(_), Some(_)) => {
+            return Err(Problem::new(
+                Code::Refused,
+                "the parameters `key` and `prefix` cannot be used together",
+            )
+            .with_hint("remove one of the two parameters"));
+        }
     };
     // A browser reconnects to its original URL and sends its current position in the header, so the header
     // takes precedence.
@@ -273,7 +288,7 @@ async fn poll(call: &ApiCall, watch: &mut Watch, wait: Duration) -> Result<Chang
     // The token may have expired meanwhile.
     call.authorize(Access::Read)?;
     changes
-        .ok_or_else(|| Problem::new(Code::Unavailable, "this gateway is stopping"))?
+        .ok_or_else(|| Problem::new(Code::Unavailable, "this gateway is shutting down"))?
         .map(Changes::from)
         .map_err(Problem::from_read_error)
 }
@@ -284,5 +299,5 @@ fn format_event(changes: &Result<Changes, Problem>) -> String {
         Ok(changes) => (format!("id: {}", changes.cursor), serde_json::to_string(changes)),
         Err(problem) => ("event: problem".to_owned(), serde_json::to_string(problem)),
     };
-    format!("{field}\ndata: {}\n\n", data.expect("every map of an answer has string keys"))
+    format!("{field}\ndata: {}\n\n", data.expect("every map in a response has string keys"))
 }

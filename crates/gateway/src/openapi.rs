@@ -28,7 +28,8 @@ pub(crate) static DOCUMENT: LazyLock<Json> = LazyLock::new(|| {
         "paths": paths,
         "components": {
             "schemas": schemas.take_definitions(true),
-            "securitySchemes": { "token": { "type": "http", "scheme": "bearer", "description": "Needed with TLS." } },
+            "securitySchemes": { "token": { "type": "http", "scheme": "bearer", "description": "A token \
+                from `chinwag auth token new`. Required if the server uses TLS." } },
         },
     })
 });
@@ -63,12 +64,13 @@ fn operation(route: &Route, schemas: &mut SchemaGenerator) -> Json {
         respond(status, description, bodies, headers)
     });
     let mut by_status = BTreeMap::<_, Vec<Code>>::new();
-    problems
-        .into_iter()
-        .for_each(|code| by_status.entry(code.status_and_hint().0.as_u16()).or_default().push(code));
+    problems.into_iter().for_each(|code| by_status.entry(code.status().as_u16()).or_default().push(code));
     for (status, codes) in by_status {
-        let lines: Vec<_> =
-            codes.iter().map(|code| format!("{}: {}", json!(code), code.status_and_hint().1)).collect();
+        let lines: Vec<_> = codes
+            .iter()
+            .map(|code| code.description())
+            .map(|error| format!("`{}`: {} {}", error.code, error.meaning, error.hint))
+            .collect();
         let headers: &[Parameter] = match codes[0] {
             Code::NoValue => &[CONTEXT, SESSION, STALENESS],
             Code::Mismatch => &[ETAG, SESSION],
@@ -85,7 +87,7 @@ fn operation(route: &Route, schemas: &mut SchemaGenerator) -> Json {
 }
 
 fn header(parameter: &Parameter) -> Json {
-    let schema: Json = parameter.schema.parse().expect("the table's schemas are JSON");
+    let schema: Json = parameter.schema.parse().expect("the schemas in the route table are valid JSON");
     json!({ "description": parameter.description, "schema": schema })
 }
 

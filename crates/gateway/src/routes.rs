@@ -107,17 +107,18 @@ const BUCKET: Parameter = parameter(
     ParameterLocation::Path,
     "bucket",
     r#"{"type": "string", "minLength": 1, "examples": ["default"]}"#,
-    "The bucket; `default` is always there.",
+    "The bucket's name. The bucket `default` always exists.",
 );
 const KEY: Parameter = parameter(
     ParameterLocation::Path,
     "key",
     r#"{"type": "string", "minLength": 1, "examples": ["cart"]}"#,
-    "Up to 4,096 bytes of any kind, percent-encoded.",
+    "The key: 1 to 4,096 arbitrary bytes, percent-encoded.",
 );
 const KEY_IN_QUERY: Parameter = Parameter {
     location: ParameterLocation::Query,
-    description: "Up to 4,096 bytes of any kind, percent-encoded. Proxies do not normalise a query as they do a path.",
+    description: "The key: 1 to 4,096 arbitrary bytes, percent-encoded. Use this form behind a proxy that \
+        normalizes paths.",
     ..KEY
 };
 const CONSISTENCY: Parameter = parameter(
@@ -132,25 +133,28 @@ const TIMEOUT: Parameter = parameter(
     ParameterLocation::Query,
     "timeout",
     r#"{"type": "string", "pattern": "^[1-9][0-9]{0,4}m?s$", "default": "5s"}"#,
-    "How long the cluster may take, such as `500ms`; a minute at most.",
+    "The request timeout, such as `500ms` or `2s`. Longer timeouts than 60 seconds are reduced to 60 \
+     seconds.",
 );
 const PRIMARIES: Parameter = parameter(
     ParameterLocation::Query,
     "primaries",
     FLAG_SCHEMA,
-    "Count the key's owners only: nobody stands in for one.",
+    "Use a strict quorum: count only the key's primary replicas, and use no fallback nodes.",
 );
 pub(crate) const SESSION: Parameter = parameter(
     ParameterLocation::Header,
     "Chinwag-Session",
     TEXT_SCHEMA,
-    "A guarantee such as `causal` begins a session; each answer has what the next request is to send.",
+    "To start a session, send a guarantee such as `causal`. Each response then contains a session token to \
+     send with the next request.",
 );
 pub(crate) const CONTEXT: Parameter = parameter(
     ParameterLocation::Header,
     "Chinwag-Context",
     TEXT_SCHEMA,
-    "What was seen of the key: a write with it replaces just that. A delete among siblings needs it.",
+    "The causal context of a read or write. A write with this context replaces only the versions that it \
+     covers. Required for a delete in a siblings bucket.",
 );
 pub(crate) const ETAG: Parameter =
     parameter(ParameterLocation::Header, "ETag", ETAG_SCHEMA, "A register's version.");
@@ -158,10 +162,14 @@ pub(crate) const STALENESS: Parameter = parameter(
     ParameterLocation::Header,
     "Chinwag-Staleness",
     TEXT_SCHEMA,
-    "`fresh`, `stale;versions=1;age-ms=12` or `unverified`.",
+    "The result of the staleness check: `fresh`, `unverified`, or for example `stale;versions=1;age-ms=12`.",
 );
-const DOT: Parameter =
-    parameter(ParameterLocation::Header, "Chinwag-Dot", TEXT_SCHEMA, "The value's name on every replica.");
+const DOT: Parameter = parameter(
+    ParameterLocation::Header,
+    "Chinwag-Dot",
+    TEXT_SCHEMA,
+    "The dot (version identifier) of the value, which is the same on every replica.",
+);
 
 const fn write_parameters(key: Parameter) -> [Parameter; 12] {
     [
@@ -176,7 +184,7 @@ const fn write_parameters(key: Parameter) -> [Parameter; 12] {
             ParameterLocation::Header,
             "If-Match",
             TEXT_SCHEMA,
-            "Change a register only if it still has this one ETag.",
+            "Compare-and-set: change a register only if its current version matches this ETag.",
         ),
         parameter(
             ParameterLocation::Header,
@@ -188,21 +196,23 @@ const fn write_parameters(key: Parameter) -> [Parameter; 12] {
             ParameterLocation::Header,
             "Chinwag-Operation",
             TEXT_SCHEMA,
-            "Repeat the change of a register that ended in 504 with this `operation`: it is applied once in all.",
+            "Retries a register write that failed with status 504. Send the `operation` field of that \
+             error. The write is applied at most once.",
         ),
         parameter(
             ParameterLocation::Header,
             "Idempotency-Key",
             TEXT_SCHEMA,
-            "A unique text, such as a UUID, sent with every attempt. A register applies the change once, and gives each attempt \
-             the first result. Other kinds of buckets ignore it.",
+            "A unique string, such as a UUID, to send with every attempt of a write. A register applies \
+             the write once and returns the original result to retries. Other bucket kinds ignore this \
+             header.",
         ),
         parameter(
             ParameterLocation::Header,
             "Chinwag-Retry-Age",
             r#"{"type": "integer", "minimum": 0, "maximum": 4294967295}"#,
-            "Milliseconds since the first attempt with this Idempotency-Key. With it, a change that the register may have \
-             forgotten ends in 504 and is not applied again.",
+            "Milliseconds since the first attempt with this Idempotency-Key. If the register's record of \
+             that attempt may have expired, the retry fails with status 504 and is not applied again.",
         ),
     ]
 }
@@ -219,32 +229,33 @@ const fn read_parameters(key: Parameter) -> [Parameter; 9] {
             ParameterLocation::Query,
             "local",
             FLAG_SCHEMA,
-            "What the member itself holds: it asks nobody. Not for registers.",
+            "Read only the node's local replica, without contacting other nodes. Ignored for registers.",
         ),
         parameter(
             ParameterLocation::Query,
             "staleness",
             FLAG_SCHEMA,
-            "Wait for all owners, and say in Chinwag-Staleness whether the answer is stale.",
+            "Wait for all primary replicas, and report in Chinwag-Staleness whether the result is stale.",
         ),
         parameter(
             ParameterLocation::Header,
             "If-None-Match",
             TEXT_SCHEMA,
-            "Versions of a register that the client has.",
+            "ETags that the client has cached. The status is 304 if one of them matches the register's \
+             version.",
         ),
     ]
 }
 
 const PUT: Route = Route {
     id: "put",
-    summary: "Write a value. Without a context it becomes a sibling of what is there",
+    summary: "Write a value",
     method: "PUT",
     path: "/v1/buckets/{bucket}/keys/{*key}",
     access: Access::Write,
     parameters: &write_parameters(KEY),
     body: Some(RAW),
-    responses: &[ResponseSpec(204, "Done.", &[], &[CONTEXT, SESSION, ETAG])],
+    responses: &[ResponseSpec(204, "The write was applied.", &[], &[CONTEXT, SESSION, ETAG])],
     problems: &[
         Code::NoBucket,
         Code::WrongKind,
@@ -266,14 +277,19 @@ const GET: Route = Route {
     parameters: &read_parameters(KEY),
     body: None,
     responses: &[
-        ResponseSpec(200, "The one value.", &[RAW], &[CONTEXT, SESSION, ETAG, STALENESS, DOT]),
+        ResponseSpec(
+            200,
+            "The key has exactly one value.",
+            &[RAW],
+            &[CONTEXT, SESSION, ETAG, STALENESS, DOT],
+        ),
         ResponseSpec(
             300,
-            "Siblings.",
+            "The key has several concurrent values (siblings).",
             &[json_of::<keys::Siblings>(), MediaType("multipart/mixed", None)],
             &[CONTEXT, SESSION, STALENESS],
         ),
-        ResponseSpec(304, "The register still has that version.", &[], &[SESSION, ETAG]),
+        ResponseSpec(304, "The register's version matches If-None-Match.", &[], &[SESSION, ETAG]),
     ],
     problems: &[
         Code::NoValue,
@@ -289,9 +305,19 @@ const GET: Route = Route {
 
 const DELETE: Route = Route {
     id: "delete",
-    summary: "Delete what was seen of a key",
+    summary: "Delete a key",
     method: "DELETE",
     body: None,
+    problems: &[
+        Code::NoBucket,
+        Code::WrongKind,
+        Code::ContextRequired,
+        Code::Refused,
+        Code::Mismatch,
+        Code::SessionTooLarge,
+        Code::Unavailable,
+        Code::Unknown,
+    ],
     handler: |call| Box::pin(keys::write(call, true)),
     ..PUT
 };
@@ -303,12 +329,12 @@ const PREFIX: Parameter = parameter(
     ParameterLocation::Query,
     "prefix",
     TEXT_SCHEMA,
-    "What the keys begin with: any bytes, percent-encoded.",
+    "Select only keys that begin with this prefix (arbitrary bytes, percent-encoded).",
 );
 
 const LIST: Route = Route {
     id: "list",
-    summary: "List keys, in order",
+    summary: "List keys in ascending order",
     method: "GET",
     path: "/v1/buckets/{bucket}/keys",
     access: Access::Read,
@@ -319,13 +345,14 @@ const LIST: Route = Route {
             ParameterLocation::Query,
             "after",
             TEXT_SCHEMA,
-            "The key after which the page begins: the last page's `next`.",
+            "List only keys after this key. To get the next page, pass the `next` field of the previous \
+             page.",
         ),
         parameter(
             ParameterLocation::Query,
             "limit",
             r#"{"type": "integer", "minimum": 1, "maximum": 1000, "default": 1000}"#,
-            "Most keys of the page.",
+            "The maximum number of keys in the page.",
         ),
         CONSISTENCY,
         TIMEOUT,
@@ -333,7 +360,7 @@ const LIST: Route = Route {
     body: None,
     responses: &[ResponseSpec(
         200,
-        "A page, which says whether it is complete.",
+        "One page of keys, with an indication of whether enough replicas responded.",
         &[json_of::<multi_key::Page>()],
         &[],
     )],
@@ -348,26 +375,38 @@ const WATCH: Route = Route {
     parameters: &[
         BUCKET,
         PREFIX,
-        parameter(ParameterLocation::Query, "key", TEXT_SCHEMA, "One key, in place of a prefix."),
+        parameter(
+            ParameterLocation::Query,
+            "key",
+            TEXT_SCHEMA,
+            "Watch this single key. Cannot be combined with `prefix`.",
+        ),
         parameter(
             ParameterLocation::Query,
             "cursor",
             TEXT_SCHEMA,
-            "Of the last answer. Without one all keys are told first.",
+            "The cursor of the previous response. Without a cursor, the watch first returns all existing \
+             keys.",
         ),
-        parameter(ParameterLocation::Header, "Last-Event-ID", TEXT_SCHEMA, "The same, as browsers send it."),
+        parameter(
+            ParameterLocation::Header,
+            "Last-Event-ID",
+            TEXT_SCHEMA,
+            "An alternative to `cursor`, which browsers send when they reconnect an event stream.",
+        ),
         parameter(
             ParameterLocation::Query,
             "wait",
             r#"{"type": "string", "pattern": "^[1-9][0-9]{0,4}m?s$", "default": "30s"}"#,
-            "After how long it says that nothing has changed; a minute at most.",
+            "How long to wait for a change before returning an empty result. The maximum is 60 seconds.",
         ),
         CONSISTENCY,
         TIMEOUT,
     ],
     responses: &[ResponseSpec(
         200,
-        "One answer, or by `Accept` a stream of events, each with the same JSON.",
+        "One batch of changes or, with `Accept: text/event-stream`, a stream with one server-sent event \
+         per batch.",
         &[json_of::<multi_key::Changes>(), MediaType(multi_key::EVENT_STREAM, None)],
         &[],
     )],
@@ -377,14 +416,14 @@ const WATCH: Route = Route {
 
 const BATCH_GET: Route = Route {
     id: "batch_get",
-    summary: "Get many keys, each for itself",
+    summary: "Read several keys (not atomically)",
     method: "POST",
     path: "/v1/buckets/{bucket}/batch/get",
     parameters: &[BUCKET, CONSISTENCY, TIMEOUT, PRIMARIES],
     body: Some(json_of::<multi_key::Batch<multi_key::Data>>()),
     responses: &[ResponseSpec(
         200,
-        "What came of each, in order.",
+        "One result or error per key, in request order.",
         &[json_of::<Vec<multi_key::Item<multi_key::Entry>>>()],
         &[],
     )],
@@ -394,13 +433,13 @@ const BATCH_GET: Route = Route {
 
 const BATCH_PUT: Route = Route {
     id: "batch_put",
-    summary: "Put many values, each for itself",
+    summary: "Write several keys (not atomically)",
     path: "/v1/buckets/{bucket}/batch/put",
     access: Access::Write,
     body: Some(json_of::<multi_key::Batch<multi_key::Put>>()),
     responses: &[ResponseSpec(
         200,
-        "What came of each, in order.",
+        "One result or error per key, in request order.",
         &[json_of::<Vec<multi_key::Item<multi_key::Written>>>()],
         &[],
     )],
@@ -446,14 +485,19 @@ pub(crate) static ROUTES: &[Route] = &[
         "buckets",
         "/v1/buckets",
         Access::Cluster,
-        &[ResponseSpec(200, "The buckets", &[json_of::<cluster::Buckets>()], &[])],
+        &[ResponseSpec(200, "The list of buckets", &[json_of::<cluster::Buckets>()], &[])],
         |call| Box::pin(cluster::buckets(call)),
     ),
     simple_get(
         "members",
         "/v1/members",
         Access::Cluster,
-        &[ResponseSpec(200, "Who is alive", &[json_of::<cluster::Members>()], &[])],
+        &[ResponseSpec(
+            200,
+            "The cluster's members and their liveness",
+            &[json_of::<cluster::Members>()],
+            &[],
+        )],
         |call| Box::pin(cluster::members(call)),
     ),
     Route {
@@ -463,7 +507,7 @@ pub(crate) static ROUTES: &[Route] = &[
             "ring",
             "/v1/ring",
             Access::Cluster,
-            &[ResponseSpec(200, "Who owns which partition", &[json_of::<RingInfo>()], &[])],
+            &[ResponseSpec(200, "The replicas of each partition", &[json_of::<RingInfo>()], &[])],
             |call| Box::pin(cluster::ring(call)),
         )
     },
@@ -471,21 +515,21 @@ pub(crate) static ROUTES: &[Route] = &[
         "status",
         "/v1/status",
         Access::Cluster,
-        &[ResponseSpec(200, "How the cluster stands", &[json_of::<ClusterStatus>()], &[])],
+        &[ResponseSpec(200, "The cluster's status and warnings", &[json_of::<ClusterStatus>()], &[])],
         |call| Box::pin(cluster::status(call)),
     ),
     simple_get(
         "metrics",
         "/metrics",
         Access::Cluster,
-        &[ResponseSpec(200, "Metrics for Prometheus", PLAIN, &[])],
+        &[ResponseSpec(200, "Metrics in the Prometheus text format", PLAIN, &[])],
         |call| Box::pin(cluster::metrics(call)),
     ),
     simple_get(
         "live",
         "/health/live",
         Access::Public,
-        &[ResponseSpec(200, "The process runs", PLAIN, &[])],
+        &[ResponseSpec(200, "The process is running", PLAIN, &[])],
         |_| Box::pin(ready(Ok("live\n".into_response()))),
     ),
     simple_get(
@@ -493,8 +537,8 @@ pub(crate) static ROUTES: &[Route] = &[
         "/health/ready",
         Access::Public,
         &[
-            ResponseSpec(200, "The member is admitted and knows the ring", PLAIN, &[]),
-            ResponseSpec(503, "Not yet", PLAIN, &[]),
+            ResponseSpec(200, "The node has joined the cluster and is ready to serve requests", PLAIN, &[]),
+            ResponseSpec(503, "The node is not ready", PLAIN, &[]),
         ],
         |call| Box::pin(cluster::ready(call)),
     ),
@@ -502,7 +546,7 @@ pub(crate) static ROUTES: &[Route] = &[
         "openapi",
         "/v1/openapi.json",
         Access::Public,
-        &[ResponseSpec(200, "This document", &[json_of::<serde_json::Value>()], &[])],
+        &[ResponseSpec(200, "This OpenAPI document", &[json_of::<serde_json::Value>()], &[])],
         |_| Box::pin(ready(Ok(json(&*openapi::DOCUMENT)))),
     ),
 ];
@@ -547,9 +591,9 @@ fn handle_unrouted(method: &str, path: &str) -> HandlerResult {
         }
     };
     if allowed.is_empty() {
-        return Err(Problem::new(Code::NoRoute, "there is nothing at this path"));
+        return Err(Problem::new(Code::NoRoute, format!("no endpoint exists at {path}")));
     }
-    let problem = Problem::new(Code::NoMethod, "this path does not take this method");
+    let problem = Problem::new(Code::NoMethod, format!("the method {method} is not allowed for {path}"));
     Ok(([(ALLOW, allowed.join(",").replace("GET", "GET,HEAD"))], problem).into_response())
 }
 

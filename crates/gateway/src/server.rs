@@ -64,14 +64,15 @@ pub struct GatewayListener {
 pub enum BindError {
     /// The address is not loopback and TLS is off, so anyone who can reach it could read and write all keys.
     #[error(
-        "other machines can reach {0}, so HTTP there needs TLS and tokens: give --http-cert and --http-key, or use 127.0.0.1"
+        "HTTP on {0} requires TLS, because the address is reachable from other machines\n\
+         hint: set --http-cert and --http-key, or listen on 127.0.0.1"
     )]
     NeedsTls(SocketAddr),
     /// A PEM file cannot be read, or contains no certificate or key.
     #[error("cannot read {} as PEM: {}", .0.display(), .1)]
     Pem(PathBuf, #[source] pem::Error),
     /// The certificate and the key do not match, or are of an unsupported type.
-    #[error("the certificate and the key cannot be used: {0}")]
+    #[error("invalid TLS certificate or private key: {0}")]
     Tls(#[from] rustls::Error),
     /// The operating system cannot bind the address.
     #[error("cannot listen on {0} for HTTP: {1}")]
@@ -136,7 +137,7 @@ impl GatewayListener {
                 .socket
                 .accept()
                 .await
-                .inspect_err(|error| tracing::warn!(%error, "an HTTP connection was not taken"))
+                .inspect_err(|error| tracing::warn!(%error, "failed to accept an HTTP connection"))
             else {
                 sleep(ACCEPT_RETRY_DELAY).await;
                 continue;
@@ -211,6 +212,6 @@ impl GatewayState {
         kinds
             .get(bucket)
             .copied()
-            .ok_or_else(|| Problem::new(Code::NoBucket, format!("there is no bucket {bucket:?}")))
+            .ok_or_else(|| Problem::new(Code::NoBucket, format!("bucket {bucket:?} does not exist")))
     }
 }

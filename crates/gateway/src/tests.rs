@@ -24,8 +24,9 @@ use crate::routes::ROUTES;
 use crate::server::GatewayState;
 use crate::{BearerTokenKey, GatewaySettings, TokenGrant};
 
-/// A fake node with the buckets `b` and `r`. Its requests time out, with three exceptions: a get of `large`
-/// succeeds, a get of `never` gets no response, and the register `down` is unavailable.
+/// A fake node with the buckets `b` and `r`. Its requests time out, with these exceptions: a get of `large`
+/// succeeds, a get of `never` gets no response, a get of `hinted` fails with a hint, and the register `down`
+/// is unavailable.
 #[derive(Debug)]
 struct FakeNode;
 
@@ -53,6 +54,9 @@ impl RequestHandler for FakeNode {
             Request::Get { key, .. } if key == "never" => {
                 tokio::spawn(async move { sender.closed().await });
                 return receiver;
+            }
+            Request::Get { key, .. } if key == "hinted" => {
+                Response::Error(ErrorResponse::invalid("the cause").with_hint("the remedy"))
             }
             Request::Register(request) if request.key == "down" => {
                 Response::Error(ErrorResponse::unavailable("no majority"))
@@ -172,11 +176,11 @@ async fn error_responses_have_the_right_status_and_outcome() {
         ("PUT /v1/buckets/r/keys/k", "A: a", 504, r#""outcome":"unknown","operation":"#),
         ("GET /v1/buckets/b/keys/k", "A: a", 503, "retry-after: 1"),
         ("PUT /v1/buckets/b/keys/k", "If-None-Match: *", 409, "wrong-kind"),
-        ("PUT /v1/buckets/r/keys/k", "If-Match: 7", 409, "with its quotes"),
+        ("PUT /v1/buckets/r/keys/k", "If-Match: 7", 409, "the quotes around an ETag"),
         ("PUT /v1/buckets/b/keys/k?consistancy=all", "A: a", 400, "none of: consistency"),
         ("PUT /v1/buckets/b/keys/k", "Content-Length: 3000000", 413, "not-applied"),
         ("POST /v1/buckets/b/batch/put", "Content-Type: text/plain", 400, "Content-Type: application/json"),
-        ("GET /v1/buckets/b/watch?cursor=torn", "A: a", 409, "not the cursor"),
+        ("GET /v1/buckets/b/watch?cursor=torn", "A: a", 409, "malformed watch cursor"),
         ("PUT /v1/buckets/r/keys/k", &format!("Chinwag-Operation: {repeated}"), 504, &repeated),
         ("GET /v1/buckets/c/keys/k", "A: a", 404, "no-bucket"),
         ("POST /v1/buckets/b/keys/k", "A: a", 405, "allow: GET"),
@@ -187,7 +191,7 @@ async fn error_responses_have_the_right_status_and_outcome() {
         ("GET /v1/buckets/b/keys/", "A: a", 404, "no-route"),
         ("GET /v1/buckets/b/watch/k", "A: a", 404, "no-route"),
         ("GET http://elsewhere.example/v1/members", "A: a", 401, "--http-allow-host"),
-        ("GET /v1/members", "Host: other.example", 401, r#"the Host header is \"other.example\""#),
+        ("GET /v1/members", "Host: other.example", 401, r#"the host name \"other.example\""#),
         ("GET /v1/buckets/b/key", "A: a", 400, "`key` is missing"),
         ("GET /v1/buckets/b/watch?timeout=1ms", "Accept: text/event-stream", 200, "x-accel-buffering: no"),
         ("PUT /v1/buckets/r/key?key=k", "If-Match: W/\"7\"", 504, r#""outcome":"unknown""#),
@@ -285,4 +289,24 @@ async fn http2_connection_survives_waiting_and_is_throttled_after_many_cancellat
     sleep(3 * TRANSFER_TIMEOUT).await;
     assert_eq!(get(&mut requests, "k").await.unwrap().status(), 503);
     assert!(!server_task.is_finished());
+}
+
+#[tokio::test(start_paused = true)]
+async fn an_error_names_its_cause_and_has_a_separate_hint() {
+    let cases = [
+        ("GET /v1/buckets/b/keys/k?r=2", "", "invalid", "unknown query parameter `r`", "Use `consistency`"),
+        ("GET /v1/buckets/b/keys/k?x", "", "invalid", "unknown query parameter `x`", "consistency, timeout"),
+        ("GET /v1/status?r=2", "", "invalid", "unknown query parameter `r`", "no query parameters"),
+        ("GET /v1/buckets/b/keys/k?local&local", "", "invalid", "`local` occurs more than once", "only once"),
+        ("DELETE /v1/buckets/b/keys/k", "", "context-required", "requires a causal context", "GET the key"),
+        ("PUT /v1/buckets/b/keys/k", "If-Match: \"1\"", "wrong-kind", "not support If-Match", "register"),
+        ("GET /v1/buckets/b/keys/hinted", "", "refused", "the cause", "The remedy."),
+    ];
+    for (line, header, code, detail, hint) in cases {
+        let (_, response) = send_request(&gateway(false), line, header).await;
+        let problem: serde_json::Value = response.lines().last().unwrap().parse().unwrap();
+        assert_eq!(problem["code"], code, "{line}");
+        assert!(problem["detail"].as_str().unwrap().ends_with(detail), "{problem}");
+        assert!(problem["hint"].as_str().unwrap().contains(hint), "{problem}");
+    }
 }

@@ -43,7 +43,7 @@ pub struct OperationStats {
 
 impl Default for OperationStats {
     fn default() -> Self {
-        let latencies_us = Histogram::new(SIGNIFICANT_DIGITS).expect("a histogram may keep three digits");
+        let latencies_us = Histogram::new(SIGNIFICANT_DIGITS).expect("the histogram precision is valid");
         Self { latencies_us, failed: 0, first_error: None }
     }
 }
@@ -54,7 +54,7 @@ impl OperationStats {
         match outcome {
             Ok(latency) => {
                 let latency_us = u64::try_from(latency.as_micros()).unwrap_or(u64::MAX);
-                self.latencies_us.record(latency_us).expect("the histogram grows");
+                self.latencies_us.record(latency_us).expect("the histogram resizes automatically");
             }
             Err(error) => {
                 self.failed += 1;

@@ -23,10 +23,10 @@ pub struct Name(Arc<str>);
 #[derive(Debug, Clone, PartialEq, Eq, Error)]
 pub enum NameError {
     /// The string is empty or longer than [`NAME_BYTES_MAX`].
-    #[error("a member's name has 1 to {NAME_BYTES_MAX} characters, this one has {0}")]
+    #[error("a name must have 1 to {NAME_BYTES_MAX} characters, but this name has {0}")]
     Length(usize),
     /// The string contains a character that is not allowed in a name.
-    #[error("a member's name is made of letters, digits, '.', '_' and '-'; {0:?} is not allowed")]
+    #[error("invalid character {0:?} in a name: only letters, digits, '.', '_' and '-' are allowed")]
     Character(char),
 }
 

@@ -49,7 +49,7 @@ pub struct LeafIndex {
 }
 
 /// The result of comparing a leaf's digest with a scan of the store.
-#[must_use = "a drifted leaf is worth counting"]
+#[must_use = "a mismatched leaf should be reported"]
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum RefineOutcome {
     /// The scan matched the leaf's digest.
@@ -127,7 +127,7 @@ impl LeafIndex {
     /// # Panics
     /// Panics if `position` is outside the interval, because this bug in the caller would corrupt the
     /// digests.
-    #[must_use = "a leaf over its limit is to be scanned and refined"]
+    #[must_use = "a leaf that exceeds its limit must be scanned and split"]
     pub fn apply(
         &mut self,
         position: u128,

@@ -44,13 +44,13 @@ struct RootHash {
 #[derive(Clone, Copy, PartialEq, Eq, Debug, thiserror::Error)]
 pub enum TreeMismatchError {
     /// The peer runs a release with a different message format.
-    #[error("message of version {0}, this member speaks {VERSION}")]
+    #[error("unsupported Merkle protocol version {0}; this node supports version {VERSION}")]
     Version(u8),
     /// The peer runs a release with a different hashing scheme.
-    #[error("the other member hashes by scheme {0}, this one by {SCHEME}")]
+    #[error("hash scheme mismatch: the peer uses {0}, but this node uses {SCHEME}")]
     Scheme(u8),
     /// The nodes hash their records with different secret keys, because their cluster secrets differ.
-    #[error("the other member's tree key is {other}, this one's is {own}")]
+    #[error("Merkle tree key mismatch: the peer uses {other}, but this node uses {own}")]
     Key {
         /// The fingerprint of this node's secret hashing key.
         own: TreeKeyId,

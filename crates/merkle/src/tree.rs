@@ -103,7 +103,8 @@ impl MerkleTree {
     ///
     /// # Panics
     /// Panics if `position` is outside the tree's interval.
-    #[must_use = "a mark that is not in the write's batch leaves a wrong sum after a crash"]
+    #[must_use = "the dirty mark must be stored in the write's batch, or the digest will be wrong after a \
+        crash"]
     pub fn mark(&mut self, position: u128) -> Option<PrefixInterval> {
         let mark = self.leaf_index.flag(position, LeafFlags::MARKED)?;
         self.marks.insert(mark);
@@ -122,7 +123,7 @@ impl MerkleTree {
     /// # Panics
     /// Panics if `position` is outside the tree's interval, because this bug in the caller would corrupt the
     /// digests.
-    #[must_use = "a leaf over its limit is to be scanned and refined"]
+    #[must_use = "a leaf that exceeds its limit must be scanned and split"]
     pub fn apply(
         &mut self,
         position: u128,

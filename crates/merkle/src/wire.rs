@@ -14,13 +14,13 @@ pub(crate) const VERSION: u8 = 2;
 pub enum MerkleDecodeError {
     /// The message is longer than [`MESSAGE_BYTES_MAX`] bytes, or holds the roots of more than
     /// [`ROOTS_MAX`](crate::ROOTS_MAX) trees.
-    #[error("{0} bytes are longer than any message")]
+    #[error("a message of {0} bytes exceeds the size limit")]
     TooLong(usize),
     /// The message has a different format version, so the nodes run different releases.
-    #[error("message of version {0}, this member speaks {VERSION}")]
+    #[error("unsupported Merkle protocol version {0}; this node supports version {VERSION}")]
     Version(u8),
     /// The bytes are not a valid message, or have trailing data.
-    #[error("not a message")]
+    #[error("malformed Merkle exchange message")]
     Malformed,
 }
 

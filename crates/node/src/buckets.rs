@@ -65,7 +65,7 @@ fn validate(bucket: &Bucket) -> Result<(), InvalidBucketReason> {
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum BucketsError {
     /// One bucket has invalid settings.
-    #[error("[buckets.{name}]: {reason}")]
+    #[error("invalid settings for bucket `{name}`: {reason}")]
     Bucket {
         /// The bucket's name.
         name: String,
@@ -73,15 +73,16 @@ pub enum BucketsError {
         reason: InvalidBucketReason,
     },
     /// Two buckets have the same name.
-    #[error("[buckets.{0}] is there twice")]
+    #[error("bucket `{0}` is defined more than once")]
     Duplicate(String),
     /// Two bucket names hash to the same id, so the buckets would share their keys.
     #[error(
-        "[buckets.{0}] and [buckets.{1}] have names that cannot be told apart on disk: rename one of them"
+        "the bucket names `{0}` and `{1}` hash to the same internal id\n\
+         hint: choose another name for one of the buckets"
     )]
     IdCollision(String, String),
     /// The table has more than [`BUCKETS_MAX`] buckets.
-    #[error("{0} buckets are too many: a cluster has {BUCKETS_MAX} at most")]
+    #[error("too many buckets: {0} exceeds the limit of {BUCKETS_MAX}")]
     TooMany(usize),
 }
 
@@ -89,25 +90,25 @@ pub enum BucketsError {
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 pub enum InvalidBucketReason {
     /// The name is empty, longer than 64 bytes, or contains a character that is not allowed.
-    #[error("a bucket's name has 1 to {NAME_BYTES_MAX} letters, digits, `.`, `_` or `-`")]
+    #[error("the name must consist of 1 to {NAME_BYTES_MAX} letters, digits, `.`, `_` or `-`")]
     Name,
     /// The `default` bucket sets its own replication factor.
-    #[error("the bucket that is always there has the cluster's n: leave n out")]
+    #[error("the default bucket always uses the cluster's replication factor\nhint: remove the setting `n`")]
     DefaultN,
     /// The TTL is shorter than 1 ms.
-    #[error("a ttl is 1ms at least")]
+    #[error("ttl must be at least 1ms")]
     Ttl,
     /// The value size limit is zero or exceeds [`VALUE_BYTES_LIMIT`].
-    #[error("value-bytes-max is {0}: it may be 1 to {VALUE_BYTES_LIMIT}")]
+    #[error("value-bytes-max must be from 1 to {VALUE_BYTES_LIMIT}, but is {0}")]
     ValueBytes(usize),
     /// The sibling limit is zero, so no put could succeed.
-    #[error("siblings-max is 1 at least")]
+    #[error("siblings-max must be at least 1")]
     ZeroSiblingLimit,
     /// A sibling limit is set for a bucket kind that has no siblings.
-    #[error("keys of kind {0} have no siblings: leave siblings-max out")]
+    #[error("a bucket of kind {0} has no siblings\nhint: remove the setting `siblings-max`")]
     SiblingLimitUnsupported(BucketKind),
     /// A register bucket has a TTL. Nodes could not agree on the moment at which a value expires.
-    #[error("registers go by no clock, and so do not expire: leave ttl out")]
+    #[error("registers do not support expiry\nhint: remove the setting `ttl`")]
     RegisterWithTtl,
 }
 
@@ -201,13 +202,16 @@ mod tests {
     fn invalid_buckets_are_rejected_with_name_and_reason() {
         let bucket = || Bucket::new("carts");
         for (bucket, expected) in [
-            (Bucket::new("a b"), "[buckets.a b]: a bucket's name has 1 to 64 letters"),
+            (Bucket::new("a b"), "`a b`: the name must consist of 1 to 64 letters"),
             (Bucket::new(""), "letters, digits"),
-            (Bucket { n: Some(ReplicationFactor::default()), ..Bucket::new(DEFAULT) }, "leave n out"),
-            (Bucket { ttl: Some(Duration::ZERO), ..bucket() }, "[buckets.carts]: a ttl is 1ms at least"),
+            (
+                Bucket { n: Some(ReplicationFactor::default()), ..Bucket::new(DEFAULT) },
+                "remove the setting `n`",
+            ),
+            (Bucket { ttl: Some(Duration::ZERO), ..bucket() }, "`carts`: ttl must be at least 1ms"),
             (Bucket { value_bytes_max: Some(VALUE_BYTES_LIMIT + 1), ..bucket() }, "1 to 2097152"),
-            (Bucket { siblings_max: Some(0), ..bucket() }, "1 at least"),
-            (Bucket { siblings_max: Some(1), kind: BucketKind::Lww, ..bucket() }, "have no siblings"),
+            (Bucket { siblings_max: Some(0), ..bucket() }, "at least 1"),
+            (Bucket { siblings_max: Some(1), kind: BucketKind::Lww, ..bucket() }, "has no siblings"),
         ] {
             assert!(error_message(bucket.clone()).contains(expected), "{}", error_message(bucket));
         }

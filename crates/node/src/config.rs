@@ -119,13 +119,18 @@ impl Default for NodeLimits {
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum ConfigError {
     /// The listen address is unspecified and no advertised address is set, so peers could not reach the node.
-    #[error("{0} cannot be told to other members: give the address they should use with --advertise")]
+    #[error(
+        "cannot advertise the wildcard address {0} to other nodes\n\
+         hint: use --advertise to set the address at which other nodes can reach this node"
+    )]
     Unspecified(SocketAddr),
     /// The value size limit is zero or exceeds [`VALUE_BYTES_LIMIT`].
-    #[error("a value limit of {0} bytes is out of range: 1 to {VALUE_BYTES_LIMIT}")]
+    #[error("the value size limit must be from 1 to {VALUE_BYTES_LIMIT} bytes, but is {0}")]
     ValueLimit(usize),
     /// A bucket's value size limit exceeds the node's.
-    #[error("[buckets.{name}]: value-bytes-max is {bytes}, and this member's limit on values is {limit}")]
+    #[error(
+        "value-bytes-max of bucket `{name}` is {bytes}, which exceeds this node's limit of {limit} bytes"
+    )]
     BucketValueLimit {
         /// The bucket's name.
         name: String,
@@ -135,18 +140,21 @@ pub enum ConfigError {
         limit: usize,
     },
     /// A preset is combined with buckets other than `default`.
-    #[error("a preset has the bucket `default` alone: leave the others out")]
+    #[error(
+        "a preset supports only the bucket `default`\nhint: remove the other buckets from the configuration"
+    )]
     PresetBuckets,
     /// The repair bandwidth is below 1 KiB per second, so repair would never finish.
     #[error(
-        "a repair bandwidth of {0} bytes a second is too little: give at least {REPAIR_BANDWIDTH_MIN}, or switch anti-entropy off"
+        "the repair bandwidth must be at least {REPAIR_BANDWIDTH_MIN} bytes per second, but is {0}\n\
+         hint: raise the bandwidth, or turn anti-entropy off"
     )]
     RepairBandwidth(u64),
     /// The memory budget is below 64 MiB.
-    #[error("{0} bytes of memory are too little: give at least {MEMORY_MIN_MIB} MiB")]
+    #[error("the memory limit must be at least {MEMORY_MIN_MIB} MiB, but is {0} bytes")]
     Memory(u64),
     /// The anti-entropy interval is below 100 ms, so rounds would use all bandwidth.
-    #[error("anti-entropy every {0:?} is too often: give at least 100ms, or `off`")]
+    #[error("the anti-entropy interval must be at least 100ms or `off`, but is {0:?}")]
     AntiEntropy(Duration),
     /// The tokens are out of range.
     #[error(transparent)]

@@ -39,7 +39,7 @@ pub enum NodeFailure {
     #[error("{0}")]
     Rejected(String),
     /// The disk has stalled or fails writes.
-    #[error("the store failed: {0}")]
+    #[error("storage failure: {0}")]
     Store(String),
     /// One of the node's tasks panicked, which is a bug. The text is the panic's message.
     #[error("a task panicked: {0}")]

@@ -26,7 +26,8 @@ impl Buckets {
         let name = name.unwrap_or(buckets::DEFAULT);
         self.by_name(name).ok_or_else(|| {
             let known: Vec<_> = self.to_vec().into_iter().map(|it| it.name).collect();
-            ErrorResponse::invalid(format!("there is no bucket {name:?}: there are {}", known.join(", ")))
+            ErrorResponse::invalid(format!("bucket {name:?} does not exist"))
+                .with_hint(format!("existing buckets: {}", known.join(", ")))
         })
     }
 
@@ -62,18 +63,19 @@ impl KeyLocation {
     /// Returns the error for a get or put of a key that is a register.
     pub(crate) fn register_error(&self) -> ErrorResponse {
         ErrorResponse::wrong_kind(format!(
-            "the keys of the bucket {} are registers: use read, write and cas",
+            "bucket {:?} is a register bucket, which does not support this operation",
             self.bucket.name
         ))
+        .with_hint("use the register operations (read, write and compare-and-set)")
     }
 
     /// Fails if `value` exceeds the bucket's size limit, or `node_limit` if the bucket has none.
     pub(crate) fn check_value(&self, value: Option<&Bytes>, node_limit: usize) -> Result<(), ErrorResponse> {
         let limit = self.bucket.value_bytes_max.unwrap_or(node_limit);
         match value.map_or(0, Bytes::len) {
-            bytes if bytes > limit => {
-                Err(ErrorResponse::invalid(format!("the value has {bytes} bytes, the limit is {limit}")))
-            }
+            bytes if bytes > limit => Err(ErrorResponse::invalid(format!(
+                "the value is too large: {bytes} bytes exceeds the limit of {limit} bytes"
+            ))),
             _ => Ok(()),
         }
     }

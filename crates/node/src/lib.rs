@@ -51,6 +51,7 @@ pub use environment::{Environment, SocketFactory, UdpSockets, WallClock};
 pub use metadata::NodeMetadata;
 pub use node::{CrashReport, Node, NodeActivity, StartError};
 pub use repair::log::RepairLogEntry;
+pub use service::metrics::catalog::METRICS;
 pub use tracer::{MergeSource, MessageTap, RequestTracer, TraceEvent};
 pub use transport::endpoint::EndpointError;
 

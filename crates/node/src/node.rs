@@ -88,14 +88,18 @@ pub enum StartError {
     #[error(transparent)]
     Commit(#[from] CommitError),
     /// The data directory belongs to a cluster with different cluster parameters.
-    #[error("the data directory was written with {} = {}, and the member is started with {}: use the one or another directory", .0.field, .0.theirs, .0.ours)]
+    #[error("the data directory was created with {} = {}, but this node is configured with {}\n\
+             hint: use the original setting, or a different data directory", .0.field, .0.theirs, .0.ours)]
     ParameterMismatch(ParameterMismatch),
     /// A bucket's kind or N differs from the cluster's or from that of its stored keys. The message gives the
     /// remedy.
     #[error("{0}")]
     Bucket(String),
     /// The metadata record with this name cannot be decoded.
-    #[error("the data directory holds a note that cannot be read ({0}): it was written by another version")]
+    #[error(
+        "cannot decode the metadata in the data directory: {0}\n\
+         hint: check whether a newer version of chinwag wrote the directory"
+    )]
     Metadata(String),
     /// An endpoint could not be opened.
     #[error(transparent)]
@@ -234,18 +238,21 @@ impl Node {
         // Stop accepting requests, and let those in flight finish.
         listeners.closing.cancel();
         if timeout(IN_FLIGHT_TIMEOUT, listeners.request_tasks.wait()).await.is_err() {
-            tracing::warn!(requests = listeners.request_tasks.len(), "stopping without answering everyone");
+            tracing::warn!(
+                requests = listeners.request_tasks.len(),
+                "shutting down with requests still in flight"
+            );
         }
         // Peers disconnect from a node that has left, so flush their responses first.
         timeout(DRAIN_TIMEOUT, listeners.streams.wait()).await.ok();
         if timeout(LEAVE_TIMEOUT, peers.leave(has_disk_failed)).await.is_err() {
-            tracing::debug!("nobody heard the goodbye");
+            tracing::debug!("timed out announcing the shutdown to peers");
         }
         self.stop().await;
         let [data, gossip] = &listeners.endpoints;
         let drained = async { tokio::join!(data.quic.wait_idle(), gossip.quic.wait_idle()) };
         if timeout(DRAIN_TIMEOUT, drained).await.is_err() {
-            tracing::debug!("a connection did not hear that it was closed");
+            tracing::debug!("timed out waiting for connections to close");
         }
         store.close()
     }
@@ -278,7 +285,10 @@ impl Node {
             }
         };
         if timeout(STOP_TIMEOUT, ended).await.is_err() {
-            tracing::error!(tasks = self.tasks(), "tasks hang, perhaps on the disk; leaving them behind");
+            tracing::error!(
+                tasks = self.tasks(),
+                "tasks did not stop in time, possibly because the disk is stalled; shutting down anyway"
+            );
         }
     }
 }
@@ -420,7 +430,7 @@ fn start_tasks(
 async fn renew_certificates_periodically(service: Arc<NodeService>) {
     while service.context.run_until_cancelled(sleep(CERTIFICATE_RENEWAL_INTERVAL)).await.is_some() {
         if let Err(error) = renew_certificates(&service, None) {
-            tracing::error!(%error, "the certificates were not renewed");
+            tracing::error!(%error, "failed to renew the certificates");
         }
     }
 }
@@ -469,18 +479,21 @@ async fn watch_store(peers: Arc<Peers>, context: Arc<NodeContext>, engine: Arc<d
         let failure = match engine.health() {
             EngineHealth::Healthy => {
                 if std::mem::take(&mut full) {
-                    tracing::info!("the disk has space again: writes are taken");
+                    tracing::info!("the disk is writable again; accepting writes");
                 }
                 continue;
             }
             EngineHealth::NoSpace { reason } => {
                 if !std::mem::replace(&mut full, true) {
-                    tracing::warn!(%reason, "writes are refused");
+                    tracing::warn!(%reason, "rejecting writes");
                 }
                 continue;
             }
             EngineHealth::Stalled { waiting, stalled_for: stuck } => {
-                format!("{waiting} writes wait and none has finished for {} s", stuck.as_secs())
+                format!(
+                    "the disk is stalled: {waiting} writes are pending, and none has completed for {} s",
+                    stuck.as_secs()
+                )
             }
             EngineHealth::Poisoned { reason } => reason,
         };
@@ -498,5 +511,5 @@ fn tree_key(secret: &ClusterSecret) -> TreeKey {
 
 /// Derives a key that does not change when the cluster secret is rotated.
 fn stable_key(secret: &ClusterSecret, label: &str) -> [u8; 16] {
-    *secret.origin().derive(label).first_chunk().expect("16 bytes are fewer than 32")
+    *secret.origin().derive(label).first_chunk().expect("a derived key has at least 16 bytes")
 }

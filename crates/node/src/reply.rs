@@ -41,7 +41,7 @@ impl ResponseStream {
         match frames.push(call, response) {
             Ok(bytes) => last_response_bytes.store(bytes, Ordering::Relaxed),
             Err(EnqueueError::TooLong) => {
-                frames.push(call, &too_long("the answer is longer than a message may be")).ok();
+                frames.push(call, &too_long("the response exceeds the message size limit")).ok();
             }
             // The stream is closed, so the response has no receiver.
             Err(EnqueueError::Closed) => {}
@@ -116,7 +116,7 @@ impl<'a> ReplyBatch<'a> {
 
     /// Returns the handle for responding to `call` later.
     pub(crate) fn defer(&mut self, call: u64, memory: Option<OwnedSemaphorePermit>) -> ReplyHandle {
-        let permit = self.permits.split(1).expect("there is a place for each request");
+        let permit = self.permits.split(1).expect("one permit was acquired for each request");
         ReplyHandle {
             stream: self.stream.clone(),
             call,
@@ -197,7 +197,7 @@ pub(crate) fn close_for_protocol_error(connection: &quinn::Connection, rejection
     // More requests may follow the malformed one, so count and log only the first.
     if connection.close_reason().is_none() {
         rejections.connections.increment();
-        tracing::warn!(remote = %connection.remote_address(), "sent bytes that have no place here; disconnecting it");
-        connection.close(1u32.into(), b"this has no place here");
+        tracing::warn!(remote = %connection.remote_address(), "protocol error; closing the connection");
+        connection.close(1u32.into(), b"protocol error");
     }
 }

@@ -47,7 +47,7 @@ pub use results::{ExperimentProgress, ExperimentResults};
 pub use shrink::{ShrunkExperiment, shrink};
 pub use sim_cluster::SimCluster;
 pub use stores::{ParseStoreError, StoreSpec, require_no_faults};
-pub use target::{NodeClient, ReplicaDump, SessionHandle, Target};
+pub use target::{NodeClient, OperationFailure, ReplicaDump, SessionHandle, Target};
 pub use time::virtual_time_runtime;
 pub use trial::Trial;
 pub use validation::{MAX_READ_DELAY_MS, ModelValidation, ReadSchedule};

@@ -16,7 +16,7 @@ pub const MESSAGE_BYTES_MAX: usize = 16 << 20;
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum DecodeError {
     /// The message has another protocol version.
-    #[error("message has protocol version {0}, this build speaks {PROTOCOL_VERSION}")]
+    #[error("unsupported protocol version {0}; this build supports version {PROTOCOL_VERSION}")]
     Version(u8),
     /// The message is empty, and so has no version byte.
     #[error("message is empty")]
@@ -25,7 +25,7 @@ pub enum DecodeError {
     #[error("message is malformed: {0}")]
     Malformed(#[from] postcard::Error),
     /// This many extra bytes follow the message.
-    #[error("message is followed by {0} stray bytes")]
+    #[error("message has {0} unexpected trailing bytes")]
     Trailing(usize),
 }
 
@@ -41,7 +41,7 @@ pub fn encode<T: Serialize>(message: &T) -> Bytes {
 pub fn encode_append<T: Serialize>(message: &T, mut bytes: Vec<u8>) -> Vec<u8> {
     bytes.push(PROTOCOL_VERSION);
     postcard::serialize_with_flavor(message, ReservingBuffer(bytes))
-        .expect("messages hold no type that postcard cannot write, and a Vec grows")
+        .expect("protocol messages always serialize")
 }
 
 /// An output buffer that reserves spare capacity after a large value, so that the few bytes that follow do

@@ -67,7 +67,8 @@ impl fmt::Display for Consistency {
 /// The string is not a consistency level.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[error(
-    "`{0}` is not a consistency level: give one, quorum, all, local_one, local_quorum, each_quorum or a number of replicas from 1 to {N_MAX}"
+    "invalid consistency level `{0}`: expected one, quorum, all, local_one, local_quorum, each_quorum or a \
+     number of replicas from 1 to {N_MAX}"
 )]
 pub struct ConsistencyError(String);
 

@@ -101,11 +101,12 @@ pub struct Credential {
 pub enum CredentialError {
     /// The key seed is all zeros, so the private key would be guessable.
     #[error(
-        "the key seed is all zeros: fill it from the operating system, or let `Client::connect` draw one"
+        "the key seed is all zeros\n\
+         hint: fill the seed with random bytes, or use `Client::connect`, which generates a seed"
     )]
     ZeroSeed,
     /// The certificate could not be generated.
-    #[error("cannot mint a certificate: {0}")]
+    #[error("cannot create a certificate: {0}")]
     Mint(#[from] rcgen::Error),
     /// A TLS configuration could not be built from the certificate.
     #[error("cannot set up TLS: {0}")]
@@ -114,7 +115,7 @@ pub enum CredentialError {
     #[error("cannot set up TLS client verification: {0}")]
     Verifier(#[from] rustls::server::VerifierBuilderError),
     /// The crypto provider lacks TLS 1.3 with AES-128-GCM, which QUIC needs for its initial packets.
-    #[error("the TLS library lacks the cipher suite that QUIC begins with")]
+    #[error("the TLS library does not support QUIC's initial cipher suite")]
     InitialCipherSuite(#[from] quinn::crypto::rustls::NoInitialCipherSuite),
 }
 
@@ -231,15 +232,13 @@ fn authority(secret: &ClusterSecret) -> Result<CertifiedIssuer<'static, KeyPair>
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 pub enum HandshakeMismatch {
     /// A certificate was issued under another cluster secret.
-    #[error("is it the same cluster secret?")]
+    #[error("the two sides have different cluster secrets")]
     Secret,
     /// A certificate is expired or not yet valid, according to the verifier's clock.
-    #[error(
-        "are both clocks right? A certificate is valid from a day before its owner made it to 400 days after that"
-    )]
+    #[error("a certificate is expired or not yet valid according to the other side's clock")]
     Clock,
     /// The other side uses another protocol or protocol version.
-    #[error("is it a chinwag of this version, and not its address for gossip?")]
+    #[error("the address is a gossip port, or belongs to an incompatible program or version")]
     Protocol,
 }
 
@@ -273,7 +272,7 @@ pub enum DialError {
     #[error("{0}")]
     Failed(String),
     /// One side rejected the other. Retries fail until the cause is fixed.
-    #[error("the handshake was refused ({0}): {1}")]
+    #[error("TLS handshake failed: {1} ({0})")]
     Rejected(String, HandshakeMismatch),
 }
 

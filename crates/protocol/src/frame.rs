@@ -71,7 +71,7 @@ pub enum FrameError {
     #[error("stream ended: {0}")]
     Read(#[from] quinn::ReadError),
     /// A frame header declared a length above [`MESSAGE_BYTES_MAX`].
-    #[error("a frame of {0} bytes was announced, the limit is {MESSAGE_BYTES_MAX}")]
+    #[error("a frame of {0} bytes exceeds the limit of {MESSAGE_BYTES_MAX} bytes")]
     TooLong(usize),
 }
 
@@ -298,7 +298,7 @@ pub enum EnqueueError {
     #[error("the stream is closed")]
     Closed,
     /// The message is longer than [`MESSAGE_BYTES_MAX`].
-    #[error("the message is longer than {MESSAGE_BYTES_MAX} bytes")]
+    #[error("the message exceeds the limit of {MESSAGE_BYTES_MAX} bytes")]
     TooLong,
 }
 
@@ -459,7 +459,7 @@ async fn write_frames(mut stream: quinn::SendStream, mut queue: FrameQueue, tap:
             tap::report_sent(&**tap, &mut partial_frame, &frames);
         }
         if let Err(error) = stream.write_chunk(frames).await {
-            tracing::debug!(%error, "stream cannot be written");
+            tracing::debug!(%error, "failed to write to the stream");
             return;
         }
     }

@@ -14,7 +14,9 @@ pub mod admin;
 pub mod codec;
 mod consistency;
 pub mod credential;
+mod error;
 pub mod frame;
+mod hint;
 pub mod ids;
 pub mod listing;
 pub mod metrics;
@@ -28,6 +30,7 @@ pub mod staleness;
 pub mod wire;
 
 pub use credential::{Credential, CredentialError, DialError, HandshakeMismatch, Role, TlsEnvironment};
+pub use hint::split_hint;
 pub use secret::{ClusterSecret, SecretError};
 pub use session::{Guarantees, GuaranteesError};
 pub use wire::Consistency;

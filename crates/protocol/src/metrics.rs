@@ -28,7 +28,7 @@ impl<V: Display> Metric<V> {
     /// Returns the name that users see. Durations are sent as integers in small units, but displayed in
     /// seconds.
     pub fn display_name(&self) -> String {
-        self.name.replace("_milliseconds", "_seconds")
+        display_name(&self.name)
     }
 
     /// Formats a sample's value in the unit of the [display name](Self::display_name).
@@ -44,6 +44,62 @@ impl<V: Display> Metric<V> {
     fn is_in_milliseconds(&self) -> bool {
         self.name.contains("_milliseconds")
     }
+}
+
+/// The definition of a metric, without values. Both the exported metrics and their reference documentation
+/// are derived from these definitions.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct MetricDescription {
+    /// The name on the wire. Users see the [display name](Self::display_name).
+    pub name: &'static str,
+    /// The metric's type.
+    pub kind: MetricKind,
+    /// The label names of each sample, without the `le` of a histogram.
+    pub labels: &'static [&'static str],
+    /// What the metric measures.
+    pub help: &'static str,
+}
+
+impl MetricDescription {
+    /// Returns the name that users see, in which the unit of a duration is always seconds.
+    pub fn display_name(&self) -> String {
+        display_name(self.name)
+    }
+
+    /// Returns the metric with one sample that has no labels.
+    pub fn with_value(&self, value: u64) -> Metric {
+        self.with_samples(vec![sample(&[], value)])
+    }
+
+    /// Returns the metric with `samples`, which must have the declared labels.
+    pub fn with_samples(&self, samples: Vec<MetricSample>) -> Metric {
+        let has_declared_labels = |sample: &MetricSample| {
+            sample.labels.iter().map(|(name, _)| name).filter(|name| *name != "le").eq(self.labels)
+        };
+        debug_assert!(samples.iter().all(has_declared_labels), "{} has the wrong labels", self.name);
+        Metric { name: self.name.to_owned(), help: self.help.to_owned(), kind: self.kind, samples }
+    }
+}
+
+/// Defines a [`MetricDescription`] constant for each entry, and the list `METRICS` of all entries. An entry
+/// has the form `CONSTANT = Kind("name", ["label"]), "help";`.
+#[macro_export]
+macro_rules! describe_metrics {
+    ($($constant:ident = $kind:ident($name:literal, $labels:expr), $help:literal;)*) => {
+        $(pub(crate) const $constant: $crate::metrics::MetricDescription = $crate::metrics::MetricDescription {
+            name: $name,
+            kind: $crate::metrics::MetricKind::$kind,
+            labels: &$labels,
+            help: $help,
+        };)*
+
+        /// The definitions of all metrics that this crate exports.
+        pub const METRICS: &[$crate::metrics::MetricDescription] = &[$($constant),*];
+    };
+}
+
+fn display_name(wire_name: &str) -> String {
+    wire_name.replace("_milliseconds", "_seconds")
 }
 
 /// The type of a metric.

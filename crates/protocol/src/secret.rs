@@ -43,11 +43,16 @@ pub enum RotationPhase {
 pub enum SecretError {
     /// The text does not look like a cluster secret at all.
     #[error(
-        "this is not a cluster secret: expected one line that begins with `{PREFIX}`; make one with `chinwag secret new`"
+        "invalid cluster secret: expected text that begins with `{PREFIX}`\n\
+         hint: use the cluster's secret file, or create a secret for a new cluster with `chinwag auth \
+         secret new`"
     )]
     NotASecret,
     /// The text starts like a cluster secret, but is truncated, altered or followed by other text.
-    #[error("this cluster secret is not whole: copy the cluster's own again, all lines of it")]
+    #[error(
+        "the cluster secret is truncated or corrupt\n\
+         hint: copy the complete secret file from one of the cluster's nodes"
+    )]
     Malformed,
 }
 
@@ -67,7 +72,7 @@ impl ClusterSecret {
         secret
             .expand(&[label.as_bytes()], hkdf::HKDF_SHA256)
             .and_then(|okm| okm.fill(&mut key))
-            .expect("HKDF-SHA256 gives up to 8,160 bytes and is asked for 32");
+            .expect("32 bytes are within the output limit of HKDF-SHA256");
         key
     }
 

@@ -80,7 +80,7 @@ impl fmt::Debug for Guarantees {
 
 /// The input is not a valid session guarantee.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
-#[error("`{0}` is no guarantee: choose from {names}, with commas between several", names = Guarantees::NAMED.map(|it| it.1).join(", "))]
+#[error("unknown session guarantee `{0}`: expected a comma-separated list of {names}", names = Guarantees::NAMED.map(|it| it.1).join(", "))]
 pub struct GuaranteesError(String);
 
 impl FromStr for Guarantees {

@@ -26,7 +26,7 @@ pub fn accept_jumbo_datagrams(
     endpoint: &mut quinn::EndpointConfig,
     socket: Arc<dyn AsyncUdpSocket>,
 ) -> Arc<dyn AsyncUdpSocket> {
-    endpoint.max_udp_payload_size(JUMBO_BYTES).expect("it is less than UDP allows");
+    endpoint.max_udp_payload_size(JUMBO_BYTES).expect("the jumbo size is a valid UDP payload size");
     Arc::new(JumboSocket(socket))
 }
 
@@ -90,7 +90,7 @@ pub fn bind(address: SocketAddr) -> io::Result<UdpSocket> {
     socket.bind(&address.into())?;
     for granted in [socket.set_recv_buffer_size(BUFFER_BYTES), socket.set_send_buffer_size(BUFFER_BYTES)] {
         if let Err(error) = granted {
-            tracing::debug!(%error, "the socket keeps the buffers it has");
+            tracing::debug!(%error, "failed to enlarge the socket buffers");
         }
     }
     Ok(socket.into())

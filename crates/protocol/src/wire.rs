@@ -13,6 +13,7 @@ use tokio::sync::oneshot;
 
 use crate::admin::{BucketSettings, ClusterStatus, RebalancePlan, RingChange};
 pub use crate::consistency::{Consistency, ConsistencyError};
+pub use crate::error::{ErrorCode, ErrorResponse};
 use crate::listing::{ChangesRequest, ChangesResponse, ListRequest, ListResponse};
 use crate::metrics::Metric;
 use crate::register::{OperationId, RegisterRequest, RegisterResponse};
@@ -502,76 +503,4 @@ pub struct RepairFailure {
     pub partitions: u64,
     /// A human-readable description of the failure.
     pub reason: String,
-}
-
-/// The response to a request that failed.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub struct ErrorResponse {
-    /// The class of the error, which tells whether a retry is safe.
-    pub code: ErrorCode,
-    /// A human-readable description of the error.
-    pub message: String,
-}
-
-impl ErrorResponse {
-    /// Creates an error with the given code and message.
-    pub fn new(code: ErrorCode, message: impl Into<String>) -> Self {
-        Self { code, message: message.into() }
-    }
-
-    /// Creates an error with the code [`ErrorCode::Invalid`].
-    pub fn invalid(message: impl Into<String>) -> Self {
-        Self::new(ErrorCode::Invalid, message)
-    }
-
-    /// Creates an error with the code [`ErrorCode::WrongKind`].
-    pub fn wrong_kind(message: impl Into<String>) -> Self {
-        Self::new(ErrorCode::WrongKind, message)
-    }
-
-    /// Creates an error with the code [`ErrorCode::Unavailable`].
-    pub fn unavailable(message: impl Into<String>) -> Self {
-        Self::new(ErrorCode::Unavailable, message)
-    }
-
-    /// Creates the error for a request that admission control rejects. Its code is
-    /// [`ErrorCode::Unavailable`], because clients of version 0.1.1 cannot decode a new code. The word that
-    /// begins the message is for people: programs retry it like any other unavailable request.
-    pub fn overloaded(reason: impl fmt::Display) -> Self {
-        Self::unavailable(format!("overloaded: {reason}"))
-    }
-
-    /// Creates an error with the code [`ErrorCode::Unknown`].
-    pub fn unknown(message: impl Into<String>) -> Self {
-        Self::new(ErrorCode::Unknown, message)
-    }
-
-    /// Creates an error with the code [`ErrorCode::Internal`].
-    pub fn internal(message: impl Into<String>) -> Self {
-        Self::new(ErrorCode::Internal, message)
-    }
-}
-
-/// The class of an error.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
-pub enum ErrorCode {
-    /// The request is invalid. Nothing was changed, and a retry would fail again.
-    Invalid,
-    /// The request does not match the kind of the key's bucket. Nothing was changed, and a retry would fail
-    /// again.
-    WrongKind,
-    /// Too few replicas are reachable. Nothing was changed, and a retry is safe.
-    Unavailable,
-    /// Too few replicas responded in time. A write may have been applied.
-    Unknown,
-    /// The node cannot serve the request, for example because its disk is failing or it is stopping. A write
-    /// may have been applied.
-    Internal,
-    /// No replica that responded in time had the session's dependencies. A retry is safe.
-    DependencyNotMet,
-    /// The session's dependencies are permanently lost: no node has them.
-    DependencyLost,
-    /// The session token would be too large. Nothing was changed. The token shrinks once all replicas are up
-    /// to date.
-    TokenTooLarge,
 }

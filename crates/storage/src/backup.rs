@@ -133,16 +133,16 @@ pub enum BackupError {
     #[error(transparent)]
     Read(io::Error),
     /// The file is not a chinwag backup.
-    #[error("it is no chinwag backup")]
+    #[error("the file is not a chinwag backup")]
     NotABackup,
     /// Another version of chinwag wrote the backup. Restore it with that version.
-    #[error("it was made by another version of chinwag")]
+    #[error("the backup was created by an incompatible version of chinwag")]
     Version,
     /// The file is truncated. Use another copy.
-    #[error("it is cut short")]
+    #[error("the backup is truncated")]
     Truncated,
     /// The file is corrupt. Use another copy.
-    #[error("it is damaged {chunk} MiB or so from its start")]
+    #[error("the backup is corrupt near offset {chunk} MiB")]
     Corrupt {
         /// The number of intact chunks before the corrupt one.
         chunk: u64,

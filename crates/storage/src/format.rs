@@ -116,20 +116,20 @@ pub(crate) struct IdentityBody {
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum RecordError {
     /// The record is shorter than a record header, or its key cannot be parsed.
-    #[error("the record is cut short")]
+    #[error("the record is truncated")]
     Truncated,
     /// The record was written by another version of chinwag.
-    #[error("the record has format {found}, this chinwag reads {VERSION}")]
+    #[error("the record has format version {found}, but this version of chinwag supports {VERSION}")]
     Version {
         /// The format version in the record's header.
         found: u8,
     },
     /// The record is corrupt, or is stored under the wrong key.
-    #[error("the record's checksum is wrong")]
+    #[error("record checksum mismatch")]
     Checksum,
     /// The checksum matches, but the body cannot be decoded. This indicates a bug in the code that wrote the
     /// record.
-    #[error("the record's body cannot be read: {0}")]
+    #[error("cannot decode the record: {0}")]
     Body(postcard::Error),
 }
 
@@ -275,9 +275,8 @@ pub(crate) fn describe_key(family: ColumnFamily, raw_key: &Bytes) -> String {
     let of_group = |group: ReplicaGroup| format!("partition {}", group.partition);
     let known = match family {
         ColumnFamily::Keys => parse_state_key(raw_key).map(of_key),
-        ColumnFamily::Hints => {
-            parse_hint_key(raw_key).map(|(target, key)| format!("{}, kept for {target:016x}", of_key(key)))
-        }
+        ColumnFamily::Hints => parse_hint_key(raw_key)
+            .map(|(target, key)| format!("{} (hint for node {target:016x})", of_key(key))),
         ColumnFamily::Clocks => parse_clock_key(raw_key).map(of_group),
         ColumnFamily::LeafDigests => parse_leaf_digest_key(raw_key).map(|(group, _)| of_group(group)),
         ColumnFamily::DirtyLeaves => parse_dirty_leaf_key(raw_key).map(|(group, _)| of_group(group)),

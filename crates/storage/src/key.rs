@@ -89,9 +89,7 @@ impl TryFrom<Bytes> for RegisterKey {
     type Error = &'static str;
 
     fn try_from(bytes: Bytes) -> Result<Self, Self::Error> {
-        (bytes.len() >= Self::PREFIX_BYTES)
-            .then_some(Self(bytes))
-            .ok_or("too short for the key of a register")
+        (bytes.len() >= Self::PREFIX_BYTES).then_some(Self(bytes)).ok_or("the register key is too short")
     }
 }
 
@@ -146,7 +144,7 @@ impl GroupLayout {
     /// The partition that a position falls into: its top log2(Q) bits.
     fn partition_of(&self, position: u128) -> u16 {
         let top = position.checked_shr(u128::BITS - u32::from(self.bits)).unwrap_or(0);
-        u16::try_from(top).expect("the top 16 bits or fewer fit 16 bits")
+        u16::try_from(top).expect("a partition number fits in 16 bits")
     }
 
     /// The replication factor of a bucket.
@@ -157,8 +155,7 @@ impl GroupLayout {
     /// All replica groups, in order.
     pub(crate) fn groups(&self) -> impl Iterator<Item = ReplicaGroup> + use<> {
         let every_n: BTreeSet<u8> = self.bucket_n.values().copied().chain([self.n]).collect();
-        let last =
-            u16::try_from(self.partitions() - 1).expect("the greatest number of a partition fits 16 bits");
+        let last = u16::try_from(self.partitions() - 1).expect("a partition number fits in 16 bits");
         (0..=last).flat_map(move |partition| {
             every_n.clone().into_iter().map(move |n| ReplicaGroup { partition, n })
         })

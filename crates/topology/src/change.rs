@@ -76,38 +76,53 @@ pub struct ConfigurationChange {
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum ChangeError {
     /// No node of this name has ever joined.
-    #[error("{0} is not a member: `chinwag status` lists them")]
+    #[error("{0} is not a member of the cluster\nhint: list the members with `chinwag cluster status`")]
     UnknownMember(Name),
     /// A node that should join has not reported.
-    #[error("{0} does not wait to join this cluster: start it with --seed and the address of a member")]
+    #[error(
+        "no node named {0} is waiting to join this cluster\n\
+         hint: start the node with `--seed-node ADDRESS`, using the address of any member"
+    )]
     NotWaiting(Name),
     /// A node that should join has left or was removed earlier. It cannot join again with the same data
     /// directory, or while a placement still lists it as a replica.
     #[error(
-        "{0} has left or was removed: let it run until it has handed over its data and exits. After that it can join \
-         again with a new data directory"
+        "{0} was decommissioned or removed, and cannot rejoin yet\n\
+         hint: let the node run until it has handed off its data and exits, and then start it with a new \
+         data directory"
     )]
     Retired(Name),
     /// A member that should be decommissioned has not reported.
     #[error(
-        "{0} does not answer, and so cannot hand over: start it, or `chinwag remove {0}` if it will not come back"
+        "{0} is not responding, so it cannot hand off its data\n\
+         hint: start the node or, if it is permanently lost, run `chinwag cluster remove {0}`"
     )]
     Unreachable(Name),
     /// A member that should be removed is still reporting.
-    #[error("{0} runs: `chinwag leave {0}` has it hand over what it holds")]
+    #[error(
+        "cannot remove {0}, because it is still running\n\
+         hint: run `chinwag cluster decommission {0}`, which hands off the node's data first"
+    )]
     StillRunning(Name),
     /// There would be too few members. Holds the number of members and the replication factor.
-    #[error("keys with {1} replicas need as many members, and there would be {0}: add one first")]
+    #[error(
+        "a replication factor of {1} requires at least {1} members, but the cluster would have {0}\n\
+         hint: add a node first"
+    )]
     TooFewMembers(usize, u8),
     /// The removal may lose acknowledged writes in these partitions. See
     /// [`ClusterConfiguration::partitions_at_risk`].
     #[error(
-        "writes that a quorum acknowledged may be on no other member, in {} partitions: bring a member back, or accept the loss \
-         with --data-is-lost (with --dry-run it only names them)", .0.len()
+        "the removal could lose acknowledged writes in {} partitions\n\
+         hint: bring a node back, or accept the loss with --data-is-lost (add --dry-run to list the \
+         partitions first)", .0.len()
     )]
     DataLoss(BTreeSet<u16>),
     /// A bucket of this name exists with another kind or replication factor.
-    #[error("the bucket {0} exists with another kind or n, and these never change: choose another name")]
+    #[error(
+        "bucket `{0}` already exists with a different kind or replication factor\n\
+         hint: these settings cannot change; choose another name"
+    )]
     ImmutableBucketSettings(String),
 }
 

@@ -238,7 +238,7 @@ impl TryFrom<Packed> for Placements {
         for (n, all) in tables {
             let is_valid = (1..=N_MAX).contains(&n) && all.len() <= 1 << u16::BITS;
             let all: Option<_> = all.iter().map(|it| it.map_members(|at| owners.get(at).copied())).collect();
-            placements.set(n, all.filter(|_| is_valid).ok_or("these cannot be the owners of partitions")?);
+            placements.set(n, all.filter(|_| is_valid).ok_or("invalid partition placement")?);
         }
         Ok(placements)
     }

@@ -40,9 +40,9 @@ pub enum MovePhase {
 impl fmt::Display for MovePhase {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.pad(match self {
-            Self::Stable => "no partitions move",
-            Self::Streaming => "new owners are being filled",
-            Self::ReadsSwitched => "reads have turned to the new owners",
+            Self::Stable => "no rebalance is in progress",
+            Self::Streaming => "streaming partitions to their new owners",
+            Self::ReadsSwitched => "reads have switched to the new owners",
         })
     }
 }

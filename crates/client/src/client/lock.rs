@@ -43,14 +43,14 @@ struct LockClaim {
 #[derive(Debug, thiserror::Error)]
 pub enum LockError {
     /// The lease duration is outside [`LEASE_RANGE`]. Nothing was sent.
-    #[error("a lease lasts from 1s to 24h, not {0:?}")]
+    #[error("invalid lease duration {0:?}: expected 1s to 24h")]
     InvalidLease(Duration),
     /// The register holds a value that is not a lock. The value was not changed.
-    #[error("the register holds something else than a lock: choose another name")]
+    #[error("the register contains a value that is not a lock\nhint: choose another name for the lock")]
     NotALock,
     /// The lock was not acquired within the time set by [`LockRequest::wait`]. If a write of the claim was
     /// applied late, other contenders wait for one lease before they take over.
-    #[error("the lock was not free in time")]
+    #[error("timed out waiting for the lock")]
     TimedOut,
     /// The bucket does not exist or is not of kind `register`, or the lock's name is not a valid key.
     #[error(transparent)]
@@ -61,13 +61,13 @@ pub enum LockError {
 #[derive(Debug, thiserror::Error)]
 pub enum LockWaitReason {
     /// Another client holds the lock.
-    #[error("it is held by {holder}")]
+    #[error("the lock is held by {holder}")]
     Held {
         /// The description that the holder gave to [`LockRequest::holder`].
         holder: String,
     },
     /// Writing the claim took more than half of the lease.
-    #[error("the cluster is too slow for this lease")]
+    #[error("acquiring the lock took more than half of the lease duration")]
     SlowWrite,
     /// The register could not be read.
     #[error(transparent)]
@@ -81,10 +81,10 @@ pub enum LockWaitReason {
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 pub enum LeaseLost {
     /// Another client has taken over or deleted the lock, and may be working already.
-    #[error("somebody has taken or deleted it")]
+    #[error("another client has taken over or deleted the lock")]
     Taken,
     /// No renewal succeeded in time. At most a fifth of the lease is left.
-    #[error("its lease could not be renewed in time")]
+    #[error("the lease could not be renewed in time")]
     NotRenewed {
         /// The end of the lease, after which another client may take over.
         expires_at: Instant,

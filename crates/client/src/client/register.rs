@@ -17,8 +17,8 @@ use chinwag_protocol::wire::{Request, Response};
 use tokio::time::{Instant, sleep, timeout};
 
 use super::{
-    Client, RESPONSE_GRACE, RequestError, Transport, decode_response, send_in_process, to_timeout_ms,
-    unexpected_response,
+    Client, RESPONSE_GRACE, RequestError, Transport, UnknownCause, decode_response, send_in_process,
+    to_timeout_ms, unexpected_response,
 };
 use crate::connections::NodeConnection;
 use crate::ids::IssuedId;
@@ -31,14 +31,14 @@ const IMMEDIATE_ATTEMPTS: usize = 3;
 const RETRY_DELAY: Duration = Duration::from_millis(50);
 /// The maximum clock skew between two nodes. It is added to the age of an earlier attempt.
 const CLOCK_SKEW_MAX: Duration = Duration::from_secs(1);
-const FORGOTTEN_MESSAGE: &str =
-    "it will not be applied from now on, and the register no longer remembers whether it was";
+const FORGOTTEN_MESSAGE: &str = "the operation is too old for the register to know whether it was applied; \
+    it will not be applied in the future";
 
 /// The error of a register write, compare-and-set or delete.
 #[derive(Debug, thiserror::Error)]
 pub enum RegisterError {
     /// The register did not meet the expectation. Nothing was changed.
-    #[error("the register holds something else than was expected")]
+    #[error("the register does not have the expected value or version")]
     Mismatch {
         /// The register's value and version; `None` if it had no value.
         current: Option<VersionedValue>,
@@ -53,8 +53,8 @@ pub enum RegisterError {
     Unknown {
         /// The operation id of the change.
         id: OperationId,
-        /// A human-readable cause.
-        reason: String,
+        /// Why the last attempt failed.
+        reason: UnknownCause,
     },
 }
 
@@ -201,7 +201,9 @@ impl Client {
         match RegisterAttempts::new(self, key.into(), None).execute(RegisterOperation::Resolve(id)).await? {
             RegisterOutcome::Applied(version) => Ok(Some(version)),
             RegisterOutcome::Cancelled => Ok(None),
-            RegisterOutcome::Forgotten(_) => Err(RequestError::Unknown(FORGOTTEN_MESSAGE.to_owned())),
+            RegisterOutcome::Forgotten(_) => {
+                Err(RequestError::Unknown(UnknownCause::Reported(FORGOTTEN_MESSAGE.to_owned())))
+            }
             RegisterOutcome::Found(_) | RegisterOutcome::Mismatch(_) => Err(unexpected_outcome()),
         }
     }
@@ -286,14 +288,16 @@ impl<'a> RegisterChange<'a> {
                     if can_renew_id && attempts.has_time() {
                         continue;
                     }
-                    let reason =
-                        "the operation was resolved, met a mismatch before, or came too late: make a new one";
+                    let reason = "the operation id can no longer be used: the operation was canceled, \
+                        failed its precondition, or expired\n\
+                        hint: send the write as a new operation";
                     return Err(RegisterError::NotApplied(RequestError::Unavailable(reason.to_owned())));
                 }
-                (Ok(RegisterOutcome::Forgotten(_)), true) => FORGOTTEN_MESSAGE.to_owned(),
-                (Ok(RegisterOutcome::Found(_)), _) => unexpected_outcome().to_string(),
-                (Err(RequestError::Unknown(reason)), true) => reason,
-                (Err(error), true) => error.to_string(),
+                (Ok(RegisterOutcome::Forgotten(_)), true) => {
+                    UnknownCause::Reported(FORGOTTEN_MESSAGE.to_owned())
+                }
+                (Ok(RegisterOutcome::Found(_)), _) => UnknownCause::from_last_error(unexpected_outcome()),
+                (Err(error), true) => UnknownCause::from_last_error(error),
             };
             if let Some(issued) = issued {
                 issued.mark_unresolved();
@@ -361,7 +365,9 @@ impl<'a> RegisterAttempts<'a> {
             match self.send_with_retries(|_| Request::FirstId).await {
                 Ok(Response::FirstId(first)) => self.client.id_generator.initialize(first),
                 Ok(other) => return Err(unexpected_response(other)),
-                Err(RequestError::Unknown(reason)) => return Err(RequestError::Unavailable(reason)),
+                Err(RequestError::Unknown(reason)) => {
+                    return Err(RequestError::Unavailable(reason.to_string()));
+                }
                 Err(error) => return Err(error),
             }
         }
@@ -464,11 +470,11 @@ async fn call_node(
     let error = match timeout(attempt_timeout + RESPONSE_GRACE, node.caller.request(request)).await {
         Ok(Ok(response)) => return decode_response(&response),
         Ok(Err(error)) => error,
-        Err(_elapsed) => return Err(RequestError::Unknown(format!("{address} did not answer in time"))),
+        Err(_elapsed) => return Err(RequestError::Unknown(UnknownCause::TimedOut(address))),
     };
     Err(match (certificate_rejection(&node.connection), error) {
         (Some(reason), _) => RequestError::Connect { address, reason },
-        (None, CallError::Lost) => RequestError::Unknown(format!("{address}: {error}")),
+        (None, CallError::Lost) => RequestError::Unknown(UnknownCause::ConnectionLost(address)),
         (None, CallError::TooLong) => RequestError::Invalid(error.to_string()),
         (None, CallError::NotSent | CallError::Busy) => {
             RequestError::Connect { address, reason: DialError::Failed(error.to_string()) }
@@ -477,5 +483,5 @@ async fn call_node(
 }
 
 fn unexpected_outcome() -> RequestError {
-    RequestError::Protocol("the outcome of another operation".to_owned())
+    RequestError::Protocol("the result belongs to a different kind of operation".to_owned())
 }

@@ -51,7 +51,7 @@ pub struct SessionToken(WireSessionToken);
 
 /// The error of parsing text that is not a session token.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
-#[error("this is not a session's token")]
+#[error("malformed session token")]
 pub struct SessionTokenError;
 
 impl Client {

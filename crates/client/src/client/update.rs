@@ -25,7 +25,7 @@ pub type MergeError = Box<dyn std::error::Error + Send + Sync>;
 #[derive(Debug, thiserror::Error)]
 pub enum UpdateError {
     /// The merge function failed. Nothing was changed.
-    #[error("the key's values cannot be merged: {0}")]
+    #[error("cannot merge the key's values: {0}")]
     Merge(#[source] MergeError),
     /// A request failed. The update was not applied and never will be.
     #[error("not applied: {0}")]
@@ -111,7 +111,14 @@ impl Client {
                         continue;
                     }
                 };
-            let context = context.ok_or_else(|| RequestError::WrongKind("where the last writer wins, updates would be lost: use a bucket of siblings or registers".to_owned()))?;
+            let context = context.ok_or_else(|| {
+                RequestError::WrongKind(
+                    "a last-writer-wins bucket does not support `update`, because concurrent updates would \
+                     be lost\n\
+                     hint: use a bucket of kind siblings or register"
+                        .to_owned(),
+                )
+            })?;
             // A put is rejected if it would leave too many siblings. A retry can succeed only if the key has
             // changed since.
             if let Some((previous_values, error)) = rejected.take()
@@ -133,7 +140,7 @@ impl Client {
                 }
             };
             match error {
-                RequestError::Unknown(reason) => return Err(UpdateError::Unknown(reason)),
+                RequestError::Unknown(reason) => return Err(UpdateError::Unknown(reason.to_string())),
                 _ if unknown_outcomes > 0 => return Err(UpdateError::Unknown(error.to_string())),
                 RequestError::Invalid(_) => rejected = Some((values, error)),
                 _ => return Err(error.into()),
@@ -163,8 +170,10 @@ impl Client {
                 }
             }
         }
-        Err(RequestError::Unavailable("others changed the register first until the time was over".to_owned())
-            .into())
+        Err(RequestError::Unavailable(
+            "the update timed out because other clients kept changing the register".to_owned(),
+        )
+        .into())
     }
 }
 

@@ -70,7 +70,10 @@ pub struct ChangeCursor {
 
 /// The error of parsing text that is not a watch cursor.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
-#[error("this is not the cursor of a watch: give all of one, or none to begin anew")]
+#[error(
+    "malformed watch cursor\n\
+     hint: pass the cursor exactly as it was returned, or omit it to start a new watch"
+)]
 pub struct CursorError;
 
 /// A batch of changes that a [`Watch`] reports.

@@ -156,7 +156,8 @@ impl ConnectionManager {
             }
             Some(Response::Error(error)) => Err(error.into()),
             _ => Err(RequestError::Unavailable(format!(
-                "{address} did not report its zone: check that the node is running chinwag 0.2.0 or later"
+                "{address} did not report its zone\n\
+                 hint: check that the node is running chinwag 0.2.0 or later"
             ))),
         }
     }
@@ -165,7 +166,9 @@ impl ConnectionManager {
         let name = self.zone.lock().name.clone();
         let zone = name.map_or_else(|| "the client's zone".to_owned(), |name| format!("zone {name}"));
         RequestError::Unavailable(format!(
-            "no node of {zone} can be reached: check the zones with `chinwag status`, or use a level that is not local"
+            "no node in {zone} is reachable\n\
+             hint: check the zones with `chinwag cluster status`, or use a consistency level that is not \
+             local"
         ))
     }
 }

@@ -104,7 +104,7 @@ pub struct OperationId {
 
 /// The string is not a valid operation id.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
-#[error("this is not an operation's id: give the one that was printed, whole")]
+#[error("malformed operation id\nhint: pass the id exactly as an earlier attempt returned it")]
 pub struct OperationIdError;
 
 impl OperationId {

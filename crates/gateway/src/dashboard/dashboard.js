@@ -26,10 +26,10 @@ function fill(id, rows, otherwise) {
 const marked = (isBad, text) => element("span", { className: isBad ? "bad" : "" }, text);
 const count = (number) => number?.toLocaleString("en") ?? "?";
 const time = (ms) => (ms < 1000 ? `${+ms.toPrecision(3)} ms` : `${+(ms / 1000).toFixed(1)} s`);
-const colour = (index) => `hsl(${(210 + index * 137.5) % 360} 58% 52%)`;
+const color = (index) => `hsl(${(210 + index * 137.5) % 360} 58% 52%)`;
 
 /** Fetches `path` with the stored token. Throws on any error response except `no-value`. */
-async function ask(path, { headers = {}, ...options } = {}) {
+async function request(path, { headers = {}, ...options } = {}) {
   if (sessionStorage.token) headers = { ...headers, Authorization: `Bearer ${sessionStorage.token}` };
   const response = await fetch(path, { headers, signal: AbortSignal.timeout(10_000), ...options });
   if (response.status < 400) return response;
@@ -51,25 +51,25 @@ function showRing(ring, states) {
   }));
   const paths = ring.members.map((name, index) => shape(
     "path",
-    { d: arcs[index], stroke: colour(index), "stroke-width": width - 1.5, opacity: states.get(name) === "alive" ? 1 : 0.15 },
+    { d: arcs[index], stroke: color(index), "stroke-width": width - 1.5, opacity: states.get(name) === "alive" ? 1 : 0.15 },
     shape("title", {}, name),
   ));
   $("ring").replaceChildren(...paths, shape("text", { y: -2 }, `${partitions} partitions`), shape("text", { y: 13 }, `N = ${ring.n}`));
 }
 
 function showStatus(status, ring, states) {
-  $("about").textContent = `cluster ${status.cluster ?? "undecided"}, epoch ${status.epoch}, as ${status.member} sees it`;
+  $("about").textContent = `cluster ${status.cluster ?? "not yet formed"}, epoch ${status.epoch}, reported by ${status.member}`;
   fill("members", status.members.map(({ name, standing, partitions, holds }) => {
     const swatch = element("span", { className: "swatch" });
-    if (ring.members.includes(name)) swatch.style.background = colour(ring.members.indexOf(name));
-    const state = states.get(name) === "alive" && !holds ? "silent" : states.get(name) ?? "never met";
+    if (ring.members.includes(name)) swatch.style.background = color(ring.members.indexOf(name));
+    const state = states.get(name) === "alive" && !holds ? "not responding" : states.get(name) ?? "unknown";
     const is = marked(state !== "alive", standing === "member" ? state : `${state}, ${standing}`);
     return [element("span", {}, swatch, name), is, count(partitions), count(holds?.keys), count(holds?.hints)];
   }), "none");
   Object.assign($("moved"), { hidden: !status.moving, max: status.moving || 1, value: status.moved });
-  const few = status.under_replicated ? [`${status.under_replicated} partitions have fewer than N copies`] : [];
+  const few = status.under_replicated ? [`${status.under_replicated} partitions are under-replicated`] : [];
   const lines = [...status.under_way, ...[...few, ...status.obstacles].map((text) => marked(true, text))];
-  $("moves").replaceChildren(...(lines.length ? lines : ["nothing"]).map((line) => element("li", {}, line)));
+  $("moves").replaceChildren(...(lines.length ? lines : ["No changes are in progress, and there are no warnings."]).map((line) => element("li", {}, line)));
   fill("staleness", status.staleness.map(({ bucket, level, verdicts: { fresh, stale, unverified, oldest_ms } }) => {
     const reads = fresh + stale + unverified;
     const share = (part) => `${+(100 * part / reads).toPrecision(3)} %`;
@@ -83,14 +83,14 @@ const past = [];
 function showLatency(metrics) {
   const buckets = new Map();
   const lines = /^chinwag_(http_)?request_duration_seconds_bucket\{\w+="(get|put|delete|register_\w+)",le="(.+)"\} (\d+)$/gm;
-  for (const [, http, request, bound, soFar] of metrics.matchAll(lines)) {
-    const name = request.replace("_", " ") + (http ? " over HTTP" : "");
+  for (const [, http, type, bound, soFar] of metrics.matchAll(lines)) {
+    const name = type.replace("_", " ") + (http ? " over HTTP" : "");
     buckets.set(name, [...(buckets.get(name) ?? []), { ms: 1000 * bound, soFar: +soFar }]);
   }
   past.push({ at: Date.now(), buckets });
   while (past[1]?.at < Date.now() - WINDOW_MS) past.shift();
   const before = past[0].at < Date.now() - WINDOW_MS ? past[0].buckets : null;
-  $("window").textContent = `Of this process, ${before ? "in the last minute" : "since its start"}.`;
+  $("window").textContent = `The table counts requests that this process served ${before ? "in the last minute" : "since it started"}.`;
   fill("latency", [...buckets].flatMap(([name, all]) => {
     const counts = all.map((it, index) => it.soFar - (before?.get(name)[index].soFar ?? 0));
     const within = (share) => `≤ ${time(all[counts.findIndex((it) => it >= share * counts.at(-1))].ms)}`;
@@ -102,19 +102,19 @@ const offered = new Set();
 
 async function refresh() {
   try {
-    const json = async (name) => (await ask(`v1/${name}`)).json();
+    const json = async (name) => (await request(`v1/${name}`)).json();
     const [status, ring, { members }, { buckets }] = await Promise.all(["status", "ring", "members", "buckets"].map(json));
     const states = new Map(members.map((it) => [it.name, it.state]));
     showRing(ring, states);
     showStatus(status, ring, states);
-    showLatency(await (await ask("metrics")).text());
+    showLatency(await (await request("metrics")).text());
     for (const { name, kind } of buckets.filter((it) => !offered.has(it.name))) {
       offered.add(name);
       $("buckets").append(element("option", { value: name }, kind));
     }
     $("trouble").hidden = true;
   } catch (error) {
-    const text = `Not up to date: ${error.message}`;
+    const text = `Cannot refresh the dashboard: ${error.message}`;
     if ($("trouble").textContent !== text) $("trouble").textContent = text;
     $("trouble").hidden = false;
     past.length = 0;
@@ -155,14 +155,14 @@ async function inspect(bucket, key) {
   $("siblings").replaceChildren();
   $("reconcile").hidden = true;
   const path = `v1/buckets/${encodeURIComponent(bucket)}/keys/${encodeURIComponent(key)}`;
-  const response = await ask(`${path}?staleness`);
+  const response = await request(`${path}?staleness`);
   const [context, tag, staleness] = ["Chinwag-Context", "ETag", "Chinwag-Staleness"].map((it) => response.headers.get(it));
   // These headers make a put replace only the values shown here, and no later write.
   let headers = context ? { "Chinwag-Context": context } : {};
   if (tag) headers = { "If-Match": tag };
   else if (!context && !staleness) headers = { "If-None-Match": "*" }; // The key is a register without a value.
   const put = async (body) => {
-    await ask(path, { method: "PUT", headers, body });
+    await request(path, { method: "PUT", headers, body });
     await inspect(bucket, key);
     $("found").focus();
   };
@@ -174,7 +174,7 @@ async function inspect(bucket, key) {
     {},
     element("small", {}, `${clock}, ${bytes.length} bytes`),
     element("pre", {}, textOf(bytes) ?? Array.from(bytes.slice(0, 256), (it) => it.toString(16).padStart(2, "0")).join(" ")),
-    values.length > 1 ? element("button", { onclick: attempt(() => put(bytes)) }, `Keep only number ${index + 1}`) : "",
+    values.length > 1 ? element("button", { onclick: attempt(() => put(bytes)) }, `Keep only sibling ${index + 1}`) : "",
   )));
   $("merged").value = values.flatMap((it) => textOf(it.bytes) ?? []).join("\n");
   Object.assign($("reconcile"), { hidden: false, onsubmit: attempt(() => put($("merged").value)) });

@@ -25,10 +25,10 @@ pub enum KeySpace {
 #[derive(Debug, Clone, PartialEq, Eq, Error)]
 pub enum KeyError {
     /// The key is empty.
-    #[error("the key is empty; give at least one byte")]
+    #[error("the key must not be empty")]
     Empty,
     /// The key is longer than [`KEY_BYTES_MAX`].
-    #[error("the key has {0} bytes; at most {KEY_BYTES_MAX} are allowed")]
+    #[error("the key is too long: {0} bytes exceeds the limit of {KEY_BYTES_MAX} bytes")]
     TooLong(usize),
     /// The cluster's keys are integers, and this key is not an integer.
     #[error("the key {0:?} is not an integer; this cluster's keys are the integers 0 to 255")]
@@ -38,7 +38,7 @@ pub enum KeyError {
     OutOfRange(String),
     /// The integer has a sign or leading zeros. Only the canonical form is accepted, so that clients cannot
     /// mistake one key for two.
-    #[error("write the key {0:?} as {1}, without sign or leading zeros")]
+    #[error("the integer key {0:?} must not have a sign or leading zeros\nhint: write the key as {1}")]
     NotCanonical(String, u8),
 }
 
@@ -98,7 +98,7 @@ impl fmt::Display for KeySpace {
 
 /// The string is not the name of a key space.
 #[derive(Debug, Clone, PartialEq, Eq, Error)]
-#[error("there is no key space {0:?}; use bytes or integers")]
+#[error("unknown key space {0:?}: expected bytes or integers")]
 pub struct KeySpaceError(String);
 
 impl FromStr for KeySpace {

@@ -37,7 +37,7 @@ pub struct Partitions {
 
 /// The number of partitions is not a power of two from 1 to [`PARTITIONS_MAX`].
 #[derive(Debug, Clone, PartialEq, Eq, Error)]
-#[error("the number of partitions is a power of two from 1 to {PARTITIONS_MAX}, not {0}")]
+#[error("invalid partition count {0}: expected a power of two from 1 to {PARTITIONS_MAX}")]
 pub struct PartitionsError(String);
 
 impl Partitions {
@@ -61,7 +61,7 @@ impl Partitions {
         let wanted = members.saturating_mul(PARTITIONS_PER_MEMBER).max(Self::default().count_usize());
         let power = wanted.checked_next_power_of_two().unwrap_or(usize::MAX);
         Self::new(u32::try_from(power).unwrap_or(PARTITIONS_MAX).min(PARTITIONS_MAX))
-            .expect("a power of two cut off at the greatest one is in range")
+            .expect("a power of two that is capped at the maximum is valid")
     }
 
     /// Returns true if there are enough partitions for even ownership among `members` nodes. If not, the
@@ -105,7 +105,7 @@ impl Partitions {
 
     /// Returns all partitions in clockwise order.
     pub fn iter(self) -> impl DoubleEndedIterator<Item = PartitionId> + Clone {
-        let last = u16::try_from(self.count() - 1).expect("the greatest number of a partition fits 16 bits");
+        let last = u16::try_from(self.count() - 1).expect("a partition number fits in 16 bits");
         (0..=last).map(PartitionId)
     }
 

@@ -30,7 +30,7 @@ pub struct ReplicationFactor(NonZeroU8);
 
 /// The replication factor is not a number from 1 to [`N_MAX`].
 #[derive(Debug, Clone, PartialEq, Eq, Error)]
-#[error("n, the number of copies, is 1 to {N_MAX}, not {0}")]
+#[error("invalid replication factor {0}: expected 1 to {N_MAX}")]
 pub struct ReplicationFactorError(String);
 
 impl ReplicationFactor {
@@ -55,7 +55,7 @@ impl ReplicationFactor {
 
 impl Default for ReplicationFactor {
     fn default() -> Self {
-        Self::new(3).expect("3 is within the range of copies")
+        Self::new(3).expect("3 is a valid replication factor")
     }
 }
 

@@ -77,7 +77,7 @@ impl fmt::Display for Partitioner {
 
 /// The string is not the name of a partitioner.
 #[derive(Debug, Clone, PartialEq, Eq, Error)]
-#[error("there is no partitioner {0:?}; use md5 or byte-ordered")]
+#[error("unknown partitioner {0:?}: expected md5 or byte-ordered")]
 pub struct PartitionerError(String);
 
 impl FromStr for Partitioner {

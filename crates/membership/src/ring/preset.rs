@@ -64,7 +64,7 @@ impl Preset {
                 .into_iter()
                 .enumerate()
                 .map(|(i, key)| {
-                    let name = Name::new(format!("replica{i}")).expect("the names of the preset are plain");
+                    let name = Name::new(format!("replica{i}")).expect("the preset's node names are valid");
                     let end_of_slice = self.partitions().last(PartitionId(key));
                     (name, Tokens::Explicit(vec![end_of_slice]))
                 })
@@ -116,10 +116,10 @@ impl Preset {
 #[derive(Debug, Clone, PartialEq, Eq, Error)]
 pub enum PresetError {
     /// The string is not the name of a preset.
-    #[error("there is no preset {0:?}; use four-node")]
+    #[error("unknown preset {0:?}: expected four-node")]
     Unknown(String),
     /// The preset has no member of this name.
-    #[error("the preset {preset} has no member {name}; its members are {members}")]
+    #[error("the preset {preset} has no node named {name}: expected one of {members}")]
     UnknownMember {
         /// The preset that was chosen.
         preset: Preset,
@@ -129,7 +129,7 @@ pub enum PresetError {
         members: String,
     },
     /// The replicas file does not list exactly the preset's members.
-    #[error("the preset {preset} needs one line for each of {members}, and the file has {listed}")]
+    #[error("the preset {preset} requires one line for each of {members}, but the file lists {listed}")]
     MemberMismatch {
         /// The preset that was chosen.
         preset: Preset,
@@ -197,8 +197,8 @@ mod tests {
         assert_eq!(check(&[2, 0, 3, 1]), Ok(()));
         assert_eq!(
             check(&[1, 2, 3, 4]).unwrap_err(),
-            "the preset four-node needs one line for each of replica0, replica1, replica2, replica3, and the file has \
-             replica1, replica2, replica3, replica4"
+            "the preset four-node requires one line for each of replica0, replica1, replica2, replica3, \
+             but the file lists replica1, replica2, replica3, replica4"
         );
         for numbers in [&[0, 1, 2][..], &[0, 1, 2, 3, 4], &[]] {
             assert!(check(numbers).is_err(), "{numbers:?}");
@@ -212,6 +212,6 @@ mod tests {
             error.contains("replica4") && error.contains("replica0, replica1, replica2, replica3"),
             "{error}"
         );
-        assert!("five-node".parse::<Preset>().unwrap_err().to_string().contains("use four-node"));
+        assert!("five-node".parse::<Preset>().unwrap_err().to_string().contains("expected four-node"));
     }
 }

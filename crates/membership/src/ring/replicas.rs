@@ -45,7 +45,10 @@ pub enum ReplicasError {
         found: String,
     },
     /// The second word is a wildcard address, which a node can listen on but peers cannot connect to.
-    #[error("line {line}: nobody can reach a member at {ip}: write the address that the others use")]
+    #[error(
+        "line {line}: {ip} is a wildcard address\n\
+         hint: use the address at which other nodes can reach the node"
+    )]
     Unspecified {
         /// The line number.
         line: usize,
@@ -61,7 +64,7 @@ pub enum ReplicasError {
         found: String,
     },
     /// Two lines have the same name or the same address.
-    #[error("line {line}: {what} is already in line {first}")]
+    #[error("line {line}: {what} is already used on line {first}")]
     Duplicate {
         /// The number of the second line.
         line: usize,
@@ -134,13 +137,13 @@ mod tests {
         let cases = [
             ("# x\na 1.2.3.4", "line 2: expected `name ip port`"),
             ("a 1.2.3.4 7000 extra", "line 1: expected"),
-            ("a/b 1.2.3.4 7000", "line 1: a member's name"),
+            ("a/b 1.2.3.4 7000", "line 1: invalid character '/'"),
             ("a localhost 7000", "line 1: \"localhost\" is not an IPv4"),
-            ("a 0.0.0.0 7000", "line 1: nobody can reach a member at 0.0.0.0"),
+            ("a 0.0.0.0 7000", "line 1: 0.0.0.0 is a wildcard address"),
             ("a 1.2.3.4 0", "line 1: \"0\" is not a port"),
             ("a 1.2.3.4 70000", "line 1: \"70000\" is not a port"),
-            ("a 1.2.3.4 1\n\na 1.2.3.4 2", "line 3: the name a is already in line 1"),
-            ("a 1.2.3.4 1\nb 1.2.3.4 1", "line 2: the address 1.2.3.4:1 is already in line 1"),
+            ("a 1.2.3.4 1\n\na 1.2.3.4 2", "line 3: the name a is already used on line 1"),
+            ("a 1.2.3.4 1\nb 1.2.3.4 1", "line 2: the address 1.2.3.4:1 is already used on line 1"),
         ];
         for (text, expected) in cases {
             let error = parse_replicas(text).unwrap_err().to_string();

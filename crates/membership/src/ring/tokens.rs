@@ -25,7 +25,7 @@ pub enum Tokens {
 
 /// The number of tokens is not within 1 to [`TOKENS_MAX`].
 #[derive(Debug, Clone, PartialEq, Eq, Error)]
-#[error("a member has 1 to {TOKENS_MAX} tokens, not {0}")]
+#[error("invalid token count {0}: expected 1 to {TOKENS_MAX}")]
 pub struct TokensError(usize);
 
 impl Tokens {

@@ -97,7 +97,7 @@ impl Default for Config {
 #[derive(Debug, Clone, PartialEq, Eq, Error)]
 pub enum SwimConfigError {
     /// A duration is zero or longer than [`INTERVAL_MAX`].
-    #[error("{field} is {value:?}; it must be more than 0 s and at most {INTERVAL_MAX:?}")]
+    #[error("{field} must be more than 0 s and at most {INTERVAL_MAX:?}, but is {value:?}")]
     Duration {
         /// The name of the setting.
         field: &'static str,
@@ -105,7 +105,7 @@ pub enum SwimConfigError {
         value: Duration,
     },
     /// A number is zero or too large.
-    #[error("{field} is {value}; it must be from 1 to {max}")]
+    #[error("{field} must be from 1 to {max}, but is {value}")]
     Number {
         /// The name of the setting.
         field: &'static str,

@@ -155,7 +155,7 @@ pub enum MembershipEvent {
 #[derive(Clone, Debug, PartialEq, Eq, Error)]
 pub enum JoinRejection {
     /// The node's cluster parameters differ from those of the cluster.
-    #[error("the cluster at {by} refuses this member: {mismatch}")]
+    #[error("the cluster at {by} rejected this node: {mismatch}")]
     ParameterMismatch {
         /// The address of the peer that rejected this node.
         by: SocketAddr,
@@ -164,8 +164,8 @@ pub enum JoinRejection {
     },
     /// Another live member has the same name.
     #[error(
-        "the name {name} is in use: another member of that name answers at {address}; \
-         start this one with another --name, or stop the other one first"
+        "the name {name} is in use by a running node at {address}\n\
+         hint: choose a different --name, or stop the other node first"
     )]
     NameInUse {
         /// The duplicate name.

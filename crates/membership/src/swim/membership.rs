@@ -339,7 +339,7 @@ impl Membership {
 
     /// Gossips this node's final state to a few peers, which disseminate it further, and stops the protocol.
     fn announce_and_stop(&mut self, claim: ClaimedState) {
-        debug!(name = %self.me.name(), ?claim, "falling silent");
+        debug!(name = %self.me.name(), ?claim, "stopping gossip");
         self.me.update.claim = claim;
         let fanout = 2 * usize::from(self.config.gossip_members);
         for id in self.probe_order.pick(&mut self.rng, fanout, |id| self.peers.is_live(id)) {

@@ -23,7 +23,7 @@ pub struct ClusterParameters {
 /// A node's parameter differs from the cluster's. The node cannot join until it is restarted as `remedy`
 /// says.
 #[derive(Debug, Clone, PartialEq, Eq, Error)]
-#[error("this member has {field} = {ours}, the cluster has {theirs}; {remedy}")]
+#[error("this node has {field} = {ours}, but the cluster has {theirs}\nhint: {remedy}")]
 pub struct ParameterMismatch {
     /// The name of the parameter that differs.
     pub field: &'static str,
@@ -36,7 +36,7 @@ pub struct ParameterMismatch {
 }
 
 /// Appended to each remedy, because the stored data depends on the parameters that it was written with.
-const ON_NEW_DIRECTORY: &str = ", on a new data directory if this one holds keys";
+const ON_NEW_DIRECTORY: &str = ", and use a new data directory if the current one contains keys";
 
 impl ClusterParameters {
     /// Compares this node's parameters with those of `cluster`.
@@ -47,8 +47,8 @@ impl ClusterParameters {
     pub fn compare(&self, cluster: &Self) -> Result<(), ParameterMismatch> {
         if self.key_space != cluster.key_space {
             let remedy = match cluster.key_space {
-                KeySpace::Integers => "start it with --preset four-node",
-                KeySpace::Bytes => "start it without a preset",
+                KeySpace::Integers => "start the node with --preset four-node",
+                KeySpace::Bytes => "start the node without a preset",
             };
             return Err(ParameterMismatch {
                 field: "key-space",
@@ -64,7 +64,7 @@ impl ClusterParameters {
         ];
         for (field, flag, ours, theirs) in flags {
             if ours != theirs {
-                let remedy = format!("start it with {flag} {theirs}{ON_NEW_DIRECTORY}");
+                let remedy = format!("start the node with {flag} {theirs}{ON_NEW_DIRECTORY}");
                 return Err(ParameterMismatch { field, ours, theirs, remedy });
             }
         }
@@ -75,9 +75,7 @@ impl ClusterParameters {
     /// Returns a hash of the parameters. Datagrams carry it, so that those from a cluster with other
     /// parameters are dropped.
     pub(super) fn digest(&self) -> u64 {
-        md5_prefix(
-            &postcard::to_stdvec(self).expect("a founding is made of plain values, which always encode"),
-        )
+        md5_prefix(&postcard::to_stdvec(self).expect("cluster parameters always serialize"))
     }
 }
 
@@ -97,16 +95,17 @@ mod tests {
         let message = |member: ClusterParameters| member.compare(&cluster).unwrap_err().to_string();
         assert_eq!(
             message(ClusterParameters { partitions: Partitions::new(128).unwrap(), ..cluster.clone() }),
-            "this member has partitions = 128, the cluster has 256; start it with --partitions 256, on a new data directory \
-             if this one holds keys"
+            "this node has partitions = 128, but the cluster has 256\n\
+             hint: start the node with --partitions 256, and use a new data directory if the current one \
+             contains keys"
         );
         let member = ClusterParameters { partitioner: Partitioner::ByteOrdered, ..cluster.clone() };
-        assert!(message(member).contains("start it with --partitioner md5"));
+        assert!(message(member).contains("start the node with --partitioner md5"));
         let member = ClusterParameters { key_space: KeySpace::Integers, ..cluster.clone() };
-        assert!(message(member).contains("key-space = integers, the cluster has bytes"));
+        assert!(message(member).contains("key-space = integers, but the cluster has bytes"));
         assert!(
             message(ClusterParameters { n: ReplicationFactor::new(5).unwrap(), ..cluster.clone() })
-                .contains("n = 5, the cluster has 3")
+                .contains("n = 5, but the cluster has 3")
         );
     }
 }

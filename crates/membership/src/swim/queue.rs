@@ -44,7 +44,7 @@ impl GossipQueue {
     pub(super) fn offer(&mut self, retransmit_limit: Option<u32>, mut try_add: impl FnMut(&Update) -> bool) {
         let mut added = Vec::new();
         for &(_, _, subject) in &self.order {
-            let entry = self.entries.get(&subject).expect("every place in the order has an entry");
+            let entry = self.entries.get(&subject).expect("every queued subject has an entry");
             if !try_add(&entry.update) {
                 break;
             }

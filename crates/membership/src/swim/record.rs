@@ -28,7 +28,7 @@ pub struct Incarnation(u64);
 
 /// A generation or incarnation exceeds its maximum, which no correct node can reach.
 #[derive(Debug, Clone, PartialEq, Eq, Error)]
-#[error("the {counter} {value} is above {max}")]
+#[error("the {counter} {value} exceeds the limit of {max}")]
 pub struct CounterError {
     counter: &'static str,
     value: u64,
@@ -177,13 +177,13 @@ pub struct MemberMetadata {
 #[derive(Debug, Clone, PartialEq, Eq, Error)]
 pub enum MemberRecordError {
     /// An address has port 0 or a wildcard IP address, so peers cannot reach it.
-    #[error("{0} is no address that others can reach; give an IP address of this host and a port")]
+    #[error("other nodes cannot connect to {0}: expected a specific IP address and a nonzero port")]
     Address(SocketAddr),
     /// There are no tokens, or too many.
     #[error(transparent)]
     Tokens(#[from] TokensError),
     /// The software version is longer than [`VERSION_BYTES_MAX`].
-    #[error("a version has at most {VERSION_BYTES_MAX} bytes, this one has {0}")]
+    #[error("a version string of {0} bytes exceeds the limit of {VERSION_BYTES_MAX} bytes")]
     Version(usize),
 }
 
@@ -226,7 +226,7 @@ impl MemberRecord {
 
     /// Returns the version of this record.
     pub(super) fn record_version(&self) -> RecordVersion {
-        let bytes = postcard::to_stdvec(self).expect("a record is made of plain values, which always encode");
+        let bytes = postcard::to_stdvec(self).expect("a member record always serializes");
         RecordVersion { generation: self.generation, revision: self.revision, digest: md5_prefix(&bytes) }
     }
 

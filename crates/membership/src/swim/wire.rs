@@ -55,22 +55,22 @@ const _: () = assert!(MEMBERS_MAX * UPDATE_BYTES_MAX + RECORD_LIST_BYTES_MAX < E
 #[derive(Debug, Clone, PartialEq, Eq, Error)]
 pub enum WireError {
     /// The message exceeds the size limit. The driver should close the connection.
-    #[error("a message of {0} bytes is longer than any")]
+    #[error("a message of {0} bytes exceeds the size limit")]
     TooLong(usize),
     /// The message has an unsupported wire version. The driver should keep the connection, because the peer
     /// may be newer.
-    #[error("the message has version {0}, this member speaks version {WIRE_VERSION}")]
+    #[error("unsupported gossip protocol version {0}; this node supports version {WIRE_VERSION}")]
     Version(u8),
     /// The message is truncated or cannot be decoded. The driver should close the connection.
-    #[error("the message cannot be read: {0}")]
+    #[error("cannot decode the message: {0}")]
     Malformed(String),
     /// The message is well-formed, but contains a value that no correct node produces, such as a counter
     /// above its maximum or an overlong name or list. The driver should close the connection.
-    #[error("the message is absurd: {0}")]
+    #[error("invalid message: {0}")]
     OutOfRange(String),
     /// The sender has other cluster parameters. The driver should keep the connection, so that an exchange
     /// can tell the sender why it is rejected.
-    #[error("the message is of a cluster with another founding")]
+    #[error("the sender has different cluster parameters")]
     ParameterMismatch,
 }
 
@@ -150,7 +150,7 @@ impl Datagram {
     pub(super) fn decode(bytes: &[u8], parameters_digest: u64) -> Result<Self, WireError> {
         let rest = strip_version(bytes, DATAGRAM_BYTES_MAX)?;
         let Some((digest, rest)) = rest.split_first_chunk() else {
-            return Err(WireError::Malformed("no founding".to_owned()));
+            return Err(WireError::Malformed("the digest of the cluster parameters is missing".to_owned()));
         };
         if *digest != short_digest(parameters_digest) {
             return Err(WireError::ParameterMismatch);
@@ -364,12 +364,16 @@ fn check_entry_count(entries: usize) -> Result<(), WireError> {
     if entries <= MEMBERS_MAX {
         Ok(())
     } else {
-        Err(WireError::OutOfRange(format!("{entries} entries are more than {MEMBERS_MAX} members")))
+        Err(WireError::OutOfRange(format!("{entries} entries exceed the limit of {MEMBERS_MAX} members")))
     }
 }
 
 fn check_no_trailing_bytes(rest: &[u8]) -> Result<(), WireError> {
-    if rest.is_empty() { Ok(()) } else { Err(WireError::Malformed(format!("{} bytes too many", rest.len()))) }
+    if rest.is_empty() {
+        Ok(())
+    } else {
+        Err(WireError::Malformed(format!("{} unexpected trailing bytes", rest.len())))
+    }
 }
 
 fn encode_with_version(message: &impl Serialize) -> Vec<u8> {
@@ -386,12 +390,12 @@ fn strip_version(bytes: &[u8], bytes_max: usize) -> Result<&[u8], WireError> {
     match bytes.split_first() {
         Some((&WIRE_VERSION, rest)) => Ok(rest),
         Some((&version, _)) => Err(WireError::Version(version)),
-        None => Err(WireError::Malformed("it is empty".to_owned())),
+        None => Err(WireError::Malformed("the message is empty".to_owned())),
     }
 }
 
 fn encode(message: &impl Serialize) -> Vec<u8> {
-    postcard::to_stdvec(message).expect("messages are made of plain values, which always encode")
+    postcard::to_stdvec(message).expect("gossip messages always serialize")
 }
 
 #[cfg(test)]

@@ -15,7 +15,7 @@ pub enum ExchangeError {
     #[error(transparent)]
     Mismatch(#[from] TreeMismatchError),
     /// The peer divides the ring into a different number of partitions. Retrying will not help.
-    #[error("the other member's partition is {other} bits deep, this one's {own}")]
+    #[error("partition depth mismatch: the peer uses {other} bits, but this node uses {own}")]
     Depth {
         /// The length, in bits, of the prefix that all positions in the local partition share.
         own: u8,
@@ -24,7 +24,7 @@ pub enum ExchangeError {
     },
     /// The two snapshots have different cutoffs. The responder must take its snapshot at the cutoff that
     /// [`MerkleMessage::cutoff`](crate::MerkleMessage::cutoff) returns.
-    #[error("the other side compares as of another moment")]
+    #[error("the peer uses a different cutoff time")]
     Cutoff {
         /// The cutoff of the local snapshot.
         own: Cutoff,
@@ -32,13 +32,13 @@ pub enum ExchangeError {
         other: Cutoff,
     },
     /// The message is about another tree.
-    #[error("a message about partition {} came to another exchange", .0.partition)]
+    #[error("received a message for partition {} in the exchange of another replica group", .0.partition)]
     OtherTree(ReplicaGroup),
     /// The message belongs to another exchange over the same tree.
-    #[error("a message of another exchange")]
+    #[error("received a message that belongs to another exchange")]
     OtherExchange,
     /// A message was lost, repeated or reordered.
-    #[error("message {got} came where message {expected} was due")]
+    #[error("expected message {expected}, but received message {got}")]
     OutOfTurn {
         /// The number of the expected message, counted from 0 within the exchange.
         expected: u8,
@@ -46,21 +46,21 @@ pub enum ExchangeError {
         got: u8,
     },
     /// The message's type is not valid at this point of the exchange.
-    #[error("message {0} is of a kind that has no place there")]
+    #[error("message {0} has an unexpected type")]
     Unexpected(u8),
     /// The message's payload is malformed, or is not a valid response to the previous message.
-    #[error("message {0} is garbled")]
+    #[error("message {0} is malformed")]
     Malformed(u8),
     /// The exchange exceeded the maximum number of messages.
-    #[error("no end after {TURNS_MAX} messages")]
+    #[error("the exchange did not finish within {TURNS_MAX} messages")]
     TooManyTurns,
     /// The entries that the caller supplied for a scan were out of order or outside the requested interval.
-    #[error("scan of {0:?}: {1}")]
+    #[error("invalid scan of {0:?}: {1}")]
     Scan(PrefixInterval, #[source] InvalidScanError),
     /// The caller supplied the result of a scan that the exchange had not requested.
-    #[error("a scan of {0:?} that was not asked for")]
+    #[error("unexpected scan result for {0:?}")]
     UnexpectedScan(PrefixInterval),
     /// The exchange has already finished or failed.
-    #[error("the exchange is over")]
+    #[error("the exchange has already finished")]
     Finished,
 }

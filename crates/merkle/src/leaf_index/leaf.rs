@@ -84,7 +84,7 @@ impl PackedLeaf {
     }
 
     pub(super) fn interval(&self) -> PrefixInterval {
-        PrefixInterval::new(self.first(), self.depth).expect("it was taken from an interval")
+        PrefixInterval::new(self.first(), self.depth).expect("a leaf's bounds form a valid interval")
     }
 
     pub(super) fn leaf(&self) -> MerkleLeaf {

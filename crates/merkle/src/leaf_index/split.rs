@@ -17,11 +17,11 @@ use crate::interval::PrefixInterval;
 #[derive(Clone, Copy, PartialEq, Eq, Debug, thiserror::Error)]
 pub enum LeafIndexJoinError {
     /// The indexes cover different intervals.
-    #[error("{0:?} is another interval than {1:?}")]
+    #[error("the intervals {0:?} and {1:?} differ")]
     Interval(PrefixInterval, PrefixInterval),
     /// The indexes are not separated by the position at which they were to be joined. The lower index has a
     /// non-empty leaf entirely at or above that position, or the upper index has one entirely below it.
-    #[error("there are keys on the wrong side of {0:#034x}")]
+    #[error("some keys are on the wrong side of the split position {0:#034x}")]
     Overlapping(u128),
     /// The scan was invalid.
     #[error(transparent)]
@@ -50,7 +50,7 @@ impl LeafIndex {
     /// # Panics
     /// Panics if `token` is outside the interval.
     pub fn split_off(&mut self, token: u128, scanned: &[TreeEntry]) -> Result<Self, InvalidScanError> {
-        let leaf = self.leaf_at(token).expect("the token lies within");
+        let leaf = self.leaf_at(token).expect("the token is inside the interval");
         let middle = leaf.interval;
         for entry in ValidatedEntries::new(middle, scanned.iter().copied()) {
             entry?;
@@ -168,7 +168,7 @@ fn add_entries(
         let entry = entry?;
         let after = leaves.partition_point(|leaf| leaf.interval.first() <= entry.position);
         let leaf = after.checked_sub(1).and_then(|index| leaves.get_mut(index));
-        leaf.expect("leaves tile the seam").digest.add(entry.entry_hash);
+        leaf.expect("the leaves cover the whole interval").digest.add(entry.entry_hash);
     }
     Ok(())
 }

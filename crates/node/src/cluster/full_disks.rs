@@ -27,7 +27,7 @@ impl Peers {
     /// Records that a peer rejected a write. Writes skip the peer until it accepts them again.
     pub(crate) fn record_full_peer(&self, node: NodeId, reason: &str) {
         if self.full_peers.0.lock().insert(node, reason.to_owned()).is_none() {
-            tracing::warn!(member = %self.view().name(node), %reason, "a member takes no writes");
+            tracing::warn!(member = %self.view().name(node), %reason, "peer is rejecting writes");
         }
     }
 
@@ -41,7 +41,7 @@ impl Peers {
                 self.record_full_peer(node, &reason);
             } else {
                 self.full_peers.0.lock().remove(&node);
-                tracing::info!(member = %self.view().name(node), "a member is given writes again");
+                tracing::info!(member = %self.view().name(node), "resuming writes to peer");
             }
         }
     }

@@ -279,7 +279,7 @@ impl GossipTask {
 
     fn feed(&mut self, input: SwimInput<'_>) -> InputValidity {
         let Err(error) = self.membership.handle(self.now(), input) else { return InputValidity::WellFormed };
-        tracing::debug!(%error, "not understood");
+        tracing::debug!(%error, "failed to decode a gossip message");
         match error {
             WireError::TooLong(_) | WireError::Malformed(_) | WireError::OutOfRange(_) => {
                 InputValidity::Malformed
@@ -320,9 +320,9 @@ impl GossipTask {
                 let is_new = self.rejected_addresses.insert(address);
                 if self.membership.members().count() == 1 && self.is_rejected_by_all_seeds() {
                     // This node has never met a peer, so its own settings must be wrong.
-                    self.context.fail(NodeFailure::Rejected(format!("cannot join: {reason}")));
+                    self.context.fail(NodeFailure::Rejected(format!("cannot join the cluster: {reason}")));
                 } else if is_new {
-                    tracing::warn!(%reason, "no handshake with a known address");
+                    tracing::warn!(%reason, "handshake with a peer failed");
                 }
             }
             GossipInput::Leave { failed, done } => {
@@ -357,7 +357,7 @@ impl GossipTask {
         }
         match self.membership.set_metadata(self.now(), MemberMetadata { address, gossip, tokens, version }) {
             Ok(()) => self.publish(),
-            Err(error) => tracing::warn!(%error, "the address stays as it was"),
+            Err(error) => tracing::warn!(%error, "failed to update the advertised address"),
         }
     }
 
@@ -435,14 +435,17 @@ impl GossipTask {
                 (MemberChangeKind::MetaChanged, member_incarnation(&record, incarnation.unwrap_or_default()))
             }
             MembershipEvent::SelfAccused { accused_state: as_state, incarnation: member_incarnation } => {
-                tracing::debug!(%as_state, "was accused");
+                tracing::debug!(%as_state, "refuted a report that this node had failed");
                 let times = self.peers.changes.count(MemberChangeKind::Accused) + 1;
                 if times >= SUSPICION_WARNING_THRESHOLD && times.is_power_of_two() {
                     let MemberRecord { address, gossip, .. } = &**self.membership.me().record();
                     tracing::warn!(
                         times,
-                        "others keep suspecting this member: if they cannot reach it at {address} and {gossip} (UDP), \
-                         give an address that they can with --advertise"
+                        hint = format!(
+                            "check that peers can reach {address} and {gossip} over UDP, or set a \
+                             reachable address with --advertise"
+                        ),
+                        "peers repeatedly suspect this node of having failed"
                     );
                 }
                 (MemberChangeKind::Accused, member_incarnation)
@@ -454,7 +457,7 @@ impl GossipTask {
             MembershipEvent::SeedUnreachable { address, attempts } => {
                 // The seed is retried every few seconds forever, so log with exponential backoff.
                 if attempts.is_power_of_two() {
-                    tracing::warn!(seed = %address, attempts, "seed cannot be reached; will keep trying");
+                    tracing::warn!(seed = %address, attempts, "seed node is unreachable; retrying");
                 }
                 return None;
             }
@@ -552,7 +555,7 @@ impl GossipTask {
             return;
         }
         if let Err(error) = self.store.put_metadata(metadata::MEMBERS, &bytes) {
-            tracing::warn!(%error, "the members could not be noted");
+            tracing::warn!(%error, "failed to persist the member list");
             return;
         }
         self.persisted_members = bytes;

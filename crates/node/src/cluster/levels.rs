@@ -38,9 +38,9 @@ impl ClusterView {
             let mut members = self.configuration.current_members();
             if let Some(outdated) = members.find(|&node| !self.supports(node, Feature::ZoneLevels)) {
                 return Err(ErrorResponse::unavailable(format!(
-                    "consistency {consistency} needs chinwag 0.2.0 or later on all members: upgrade {}",
-                    self.name(outdated)
-                )));
+                    "consistency level {consistency} requires chinwag 0.2.0 or later on all nodes"
+                ))
+                .with_hint(format!("upgrade {}", self.name(outdated))));
             }
             if self.configuration.uses_zones() {
                 return Ok(rule);
@@ -49,9 +49,10 @@ impl ClusterView {
         let n = bucket.replication_factor(self.configuration.parameters().n).get();
         consistency.needed(n).map(|needed| QuorumRule::Count(needed.into())).ok_or_else(|| {
             ErrorResponse::invalid(format!(
-                "consistency {consistency} asks for more replicas than there are: keys have N = {n} in the bucket {}",
+                "consistency level {consistency} exceeds the replication factor of bucket {:?} (N = {n})",
                 bucket.name
             ))
+            .with_hint(format!("use a consistency level of at most {n}"))
         })
     }
 }
@@ -63,15 +64,18 @@ pub(crate) fn check_zone_has_replicas(
 ) -> Result<(), ErrorResponse> {
     if requirement.is_per_zone() && requirement.quorums().iter().any(|quorum| quorum.replicas.is_empty()) {
         return Err(ErrorResponse::unavailable(format!(
-            "the key has no replica {}, or a rebalance is moving the key there or away: use a level that is not \
-             local, or a bucket whose N is at least the number of zones",
+            "the key has no replica {}, or a rebalance is moving the key into or out of that zone",
             in_zone(zone)
-        )));
+        ))
+        .with_hint(
+            "use a consistency level that is not local, or a bucket whose replication factor is at least \
+             the number of zones",
+        ));
     }
     Ok(())
 }
 
 /// Returns the phrase that names `zone` in an error message.
 pub(crate) fn in_zone(zone: Option<&Name>) -> String {
-    zone.map_or_else(|| "among the members without a zone".to_owned(), |zone| format!("in zone {zone}"))
+    zone.map_or_else(|| "among the nodes without a zone".to_owned(), |zone| format!("in zone {zone}"))
 }

@@ -100,7 +100,9 @@ impl ReplicaRpc<'_> {
         scan: ScanRequest,
     ) -> Result<(ScanResponse, Vec<u16>), RpcError> {
         if !self.peers.view().supports(node, Feature::Scan) {
-            return Err(RpcError::NotSent("it runs 0.0.0, which neither lists nor watches".to_owned()));
+            return Err(RpcError::NotSent(
+                "the peer runs version 0.0.0, which does not support listings or watches".to_owned(),
+            ));
         }
         match self.send_and_wait(node, &PeerRequest::Scan { member: node, epoch_tag, bucket, scan }).await? {
             PeerResponse::Scanned(scanned, incomplete) => Ok((*scanned, incomplete)),

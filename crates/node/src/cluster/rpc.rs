@@ -41,7 +41,7 @@ pub(crate) enum RpcError {
     #[error("{0}")]
     NoSpace(String),
     /// The peer uses a different configuration epoch. The request does not count towards any quorum.
-    #[error("the members do not agree on the ring yet")]
+    #[error("the peer has a different version of the ring")]
     EpochMismatch,
 }
 
@@ -76,7 +76,7 @@ impl RpcError {
             | PeerResponse::Membership(_)
             | PeerResponse::RootsCompared { .. }
             | PeerResponse::EarlierCutoff(_)
-            | PeerResponse::Time(_) => Self::NoResponse("the member answered another question".to_owned()),
+            | PeerResponse::Time(_) => Self::NoResponse("unexpected response type from the peer".to_owned()),
         }
     }
 }
@@ -111,9 +111,8 @@ impl RawResponseHandler for ResponseDecoder {
 }
 
 fn decode_response(bytes: &[u8]) -> Result<PeerResponse, RpcError> {
-    codec::decode(bytes).map_err(|error| {
-        RpcError::NoResponse(format!("the member sent an answer that makes no sense: {error}"))
-    })
+    codec::decode(bytes)
+        .map_err(|error| RpcError::NoResponse(format!("cannot decode the peer's response: {error}")))
 }
 
 impl Peers {
@@ -160,7 +159,7 @@ impl Peers {
     /// Fetches a peer's settings.
     pub(crate) async fn settings(&self, node: NodeId) -> Result<NodeSettings, RpcError> {
         if !self.view().supports(node, Feature::SettingsReport) {
-            return Err(RpcError::NotSent("its version does not report settings".to_owned()));
+            return Err(RpcError::NotSent("the peer's version does not report its settings".to_owned()));
         }
         match self.send_and_wait(node, &PeerRequest::Settings).await? {
             PeerResponse::Settings(settings) => Ok(settings),
@@ -185,7 +184,8 @@ impl Peers {
     pub(crate) async fn abandon_versions(&self, node: NodeId, versions: ReplicaClocks, epoch: Epoch) {
         if let Err(error) = self.send_and_wait(node, &PeerRequest::AbandonVersions { versions, epoch }).await
         {
-            tracing::warn!(%error, "a member was not told that a loss is accepted, and goes on reporting it");
+            tracing::warn!(%error, "failed to notify a peer of the accepted data loss; the peer will keep \
+                reporting the loss");
         }
     }
 
@@ -228,7 +228,7 @@ impl Peers {
         match timeout_at(deadline, self.connections.ready(address)).await {
             Ok(Ok(())) => true,
             Ok(Err(error)) => {
-                tracing::debug!(%error, "no connection");
+                tracing::debug!(%error, "failed to connect to a peer");
                 false
             }
             Err(_elapsed) => false,
@@ -237,7 +237,7 @@ impl Peers {
 
     pub(super) fn address(&self, node: NodeId) -> Result<SocketAddr, RpcError> {
         let address = self.view().address(node);
-        address.ok_or_else(|| RpcError::NotSent(format!("{node} has never been met")))
+        address.ok_or_else(|| RpcError::NotSent(format!("the address of node {node} is unknown")))
     }
 
     /// Sends a request to `node` and waits as long as the connection lives; callers add a timeout.

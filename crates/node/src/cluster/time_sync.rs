@@ -84,9 +84,17 @@ async fn run_round(context: &NodeContext, peers: &Peers) {
         let by = Duration::from_millis(ahead_ms.unsigned_abs());
         let way = if ahead_ms > 0 { "ahead of" } else { "behind" };
         if cluster_time.agreed_ms().is_some() {
-            tracing::warn!(%member, "its clock is {by:?} {way} the cluster's time: set it");
+            tracing::warn!(
+                %member,
+                hint = "synchronize the member's clock",
+                "clock skew: the member's clock is {by:?} {way} cluster time"
+            );
         } else {
-            tracing::warn!(%member, "its clock is {by:?} {way} this member's: one of them is wrong, and too few can say which");
+            tracing::warn!(
+                %member,
+                hint = "check both clocks; too few nodes are available to determine which one is wrong",
+                "clock skew: the member's clock is {by:?} {way} this node's clock"
+            );
         }
     }
 }

@@ -196,9 +196,8 @@ impl ClusterView {
     /// Fails if this node knows of no cluster.
     pub(crate) fn check_has_cluster(&self) -> Result<(), ErrorResponse> {
         if self.configuration.members().is_empty() {
-            return Err(ErrorResponse::unavailable(
-                "this member waits to be admitted, and has not heard from a cluster yet: ask another, or see that its --seed runs",
-            ));
+            return Err(ErrorResponse::unavailable("this node has not joined a cluster yet")
+                .with_hint("connect to another node, or check that this node's --seed-node is running"));
         }
         Ok(())
     }
@@ -207,10 +206,11 @@ impl ClusterView {
     pub(crate) fn check_no_survivors(&self) -> Result<(), ErrorResponse> {
         let Some(survivor) = self.survivors.values().next() else { return Ok(()) };
         Err(ErrorResponse::unavailable(format!(
-            "this node serves no requests, because {} holds data of another cluster to which this node belonged before it lost \
-             its data directory. Delete nothing: `chinwag status` compares both clusters",
+            "this node rejects requests, because it lost its data directory and {} still holds data of the \
+             cluster to which it belonged",
             survivor.name
-        )))
+        ))
+        .with_hint("do not delete any data; run `chinwag cluster status` to compare the two clusters"))
     }
 
     /// The name of a key's bucket.

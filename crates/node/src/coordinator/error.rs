@@ -18,18 +18,18 @@ pub(super) enum ReplicaError {
     #[error(transparent)]
     LocalWrite(#[from] ReplicaWriteError),
     /// Gossip has not yet delivered the replica's address.
-    #[error("{0} has never been met")]
+    #[error("the address of node {0} is unknown")]
     UnknownAddress(NodeId),
     /// The replica uses another configuration, even after the two nodes have synced.
-    #[error("it goes by other owners")]
+    #[error("the peer has a different version of the ring")]
     EpochMismatch,
     /// The replica is a primary that is still streaming the partition.
-    #[error("it is still being filled")]
+    #[error("the replica is still receiving the partition's data")]
     Incomplete,
     /// The response does not fit the request.
-    #[error("the member answered another question")]
+    #[error("unexpected response type from the peer")]
     UnexpectedResponse,
     /// The replica did not respond before the request's deadline.
-    #[error("no answer in time")]
+    #[error("request timed out")]
     TimedOut,
 }

@@ -127,9 +127,8 @@ impl Coordinator {
             return Ok(ReplicaTarget { replica: me, hint_for: None });
         }
         let primaries = names(view, primaries.iter().copied()).join(", ");
-        Err(ErrorResponse::unavailable(format!(
-            "a session reads locally only at an owner of the key: ask one of {primaries}"
-        )))
+        Err(ErrorResponse::unavailable("a local read in a session requires a primary replica of the key")
+            .with_hint(format!("connect to one of these nodes: {primaries}")))
     }
 
     /// Serves a get from the local replica only.

@@ -380,7 +380,7 @@ impl Coordinator {
         for &primary in missed {
             self.replica.write_with_callback(&location.key, state, Some(primary), None, |stored| {
                 if let Err(reason) = stored {
-                    tracing::debug!(%reason, "no hint was kept; anti-entropy will repair");
+                    tracing::debug!(%reason, "failed to store a hint; anti-entropy will repair the replica");
                 }
             });
         }
@@ -475,15 +475,15 @@ fn to_replica_response(response: PeerResponse) -> Result<ReplicaResponse, RpcErr
 /// Builds the error for a request that was not sent because too few replicas are reachable. `members` is the
 /// cluster size.
 fn quorum_unavailable(reachable: usize, needed: usize, what: &str, members: usize) -> ErrorResponse {
-    let fewer = if reachable > 0 { ", and a lower consistency needs fewer" } else { "" };
-    let replicas = if needed == 1 { "replica" } else { "replicas" };
+    let fewer = if reachable > 0 { ", or use a lower consistency level" } else { "" };
     let advice = match members {
-        1 => "this member has met no other: start some with --seed and its address",
-        _ => "`chinwag members` shows who is down",
+        1 => "this node has no peers; start more nodes with `--seed-node ADDRESS`",
+        _ => "check which nodes are down with `chinwag cluster members`",
     };
     ErrorResponse::unavailable(format!(
-        "{needed} {replicas} must answer and {reachable} of the key's {what} can be reached: {advice}{fewer}"
+        "quorum unavailable: {needed} of the key's {what} required, {reachable} reachable"
     ))
+    .with_hint(format!("{advice}{fewer}"))
 }
 
 /// Returns the names of `nodes`.

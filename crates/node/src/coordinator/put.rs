@@ -35,8 +35,9 @@ const SIBLING_ERROR_DELAY: Duration = Duration::from_millis(200);
 /// The maximum number of bytes that one write adds to a session token: an actor, a replica group, a run of
 /// dots and a timestamp, in each of its two dependency sets.
 const TOKEN_GROWTH_MAX: usize = 128;
-const CLUSTER_TIME_UNKNOWN: &str = "this member has just started and has not yet heard from the others what time it is, by which the last \
-                       writer wins: try again, or another member";
+const CLUSTER_TIME_UNKNOWN: &str = "this node cannot timestamp a last-writer-wins write, because it has \
+    not yet synchronized its time with the cluster\n\
+    hint: retry in a few seconds, or connect to another node";
 
 impl Coordinator {
     /// Coordinates a put if this node is a primary of the key, and forwards it to a primary otherwise.
@@ -114,14 +115,16 @@ impl Coordinator {
                 let opened = self.context_key.open(sealed, &location.key);
                 opened.map_err(|error| ErrorResponse::invalid(error.to_string()))
             }
-            (BucketKind::Siblings, None) if put.value.is_none() => Err(ErrorResponse::wrong_kind(
-                "a delete needs the context of what it deletes: get the key first",
-            )),
+            (BucketKind::Siblings, None) if put.value.is_none() => {
+                Err(ErrorResponse::wrong_kind("a delete in a siblings bucket requires a causal context")
+                    .with_hint("get the key first, and pass the returned context with the delete"))
+            }
             (BucketKind::Siblings | BucketKind::Lww, None) => Ok(DotSet::default()),
             (BucketKind::Lww, Some(_)) => Err(ErrorResponse::wrong_kind(format!(
-                "the last writer wins in the bucket {}, whatever it has seen: give no context",
+                "bucket {:?} is a last-writer-wins bucket, which does not accept a causal context",
                 location.bucket.name
-            ))),
+            ))
+            .with_hint("send the write without a context")),
             (BucketKind::Register, _) => Err(location.register_error()),
         }
     }
@@ -188,11 +191,13 @@ impl Coordinator {
                     return None;
                 }
                 Ok(Err(RpcError::NoSpace(_) | RpcError::EpochMismatch)) => {}
-                Ok(Err(error)) if error.is_not_sent() => tracing::debug!(%error, "trying the next owner"),
+                Ok(Err(error)) if error.is_not_sent() => {
+                    tracing::debug!(%error, "failed to forward the write; trying the next primary")
+                }
                 Ok(Err(error)) => return Some(Err(ErrorResponse::unknown(error.to_string()))),
                 Err(_elapsed) => {
                     return Some(Err(ErrorResponse::unknown(format!(
-                        "{} did not answer in time",
+                        "the write was forwarded to {}, which did not respond in time",
                         view.name(primary)
                     ))));
                 }
@@ -225,7 +230,7 @@ impl Coordinator {
     ) -> ErrorResponse {
         for primary in view.primaries(location.group) {
             if let Some(reason) = self.write_rejection_reason(primary) {
-                error.message.push_str(&format!("; {} takes no writes: {reason}", view.name(primary)));
+                error.add_detail(&format!("{} is rejecting writes: {reason}", view.name(primary)));
             }
         }
         error
@@ -351,7 +356,8 @@ impl Coordinator {
         let started = self.plan_write(&view, &location, options).and_then(|(write_quorum, targets)| {
             // The configuration may have changed while the put waited for cluster time.
             if !view.is_primary(location.group, me) {
-                return Err(ErrorResponse::unavailable("the key has just got other owners: try again"));
+                return Err(ErrorResponse::unavailable("the key's partition has just moved to other nodes")
+                    .with_hint("retry the request"));
             }
             self.replica.trace_message(options.trace, me, TraceEvent::RequestSent);
             Ok((write_quorum, targets, self.write_local(&location, context, put)?))

@@ -131,7 +131,7 @@ impl ActiveSession {
         } else {
             Some(Dependencies::default())
         };
-        decoded.ok_or_else(|| ErrorResponse::internal("a version's dependencies cannot be read"))
+        decoded.ok_or_else(|| ErrorResponse::internal("cannot decode the dependencies of a stored version"))
     }
 
     pub(crate) fn inherit(&mut self, dependencies: &Dependencies) {
@@ -220,15 +220,12 @@ impl MissingDependencies {
                 format!("versions {first:?}-{last_seq}")
             }
         });
-        let mut parts: Vec<_> = (self.epoch > 0)
-            .then(|| format!("the ring of epoch {}", self.epoch))
-            .into_iter()
-            .chain(runs)
-            .collect();
+        let mut parts: Vec<_> =
+            (self.epoch > 0).then(|| format!("ring epoch {}", self.epoch)).into_iter().chain(runs).collect();
         if parts.len() > LISTED_RUNS_MAX {
             parts.splice(LISTED_RUNS_MAX.., ["more".to_owned()]);
         }
-        if parts.is_empty() { "a complete copy".to_owned() } else { parts.join(" and ") }
+        if parts.is_empty() { "a complete replica".to_owned() } else { parts.join(" and ") }
     }
 }
 

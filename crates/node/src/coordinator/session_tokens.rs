@@ -83,9 +83,10 @@ impl SessionTokens {
                     state: SessionState { cluster: state.cluster.or(cluster), ..state },
                 })
             }
-            Ok(_) | Err(_) => Err(ErrorResponse::invalid(
-                "the session's token was not made by this cluster, or was altered: begin a new session",
-            )),
+            Ok(_) | Err(_) => {
+                Err(ErrorResponse::invalid("the session token is corrupt or was issued by another cluster")
+                    .with_hint("start a new session"))
+            }
         }
     }
 
@@ -236,7 +237,8 @@ impl SessionTokens {
     pub(crate) fn abandon(&self, versions: ReplicaClocks, epoch: Epoch) {
         let lost = MissingDependencies { versions, epoch };
         let mut abandoned = self.abandoned.lock();
-        tracing::warn!(lost = %lost.describe(), "a loss was accepted: sessions no longer wait for it");
+        tracing::warn!(lost = %lost.describe(), "data loss accepted; sessions no longer wait for the lost \
+            writes");
         self.stable_versions.add(&lost.versions);
         let abandoned = Arc::make_mut(&mut abandoned);
         union_clocks(&mut abandoned.versions, &lost.versions);
@@ -244,7 +246,8 @@ impl SessionTokens {
         if let Err(error) =
             self.store.put_metadata(metadata::ABANDONED_DEPENDENCIES, &metadata::encode(abandoned))
         {
-            tracing::warn!(%error, "after a restart it will be reported again");
+            tracing::warn!(%error, "failed to persist the accepted data loss; the loss will be reported \
+                again after a restart");
         }
     }
 }
@@ -255,8 +258,10 @@ pub(crate) fn check_token_size(bytes: usize) -> Result<(), ErrorResponse> {
         return Ok(());
     }
     let message = format!(
-        "the session's token would have {bytes} bytes, the limit is {TOKEN_BYTES_MAX}: it keeps what not all owners have \
-         yet. Try again once `chinwag status` shows them all up, or begin a new session"
+        "the session token would grow to {bytes} bytes, which exceeds the limit of {TOKEN_BYTES_MAX} \
+         bytes\n\
+         hint: the token shrinks when all replicas are up to date; retry when all nodes are up, or start a \
+         new session"
     );
     Err(ErrorResponse::new(ErrorCode::TokenTooLarge, message))
 }

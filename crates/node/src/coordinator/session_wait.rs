@@ -71,7 +71,7 @@ impl Coordinator {
             }
             Some(lost) => {
                 let message = format!(
-                    "the session may depend on {} of partition {partition}, which no member has any more",
+                    "the session may depend on {} of partition {partition}, which all replicas have lost",
                     lost.describe()
                 );
                 ErrorResponse::new(ErrorCode::DependencyLost, message)
@@ -88,8 +88,8 @@ impl Coordinator {
                     let failed = read_quorum.failed.iter().find(|(node, _)| *node == primary);
                     let reason = match failed {
                         Some((_, error)) => &error.to_string(),
-                        None if unresponsive.contains(&primary) => "it cannot be reached",
-                        None => "it is behind",
+                        None if unresponsive.contains(&primary) => "node is unreachable",
+                        None => "replica is not up to date",
                     };
                     message += &format!("; {}: {reason}", view.name(primary));
                 }

@@ -246,7 +246,7 @@ fn known_members(store: &Store) -> Result<Vec<PersistedMember>, StartError> {
     let Some(bytes) = store.metadata(metadata::MEMBERS)? else { return Ok(Vec::new()) };
     Ok(postcard::from_bytes(&bytes).unwrap_or_else(|error| {
         // The list only saves the node from contacting its seeds, so losing it is harmless.
-        tracing::warn!(%error, "the members of the last run are forgotten");
+        tracing::warn!(%error, "failed to load the persisted member list; ignoring it");
         Vec::new()
     }))
 }

@@ -22,8 +22,8 @@ use crate::reply::ClientReply;
 /// The maximum time by which an operation id may lie in the future: a thousand years, more than any wrong
 /// clock. The bound ensures that later ids can still exceed it.
 const ID_AHEAD_MAX_MS: u64 = 1000 * 365 * 86_400_000;
-const NO_MAJORITY: &str =
-    "no majority of the register's owners agreed in time: `chinwag status` shows who does not vote";
+const NO_MAJORITY: &str = "timed out waiting for a majority of the register's replicas to agree\n\
+    hint: check the nodes with `chinwag cluster status`";
 
 impl RegisterService {
     /// Runs an operation on a register as its proposer.
@@ -53,9 +53,13 @@ impl RegisterService {
         let location = view.locate(request.bucket.as_deref(), &request.key)?;
         if !location.bucket.kind.has_registers() {
             return Err(ErrorResponse::wrong_kind(format!(
-                "the bucket {} is of kind {}: use get and put, or a bucket made with `chinwag bucket create NAME --kind register`",
+                "register operations are not supported in bucket {:?}, which is of kind {}",
                 location.bucket.name, location.bucket.kind
-            )));
+            ))
+            .with_hint(
+                "use get and put, or create a register bucket with `chinwag bucket create NAME --kind \
+                 register`",
+            ));
         }
         let session = request
             .session
@@ -66,14 +70,15 @@ impl RegisterService {
             RegisterOperation::RegisterUpdate(RegisterUpdate { id, .. }) | RegisterOperation::Resolve(id)
                 if (id.created_at_us / 1000).saturating_sub(self.context.now_ms()) > ID_AHEAD_MAX_MS =>
             {
-                return Err(ErrorResponse::invalid("no member has given this operation its id"));
+                return Err(ErrorResponse::invalid("invalid operation id: its timestamp is in the future")
+                    .with_hint("pass the id exactly as an earlier attempt returned it"));
             }
             RegisterOperation::RegisterUpdate(change) => {
                 location.check_value(change.value.as_ref(), self.config.limits.value_bytes)?;
                 change.dependencies = session.as_ref().map_or_else(Bytes::new, |it| it.dependencies());
             }
             RegisterOperation::GarbageCollect => {
-                return Err(ErrorResponse::invalid("members sweep by themselves"));
+                return Err(ErrorResponse::invalid("clients cannot request garbage collection of registers"));
             }
             RegisterOperation::Read | RegisterOperation::Resolve(_) => {}
         }
@@ -97,14 +102,18 @@ impl RegisterService {
         if acceptors.len() - unreachable.len() >= needed {
             return Ok(());
         }
-        let reason = if acceptors.len() < needed {
-            format!("it has {} so far: start more members with --seed", acceptors.len())
-        } else {
-            format!("{} cannot reach {}", view.name(self.peers.me), names(view, unreachable).join(", "))
-        };
-        Err(ErrorResponse::unavailable(format!(
-            "{needed} of the register's owners must answer, and {reason}"
-        )))
+        let reachable = acceptors.len() - unreachable.len();
+        let mut error = ErrorResponse::unavailable(format!(
+            "quorum unavailable: {needed} of the register's replicas required, {reachable} reachable"
+        ));
+        if acceptors.len() < needed {
+            return Err(
+                error.with_hint("the cluster is too small; start more nodes with `--seed-node ADDRESS`")
+            );
+        }
+        let unreachable = names(view, unreachable).join(", ");
+        error.add_detail(&format!("{} cannot reach {unreachable}", view.name(self.peers.me)));
+        Err(error.with_hint("check which nodes are down with `chinwag cluster members`"))
     }
 
     fn build_response(

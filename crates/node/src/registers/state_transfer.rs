@@ -38,7 +38,7 @@ const BACKOFF_MAX: Duration = Duration::from_secs(30);
 /// The reason why the state transfer of a replica group failed.
 #[derive(Debug, thiserror::Error)]
 enum StateTransferError {
-    #[error("{0} does not give its copy: {1}")]
+    #[error("state transfer from {0} failed: {1}")]
     Source(NodeId, String),
     #[error("too few acceptors have intact votes in some key range")]
     TooFewCopies,
@@ -100,12 +100,13 @@ pub(crate) async fn run(registers: Arc<RegisterService>) {
             if pause == PAUSE_FIRST && pending.iter().any(|it| it.needs_epoch) {
                 tracing::warn!(
                     partitions = pending.len(),
-                    "this node may have lost votes on registers, and gives none until it has copied them from other nodes"
+                    "this node may have lost register state; it will not vote on these partitions until it \
+                     has copied the state from its peers"
                 );
             }
             transfer_pending(&registers, pending, &mut failed).await;
             if topology.pending_acceptors().is_empty() {
-                tracing::info!("votes on all the registers that it owns");
+                tracing::info!("state transfer complete; this node votes on all of its registers");
             }
             timeout(pause, topology.pending_acceptors_changed()).await.ok();
             pause = PAUSE_MAX.min(pause * 2);
@@ -154,7 +155,7 @@ async fn transfer_pending(
             join_all(batch.iter().map(|(acceptor, sources)| transfer_group(registers, *acceptor, sources)))
                 .await;
         for ((attempt, _), outcome) in batch.into_iter().zip(outcomes) {
-            match outcome.inspect_err(|error| tracing::debug!(%error, "registers were not copied")) {
+            match outcome.inspect_err(|error| tracing::debug!(%error, "register state transfer failed")) {
                 Ok(()) => transferred.push(attempt),
                 Err(StateTransferError::Source(source, _)) => drop(failed.sources.insert(source)),
                 Err(StateTransferError::TooFewCopies) => failed.back_off(attempt),
@@ -165,7 +166,7 @@ async fn transfer_pending(
         due.retain(|(_, sources)| !sources.iter().any(|it| failed.sources.contains(it)));
     }
     if needs_epoch && let Err(error) = topology.renew_epoch().await {
-        tracing::debug!(reason = %error.message, "registers cannot be refilled yet");
+        tracing::debug!(reason = %error.description(), "register state transfer cannot start yet");
     }
 }
 

@@ -44,21 +44,21 @@ const IN_FLIGHT_GRACE_MS: u64 = 5_000;
 /// The reason why a round with one peer did not compare or repair all its replica groups.
 #[derive(Debug, thiserror::Error)]
 pub(super) enum RoundError {
-    #[error("it has left")]
+    #[error("the peer has left the cluster")]
     PeerLeft,
-    #[error("it is down")]
+    #[error("the peer is down")]
     PeerDown,
-    #[error("it was never met")]
+    #[error("the peer's address is unknown")]
     PeerUnknown,
-    #[error("it did not respond to this node within {} s", PING_TIMEOUT.as_secs())]
+    #[error("the peer did not respond within {} s", PING_TIMEOUT.as_secs())]
     PingTimedOut,
     /// The peer did not respond to the root comparison.
-    #[error("no answer in time")]
+    #[error("request timed out")]
     TimedOut,
     /// The peer asked for an earlier cutoff twice in a row.
-    #[error("its clock goes back")]
+    #[error("the peer's clock moved backward")]
     CutoffMovedBack,
-    #[error("the member is stopping")]
+    #[error("the node is shutting down")]
     Stopping,
     #[error(transparent)]
     Commit(#[from] CommitError),
@@ -96,12 +96,13 @@ async fn background_round(repair: &RepairService, peer: NodeId) {
     let groups = shared_groups(repair, peer);
     match run_round(repair, peer, cutoff, &groups, &mut report).await {
         Ok(()) => repair.replica.clear_missed_writes(peer),
-        Err(reason) => tracing::debug!(member = %name, %reason, "round of anti-entropy broke off"),
+        Err(reason) => tracing::debug!(member = %name, %reason, "anti-entropy round failed"),
     }
     purge_tombstones(repair).await;
     if report.keys_sent + report.keys_received > 0 {
         let RepairReport { keys_sent, keys_received, partitions_differed, .. } = report;
-        tracing::info!(member = %name, partitions_differed, keys_sent, keys_received, "anti-entropy repaired");
+        tracing::info!(member = %name, partitions_differed, keys_sent, keys_received, "anti-entropy \
+            repaired keys");
     }
 }
 
@@ -115,22 +116,24 @@ pub(crate) async fn repair(
     let view = repair.peers.view();
     if !view.configuration.is_current_member(repair.peers.me) {
         return Err(ErrorResponse::unavailable(
-            "this member is not admitted, and owns nothing: `chinwag status` says more",
-        ));
+            "this node has nothing to repair, because it has not joined the ring",
+        )
+        .with_hint("run `chinwag cluster status` for details"));
     }
     let mut others: Vec<NodeId> =
         view.configuration.current_members().filter(|&it| it != repair.peers.me).collect();
     if let Some(name) = &scope.with {
         others.retain(|&peer| view.name(peer) == *name);
         if others.is_empty() {
-            return Err(ErrorResponse::invalid(format!("there is no other member named {name}")));
+            return Err(ErrorResponse::invalid(format!("this node has no peer named {name}"))
+                .with_hint("list the nodes with `chinwag cluster members`"));
         }
     }
     let count = repair.config.parameters.partitions.count();
     let is_out_of_range = |&(first, last): &(u16, u16)| first > last || u32::from(last) >= count;
     if let Some((first, last)) = scope.partitions.filter(is_out_of_range) {
         return Err(ErrorResponse::invalid(format!(
-            "there are no partitions {first} to {last}: there are {count}, from 0"
+            "invalid partition range {first} to {last}: the ring has {count} partitions, numbered from 0"
         )));
     }
     if let Err(error) = scrubber::rebuild_dirty_leaves(repair).await {
@@ -401,7 +404,7 @@ async fn purge_tombstones(repair: &RepairService) {
     for group in repair.store.groups_with_tombstones(repair.purge_horizon_ms()) {
         let Some(others) = repair.other_primary_generations(group) else { continue };
         if let Err(error) = purge_group(repair, group, &others).await {
-            tracing::debug!(%error, "tombstones stay");
+            tracing::debug!(%error, "tombstone garbage collection failed");
             return;
         }
     }

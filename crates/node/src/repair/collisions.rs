@@ -37,7 +37,7 @@ impl CollisionSet {
 
     fn snapshot(&self) -> TreeSnapshot {
         let index = LeafIndex::from_entries(PrefixInterval::WHOLE, self.entries(PrefixInterval::WHOLE));
-        TreeSnapshot::without_cutoff(index.expect("a map is in order"))
+        TreeSnapshot::without_cutoff(index.expect("a BTreeMap iterates in key order"))
     }
 
     fn keys(mut self, hashes: &[u128]) -> Vec<StoreKey> {

@@ -49,9 +49,9 @@ pub(super) const KEYS_PER_STEP: usize = 32;
 /// next round retries.
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum ExchangeError {
-    #[error("the member is in another exchange")]
+    #[error("the peer is busy with another anti-entropy exchange")]
     Busy,
-    #[error("this member still reads what it holds of the partition")]
+    #[error("this node is still building the partition's Merkle tree")]
     TreeNotReady,
     #[error(transparent)]
     Rpc(#[from] RpcError),
@@ -59,17 +59,20 @@ pub(crate) enum ExchangeError {
     Frame(#[from] FrameError),
     #[error(transparent)]
     Closed(#[from] StreamClosed),
-    #[error("the stream ended early")]
+    #[error("the stream ended unexpectedly")]
     Ended,
-    #[error("no answer in time")]
+    #[error("request timed out")]
     Timeout,
-    #[error("a key's siblings take {0} bytes, more than a message may be long: reconcile them")]
+    #[error(
+        "the siblings of a key total {0} bytes, which exceeds the message size limit; the key cannot be \
+         repaired until a client merges them"
+    )]
     TooLong(usize),
     #[error(transparent)]
     Decode(#[from] DecodeError),
-    #[error("what came is no page of keys")]
+    #[error("the peer sent a malformed page of keys")]
     MalformedPage,
-    #[error("the member said something out of turn")]
+    #[error("the peer sent an unexpected message")]
     UnexpectedFrame,
     #[error(transparent)]
     Tree(#[from] chinwag_merkle::ExchangeError),

@@ -39,24 +39,23 @@ const BATCH_GROUPS_MIN: usize = 32;
 /// Streams in and hands off replica groups until the node stops.
 pub(crate) async fn run(repair: Arc<RepairService>) {
     let mut handoff = OwnershipHandoff { repair: &repair, groups: BTreeMap::new(), failed: BTreeMap::new() };
-    let working =
-        async {
-            let mut failed_passes = 0;
-            loop {
-                if let Err(error) = handoff.run_pass().await {
-                    tracing::debug!(%error, "partitions cannot be moved now");
-                }
-                let failed = std::mem::take(&mut handoff.failed).pop_first();
-                failed_passes = if failed.is_some() { failed_passes + 1 } else { 0 };
-                let blocker = failed.filter(|_| failed_passes >= FAILED_PASSES_MAX);
-                let view = repair.peers.view();
-                repair.topology.set_move_blocker(blocker.map(|(peer, reason)| {
-                    format!("its exchanges with {} break off: {reason}", view.name(peer))
-                }));
-                let pause = if handoff.groups.is_empty() { IDLE } else { RETRY };
-                timeout(pause, repair.peers.view_changed.notified()).await.ok();
+    let working = async {
+        let mut failed_passes = 0;
+        loop {
+            if let Err(error) = handoff.run_pass().await {
+                tracing::debug!(%error, "ownership handoff failed; retrying");
             }
-        };
+            let failed = std::mem::take(&mut handoff.failed).pop_first();
+            failed_passes = if failed.is_some() { failed_passes + 1 } else { 0 };
+            let blocker = failed.filter(|_| failed_passes >= FAILED_PASSES_MAX);
+            let view = repair.peers.view();
+            repair.topology.set_move_blocker(blocker.map(|(peer, reason)| {
+                format!("data transfers with {} keep failing: {reason}", view.name(peer))
+            }));
+            let pause = if handoff.groups.is_empty() { IDLE } else { RETRY };
+            timeout(pause, repair.peers.view_changed.notified()).await.ok();
+        }
+    };
     repair.context.run_until_cancelled(working).await;
 }
 
@@ -106,7 +105,11 @@ impl OwnershipHandoff<'_> {
             }
         }
         if keys > 0 {
-            tracing::info!(keys, bytes, "deleted what other members own and hold now");
+            tracing::info!(
+                keys,
+                bytes,
+                "deleted the local copies of keys that were handed off to other nodes"
+            );
         }
         Ok(())
     }
@@ -137,7 +140,7 @@ impl OwnershipHandoff<'_> {
                 && let Err(reason) =
                     reconcile(self.repair, peer, cutoff, &groups, &mut report, &mut completed).await
             {
-                tracing::debug!(member = %view.name(peer), %reason, "a handover broke off");
+                tracing::debug!(member = %view.name(peer), %reason, "ownership handoff with a peer failed");
                 self.failed.insert(peer, reason.to_string());
             }
             for group in completed {

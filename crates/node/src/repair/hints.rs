@@ -104,7 +104,8 @@ async fn deliver_all(repair: &RepairService, rerouted: &mut BTreeMap<NodeId, Epo
                 }
             }
             Err(reason) => {
-                tracing::debug!(member = %view.name(target), %reason, "hints stay parked");
+                tracing::debug!(member = %view.name(target), %reason, "hinted handoff failed; keeping the \
+                    hints");
             }
         }
     }
@@ -128,7 +129,7 @@ enum DeliveryError {
     LocalWrite(#[from] ReplicaWriteError),
     #[error(transparent)]
     Rpc(#[from] RpcError),
-    #[error("no answer in time")]
+    #[error("request timed out")]
     TimedOut,
     /// A delivered hint could not be deleted.
     #[error(transparent)]
@@ -210,7 +211,7 @@ impl HintDelivery<'_> {
             {
                 Ok(Ok(())) => {}
                 Ok(Err(RpcError::Failed(reason))) => {
-                    tracing::debug!(%reason, "a hint stays parked");
+                    tracing::debug!(%reason, "peer rejected a hint; keeping the hint");
                     return Ok(Some(false));
                 }
                 Ok(Err(error)) => return Err(error.into()),

@@ -159,7 +159,7 @@ impl RepairService {
         };
         let served = self.exchanges.respond(opening, stream::frames(reader), writer, on_clock).await;
         if let Err(error) = &served {
-            tracing::debug!(%error, "an exchange broke off");
+            tracing::debug!(%error, "anti-entropy exchange failed");
         }
         let is_protocol_error = served.is_err_and(|error| error.is_protocol_error());
         (!is_protocol_error).then_some(())

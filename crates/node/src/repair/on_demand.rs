@@ -60,7 +60,7 @@ async fn repair_group(
         reconcile(repair, primary, Cutoff::NONE, &[group], &mut RepairReport::default(), &mut Vec::new())
             .await
     {
-        tracing::debug!(%reason, "a pull broke off");
+        tracing::debug!(%reason, "on-demand repair failed");
     }
     sleep(PAUSE).await;
     (group, primary)

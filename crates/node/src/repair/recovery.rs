@@ -31,7 +31,7 @@ pub(crate) async fn run(repair: Arc<RepairService>) {
                 repair.store.scrub_files(SCRUB_BYTES);
             }
             if let Err(error) = recover(&repair).await {
-                tracing::debug!(%error, "recovery from disk damage was interrupted; retrying");
+                tracing::debug!(%error, "recovery from disk corruption was interrupted; retrying");
             }
         }
     };

@@ -61,5 +61,5 @@ async fn run_scrubber(repair: &RepairService) {
 /// Logs an error at debug level and discards it. The store's health check reports persistent failures, and
 /// the next step retries.
 fn ok_or_log<T, E: std::fmt::Display>(outcome: Result<T, E>) -> Option<T> {
-    outcome.inspect_err(|error| tracing::debug!(%error, "trees cannot be tended now")).ok()
+    outcome.inspect_err(|error| tracing::debug!(%error, "Merkle tree maintenance failed")).ok()
 }

@@ -120,7 +120,9 @@ impl ReplicaHandler {
             return respond(rejection);
         }
         if hint_for.is_some() && !view.configuration.is_current_member(me) {
-            return respond(PeerResponse::failed("it is no member, and may end at any time"));
+            return respond(PeerResponse::failed(
+                "the node does not store hints, because it is not a member of the ring",
+            ));
         }
         let peers = self.peers.clone();
         let epoch_tag = view.epoch_tag(group);

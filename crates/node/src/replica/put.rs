@@ -58,7 +58,8 @@ impl Replica {
             tracing::warn!(
                 bucket,
                 siblings,
-                "a key's siblings pile up: some program puts without the context of what it got"
+                hint = "check that clients pass the causal context of a get to the following put",
+                "a key is accumulating siblings"
             );
         }
     }
@@ -79,17 +80,25 @@ fn check_siblings(
             bytes + SIBLING_OVERHEAD_BYTES + sibling.content.value_bytes() + sibling.dependencies.len(),
         )
     });
-    let is_below_limit = count < location.bucket.siblings_max.unwrap_or(SIBLINGS_MAX);
-    if count == 0 || is_below_limit && bytes + value_bytes <= VALUE_BYTES_LIMIT {
+    let limit = location.bucket.siblings_max.unwrap_or(SIBLINGS_MAX);
+    let total_bytes = bytes + value_bytes;
+    let description = if count >= limit {
+        format!("too many siblings: this write would leave {}, and the limit is {limit}", count + 1)
+    } else if count > 0 && total_bytes > VALUE_BYTES_LIMIT {
+        format!(
+            "the key's siblings are too large: this write would leave {total_bytes} bytes, and the limit \
+             is {VALUE_BYTES_LIMIT}"
+        )
+    } else {
         return Ok(());
-    }
-    Err(ErrorResponse::invalid(format!(
-        "the key already has {count} siblings of {bytes} bytes that this put has not seen: reconcile \
-         first, that is get the key and put one value with the context you got"
-    )))
+    };
+    Err(ErrorResponse::invalid(description).with_hint(
+        "get the key and pass its context with the put, which replaces the siblings, or use a \
+         last-writer-wins bucket",
+    ))
 }
 
 /// Converts a store's write error to `Unavailable`, because a rejected write has changed nothing.
 fn cannot_write(error: &WriteError) -> ErrorResponse {
-    ErrorResponse::unavailable(format!("the coordinating member cannot write: {error}"))
+    ErrorResponse::unavailable(format!("the coordinator cannot write: {error}"))
 }

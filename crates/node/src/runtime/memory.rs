@@ -121,7 +121,9 @@ impl MemoryGovernor {
             let resident = ByteSize(resident);
             let limit = ByteSize(self.limit_bytes);
             tracing::warn!(
-                "this member takes {resident} and can give nothing back: --memory {limit} is too little for its load"
+                hint = "raise --memory or reduce the load",
+                "memory usage of {resident} is too high for --memory {limit}, and no more memory can be \
+                 released"
             );
         }
     }

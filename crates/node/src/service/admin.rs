@@ -59,9 +59,10 @@ impl NodeService {
                 self.topology.accept_loss(&lost);
             } else if !matches!(timeout(PEER_TIMEOUT, self.peers.salvage(primary, &lost)).await, Ok(Ok(()))) {
                 return Err(ErrorResponse::unknown(format!(
-                    "{} did not answer: ask again",
+                    "{} did not confirm the recovery",
                     view.name(primary)
-                )));
+                ))
+                .with_hint("the request is safe to repeat"));
             }
         }
         Ok(lost.iter().map(|it| it.partition).collect::<BTreeSet<_>>().into_iter().collect())
@@ -94,20 +95,22 @@ impl NodeService {
 
     pub(super) async fn create_bucket(&self, settings: &BucketSettings) -> Result<(), ErrorResponse> {
         let bucket = with_settings(&Bucket::new(&settings.name), settings)?;
-        let mut proposal_fn = |view: &ClusterView, reports: &NodeReports| match view
-            .buckets()?
-            .by_name(&bucket.name)
-        {
-            Some(known) if **known != bucket => Err(ErrorResponse::invalid(format!(
-                "the bucket {} is there with other settings: `chinwag bucket list` shows them, `chinwag bucket set` changes limits",
-                bucket.name
-            ))),
-            Some(_) => with_bucket(view, reports, bucket.clone()),
-            None => {
-                check_replication_factor(view, &bucket)?;
-                with_bucket(view, reports, bucket.clone())
-            }
-        };
+        let mut proposal_fn =
+            |view: &ClusterView, reports: &NodeReports| match view.buckets()?.by_name(&bucket.name) {
+                Some(known) if **known != bucket => Err(ErrorResponse::invalid(format!(
+                    "bucket {:?} already exists with different settings",
+                    bucket.name
+                ))
+                .with_hint(
+                    "show the settings with `chinwag bucket list`, or change the limits with `chinwag \
+                     bucket set`",
+                )),
+                Some(_) => with_bucket(view, reports, bucket.clone()),
+                None => {
+                    check_replication_factor(view, &bucket)?;
+                    with_bucket(view, reports, bucket.clone())
+                }
+            };
         self.topology.decide(&mut proposal_fn).await
     }
 
@@ -136,9 +139,10 @@ fn to_configuration_change(
     if let Some(name) =
         request.join.iter().find(|name| request.leave.contains(name) || request.remove.contains(name))
     {
-        return Err(ErrorResponse::invalid(format!(
-            "{name} cannot replace itself: on an empty data directory it is filled again unasked"
-        )));
+        return Err(ErrorResponse::invalid(format!("{name} cannot replace itself")).with_hint(
+            "restart the node with an empty data directory; the other replicas restore its data \
+             automatically",
+        ));
     }
     let with_tokens = |name: Name| match view.members.get(&name.id()) {
         Some(known) => Ok((name, known.record.tokens.clone())),
@@ -148,9 +152,12 @@ fn to_configuration_change(
     let is_survivor = |name: &&Name| view.survivors.contains_key(&name.id());
     if let Some(name) = remove.iter().find(is_survivor).filter(|_| !request.data_is_lost) {
         return Err(ErrorResponse::invalid(format!(
-            "{name} holds data of an earlier cluster that this one does not have: `chinwag status` says how to return to it. \
-             --data-is-lost continues without that data"
-        )));
+            "{name} holds data of an earlier cluster, which this cluster does not have"
+        ))
+        .with_hint(
+            "run `chinwag cluster status` for instructions to recover the data, or pass --data-is-lost to \
+             continue without it",
+        ));
     }
     let (abandon, remove) = remove
         .into_iter()
@@ -208,10 +215,10 @@ fn check_replication_factor(view: &ClusterView, bucket: &Bucket) -> Result<(), E
     match view.node_rejecting_replication_factor(n) {
         None => Ok(()),
         Some(node) => Err(ErrorResponse::invalid(format!(
-            "n = {n} requires version 0.2.0 or later on all nodes, and {} is not known to run it: upgrade \
-             that node first",
+            "n = {n} requires chinwag 0.2.0 or later on all nodes, but {} runs an older or unknown version",
             view.name(node)
-        ))),
+        ))
+        .with_hint("upgrade that node first")),
     }
 }
 

@@ -27,7 +27,7 @@ use crate::replica::DurabilityError;
 #[derive(Debug, thiserror::Error)]
 pub(super) enum ScanError {
     /// The primary does not know the bucket, or serves no requests.
-    #[error("{}", .0.message)]
+    #[error("{}", .0.description())]
     Bucket(ErrorResponse),
     #[error(transparent)]
     Read(#[from] ReadError),
@@ -35,9 +35,9 @@ pub(super) enum ScanError {
     NotDurable(#[from] DurabilityError),
     #[error(transparent)]
     Rpc(#[from] RpcError),
-    #[error("it cannot be reached")]
+    #[error("node is unreachable")]
     Unreachable,
-    #[error("no answer in time")]
+    #[error("request timed out")]
     TimedOut,
 }
 
@@ -84,7 +84,9 @@ impl CoverageResult {
         });
         let reasons = self.responses.iter().filter_map(|(&primary, response)| match response {
             Ok((_, incomplete)) if incomplete.is_empty() => None,
-            Ok(_) => Some(format!("; {} has just started, or is being filled", self.view.name(primary))),
+            Ok(_) => {
+                Some(format!("; {} has just started or is still receiving data", self.view.name(primary)))
+            }
             Err(reason) => Some(format!("; {}: {reason}", self.view.name(primary))),
         });
         let count = short.count();
@@ -98,7 +100,7 @@ impl CoverageResult {
                 QuorumRule::MajorityInEachZone => "a majority of the replicas in each zone".to_owned(),
             };
             format!(
-                "{required} must answer, and fewer did for {count} of the partitions{}",
+                "quorum unavailable for {count} of the partitions: {required} must respond{}",
                 String::from_iter(reasons)
             )
         })
@@ -217,7 +219,9 @@ impl NodeService {
     /// Converts a client's key prefix to its stored form.
     pub(super) fn stored_prefix(&self, prefix: &Bytes) -> Result<Bytes, ErrorResponse> {
         if self.config.parameters.key_space == KeySpace::Integers && !prefix.is_empty() {
-            return Err(ErrorResponse::invalid("this cluster's keys are integers, which have no prefix"));
+            return Err(ErrorResponse::invalid(
+                "prefixes are not supported, because this cluster's keys are integers",
+            ));
         }
         self.stored_key(prefix)
     }

@@ -15,7 +15,9 @@ impl NodeService {
         ListRequest { coverage, prefix, after, limit }: ListRequest,
     ) -> Result<ListResponse, ErrorResponse> {
         if !(1..=PAGE_KEYS_MAX).contains(&limit) {
-            return Err(ErrorResponse::invalid(format!("a page has 1 to {PAGE_KEYS_MAX} keys")));
+            return Err(ErrorResponse::invalid(format!(
+                "the page size must be from 1 to {PAGE_KEYS_MAX} keys"
+            )));
         }
         let scan = ScanRequest::Index {
             prefix: self.stored_prefix(&prefix)?,

@@ -1,8 +1,9 @@
-//! The node's metrics: their names, order and help texts. Values are collected from the components on each
-//! request.
+//! Collects the values of the node's metrics from its components. [`catalog`] defines the metrics.
+
+pub(crate) mod catalog;
 
 use chinwag_membership::NodeId;
-use chinwag_protocol::metrics::{Metric, MetricKind, MetricSample, sample};
+use chinwag_protocol::metrics::{Metric, sample};
 use chinwag_protocol::wire::{MemberChangeKind, MemberState};
 use chinwag_storage::HintBacklog;
 
@@ -17,7 +18,7 @@ use crate::transport::serve;
 
 /// Collects all metrics of a node, in a fixed order.
 pub(crate) async fn metrics(service: &NodeService) -> Vec<Metric> {
-    let mut metrics = MetricsBuilder::default();
+    let mut metrics = Vec::new();
     requests(service, &mut metrics);
     staleness(service, &mut metrics);
     membership(service, &mut metrics);
@@ -31,10 +32,10 @@ pub(crate) async fn metrics(service: &NodeService) -> Vec<Metric> {
     anti_entropy(service, &mut metrics);
     storage(service, &mut metrics);
     queues(service, &mut metrics);
-    metrics.0
+    metrics
 }
 
-fn requests(service: &NodeService, metrics: &mut MetricsBuilder) {
+fn requests(service: &NodeService, metrics: &mut Vec<Metric>) {
     let outcomes = &service.coordinator.outcomes;
     let kinds = [
         ("get", &outcomes.gets),
@@ -65,31 +66,15 @@ fn requests(service: &NodeService, metrics: &mut MetricsBuilder) {
         ];
         named.map(|(outcome, count)| sample(&[("request", kind), ("outcome", outcome)], count.value()))
     });
-    metrics.counters(
-        "chinwag_requests_total",
-        "Requests of clients that this member answered, by how they came out.",
-        samples.collect(),
-    );
-    metrics.add(
-        "chinwag_request_duration_seconds",
-        "From taking a client's request in hand to answering it.",
-        MetricKind::Histogram,
+    metrics.push(catalog::REQUESTS.with_samples(samples.collect()));
+    metrics.push(catalog::REQUEST_DURATION.with_samples(
         kinds.iter().flat_map(|(kind, it)| it.durations.samples(&[("request", kind)])).collect(),
-    );
-    metrics.counter(
-        "chinwag_requests_waited_total",
-        "Reads of sessions that were answered after they had waited for what they depend on.",
-        outcomes.waited.value(),
-    );
-    metrics.counter(
-        "chinwag_requests_hops_total",
-        "Requests of clients for keys that this member does not own, and had to ask others for: programs that go on asking find \
-         the owners, unless they cannot reach them.",
-        service.coordinator.non_primary_requests.value(),
-    );
+    ));
+    metrics.push(catalog::REQUESTS_WAITED.with_value(outcomes.waited.value()));
+    metrics.push(catalog::REQUESTS_HOPS.with_value(service.coordinator.non_primary_requests.value()));
 }
 
-fn staleness(service: &NodeService, metrics: &mut MetricsBuilder) {
+fn staleness(service: &NodeService, metrics: &mut Vec<Metric>) {
     let samples = service.coordinator.staleness(StalenessCounts::reads).into_iter().flat_map(|reads| {
         let counts_by_verdict = [
             ("fresh", reads.verdicts.fresh),
@@ -100,48 +85,29 @@ fn staleness(service: &NodeService, metrics: &mut MetricsBuilder) {
             sample(&[("bucket", &reads.bucket), ("level", &reads.level), ("verdict", verdict)], count)
         })
     });
-    metrics.counters("chinwag_reads_total", "Gets that this member answered; stale: a later reply held more; unverified: none did, but not all owners replied.", samples.collect());
-    metrics.add(
-        "chinwag_stale_read_age_seconds",
-        "How long before a stale get the oldest version that it missed was written.",
-        MetricKind::Histogram,
-        service.coordinator.staleness(StalenessCounts::ages),
-    );
+    metrics.push(catalog::READS.with_samples(samples.collect()));
+    metrics.push(catalog::STALE_READ_AGE.with_samples(service.coordinator.staleness(StalenessCounts::ages)));
 }
 
-fn membership(service: &NodeService, metrics: &mut MetricsBuilder) {
+fn membership(service: &NodeService, metrics: &mut Vec<Metric>) {
     let view = service.peers.view();
     let states = [MemberState::Alive, MemberState::Suspect, MemberState::Down, MemberState::Left];
     let members = states.map(|state| {
         let count = view.members.values().filter(|it| it.info.state == state).count();
         sample(&[("state", &state.to_string())], count as u64)
     });
-    metrics.gauges(
-        "chinwag_membership_members",
-        "Members this one knows, itself included, by what it believes of them.",
-        members.into(),
-    );
+    metrics.push(catalog::MEMBERSHIP_MEMBERS.with_samples(members.into()));
     let events = MemberChangeKind::ALL
         .map(|kind| sample(&[("event", &kind.to_string())], service.peers.changes.count(kind)));
-    metrics.counters(
-        "chinwag_membership_events_total",
-        "What became of members in this one's view; accused: others gave this member up, and it refuted that.",
-        events.into(),
-    );
+    metrics.push(catalog::MEMBERSHIP_EVENTS.with_samples(events.into()));
     if let Some(me) = view.members.get(&service.peers.me) {
-        metrics.gauge(
-            "chinwag_membership_incarnation",
-            "How often this member has refuted a rumour of its death since its start.",
-            me.info.incarnation,
-        );
+        metrics.push(catalog::MEMBERSHIP_INCARNATION.with_value(me.info.incarnation));
     }
 }
 
-fn clocks(service: &NodeService, metrics: &mut MetricsBuilder) {
-    metrics.gauge(
-        "chinwag_clock_agreed",
-        "Whether this member goes by a time that it agreed on with others (1), or by its own clock (0).",
-        u64::from(service.context.cluster_time.agreed_ms().is_some()),
+fn clocks(service: &NodeService, metrics: &mut Vec<Metric>) {
+    metrics.push(
+        catalog::CLOCK_AGREED.with_value(u64::from(service.context.cluster_time.agreed_ms().is_some())),
     );
     let view = service.peers.view();
     let samples =
@@ -149,27 +115,14 @@ fn clocks(service: &NodeService, metrics: &mut MetricsBuilder) {
             let way = if ahead_ms > 0 { "ahead" } else { "behind" };
             sample(&[("member", &view.name(node)), ("way", way)], ahead_ms.unsigned_abs())
         });
-    metrics.gauges(
-        "chinwag_clock_offset_milliseconds",
-        "How far each member's wall clock is off the time that most of them show, or off this member's while too few can tell.",
-        samples.collect(),
-    );
-    metrics.counter(
-        "chinwag_clock_written_again_total",
-        "Versions in buckets of kind lww that were written again here, as one from a clock that was ahead would have taken \
-         their place.",
-        service.store.counters().lww_rewrites,
-    );
+    metrics.push(catalog::CLOCK_OFFSET.with_samples(samples.collect()));
+    metrics.push(catalog::CLOCK_WRITTEN_AGAIN.with_value(service.store.counters().lww_rewrites));
 }
 
-async fn membership_rejections(service: &NodeService, metrics: &mut MetricsBuilder) {
+async fn membership_rejections(service: &NodeService, metrics: &mut Vec<Metric>) {
     // The gossip task has already exited if the node is stopping.
     let Some(stats) = service.peers.gossip_stats().await else { return };
-    metrics.gauge(
-        "chinwag_membership_health",
-        "Doubts this member has of itself, from 0 (none): it misses answers that others get.",
-        stats.health.into(),
-    );
+    metrics.push(catalog::MEMBERSHIP_HEALTH.with_value(stats.health.into()));
     let counters = stats.counters;
     let rejected = [
         ("malformed", counters.malformed),
@@ -181,16 +134,13 @@ async fn membership_rejections(service: &NodeService, metrics: &mut MetricsBuild
         ("stale", counters.stale),
         ("unfit", counters.rejected),
     ];
-    metrics.counters(
-        "chinwag_membership_refused_total",
-        "Messages and news of the membership protocol that were not taken in: not readable, longer than any, of values no \
-         member has, of a cluster founded otherwise, for another member, answers nobody waits for, news older than what \
-         is known, members and records that break a rule.",
-        rejected.map(|(reason, count)| sample(&[("reason", reason)], count)).into(),
+    metrics.push(
+        catalog::MEMBERSHIP_REFUSED
+            .with_samples(rejected.map(|(reason, count)| sample(&[("reason", reason)], count)).into()),
     );
 }
 
-fn transport(service: &NodeService, metrics: &mut MetricsBuilder) {
+fn transport(service: &NodeService, metrics: &mut Vec<Metric>) {
     let each = |value: &dyn Fn(&Endpoint) -> u64| {
         let samples = service
             .listeners
@@ -199,105 +149,57 @@ fn transport(service: &NodeService, metrics: &mut MetricsBuilder) {
             .map(|endpoint| sample(&[("channel", endpoint.channel.label())], value(endpoint)));
         samples.collect::<Vec<_>>()
     };
-    metrics.gauges(
-        "chinwag_transport_connections",
-        "QUIC connections that are open, of members and clients (data) and of members (gossip).",
-        each(&|it| it.quic.open_connections() as u64),
+    metrics.push(catalog::TRANSPORT_CONNECTIONS.with_samples(each(&|it| it.quic.open_connections() as u64)));
+    metrics.push(catalog::CERTIFICATE_EXPIRY.with_samples(each(&|it| it.expires().as_secs())));
+    metrics.push(
+        catalog::TRANSPORT_HANDSHAKES_FAILED.with_samples(each(&|it| it.rejections.handshakes.value())),
     );
-    metrics.gauges(
-        "chinwag_certificate_expiry_timestamp_seconds",
-        "When the member's certificate ends, since 1970. It mints a new one every 30 days.",
-        each(&|it| it.expires().as_secs()),
+    metrics.push(
+        catalog::TRANSPORT_CONNECTIONS_REFUSED.with_samples(each(&|it| it.rejections.connections.value())),
     );
-    metrics.counters( "chinwag_transport_handshakes_failed_total",
-        "Incoming connections that did not complete their handshake: strangers have no certificate of the cluster.",
-        each(&|it| it.rejections.handshakes.value()),
-    );
-    metrics.counters(
-        "chinwag_transport_connections_refused_total",
-        "Connections that were closed because something came over them that has no place there.",
-        each(&|it| it.rejections.connections.value()),
-    );
-    metrics.counter(
-        "chinwag_transport_requests_refused_total",
-        "Requests of clients that were refused because as much was under way as the memory allows.",
-        service.listeners.endpoints.iter().map(|it| it.rejections.requests.value()).sum(),
+    metrics.push(
+        catalog::TRANSPORT_REQUESTS_REFUSED
+            .with_value(service.listeners.endpoints.iter().map(|it| it.rejections.requests.value()).sum()),
     );
     let drops =
         |endpoint: &Endpoint| Some(sample(&[("channel", endpoint.channel.label())], endpoint.drops()?));
-    metrics.counters(
-        "chinwag_transport_udp_drops_total",
-        "Datagrams that Linux dropped because the socket's buffer was full: raise net.core.rmem_max.",
-        service.listeners.endpoints.iter().filter_map(drops).collect(),
+    metrics.push(
+        catalog::TRANSPORT_UDP_DROPS
+            .with_samples(service.listeners.endpoints.iter().filter_map(drops).collect()),
     );
     let datagrams = &service.listeners.datagrams;
     let samples =
         [("sent", &datagrams.sent), ("received", &datagrams.received), ("dropped", &datagrams.dropped)];
-    metrics.counters(
-        "chinwag_transport_datagrams_total",
-        "Gossip datagrams that were sent, received, or dropped here because a queue was full or they were too long.",
-        samples.map(|(what, count)| sample(&[("what", what)], count.value())).into(),
+    metrics.push(
+        catalog::TRANSPORT_DATAGRAMS
+            .with_samples(samples.map(|(what, count)| sample(&[("what", what)], count.value())).into()),
     );
 }
 
-fn ring(service: &NodeService, metrics: &mut MetricsBuilder) {
+fn ring(service: &NodeService, metrics: &mut Vec<Metric>) {
     let report = service.topology.own_report();
-    metrics.gauge(
-        "chinwag_ring_epoch",
-        "Of the newest configuration that this member knows.",
-        report.configuration_id.epoch(),
-    );
-    metrics.gauge(
-        "chinwag_ring_partitions_to_fill",
-        "Partitions that this member owns and has yet to compare with all their other owners.",
-        report.incoming.len() as u64,
-    );
-    metrics.gauge(
-        "chinwag_ring_partitions_to_hand_over",
-        "Partitions that this member holds and no longer owns.",
-        report.outgoing,
-    );
-    metrics.counter(
-        "chinwag_ring_keys_dropped_total",
-        "Keys that this member deleted once their new owners had them.",
-        service.repair.counters.keys_dropped.value(),
+    metrics.push(catalog::RING_EPOCH.with_value(report.configuration_id.epoch()));
+    metrics.push(catalog::RING_PARTITIONS_TO_FILL.with_value(report.incoming.len() as u64));
+    metrics.push(catalog::RING_PARTITIONS_TO_HAND_OVER.with_value(report.outgoing));
+    metrics.push(catalog::RING_KEYS_DROPPED.with_value(service.repair.counters.keys_dropped.value()));
+}
+
+fn registers(service: &NodeService, metrics: &mut Vec<Metric>) {
+    metrics.push(catalog::REGISTER_ROUNDS.with_value(service.registers.paxos.rounds.value()));
+    metrics.push(catalog::REGISTER_FORGOTTEN.with_value(service.registers.acceptor.collected.value()));
+    metrics.push(
+        catalog::REGISTER_PARTITIONS_TO_REFILL.with_value(service.topology.pending_acceptors().len() as u64),
     );
 }
 
-fn registers(service: &NodeService, metrics: &mut MetricsBuilder) {
-    metrics.counter("chinwag_register_rounds_total", "Times this member asked the owners of a register: more than one for each request means that members compete for keys.", service.registers.paxos.rounds.value());
-    metrics.counter(
-        "chinwag_register_forgotten_total",
-        "Registers without a value of which this member has dropped its record.",
-        service.registers.acceptor.collected.value(),
-    );
-    metrics.gauge(
-        "chinwag_register_partitions_to_refill",
-        "Partitions on whose registers this member does not vote until it has copied them.",
-        service.topology.pending_acceptors().len() as u64,
-    );
-}
-
-fn repair(service: &NodeService, metrics: &mut MetricsBuilder) {
+fn repair(service: &NodeService, metrics: &mut Vec<Metric>) {
     let counters = &service.repair.counters;
-    metrics.counter(
-        "chinwag_repair_read_repairs_total",
-        "Key states handed to a replica that a read found lagging.",
-        service.coordinator.read_repairs.value(),
-    );
-    metrics.counter(
-        "chinwag_repair_rounds_total",
-        "Rounds of anti-entropy that this member opened.",
-        counters.rounds.value(),
-    );
-    metrics.counter(
-        "chinwag_repair_keys_total",
-        "Key states that anti-entropy changed here, but for tombstones that went.",
-        counters.keys_repaired.value(),
-    );
+    metrics.push(catalog::REPAIR_READ_REPAIRS.with_value(service.coordinator.read_repairs.value()));
+    metrics.push(catalog::REPAIR_ROUNDS.with_value(counters.rounds.value()));
+    metrics.push(catalog::REPAIR_KEYS.with_value(counters.keys_repaired.value()));
 }
 
-fn hints(service: &NodeService, metrics: &mut MetricsBuilder) {
+fn hints(service: &NodeService, metrics: &mut Vec<Metric>) {
     let view = service.peers.view();
     let backlogs = service.store.backlogs();
     let now_ms = service.context.now_ms();
@@ -307,121 +209,48 @@ fn hints(service: &NodeService, metrics: &mut MetricsBuilder) {
             .map(|backlog| sample(&[("target", &view.name(NodeId(backlog.target)))], value(backlog)));
         samples.collect::<Vec<_>>()
     };
-    metrics.gauges(
-        "chinwag_hints_parked",
-        "Writes kept for a member that missed them.",
-        each(&|it| it.hints),
-    );
-    metrics.gauges("chinwag_hints_parked_bytes", "What they take on disk.", each(&|it| it.bytes));
-    metrics.gauges(
-        "chinwag_hints_oldest_age_seconds",
-        "How long the oldest of them has waited.",
-        each(&|it| now_ms.saturating_sub(it.oldest_ms) / 1000),
-    );
-    metrics.gauge(
-        "chinwag_hints_due",
-        "Hints for members that are believed alive: they are being delivered, or cannot be.",
-        service.repair.deliverable_hints(),
-    );
-    metrics.counter(
-        "chinwag_hints_delivered_total",
-        "Hints delivered to a member that came back.",
-        service.repair.counters.hints_delivered.value(),
-    );
+    metrics.push(catalog::HINTS_PARKED.with_samples(each(&|it| it.hints)));
+    metrics.push(catalog::HINTS_PARKED_BYTES.with_samples(each(&|it| it.bytes)));
+    metrics
+        .push(catalog::HINTS_OLDEST_AGE.with_samples(each(&|it| now_ms.saturating_sub(it.oldest_ms) / 1000)));
+    metrics.push(catalog::HINTS_DUE.with_value(service.repair.deliverable_hints()));
+    metrics.push(catalog::HINTS_DELIVERED.with_value(service.repair.counters.hints_delivered.value()));
 }
 
-fn anti_entropy(service: &NodeService, metrics: &mut MetricsBuilder) {
+fn anti_entropy(service: &NodeService, metrics: &mut Vec<Metric>) {
     let counters = &service.repair.counters;
-    metrics.counter(
-        "chinwag_repair_bytes_total",
-        "Bytes of exchanges that this member opened, in both directions.",
-        counters.bytes.value(),
-    );
-    metrics.counter(
-        "chinwag_repair_round_trips_total",
-        "Round trips of exchanges that this member opened.",
-        counters.round_trips.value(),
-    );
+    metrics.push(catalog::REPAIR_BYTES.with_value(counters.bytes.value()));
+    metrics.push(catalog::REPAIR_ROUND_TRIPS.with_value(counters.round_trips.value()));
     if let Some(age) = service.repair.exchange_status.longest_unsynced_secs(owned_pairs(&service.repair)) {
-        metrics.gauge(
-            "chinwag_anti_entropy_oldest_clean_age_seconds",
-            "Since when some partition was not found equal to another owner's.",
-            age,
-        );
+        metrics.push(catalog::ANTI_ENTROPY_OLDEST_CLEAN_AGE.with_value(age));
     }
     let scrubbed = service.store.scrub_stats();
-    metrics.counter(
-        "chinwag_scrub_keys_total",
-        "Records read by the scrubber, which looks for rot.",
-        scrubbed.keys,
-    );
-    metrics.counter(
-        "chinwag_scrub_rounds_total",
-        "Times the scrubber has read every record.",
-        scrubbed.passes,
-    );
-    metrics.counter(
-        "chinwag_scrub_drifted_total",
-        "Leaves of trees that did not say what the records say; each was set right.",
-        scrubbed.mismatched,
-    );
+    metrics.push(catalog::SCRUB_KEYS.with_value(scrubbed.keys));
+    metrics.push(catalog::SCRUB_ROUNDS.with_value(scrubbed.passes));
+    metrics.push(catalog::SCRUB_DRIFTED.with_value(scrubbed.mismatched));
 }
 
-fn storage(service: &NodeService, metrics: &mut MetricsBuilder) {
-    metrics.gauge(
-        "chinwag_storage_siblings_most",
-        "The most siblings of a key that a put has left here since the start: many mean that a program does not reconcile.",
-        service.replica.peak_siblings.value(),
-    );
+fn storage(service: &NodeService, metrics: &mut Vec<Metric>) {
+    metrics.push(catalog::STORAGE_SIBLINGS_MOST.with_value(service.replica.peak_siblings.value()));
     let counters = service.store.counters();
-    metrics.counter(
-        "chinwag_storage_deltas_total",
-        "Writes that came as one version, without the siblings that were here already.",
-        service.replica.deltas.value(),
+    metrics.push(catalog::STORAGE_DELTAS.with_value(service.replica.deltas.value()));
+    metrics.push(catalog::STORAGE_KEYS.with_value(service.store.len()));
+    metrics.push(catalog::STORAGE_TOMBSTONES.with_value(service.store.tombstones()));
+    metrics.push(
+        catalog::STORAGE_TOMBSTONES_PURGED.with_value(service.repair.counters.tombstones_purged.value()),
     );
-    metrics.gauge("chinwag_storage_keys", "Keys with a record, deleted ones included.", service.store.len());
-    metrics.gauge(
-        "chinwag_storage_tombstones",
-        "Deleted keys that still have a record: not all owners are known to have seen the delete.",
-        service.store.tombstones(),
-    );
-    metrics.counter(
-        "chinwag_storage_tombstones_purged_total",
-        "Records of deleted keys removed, all owners having seen the delete.",
-        service.repair.counters.tombstones_purged.value(),
-    );
-    metrics.counter(
-        "chinwag_storage_bad_records_total",
-        "Records found damaged; each counts as absent until another replica fills it in.",
-        counters.corrupt_records,
-    );
-    metrics.counter(
-        "chinwag_storage_skewed_dots_total",
-        "Versions met with two contents: a data directory was used twice. Nothing is lost; look who.",
-        counters.reused_dots,
-    );
-    metrics.counter(
-        "chinwag_storage_actors_drawn_total",
-        "New actors taken because this store had forgotten something it once wrote.",
-        counters.actor_renewals,
-    );
+    metrics.push(catalog::STORAGE_BAD_RECORDS.with_value(counters.corrupt_records));
+    metrics.push(catalog::STORAGE_SKEWED_DOTS.with_value(counters.reused_dots));
+    metrics.push(catalog::STORAGE_ACTORS_DRAWN.with_value(counters.actor_renewals));
 }
 
-fn queues(service: &NodeService, metrics: &mut MetricsBuilder) {
+fn queues(service: &NodeService, metrics: &mut Vec<Metric>) {
     let loads = service.queue_loads();
     let each = |value: &dyn Fn(&QueueLoad) -> u64| {
         loads.iter().map(|load| sample(&[("queue", load.name)], value(load))).collect::<Vec<_>>()
     };
-    metrics.gauges(
-        "chinwag_queue_high_water",
-        "The most that ever waited at once in a bounded queue of this kind.",
-        each(&|it| it.high_water),
-    );
-    metrics.gauges(
-        "chinwag_queue_bound",
-        "The most that may wait: a full queue blocks whoever has more for it, or drops what comes.",
-        each(&|it| it.bound),
-    );
+    metrics.push(catalog::QUEUE_HIGH_WATER.with_samples(each(&|it| it.high_water)));
+    metrics.push(catalog::QUEUE_BOUND.with_samples(each(&|it| it.bound)));
 }
 
 impl NodeService {
@@ -443,31 +272,5 @@ impl NodeService {
             load("requests under way, per stream", &queues.requests, serve::REQUESTS_PER_STREAM_MAX),
             QueueLoad { name: "bytes of hints, per target", high_water: hints, bound: hints_bound },
         ]
-    }
-}
-
-/// A builder for the list of metrics.
-#[derive(Debug, Default)]
-struct MetricsBuilder(Vec<Metric>);
-
-impl MetricsBuilder {
-    fn counter(&mut self, name: &str, help: &str, value: u64) {
-        self.counters(name, help, vec![sample(&[], value)]);
-    }
-
-    fn gauge(&mut self, name: &str, help: &str, value: u64) {
-        self.gauges(name, help, vec![sample(&[], value)]);
-    }
-
-    fn counters(&mut self, name: &str, help: &str, samples: Vec<MetricSample>) {
-        self.add(name, help, MetricKind::Counter, samples);
-    }
-
-    fn gauges(&mut self, name: &str, help: &str, samples: Vec<MetricSample>) {
-        self.add(name, help, MetricKind::Gauge, samples);
-    }
-
-    fn add(&mut self, name: &str, help: &str, kind: MetricKind, samples: Vec<MetricSample>) {
-        self.0.push(Metric { name: name.to_owned(), help: help.to_owned(), kind, samples });
     }
 }

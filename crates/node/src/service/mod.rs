@@ -124,10 +124,9 @@ impl StreamService for NodeService {
     }
 
     fn reject_overloaded(&self, reply: ReplyHandle) {
-        let error = ErrorResponse::overloaded(
-            "as much is under way at this member as its memory allows: try again a little later, or another \
-             member",
-        );
+        let error =
+            ErrorResponse::overloaded("this node has reached its memory limit for in-flight requests")
+                .with_hint("retry after a short delay, or connect to another node");
         ClientReply::from(reply).send(Err(error));
     }
 
@@ -150,7 +149,9 @@ impl RequestHandler for NodeService {
         let (sender, receiver) = oneshot::channel();
         let reply = ClientReply::in_process(sender, self.listeners.request_tasks.token());
         if self.listeners.closing.is_cancelled() {
-            reply.send(Err(ErrorResponse::unavailable("this member is stopping: ask another")));
+            reply
+                .send(Err(ErrorResponse::unavailable("this node is shutting down")
+                    .with_hint("connect to another node")));
         } else {
             self.handle_client_request(request, reply);
         }
@@ -225,7 +226,7 @@ impl NodeService {
     async fn handle_admin_request(&self, request: Request) -> Result<Response, ErrorResponse> {
         match request {
             Request::Get { .. } | Request::Put { .. } | Request::Register(_) | Request::Changes(_) => {
-                Err(ErrorResponse::internal("this is no such request"))
+                Err(ErrorResponse::internal("a data request was dispatched to the administration handler"))
             }
             Request::Members => Ok(Response::Members(self.member_infos())),
             Request::Ring { bucket } => self.ring_info(bucket.as_deref()).map(Response::Ring),
@@ -275,12 +276,15 @@ impl NodeService {
     fn check_ready(&self) -> Result<(), ErrorResponse> {
         let view = self.peers.view();
         view.check_no_survivors()?;
-        if self.topology.is_confirmed() && view.configuration.is_current_member(self.peers.me) {
-            return Ok(());
+        if !view.configuration.is_current_member(self.peers.me) {
+            return Err(ErrorResponse::unavailable("this node is not a member of the ring"));
         }
-        Err(ErrorResponse::unavailable(
-            "this member is not admitted, or has not met the voters since its start",
-        ))
+        if !self.topology.is_confirmed() {
+            return Err(ErrorResponse::unavailable(
+                "this node has not reached a majority of the voters since it started",
+            ));
+        }
+        Ok(())
     }
 
     /// Returns the ring position, the partition and the preference list of a key.

@@ -97,8 +97,7 @@ async fn after_salvage<T>(read: impl Fn() -> Result<T, ReadError>) -> Result<T, 
 /// Decodes the cursor that the client received with the previous page. `None` starts from the beginning.
 fn read_cursor<T: DeserializeOwned>(after: Option<Bytes>) -> Result<Option<T>, ErrorResponse> {
     let cursor = after.map(|bytes| codec::decode(&bytes)).transpose();
-    cursor
-        .map_err(|error| ErrorResponse::invalid(format!("no page of these ended with this cursor: {error}")))
+    cursor.map_err(|error| ErrorResponse::invalid(format!("invalid page cursor: {error}")))
 }
 
 fn version(sibling: &StoredSibling, now_ms: u64) -> (WireDot, Option<Bytes>) {

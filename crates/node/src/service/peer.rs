@@ -143,7 +143,9 @@ impl NodeService {
         if addressee == self.peers.me {
             self.spawn_handler(reply, handler);
         } else {
-            self.spawn_handler(reply, async |_| PeerResponse::failed("this is another member"));
+            self.spawn_handler(reply, async |_| {
+                PeerResponse::failed("the request was addressed to a different node")
+            });
         }
     }
 
@@ -166,7 +168,12 @@ impl NodeService {
             match this.peers.handle_push_pull(bytes).await {
                 PushPullOutcome::Reply(bytes) => respond(reply, &PeerResponse::Membership(bytes)),
                 PushPullOutcome::NoReply => {
-                    respond(reply, &PeerResponse::failed("the member is stopping or has nothing to say"));
+                    respond(
+                        reply,
+                        &PeerResponse::failed(
+                            "the node is shutting down or has rejected the membership exchange",
+                        ),
+                    );
                 }
                 PushPullOutcome::Malformed => reply.close_for_protocol_error(),
             }

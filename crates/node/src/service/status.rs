@@ -189,7 +189,7 @@ impl StatusSnapshot<'_> {
 
     fn in_progress(&self) -> Vec<String> {
         if self.newest.members().is_empty() {
-            return vec!["this member waits to hear from a cluster".to_owned()];
+            return vec!["this node is waiting to join a cluster".to_owned()];
         }
         let phase = Some(self.newest.phase()).filter(|it| *it != MovePhase::Stable);
         let mut in_progress = Vec::from_iter(phase.map(|it| it.to_string()));
@@ -198,29 +198,29 @@ impl StatusSnapshot<'_> {
             .current_members()
             .filter(|&it| self.newest.ring_status(it) == Some(RingStatus::Leaving))
         {
-            in_progress.push(format!("{} is leaving", self.view.name(id)));
+            in_progress.push(format!("{} is being decommissioned", self.view.name(id)));
         }
         for (&id, report) in &self.reports {
             let name = self.view.name(id);
             if self.newest.joins_automatically(id, report) {
-                in_progress.push(format!("{name} is about to be admitted"));
+                in_progress.push(format!("{name} is about to join the ring"));
             } else if report.outgoing > 0 {
-                in_progress.push(format!("{name} hands over {} partitions", report.outgoing));
+                in_progress.push(format!("{name} is handing off {} partitions", report.outgoing));
             } else if phase.is_none() && !report.incoming.is_empty() {
-                in_progress.push(format!("{name} fills {} partitions", report.incoming.len()));
+                in_progress.push(format!("{name} is receiving {} partitions", report.incoming.len()));
             }
             if let count @ 1.. =
                 self.partitions(|group, _| self.newest.catching_up(group, &self.reports).any(|it| it == id))
             {
                 in_progress.push(format!(
-                    "{name} does not vote on the registers of {count} partitions until it has copied them"
+                    "{name} is copying the registers of {count} partitions, and does not vote on them yet"
                 ));
             }
         }
         if in_progress.is_empty()
             && matches!(self.newest.next(&ConfigurationChange::default(), &self.reports), Ok(Some(_)))
         {
-            in_progress.push("a decision is due".to_owned());
+            in_progress.push("a configuration change is pending".to_owned());
         }
         in_progress
     }
@@ -233,16 +233,16 @@ impl StatusSnapshot<'_> {
                     <= usize::from(group.n / 2)
         };
         if let count @ 1.. = self.partitions(needs_me) {
-            reasons.push(format!("{count} partitions have no quorum without it"));
+            reasons.push(format!("{count} partitions would have no quorum without this node"));
         }
         let mut others = self.reports.clone();
         let own = others.remove(&me);
         if self.newest.voters().any(|it| it == me) && !self.newest.has_majority(&others) {
-            reasons.push("the voters have no majority without it".to_owned());
+            reasons.push("the voters would have no majority without this node".to_owned());
         }
         let takes_part = self.newest.is_current_member(me) || own.is_some_and(|it| it.outgoing > 0);
         if takes_part && !self.in_progress().is_empty() {
-            reasons.push("a change is under way, and would wait for it".to_owned());
+            reasons.push("a cluster change is in progress and would stall without this node".to_owned());
         }
         reasons
     }

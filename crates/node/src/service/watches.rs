@@ -181,7 +181,10 @@ impl NodeService {
         mut request: ChangesRequest,
     ) -> Result<ChangesResponse, ErrorResponse> {
         let _permit = self.watches.wait_permits.try_acquire().map_err(|_full| {
-            ErrorResponse::overloaded(format_args!("{WAITING_MAX} watches wait at this member: ask another"))
+            ErrorResponse::overloaded(format_args!(
+                "this node has reached its limit of {WAITING_MAX} waiting watches"
+            ))
+            .with_hint("connect to another node")
         })?;
         let deadline = Instant::now() + WAIT_MAX.min(Duration::from_millis(request.wait_ms.into()));
         let bucket =

@@ -40,7 +40,7 @@ pub(crate) enum PeerConnectionError {
     #[error("{address}: {reason}")]
     Rejected { address: SocketAddr, reason: String },
     /// The request was sent but no response arrived. The peer may have executed it.
-    #[error("{address} did not answer: {reason}")]
+    #[error("{address} did not respond: {reason}")]
     NoResponse { address: SocketAddr, reason: String },
 }
 
@@ -153,7 +153,7 @@ impl ConnectionPool {
     /// Sets the handler for responses to [`ConnectionPool::send`]. Must be called once, before the first such
     /// request.
     pub(crate) fn set_handler(&self, handler: Arc<dyn RawResponseHandler>) {
-        self.handler.set(handler).expect("a member has one asker");
+        self.handler.set(handler).expect("the response handler is set only once");
     }
 
     /// Sends a request to the peer at `address` without waiting, and dials the peer if necessary. The handler
@@ -283,7 +283,7 @@ impl ConnectionPool {
         match opened.await {
             Ok(opened) => opened,
             Err(_ended) => {
-                Err(PeerConnectionError::NotSent { address, reason: "the member is stopping".to_owned() })
+                Err(PeerConnectionError::NotSent { address, reason: "the node is shutting down".to_owned() })
             }
         }
     }
@@ -313,7 +313,7 @@ impl ConnectionPool {
         match &mut *state {
             ConnectionState::Open(open) => Ok(open.handles()),
             ConnectionState::Failed { error, .. } => Err(from_dial_error(address, error)),
-            ConnectionState::Closed => unreachable!("a dial opens the link or fails"),
+            ConnectionState::Closed => unreachable!("a connection attempt either succeeds or fails"),
         }
     }
 
@@ -321,7 +321,10 @@ impl ConnectionPool {
         let connection = match timeout(DIAL_TIMEOUT, self.endpoint.dial(address)).await {
             Ok(connection) => connection?,
             Err(_elapsed) => {
-                return Err(DialError::Failed(format!("no answer within {} s", DIAL_TIMEOUT.as_secs())));
+                return Err(DialError::Failed(format!(
+                    "connection timed out after {} s",
+                    DIAL_TIMEOUT.as_secs()
+                )));
             }
         };
         let handler = self.handler.get().cloned();

@@ -262,6 +262,7 @@ fn transport(channel: EndpointKind, side: Side, has_jumbos: bool) -> Arc<quinn::
 }
 
 fn idle(timeout: Duration) -> IdleTimeout {
-    let millis = u32::try_from(timeout.as_millis()).expect("idle timeouts are minutes at most");
+    let millis =
+        u32::try_from(timeout.as_millis()).expect("the idle timeout in milliseconds fits in 32 bits");
     VarInt::from_u32(millis).into()
 }

@@ -245,7 +245,8 @@ impl GossipTransport {
             Ok(()) => self.datagrams.sent.increment(),
             Err(error) => {
                 self.datagrams.dropped.increment();
-                tracing::debug!(to = %connection.remote_address(), %error, "datagram not sent");
+                tracing::debug!(to = %connection.remote_address(), %error, "failed to send a gossip \
+                    datagram");
             }
         }
     }
@@ -259,7 +260,7 @@ impl GossipTransport {
             }
             if self.received.try_send((remote, datagram)).is_err() {
                 self.datagrams.dropped.increment();
-                tracing::debug!(%remote, "datagram dropped: the membership task lags behind");
+                tracing::debug!(%remote, "dropped a gossip datagram because the receive queue is full");
             }
             self.context.queues.datagrams.record_channel(&self.received);
         }

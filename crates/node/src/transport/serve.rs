@@ -198,7 +198,7 @@ async fn close_gracefully(
     permits: &Semaphore,
     stop: &CancellationToken,
 ) {
-    let all = REQUESTS_PER_STREAM_MAX.try_into().expect("they are a few hundred");
+    let all = REQUESTS_PER_STREAM_MAX.try_into().expect("the request limit fits in 32 bits");
     stop.run_until_cancelled(permits.acquire_many(all)).await;
     if !stop.is_cancelled() && stream.frames.push_bytes(GOODBYE, &[]).is_ok() {
         timeout(GOODBYE_TIMEOUT, async { while let Ok(Some(_)) = reader.next().await {} }).await.ok();

@@ -114,7 +114,7 @@ async fn each_bucket_is_stored_and_repaired_on_n_nodes() {
         assert_eq!(at(&b, bucket).ring().await.unwrap().n, copies);
         for level in [at_least(copies + 1), at_least(7)] {
             let error = at(&b, bucket).get("k1").consistency(level).await.unwrap_err();
-            let expected_message = format!("keys have N = {copies} in the bucket {bucket}");
+            let expected_message = format!("bucket {bucket:?} (N = {copies})");
             assert!(
                 matches!(&error, RequestError::Invalid(text) if text.contains(&expected_message)),
                 "{error}"
@@ -334,7 +334,8 @@ async fn requests_that_violate_bucket_rules_are_rejected_with_a_reason() {
     let small = client(&a).bucket("small");
 
     let nowhere = client(&a).bucket("sene").get("k").await.unwrap_err();
-    assert_eq!(nowhere.to_string(), "there is no bucket \"sene\": there are default, seen, small");
+    assert_eq!(nowhere.to_string(), "bucket \"sene\" does not exist");
+    assert_eq!(nowhere.hint(), Some("existing buckets: default, seen, small"));
 
     let context = default.put("k", "v").await.unwrap().context;
     for error in [
@@ -348,23 +349,24 @@ async fn requests_that_violate_bucket_rules_are_rejected_with_a_reason() {
         assert!(error.nothing_changed());
     }
     let error = default.delete("k", None).await.unwrap_err();
-    assert!(error.to_string().contains("needs the context"), "{error}");
+    assert!(error.to_string().contains("requires a causal context"), "{error}");
     let error = small.put("k", "v").context(context).await.unwrap_err();
-    assert!(error.to_string().contains("was not made for this key"), "a context is its bucket's: {error}");
+    assert!(error.to_string().contains("belongs to another key"), "a context is its bucket's: {error}");
 
     for value in 0..SIBLINGS_MAX {
         default.put("hot", value.to_string()).await.unwrap();
     }
     let error = default.put("hot", "one more").await.unwrap_err();
-    assert!(error.to_string().starts_with("the key already has 100 siblings"), "{error}");
+    assert_eq!(error.to_string(), "too many siblings: this write would leave 101, and the limit is 100");
+    assert!(error.hint().unwrap().contains("pass its context"), "{error:?}");
 
     let error = small.put("k", "1234").await.unwrap_err();
-    assert_eq!(error.to_string(), "the value has 4 bytes, the limit is 3");
+    assert_eq!(error.to_string(), "the value is too large: 4 bytes exceeds the limit of 3 bytes");
     for value in ["1", "2"] {
         small.put("k", value).await.unwrap();
     }
     let error = small.put("k", "3").await.unwrap_err();
-    assert!(error.to_string().contains("already has 2 siblings") && error.nothing_changed(), "{error}");
+    assert!(error.to_string().contains("leave 3, and the limit is 2") && error.nothing_changed(), "{error}");
     let got = small.get("k").await.unwrap();
     assert_eq!(got.siblings.len(), 2, "nothing was lost");
     small.put("k", "12").context(got.context).await.unwrap();

@@ -145,7 +145,7 @@ async fn writes_skip_a_full_node_which_catches_up_once_it_has_space() {
     let strict = client(&nodes[first]).put("k", "three").consistency(Consistency::All).primaries(true).await;
     let Err(RequestError::Unavailable(message)) = strict else { panic!("{strict:?}") };
     assert!(
-        message.contains(&format!("{} takes no writes: the disk of /full", located.owners[1])),
+        message.contains(&format!("{} is rejecting writes: the disk of /full", located.owners[1])),
         "{message}"
     );
 
@@ -173,7 +173,7 @@ async fn requests_do_not_wait_for_a_stalled_disk() {
 
     let long_timeout = client(&nodes[silent]).with_timeout(Duration::from_secs(600));
     let failed = long_timeout.put("k", "one").await.unwrap_err();
-    assert!(failed.to_string().contains("the disk of /silent does not answer"), "{failed}");
+    assert!(failed.to_string().contains("the disk of /silent is stalled"), "{failed}");
     assert!(!failed.nothing_changed(), "the others may have it");
     let result = long_timeout.put("k", "two").consistency(Consistency::All).await.unwrap();
     assert!(!result.replicas.contains(&located.owners[0]), "{result:?}");
@@ -193,7 +193,7 @@ async fn write_is_rejected_without_effect_when_all_primaries_are_full() {
     for node in &nodes {
         let result = client(node).put("k", "w").await;
         let Err(RequestError::Unavailable(message)) = result else { panic!("{result:?}") };
-        assert!(message.contains("takes no writes: the disk of /full is full"), "{message}");
+        assert!(message.contains("is rejecting writes: the disk of /full is full"), "{message}");
     }
     let got = client(&nodes[0]).get("k").consistency(Consistency::Quorum).await.unwrap();
     assert_eq!(got.siblings.len(), 1);
@@ -201,9 +201,10 @@ async fn write_is_rejected_without_effect_when_all_primaries_are_full() {
 
 #[tokio::test]
 async fn stalled_or_broken_disk_fails_the_node_with_the_reason() {
-    for (state, expected) in
-        [(STALLED, "3 writes wait and none has finished for 31 s"), (BROKEN, "input/output error")]
-    {
+    for (state, expected) in [
+        (STALLED, "the disk is stalled: 3 writes are pending, and none has completed for 31 s"),
+        (BROKEN, "input/output error"),
+    ] {
         let disk = Arc::new(FaultyEngine::default());
         let node = start(quiet_config("a", 1, &[]), disk.clone()).await;
         let other = start(quiet_config("b", 1, &[&node]), Arc::new(MemoryEngine::new())).await;
@@ -243,7 +244,7 @@ async fn node_with_full_disk_can_start_vote_and_be_decommissioned() {
             .unwrap()
             .obstacles
             .iter()
-            .any(|it| it.starts_with("b holds moves up: the disk of /full is full"))
+            .any(|it| it.starts_with("b blocks rebalancing: the disk of /full is full"))
     );
     full.change_ring(RingChange { leave: vec!["b".to_owned()], ..RingChange::default() }).await.unwrap();
     until("it has left", || nodes[3].configuration().current_members().count() == 3).await;

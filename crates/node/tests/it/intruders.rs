@@ -143,12 +143,12 @@ async fn handshake_with_skewed_clock_reports_the_clock_and_not_the_secret() {
     let ahead = ManualClock::off_by(DAYS.as_millis().try_into().unwrap());
     let b = start_with_clock(quiet_config("b", 1, &[&a]), Arc::new(MemoryEngine::new()), ahead).await;
     let failure = tokio::time::timeout(Duration::from_secs(60), b.failure()).await.unwrap().to_string();
-    assert!(failure.contains("are both clocks right?") && !failure.contains("secret"), "{failure}");
+    assert!(failure.contains("expired or not yet valid") && !failure.contains("secret"), "{failure}");
 
     let credential = Credential::mint(&secret(), Role::Client, [4; 32], wall_time() + DAYS).unwrap();
     let client = Client::new(&[a.address()], &credential.with_tls(tls())).unwrap();
     let error = client.put("k", "v").await.unwrap_err();
-    assert!(error.to_string().contains("are both clocks right?"), "{error}");
+    assert!(error.to_string().contains("expired or not yet valid"), "{error}");
     assert!(error.nothing_changed(), "the member read nothing");
 }
 
@@ -180,12 +180,12 @@ async fn using_the_gossip_address_for_requests_gives_a_clear_error() {
     let a = start(quiet_config("a", 1, &[]), Arc::new(MemoryEngine::new())).await;
     let client = Client::new(&[a.gossip_address()], &credential(&secret(), Role::Client)).unwrap();
     let error = client.put("k", "v").await.unwrap_err();
-    assert!(error.to_string().contains("address for gossip?") && error.nothing_changed(), "{error}");
+    assert!(error.to_string().contains("gossip port") && error.nothing_changed(), "{error}");
     let mut config = quiet_config("b", 1, &[]);
     config.seeds = vec![a.gossip_address()];
     let b = start(config, Arc::new(MemoryEngine::new())).await;
     let failure = tokio::time::timeout(Duration::from_secs(60), b.failure()).await.unwrap().to_string();
-    assert!(failure.contains("cannot join") && failure.contains("address for gossip?"), "{failure}");
+    assert!(failure.contains("cannot join") && failure.contains("gossip port"), "{failure}");
 }
 
 #[tokio::test]

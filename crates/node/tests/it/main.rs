@@ -118,10 +118,13 @@ async fn repair_reports_unreachable_peers_and_rejects_invalid_requests() {
     until("b knows that a has left", || b.members()[0].state == MemberState::Left).await;
     let report = client(&b).repair().await.unwrap();
     let [failed] = &report.failed[..] else { panic!("{report:?}") };
-    assert_eq!((&*failed.member, &*failed.reason, failed.partitions), ("a", "it has left", 256));
+    assert_eq!(
+        (&*failed.member, &*failed.reason, failed.partitions),
+        ("a", "the peer has left the cluster", 256)
+    );
     let result = client(&b).repair_within(RepairScope { with: Some("b".to_owned()), partitions: None }).await;
-    assert!(result.unwrap_err().to_string().contains("no other member named b"));
-    assert!(client(&c).repair().await.unwrap_err().to_string().contains("not admitted"));
+    assert!(result.unwrap_err().to_string().contains("no peer named b"));
+    assert!(client(&c).repair().await.unwrap_err().to_string().contains("has not joined"));
     for node in [b, c] {
         node.shutdown().await.unwrap();
     }

@@ -3,9 +3,9 @@
 
 use std::time::Duration;
 
-use chinwag_client::{Client, Expectation, RegisterError, VersionedValue};
+use chinwag_client::{Client, Expectation, RegisterError, RequestError, VersionedValue};
 
-use super::target::{ReplicaDump, SessionHandle, Target, error_outcome};
+use super::target::{OperationFailure, ReplicaDump, SessionHandle, Target};
 use crate::history::{Operation, OperationKind, OperationOutcome, RecordedDot, RecordedVersion};
 use crate::workload::value_name;
 
@@ -21,9 +21,8 @@ impl Target for RegisterClient {
         operation: &mut Operation,
         timeout: Duration,
         _: Option<&mut SessionHandle>,
-    ) -> Result<Expectation, OperationOutcome> {
-        let found =
-            self.0.clone().with_timeout(timeout).read(operation.key.clone()).await.map_err(error_outcome)?;
+    ) -> Result<Expectation, OperationFailure> {
+        let found = self.0.clone().with_timeout(timeout).read(operation.key.clone()).await?;
         Ok(record_read(operation, found))
     }
 
@@ -34,7 +33,7 @@ impl Target for RegisterClient {
         basis: Option<(u64, Expectation)>,
         timeout: Duration,
         _: Option<&mut SessionHandle>,
-    ) -> Result<Expectation, OperationOutcome> {
+    ) -> Result<Expectation, OperationFailure> {
         let client = self.0.clone().with_timeout(timeout);
         let key = operation.key.clone();
         let deletes = value.is_none();
@@ -57,15 +56,12 @@ impl Target for RegisterClient {
                 (operation.kind, operation.value, operation.basis) = (OperationKind::Get, None, None);
                 Ok(record_read(operation, current))
             }
-            Err(RegisterError::NotApplied(error)) => {
-                Err(OperationOutcome::Refused { reason: error.to_string() })
-            }
-            Err(RegisterError::Unknown { reason, .. }) => Err(OperationOutcome::Unknown { reason }),
+            Err(RegisterError::NotApplied(error)) => Err(OperationFailure {
+                outcome: OperationOutcome::Refused { reason: error.to_string() },
+                should_fail_over: error.is_node_failure(),
+            }),
+            Err(RegisterError::Unknown { reason, .. }) => Err(RequestError::Unknown(reason).into()),
         }
-    }
-
-    fn is_node_failure(failed: &Operation) -> bool {
-        Client::is_node_failure(failed)
     }
 
     async fn ping(&self) -> bool {

@@ -106,15 +106,16 @@ impl<T: Target> ClientSession<T> {
             };
             let done = self.since_zero(Instant::now()).max(sent);
             operation.done = Some(done);
-            match result {
+            let failure = match result {
                 Ok(context) => {
                     self.not_before_ns = done.saturating_add(operation.is_write().into());
                     self.contexts.insert(planned.key, (id, context));
                     return operation;
                 }
-                Err(outcome) => operation.outcome = outcome,
-            }
-            let next = T::is_node_failure(&operation).then(|| self.router.fail_over(target)).flatten();
+                Err(failure) => failure,
+            };
+            operation.outcome = failure.outcome;
+            let next = failure.should_fail_over.then(|| self.router.fail_over(target)).flatten();
             let is_safe_to_resend =
                 kind == OperationKind::Get || matches!(operation.outcome, OperationOutcome::Refused { .. });
             match next {

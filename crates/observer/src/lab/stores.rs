@@ -225,8 +225,8 @@ pub(super) trait StoreNode: Target {
         for key in placements.keys() {
             let mut delete = Operation::new(0, 0, name, OperationKind::Delete, ConsistencyLevel::One, key);
             let deleted = client.write(&mut delete, None, None, CLEAR_TIMEOUT, None).await;
-            deleted.map_err(|outcome| {
-                node_error(name, format!("failed to delete a key: {}", outcome.reason()))
+            deleted.map_err(|failure| {
+                node_error(name, format!("failed to delete a key: {}", failure.outcome.reason()))
             })?;
         }
         let converged = wait_for_convergence(

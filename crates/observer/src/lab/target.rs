@@ -4,7 +4,6 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt::Debug;
-use std::net::SocketAddr;
 use std::time::Duration;
 
 use chinwag_client::{Client, Consistency, Context, Guarantees, RequestError, Session, SessionToken};
@@ -15,10 +14,18 @@ use crate::history::{
 };
 use crate::workload::value_name;
 
+/// A failed request to a [`Target`].
+#[derive(Debug)]
+pub struct OperationFailure {
+    /// Rejected if the request had no effect and never will, and unknown otherwise.
+    pub outcome: OperationOutcome,
+    /// Whether a client would switch to another node, because this one was unreachable or did not respond.
+    pub should_fail_over: bool,
+}
+
 /// A client for one node of a store. Clones share their connections.
 ///
-/// A failed request is reported as an [`OperationOutcome`]: rejected if it had no effect and never will, and
-/// unknown otherwise. Only chinwag supports the `session` argument.
+/// Only chinwag supports the `session` argument.
 pub trait Target: Clone + Debug + Send + Sync + 'static {
     /// The causal context of a response, which lets a later write supersede the returned versions. `()` for a
     /// store in which every write overwrites.
@@ -31,7 +38,7 @@ pub trait Target: Clone + Debug + Send + Sync + 'static {
         operation: &mut Operation,
         timeout: Duration,
         session: Option<&mut SessionHandle>,
-    ) -> impl Future<Output = Result<Self::Context, OperationOutcome>> + Send;
+    ) -> impl Future<Output = Result<Self::Context, OperationFailure>> + Send;
 
     /// Reads the operation's key and up to `ahead` following keys. Records the result for the first key as
     /// [`get`](Self::get) does, and fails if any key cannot be read. By default, a store rejects scans.
@@ -41,9 +48,14 @@ pub trait Target: Clone + Debug + Send + Sync + 'static {
         _ahead: u16,
         _timeout: Duration,
         _session: Option<&mut SessionHandle>,
-    ) -> impl Future<Output = Result<Self::Context, OperationOutcome>> + Send {
+    ) -> impl Future<Output = Result<Self::Context, OperationFailure>> + Send {
         async {
-            Err(OperationOutcome::Refused { reason: "scans are not supported for this store".to_owned() })
+            Err(OperationFailure {
+                outcome: OperationOutcome::Refused {
+                    reason: "scans are not supported for this store".to_owned(),
+                },
+                should_fail_over: false,
+            })
         }
     }
 
@@ -57,11 +69,7 @@ pub trait Target: Clone + Debug + Send + Sync + 'static {
         basis: Option<(u64, Self::Context)>,
         timeout: Duration,
         session: Option<&mut SessionHandle>,
-    ) -> impl Future<Output = Result<Self::Context, OperationOutcome>> + Send;
-
-    /// Returns true if the operation failed because its node was unreachable or did not respond, so that a
-    /// client would fail over. Returns false if the node responded with an error.
-    fn is_node_failure(failed: &Operation) -> bool;
+    ) -> impl Future<Output = Result<Self::Context, OperationFailure>> + Send;
 
     /// Returns true if this node responds. The check involves no other node.
     fn ping(&self) -> impl Future<Output = bool> + Send;
@@ -109,7 +117,7 @@ impl Target for Client {
         operation: &mut Operation,
         timeout: Duration,
         session: Option<&mut SessionHandle>,
-    ) -> Result<Context, OperationOutcome> {
+    ) -> Result<Context, OperationFailure> {
         let key = operation.key.clone();
         let mut resumed = session.as_ref().map(|handle| handle.resume_on(self));
         let request = match &mut resumed {
@@ -127,7 +135,7 @@ impl Target for Client {
                 Err(_) => {}
             });
         }
-        let value = result.map_err(error_outcome)?;
+        let value = result?;
         operation.outcome =
             if value.siblings.is_empty() { OperationOutcome::NotFound } else { OperationOutcome::Ok };
         let siblings = value.siblings.iter();
@@ -155,7 +163,7 @@ impl Target for Client {
         ahead: u16,
         timeout: Duration,
         session: Option<&mut SessionHandle>,
-    ) -> Result<Context, OperationOutcome> {
+    ) -> Result<Context, OperationFailure> {
         let client = self.clone().consistency(to_consistency(operation.level)).with_timeout(timeout);
         // A failed scan must not record the versions of its first key.
         let mut first = operation.clone();
@@ -176,7 +184,7 @@ impl Target for Client {
         basis: Option<(u64, Context)>,
         timeout: Duration,
         session: Option<&mut SessionHandle>,
-    ) -> Result<Context, OperationOutcome> {
+    ) -> Result<Context, OperationFailure> {
         operation.basis = basis.as_ref().map(|(id, _)| *id);
         let key = operation.key.clone();
         // A last-writer-wins bucket has no context to pass.
@@ -192,7 +200,7 @@ impl Target for Client {
             request = request.context(context);
         }
         let request = request.consistency(to_consistency(operation.level)).timeout(timeout);
-        let result = request.trace(operation.id).await.map_err(error_outcome)?;
+        let result = request.trace(operation.id).await?;
         if let Some(session) = session {
             session.token = resumed.map(|it| it.token());
         }
@@ -200,13 +208,6 @@ impl Target for Client {
         operation.dot = Some(RecordedDot::from(result.dot));
         operation.replicas = result.replicas;
         Ok(result.context)
-    }
-
-    /// `RequestError::Unknown` covers both a coordinator's timeout and a silent node. Only the errors that
-    /// the client raises itself begin with the node's address.
-    fn is_node_failure(failed: &Operation) -> bool {
-        let reason = failed.outcome.reason().trim_start_matches("cannot reach ");
-        reason.split(' ').next().is_some_and(|word| word.trim_end_matches(':').parse::<SocketAddr>().is_ok())
     }
 
     async fn ping(&self) -> bool {
@@ -237,12 +238,15 @@ impl Target for Client {
 }
 
 /// Lists up to `count` keys after `key`, and reads their values.
-async fn read_keys_after(client: &Client, key: String, count: u16) -> Result<(), OperationOutcome> {
-    let page = client.list("").after(key).limit(count.into()).await.map_err(error_outcome)?;
+async fn read_keys_after(client: &Client, key: String, count: u16) -> Result<(), OperationFailure> {
+    let page = client.list("").after(key).limit(count.into()).await?;
     if let Some(reason) = page.incomplete {
-        return Err(OperationOutcome::Refused { reason });
+        return Err(OperationFailure {
+            outcome: OperationOutcome::Refused { reason },
+            should_fail_over: false,
+        });
     }
-    client.get_many(page.keys).await.into_iter().try_for_each(|read| read.map(drop).map_err(error_outcome))
+    client.get_many(page.keys).await.into_iter().try_for_each(|read| read.map(drop).map_err(Into::into))
 }
 
 fn to_consistency(level: ConsistencyLevel) -> Consistency {
@@ -257,10 +261,13 @@ fn to_consistency(level: ConsistencyLevel) -> Consistency {
     }
 }
 
-pub(super) fn error_outcome(error: RequestError) -> OperationOutcome {
-    match error {
-        error if error.nothing_changed() => OperationOutcome::Refused { reason: error.to_string() },
-        RequestError::Unknown(reason) => OperationOutcome::Unknown { reason },
-        error => OperationOutcome::Unknown { reason: error.to_string() },
+impl From<RequestError> for OperationFailure {
+    fn from(error: RequestError) -> Self {
+        let outcome = match &error {
+            error if error.nothing_changed() => OperationOutcome::Refused { reason: error.to_string() },
+            RequestError::Unknown(cause) => OperationOutcome::Unknown { reason: cause.to_string() },
+            error => OperationOutcome::Unknown { reason: error.to_string() },
+        };
+        Self { outcome, should_fail_over: error.is_node_failure() }
     }
 }

@@ -225,7 +225,9 @@ fn wiped_acceptor_does_not_vote_until_state_transfer_in_a_new_epoch() {
         cluster.crash("a").await;
         cluster.wipe("b").await;
         assert_eq!(cluster.finds_register('c').await, None);
-        assert!(cluster.status().await.under_way.iter().any(|it| it.starts_with("b does not vote")));
+        assert!(
+            cluster.status().await.under_way.iter().any(|it| it.starts_with("b is copying the registers"))
+        );
         assert!(cluster.client('1').salvage_registers(false).await.unwrap().is_empty(), "a may come back");
         cluster.start("a").await;
         cluster.partition("a", ALL);

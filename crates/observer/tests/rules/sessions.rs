@@ -69,11 +69,14 @@ async fn session_crossing_a_network_partition_fails_until_the_heal() {
     assert!(cluster.is_stale('b', "key").await);
     assert_not_met(
         &cluster.sees('b', &token, "key").await,
-        &["version ", ":1 of partition 0", "b: it is behind"],
+        &["version ", ":1 of partition 0", "b: replica is not up to date"],
     );
     assert!(cluster.sees('a', &token, "key").await.unwrap());
     cluster.partition_only("", "").await;
-    assert_not_met(&cluster.resume('b', &token).get("key").local(true).await, &["b: it is behind"]);
+    assert_not_met(
+        &cluster.resume('b', &token).get("key").local(true).await,
+        &["b: replica is not up to date"],
+    );
     assert!(cluster.is_stale('b', "key").await, "a local read has asked nobody");
     let value = cluster.resume('b', &token).get("key").consistency(One).await.unwrap();
     assert!(value.siblings.len() == 1 && value.waited.is_some());
@@ -94,7 +97,7 @@ async fn a_last_writer_wins_read_does_not_wait_for_versions_that_have_lost() {
         session.put("later", "value").await.unwrap();
         for mut reader in [b.resume(session.token()), b.session(Guarantees::CAUSAL)] {
             assert_eq!(reader.get("key").await.unwrap().siblings[0].value, "at b");
-            assert_not_met(&reader.get("only at a").await, &["a: it cannot be reached"]);
+            assert_not_met(&reader.get("only at a").await, &["a: node is unreachable"]);
         }
         b.put("key", "by another client").await.unwrap();
         assert_eq!(session.get("key").await.unwrap().siblings[0].value, "by another client");
@@ -111,7 +114,7 @@ async fn a_last_writer_wins_read_waits_for_a_later_version() {
     session.put("key", "at b").await.unwrap();
     let mut session = a.resume(session.token());
     session.put("key", "at a").await.unwrap();
-    assert_not_met(&b.resume(session.token()).get("key").await, &["a: it cannot be reached"]);
+    assert_not_met(&b.resume(session.token()).get("key").await, &["a: node is unreachable"]);
 }
 
 #[tokio::test(start_paused = true)]
@@ -130,7 +133,7 @@ async fn reader_of_a_comment_sees_the_photo_it_depends_on() {
     assert!(!cluster.is_stale('b', "comment").await && cluster.is_stale('b', "photo").await);
     // Both keys are in one partition, so even the read of the comment waits.
     let mut carol = cluster.plain('b').session(Guarantees::CAUSAL);
-    assert_not_met(&carol.get("comment").consistency(One).await, &["a: it cannot be reached"]);
+    assert_not_met(&carol.get("comment").consistency(One).await, &["a: node is unreachable"]);
     cluster.partition_only("", "").await;
     assert!(cluster.is_stale('b', "photo").await);
     for key in ["comment", "photo"] {
@@ -175,7 +178,7 @@ async fn stable_dependency_is_dropped_and_a_wiped_replica_does_not_serve_it() {
     assert!(cluster.is_stale('c', "key").await);
     assert_not_met(
         &cluster.resume('c', &token).get("key").local(true).await,
-        &["a complete copy", "being filled"],
+        &["a complete replica", "still receiving"],
     );
     cluster.sees('c', &token, "key").await.unwrap_err();
     cluster.partition_only("", "").await;
@@ -189,7 +192,7 @@ async fn partitioned_former_owner_does_not_serve_a_dropped_dependency() {
     cluster.change("", "", "a").await;
     let token = cluster.token_after_reads('b', &cluster.token_after_write('b', "key").await).await;
     assert!(token.size() <= MAX_EMPTY_TOKEN_BYTES && cluster.misses('a', One).await);
-    assert_not_met(&cluster.sees('a', &token, "key").await, &["the ring of epoch"]);
+    assert_not_met(&cluster.sees('a', &token, "key").await, &["ring epoch"]);
 }
 
 #[tokio::test(start_paused = true)]

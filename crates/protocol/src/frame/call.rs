@@ -42,13 +42,13 @@ pub enum CallError {
     #[error("the connection was closed before the request was sent")]
     NotSent,
     /// The send queue is full. The request was not sent.
-    #[error("more waits to be sent to it than it takes")]
+    #[error("the connection's send queue is full")]
     Busy,
     /// The stream failed after the request was sent. The request may have been executed.
-    #[error("the connection was lost before the answer came")]
+    #[error("the connection was lost before the response arrived")]
     Lost,
     /// The request is longer than [`MESSAGE_BYTES_MAX`], and was not sent.
-    #[error("the request is larger than {MESSAGE_BYTES_MAX} bytes")]
+    #[error("the request exceeds the limit of {MESSAGE_BYTES_MAX} bytes")]
     TooLong,
 }
 
@@ -283,7 +283,7 @@ async fn read_responses(mut reader: FrameReader, calls: &CallState) -> CallError
             Ok(Some(frame)) => calls.dispatch(frame),
             Ok(None) => return CallError::Lost,
             Err(error) => {
-                tracing::debug!(%error, "stream cannot be read");
+                tracing::debug!(%error, "failed to read from the stream");
                 return CallError::Lost;
             }
         }

@@ -33,7 +33,7 @@ pub enum CommitError {
         reason: Arc<str>,
     },
     /// An earlier batch failed, so this one was not attempted. The process must stop.
-    #[error("an earlier write to disk failed, this one was not tried")]
+    #[error("the write was not attempted, because an earlier disk write failed")]
     Poisoned,
     /// The engine was closed before the batch was submitted. It was not written.
     #[error("the store is closed")]

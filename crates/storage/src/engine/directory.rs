@@ -29,15 +29,15 @@ pub enum EngineOpenError {
         path: PathBuf,
     },
     /// The directory holds other files. Choose an empty or new directory.
-    #[error("{} is not empty and holds no chinwag store", .path.display())]
+    #[error("{} is not empty and is not a chinwag data directory", .path.display())]
     NotAStore {
         /// The data directory.
         path: PathBuf,
     },
     /// The directory has the files of a store, but its marker file is missing or corrupt.
     #[error(
-        "{} has a database, but its file {MARKER_FILE} is missing or damaged. If it is a node's data directory, write the line \
-         \"{MARKER_PREFIX}{LAYOUT}\" into that file",
+        "{} contains a database, but its {MARKER_FILE} file is missing or corrupt\n\
+         hint: if this is a node's data directory, write the line \"{MARKER_PREFIX}{LAYOUT}\" to that file",
         .path.display()
     )]
     MissingMarker {
@@ -45,14 +45,15 @@ pub enum EngineOpenError {
         path: PathBuf,
     },
     /// The directory is empty: no node was ever started on it. Check the path.
-    #[error("{} is empty: no member was started on it", .path.display())]
+    #[error("the directory {} is empty: no node has stored data there", .path.display())]
     Empty {
         /// The data directory.
         path: PathBuf,
     },
     /// The directory was written by another version of chinwag. Use that version, or start with an empty
     /// directory and let the other replicas restore the node's data.
-    #[error("{} has layout {found}, this chinwag reads layouts {LAYOUT_OLDEST} to {LAYOUT}", .path.display())]
+    #[error("{} has storage layout {found}, but this version of chinwag supports layouts {LAYOUT_OLDEST} \
+             to {LAYOUT}", .path.display())]
     Layout {
         /// The data directory.
         path: PathBuf,
@@ -69,7 +70,7 @@ pub enum EngineOpenError {
     },
     /// The database is corrupt beyond repair. Move the directory away and start with an empty one: the other
     /// replicas restore the node's data.
-    #[error("the database in {} cannot be opened: {reason}", .path.display())]
+    #[error("cannot open the database in {}: {reason}", .path.display())]
     Corrupt {
         /// The data directory.
         path: PathBuf,
@@ -114,7 +115,7 @@ impl LockedDirectory {
         let marker = path.join(MARKER_FILE);
         let unusable = |source| EngineOpenError::Unusable { path: path.to_owned(), source };
         if !path.try_exists().map_err(unusable)? {
-            return Err(unusable(io::Error::new(io::ErrorKind::NotFound, "there is no such directory")));
+            return Err(unusable(io::Error::new(io::ErrorKind::NotFound, "no such directory")));
         }
         if !path.is_dir() {
             return Err(unusable(io::ErrorKind::NotADirectory.into()));

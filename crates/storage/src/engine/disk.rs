@@ -222,7 +222,7 @@ impl RecoveredEngine {
             && let Err(error) =
                 directories.preserve_through(replayed, &files.directory.corrupt_wal_directory())
         {
-            tracing::warn!(%error, "the damaged WAL cannot be kept for inspection");
+            tracing::warn!(%error, "failed to preserve the corrupt WAL for inspection");
         }
         let opened = Self::new(files, path, recovered)?;
         directories.remove_through(replayed).map_err(unusable)?;
@@ -387,7 +387,7 @@ impl Drop for DiskEngine {
         if let Err(error) = self.close()
             && is_open
         {
-            tracing::error!(%error, "the disk engine did not close well");
+            tracing::error!(%error, "failed to close the storage engine cleanly");
         }
     }
 }
@@ -531,7 +531,7 @@ impl WalSink for DiskSink {
         self.wal.rotate(metadata).map_err(|error| self.error_message(&error))?;
         let job = FlushJob { memtable, last_batch, segment, on_flushed };
         let is_submitted = self.background.as_ref().is_some_and(|background| background.submit_flush(job));
-        if is_submitted { Ok(()) } else { Err("nobody adds to the tables any more".into()) }
+        if is_submitted { Ok(()) } else { Err("the memtable flush thread has stopped".into()) }
     }
 }
 

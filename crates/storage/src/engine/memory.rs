@@ -40,7 +40,7 @@ impl MemoryEngine {
 
     fn families(&self) -> Result<MutexGuard<'_, MemoryFamilies>, AdmissionError> {
         self.admit()?;
-        Ok(self.families.lock().expect("no code panics while it holds the tables"))
+        Ok(self.families.lock().expect("the lock is not poisoned"))
     }
 }
 

@@ -222,7 +222,7 @@ impl RecordArena {
 }
 
 fn to_u32(number: usize) -> u32 {
-    u32::try_from(number).expect("the log takes no longer record, and the memory has no more blocks")
+    u32::try_from(number).expect("record lengths and block numbers fit in 32 bits")
 }
 
 /// The number of keys that precede the last sorted run, out of `key_count` keys. `key_count` must not be 0.

@@ -321,7 +321,7 @@ impl WriteBatch {
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum ReadError {
     /// The record does not match its checksum. It is lost on this node, but other replicas have it.
-    #[error("damaged data in table {}: {reason}", .family.name())]
+    #[error("corrupt data in table {}: {reason}", .family.name())]
     Corrupt {
         /// The column family that was read.
         family: ColumnFamily,
@@ -330,7 +330,7 @@ pub enum ReadError {
     },
     /// The read met a corrupt file, which the engine is salvaging. Try again in a few seconds, or at another
     /// replica.
-    #[error("corrupt data in table {} is being salvaged ({reason}); try again in a few seconds", .family.name())]
+    #[error("table {} is temporarily unavailable during recovery from corruption ({reason})", .family.name())]
     Salvaging {
         /// The column family that was read.
         family: ColumnFamily,
@@ -356,12 +356,12 @@ pub enum ReadError {
 pub enum AdmissionError {
     /// Backpressure: the write queue and the memtables are at their memory limit. Retry later, or at another
     /// replica.
-    #[error("the disk does not keep up: too many writes are queued")]
+    #[error("the disk is overloaded: too many writes are queued")]
     Busy,
     /// The disk's free space is below the reserve that the engine keeps for its own writes. Reads continue,
     /// and writes resume as soon as there is space. A batch that only deletes records may still be committed.
     #[error(
-        "the disk of {} is full: {} MiB free, {} MiB needed; reads go on, and writes will once there is space",
+        "the disk of {} is full: {} MiB free, {} MiB needed; the node is read-only until space is freed",
         .directory.display(), .free >> 20, .needed.div_ceil(1 << 20)
     )]
     NoSpace {
@@ -374,13 +374,13 @@ pub enum AdmissionError {
     },
     /// Writes are pending, and the disk has completed none for a second or more. Reads continue, and writes
     /// resume as soon as the disk responds.
-    #[error("the disk of {} does not answer; reads go on, and writes will once it does", .directory.display())]
+    #[error("the disk of {} is stalled; the node is read-only until the disk responds", .directory.display())]
     Stalled {
         /// The data directory.
         directory: Arc<Path>,
     },
     /// An earlier commit failed. The process must stop; a restart recovers the state that is really on disk.
-    #[error("an earlier write to disk failed, nothing more is read or written until a restart")]
+    #[error("the store is unavailable until the node restarts, because a disk write failed")]
     Poisoned,
     /// The engine was closed.
     #[error("the store is closed")]
@@ -417,14 +417,14 @@ pub enum EngineHealth {
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum CloseError {
     /// A commit failed, now or earlier. Unacknowledged writes may be lost.
-    #[error("not everything could be written: {reason}")]
+    #[error("some writes were not persisted: {reason}")]
     Poisoned {
         /// The error message of the failed commit.
         reason: String,
     },
     /// The writer thread made no progress within the stall timeout, and was abandoned. Unacknowledged writes
     /// may be lost, and the data directory stays locked until the process exits.
-    #[error("the disk engine did not finish within {timeout:?}")]
+    #[error("the storage engine did not close within {timeout:?}")]
     Stalled {
         /// The configured stall timeout.
         timeout: Duration,

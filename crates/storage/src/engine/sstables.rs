@@ -351,13 +351,13 @@ pub(super) fn describe_error(error: &lsm_tree::Error) -> String {
     use lsm_tree::Error;
     match error {
         Error::Io(error) => return error.to_string(),
-        Error::ChecksumMismatch { .. } => "a block's checksum is wrong",
-        Error::Decompress(_) => "a block cannot be unpacked",
-        Error::InvalidVersion(_) => "it has an unknown format",
-        Error::Unrecoverable => "files of it are missing or damaged",
+        Error::ChecksumMismatch { .. } => "block checksum mismatch",
+        Error::Decompress(_) => "cannot decompress a block",
+        Error::InvalidVersion(_) => "unsupported SSTable format version",
+        Error::Unrecoverable => "SSTable files are missing or corrupt",
         other => {
-            tracing::debug!(?other, "the tables failed");
-            "what is in its files makes no sense"
+            tracing::debug!(?other, "SSTable operation failed");
+            "cannot decode the SSTable files"
         }
     }
     .to_owned()

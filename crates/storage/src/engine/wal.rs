@@ -164,7 +164,7 @@ impl Wal {
         if is_deleted(file)? {
             return Err(io::Error::new(
                 ErrorKind::NotFound,
-                "the data directory was deleted under the member",
+                "the data directory was deleted while the node was running",
             ));
         }
         self.segment.bytes += batches.len() as u64;

@@ -53,7 +53,7 @@ fn new_state_cache(bytes: u64) -> StateCache {
         .hot_allocation(1.0 - 1.0 / f64::from(PARTS))
         .ghost_allocation(GHOSTS_PER_STATE)
         .build();
-    let options = options.expect("the capacity is given, and the shares are below 1");
+    let options = options.expect("the cache options are valid");
     Cache::with_options(options, EntryWeighter, BuildHasherDefault::new(), DefaultLifecycle::default())
 }
 
@@ -79,7 +79,7 @@ impl CacheEntry {
     pub(super) fn state(&self) -> KeyState {
         match &self.stored {
             CachedState::Encoded(body) => {
-                postcard::from_bytes(body).expect("it was a state when it was kept")
+                postcard::from_bytes(body).expect("the cache contains only validly encoded key states")
             }
             CachedState::Decoded(state) => KeyState::clone(state),
         }

@@ -84,7 +84,8 @@ impl StoreState {
         if is_new {
             self.counters.corrupt_records += 1;
             let raw_key = format::describe_key(family, raw_key);
-            tracing::error!(table = family.name(), place = %raw_key, bad = %cause, "a record is damaged; treated as absent");
+            tracing::error!(table = family.name(), place = %raw_key, bad = %cause, "found a corrupt \
+                record; treating it as missing");
             self.last_corruption = Some(format!("a record in table {} is corrupt: {cause}", family.name()));
         }
         is_new
@@ -103,7 +104,9 @@ impl StoreState {
         self.reset_clock(group);
         match self.stored_dots(group) {
             Ok(stored_dots) => drop(self.clocks.insert(group, stored_dots)),
-            Err(error) => tracing::warn!(%error, "a tree could not be read; its clock begins anew"),
+            Err(error) => {
+                tracing::warn!(%error, "failed to read a replica group; resetting its replica clock")
+            }
         }
     }
 

@@ -90,7 +90,7 @@ const RECEIVED_KEYS_MAX: usize = 1 << 15;
 pub enum StateExchangeError {
     /// A record of the replica group was found corrupt, or was dropped, since the exchange began. The next
     /// exchange starts from the remaining records.
-    #[error("a record was found damaged meanwhile")]
+    #[error("a record was found corrupt or was dropped during the exchange")]
     RecordLost,
     /// See [`ReadError`].
     #[error(transparent)]

@@ -41,7 +41,7 @@ pub struct StoredHint {
 pub enum StoreHintError {
     /// The target's hints have reached their quota. Another fallback may accept the hint; if none does,
     /// anti-entropy delivers the write.
-    #[error("hints for {target:016x} hold {bytes} bytes and may hold {quota}")]
+    #[error("the hint quota for node {target:016x} is exhausted: {bytes} of {quota} bytes used")]
     Quota {
         /// The node that the hints are for.
         target: u64,
@@ -180,7 +180,7 @@ impl StoreState {
         while let Ok(Some((raw_key, record))) = records.next(&*self.engine) {
             // Any other corrupt hint is reported when its own key is read.
             if let Err(error) = self.backlogs.recover(&raw_key, &record) {
-                tracing::debug!(bad = %error, "a damaged hint is not counted");
+                tracing::debug!(bad = %error, "skipping a corrupt hint");
             }
         }
     }

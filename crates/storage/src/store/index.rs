@@ -125,7 +125,7 @@ impl StoreState {
                 self.engine.commit(WriteBatch::default().synced()).wait()?;
             }
             if steps.is_multiple_of(STEPS_PER_LOG_LINE) {
-                tracing::info!(records = steps * STEP_RECORDS, "rebuilding the index of keys");
+                tracing::info!(records = steps * STEP_RECORDS, "rebuilding the key index");
             }
         }
         Ok(())

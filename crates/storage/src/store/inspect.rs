@@ -159,7 +159,7 @@ impl Inspection {
             self.report(ColumnFamily::Meta, &raw_key, read);
         }
         if self.identity.is_none() {
-            self.add_fault(Some(ColumnFamily::Meta), None, "the directory does not know who it is");
+            self.add_fault(Some(ColumnFamily::Meta), None, "the data directory's identity record is missing");
         }
         Ok(())
     }

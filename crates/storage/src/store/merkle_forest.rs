@@ -114,7 +114,7 @@ impl MerkleForest {
         }
         // After a failure the digests are still correct, and the next write to the leaf requests another
         // scan.
-        refined.inspect_err(|error| tracing::warn!(%error, "a leaf was not refined")).ok()
+        refined.inspect_err(|error| tracing::warn!(%error, "failed to split a Merkle leaf")).ok()
     }
 
     /// Sets the wall time, in milliseconds since 1970, and drops history that is older than the window. The
@@ -230,7 +230,8 @@ impl MerkleForest {
 
     fn tree_mut(&mut self, group: ReplicaGroup) -> &mut MerkleTree {
         self.trees.or_insert_with(group, || {
-            let interval = self.layout.interval_of(group).expect("a key's tree exists");
+            let interval =
+                self.layout.interval_of(group).expect("every key's replica group has a Merkle tree");
             let mut tree = MerkleTree::new(interval);
             if let Some(now_ms) = self.now_ms {
                 tree.set_horizon(Cutoff::at(now_ms, HISTORY_WINDOW_MS));

@@ -145,7 +145,8 @@ pub enum WriteError {
     /// The version's HLC timestamp seems to be too far in the future. The node compares cluster time with its
     /// peers again before it concludes that; retry the write.
     #[error(
-        "the version's stamp is ahead of the time, which is being compared with the other members': try again"
+        "the version's timestamp is in the future, and the node is resynchronizing cluster time to verify \
+         it"
     )]
     TimeUnconfirmed,
 }
@@ -360,7 +361,7 @@ impl Store {
         };
         let interrupted = || ReadError::Salvaging {
             family: ColumnFamily::Keys,
-            reason: "it was found while this backup was being read".to_owned(),
+            reason: "the corruption was found during this backup".to_owned(),
         };
         let current = recoveries().ok_or_else(interrupted)?;
         let cursor = cursor.map(|cursor| cursor.without_tag(current).ok_or_else(interrupted)).transpose()?;
@@ -460,13 +461,14 @@ impl Store {
     /// See [`CloseError`].
     pub fn close(&self) -> Result<(), CloseError> {
         if let Err(error) = self.checkpoint() {
-            tracing::debug!(refusal = %error, "the sums of the trees are not saved; the next start scans what changed");
+            tracing::debug!(refusal = %error, "failed to checkpoint the Merkle trees; the next start will \
+                rescan the changed ranges");
         }
         self.engine.close()
     }
 
     fn lock(&self) -> MutexGuard<'_, StoreState> {
-        self.inner.lock().expect("no code panics while it holds the replica")
+        self.inner.lock().expect("the lock is not poisoned")
     }
 }
 

@@ -80,7 +80,7 @@ impl StoreOptions {
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum StoreOpenError {
     /// The configured number of partitions is invalid. Configure a power of two up to 65,536.
-    #[error("the ring cannot be cut into {configured} partitions: choose a power of two up to 65536")]
+    #[error("invalid partition count {configured}: expected a power of two up to 65536")]
     InvalidPartitionCount {
         /// The configured number.
         configured: u32,
@@ -88,8 +88,9 @@ pub enum StoreOpenError {
     /// The data directory belongs to a cluster with another number of partitions. Use the right directory or
     /// the right configuration.
     #[error(
-        "the data directory was written with partitions = {stored}, and the member is started with {configured}: use the one or \
-         another directory"
+        "the data directory was created with partitions = {stored}, but this node is configured with \
+         {configured}\n\
+         hint: use --partitions {stored}, or a different data directory"
     )]
     PartitionCountMismatch {
         /// The number with which the directory's records were written.
@@ -99,7 +100,7 @@ pub enum StoreOpenError {
     },
     /// The data directory's identity record is corrupt. Move the directory away and start with an empty one;
     /// the other replicas restore the node's data.
-    #[error("the directory's identity is damaged: {0}")]
+    #[error("the data directory's identity record is corrupt: {0}")]
     Identity(RecordError),
     /// The stored records cannot be read. See [`ReadError`].
     #[error(transparent)]

@@ -197,7 +197,11 @@ impl StoreState {
         changed |= report.changed;
         if !report.reused_dots.is_empty() {
             self.counters.reused_dots += report.reused_dots.len() as u64;
-            tracing::error!(dots = ?report.reused_dots, "a dot names two values: was a data directory used twice?");
+            tracing::error!(
+                dots = ?report.reused_dots,
+                hint = "check whether a data directory was cloned or reused",
+                "two different values have the same dot (version identifier)"
+            );
         }
         let mut seen: DotSet = incoming.siblings().iter().map(|sibling| sibling.dot).collect();
         without_rule!(ClockFromSiblingsOnly, seen = incoming.context().clone());
@@ -470,7 +474,8 @@ impl StoreState {
         }
         self.counters.actor_renewals += 1;
         let new_actor = self.identity.actor;
-        tracing::info!(%actor, drawn = %new_actor, "this store has forgotten writes of its own; it takes a new actor");
+        tracing::info!(%actor, drawn = %new_actor, "this node has lost some of its own writes; switching \
+            to a new actor id");
     }
 
     /// Generates a random actor that occurs in none of this store's replica clocks.
@@ -537,7 +542,7 @@ impl StoreState {
     /// Rebuilds a Merkle leaf from the stored records, and logs a failure.
     pub(super) fn rebuild_leaf_or_warn(&mut self, group: ReplicaGroup, leaf: chinwag_merkle::PrefixInterval) {
         if let Err(error) = self.rebuild_leaf(group, leaf) {
-            tracing::warn!(%error, "a leaf could not be read; it is asked for again at its next write");
+            tracing::warn!(%error, "failed to rebuild a Merkle leaf; retrying at the next write to the leaf");
         }
     }
 

@@ -150,7 +150,7 @@ impl StoreState {
         if refined == Some(RefineOutcome::Drifted) {
             stats.mismatched += 1;
             let ReplicaGroup { partition, n } = group;
-            tracing::error!(partition, n, "a leaf did not say what the records say; it was set right");
+            tracing::error!(partition, n, "Merkle leaf did not match the stored records; rebuilt it");
         }
         Ok(())
     }

@@ -204,7 +204,7 @@ impl<'de> Deserialize<'de> for Dependencies {
             epoch,
             expired_ms,
             timestamp,
-            runs: runs.ok_or_else(|| D::Error::custom("floors are out of order"))?,
+            runs: runs.ok_or_else(|| D::Error::custom("the dependencies are not sorted"))?,
         })
     }
 }

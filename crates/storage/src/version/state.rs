@@ -206,7 +206,7 @@ impl KeyState {
         let NewVersion { content, dependencies } = version.into();
         assert!(!self.context.contains(dot), "dot {dot:?} already names a version");
         let is_later = self.timestamp().is_none_or(|current| current < timestamp) || timestamp.is_max();
-        assert!(is_later, "a later version is held than {timestamp:?}");
+        assert!(is_later, "the key has a version later than {timestamp:?}");
         self.siblings =
             smallvec![StoredSibling { dot, written: WrittenAt::Hlc(timestamp), content, dependencies }];
         self.context.advance(dot);

@@ -264,7 +264,7 @@ fn lww_version_supersedes_all_earlier_ones() {
 }
 
 #[test]
-#[should_panic(expected = "a later version is held")]
+#[should_panic(expected = "has a version later than")]
 fn lww_put_requires_a_higher_timestamp() {
     let mut state = KeyState::default();
     state.put_lww(Dot::new(A, 1), HlcTimestamp::at(5), value("one"));

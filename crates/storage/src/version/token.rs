@@ -40,18 +40,24 @@ pub struct ContextKey([u8; 16]);
 pub enum ContextTokenError {
     /// The token is too short or cannot be decoded. The client must send back exactly the token that it
     /// received.
-    #[error("this is not a context: send back exactly what a get or put returned")]
+    #[error("malformed causal context\nhint: pass the context exactly as a get or put returned it")]
     Malformed,
     /// Another version of chinwag issued the token. The client should read the key again and use the new
     /// context.
-    #[error("the context has format {found}, this member understands {VERSION}: read the key again")]
+    #[error(
+        "the causal context has format version {found}, but this node supports version {VERSION}\n\
+         hint: get the key again to obtain a new context"
+    )]
     Version {
         /// The format version in the token.
         found: u8,
     },
     /// The token was issued for another key or by another cluster, or was altered. The client should read
     /// this key and use the new context.
-    #[error("the context was not made for this key by this cluster, or was altered: read the key again")]
+    #[error(
+        "the causal context is corrupt, or belongs to another key or cluster\n\
+         hint: get the key again to obtain a new context"
+    )]
     Foreign,
 }
 

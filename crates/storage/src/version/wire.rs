@@ -36,7 +36,7 @@ impl<'de> Deserialize<'de> for DotSet {
             first
                 .checked_add(extra)
                 .and_then(|last| set.append_run(Dot::new(actor, first), last))
-                .ok_or_else(|| D::Error::custom("a causal set's runs are out of order"))?;
+                .ok_or_else(|| D::Error::custom("the ranges of a dot set are not sorted"))?;
         }
         Ok(set)
     }
@@ -125,7 +125,8 @@ impl TryFrom<UncheckedState> for KeyState {
 
     fn try_from(parts: UncheckedState) -> Result<Self, Self::Error> {
         Self::checked(parts.siblings, parts.context).ok_or(
-            "a key state's siblings are out of order, not in its context, or more than one has a stamp",
+            "invalid key state: its siblings are unsorted, are not covered by its context, or have several \
+             timestamps",
         )
     }
 }

@@ -356,7 +356,7 @@ mod tests {
         assert_eq!(error("get"), "usage: get [--local] KEY");
         assert_eq!(error("get --blind cart"), "usage: get [--local] KEY");
         assert_eq!(error("put cart 2 x tea"), "too many arguments; usage: put [--blind] KEY VALUE");
-        assert!(error("consistency most").contains("`most` is not a consistency level"));
+        assert!(error("consistency most").contains("invalid consistency level `most`"));
         assert_eq!(error("help me"), "unknown command `me`");
     }
 

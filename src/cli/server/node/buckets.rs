@@ -125,9 +125,9 @@ mod tests {
     #[test]
     fn error_names_the_invalid_table() {
         for (toml, expected) in [
-            ("[buckets.carts]\nn = 16", "[buckets.carts]: n, the number of copies, is 1 to 15, not 16"),
+            ("[buckets.carts]\nn = 16", "[buckets.carts]: invalid replication factor 16: expected 1 to 15"),
             ("[buckets.carts]\nttl = \"1\"", "[buckets.carts]: invalid ttl `1`"),
-            ("[buckets.default]\nn = 3", "[buckets.default]: the bucket that is always there"),
+            ("[buckets.default]\nn = 3", "`default`: the default bucket always uses"),
             ("[buckets.carts]\nkind = \"sibling\"", "[buckets.carts]: unknown variant `sibling`"),
             ("[buckets.carts]\nttl = 5", "[buckets.carts]: invalid type"),
             ("[buckets.carts]\ntll = \"1h\"", "[buckets.carts]: unknown field `tll`"),

@@ -174,7 +174,8 @@ fn parameter_mismatch_is_rejected_with_both_values() {
     let message = rejected.expect("it was refused");
     assert!(
         message.contains(
-            "this member has partitions = 128, the cluster has 256; start it with --partitions 256"
+            "this node has partitions = 128, but the cluster has 256\n\
+             hint: start the node with --partitions 256"
         ),
         "{message}"
     );

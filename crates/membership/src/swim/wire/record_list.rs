@@ -87,7 +87,9 @@ pub(super) fn read(bytes: &[u8]) -> Result<Vec<FullUpdate>, WireError> {
     let mut reader = Reader { flags: 0, rest: bytes };
     while !reader.rest.is_empty() {
         if list.len() == MEMBERS_MAX {
-            return Err(WireError::OutOfRange(format!("a roll of more than {MEMBERS_MAX} members")));
+            return Err(WireError::OutOfRange(format!(
+                "the member list exceeds the limit of {MEMBERS_MAX} members"
+            )));
         }
         let full_update = read_entry(&mut reader, list.last().map_or(&placeholder, |it| &it.record))?;
         full_update.record.validate()?;
@@ -177,7 +179,7 @@ fn read_entry(reader: &mut Reader<'_>, previous: &MemberRecord) -> Result<FullUp
     let generation = Generation::new(generation)?;
     let (incarnation, claim) = reader.read_field_or(CLAIM, (Incarnation::default(), ClaimedState::Alive))?;
     if is_explicit(&previous.tokens) && !reader.has_field(REST) {
-        return Err(WireError::OutOfRange("a list of tokens is not given".to_owned()));
+        return Err(WireError::OutOfRange("a token list is missing".to_owned()));
     }
     let rest = (previous.revision, previous.tokens.clone(), previous.version.clone());
     let (revision, tokens, version) = reader.read_field_or(REST, rest)?;
@@ -264,7 +266,7 @@ fn with_last_byte(host: IpAddr, byte: u8) -> IpAddr {
 fn placeholder() -> MemberRecord {
     let unspecified = SocketAddr::from(([0, 0, 0, 0], 0));
     MemberRecord {
-        name: Name::new("-").expect("a dash is a name"),
+        name: Name::new("-").expect("a dash is a valid name"),
         directory_id: 0,
         generation: Generation::default(),
         revision: 0,

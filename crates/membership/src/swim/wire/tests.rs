@@ -145,25 +145,26 @@ fn out_of_range_requests_are_rejected() {
     let too_many_members = vec![NodeId(1); MEMBERS_MAX + 1];
     assert!(
         error_for(StreamRequest::Fetch { parameters_digest: PARAMETERS_DIGEST, members: too_many_members })
-            .contains("more than 16384 members")
+            .contains("limit of 16384 members")
     );
     let too_many = vec![Position(0); TOKENS_MAX + 1];
     assert!(
-        error_for(sync_request(record("a", Tokens::Explicit(too_many)), vec![])).contains("1 to 1024 tokens")
+        error_for(sync_request(record("a", Tokens::Explicit(too_many)), vec![]))
+            .contains("expected 1 to 1024")
     );
     let unreachable_address =
         MemberRecord { address: "0.0.0.0:1".parse().unwrap(), ..record("a", Tokens::default()) };
     assert!(error_for(sync_request(unreachable_address, vec![])).contains("0.0.0.0:1"));
     let long_version =
         MemberRecord { version: "x".repeat(VERSION_BYTES_MAX + 1), ..record("a", Tokens::default()) };
-    assert!(error_for(sync_request(long_version, vec![])).contains("at most 64 bytes"));
+    assert!(error_for(sync_request(long_version, vec![])).contains("limit of 64 bytes"));
 
     let bytes = sync_request(record("abcdef", Tokens::default()), vec![]).encode();
     let at = bytes.windows(6).position(|window| window == b"abcdef").unwrap();
     let long = [&bytes[..at - 1], &[65], &[b'x'; NAME_BYTES_MAX + 1], &bytes[at + 6..]].concat();
     assert!(matches!(StreamRequest::decode(&long), Err(WireError::OutOfRange(_))));
     let trailing = [&bytes[..], &[0]].concat();
-    assert!(StreamRequest::decode(&trailing).unwrap_err().to_string().contains("1 bytes too many"));
+    assert!(StreamRequest::decode(&trailing).unwrap_err().to_string().contains("1 unexpected trailing"));
 }
 
 #[test]

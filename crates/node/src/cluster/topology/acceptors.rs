@@ -82,7 +82,9 @@ impl From<VoteRejection> for PeerResponse {
     fn from(rejection: VoteRejection) -> Self {
         match rejection {
             VoteRejection::EpochMismatch => Self::EpochMismatch,
-            VoteRejection::NotAcceptor => Self::Failed("it does not vote on these registers yet".to_owned()),
+            VoteRejection::NotAcceptor => {
+                Self::Failed("the node is not yet an acceptor for these registers".to_owned())
+            }
         }
     }
 }

@@ -40,8 +40,8 @@ pub(crate) async fn run(topology: Arc<Topology>) {
 
 async fn run_lifecycle(topology: &Topology) {
     if topology.peers.view().configuration.ring_status(topology.me).is_none() {
-        let by = if topology.config.placement.joins_manually { " with `chinwag join`" } else { "" };
-        tracing::info!("waits to be admitted{by}, and owns nothing until then");
+        let by = if topology.config.placement.joins_manually { " with `chinwag cluster join`" } else { "" };
+        tracing::info!("waiting to be added to the ring{by}; this node owns no partitions yet");
     }
     let mut controller = TopologyController::default();
     let mut pause = PAUSE_FIRST;
@@ -79,7 +79,7 @@ async fn bootstrap_cluster(topology: &Topology) {
     if is_majority && topology.peers.view().configuration.members().is_empty() {
         let initial = topology.config.bootstrap_configuration(topology.voter_state.lock().storage_id);
         if let Err(error) = topology.learn(&Arc::new(initial)) {
-            tracing::warn!(%error, "cannot found a cluster");
+            tracing::warn!(%error, "failed to bootstrap a cluster");
         }
     }
 }
@@ -147,7 +147,8 @@ fn warn_if_unreachable(topology: &Topology) {
         .filter(|_| topology.peers.inbound_connections.value() == 0 && view.reachable().count() > 1)
     {
         tracing::warn!(
-            "this member reaches others, and none has reached it at {address} (UDP): give an address that they can with --advertise"
+            hint = "check the firewall, or set a reachable address with --advertise",
+            "this node can reach its peers, but no peer has connected to it at {address} (UDP)"
         );
     }
 }
@@ -158,7 +159,8 @@ fn warn_of_zone_mismatch(topology: &Topology) {
         && configuration.has_zone_mismatch(&topology.own_report())
     {
         tracing::warn!(
-            "this node is not admitted automatically, because either all nodes or none should have a --zone: see `chinwag status`"
+            hint = "run `chinwag cluster status` for details",
+            "this node will not join automatically, because either all nodes or none should have a --zone"
         );
     }
 }

@@ -59,10 +59,10 @@ const RPC_TIMEOUT: Duration = Duration::from_secs(2);
 #[derive(Debug, PartialEq, Eq, thiserror::Error)]
 pub(crate) enum NotServingError {
     /// Another node holds data of an earlier cluster to which this node belonged.
-    #[error("{}", .0.message)]
+    #[error("{}", .0.description())]
     Survivors(ErrorResponse),
     /// The read is strict, and this node may have missed a configuration while it was down.
-    #[error("it has not reached a majority of the voters since its start")]
+    #[error("the node has not reached a majority of the voters since it started")]
     Unconfirmed,
 }
 
@@ -232,7 +232,7 @@ impl Topology {
         });
         let obstacle =
             self.store.admit().err().map(|it| it.to_string()).or_else(|| self.move_blocker.lock().clone());
-        let obstacle = obstacle.map(|reason| format!("holds moves up: {reason}"));
+        let obstacle = obstacle.map(|reason| format!("blocks rebalancing: {reason}"));
         corruption.into_iter().chain(obstacle).reduce(|first, second| format!("{first}. It also {second}"))
     }
 
@@ -253,7 +253,10 @@ impl Topology {
                 self.context.fail(NodeFailure::Rejected(error.to_string()));
                 return Ok(());
             }
-            tracing::info!("follows the cluster {:016x}", version.cluster_id().unwrap_or_default());
+            tracing::info!(
+                "adopted the configuration of cluster {:016x}",
+                version.cluster_id().unwrap_or_default()
+            );
         }
         persist_configuration(&self.store, self.me, &before, &learned)?;
         *voter_state = learned;
@@ -307,7 +310,11 @@ impl Topology {
             if is_last || !may_be_newer(own.id(), &report.configuration_id) {
                 if has_diverged(own.id(), &report.configuration_id) && self.diverged_peers.lock().insert(node)
                 {
-                    tracing::warn!(%address, "a member follows another cluster: see `chinwag status`");
+                    tracing::warn!(
+                        %address,
+                        hint = "run `chinwag cluster status` to compare the clusters",
+                        "peer belongs to a different cluster"
+                    );
                 }
                 return Some((node, *report));
             }
@@ -381,11 +388,11 @@ fn log_changes(before: &ClusterConfiguration, after: &ClusterConfiguration) {
         after.members().iter().filter(|(id, entry)| before.ring_status(**id) != Some(entry.status))
     {
         let what = match node.status {
-            RingStatus::Active => "is a member",
-            RingStatus::Leaving => "is leaving",
+            RingStatus::Active => "is a member of the ring",
+            RingStatus::Leaving => "is being decommissioned",
             RingStatus::Left | RingStatus::Removed if before.members().is_empty() => continue,
-            RingStatus::Left => "has handed over and is no member any more",
-            RingStatus::Removed => "was removed",
+            RingStatus::Left => "has been decommissioned",
+            RingStatus::Removed => "was removed from the ring",
         };
         tracing::info!(epoch, "{} {what}", node.name);
     }

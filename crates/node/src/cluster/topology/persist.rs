@@ -58,17 +58,19 @@ pub(crate) fn persist_configuration(
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum BucketCheckError {
     #[error(
-        "the data directory has registers of another cluster, which cannot be merged: use another directory"
+        "the data directory contains registers of another cluster, which cannot be merged\n\
+         hint: use a different data directory"
     )]
     ForeignRegisters,
     #[error(
-        "the data directory has keys of the bucket {name}, written with {stored}, and the cluster has no \
-         such bucket: use another directory"
+        "the data directory contains keys of bucket `{name}` ({stored}), but the cluster has no bucket \
+         with that name and those settings\n\
+         hint: use a different data directory"
     )]
     StoredKeys { name: String, stored: String },
     #[error(
-        "the cluster has the bucket {name} with {cluster}, and this member is started with {configured}: \
-         these never change, so leave [buckets.{name}]{} out",
+        "bucket `{name}` has {cluster} in the cluster, but this node is configured with {configured}\n\
+         hint: a bucket's kind and n cannot change; remove [buckets.{name}]{} from this node's settings",
         if .name == DEFAULT { " and --last-write-wins" } else { "" }
     )]
     Settings { name: String, cluster: String, configured: String },
@@ -117,7 +119,9 @@ pub(crate) fn check_buckets(
                 });
             }
             Some(_) | None => tracing::warn!(
-                "[buckets.{}] is not what the cluster has, and counts at a founding alone: see `chinwag bucket --help`",
+                hint = "use `chinwag bucket create` or `chinwag bucket set`",
+                "ignoring [buckets.{}], which differs from the cluster's settings and applies only at \
+                 bootstrap",
                 configured.name
             ),
         }

@@ -43,7 +43,7 @@ impl Topology {
             let mut voter_state = self.voter_state.lock();
             if voter_state.configuration.voters().count() > 1 && !self.rollback.is_ruled_out() {
                 return PeerResponse::Failed(
-                    "it has yet to check its data directory for a rollback".to_owned(),
+                    "the node has not yet verified that its data directory is up to date".to_owned(),
                 );
             }
             self.rollback.due.notify_one();
@@ -69,7 +69,8 @@ impl Topology {
     pub(crate) async fn decide(&self, proposal_fn: &mut ProposalFn<'_>) -> Result<(), ErrorResponse> {
         let decided = self.context.run_until_cancelled(self.propose_until_decided(proposal_fn)).await;
         decided.unwrap_or_else(|| {
-            Err(ErrorResponse::unknown("the node stopped before the voters decided: ask another"))
+            Err(ErrorResponse::unknown("the node stopped before the configuration change was decided")
+                .with_hint("repeat the request on another node"))
         })
     }
 
@@ -81,8 +82,8 @@ impl Topology {
             let wanted = proposal_fn(&view, &reports)?;
             // Require a majority even if nothing seems to need changing: a minority may have missed a
             // decision that undid the change.
-            if let Some(reason) = explain_no_majority(&view, &reports).filter(|_| proposed.is_none()) {
-                return Err(ErrorResponse::unavailable(reason));
+            if let Some(error) = explain_no_majority(&view, &reports).filter(|_| proposed.is_none()) {
+                return Err(error);
             }
             let Some(wanted) = wanted else { return Ok(()) };
             let previous = proposed.replace(wanted.clone());
@@ -93,7 +94,8 @@ impl Topology {
             }
             sleep(self.context.with_rng(|rng| BACKOFF_MAX.mul_f64(rng.random()))).await;
         }
-        Err(ErrorResponse::unknown("the voters did not decide in time, and may yet: ask again"))
+        Err(ErrorResponse::unknown("the configuration change timed out, but may still take effect")
+            .with_hint("the request is safe to repeat"))
     }
 
     /// Runs one ballot. Returns true if the ballot decided `wanted`.
@@ -157,7 +159,7 @@ impl Topology {
         let identity = self.voter_state.lock().storage_id;
         if newest.has_majority(&reports) {
             return Err(ErrorResponse::invalid(
-                "a majority of the voters answers: there is nothing to recover",
+                "recovery is not needed: a majority of the voters is reachable",
             ));
         }
         let recovered = match newest.ring_status(self.me) {
@@ -166,9 +168,8 @@ impl Topology {
                 newest.recovered(self.me, identity, self.context.with_rng(|rng| rng.random()))
             }
             Some(RingStatus::Left | RingStatus::Removed) | None => {
-                return Err(ErrorResponse::invalid(
-                    "this is not a member of the cluster: recover on one that is",
-                ));
+                return Err(ErrorResponse::invalid("this node is not a member of the cluster")
+                    .with_hint("run the recovery on a node that is a member"));
             }
         };
         if dry_run {
@@ -178,22 +179,25 @@ impl Topology {
     }
 }
 
-/// Returns a message with the cause and the remedy if no majority of the voters has reported, and `None`
+/// Returns an error with the cause and the remedy if no majority of the voters has reported, and `None`
 /// otherwise.
-pub(crate) fn explain_no_majority(view: &ClusterView, reports: &NodeReports) -> Option<String> {
+pub(crate) fn explain_no_majority(view: &ClusterView, reports: &NodeReports) -> Option<ErrorResponse> {
     let configuration = &view.configuration;
     let missing = configuration.voters().filter_map(|voter| match reports.get(&voter) {
-        None => Some(format!("{} does not answer", view.name(voter))),
+        None => Some(format!("{} is not responding", view.name(voter))),
         Some(report) if !configuration.is_voter(voter, report.storage_id) => {
-            Some(format!("{} has lost its vote with its disk", view.name(voter)))
+            Some(format!("{} has lost its data directory", view.name(voter)))
         }
         Some(_) => None,
     });
     let missing = missing.collect::<Vec<_>>().join(", ");
     (!configuration.has_majority(reports)).then(|| {
-        format!(
-            "nothing can be decided without a majority of the voters ({missing}): \
-             if they will not come back, see `chinwag recover`"
+        ErrorResponse::unavailable(format!(
+            "the cluster configuration cannot change without a majority of the voters ({missing})"
+        ))
+        .with_hint(
+            "start the missing voters or, if they are permanently lost, see `chinwag cluster recover \
+             --help`",
         )
     })
 }

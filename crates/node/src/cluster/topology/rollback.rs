@@ -211,7 +211,8 @@ impl Topology {
     /// kept.
     fn reset_storage_id(&self) -> Result<(), WriteError> {
         tracing::error!(
-            "the data directory is older than other members remember it: this member does not vote until it is refilled"
+            "the data directory was rolled back to an older state; this node will not vote until it has \
+             copied the current state from its peers"
         );
         let mut voter_state = self.voter_state.lock();
         (voter_state.storage_id, voter_state.acceptor_statuses) =

@@ -58,7 +58,7 @@ fn save(topology: &Topology) {
     if *known != load(&topology.store)
         && let Err(error) = topology.store.put_metadata(metadata::SURVIVORS, &metadata::encode(&*known))
     {
-        tracing::debug!(%error, "the list of survivors was not written");
+        tracing::debug!(%error, "failed to persist the list of nodes that hold an earlier cluster's data");
     }
 }
 
@@ -112,7 +112,9 @@ impl Topology {
         let updated = self.update_view(|view| view.with_survivors(Arc::new(with_peer(view))));
         save(self);
         match updated.check_no_survivors() {
-            Err(error) if view.survivors.is_empty() => tracing::error!("{}", error.message),
+            Err(error) if view.survivors.is_empty() => {
+                tracing::error!(hint = error.hint(), "{}", error.description())
+            }
             Err(_) => {}
             Ok(()) => {
                 tracing::info!("no node holds an earlier cluster's data any more; serving requests again")

@@ -22,8 +22,9 @@ use crate::coordinator::quorum::{ReadQuorum, ReplicaResult};
 use crate::coordinator::session::SessionRead;
 use crate::key_location::KeyLocation;
 
-const NO_PRIMARY_RESPONDED: &str = "none of the key's owners answered from a complete copy, and whoever \
-    stands in for them has only what was written since they are gone: nobody can say whether it has a value";
+const NO_PRIMARY_RESPONDED: &str = "cannot determine whether the key exists: no primary replica with \
+    complete data responded, and fallback nodes store only recent writes\n\
+    hint: check which nodes are down with `chinwag cluster members`";
 
 /// The state of a get in flight.
 #[derive(Debug)]
@@ -188,7 +189,7 @@ impl<A> PendingGet<A> {
             .collect();
         let QuorumShortfall { counted, needed } = self.read_quorum.shortfall().unwrap_or_default();
         ErrorResponse::unknown(format!(
-            "{counted} of {needed} replicas answered in time ({})",
+            "read quorum not reached: {counted} of {needed} required replicas responded in time ({})",
             failures.join("; ")
         ))
     }

@@ -53,7 +53,7 @@ impl<A> PendingPut<A> {
         match result {
             Err(ReplicaError::TimedOut) if self.is_local(target) => {
                 self.client
-                    .reject(ErrorResponse::unknown("this member's disk did not store it in time"), actions);
+                    .reject(ErrorResponse::unknown("the write to the coordinator's disk timed out"), actions);
             }
             Err(error) if self.is_local(target) => {
                 self.client.reject(ErrorResponse::internal(error.to_string()), actions);
@@ -130,7 +130,8 @@ impl<A> PendingPut<A> {
         let replicas = replicas.join(", ");
         let errors: String = self.write_quorum.errors.iter().map(|error| format!("; {error}")).collect();
         ErrorResponse::unknown(format!(
-            "{counted} of {needed} replicas stored it in time ({replicas}){errors}"
+            "write quorum not reached: {counted} of {needed} required replicas acknowledged in time \
+             ({replicas}){errors}"
         ))
     }
 }

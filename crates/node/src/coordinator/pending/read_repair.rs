@@ -30,6 +30,6 @@ pub(super) fn record_response<A>(
 ) {
     match result {
         Ok(_) => actions.push(CoordinatorAction::CountReadRepair),
-        Err(reason) => tracing::debug!(%reason, "read repair did not reach a replica; anti-entropy will"),
+        Err(reason) => tracing::debug!(%reason, "read repair failed; anti-entropy will repair the replica"),
     }
 }

@@ -265,7 +265,7 @@ fn fallbacks_are_tried_once_before_the_write_quorum_fails() {
         panic!("{actions:?}")
     };
     assert_eq!((error.code, hinted), (ErrorCode::Unknown, &missed));
-    assert!(error.message.starts_with("2 of 3 replicas stored it in time"), "{}", error.message);
+    assert!(error.message.contains("2 of 3 required replicas acknowledged"), "{}", error.message);
 }
 
 #[test]
@@ -324,7 +324,7 @@ fn duplicate_and_unknown_responses_are_ignored() {
     assert!(get.take_actions().is_empty());
     get.expire();
     let actions = get.take_actions();
-    assert!(rejection(&actions).1.starts_with("1 of 2 replicas answered in time"), "{actions:?}");
+    assert!(rejection(&actions).1.contains("1 of 2 required replicas responded"), "{actions:?}");
 }
 
 #[test]

@@ -1,4 +1,4 @@
-//! The warnings of `chinwag status`: problems that last until an operator acts.
+//! The warnings of `chinwag cluster status`: problems that last until an operator acts.
 //!
 //! No warning advises deleting a data directory. A node that does not respond may hold data, and registers
 //! are not counted.
@@ -32,17 +32,22 @@ impl ClusterSide {
 impl StatusSnapshot<'_> {
     pub(super) fn warnings(&self) -> Vec<String> {
         if self.newest.members().is_empty() {
-            let how = "a member founds a cluster if it has no --seed, or is the first of its seeds and most of them answer";
-            return vec![format!("none of its seeds has told it of one: {how}")];
+            let how = "A node bootstraps a new cluster if it has no --seed-node, or if it is the first of \
+                       its seed nodes and a majority of them respond";
+            return vec![format!("no seed node has reported an existing cluster. {how}")];
         }
         let mut warnings = self.split_cluster();
-        warnings.extend(explain_no_majority(self.view, &self.reports));
+        if let Some(error) = explain_no_majority(self.view, &self.reports) {
+            let remedy = error.hint().map(|hint| format!(". To fix this, {hint}")).unwrap_or_default();
+            warnings.push(format!("{}{remedy}", error.description()));
+        }
         warnings.extend(self.unresponsive_members());
         if let count @ 1.. = self.newest.lost_registers(&self.reports).len() {
             warnings.push(format!(
-                "the registers of {count} partitions have too few complete copies, and do not answer until the nodes have \
-                 combined the partial ones. If this message stays, their latest writes may be lost: \
-                 `chinwag recover --registers` goes on from what is left"
+                "the registers of {count} partitions have too few complete replicas, and are unavailable \
+                 until the nodes have combined the partial replicas. If this warning persists, recent \
+                 writes may be lost. Run `chinwag cluster recover --registers` to continue with the \
+                 remaining data"
             ));
         }
         let troubles = self
@@ -53,7 +58,8 @@ impl StatusSnapshot<'_> {
         for name in self.unjoined_nodes().filter(|&id| self.is_unresponsive(id)).map(|id| self.view.name(id))
         {
             warnings.push(format!(
-                "{name} cannot be admitted, as it does not answer: if it runs, check its --advertise"
+                "{name} cannot join the ring, because it is not responding. If the node is running, check \
+                 its --advertise address"
             ));
         }
         warnings.extend(self.zone_mismatches());
@@ -79,13 +85,15 @@ impl StatusSnapshot<'_> {
         let endangered = self.newest.partitions_at_risk(&unresponsive, &self.reports).len();
         let warning = |name| {
             let remedy = match endangered {
-                0 => format!("start it, or `chinwag remove {name}`"),
+                0 => format!(
+                    "Start the node or, if it is permanently lost, run `chinwag cluster remove {name}`"
+                ),
                 _ => format!(
-                    "start it, and keep its data directory. Acknowledged writes to {endangered} partitions may be only on nodes \
-                     that do not answer"
+                    "Start the node, and keep its data directory: acknowledged writes to {endangered} \
+                     partitions may exist only on unresponsive nodes"
                 ),
             };
-            format!("{name} does not answer, and no partition of its own can move: {remedy}")
+            format!("{name} is not responding, so its partitions cannot be rebalanced. {remedy}")
         };
         unresponsive.iter().map(warning).collect()
     }
@@ -104,14 +112,15 @@ impl StatusSnapshot<'_> {
             return Vec::new();
         }
         let comparison = format!(
-            "the nodes follow different clusters or recoveries. This side: {}. The other side: {}. Registers are not counted",
+            "the nodes are split into separate clusters. This side: {}. The other side: {}. The key counts \
+             exclude registers",
             here.with_key_counts(),
             there.with_key_counts()
         );
         let advice = match self.side_to_keep(&here, &there) {
             Some((kept, other)) => format!(
-                "the data is on {}. To return to it, stop {}, rename and keep their data directories, and start them again. Then \
-                 run `chinwag status` on {}",
+                "the data is on {}. To reunite the cluster, stop {}, rename and keep their data \
+                 directories, and start them again. Then run `chinwag cluster status` on {}",
                 kept.names(),
                 other.names(),
                 kept.names()
@@ -125,8 +134,8 @@ impl StatusSnapshot<'_> {
             let survivors =
                 Vec::from_iter(self.view.survivors.values().map(|survivor| survivor.name.as_str()));
             warnings.push(format!(
-                "this node rejects all requests meanwhile. To give up the other side's data instead, run \
-                 `chinwag remove {} --data-is-lost` here",
+                "this node rejects all requests until the split is resolved. To abandon the other side's \
+                 data instead, run `chinwag cluster remove {} --data-is-lost` on this node",
                 survivors.join(" ")
             ));
         }
@@ -168,8 +177,9 @@ impl StatusSnapshot<'_> {
                     Some(_) => ("has a zone, unlike the members", "without"),
                 };
                 warnings.push(format!(
-                    "{name} is not admitted, because it {difference}, and may get far more than its share of the \
-                     partitions: restart it {remedy} --zone, or admit it anyway with `chinwag join {name}`"
+                    "{name} has not joined the ring, because it {difference}, and could receive far more \
+                     than its share of the partitions. Restart the node {remedy} --zone, or add it anyway \
+                     with `chinwag cluster join {name}`"
                 ));
             }
         }
@@ -177,7 +187,8 @@ impl StatusSnapshot<'_> {
             self.newest.active_members().partition(|(_, member)| member.zone.is_some());
         if !zoned.is_empty() && !unzoned.is_empty() {
             warnings.push(format!(
-                "some members have a zone, and these do not: {}. They count as one further zone: restart them with --zone",
+                "these members have no zone, and are treated as one additional zone: {}. Restart them with \
+                 --zone",
                 self.names(unzoned.into_iter().map(|(id, _)| id))
             ));
         }
@@ -220,7 +231,8 @@ impl StatusSnapshot<'_> {
         let warning = |(setting, values): (String, BTreeMap<&str, Vec<NodeId>>)| {
             let values = values.into_iter().map(|(value, nodes)| format!("{value} on {}", self.names(nodes)));
             format!(
-                "{setting} differs between nodes ({}), so guarantees depend on which node serves a request: make it equal",
+                "{setting} differs between nodes ({}), so guarantees depend on which node serves a \
+                 request. Use the same value on all nodes",
                 Vec::from_iter(values).join("; ")
             )
         };
@@ -232,7 +244,8 @@ impl StatusSnapshot<'_> {
             let direction = if *offset_ms > 0 { "ahead" } else { "behind" };
             let seconds = offset_ms.unsigned_abs().saturating_add(500) / 1000;
             format!(
-                "the clock of {} is {seconds} s {direction}, so values with a ttl expire at the wrong time there: set the clock",
+                "the clock of {} is {seconds} s {direction}, so values with a TTL expire at the wrong time \
+                 on that node. Synchronize its clock",
                 self.view.name(id)
             )
         })

@@ -8,13 +8,13 @@ use chinwag_client::{Client, Consistency, Context, RequestError};
 use futures_util::future::join_all;
 
 use super::{StoreNode, node_error};
-use crate::history::{DataModel, Operation, OperationOutcome, RecordedDot, RecordedVersion};
+use crate::history::{DataModel, Operation, RecordedDot, RecordedVersion};
 use crate::invariants::InvariantViolation;
 use crate::lab::deployment::{FinishedRun, data_violations};
 use crate::lab::error::ExternalStoreError;
 use crate::lab::placement::{Placements, fetch_placements};
 use crate::lab::results::ExperimentResults;
-use crate::lab::target::{ReplicaDump, SessionHandle, Target};
+use crate::lab::target::{OperationFailure, ReplicaDump, SessionHandle, Target};
 use crate::workload::value_name;
 
 /// The number of keys that are read or deleted concurrently.
@@ -127,7 +127,7 @@ impl Target for PrefixedClient {
         operation: &mut Operation,
         timeout: Duration,
         session: Option<&mut SessionHandle>,
-    ) -> Result<Context, OperationOutcome> {
+    ) -> Result<Context, OperationFailure> {
         let key = self.key(&operation.key);
         let key = std::mem::replace(&mut operation.key, key);
         let result = Target::get(&self.client, operation, timeout, session).await;
@@ -142,16 +142,12 @@ impl Target for PrefixedClient {
         basis: Option<(u64, Context)>,
         timeout: Duration,
         session: Option<&mut SessionHandle>,
-    ) -> Result<Context, OperationOutcome> {
+    ) -> Result<Context, OperationFailure> {
         let key = self.key(&operation.key);
         let key = std::mem::replace(&mut operation.key, key);
         let result = Target::write(&self.client, operation, value, basis, timeout, session).await;
         operation.key = key;
         result
-    }
-
-    fn is_node_failure(failed: &Operation) -> bool {
-        Client::is_node_failure(failed)
     }
 
     async fn ping(&self) -> bool {

@@ -25,7 +25,7 @@ use crate::history::{
     ConsistencyLevel, Operation, OperationKind, OperationOutcome, RecordedDot, RecordedVersion,
 };
 use crate::lab::error::ExternalStoreError;
-use crate::lab::target::{ReplicaDump, SessionHandle, Target};
+use crate::lab::target::{OperationFailure, ReplicaDump, SessionHandle, Target};
 use crate::workload::value_name;
 
 /// The port of the peer addresses that the nodes advertise. Nothing is sent to these addresses directly: each
@@ -202,6 +202,11 @@ impl StoreNode for EtcdClient {
     }
 }
 
+/// Only a failure to connect causes a failover, because a running member without a quorum also times out.
+fn to_failure(outcome: OperationOutcome) -> OperationFailure {
+    OperationFailure { should_fail_over: matches!(outcome, OperationOutcome::Refused { .. }), outcome }
+}
+
 impl Target for EtcdClient {
     type Context = ();
 
@@ -210,10 +215,10 @@ impl Target for EtcdClient {
         operation: &mut Operation,
         timeout: Duration,
         _: Option<&mut SessionHandle>,
-    ) -> Result<(), OperationOutcome> {
+    ) -> Result<(), OperationFailure> {
         let request =
             json!({ "key": key(&operation.key), "serializable": operation.level == ConsistencyLevel::One });
-        let response = self.call("kv/range", request, timeout).await?;
+        let response = self.call("kv/range", request, timeout).await.map_err(to_failure)?;
         operation.returned = versions(&response).map(|(_, version)| version).collect();
         operation.outcome =
             if operation.returned.is_empty() { OperationOutcome::NotFound } else { OperationOutcome::Ok };
@@ -227,23 +232,20 @@ impl Target for EtcdClient {
         _basis: Option<(u64, ())>,
         timeout: Duration,
         _: Option<&mut SessionHandle>,
-    ) -> Result<(), OperationOutcome> {
+    ) -> Result<(), OperationFailure> {
         let key = key(&operation.key);
         match value {
             Some(value) => {
                 let request = json!({ "key": key, "value": BASE64_STANDARD.encode(value) });
-                let response = self.call("kv/put", request, timeout).await?;
+                let response = self.call("kv/put", request, timeout).await.map_err(to_failure)?;
                 operation.dot = revision(&response["header"]["revision"]);
             }
-            None => drop(self.call("kv/deleterange", json!({ "key": key }), timeout).await?),
+            None => {
+                drop(self.call("kv/deleterange", json!({ "key": key }), timeout).await.map_err(to_failure)?)
+            }
         }
         operation.outcome = OperationOutcome::Ok;
         Ok(())
-    }
-
-    /// Only a failure to connect counts, because a running member without a quorum also times out.
-    fn is_node_failure(failed: &Operation) -> bool {
-        matches!(failed.outcome, OperationOutcome::Refused { .. })
     }
 
     async fn ping(&self) -> bool {

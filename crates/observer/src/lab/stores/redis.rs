@@ -21,7 +21,7 @@ use crate::history::{
     ConsistencyLevel, Operation, OperationKind, OperationOutcome, RecordedDot, RecordedVersion,
 };
 use crate::lab::error::ExternalStoreError;
-use crate::lab::target::{ReplicaDump, SessionHandle, Target};
+use crate::lab::target::{OperationFailure, ReplicaDump, SessionHandle, Target};
 use crate::workload::value_name;
 
 /// Either program can be used; both accept the same settings.
@@ -224,6 +224,12 @@ impl StoreNode for RedisClient {
     }
 }
 
+/// Only reads at level `one` can fail over, because all other requests need the primary.
+fn to_failure(operation: &Operation, outcome: OperationOutcome) -> OperationFailure {
+    let should_fail_over = !operation.is_write() && operation.level == ConsistencyLevel::One;
+    OperationFailure { outcome, should_fail_over }
+}
+
 impl Target for RedisClient {
     type Context = ();
 
@@ -232,11 +238,13 @@ impl Target for RedisClient {
         operation: &mut Operation,
         timeout: Duration,
         _: Option<&mut SessionHandle>,
-    ) -> Result<(), OperationOutcome> {
+    ) -> Result<(), OperationFailure> {
         let pool = if operation.level == ConsistencyLevel::One { &self.local } else { &self.primary };
         pool.name.clone_into(&mut operation.node);
-        let (value,): (Option<Vec<u8>>,) =
-            pool.query(pipe().cmd("GET").arg(key(&operation.key)), timeout).await?;
+        let (value,): (Option<Vec<u8>>,) = pool
+            .query(pipe().cmd("GET").arg(key(&operation.key)), timeout)
+            .await
+            .map_err(|outcome| to_failure(operation, outcome))?;
         operation.outcome = if value.is_none() { OperationOutcome::NotFound } else { OperationOutcome::Ok };
         operation.returned = value.iter().map(|value| version(value)).collect();
         operation.replicas = vec![pool.name.clone()];
@@ -250,7 +258,7 @@ impl Target for RedisClient {
         _basis: Option<(u64, ())>,
         timeout: Duration,
         _: Option<&mut SessionHandle>,
-    ) -> Result<(), OperationOutcome> {
+    ) -> Result<(), OperationFailure> {
         self.primary.name.clone_into(&mut operation.node);
         let mut write = pipe();
         match value {
@@ -269,14 +277,10 @@ impl Target for RedisClient {
             // A timeout of 0 waits indefinitely, so only the client's timeout applies.
             write.cmd("WAIT").arg(replicas).arg(0).ignore();
         }
-        let () = self.primary.query(&write, timeout).await?;
+        let () =
+            self.primary.query(&write, timeout).await.map_err(|outcome| to_failure(operation, outcome))?;
         operation.outcome = OperationOutcome::Ok;
         Ok(())
-    }
-
-    /// Only reads at level `one` can fail over, because all other requests need the primary.
-    fn is_node_failure(failed: &Operation) -> bool {
-        !failed.is_write() && failed.level == ConsistencyLevel::One
     }
 
     async fn ping(&self) -> bool {

@@ -161,7 +161,7 @@ impl SimulatedDisk {
             if records.overlaps(spare) {
                 continue;
             }
-            tracing::debug!(?damage, path = %path.display(), ?span, "damaging a file");
+            tracing::debug!(?damage, path = %path.display(), ?span, "injecting file corruption");
             match damage {
                 CorruptionKind::FlipBit => bytes[span.start] ^= 1 << rng.random_range(0..u8::BITS),
                 CorruptionKind::ZeroPage => bytes[span].fill(0),

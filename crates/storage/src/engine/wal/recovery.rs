@@ -249,7 +249,7 @@ impl WalReplay {
             };
         }
         if is_lost {
-            self.recovered.losses.report("both copies of the node's metadata are damaged".to_owned());
+            self.recovered.losses.report("both copies of the node's metadata are corrupt".to_owned());
             // Without these records the node takes a new identity, and claims neither votes nor complete
             // partitions.
             metadata.retain(|key, _| !format::is_local_metadata(ColumnFamily::Meta, key));

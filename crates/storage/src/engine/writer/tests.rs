@@ -450,7 +450,7 @@ fn full_disk_rejects_writes_until_there_is_space() {
     let error = script.writer.admit().unwrap_err();
     assert_eq!(
         error.to_string(),
-        "the disk of /data is full: 99 MiB free, 100 MiB needed; reads go on, and writes will once there is space"
+        "the disk of /data is full: 99 MiB free, 100 MiB needed; the node is read-only until space is freed"
     );
     assert_eq!(script.writer.health(), EngineHealth::NoSpace { reason: error.to_string() });
     assert_eq!(script.writer.memtable_get(ColumnFamily::Keys, b"a"), Ok(None), "reads go on");

@@ -17,7 +17,7 @@ use tokio::time::Instant;
 const SPARE_BYTES_MAX: usize = 4 << 20;
 /// The most bytes that are appended inline. A larger write takes longer than passing it to the writer thread.
 const APPEND_BYTES_MAX: usize = 128 << 10;
-const PANICKED: &str = "the disk engine panicked";
+const PANICKED: &str = "the storage engine panicked";
 
 /// The writer's state machine. The writer thread and the inline appender take turns through its mutex.
 pub(super) struct WriterCore {
@@ -266,7 +266,7 @@ impl WriterCore {
     }
 
     fn sink(&mut self) -> &mut dyn WalSink {
-        self.sink.as_deref_mut().expect("it is there until the thread ends")
+        self.sink.as_deref_mut().expect("the WAL sink exists until the writer thread exits")
     }
 
     /// Syncs the WAL if it has unsynced writes.

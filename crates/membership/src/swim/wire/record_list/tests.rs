@@ -102,7 +102,7 @@ fn explicit_tokens_are_never_elided() {
     bytes[at] = 0;
     bytes.truncate(at + 11);
     let error = read(&bytes).unwrap_err();
-    assert!(error.to_string().contains("list of tokens"), "{error}");
+    assert!(error.to_string().contains("token list"), "{error}");
 }
 
 #[test]

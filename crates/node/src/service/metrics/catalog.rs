@@ -1,0 +1,126 @@
+//! The names, types, labels and help texts of the node's metrics.
+
+chinwag_protocol::describe_metrics! {
+    REQUESTS = Counter("chinwag_requests_total", ["request", "outcome"]),
+        "Client requests served by this node, by request type and outcome.";
+    REQUEST_DURATION = Histogram("chinwag_request_duration_seconds", ["request"]),
+        "Client request latency at the coordinator.";
+    REQUESTS_WAITED = Counter("chinwag_requests_waited_total", []),
+        "Session reads that succeeded after waiting for replicas to receive the session's dependencies.";
+    REQUESTS_HOPS = Counter("chinwag_requests_hops_total", []),
+        "Client requests for keys of which this node is not a primary replica. Each needs an extra network \
+         hop.";
+    READS = Counter("chinwag_reads_total", ["bucket", "level", "verdict"]),
+        "Gets coordinated by this node, by staleness verdict. A read is stale if a late replica response \
+         had a newer version, and unverified if none had but some replicas did not respond.";
+    STALE_READ_AGE = Histogram("chinwag_stale_read_age_seconds", ["bucket", "level"]),
+        "Age of the oldest version that a stale read missed, at the time of the read.";
+    MEMBERSHIP_MEMBERS = Gauge("chinwag_membership_members", ["state"]),
+        "Members known to this node, including itself, by failure detector state.";
+    MEMBERSHIP_EVENTS = Counter("chinwag_membership_events_total", ["event"]),
+        "Membership events observed by this node. The event `accused` means that this node refuted a \
+         report of its own failure.";
+    MEMBERSHIP_INCARNATION = Gauge("chinwag_membership_incarnation", []),
+        "This node's SWIM incarnation number, which increases when the node refutes a report of its own \
+         failure.";
+    CLOCK_AGREED = Gauge("chinwag_clock_agreed", []),
+        "1 if this node uses cluster time agreed with its peers, or 0 if it uses its own wall clock.";
+    CLOCK_OFFSET = Gauge("chinwag_clock_offset_milliseconds", ["member", "way"]),
+        "Offset of each member's wall clock from cluster time, or from this node's clock while cluster \
+         time is unknown.";
+    CLOCK_WRITTEN_AGAIN = Counter("chinwag_clock_written_again_total", []),
+        "Last-writer-wins versions that were rewritten so that a version with a timestamp in the future \
+         would not replace them.";
+    MEMBERSHIP_HEALTH = Gauge("chinwag_membership_health", []),
+        "Lifeguard local health score. 0 is healthy; higher values mean that this node is missing \
+         responses to its probes.";
+    MEMBERSHIP_REFUSED = Counter("chinwag_membership_refused_total", ["reason"]),
+        "Gossip messages and updates that were rejected, by reason. `absurd` means out-of-range values, \
+         `foreign` means different cluster parameters, and `unfit` means an invalid member record.";
+    TRANSPORT_CONNECTIONS = Gauge("chinwag_transport_connections", ["channel"]),
+        "Open QUIC connections. The data channel serves peers and clients, and the gossip channel serves \
+         peers only.";
+    CERTIFICATE_EXPIRY = Gauge("chinwag_certificate_expiry_timestamp_seconds", ["channel"]),
+        "Expiry time of this node's certificate, in seconds since the Unix epoch. The node renews it every \
+         30 days.";
+    TRANSPORT_HANDSHAKES_FAILED = Counter("chinwag_transport_handshakes_failed_total", ["channel"]),
+        "Incoming connections whose TLS handshake failed, for example because of a wrong cluster secret.";
+    TRANSPORT_CONNECTIONS_REFUSED = Counter("chinwag_transport_connections_refused_total", ["channel"]),
+        "Connections closed because of a protocol error.";
+    TRANSPORT_REQUESTS_REFUSED = Counter("chinwag_transport_requests_refused_total", []),
+        "Client requests rejected by admission control because in-flight requests had reached their memory \
+         limit.";
+    TRANSPORT_UDP_DROPS = Counter("chinwag_transport_udp_drops_total", ["channel"]),
+        "Datagrams dropped by Linux because the socket's receive buffer was full. If this grows, raise \
+         net.core.rmem_max.";
+    TRANSPORT_DATAGRAMS = Counter("chinwag_transport_datagrams_total", ["what"]),
+        "Gossip datagrams sent, received or dropped. A datagram is dropped if it is too large or a queue \
+         is full.";
+    RING_EPOCH = Gauge("chinwag_ring_epoch", []),
+        "Epoch of the latest cluster configuration known to this node.";
+    RING_PARTITIONS_TO_FILL = Gauge("chinwag_ring_partitions_to_fill", []),
+        "Partitions that this node owns and has not yet finished streaming from the other replicas.";
+    RING_PARTITIONS_TO_HAND_OVER = Gauge("chinwag_ring_partitions_to_hand_over", []),
+        "Partitions that this node no longer owns and has not yet handed off.";
+    RING_KEYS_DROPPED = Counter("chinwag_ring_keys_dropped_total", []),
+        "Keys deleted from this node after handoff to their new owners.";
+    REGISTER_ROUNDS = Counter("chinwag_register_rounds_total", []),
+        "Paxos rounds started by this node. More than one round per request indicates contention between \
+         nodes.";
+    REGISTER_FORGOTTEN = Counter("chinwag_register_forgotten_total", []),
+        "Records of empty or deleted registers removed by garbage collection.";
+    REGISTER_PARTITIONS_TO_REFILL = Gauge("chinwag_register_partitions_to_refill", []),
+        "Partitions for which this node needs a state transfer before it can vote on registers.";
+    REPAIR_READ_REPAIRS = Counter("chinwag_repair_read_repairs_total", []),
+        "Read repairs sent to out-of-date replicas.";
+    REPAIR_ROUNDS = Counter("chinwag_repair_rounds_total", []),
+        "Anti-entropy rounds started by this node.";
+    REPAIR_KEYS = Counter("chinwag_repair_keys_total", []),
+        "Keys updated on this node by anti-entropy, excluding purged tombstones.";
+    HINTS_PARKED = Gauge("chinwag_hints_parked", ["target"]),
+        "Hints stored for hinted handoff, by target node.";
+    HINTS_PARKED_BYTES = Gauge("chinwag_hints_parked_bytes", ["target"]),
+        "Size of the stored hints, by target node.";
+    HINTS_OLDEST_AGE = Gauge("chinwag_hints_oldest_age_seconds", ["target"]),
+        "Age of the oldest stored hint, by target node.";
+    HINTS_DUE = Gauge("chinwag_hints_due", []),
+        "Undelivered hints whose target node is alive.";
+    HINTS_DELIVERED = Counter("chinwag_hints_delivered_total", []),
+        "Hints delivered to their target nodes.";
+    REPAIR_BYTES = Counter("chinwag_repair_bytes_total", []),
+        "Bytes sent and received in anti-entropy exchanges started by this node.";
+    REPAIR_ROUND_TRIPS = Counter("chinwag_repair_round_trips_total", []),
+        "Round trips in anti-entropy exchanges started by this node.";
+    ANTI_ENTROPY_OLDEST_CLEAN_AGE = Gauge("chinwag_anti_entropy_oldest_clean_age_seconds", []),
+        "Longest time since anti-entropy last found one of this node's partitions in sync with another \
+         replica.";
+    SCRUB_KEYS = Counter("chinwag_scrub_keys_total", []),
+        "Records checked for corruption by the scrubber.";
+    SCRUB_ROUNDS = Counter("chinwag_scrub_rounds_total", []),
+        "Completed scrubber passes over all records.";
+    SCRUB_DRIFTED = Counter("chinwag_scrub_drifted_total", []),
+        "Merkle leaves that did not match the stored records and were rebuilt.";
+    STORAGE_SIBLINGS_MOST = Gauge("chinwag_storage_siblings_most", []),
+        "Largest number of siblings that a put has left on one key since this node started. A high value \
+         means that a client is not merging siblings.";
+    STORAGE_DELTAS = Counter("chinwag_storage_deltas_total", []),
+        "Replicated writes received as a delta: only the new version, without the existing siblings.";
+    STORAGE_KEYS = Gauge("chinwag_storage_keys", []),
+        "Keys stored on this node, including tombstones.";
+    STORAGE_TOMBSTONES = Gauge("chinwag_storage_tombstones", []),
+        "Tombstones that are kept until all replicas are known to have seen the delete.";
+    STORAGE_TOMBSTONES_PURGED = Counter("chinwag_storage_tombstones_purged_total", []),
+        "Tombstones purged after all replicas had seen the delete.";
+    STORAGE_BAD_RECORDS = Counter("chinwag_storage_bad_records_total", []),
+        "Corrupt records found. A corrupt record is treated as missing until another replica repairs it.";
+    STORAGE_SKEWED_DOTS = Counter("chinwag_storage_skewed_dots_total", []),
+        "Dots (version identifiers) found with two different values, which means that a data directory was \
+         cloned or reused. No data is lost.";
+    STORAGE_ACTORS_DRAWN = Counter("chinwag_storage_actors_drawn_total", []),
+        "Times that this node switched to a new actor id for its versions because it had lost some of its \
+         own writes.";
+    QUEUE_HIGH_WATER = Gauge("chinwag_queue_high_water", ["queue"]),
+        "Highest occupancy of each bounded queue since this node started.";
+    QUEUE_BOUND = Gauge("chinwag_queue_bound", ["queue"]),
+        "Capacity of each bounded queue. A full queue applies backpressure or drops new items.";
+}
