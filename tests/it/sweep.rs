@@ -1,59 +1,136 @@
-//! End-to-end tests of `chinwag sweep` and `chinwag advise`: resuming from stored results, changed sweep
-//! files, and recommendations.
+//! End-to-end tests of `sweep`, `advise`, `soak` and `merge`: the cache, precision, shards and recommendations.
 
-use std::path::Path;
+use std::fs;
+use std::path::PathBuf;
 
 use serde_json::json;
+use tempfile::TempDir;
 
 use crate::process::{CommandOutput, chinwag};
 
-async fn sweep(directory: &Path, file: &str, flags: &[&str]) -> CommandOutput {
-    let path = directory.join("small.toml");
-    std::fs::write(&path, file).unwrap();
-    let out = directory.join("out");
-    CommandOutput::run(chinwag().arg("sweep").arg(path).arg("--out").arg(out).args(flags), b"").await
+/// Two configurations, of which only the second has stale reads.
+const SMALL: &str = "duration = '300ms'
+topology.nodes = 2
+links.latency = '20ms'
+replication.r = 1
+workload = { mix = 'a', rate = 100, clients = 4, records = 1, routing = 'random' }
+sweep = { seeds = 2, n = [1, 2] }";
+
+/// A working directory with the experiment file `x.toml`.
+struct Workspace(TempDir);
+
+impl Workspace {
+    fn new(experiment: &str) -> Self {
+        let workspace = Self(tempfile::tempdir().unwrap());
+        fs::write(workspace.path("x.toml"), experiment).unwrap();
+        workspace
+    }
+
+    fn path(&self, name: &str) -> PathBuf {
+        self.0.path().join(name)
+    }
+
+    /// Runs `chinwag experiment LINE`, and checks its exit code and that standard error contains all `messages`.
+    async fn run(&self, line: &str, code: i32, messages: &[&str]) -> CommandOutput {
+        let output =
+            CommandOutput::run(chinwag().current_dir(&self.0).arg("experiment").args(line.split(' ')), b"")
+                .await;
+        assert_eq!(output.code, Some(code), "{line}: {}", output.stderr);
+        assert!(messages.iter().all(|message| output.stderr.contains(message)), "{line}: {}", output.stderr);
+        output
+    }
+
+    /// Returns the contents of the result files, and deletes them.
+    fn take_results(&self) -> [Vec<u8>; 3] {
+        let directory = self.path("chinwag-out/x");
+        let results = ["results.jsonl", "results.csv", "report.html"]
+            .map(|name| fs::read(directory.join(name)).unwrap());
+        fs::remove_dir_all(directory).unwrap();
+        results
+    }
+}
+
+fn list(directory: PathBuf) -> Vec<PathBuf> {
+    directory.read_dir().unwrap().map(|entry| entry.unwrap().path()).collect()
 }
 
 #[tokio::test]
-async fn sweep_resumes_and_rejects_results_of_a_different_sweep() {
-    let directory = tempfile::tempdir().unwrap();
-    let directory = directory.path();
-    let file = "gets = 20\nseeds = 2\nnodes = 3\nn = [1, 3, 5]\n";
-    let first = sweep(directory, file, &[]).await;
-    assert_eq!(first.code, Some(0), "{}", first.stderr);
-    assert!(first.stderr.contains("N exceeds the number of nodes: 1"), "{}", first.stderr);
-    assert!(first.text().contains("N=3"), "{}", first.text());
+async fn cache_survives_concurrent_sweeps_and_corrupt_entries() {
+    let workspace = Workspace::new(SMALL);
+    tokio::join!(workspace.run("sweep x.toml", 0, &[]), workspace.run("sweep x.toml", 0, &[]));
+    let expected = workspace.take_results();
 
-    // Simulate a kill: keep the first result, and only part of the second line.
-    let results = directory.join("out/results.jsonl");
-    let complete = std::fs::read_to_string(&results).unwrap();
-    let end = complete.find('\n').unwrap() + 30;
-    std::fs::write(&results, &complete[..end]).unwrap();
-    let again = sweep(directory, file, &["--json"]).await;
-    assert!(again.stderr.contains("saved results of 1 of 2 configurations"), "{}", again.stderr);
-    assert_eq!(again.json_lines().len(), 2);
-    assert_eq!(std::fs::read_to_string(&results).unwrap(), complete, "the same seeds give the same results");
+    let entries = list(list(workspace.path("chinwag-out/cache")).remove(0));
+    let altered = fs::read_to_string(&entries[0]).unwrap().replace("\"unsent\":", "\"unsent\":1,\"x\":");
+    fs::write(&entries[0], altered).unwrap();
+    fs::write(&entries[1], "").unwrap();
+    fs::remove_file(&entries[2]).unwrap();
+    workspace.run("sweep x.toml", 0, &["3 simulated, 1 from the cache"]).await;
+    assert!(workspace.take_results() == expected);
 
-    let other = sweep(directory, file, &["--read-repair", "off"]).await;
-    other.assert_failed(2, &["results.jsonl", "line 1", "replication.read_repair", "--out"]);
-    assert_eq!(std::fs::read_to_string(&results).unwrap(), complete);
-    sweep(directory, "gets = 30\nknodes = 3\n", &[])
-        .await
-        .assert_failed(2, &["small.toml", "line 2", "knodes"]);
+    workspace.run("sweep x.toml --seeds 2..3", 0, &["2 simulated, 2 from the cache"]).await;
+    workspace
+        .run("sweep x.toml --n 2 --set sweep.read_repair=[true,false]", 0, &["2 simulated, 2 from"])
+        .await;
+    workspace.run("sweep x.toml --n 1 --cache x.toml", 0, &["warning", "2 simulated, 0 from"]).await;
 }
 
 #[tokio::test]
-async fn advise_picks_the_cheapest_sufficient_configuration_or_exits_with_1() {
-    let directory = tempfile::tempdir().unwrap();
-    let scenario = directory.path().join("slow.toml");
-    std::fs::write(&scenario, "name = 'slow'\nduration = '5s'\n[links]\nlatency = '20ms'\n").unwrap();
-    let advise = async |extra_arguments: &[&str]| {
-        let mut command = chinwag();
-        command.args(["advise", "--fresh", "90%", "--within", "1ms", "--members", "3", "--json", "--from"]);
-        CommandOutput::run(command.arg(&scenario).args(extra_arguments), b"").await
-    };
-    let found = advise(&[]).await;
-    assert_eq!(found.code, Some(0), "{}", found.stderr);
+async fn merged_shards_equal_the_unsharded_sweep_even_if_the_precision_is_not_reached() {
+    let workspace = Workspace::new(SMALL);
+    let sweep = "sweep x.toml --precision 3% --max-seeds 22";
+    let whole = workspace.run(&format!("{sweep} --no-cache"), 4, &["precision not reached"]).await;
+    assert!(
+        whole.text().contains("20 to 22 seeds") && whole.text().contains("in 1 of them"),
+        "{}",
+        whole.text()
+    );
+    let expected = workspace.take_results();
+    for index in 0..3 {
+        workspace.run(&format!("{sweep} --shard {index}/3 --jobs 1 --out shards"), 0, &[]).await;
+    }
+    workspace.run(&format!("{sweep} --shard 2/3 --duration 1s --out other"), 0, &[]).await;
+    fs::remove_file(workspace.path("x.toml")).unwrap();
+
+    let problems = [
+        "0/3 is duplicated",
+        "1/3 is missing",
+        "other/2-of-3.shard is incompatible",
+        "duration is 1s instead of 300ms",
+    ];
+    workspace.run("merge shards/0-of-3.shard shards/0-of-3.shard other", 2, &problems).await;
+    fs::write(workspace.path("cut.shard"), &fs::read(workspace.path("shards/1-of-3.shard")).unwrap()[..99])
+        .unwrap();
+    workspace.run("merge shards cut.shard", 2, &["cut.shard has no valid checksum"]).await;
+    assert!(!workspace.path("chinwag-out/x").exists());
+
+    assert_eq!(workspace.run("merge shards", 4, &[]).await.text(), whole.text());
+    assert!(workspace.take_results() == expected);
+}
+
+#[tokio::test]
+async fn merged_shards_equal_the_unsharded_soak_run() {
+    let workspace = Workspace::new(SMALL);
+    let soak = "soak x.toml --n 2 --seeds 5..7";
+    let whole = workspace.run(soak, 0, &[]).await;
+    assert!(whole.text().starts_with("3 seeds"), "{}", whole.text());
+    workspace.run(&format!("{soak} --shard 1/2"), 0, &[]).await;
+    workspace.run("merge chinwag-out", 2, &["shard 0/2 is missing"]).await;
+    workspace.run(&format!("{soak} --shard 0/2"), 0, &[]).await;
+    assert_eq!(workspace.run("merge chinwag-out", 0, &[]).await.text(), whole.text());
+}
+
+#[tokio::test]
+async fn sweep_reports_its_derived_cluster_size_and_skipped_combinations() {
+    let workspace = Workspace::new("duration = '10ms'\nreplication.r = 2\nsweep = { seeds = 2, n = [1, 5] }");
+    workspace.run("sweep x.toml", 0, &["every cluster has 5 nodes", "R or W exceeds N: 1"]).await;
+}
+
+#[tokio::test]
+async fn advise_picks_the_cheapest_sufficient_configuration_or_exits_with_5() {
+    let workspace = Workspace::new("duration = '5s'\nlinks.latency = '20ms'");
+    let advise = "advise --fresh 90% --within 1ms --nodes 3 --json --from x.toml";
+    let found = workspace.run(advise, 0, &[]).await;
     let report = found.json();
     let tried = report["tried"].as_array().unwrap();
     let (chosen, cheaper) = tried.split_last().unwrap();
@@ -62,8 +139,10 @@ async fn advise_picks_the_cheapest_sufficient_configuration_or_exits_with_1() {
     assert!(report["command"].as_str().unwrap().contains("--only 3,"), "{report}");
     assert_eq!(chosen["availability"], json!(1.0), "{report}");
 
-    advise(&["--rate", "5"]).await.assert_failed(2, &["--rate", "chinwag sweep"]);
-    advise(&["--kind", "register"]).await.assert_failed(2, &["registers"]);
-    let none = advise(&["--only", "3,1,1"]).await;
-    assert_eq!((none.code, &none.json()["meets"]), (Some(1), &json!(false)), "{}", none.stderr);
+    workspace.run(&format!("{advise} --rate 5"), 2, &["--rate", "chinwag experiment sweep"]).await;
+    workspace.run(&format!("{advise} --kind register"), 2, &["registers"]).await;
+    workspace.run(&format!("{advise} --precision 10%"), 2, &["too coarse"]).await;
+    workspace.run("advise x.toml --fresh 90% --within 1ms --copies 6", 2, &["the cluster has 5"]).await;
+    let none = workspace.run(&format!("{advise} --only 3,1,1"), 5, &["runs: 0 simulated"]).await;
+    assert_eq!(none.json()["meets"], json!(false));
 }

@@ -73,7 +73,7 @@ async fn soak_stops_at_first_violation() {
     std::fs::write(directory.path().join("down.toml"), LEFT_DOWN).expect("a file can be written");
     let arguments = [&["soak", "down.toml", "--minutes", "5", "--no-shrink"], &FLAGS[..]].concat();
     let report = run_expecting_violation(directory.path(), &arguments).await;
-    assert!(report.contains("an invariant broke"), "{report}");
+    assert!(report.contains("a seed failed"), "{report}");
     let violations = lines_with_prefix(&report, "seed ");
     assert!(violations[0].contains(" failed: converged: node2 "), "{report}");
     assert_eq!(replay_all(directory.path(), &report, violations[0]).await, 1);

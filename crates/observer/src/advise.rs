@@ -14,11 +14,10 @@ use chinwag_node::membership::{N_MAX, ReplicationFactor};
 use serde::Serialize;
 
 use crate::history::ConsistencyLevel;
-use crate::lab::Trial;
 use crate::metrics::Rate;
 use crate::predict::{DelaySamples, PredictError};
-use crate::spec::{ExperimentSpec, OperationMix, WorkloadSpec};
-use crate::sweep::{Measurements, SimulationError};
+use crate::spec::{ExperimentSpec, OperationMix, Precision, SamplingPlan, SeedRange, WorkloadSpec};
+use crate::sweep::{Measurements, SeedBatch, SweepRun, TrialConfiguration};
 
 /// The maximum number of probes per second.
 const MAX_PROBE_RATE: f64 = 50.0;
@@ -30,7 +29,7 @@ const MIN_RUNS: f64 = 10.0;
 /// Multiplies the number of probes that would suffice if none were stale, so that a few stale reads are
 /// tolerated.
 const PROBE_MARGIN: f64 = 4.0;
-/// The minimum number of probes for any target. With fewer, neighbouring candidates can hardly be
+/// The minimum number of probes for any target. With fewer, neighboring candidates can hardly be
 /// distinguished.
 const MIN_PROBES: f64 = 2000.0;
 /// The number of Monte Carlo trials per prediction.
@@ -47,6 +46,11 @@ pub struct AdviceQuery {
     /// The topology, faults, bucket kind and repair mechanisms. Each candidate replaces N, R and W. Probes replace
     /// the workload, except for its routing, value sizes and session guarantees.
     pub spec: ExperimentSpec,
+    /// If set, each candidate gets seeds until its fraction of fresh reads is known this precisely, instead of a
+    /// fixed number of [probes](Self::probes). Only a precision below `1 - target_freshness` can show the target.
+    pub precision: Option<Precision>,
+    /// The number of seeds at which a candidate stops without reaching the precision.
+    pub max_seeds: u64,
 }
 
 /// One choice of N, R and W, with its predicted freshness and latency.
@@ -95,6 +99,14 @@ pub struct CandidateResult {
     pub read_p99_ms: Option<f64>,
     /// The 99th percentile service time of writes in milliseconds, including timeouts; `None` with too few writes.
     pub write_p99_ms: Option<f64>,
+    /// True if `read_p99_ms` falls among timeouts.
+    pub read_p99_is_lower_bound: bool,
+    /// True if `write_p99_ms` falls among timeouts.
+    pub write_p99_is_lower_bound: bool,
+    /// The number of seeds that were simulated.
+    pub seeds: usize,
+    /// Whether `fresh` is as precise as requested; `None` if the query has no precision.
+    pub precision_reached: Option<bool>,
     /// The target fraction of fresh reads.
     pub wanted: f64,
     /// True if `low` is at least `wanted`.
@@ -177,14 +189,12 @@ impl AdviceQuery {
         self.spec.scenario.duration().saturating_sub(self.read_delay).as_secs_f64()
     }
 
-    /// Simulates the experiment once with the given N, R and W under a probe workload.
-    ///
-    /// # Errors
-    /// [`SimulationError`] if the simulation could not be started or completed.
+    /// Returns the experiment with the given N, R and W under a probe workload.
     ///
     /// # Panics
-    /// If `n` is not from 1 to 15, if called from within a tokio runtime, or if no runtime can be created.
-    pub fn run(&self, [n, r, w]: [u8; 3], seed: u64) -> Result<Trial, SimulationError> {
+    /// If `n` is not from 1 to 15.
+    #[must_use]
+    pub fn configuration(&self, [n, r, w]: [u8; 3]) -> TrialConfiguration {
         let mut spec = self.spec.clone();
         spec.replication.n = Some(ReplicationFactor::new(n).expect("a candidate has a valid N"));
         spec.replication.r = NonZeroU8::new(r).map(ConsistencyLevel::Count);
@@ -200,18 +210,39 @@ impl AdviceQuery {
             value_bytes: spec.workload.value_bytes,
             ..WorkloadSpec::default()
         };
-        let mut experiment = spec.experiment(seed)?;
-        experiment.workload.probe = Some(self.read_delay..=self.read_delay);
-        Ok(experiment.simulate_trial()?)
+        TrialConfiguration { label: format!("N={n} R={r} W={w}"), spec, probe_delay: Some(self.read_delay) }
     }
 
-    /// Compares the measurements of a candidate's [runs](Self::run) with the target.
+    /// Returns the next seeds for a candidate that has had these `runs`, or `None` if it can be evaluated.
+    ///
+    /// A candidate stops before it reaches the precision if it misses the target by twice its margin of error.
+    /// Such a stop can only reject a candidate.
+    #[must_use]
+    pub fn next_batch(&self, runs: &[SweepRun]) -> Option<SeedBatch> {
+        let plan = self.sampling_plan();
+        let by_seed = self.fresh_by_seed(runs);
+        let Rate { rate, high, .. } = plan.estimate(&by_seed);
+        let is_ruled_out = rate.is_some_and(|rate| rate + 2.0 * (high - rate) < self.target_freshness);
+        if is_ruled_out { None } else { plan.next_batch(&by_seed) }
+    }
+
+    fn sampling_plan(&self) -> SamplingPlan {
+        let seeds = if self.precision.is_some() { SamplingPlan::MIN_SEEDS } else { self.runs() };
+        SamplingPlan { seeds: SeedRange::up_to(seeds), precision: self.precision, max_seeds: self.max_seeds }
+    }
+
+    fn fresh_by_seed(&self, runs: &[SweepRun]) -> Vec<Rate> {
+        let has_guarantees = self.spec.workload.sessions_guarantee.is_some();
+        let reads = |run: &SweepRun| run.reads + if has_guarantees { run.unanswered } else { 0 };
+        runs.iter().map(|run| Rate::new(run.reads - run.stale, reads(run))).collect()
+    }
+
+    /// Compares the measurements of a candidate's [configuration](Self::configuration) with the target.
     #[must_use]
     pub fn evaluate(&self, candidate: QuorumCandidate, measured: &Measurements) -> CandidateResult {
-        let has_guarantees = self.spec.workload.sessions_guarantee.is_some();
-        let fresh = measured.pooled(|run| {
-            Rate::new(run.reads - run.stale, run.reads + if has_guarantees { run.unanswered } else { 0 })
-        });
+        let plan = self.sampling_plan();
+        let by_seed = self.fresh_by_seed(&measured.runs);
+        let fresh = plan.estimate(&by_seed);
         CandidateResult {
             candidate,
             fresh: fresh.rate,
@@ -224,6 +255,10 @@ impl AdviceQuery {
             tolerated_failures: candidate.n.saturating_sub(candidate.r.max(candidate.w)),
             read_p99_ms: measured.read_service.p99_ms,
             write_p99_ms: measured.write_service.p99_ms,
+            read_p99_is_lower_bound: measured.read_service.p99_is_lower_bound,
+            write_p99_is_lower_bound: measured.write_service.p99_is_lower_bound,
+            seeds: by_seed.len(),
+            precision_reached: plan.is_precise(&by_seed),
             wanted: self.target_freshness,
             meets: fresh.low >= self.target_freshness,
         }

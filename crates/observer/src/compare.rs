@@ -93,7 +93,7 @@ impl Comparison {
             ComparisonGroup {
                 treatment,
                 differences: differences.collect(),
-                settings: differing_settings(&runs),
+                settings: differing_settings(runs.iter().map(run_settings)),
                 warnings: runs.iter().flat_map(warnings).collect(),
                 runs,
             }
@@ -123,15 +123,22 @@ fn warnings(ComparedRun { label, summary, .. }: &ComparedRun) -> impl Iterator<I
     warnings.into_iter().flatten()
 }
 
-fn differing_settings(runs: &[ComparedRun]) -> BTreeMap<String, Vec<Value>> {
-    let settings_of = |ComparedRun { summary, .. }: &ComparedRun| {
+fn run_settings(ComparedRun { summary, .. }: &ComparedRun) -> Value {
+    let mut settings = summary.configuration.as_object().cloned().unwrap_or_default();
+    settings.insert("seed".to_owned(), summary.seed.into());
+    settings.insert("program".to_owned(), summary.program.as_str().into());
+    settings.into()
+}
+
+/// Returns the dotted paths at which the JSON `documents` differ, each with one value per document. An absent
+/// setting is `null`.
+pub fn differing_settings(documents: impl IntoIterator<Item = Value>) -> BTreeMap<String, Vec<Value>> {
+    let leaves = |document| {
         let mut settings = BTreeMap::new();
-        flatten("", &summary.configuration, &mut settings);
-        settings.insert("seed".to_owned(), summary.seed.into());
-        settings.insert("program".to_owned(), summary.program.as_str().into());
+        flatten("", &document, &mut settings);
         settings
     };
-    let settings: Vec<_> = runs.iter().map(settings_of).collect();
+    let settings: Vec<_> = documents.into_iter().map(leaves).collect();
     let paths: BTreeSet<&String> = settings.iter().flat_map(BTreeMap::keys).collect();
     let differing = paths.into_iter().filter_map(|path| {
         let values: Vec<Value> =
@@ -159,7 +166,8 @@ fn flatten(path: &str, value: &Value, settings: &mut BTreeMap<String, Value>) {
 }
 
 /// Formats the value of a setting for people.
-pub(crate) fn display_setting(value: &Value) -> String {
+#[must_use]
+pub fn display_setting(value: &Value) -> String {
     match value {
         Value::Null => "-".to_owned(),
         Value::String(text) => text.clone(),

@@ -11,6 +11,7 @@
 
 pub mod advise;
 pub mod compare;
+mod estimates;
 pub mod failure_detection;
 pub mod formats;
 pub mod lab;

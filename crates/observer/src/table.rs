@@ -3,6 +3,7 @@
 
 use std::collections::BTreeSet;
 
+use crate::estimates::is_among_timeouts;
 use crate::history::DataModel;
 use crate::metrics::{LatencyDistribution, LevelMetrics, NodePairStaleness, Rate, wilson};
 use crate::pacing::LoadSummary;
@@ -241,7 +242,7 @@ pub(crate) fn quantile_cell(latency: &LatencyDistribution, quantile: f64) -> Str
 /// Formats a latency quantile, prefixed with `>=` if it falls among the operations of unknown outcome, whose
 /// latencies are only lower bounds.
 pub(crate) fn format_quantile(latency: &LatencyDistribution, value: Option<f64>, tail: f64) -> String {
-    let is_lower_bound = latency.at_least as f64 > tail * latency.n as f64;
+    let is_lower_bound = is_among_timeouts(tail, latency.at_least, latency.n);
     let mark = if is_lower_bound && value.is_some() { ">= " } else { "" };
     format!("{mark}{}", milliseconds(value))
 }

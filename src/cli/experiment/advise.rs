@@ -1,5 +1,5 @@
-//! `chinwag advise`: finds the cheapest N, R and W that meet a freshness target, by prediction followed by
-//! simulation.
+//! `chinwag experiment advise`: finds the cheapest N, R and W that meet a freshness target, by prediction
+//! followed by simulation.
 
 use std::path::PathBuf;
 use std::time::Duration;
@@ -7,22 +7,22 @@ use std::time::Duration;
 use chinwag_node::membership::N_MAX;
 use chinwag_observer::advise::{AdviceQuery, CandidateResult, QuorumCandidate, fitted_latency};
 use chinwag_observer::predict::{DelaySamples, LatencyFit};
-use chinwag_observer::spec::ExperimentFile;
-use chinwag_observer::sweep::{RunSamples, SimulationError};
+use chinwag_observer::spec::{ExperimentFile, Precision, SamplingPlan};
+use chinwag_observer::sweep::SimulationError;
 use serde_json::json;
 
+use super::batch::{TrialArgs, TrialRunner};
 use super::check::{CheckError, read_history};
 use super::file;
-use super::parallel::{parallel_map, run_outside_runtime};
+use super::parallel::run_outside_runtime;
 use super::runs::{DEFAULT_RUNS_DIRECTORY, RunFile, locate};
 use super::settings::{SettingsArgs, quote};
 use crate::cli::connection::OutputArgs;
 use crate::cli::failure::{CliError, Diagnostic, Exit};
 use crate::cli::output;
-use crate::cli::output::progress::ProgressReporter;
 use crate::cli::output::table::{Align, table};
 
-/// The cluster size if neither `--members` nor the experiment sets it.
+/// The cluster size if neither `--nodes` nor the experiment sets it. Five nodes allow both N = 3 and N = 5.
 const DEFAULT_CLUSTER_SIZE: u16 = 5;
 
 /// The override flags that apply. The advisor chooses R and W, and sends its own workload.
@@ -51,39 +51,50 @@ const OPTIMISTIC_MEASUREMENT: &str = "The prediction misses the target. Simulate
 /// delay set by --within.
 ///
 /// A candidate meets the target if the lower bound of the 95% confidence interval of its fraction of fresh
-/// reads is at least --fresh. Only primaries count toward R and W, as with --primaries. Exits with 1 if no
-/// candidate meets the target.
+/// reads is at least --fresh. All quorums are strict. The command exits with 5 if no candidate meets the target.
+///
+/// The search starts at the replication factor --n. The default cluster has five nodes, one more than in
+/// `experiment run`, so that both of the common replication factors, 3 and 5, fit.
 #[derive(Debug, clap::Args)]
 #[command(mut_args = hide_if_unsupported)]
+#[command(after_long_help = "Examples:
+  # Keep 99.9% of reads fresh 10 ms after a write, in a data center
+  chinwag experiment advise --fresh 99.9% --within 10ms
+
+  # Use the faults of an experiment, and measure to within half a percentage point
+  chinwag experiment advise quickstart --fresh 99% --within 100ms --precision 0.5%")]
 pub(crate) struct AdviseCommand {
-    /// Experiment file or built-in experiment that supplies the topology, faults, bucket kind and repair settings
-    /// [default: five nodes with the published delays of a data center with SSDs]
+    /// Experiment file or built-in experiment that defines the cluster and its faults
+    ///
+    /// By default, the cluster has no faults, and the published delays of a data center with SSDs.
     #[arg(conflicts_with = "from")]
     experiment: Option<PathBuf>,
 
-    /// Fraction of reads that must be fresh, from 50% to 99.9999%, e.g. 99.9%
-    #[arg(long, value_name = "SHARE", value_parser = parse_fraction)]
+    /// Reads that must be fresh, from 50% to 99.9999%
+    #[arg(long, value_name = "PERCENT", value_parser = parse_fraction)]
     fresh: f64,
 
-    /// Time after a write's acknowledgement by which reads must be fresh, e.g. 10ms
+    /// Time from a write's acknowledgment to the read, e.g. 10ms
     #[arg(long, value_name = "TIME", value_parser = humantime::parse_duration)]
     within: Duration,
 
-    /// Recorded run to take message delays from, or an experiment
+    /// Take the message delays from a recorded run
     ///
-    /// A run is a run directory or its history.jsonl. Without a value, --from uses the latest run.
+    /// RUN is a run directory or its history.jsonl, and defaults to the latest run. An experiment is accepted too.
     #[arg(long, value_name = "RUN", num_args = 0..=1, default_missing_value = DEFAULT_RUNS_DIRECTORY)]
     from: Option<PathBuf>,
 
-    /// Minimum replication factor to consider. With 1, reads are always fresh, but one disk failure loses
-    /// data [default: the experiment's N, or 3]
-    #[arg(long, value_name = "N", conflicts_with = "n")]
+    /// The name of --n in version 0.1
+    #[arg(long, hide = true, conflicts_with = "n")]
     #[arg(value_parser = clap::value_parser!(u8).range(1..=i64::from(N_MAX)))]
     copies: Option<u8>,
 
     /// Evaluate only this combination of N, R and W, e.g. 3,1,2
     #[arg(long, value_name = "N,R,W", value_parser = parse_choice)]
     only: Option<[u8; 3]>,
+
+    #[command(flatten)]
+    trials: TrialArgs,
 
     #[command(flatten)]
     output: OutputArgs,
@@ -101,7 +112,7 @@ fn hide_if_unsupported(arg: clap::Arg) -> clap::Arg {
 }
 
 #[derive(Debug, thiserror::Error)]
-#[error("give a share from 50% to 99.9999%, such as 99.9%")]
+#[error("expected a percentage from 50% to 99.9999%, such as 99.9%")]
 struct ParseFractionError;
 
 fn parse_fraction(text: &str) -> Result<f64, ParseFractionError> {
@@ -114,7 +125,7 @@ fn parse_fraction(text: &str) -> Result<f64, ParseFractionError> {
 }
 
 #[derive(Debug, thiserror::Error)]
-#[error("give N, R and W, such as 3,1,2: N is at most {N_MAX}, and R + W at most N + 1, as more add nothing")]
+#[error("expected N,R,W such as 3,1,2, where N is at most {N_MAX} and R + W is at most N + 1")]
 struct ParseChoiceError;
 
 fn parse_choice(text: &str) -> Result<[u8; 3], ParseChoiceError> {
@@ -137,19 +148,22 @@ enum AdviseError {
     DelayTooLong(humantime::Duration),
     #[error("the run has no message delays between nodes to predict from")]
     NoDelays,
+    #[error("a precision of {precision} is too coarse to show that {target_percent}% of reads are fresh")]
+    CoarsePrecision { precision: Precision, target_percent: f64 },
 }
 
 impl Diagnostic for AdviseError {
     fn hint(&self) -> Option<String> {
         let hint = match self {
             Self::UnsupportedFlag(_) => {
-                "evaluate one choice with --only N,R,W, or any workload with `chinwag sweep`"
+                "evaluate one choice with --only N,R,W, or any workload with `chinwag experiment sweep`"
             }
-            Self::TooFewNodes { .. } => "raise --members, or lower --copies",
+            Self::TooFewNodes { .. } => "raise --nodes, or lower --n",
             Self::Registers => "use a bucket of the kind siblings or lww",
+            Self::CoarsePrecision { .. } => "set --precision below the difference between --fresh and 100%",
             Self::DelayTooLong(_) => "raise --duration",
             Self::NoDelays => {
-                "use an experiment, or a run of demo or observe, with at least two connected nodes"
+                "use an experiment, or a run of `chinwag experiment run`, with at least two connected nodes"
             }
         };
         Some(hint.to_owned())
@@ -159,7 +173,7 @@ impl Diagnostic for AdviseError {
 impl Diagnostic for SimulationError {}
 
 impl AdviseCommand {
-    pub(crate) fn run(mut self) -> Result<Exit, CliError> {
+    pub(crate) async fn run(mut self) -> Result<Exit, CliError> {
         if let Some(name) = unsupported_flags().find(|name| self.settings.has(name)) {
             return Err(AdviseError::UnsupportedFlag(name).into());
         }
@@ -168,13 +182,24 @@ impl AdviseCommand {
         self.from =
             self.from.map(|from| locate(&from, RunFile::History)).transpose().map_err(CheckError::from)?;
         let (query, delays) = self.build_query()?;
-        let tried = self.search(&query, &delays)?;
+        let mut runner = TrialRunner::new(&self.trials)?;
+        let tried = self.search(&query, &delays, &mut runner).await?;
+        runner.print_totals();
+        let nodes = query.spec.shape().names().len();
         let chosen = tried.last().filter(|result| result.meets);
         if self.output.json {
             let command = chosen.map(|result| self.replay_command(&result.candidate));
-            output::print_json(&json!({ "tried": tried, "meets": chosen.is_some(), "command": command }))?;
+            let meets = chosen.is_some();
+            output::print_json(
+                &json!({ "nodes": nodes, "tried": tried, "meets": meets, "command": command }),
+            )?;
         } else {
-            output::print(&format!("{}\n{}", results_table(&tried), self.recommendation(&query, chosen)))?;
+            output::print(&format!(
+                "Simulated nodes: {nodes}\n{}{}\n{}",
+                results_table(&tried),
+                legend(&tried),
+                self.recommendation(&query, chosen)
+            ))?;
         }
         Ok(if chosen.is_some() { Exit::Success } else { Exit::Violation })
     }
@@ -190,7 +215,7 @@ impl AdviseCommand {
             let query = self.resolve(file::load(path)?)?;
             // The delays must not depend on the candidates, and measuring them requires several replicas per key.
             let n = query.max_replication_factor().min(3);
-            let trial = run_outside_runtime(|| query.run([n, 1, 1], 1))?;
+            let trial = run_outside_runtime(|| query.configuration([n, 1, 1]).simulate(1))?;
             return Ok((query, samples(&trial.history.operations)?));
         }
         let delays = match &self.from {
@@ -207,14 +232,22 @@ impl AdviseCommand {
         if !file.has_regions() {
             file = file.with_default("nodes", i64::from(DEFAULT_CLUSTER_SIZE));
         }
-        let spec = file.resolve(&self.settings.overrides())?;
+        let mut overrides = self.settings.overrides();
+        overrides.extend(self.trials.overrides());
+        let spec = file.resolve(&overrides)?;
+        let SamplingPlan { precision, max_seeds, .. } = file.sampling_plan(&overrides)?;
+        let target_percent = self.target_percent();
+        if let Some(precision) = precision.filter(|precision| target_percent + precision.points() >= 100.0) {
+            return Err(AdviseError::CoarsePrecision { precision, target_percent }.into());
+        }
         if spec.kind().has_registers() {
             return Err(AdviseError::Registers.into());
         }
         if self.within > spec.scenario.duration() / 2 {
             return Err(AdviseError::DelayTooLong(spec.scenario.duration().into()).into());
         }
-        let query = AdviceQuery { target_freshness: self.fresh, read_delay: self.within, spec };
+        let query =
+            AdviceQuery { target_freshness: self.fresh, read_delay: self.within, spec, precision, max_seeds };
         let n = self.min_replication_factor(&query);
         let nodes = query.max_replication_factor();
         if n > nodes { Err(AdviseError::TooFewNodes { n, nodes }.into()) } else { Ok(query) }
@@ -228,20 +261,20 @@ impl AdviseCommand {
     }
 
     /// Simulates the candidates, cheapest first, until one meets the target.
-    fn search(&self, query: &AdviceQuery, delays: &DelaySamples) -> Result<Vec<CandidateResult>, CliError> {
+    async fn search(
+        &self,
+        query: &AdviceQuery,
+        delays: &DelaySamples,
+        runner: &mut TrialRunner,
+    ) -> Result<Vec<CandidateResult>, CliError> {
         let mut tried = Vec::new();
         for n in self.min_replication_factor(query)..=query.max_replication_factor() {
             let mut candidates = query.candidates(n, delays)?;
             candidates.retain(|candidate| self.only.is_none_or(|only| only == [n, candidate.r, candidate.w]));
-            let count = candidates.len() as u64;
-            for (index, candidate) in (0..).zip(candidates) {
-                let QuorumCandidate { r, w, .. } = candidate;
-                let progress = ProgressReporter::new(count);
-                progress.show(index, &format!("trying N={n} R={r} W={w} with {} reads", query.probes()));
-                let runs =
-                    parallel_map(1..=query.runs(), |seed| query.run([n, r, w], seed).map(RunSamples::from));
-                progress.clear();
-                let result = query.evaluate(candidate, &runs.into_iter().collect::<Result<_, _>>()?);
+            for candidate in candidates {
+                let configuration = query.configuration([n, candidate.r, candidate.w]);
+                let measured = runner.measure([configuration], &|runs| query.next_batch(runs)).await?;
+                let result = query.evaluate(candidate, &measured[0]);
                 let is_last = result.meets || self.only.is_some();
                 tried.push(result);
                 if is_last {
@@ -267,8 +300,8 @@ impl AdviseCommand {
         };
         let fresh = self.target_percent();
         format!(
-            "chinwag advise{source} --fresh {fresh}% --within {within}{} --only {n},{r},{w}",
-            self.settings.flags()
+            "chinwag experiment advise{source} --fresh {fresh}% --within {within}{} --only {n},{r},{w}",
+            self.settings.flags() + &self.trials.flags()
         )
     }
 
@@ -287,7 +320,7 @@ impl AdviseCommand {
             None => String::new(),
         };
         format!(
-            "N={n} R={r} W={w} with strict quorums (--primaries) keeps {target}.\n{caveat}{}\nTo repeat this measurement: {}\n",
+            "N={n} R={r} W={w} with strict quorums (--strict) keeps {target}.\n{caveat}{}\nTo repeat this measurement: {}\n",
             fault_tolerance([n, r, w]),
             self.replay_command(candidate)
         )
@@ -338,7 +371,10 @@ fn results_table(tried: &[CandidateResult]) -> String {
         let or_dash = |text: Option<String>| text.unwrap_or_else(|| "-".to_owned());
         let percent =
             |fraction: Option<f64>| or_dash(fraction.map(|fraction| format!("{} %", digits(fraction))));
-        let milliseconds = |time: Option<f64>| or_dash(time.map(|time| format!("{time:.0} ms")));
+        let milliseconds = |time: Option<f64>, is_lower_bound| {
+            let mark = if is_lower_bound { ">= " } else { "" };
+            or_dash(time.map(|time| format!("{mark}{time:.0} ms")))
+        };
         let verdict = match () {
             () if result.meets => "meets",
             () if result.high < result.wanted => "misses",
@@ -352,14 +388,26 @@ fn results_table(tried: &[CandidateResult]) -> String {
             percent(result.fresh),
             format!("{} - {} %", digits(result.low), digits(result.high)),
             result.reads.to_string(),
-            milliseconds(result.read_p99_ms),
-            milliseconds(result.write_p99_ms),
+            milliseconds(result.read_p99_ms, result.read_p99_is_lower_bound),
+            milliseconds(result.write_p99_ms, result.write_p99_is_lower_bound),
             percent(result.availability),
             format!("{} down", result.tolerated_failures),
-            verdict.to_owned(),
+            format!("{verdict}{}", if result.precision_reached == Some(false) { " !" } else { "" }),
         ]
     };
     table(&headings.map(|heading| (heading, Align::Right)), &tried.iter().map(row).collect::<Vec<_>>())
+}
+
+/// Explains the marks that occur in the [`results_table`].
+fn legend(tried: &[CandidateResult]) -> String {
+    let mut text = String::new();
+    if tried.iter().any(|result| result.read_p99_is_lower_bound || result.write_p99_is_lower_bound) {
+        text += ">= marks a percentile that falls among timeouts, so the time is a lower bound.\n";
+    }
+    if tried.iter().any(|result| result.precision_reached == Some(false)) {
+        text += "! means precision not reached: the candidate clearly missed, had no reads, or reached --max-seeds.\n";
+    }
+    text
 }
 
 /// Formats a fraction as a percentage without the sign. A fraction below 1 is never rounded up to 100.
@@ -370,7 +418,25 @@ fn percent_digits(fraction: f64, decimals: u8) -> String {
 
 #[cfg(test)]
 mod tests {
-    use super::{fault_tolerance, percent_digits};
+    use chinwag_observer::sweep::{LatencyStats, Measurements};
+
+    use super::*;
+
+    #[test]
+    fn table_marks_timeouts_and_a_precision_that_was_not_reached() {
+        let spec = ExperimentFile::parse("x.toml", "").unwrap().resolve(&[]).unwrap();
+        let precision = "1%".parse().ok();
+        let query =
+            AdviceQuery { target_freshness: 0.9, read_delay: Duration::ZERO, spec, precision, max_seeds: 20 };
+        let candidate =
+            query.candidates(1, &DelaySamples::from_fit(&LatencyFit::published()[0], 1)).unwrap()[0];
+        let read_service =
+            LatencyStats { p99_ms: Some(1000.0), p99_is_lower_bound: true, ..LatencyStats::default() };
+        let table = results_table(&[
+            query.evaluate(candidate, &Measurements { read_service, ..Measurements::default() })
+        ]);
+        assert!(table.contains(">= 1000 ms") && table.contains("inconclusive !"), "{table}");
+    }
 
     #[test]
     fn recommendation_states_the_effect_of_a_node_failure() {

@@ -1,6 +1,6 @@
 //! `chinwag experiment`: the list of subcommands.
 
-use super::{advise, check, compare, explain, observe, predict, report, soak, sweep};
+use super::{advise, check, compare, explain, merge, observe, predict, report, soak, sweep};
 use crate::cli::block_on;
 use crate::cli::failure::{CliError, Exit};
 
@@ -11,6 +11,7 @@ pub(crate) enum ExperimentCommand {
     Sweep(sweep::SweepCommand),
     Advise(advise::AdviseCommand),
     Soak(soak::SoakCommand),
+    Merge(merge::MergeCommand),
     Report(report::ReportCommand),
     Compare(compare::CompareCommand),
     Explain(explain::ExplainCommand),
@@ -25,8 +26,9 @@ impl ExperimentCommand {
         match self {
             Self::Run(command) => block_on(command.run()),
             Self::Sweep(command) => block_on(command.run()),
-            Self::Advise(command) => command.run(),
+            Self::Advise(command) => block_on(command.run()),
             Self::Soak(command) => block_on(command.run()),
+            Self::Merge(command) => command.run(),
             Self::Report(command) => command.run(),
             Self::Compare(command) => command.run(),
             Self::Explain(command) => command.run(),

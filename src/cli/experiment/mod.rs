@@ -2,6 +2,7 @@
 //! errors, real-time runs and summaries.
 
 pub(crate) mod advise;
+mod batch;
 pub(crate) mod check;
 pub(crate) mod command;
 pub(crate) mod compare;
@@ -14,6 +15,7 @@ mod external_target;
 mod file;
 mod format;
 mod live;
+pub(crate) mod merge;
 pub(crate) mod observe;
 mod parallel;
 pub(crate) mod predict;

@@ -1,7 +1,6 @@
 //! `chinwag experiment run`: runs an experiment, simulated or on real sockets, for one seed or many.
 
 use std::collections::BTreeMap;
-use std::ops::RangeInclusive;
 use std::path::PathBuf;
 
 use chinwag_observer::failure_detection::FailureDetectorStats;
@@ -10,7 +9,7 @@ use chinwag_observer::lab::ExperimentResults;
 use chinwag_observer::metrics::{MetricsSettings, Rate, measure};
 use chinwag_observer::registers::LinearizabilityResult;
 use chinwag_observer::sessions::SessionCounters;
-use chinwag_observer::spec::{ExperimentFile, ExperimentSpec, Override};
+use chinwag_observer::spec::{ExperimentFile, ExperimentSpec, Override, SeedRange};
 use chinwag_observer::summary::RepairTotals;
 use chinwag_observer::sweep::pool_over_seeds;
 use indicatif::ProgressBar;
@@ -75,27 +74,13 @@ pub(crate) struct ObserveCommand {
     #[arg(hide_short_help = true)]
     secret: PathBuf,
 
-    /// Simulate every seed in this inclusive range, e.g. 1..200, and report the seeds that violate an
+    /// Simulate a count or an inclusive range of seeds, e.g. 200 or 101..200, and report the seeds that violate an
     /// invariant
-    #[arg(long, value_name = "FIRST..LAST", value_parser = parse_seeds, conflicts_with_all = ["seed", "verbose", "fail_if", "format", "live_view"])]
-    seeds: Option<RangeInclusive<u64>>,
+    #[arg(long, value_name = "SEEDS", conflicts_with_all = ["seed", "verbose", "fail_if", "format", "live_view"])]
+    seeds: Option<SeedRange>,
 
     #[command(flatten)]
     run: RunArgs,
-}
-
-#[derive(Debug, PartialEq, Eq, thiserror::Error)]
-#[error("give the first seed and the last one, e.g. 1..200")]
-struct ParseSeedsError;
-
-fn parse_seeds(text: &str) -> Result<RangeInclusive<u64>, ParseSeedsError> {
-    let bounds = text.split_once("..").and_then(|(first, last)| {
-        Some((first.parse::<u64>().ok()?, last.trim_start_matches('=').parse::<u64>().ok()?))
-    });
-    match bounds {
-        Some((first, last)) if first <= last => Ok(first..=last),
-        _ => Err(ParseSeedsError),
-    }
 }
 
 impl ObserveCommand {
@@ -107,7 +92,7 @@ impl ObserveCommand {
                 "note: the [sweep] table is ignored; `chinwag experiment sweep` runs its combinations",
             );
         }
-        if let Some(seeds) = self.seeds.clone() {
+        if let Some(seeds) = self.seeds {
             return self.run_many(&spec, seeds);
         }
         let mode = match &self.store {
@@ -129,13 +114,13 @@ impl ObserveCommand {
     }
 
     /// Simulates every treatment with every seed, with one thread per CPU core.
-    fn run_many(&self, spec: &ExperimentSpec, seeds: RangeInclusive<u64>) -> Result<Exit, CliError> {
+    fn run_many(&self, spec: &ExperimentSpec, seeds: SeedRange) -> Result<Exit, CliError> {
         let treatments = spec.treatments();
-        let runs = (seeds.end() - seeds.start()).saturating_add(1).saturating_mul(treatments.len() as u64);
+        let runs = seeds.count().saturating_mul(treatments.len() as u64);
         let bar =
             if self.run.output.format().is_some() { ProgressBar::hidden() } else { ProgressBar::new(runs) };
         let outcomes = treatments.iter().flat_map(|treatment| {
-            parallel_map(seeds.clone(), |seed| self.run_seed(treatment, seed).inspect(|_| bar.inc(1)))
+            parallel_map(seeds.range(), |seed| self.run_seed(treatment, seed).inspect(|_| bar.inc(1)))
         });
         let outcomes = outcomes.collect::<Result<_, _>>();
         bar.finish_and_clear();
@@ -286,18 +271,4 @@ struct SeedOutcome {
     failure: Option<FailingSeed>,
     sessions: Option<SessionCounters>,
     linearizability: Option<LinearizabilityResult>,
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn seeds_are_a_range_that_includes_its_end() {
-        assert_eq!(parse_seeds("1..200"), Ok(1..=200));
-        assert_eq!(parse_seeds("7..=7"), Ok(7..=7));
-        for text in ["", "5", "9..1", "a..b", "1.."] {
-            assert!(parse_seeds(text).is_err(), "{text}");
-        }
-    }
 }

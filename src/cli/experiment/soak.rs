@@ -1,18 +1,19 @@
-//! `chinwag experiment soak`: simulates consecutive seeds on all cores, until the time is up or a seed violates an
-//! invariant.
+//! `chinwag experiment soak`: simulates consecutive seeds on all cores, until the time is up, the seeds are
+//! exhausted, or a seed violates an invariant.
 
+use std::collections::BTreeMap;
 use std::path::PathBuf;
-use std::pin::pin;
-use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::Duration;
 
 use chinwag_observer::lab::ExperimentResults;
 use chinwag_observer::registers::LinearizabilityResult;
-use chinwag_observer::spec::ExperimentSpec;
-use tokio::sync::{mpsc, oneshot};
-use tokio::time::sleep;
+use chinwag_observer::spec::{ExperimentSpec, SeedRange};
+use serde::{Deserialize, Serialize};
+use serde_json::json;
+use tokio::sync::oneshot;
 
+use super::batch::{Shard, ShardFile, WorkerArgs, WorkerEvent, Workers, check_writable, time_left};
+use super::merge::ShardResults;
 use super::run::RunMode;
 use super::run_directory::RunDirectory;
 use super::runs::DEFAULT_RUNS_DIRECTORY;
@@ -24,49 +25,68 @@ use crate::cli::output;
 use crate::cli::output::progress::ProgressReporter;
 use crate::cli::signals::shutdown_signal;
 
-/// The cluster size if neither `--nodes` nor the scenario sets it.
+/// The cluster size if neither `--nodes` nor the experiment sets it.
 const DEFAULT_CLUSTER_SIZE: u8 = 8;
 
 /// Simulate many seeds to search for an invariant violation
 ///
-/// Simulates consecutive seeds on all cores until the time is up or a seed violates an invariant. After a
-/// violation, prints the seed and the command that replays it, searches for a smaller scenario with the same
-/// violation, and exits with 5. Ctrl-C stops the search and prints the results so far.
+/// The command simulates consecutive seeds on all cores, for --minutes or through --seeds. At the first seed
+/// that violates an invariant, it prints the command that replays the seed, searches for a smaller scenario with
+/// the same violation, and exits with 5. Ctrl-C stops the search and prints the results so far.
 ///
-/// Unless the file or the flags say otherwise, the cluster has 8 nodes and the level is `mixed`. If several
-/// levels are listed, consecutive seeds use them in turn.
+/// Unless the file or the flags say otherwise, the cluster has 8 nodes and the consistency level is `mixed`. If
+/// several levels are listed, consecutive seeds use them in turn.
 #[derive(Debug, clap::Args)]
+#[command(group = clap::ArgGroup::new("extent").args(["minutes", "seeds"]).required(true))]
 #[command(after_long_help = "Examples:
   # Search for an invariant violation for ten minutes
-  chinwag experiment soak --minutes 10")]
+  chinwag experiment soak --minutes 10
+
+  # Simulate the first of four shards of 1,000 seeds
+  chinwag experiment soak storm --seeds 1000 --shard 0/4 --out shards")]
 pub(crate) struct SoakCommand {
-    /// Experiment to run: a TOML file or the name of a built-in experiment
+    /// Experiment to run: a TOML file or a built-in experiment
     #[arg(value_name = "EXPERIMENT", default_value = "nemesis")]
     scenario: PathBuf,
 
-    /// Duration of the search in minutes, e.g. 10 or 0.5; simulations in progress at the end run to
-    /// completion
-    #[arg(long, value_name = "MINUTES", value_parser = parse_minutes)]
-    minutes: Duration,
+    /// Duration of the search, e.g. 10 or 0.5
+    ///
+    /// The simulations that are in progress at the end run to completion.
+    #[arg(long, value_parser = parse_minutes)]
+    minutes: Option<Duration>,
 
-    /// First seed to simulate [default: a random seed]
-    #[arg(long, value_name = "SEED")]
+    /// Seeds to simulate: a count, or a range such as 1001..2000
+    #[arg(long)]
+    seeds: Option<SeedRange>,
+
+    /// First seed to simulate with --minutes [default: a random seed]
+    #[arg(long, value_name = "SEED", conflicts_with = "seeds", hide_short_help = true)]
     first_seed: Option<u64>,
+
+    /// Run only share I of N of --seeds, counting from 0, e.g. 0/4
+    ///
+    /// The command writes the file I-of-N.shard to the output directory. `chinwag experiment merge` combines the
+    /// files of all shards.
+    #[arg(long, value_name = "I/N", conflicts_with = "minutes")]
+    shard: Option<Shard>,
 
     /// Do not search for a smaller scenario that violates the same invariant
     #[arg(long, hide_short_help = true)]
     no_shrink: bool,
 
-    /// Directory in which a failing run creates a subdirectory for its results
+    /// Output directory for the shard file, and for the results of a failing seed
     #[arg(long, value_name = "DIR", default_value = DEFAULT_RUNS_DIRECTORY, hide_short_help = true)]
     out: PathBuf,
+
+    #[command(flatten)]
+    workers: WorkerArgs,
 
     #[command(flatten)]
     settings: SettingsArgs,
 }
 
 #[derive(Debug, PartialEq, Eq, thiserror::Error)]
-#[error("give a number of minutes above 0, e.g. 10 or 0.5")]
+#[error("expected a positive number of minutes, such as 10 or 0.5")]
 struct ParseMinutesError;
 
 fn parse_minutes(text: &str) -> Result<Duration, ParseMinutesError> {
@@ -75,44 +95,33 @@ fn parse_minutes(text: &str) -> Result<Duration, ParseMinutesError> {
     duration.ok_or(ParseMinutesError)
 }
 
-/// The state shared by the worker threads of a soak run.
+/// A soak run in progress. An *offset* is a seed's distance from the first seed.
 #[derive(Debug)]
 struct SoakSearch {
     command: SoakCommand,
     treatments: Vec<ExperimentSpec>,
+    report: SoakReport,
+    /// The results of the failing seeds, by offset. `None` if the simulation panicked.
+    failures: BTreeMap<u64, Option<ExperimentResults>>,
+}
+
+/// The results of a soak run, or of one shard.
+#[derive(Debug, Clone, Default, Serialize, Deserialize)]
+pub(super) struct SoakReport {
     first_seed: u64,
-    seeds_started: AtomicU64,
-    stop: AtomicBool,
+    /// The finished seeds, by offset.
+    records: BTreeMap<u64, SeedRecord>,
+    is_interrupted: bool,
 }
 
-/// The result of simulating one seed.
-#[derive(Debug)]
-enum SeedResult {
-    Passed {
-        operations: usize,
-        linearizability: Option<LinearizabilityResult>,
-    },
-    Violated(Box<ExperimentResults>),
-    /// The simulation panicked. The panic hook has already printed the location.
-    Panicked,
-    Failed(ExperimentCommandError),
-}
-
-/// Totals over the seeds simulated so far.
-#[derive(Debug, Default)]
-struct SoakTotals {
-    seeds: u32,
+/// The result of one seed.
+#[derive(Debug, Clone, Default, Serialize, Deserialize)]
+struct SeedRecord {
     operations: usize,
     virtual_time: Duration,
     linearizability: Option<LinearizabilityResult>,
-}
-
-/// The reason why a soak run ended.
-enum SoakOutcome {
-    AllPassed,
-    Interrupted,
-    Violated(u64, Box<ExperimentResults>),
-    Panicked(u64),
+    /// The description and the replay command of a violation or a panic.
+    failure: Option<String>,
 }
 
 impl SoakCommand {
@@ -123,121 +132,127 @@ impl SoakCommand {
         if !spec.kind().has_registers() {
             spec = file.with_default("consistency", "mixed").resolve(&overrides)?;
         }
-        let treatments = spec.treatments();
-        let first_seed = match self.first_seed {
+        if self.shard.is_some() {
+            check_writable(&self.out)?;
+        }
+        let first_seed = match self.seeds.map(SeedRange::first).or(self.first_seed) {
             Some(seed) => seed,
             None => getrandom::u64().map_err(RandomnessError)?,
         };
-        let seeds_started = AtomicU64::new(0);
-        let stop = AtomicBool::new(false);
-        let search = Arc::new(SoakSearch { command: self, treatments, first_seed, seeds_started, stop });
-        let mut totals = SoakTotals::default();
-        let verdict = search.run(&mut totals).await?;
-        let text = match &verdict {
-            SoakOutcome::AllPassed => "no invariant broke",
-            SoakOutcome::Interrupted if totals.seeds == 0 => "interrupted before any run had ended",
-            SoakOutcome::Interrupted => "interrupted, no invariant broke so far",
-            SoakOutcome::Violated(..) => "an invariant broke",
-            SoakOutcome::Panicked(_) => "a simulation panicked",
-        };
-        output::print(&format!("{} (first seed {first_seed}); {text}\n", totals.describe()))?;
-        match verdict {
-            SoakOutcome::Interrupted if totals.seeds == 0 => return Ok(Exit::Undecided),
-            SoakOutcome::AllPassed | SoakOutcome::Interrupted => {
-                let Some(verdict) = totals.linearizability else { return Ok(Exit::Success) };
-                output::print(&format!("{verdict}\n"))?;
-                return Ok(if verdict.is_decided() { Exit::Success } else { Exit::Undecided });
-            }
-            SoakOutcome::Violated(seed, results) => search.report_violation(seed, *results).await?,
-            SoakOutcome::Panicked(seed) => {
-                output::print(&describe_seed(seed, "off with a panic", &search.replay_command(seed)))?;
-            }
-        }
-        Ok(Exit::Violation)
+        let report = SoakReport { first_seed, ..SoakReport::default() };
+        SoakSearch { command: self, treatments: spec.treatments(), report, failures: BTreeMap::new() }
+            .run()
+            .await
     }
 }
 
 impl SoakSearch {
-    /// Starts the workers and collects their results. Workers that are still running on return end with the
-    /// process.
-    async fn run(self: &Arc<Self>, totals: &mut SoakTotals) -> Result<SoakOutcome, CliError> {
-        let cores = std::thread::available_parallelism().map_or(1, std::num::NonZero::get);
-        let (sender, mut receiver) = mpsc::channel(cores);
-        for _ in 0..cores {
-            let search = self.clone();
-            let sender = sender.clone();
-            std::thread::spawn(move || search.run_worker(&sender));
-        }
-        drop(sender);
-        let progress = ProgressReporter::new(self.command.minutes.as_secs());
-        let mut deadline = pin!(sleep(self.command.minutes));
-        let mut interrupted = pin!(shutdown_signal());
-        let verdict = loop {
-            tokio::select! {
-                biased;
-                _ = &mut interrupted => break Ok(SoakOutcome::Interrupted),
-                () = &mut deadline, if !self.is_stopped() => self.stop.store(true, Ordering::Relaxed),
-                run = receiver.recv() => {
-                    let Some((seed, outcome)) = run else { break Ok(SoakOutcome::AllPassed) };
-                    let operations = match &outcome {
-                        SeedResult::Passed { operations, linearizability } => {
-                            if let Some(verdict) = linearizability {
-                                *totals.linearizability.get_or_insert_default() += *verdict;
-                            }
-                            *operations
-                        }
-                        SeedResult::Violated(results) => results.compact_history.len(),
-                        SeedResult::Panicked | SeedResult::Failed(_) => 0,
-                    };
-                    totals.add(operations, self.treatment(seed).scenario.duration());
-                    match outcome {
-                        SeedResult::Passed { .. } => progress.show(progress.elapsed().as_secs(), &totals.describe()),
-                        SeedResult::Violated(results) => break Ok(SoakOutcome::Violated(seed, results)),
-                        SeedResult::Panicked => break Ok(SoakOutcome::Panicked(seed)),
-                        SeedResult::Failed(error) => break Err(error.into()),
-                    }
-                }
-            }
-        };
-        self.stop.store(true, Ordering::Relaxed);
+    async fn run(mut self) -> Result<Exit, CliError> {
+        let progress = ProgressReporter::new(
+            self.command.minutes.map_or_else(|| self.seed_count(), |limit| limit.as_secs()),
+        );
+        let outcome = self.search(&progress).await;
         progress.clear();
-        verdict
-    }
+        outcome?;
 
-    fn is_stopped(&self) -> bool {
-        self.stop.load(Ordering::Relaxed)
-    }
-
-    /// Simulates one seed after another until the search is stopped or the receiver is dropped.
-    fn run_worker(&self, sender: &mpsc::Sender<(u64, SeedResult)>) {
-        while !self.is_stopped() {
-            let seed = self.first_seed.wrapping_add(self.seeds_started.fetch_add(1, Ordering::Relaxed));
-            // Name the thread after the seed, so that a panic message shows the seed even if the panic aborts
-            // the process.
-            let thread = std::thread::Builder::new().name(format!("seed {seed}"));
-            let run = std::thread::scope(|scope| {
-                thread
-                    .spawn_scoped(scope, || self.simulate(seed))
-                    .expect("the system has a thread to give")
-                    .join()
-            });
-            let outcome = match run {
-                Ok(Ok(results)) if results.violated_invariants().is_empty() => SeedResult::Passed {
-                    operations: results.compact_history.len(),
-                    linearizability: results.linearizability,
-                },
-                Ok(Ok(results)) => SeedResult::Violated(Box::new(results)),
-                Ok(Err(error)) => SeedResult::Failed(error),
-                Err(_) => SeedResult::Panicked,
-            };
-            if sender.blocking_send((seed, outcome)).is_err() {
-                return;
+        if let Some(shard) = self.command.shard {
+            output::print(&format!("Shard {shard}: "))?;
+        }
+        let mut exit = self.report.print()?;
+        if self.report.is_interrupted {
+            // A range of seeds that was not finished has not passed.
+            if self.command.seeds.is_some() || self.report.records.is_empty() {
+                exit = exit.max(Exit::Undecided);
             }
+        } else if let Some(shard) = self.command.shard {
+            self.write_shard(shard)?;
+        }
+        if let Some((offset, Some(results))) = self.failures.pop_first() {
+            let seed = self.seed(offset);
+            self.save_violation(seed, results).await?;
+        }
+        Ok(exit)
+    }
+
+    /// Simulates seeds in ascending order. After a failure, waits for the running seeds, which may be lower.
+    async fn search(&mut self, progress: &ProgressReporter) -> Result<(), CliError> {
+        let mut workers = Workers::new(&self.command.workers)?;
+        let mut offsets = self.offsets();
+        loop {
+            let has_time = self.report.records.is_empty()
+                || self.command.minutes.is_none_or(|limit| progress.elapsed() < limit);
+            while has_time
+                && self.failures.is_empty()
+                && workers.has_capacity()
+                && let Some(offset) = offsets.next()
+            {
+                let seed = self.seed(offset);
+                let treatment = self.treatment(seed).clone();
+                workers.spawn(offset, seed, move || simulate(&treatment, seed))?;
+            }
+            match workers.next().await {
+                Some(WorkerEvent::Finished(offset, results)) => self.record(offset, Some(results?)),
+                Some(WorkerEvent::Panicked(offset)) => self.record(offset, None),
+                Some(WorkerEvent::Interrupted) => {
+                    self.report.is_interrupted = true;
+                    return Ok(());
+                }
+                None => return Ok(()),
+            }
+            self.show_progress(progress);
         }
     }
 
-    fn simulate(&self, seed: u64) -> Result<ExperimentResults, ExperimentCommandError> {
-        Ok(self.treatment(seed).experiment(seed)?.simulate(&mut |_| {})?)
+    /// Returns the offsets of the seeds that this process may simulate.
+    fn offsets(&self) -> impl Iterator<Item = u64> + use<> {
+        self.command
+            .shard
+            .unwrap_or(Shard::WHOLE)
+            .select(0..self.command.seeds.map_or(u64::MAX, SeedRange::count))
+    }
+
+    fn seed_count(&self) -> u64 {
+        self.offsets().size_hint().0 as u64
+    }
+
+    fn seed(&self, offset: u64) -> u64 {
+        self.report.first_seed.wrapping_add(offset)
+    }
+
+    /// Records a finished seed. `results` is `None` if the simulation panicked.
+    fn record(&mut self, offset: u64, results: Option<ExperimentResults>) {
+        let seed = self.seed(offset);
+        let failure =
+            results.as_ref().map_or_else(|| Some("the simulation panicked".to_owned()), describe_violation);
+        let record = SeedRecord {
+            operations: results.as_ref().map_or(0, |results| results.compact_history.len()),
+            virtual_time: self.treatment(seed).scenario.duration(),
+            linearizability: results.as_ref().and_then(|results| results.linearizability),
+            failure: failure.map(|failure| describe_seed(seed, &failure, &self.replay_command(seed))),
+        };
+        if record.failure.is_some() {
+            self.failures.insert(offset, results);
+        }
+        self.report.records.insert(offset, record);
+    }
+
+    fn show_progress(&self, progress: &ProgressReporter) {
+        let done = self.report.records.len() as u64;
+        let elapsed = progress.elapsed();
+        let (position, left) = match self.command.minutes {
+            Some(limit) => {
+                (elapsed.as_secs(), Duration::from_secs(limit.saturating_sub(elapsed).as_secs()).into())
+            }
+            None => (done, time_left(elapsed, done, self.seed_count().saturating_sub(done) as f64)),
+        };
+        progress.show(position, &format!("{done} seeds, about {left} left"));
+    }
+
+    fn write_shard(&self, shard: Shard) -> Result<(), CliError> {
+        let settings: Vec<_> = self.treatments.iter().map(ExperimentSpec::effective_settings).collect();
+        let plan = json!({ "command": "soak", "seeds": self.command.seeds.map(|seeds| seeds.to_string()) });
+        let file = ShardFile::new(shard, &settings, &plan, ShardResults::Soak(self.report.clone()))?;
+        output::print(&format!("{}\n", file.write(&self.command.out)?.display()))
     }
 
     /// Returns the treatment that runs with `seed`. The treatments take turns.
@@ -247,27 +262,18 @@ impl SoakSearch {
         &self.treatments[index]
     }
 
-    /// Saves the results of a failing seed, prints its replay command, and shrinks its scenario.
-    async fn report_violation(
-        self: Arc<Self>,
-        seed: u64,
-        results: ExperimentResults,
-    ) -> Result<(), CliError> {
+    /// Saves the results of a failing seed, and shrinks its scenario.
+    async fn save_violation(self, seed: u64, results: ExperimentResults) -> Result<(), CliError> {
         let treatment = self.treatment(seed);
         let mut run_directory = RunDirectory::create(&self.command.out, std::slice::from_ref(treatment))?;
         let directory = run_directory.path().to_owned();
         let command = self.replay_command(seed);
-        let violation = describe_violation(&results).unwrap_or_default();
         let name = treatment.treatment_name();
         run_directory.write_history(&name, &results.history)?;
-        let summary = summarize(&results, name, command.clone());
+        let summary = summarize(&results, name, command);
         run_directory.write_treatment(&summary)?;
         let report = run_directory.finish(&[summary])?;
-        output::print(&format!(
-            "{}Report: {}\n",
-            describe_seed(seed, &violation, &command),
-            report.display()
-        ))?;
+        output::print(&format!("Report: {}\n", report.display()))?;
         if self.command.no_shrink {
             return Ok(());
         }
@@ -285,7 +291,7 @@ impl SoakSearch {
         match shrunk {
             Some(shrunk) => output::print(&shrunk?.unwrap_or_default()),
             None => {
-                output::print_stderr("ended before its time; no smaller scenario was written");
+                output::print_stderr("shrinking was interrupted; no smaller scenario was written");
                 Ok(())
             }
         }
@@ -301,16 +307,51 @@ impl SoakSearch {
     }
 }
 
-impl SoakTotals {
-    fn add(&mut self, operations: usize, virtual_time: Duration) {
-        self.seeds += 1;
-        self.operations += operations;
-        self.virtual_time += virtual_time;
+fn simulate(treatment: &ExperimentSpec, seed: u64) -> Result<ExperimentResults, ExperimentCommandError> {
+    Ok(treatment.experiment(seed)?.simulate(&mut |_| {})?)
+}
+
+impl SoakReport {
+    /// Adds the results of another shard of the same soak run.
+    pub(super) fn merge(&mut self, shard: Self) {
+        self.records.extend(shard.records);
     }
 
-    fn describe(&self) -> String {
-        let minutes = self.virtual_time.as_secs_f64() / 60.0;
-        format!("{} seeds, {minutes:.1} minutes of virtual time, {} operations", self.seeds, self.operations)
+    /// Prints the totals and the verdict, and returns the exit status.
+    pub(super) fn print(&self) -> Result<Exit, CliError> {
+        let (text, exit) = self.summarize();
+        output::print(&text)?;
+        Ok(exit)
+    }
+
+    /// Summarizes the seeds up to the lowest failing one. The seeds that ran beyond that one depend on timing and
+    /// on sharding, so they are left out.
+    fn summarize(&self) -> (String, Exit) {
+        let passed = self.records.values().take_while(|record| record.failure.is_none()).count();
+        let records = || self.records.values().take(passed + 1);
+        let totals = format!(
+            "{} seeds, {:.1} minutes of virtual time, {} operations (first seed {})",
+            records().count(),
+            records().map(|record| record.virtual_time).sum::<Duration>().as_secs_f64() / 60.0,
+            records().map(|record| record.operations).sum::<usize>(),
+            self.first_seed,
+        );
+        if let Some(failure) = records().find_map(|record| record.failure.as_ref()) {
+            return (format!("{totals}; a seed failed\n{failure}"), Exit::Violation);
+        }
+        let verdict = match (self.is_interrupted, passed) {
+            (true, 0) => "interrupted before any seed had finished",
+            (true, _) => "interrupted, with no invariant violations so far",
+            (false, _) => "no invariant violations",
+        };
+        let linearizability =
+            records().filter_map(|record| record.linearizability).reduce(|mut sum, result| {
+                sum += result;
+                sum
+            });
+        let details = linearizability.map(|result| format!("{result}\n")).unwrap_or_default();
+        let is_decided = linearizability.is_none_or(|result| result.is_decided());
+        (format!("{totals}; {verdict}\n{details}"), if is_decided { Exit::Success } else { Exit::Undecided })
     }
 }
 
@@ -326,6 +367,22 @@ mod tests {
         for text in ["", "0", "-1", "nan", "inf", "ten"] {
             assert!(parse_minutes(text).is_err(), "{text}");
         }
+    }
+
+    #[test]
+    fn merged_shards_count_the_seeds_up_to_the_lowest_failure() {
+        let report = |offsets: &[u64]| {
+            let record = |&offset: &u64| {
+                let failure = [3, 6].contains(&offset).then(|| format!("failure {offset}"));
+                (offset, SeedRecord { operations: 10, failure, ..SeedRecord::default() })
+            };
+            SoakReport { records: offsets.iter().map(record).collect(), ..SoakReport::default() }
+        };
+        let mut merged = report(&[0, 2, 4, 6]);
+        merged.merge(report(&[1, 3]));
+        let (text, exit) = merged.summarize();
+        assert!(text.starts_with("4 seeds") && text.ends_with("failure 3"), "{text}");
+        assert_eq!((text, exit), (report(&[0, 1, 2, 3]).summarize().0, Exit::Violation));
     }
 
     #[test]

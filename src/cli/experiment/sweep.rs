@@ -1,53 +1,73 @@
-//! `chinwag sweep`: simulates all configurations of a parameter sweep on all cores, resuming from the results
-//! of an earlier run.
+//! `chinwag experiment sweep`: simulates the configurations of a parameter sweep, or of one shard of it, and
+//! reports their results.
 
-use std::fs::File;
-use std::io::{self, Write};
 use std::path::{Path, PathBuf};
-use std::sync::Arc;
-use std::sync::atomic::{AtomicUsize, Ordering};
-use std::time::Duration;
 
 use chinwag_observer::report::{SweepInfo, sweep_report};
-use chinwag_observer::spec::{GridPoint, Override, SweepGrid};
-use chinwag_observer::sweep::{
-    PointResult, SimulationError, SweepResults, SweepResultsError, SweepRow, SweepSummary,
-};
-use tokio::sync::mpsc;
+use chinwag_observer::spec::{Override, SeedRange, SweepGrid};
+use chinwag_observer::sweep::{SweepResults, SweepRow, SweepRun, SweepSummary};
+use rand::SeedableRng as _;
+use rand::rngs::StdRng;
+use rand::seq::SliceRandom as _;
+use serde::{Deserialize, Serialize};
+use serde_json::json;
 
+use super::batch::{Shard, ShardFile, TrialArgs, TrialRunner, check_writable, write_atomically};
 use super::file;
+use super::merge::ShardResults;
 use super::runs::DEFAULT_RUNS_DIRECTORY;
 use super::settings::{SettingsArgs, quote};
 use crate::cli::connection::OutputArgs;
-use crate::cli::failure::{CliError, Diagnostic, Exit};
+use crate::cli::failure::{CliError, Exit};
 use crate::cli::output;
-use crate::cli::output::progress::ProgressReporter;
 use crate::cli::output::table::{Align, table};
-use crate::cli::signals::shutdown_signal;
 
-/// With more configurations than this, the terminal lists only the Pareto-optimal ones.
+/// With more configurations than this, the terminal omits those that are not Pareto-optimal.
 const LISTED_MAX: usize = 60;
 
 /// Simulate many configurations and compare their staleness, failures and latency
 ///
 /// The `[sweep]` table of the experiment file lists values for any settings. Every combination is simulated
-/// with the same seeds. A flag fixes a setting, even a swept one, and `--set 'sweep.n=[3,5]'` sweeps a setting.
-/// See docs/how-to/sweep.md.
+/// with the same sequence of seeds. A flag fixes a setting, even a swept one, and `--set 'sweep.n=[3,5]'` sweeps a
+/// setting.
 ///
-/// Each result is saved as soon as it is complete. After Ctrl-C, or after adding values to the file, run the
-/// same command again to simulate only the missing configurations.
+/// Every run is cached. After Ctrl-C, or after you add values or seeds, only the missing runs are simulated. The
+/// command exits with 4 if a configuration did not reach --precision.
 #[derive(Debug, clap::Args)]
+#[command(after_long_help = "Examples:
+  # Compare N, R and W on three regions
+  chinwag experiment sweep regions
+
+  # Measure each stale rate to within half a percentage point
+  chinwag experiment sweep staleness --n 3 --precision 0.5%
+
+  # Run the first of four shards
+  chinwag experiment sweep staleness --shard 0/4")]
 pub(crate) struct SweepCommand {
-    /// Experiment file, or a built-in experiment such as the sweeps staleness, replication and regions
+    /// Experiment file, or a built-in sweep: staleness, replication or regions
     #[arg(value_name = "EXPERIMENT")]
     sweep: PathBuf,
 
-    /// Number of seeds for each configuration, from 2 to 1000 [default: the file's `sweep.seeds`, or 10]
-    #[arg(long, value_name = "COUNT")]
-    seeds: Option<u32>,
+    /// Seeds of each configuration: a count, or a range such as 11..20
+    ///
+    /// A sweep needs 2 to 1000 seeds. The default is the file's `sweep.seeds`, or 10. With --precision, these are
+    /// the initial seeds.
+    #[arg(long)]
+    seeds: Option<SeedRange>,
 
-    /// Output directory for results.jsonl, results.csv and report.html [default: chinwag-out/NAME, where NAME
-    /// is the sweep's name]
+    #[command(flatten)]
+    trials: TrialArgs,
+
+    /// Run only share I of N, counting from 0, e.g. 0/4
+    ///
+    /// The command writes the file I-of-N.shard to the output directory. `chinwag experiment merge` combines the
+    /// files of all shards into the report.
+    #[arg(long, value_name = "I/N", conflicts_with = "json")]
+    shard: Option<Shard>,
+
+    /// Output directory [default: chinwag-out/NAME]
+    ///
+    /// The command creates or replaces results.jsonl, results.csv and report.html in this directory.
     #[arg(long, value_name = "DIR")]
     out: Option<PathBuf>,
 
@@ -58,200 +78,138 @@ pub(crate) struct SweepCommand {
     settings: SettingsArgs,
 }
 
-/// The sweep did not complete. The results so far are kept.
-#[derive(Debug, thiserror::Error)]
-pub(crate) enum SweepCommandError {
-    #[error("{}: {source}", path.display())]
-    Results { path: PathBuf, source: SweepResultsError },
-    #[error("cannot write {}: {source}", path.display())]
-    Write { path: PathBuf, source: io::Error },
-    #[error("cannot simulate the configuration ({configuration}): {source}")]
-    Simulation { configuration: String, source: Box<SimulationError> },
-    #[error("a simulation panicked; {done} of {all} configurations are kept")]
-    Panicked { done: usize, all: usize },
-    #[error("interrupted; {done} of {all} configurations are kept")]
-    Interrupted { done: usize, all: usize },
-}
-
-impl Diagnostic for SweepCommandError {
-    fn hint(&self) -> Option<String> {
-        let hint = match self {
-            Self::Results { .. } => "choose another directory with --out, or remove that file to start over",
-            Self::Interrupted { .. } => "run the same command again to resume",
-            _ => return None,
-        };
-        Some(hint.to_owned())
-    }
+/// The results of a sweep or of one shard, and the inputs that the report quotes.
+#[derive(Debug, Serialize, Deserialize)]
+pub(super) struct SweepReport {
+    name: String,
+    command: String,
+    file_text: String,
+    results: SweepResults,
 }
 
 impl SweepCommand {
     pub(crate) async fn run(self) -> Result<Exit, CliError> {
         let file = file::load(&self.sweep)?;
         let mut overrides = self.settings.overrides();
-        overrides.extend(self.seeds.map(|seeds| Override::new("--seeds", "sweep.seeds", seeds)));
+        overrides.extend(self.seeds.map(|seeds| Override::new("--seeds", "sweep.seeds", seeds.to_string())));
+        overrides.extend(self.trials.overrides());
         let grid = file.grid(&overrides)?;
-        report_skipped(&grid);
         let name = self.sweep.file_stem().unwrap_or_default().to_string_lossy().into_owned();
-        let directory = self.out.clone().unwrap_or_else(|| Path::new(DEFAULT_RUNS_DIRECTORY).join(&name));
-        let mut saved = SweepResultsFile::open(&directory, &grid)?;
-        simulate_remaining(&grid, &mut saved).await?;
+        let directory = output_directory(self.out.as_deref(), &name);
+        check_writable(&directory)?;
+        print_notes(&grid);
 
-        let results = saved.results;
-        let compared = SweepSummary::of(&results);
-        let info = SweepInfo {
-            name: &name,
-            command: &self.replay_command(),
-            file: file.text(),
-            program: concat!("chinwag ", env!("CARGO_PKG_VERSION")),
-        };
-        let files = [("results.csv", results.to_csv()), ("report.html", sweep_report(&compared, info))];
-        let mut summary = format!("{}\n{}\n", describe(&compared), saved.path.display());
-        for (name, text) in files {
-            let path = directory.join(name);
-            std::fs::write(&path, text)
-                .map_err(|source| SweepCommandError::Write { path: path.clone(), source })?;
-            summary.push_str(&format!("{}\n", path.display()));
-        }
-        output::print(&if self.output.json {
-            results.finished().map(|(point, result)| result.to_line(&point.spec)).collect()
-        } else {
-            summary
-        })?;
+        let results = self.simulate(&grid).await?;
+        let report =
+            SweepReport { name, command: self.replay_command(), file_text: file.text().to_owned(), results };
+        let Some(shard) = self.shard else { return report.publish(Some(&directory), &self.output) };
+        output::print_stderr(&format!("Shard {shard} is complete. {}", report.results.describe_sampling()));
+        let settings: Vec<_> = grid.points.iter().map(|point| point.spec.effective_settings()).collect();
+        let plan = json!({ "command": "sweep", "axes": grid.axes, "sampling": grid.sampling });
+        let path = ShardFile::new(shard, &settings, &plan, ShardResults::Sweep(report))?.write(&directory)?;
+        output::print(&format!("{}\n", path.display()))?;
         Ok(Exit::Success)
     }
 
-    fn replay_command(&self) -> String {
-        let path = |path: &Path| quote(&path.to_string_lossy());
-        let seeds = self.seeds.map(|seeds| format!(" --seeds {seeds}")).unwrap_or_default();
-        let out = self.out.as_ref().map(|out| format!(" --out {}", path(out))).unwrap_or_default();
-        format!("chinwag sweep {}{}{seeds}{out}", path(&self.sweep), self.settings.flags())
+    async fn simulate(&self, grid: &SweepGrid) -> Result<SweepResults, CliError> {
+        // The cost of a configuration varies along the axes. A fixed shuffle balances the shards, and makes the
+        // first runs a fair basis for the time remaining.
+        let mut shuffled = Vec::from_iter(0..grid.points.len());
+        shuffled.shuffle(&mut StdRng::seed_from_u64(0));
+        let indexes: Vec<usize> = self.shard.unwrap_or(Shard::WHOLE).select(shuffled).collect();
+
+        let configurations = indexes.iter().map(|&index| grid.configuration(&grid.points[index]));
+        let rule = |runs: &[SweepRun]| {
+            grid.sampling.next_batch(&Vec::from_iter(runs.iter().map(SweepRun::stale_rate)))
+        };
+        let mut runner = TrialRunner::new(&self.trials)?;
+        let measured = runner.measure(configurations, &rule).await?;
+        runner.print_totals();
+        Ok(SweepResults::new(grid, indexes.into_iter().zip(measured)))
     }
+
+    /// Returns the command line of the whole sweep, with only the flags that affect its results.
+    fn replay_command(&self) -> String {
+        let file = quote(&self.sweep.to_string_lossy());
+        let seeds = self.seeds.map(|seeds| format!(" --seeds {seeds}")).unwrap_or_default();
+        format!("chinwag experiment sweep {file}{}{seeds}{}", self.settings.flags(), self.trials.flags())
+    }
+}
+
+impl SweepReport {
+    /// Adds the results of another shard of the same sweep.
+    pub(super) fn merge(&mut self, shard: Self) {
+        self.results.extend(shard.results.points);
+    }
+
+    /// Writes the result files of a complete sweep, and prints its tables.
+    pub(super) fn publish(&self, out: Option<&Path>, format: &OutputArgs) -> Result<Exit, CliError> {
+        let summary = SweepSummary::of(&self.results);
+        let info = SweepInfo {
+            name: &self.name,
+            command: &self.command,
+            file: &self.file_text,
+            program: concat!("chinwag ", env!("CARGO_PKG_VERSION")),
+        };
+        let lines = self.results.to_json_lines();
+        let files = [
+            ("results.jsonl", &lines),
+            ("results.csv", &self.results.to_csv()),
+            ("report.html", &sweep_report(&summary, info)),
+        ];
+        let mut text = describe(&summary) + "\n";
+        for (name, contents) in files {
+            let path = output_directory(out, &self.name).join(name);
+            write_atomically(&path, contents)?;
+            text += &format!("{}\n", path.display());
+        }
+        output::print(if format.json { &lines } else { &text })?;
+        if self.results.imprecise_count() == 0 {
+            return Ok(Exit::Success);
+        }
+        output::print_stderr(
+            "undecided: precision not reached\nhint: raise --max-seeds, and check that every configuration has successful reads",
+        );
+        Ok(Exit::Undecided)
+    }
+}
+
+fn output_directory(out: Option<&Path>, name: &str) -> PathBuf {
+    out.map_or_else(|| Path::new(DEFAULT_RUNS_DIRECTORY).join(name), Path::to_owned)
 }
 
 /// Formats one table for each condition.
 fn describe(summary: &SweepSummary<'_>) -> String {
-    let is_abridged = summary.has_choices && summary.grid.points.len() > LISTED_MAX;
+    let is_abridged = summary.has_choices && summary.results.points.len() > LISTED_MAX;
+    let is_listed = |row: &SweepRow<'_>| {
+        !is_abridged || row.is_pareto_optimal || row.point.precision_reached == Some(false)
+    };
     let headings =
         [&[("", Align::Left)][..], &SweepRow::HEADINGS.map(|heading| (heading, Align::Right))].concat();
     let mut text = String::new();
     for condition in &summary.conditions {
-        let rows = condition.rows.iter().filter(|row| row.is_pareto_optimal || !is_abridged).map(|row| {
-            let name = format!("{}{}", row.name, if row.is_pareto_optimal { " *" } else { "" });
-            [name].into_iter().chain(row.cells()).collect()
-        });
+        let rows = condition.rows.iter().filter(|row| is_listed(row));
+        let rows = rows.map(|row| [row.marked_name()].into_iter().chain(row.cells()).collect());
         let table = table(&headings, &rows.collect::<Vec<_>>());
         text += format!("{}\n{table}\n", condition.name).trim_start_matches('\n');
     }
-    if summary.has_choices {
-        text += "* Pareto-optimal in stale reads and mean latency.";
-        text += if is_abridged { " The report also lists the other choices.\n" } else { "\n" };
+    if is_abridged {
+        text += "The report also lists the choices that are not Pareto-optimal.\n";
     }
-    text + SweepRow::LEGEND + "\n"
+    format!("{text}{}\n{}\n", summary.legend().join("\n"), summary.results.describe_sampling())
 }
 
-fn report_skipped(grid: &SweepGrid) {
+fn print_notes(grid: &SweepGrid) {
+    if let Some(nodes) = grid.nodes_from_largest_n {
+        output::print_stderr(&format!(
+            "note: every cluster has {nodes} nodes, to fit the largest N; --nodes sets another size"
+        ));
+    }
     let reasons = [
         (grid.skipped_for_nodes, "N exceeds the number of nodes"),
         (grid.skipped_for_quorum, "R or W exceeds N"),
     ];
     for (count, reason) in reasons.into_iter().filter(|(count, _)| *count > 0) {
-        output::print_stderr(&format!("combinations skipped because {reason}: {count}"));
+        output::print_stderr(&format!("note: combinations skipped because {reason}: {count}"));
     }
-}
-
-/// The results so far, and the file to which they are appended.
-struct SweepResultsFile<'a> {
-    path: PathBuf,
-    file: File,
-    results: SweepResults<'a>,
-}
-
-impl<'a> SweepResultsFile<'a> {
-    /// Creates the results file, or loads the results of an earlier run from it.
-    fn open(directory: &Path, grid: &'a SweepGrid) -> Result<Self, SweepCommandError> {
-        let path = directory.join("results.jsonl");
-        let write_error = |source| SweepCommandError::Write { path: path.clone(), source };
-        std::fs::create_dir_all(directory).map_err(write_error)?;
-        let mut file = File::options().append(true).create(true).open(&path).map_err(write_error)?;
-        let text = std::fs::read_to_string(&path).map_err(write_error)?;
-        // A killed process may have left a partial last line.
-        let complete_len = text.rfind('\n').map_or(0, |end| end + 1);
-        let parse_error = |source| SweepCommandError::Results { path: path.clone(), source };
-        let results = SweepResults::parse(grid, &text[..complete_len]).map_err(parse_error)?;
-        file.set_len(complete_len as u64).and_then(|()| file.flush()).map_err(write_error)?;
-        Ok(Self { path, file, results })
-    }
-
-    fn append(&mut self, point: &GridPoint, result: PointResult) -> Result<(), SweepCommandError> {
-        let written = self.file.write_all(result.to_line(&point.spec).as_bytes());
-        written.map_err(|source| SweepCommandError::Write { path: self.path.clone(), source })?;
-        self.results.insert(result);
-        Ok(())
-    }
-}
-
-/// Simulates the configurations that have no result yet, with one thread per CPU core. After an error,
-/// running simulations end with the process.
-async fn simulate_remaining(
-    grid: &SweepGrid,
-    saved: &mut SweepResultsFile<'_>,
-) -> Result<(), SweepCommandError> {
-    let remaining: Arc<[GridPoint]> = saved.results.missing().cloned().collect();
-    let all = grid.points.len();
-    let before = all - remaining.len();
-    if before > 0 {
-        output::print_stderr(&format!("reusing the saved results of {before} of {all} configurations"));
-    }
-    let cores = std::thread::available_parallelism().map_or(1, std::num::NonZero::get);
-    let (sender, mut receiver) = mpsc::channel(cores);
-    let next = Arc::new(AtomicUsize::new(0));
-    for _ in 0..cores.min(remaining.len()) {
-        let seeds = grid.seeds;
-        let remaining = remaining.clone();
-        let next = next.clone();
-        let sender = sender.clone();
-        std::thread::spawn(move || {
-            while let Some(point) = remaining.get(next.fetch_add(1, Ordering::Relaxed)) {
-                if sender.blocking_send((point.clone(), PointResult::simulate(&point.spec, seeds))).is_err() {
-                    return;
-                }
-            }
-        });
-    }
-    drop(sender);
-    let progress = ProgressReporter::new(all as u64);
-    progress.show(before as u64, &format!("{before} of {all} configurations"));
-    let mut done = before;
-    let result = loop {
-        let outcome = tokio::select! {
-            biased;
-            _ = shutdown_signal() => break Err(SweepCommandError::Interrupted { done, all }),
-            outcome = receiver.recv() => outcome,
-        };
-        match outcome {
-            // The channel closed with results missing, so a worker must have panicked.
-            None if done < all => break Err(SweepCommandError::Panicked { done, all }),
-            None => break Ok(()),
-            Some((point, Err(source))) => {
-                let configuration = grid.label(&point, &Vec::from_iter(0..grid.axes.len()));
-                break Err(SweepCommandError::Simulation { configuration, source: Box::new(source) });
-            }
-            Some((point, Ok(result))) => {
-                if let Err(error) = saved.append(&point, result) {
-                    break Err(error);
-                }
-            }
-        }
-        done += 1;
-        let eta = time_left(progress.elapsed(), done - before, all - done);
-        progress.show(done as u64, &format!("{done} of {all} configurations, {eta} left"));
-    };
-    progress.clear();
-    result
-}
-
-/// Estimates the remaining time from the rate so far, rounded to whole seconds.
-fn time_left(elapsed: Duration, done: usize, left: usize) -> humantime::FormattedDuration {
-    let seconds = elapsed.as_secs_f64() * left as f64 / done.max(1) as f64;
-    humantime::format_duration(Duration::from_secs_f64(seconds.round()))
 }

@@ -14,7 +14,13 @@ use crate::sweep::{Measurements, RunSamples, SweepRun};
 /// Returns a query for reads immediately after their writes, on a network in which every packet takes 20 ms.
 fn query(target_freshness: f64) -> AdviceQuery {
     let file = ExperimentFile::parse("slow.toml", "duration = '3s'\nmembers = 4\nlinks.latency = '20ms'");
-    AdviceQuery { target_freshness, read_delay: Duration::ZERO, spec: file.unwrap().resolve(&[]).unwrap() }
+    AdviceQuery {
+        target_freshness,
+        read_delay: Duration::ZERO,
+        spec: file.unwrap().resolve(&[]).unwrap(),
+        precision: None,
+        max_seeds: 1000,
+    }
 }
 
 fn candidate([n, r, w]: [u8; 3]) -> QuorumCandidate {
@@ -30,7 +36,8 @@ fn candidate([n, r, w]: [u8; 3]) -> QuorumCandidate {
 }
 
 fn probe(query: &AdviceQuery, choice: [u8; 3]) -> (CandidateResult, Measurements) {
-    let measured = Measurements::from_iter([RunSamples::from(query.run(choice, 1).unwrap())]);
+    let measured =
+        Measurements::from_iter([RunSamples::from(query.configuration(choice).simulate(1).unwrap())]);
     (query.evaluate(candidate(choice), &measured), measured)
 }
 
@@ -85,4 +92,12 @@ fn failed_reads_and_writes_lower_availability() {
     let measured = Measurements { runs: vec![run], ..Measurements::default() };
     let result = query(0.9).evaluate(candidate([3, 2, 2]), &measured);
     assert_eq!((result.fresh, result.availability), (Some(1.0), Some(0.75)));
+}
+
+#[test]
+fn only_candidates_near_the_target_get_more_seeds() {
+    let query = AdviceQuery { precision: "0.2%".parse().ok(), ..query(0.99) };
+    let needs_more =
+        |stale| query.next_batch(&vec![SweepRun { reads: 200, stale, ..SweepRun::default() }; 20]).is_some();
+    assert_eq!([0, 2, 30].map(needs_more), [false, true, false]);
 }

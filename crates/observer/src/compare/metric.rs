@@ -3,6 +3,7 @@
 use serde::Serialize;
 
 use super::ComparedRun;
+use crate::estimates::{IntervalEstimate, is_among_timeouts};
 use crate::metrics::{
     LatencyDistribution, QuantileInterval, Rate, TimelineBucket, batch_design_effect, paired_design_effect,
     score_interval,
@@ -132,7 +133,7 @@ impl Measurement<'_> {
     /// Returns whether the value falls among requests with an unknown outcome.
     fn is_lower_bound(&self) -> bool {
         let Self::Quantile { quantile, latency, .. } = self else { return false };
-        latency.at_least as f64 > (1.0 - quantile) * latency.n as f64
+        is_among_timeouts(1.0 - quantile, latency.at_least, latency.n)
     }
 
     /// Returns the confidence interval for a comparison with `other`. The upper bound may be infinite.
@@ -189,8 +190,7 @@ pub enum DifferenceVerdict {
 }
 
 impl MetricDifference {
-    /// Combines the intervals of both runs by the method of variance estimates recovery (Zou and Donner,
-    /// "Construction of confidence limits about effect measures", 2008), which preserves their asymmetry.
+    /// Compares `run` with the baseline `first`.
     pub(super) fn new(
         metric: ComparedMetric,
         first: &RunSummary,
@@ -201,13 +201,10 @@ impl MetricDifference {
         let difference = value.zip(baseline).map(|(value, baseline)| value - baseline);
         let [before, after] = [first, &run.summary].map(|summary| metric.measure(summary));
         let bounds = || {
-            let (baseline_low, baseline_high) = before.interval(&after, critical_value)?;
-            let (low, high) = after.interval(&before, critical_value)?;
-            let bounds = [
-                difference? - libm::hypot(value? - low, baseline_high - baseline?),
-                difference? + libm::hypot(high - value?, baseline? - baseline_low),
-            ];
-            Some(bounds.map(|bound| bound.is_finite().then_some(bound)))
+            let baseline = IntervalEstimate::new(baseline?, before.interval(&after, critical_value)?);
+            let difference =
+                IntervalEstimate::new(value?, after.interval(&before, critical_value)?).minus(baseline);
+            Some([difference.low, difference.high].map(|bound| bound.is_finite().then_some(bound)))
         };
         let [low, high] = bounds().unwrap_or_default();
         let verdict = match (low, high) {

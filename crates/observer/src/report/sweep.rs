@@ -6,7 +6,7 @@ use std::cmp::Reverse;
 use serde_json::{Value, json};
 
 use super::chart::{categories, chart, fitted, merged, percentage};
-use super::page::{escape, figure, group_digits, page, section, table, typeset};
+use super::page::{escape, figure, page, section, table, typeset};
 use crate::metrics::Rate;
 use crate::sweep::{SweepCondition, SweepRow, SweepSummary, axis_name, group_by, is_choice};
 use crate::text::{milliseconds, percent};
@@ -30,12 +30,10 @@ pub struct SweepInfo<'a> {
 /// Renders a sweep's results as the contents of its `report.html`.
 #[must_use]
 pub fn sweep_report(summary: &SweepSummary<'_>, info: SweepInfo<'_>) -> String {
-    let grid = summary.grid;
-    let configurations = group_digits(grid.points.len() as u64);
-    let facts =
-        format!("Configurations: {configurations}, each simulated with the same {} seeds", grid.seeds);
-    let mut axes: Vec<usize> = (0..grid.axes.len()).collect();
-    axes.sort_by_key(|&axis| !is_choice(&grid.axes[axis]));
+    let sweep = summary.results;
+    let facts = sweep.describe_sampling();
+    let mut axes: Vec<usize> = (0..sweep.axes.len()).collect();
+    axes.sort_by_key(|&axis| !is_choice(&sweep.axes[axis]));
     let reproduction = format!(
         "<pre><code>{}</code></pre>\n<h3>The experiment file</h3>\n<pre><code>{}</code></pre>\n",
         escape(info.command),
@@ -49,7 +47,7 @@ pub fn sweep_report(summary: &SweepSummary<'_>, info: SweepInfo<'_>) -> String {
             "All configurations",
             &format!(
                 "<p>{}</p>\n<div class=\"dense\">{}</div>\n",
-                SweepRow::LEGEND,
+                escape(&summary.legend().join(" ").replace(">=", "≥")),
                 panels(summary, results)
             ),
         ),
@@ -73,7 +71,7 @@ fn headline(summary: &SweepSummary<'_>) -> String {
     format!(
         "<section>\n<p class=\"lead\">Stale reads: {}</p>\n<p class=\"under\">Failed requests: {}. These figures are \
          the lowest and the highest of any configuration.</p>\n</section>\n",
-        range(|row| row.stale.rate),
+        range(|row| row.point.stale.rate),
         range(|row| row.failed.rate)
     )
 }
@@ -99,22 +97,23 @@ fn trade_off(summary: &SweepSummary<'_>) -> String {
         return String::new();
     }
     let introduction = "<p>Each point is one choice of replication settings, with the 95\u{a0}% interval of its stale \
-        reads. The Pareto-optimal choices are labelled where there is room, and tooltips name all choices. Each panel \
+        reads. The Pareto-optimal choices are labeled where there is room, and tooltips name all choices. Each panel \
         has its own scales.</p>\n";
     section("Staleness and latency", &format!("{introduction}{}", panels(summary, pareto_chart)))
 }
 
 fn pareto_chart(condition: &SweepCondition<'_>) -> String {
     const STATUSES: [&str; 2] = ["Pareto-optimal", "dominated"];
-    let points =
-        || condition.rows.iter().filter_map(|row| Some((row, row.round_ms?.mean, estimate(&row.stale)?)));
+    let points = || {
+        condition.rows.iter().filter_map(|row| Some((row, row.round_ms?.mean, estimate(&row.point.stale)?)))
+    };
     let rows = points().map(|(row, latency, [stale, low, high])| {
         let status = STATUSES[usize::from(!row.is_pareto_optimal)];
         json!([row.name, status, latency, stale, low, high, row.failed.rate.map(percentage)])
     });
     let x = fitted("latency (ms)", "mean read + mean write (ms)", points().map(|(_, latency, _)| latency));
     // The axis reaches down to a single stale read, so that small rates are not drawn on top of zero.
-    let resolutions = points().map(|(row, ..)| 100.0 / row.stale.n as f64);
+    let resolutions = points().map(|(row, ..)| 100.0 / row.point.stale.n as f64);
     let y = fitted("stale (%)", "stale reads (%)", points().flat_map(|(.., stale)| stale).chain(resolutions));
     let status = categories("status", &STATUSES);
     let color = merged(status.clone(), json!({ "scale": { "range": ["#d55e00", "#8a8f98"] } }));
@@ -168,17 +167,17 @@ fn error_bars() -> Value {
 /// Plots each metric over the values of one axis. Another replication setting distinguishes the lines, and the
 /// reader selects the values of the remaining settings.
 fn curves(summary: &SweepSummary<'_>, axis: usize) -> String {
-    let grid = summary.grid;
-    let name = axis_name(&grid.axes[axis]);
-    let mut fixed: Vec<usize> = (0..grid.axes.len()).filter(|&other| other != axis).collect();
-    let series = fixed.iter().copied().max_by_key(|&other| is_choice(&grid.axes[other]));
+    let sweep = summary.results;
+    let name = axis_name(&sweep.axes[axis]);
+    let mut fixed: Vec<usize> = (0..sweep.axes.len()).filter(|&other| other != axis).collect();
+    let series = fixed.iter().copied().max_by_key(|&other| is_choice(&sweep.axes[other]));
     fixed.retain(|&other| Some(other) != series);
     let names = |name: &dyn Fn(&SweepRow<'_>) -> String| -> Vec<String> {
         group_by(summary.rows(), |row| name(row)).into_iter().map(|(name, _)| name).collect()
     };
     let value = |row: &SweepRow<'_>| row.point.values[axis].clone();
-    let line = |row: &SweepRow<'_>| grid.label(row.point, series.as_slice());
-    let slice = |row: &SweepRow<'_>| grid.label(row.point, &fixed);
+    let line = |row: &SweepRow<'_>| sweep.label(row.point, series.as_slice());
+    let slice = |row: &SweepRow<'_>| sweep.label(row.point, &fixed);
 
     let mut base = json!({ "encoding": {
         "x": { "field": "value", "type": "ordinal", "title": name, "sort": null,
@@ -214,7 +213,7 @@ fn curves(summary: &SweepSummary<'_>, axis: usize) -> String {
         plot(
             "Stale reads",
             &["stale (%)", "low (%)", "high (%)"],
-            |row| estimate(&row.stale).map(Vec::from),
+            |row| estimate(&row.point.stale).map(Vec::from),
             error_bars(),
         ),
         plot(
@@ -226,13 +225,13 @@ fn curves(summary: &SweepSummary<'_>, axis: usize) -> String {
         plot(
             "Mean read latency",
             &times,
-            |row| Some(vec![row.measured.read.mean_ms?, row.measured.read_service.mean_ms?]),
+            |row| Some(vec![row.point.measured.read.mean_ms?, row.point.measured.read_service.mean_ms?]),
             service(),
         ),
         plot(
             "Mean write latency",
             &times,
-            |row| Some(vec![row.measured.write.mean_ms?, row.measured.write_service.mean_ms?]),
+            |row| Some(vec![row.point.measured.write.mean_ms?, row.point.measured.write_service.mean_ms?]),
             service(),
         ),
     ];
@@ -250,7 +249,7 @@ fn results(condition: &SweepCondition<'_>) -> String {
             row.round_ms.and_then(|it| it.margin).map(|margin| format!(" ± {}", milliseconds(Some(margin))));
         let round = milliseconds(row.round_ms.map(|it| it.mean)) + &margin.unwrap_or_default();
         let increase = row.increase.map_or_else(|| "-".to_owned(), |it| it.to_string());
-        let name = escape(&row.name) + if row.is_pareto_optimal { "\u{a0}*" } else { "" };
+        let name = escape(&row.marked_name());
         (name, row.cells().iter().chain([&round, &increase]).map(|cell| typeset(cell)).collect())
     });
     table("", &[&SweepRow::HEADINGS[..], &["mean read + write", "change in stale reads"]].concat(), rows)
@@ -283,7 +282,8 @@ fn definitions() -> String {
         (
             "Intervals",
             "All intervals have 95\u{a0}% confidence. The interval of a rate is the wider of Wilson's, for independent \
-             requests, and Student's, with each seed as one sample.",
+             requests, and Student's, with each seed as one sample. In a sweep with a precision, the interval of \
+             stale reads has the requested width, or is wider if the precision was not reached.",
         ),
         (
             "Change in stale reads",

@@ -93,21 +93,22 @@ impl ExperimentFile {
     /// # Errors
     /// [`SpecError`] for the first invalid setting.
     pub fn resolve(&self, overrides: &[Override]) -> Result<ExperimentSpec, SpecError> {
-        self.resolve_document(self.document()?, overrides)
+        let (document, spec) = self.complete(self.document()?, overrides)?;
+        check_in_process(&document, &spec)?;
+        Ok(spec)
     }
 
-    pub(super) fn resolve_document(
+    /// Resolves one combination of a sweep without the listed levels that exceed N. Also returns the number of
+    /// those levels.
+    pub(super) fn resolve_combination(
         &self,
         document: Document<'_>,
         overrides: &[Override],
-    ) -> Result<ExperimentSpec, SpecError> {
-        let (document, spec) = self.complete(document, overrides)?;
-        check_regions(&document, &spec)?;
-        spec.replication
-            .check_replicas(spec.shape().names().len())
-            .map_err(|invalid| document.locate(invalid))?;
-        check(&document, &spec)?;
-        Ok(spec)
+    ) -> Result<(ExperimentSpec, usize), SpecError> {
+        let (document, mut spec) = self.complete(document, overrides)?;
+        let skipped_levels = spec.replication.remove_levels_above_n();
+        check_in_process(&document, &spec)?;
+        Ok((spec, skipped_levels))
     }
 
     /// Like [`resolve`](Self::resolve), for an experiment on another store or on a running cluster.
@@ -180,6 +181,15 @@ fn read(document: &Document<'_>) -> Result<ExperimentSpec, SpecError> {
         replication: document.get_or_default("replication")?,
         workload: document.get_or_default("workload")?,
     })
+}
+
+/// Checks the settings of an experiment that starts its own chinwag nodes.
+fn check_in_process(document: &Document<'_>, spec: &ExperimentSpec) -> Result<(), SpecError> {
+    check_regions(document, spec)?;
+    spec.replication
+        .check_replicas(spec.shape().names().len())
+        .map_err(|invalid| document.locate(invalid))?;
+    check(document, spec)
 }
 
 /// Checks that the faults and the workload fit the cluster.

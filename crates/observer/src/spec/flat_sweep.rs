@@ -11,10 +11,13 @@ use serde_json::json;
 use super::document::{Document, Override};
 use super::error::{SpecError, SpecProblem};
 use super::file::ExperimentFile;
-use super::grid::{Axis, DEFAULT_SEEDS, SweepGrid, take_seeds};
+use super::grid::{Axis, SweepGrid};
+use super::sampling::SamplingPlan;
 use super::schema::top_level_keys;
 use super::values::{integer, number_in, parsed, some_parsed};
 use crate::history::ConsistencyLevel;
+
+const LEVEL_SETTING: &str = "replication.consistency";
 
 /// Each key of a flat file, and the setting that it corresponds to. `up` and `gets` have no counterpart.
 const KEYS: [(&str, &str); 12] = [
@@ -22,7 +25,7 @@ const KEYS: [(&str, &str); 12] = [
     ("n", "replication.n"),
     ("r", "replication.r"),
     ("w", "replication.w"),
-    ("level", "replication.consistency"),
+    ("level", LEVEL_SETTING),
     ("clients", "workload.clients"),
     ("pattern", "workload.pattern"),
     ("delay", "links.latency"),
@@ -106,12 +109,15 @@ pub(super) fn grid<'a>(
     if let Some(key) = ["r", "w"].into_iter().find(|key| document.is_set(key) && document.is_set("level")) {
         return Err(document.error(key, SpecProblem::Exclusive(key.to_owned(), "level".to_owned())));
     }
-    let mut seeds = take_seeds(&mut document, "seeds")?;
-    for replacement in overrides.iter().filter(|replacement| replacement.path.starts_with("sweep.")) {
-        let mut scratch = document.clone();
-        scratch.apply(replacement)?;
-        let unsupported = scratch.error("sweep", SpecProblem::Requires("a file with a [sweep] table"));
-        seeds = Some(take_seeds(&mut scratch, "sweep.seeds")?.ok_or(unsupported)?);
+    if let Some(seeds) = document.take("seeds") {
+        document.set("sweep.seeds", seeds)?;
+    }
+    let sampling = SamplingPlan::take(&mut document, overrides)?;
+    document.take("sweep");
+    let adds_axis = |path: &str| path.starts_with("sweep.") && !SamplingPlan::has_setting(path);
+    if let Some(replacement) = overrides.iter().find(|replacement| adds_axis(&replacement.path)) {
+        document.apply(replacement)?;
+        return Err(document.error("sweep", SpecProblem::Requires("a file with a [sweep] table")));
     }
     let mut axes = Vec::new();
     for (key, name) in KEYS {
@@ -122,9 +128,17 @@ pub(super) fn grid<'a>(
             document.take(key);
         }
     }
-    SweepGrid::expand(&document, axes, seeds, overrides, |document| {
-        let text = document.deserialize_root::<FlatPoint>()?.to_experiment(seeds.unwrap_or(DEFAULT_SEEDS));
-        file.resolve_document(Document::generated(file.path(), &text)?, overrides)
+    let seeds = u32::try_from(sampling.seeds.count()).expect("a sweep has at most 1,000 initial seeds");
+    let is_level_overridden = overrides.iter().any(|replacement| replacement.path == LEVEL_SETTING);
+    SweepGrid::expand(&document, axes, sampling, overrides, |document| {
+        let point: FlatPoint = document.deserialize_root()?;
+        let text = point.to_experiment(seeds);
+        let mut experiment = Document::generated(file.path(), &text)?;
+        // `level` applies to reads and writes, and so does an override of it.
+        if is_level_overridden && point.w.is_none() {
+            experiment.take("replication.w");
+        }
+        file.resolve_combination(experiment, overrides)
     })
 }
 

@@ -1,28 +1,23 @@
 //! The `[sweep]` table: expands lists of values into the cross product of experiments.
 
-use std::ops::RangeInclusive;
-
 use toml::de::DeValue;
 
 use super::document::{Document, Override, SpannedValue, replaces};
 use super::error::{SpecError, SpecProblem};
 use super::file::{ExperimentFile, first_duplicate};
 use super::schema::full_path;
-use super::values::{ParseSettingError, label};
-use super::{ExperimentSpec, flat_sweep};
+use super::values::label;
+use super::{ExperimentSpec, SamplingPlan, flat_sweep};
 use crate::lab::ClusterShape;
 use crate::workload::WritesUntil;
 
-/// The valid numbers of seeds. One seed allows no confidence interval.
-pub(super) const SEEDS: RangeInclusive<u32> = 2..=1000;
-pub(super) const DEFAULT_SEEDS: u32 = 10;
 const COMBINATIONS_MAX: usize = 100_000;
 
 /// The configurations of a sweep.
 #[derive(Debug, Clone, PartialEq)]
 pub struct SweepGrid {
-    /// Every configuration runs with the seeds from 1 to this number.
-    pub seeds: u32,
+    /// The seeds with which the configurations run.
+    pub sampling: SamplingPlan,
     /// The dotted paths of the settings that have several values, in the order of the file. If the experiment
     /// lists several levels, the last axis is [`TREATMENT_AXIS`](Self::TREATMENT_AXIS).
     pub axes: Vec<String>,
@@ -32,6 +27,8 @@ pub struct SweepGrid {
     pub skipped_for_quorum: usize,
     /// The number of combinations that were skipped because N exceeds the number of nodes.
     pub skipped_for_nodes: usize,
+    /// The number of nodes, if the experiment does not set it and the largest N determined it.
+    pub nodes_from_largest_n: Option<u16>,
 }
 
 /// One configuration of a sweep.
@@ -88,35 +85,31 @@ impl ExperimentFile {
         if flat_sweep::is_flat(&document) {
             return flat_sweep::grid(self, document, overrides);
         }
-        let (sweep_overrides, overrides): (Vec<_>, Vec<_>) =
-            overrides.iter().cloned().partition(|replacement| replaces("sweep", &replacement.path));
-        let mut seeds = take_seeds(&mut document, "sweep.seeds")?;
+        let sampling = SamplingPlan::take(&mut document, overrides)?;
+        let (sweep_overrides, overrides): (Vec<_>, Vec<_>) = overrides
+            .iter()
+            .filter(|replacement| !SamplingPlan::has_setting(&replacement.path))
+            .cloned()
+            .partition(|replacement| replaces("sweep", &replacement.path));
         let mut axes = take_axes(&mut document)?;
         for replacement in &sweep_overrides {
             document.apply(replacement)?;
         }
-        seeds = take_seeds(&mut document, "sweep.seeds")?.or(seeds);
         for added in take_axes(&mut document)? {
             axes.retain(|axis| !replaces(&added.path, &axis.path));
             axes.push(added);
         }
 
-        // The default cluster grows with N. All configurations get the largest, so that only N varies.
-        let mut largest_default = None;
-        let mut grid = SweepGrid::expand(&document, axes, seeds, &overrides, |document| {
-            let spec = self.resolve_document(document.clone(), &overrides)?;
+        let mut grid = SweepGrid::expand(&document, axes, sampling, &overrides, |document| {
+            let (spec, skipped_levels) = self.resolve_combination(document.clone(), &overrides)?;
             if spec.workload.writes_until == Some(WritesUntil::LastHeal) {
-                let problem = SpecProblem::Requires("`chinwag observe`; a sweep always writes until the end");
+                let problem =
+                    SpecProblem::Requires("`chinwag experiment run`; a sweep always writes until the end");
                 return Err(document.error("workload.writes_until", problem));
             }
-            if let (None, ClusterShape::Custom { nodes, .. }) = (spec.topology.nodes, spec.shape()) {
-                largest_default = largest_default.max(Some(nodes));
-            }
-            Ok(spec)
+            Ok((spec, skipped_levels))
         })?;
-        for point in &mut grid.points {
-            point.spec.topology.nodes = point.spec.topology.nodes.or(largest_default);
-        }
+        grid.share_default_cluster();
         Ok(grid)
     }
 }
@@ -126,12 +119,13 @@ impl SweepGrid {
     pub const TREATMENT_AXIS: &str = "level";
 
     /// Calls `resolve` on a copy of `base` for each combination of values of the axes that no override fixes.
+    /// `resolve` returns the settings, and the number of listed levels that it skipped.
     pub(super) fn expand<'a>(
         base: &Document<'a>,
         mut axes: Vec<Axis<'a>>,
-        seeds: Option<u32>,
+        sampling: SamplingPlan,
         overrides: &[Override],
-        mut resolve: impl FnMut(Document<'a>) -> Result<ExperimentSpec, SpecError>,
+        mut resolve: impl FnMut(Document<'a>) -> Result<(ExperimentSpec, usize), SpecError>,
     ) -> Result<Self, SpecError> {
         axes.retain(|axis| !overrides.iter().any(|fixed| replaces(&fixed.path, &axis.name)));
         let error = |problem| base.error_at(axes.first().map_or(0, Axis::offset), problem);
@@ -140,12 +134,14 @@ impl SweepGrid {
             return Err(error(SpecProblem::TooManyCombinations(COMBINATIONS_MAX)));
         }
         let mut grid = Self {
-            seeds: seeds.unwrap_or(DEFAULT_SEEDS),
+            sampling,
             axes: axes.iter().filter(|axis| axis.values.len() > 1).map(|axis| axis.name.clone()).collect(),
             points: Vec::new(),
             skipped_for_quorum: 0,
             skipped_for_nodes: 0,
+            nodes_from_largest_n: None,
         };
+        let mut has_several_levels = false;
         for combination in 0..combinations {
             let mut document = base.clone();
             let mut values = Vec::new();
@@ -157,7 +153,11 @@ impl SweepGrid {
                 values.extend((axis.values.len() > 1).then(|| axis.labels[index].clone()));
             }
             match resolve(document) {
-                Ok(spec) => grid.points.push(GridPoint { values, spec }),
+                Ok((spec, skipped_levels)) => {
+                    has_several_levels |= spec.treatments().len() + skipped_levels > 1;
+                    grid.skipped_for_quorum += skipped_levels;
+                    grid.points.push(GridPoint { values, spec });
+                }
                 Err(error) if combinations == 1 => return Err(error),
                 Err(SpecError { problem: SpecProblem::TooFewNodes { .. }, .. }) => {
                     grid.skipped_for_nodes += 1
@@ -171,13 +171,27 @@ impl SweepGrid {
         if grid.points.is_empty() {
             return Err(error(SpecProblem::NoValidCombination));
         }
-        grid.split_treatments();
+        grid.split_treatments(has_several_levels);
         Ok(grid)
     }
 
+    /// Gives all configurations the largest default cluster. The default grows with N, but only N should vary.
+    fn share_default_cluster(&mut self) {
+        let specs = self.points.iter_mut().map(|point| &mut point.spec);
+        let specs: Vec<_> =
+            specs.filter(|spec| spec.topology.nodes.is_none() && spec.topology.regions.is_empty()).collect();
+        let sizes = specs.iter().filter_map(|spec| match spec.shape() {
+            ClusterShape::Custom { nodes, n, .. } if nodes == u16::from(n.get()) => Some(nodes),
+            _ => None,
+        });
+        self.nodes_from_largest_n = sizes.max();
+        for spec in specs {
+            spec.topology.nodes = self.nodes_from_largest_n;
+        }
+    }
+
     /// Makes each treatment a configuration of its own.
-    fn split_treatments(&mut self) {
-        let has_several = self.points.iter().any(|point| point.spec.treatments().len() > 1);
+    fn split_treatments(&mut self, has_several: bool) {
         self.axes.extend(has_several.then(|| Self::TREATMENT_AXIS.to_owned()));
         for point in std::mem::take(&mut self.points) {
             for spec in point.spec.treatments() {
@@ -187,17 +201,6 @@ impl SweepGrid {
             }
         }
     }
-}
-
-/// Moves the number of seeds out of `document`.
-pub(super) fn take_seeds(document: &mut Document<'_>, path: &str) -> Result<Option<u32>, SpecError> {
-    let Some(value) = document.take(path) else { return Ok(None) };
-    let text = label(&document.deserialize(&value)?);
-    text.parse().ok().filter(|seeds| SEEDS.contains(seeds)).map(Some).ok_or_else(|| {
-        let expected = format!("a number of seeds from {} to {}", SEEDS.start(), SEEDS.end());
-        let problem = SpecProblem::Malformed(ParseSettingError::new(text, expected).to_string());
-        document.error_at(value.span().start, problem)
-    })
 }
 
 /// Moves the `[sweep]` table out of `document`, and returns its axes in the order of the file.

@@ -99,6 +99,22 @@ impl ReplicationSpec {
         treatments
     }
 
+    /// Removes the listed levels that need more than N replicas, unless no level would remain. Returns the number
+    /// of levels removed.
+    pub(super) fn remove_levels_above_n(&mut self) -> usize {
+        let n = self.replication_factor().get();
+        let exceeds_n = |treatment: &Treatment| {
+            treatment
+                .levels
+                .iter()
+                .any(|level| matches!(level, ConsistencyLevel::Count(count) if count.get() > n))
+        };
+        if self.levels.iter().all(exceeds_n) {
+            return 0;
+        }
+        self.levels.extract_if(.., |treatment| exceeds_n(treatment)).count()
+    }
+
     /// Checks that a given N is at most `nodes`, and that R and W are at most N.
     pub(super) fn check_replicas(&self, nodes: usize) -> Result<(), InvalidSetting> {
         let n = self.replication_factor().get();

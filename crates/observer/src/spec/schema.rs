@@ -8,7 +8,7 @@ use schemars::generate::SchemaSettings;
 use schemars::{Schema, schema_for};
 use serde_json::{Value as Json, json};
 
-use super::grid::{DEFAULT_SEEDS, SEEDS};
+use super::sampling::{DEFAULT_MAX_SEEDS, DEFAULT_SEEDS, MAX_SEEDS_LIMIT, SEEDS, SamplingPlan};
 use super::{ReplicationSpec, TopologySpec, WorkloadSpec};
 
 /// The tables whose names may be omitted from a path. No key occurs in two of them.
@@ -46,13 +46,28 @@ pub fn json_schema() -> &'static Json {
         schema["properties"]["sweep"] = json!({
             "description": "The settings that `chinwag sweep` varies, each with a list of values.",
             "type": "object",
-            "properties": { "seeds": {
-                "description": "The number of seeds with which every configuration runs.",
-                "type": "integer",
-                "minimum": SEEDS.start(),
-                "maximum": SEEDS.end(),
-                "default": DEFAULT_SEEDS,
-            } },
+            "properties": {
+                "seeds": {
+                    "description": "The seeds of every configuration: a count, or a range such as \"11..20\".",
+                    "type": ["integer", "string"],
+                    "minimum": SEEDS.start(),
+                    "maximum": SEEDS.end(),
+                    "default": DEFAULT_SEEDS,
+                },
+                "precision": {
+                    "description": "Add seeds until each stale rate is known to within this many percentage \
+                        points, such as \"0.5%\". By default, no seeds are added.",
+                    "type": "string",
+                    "pattern": "%$",
+                },
+                "max_seeds": {
+                    "description": "The number of seeds at which a configuration stops without reaching `precision`.",
+                    "type": "integer",
+                    "minimum": SamplingPlan::MIN_SEEDS,
+                    "maximum": MAX_SEEDS_LIMIT,
+                    "default": DEFAULT_MAX_SEEDS,
+                },
+            },
             "additionalProperties": { "type": ["array", "object"], "minItems": 1 },
         });
         schema

@@ -181,14 +181,15 @@ fn any_setting_can_be_swept_and_flags_select_a_slice() {
     let all = grid(text, &[]).unwrap();
     assert_eq!(all.axes, ["replication.r", "links.drop", "replication.n"]);
     assert_eq!(labels(&all), ["1 0 1", "1 0 5", "1 0.1 1", "1 0.1 5", "2 0 5", "2 0.1 5"]);
-    assert_eq!((all.seeds, all.skipped_for_quorum), (3, 2));
+    assert_eq!((all.sampling.seeds.count(), all.skipped_for_quorum), (3, 2));
     let spec = &all.points[2].spec;
     assert_eq!((spec.scenario.links().drop, spec.workload.mix), (0.1, OperationMix::A));
     assert_eq!(spec.shape().names().len(), 5, "the cluster's size does not vary with N");
 
     let slice = grid(text, &[flag("r", 1), flag("sweep.n", vec![2, 3]), flag("sweep.seeds", 2)]).unwrap();
     assert_eq!(labels(&slice), ["0 2", "0 3", "0.1 2", "0.1 3"]);
-    assert_eq!(slice.seeds, 2);
+    assert_eq!((all.nodes_from_largest_n, slice.nodes_from_largest_n), (Some(5), None));
+    assert_eq!(slice.sampling.seeds.range(), 1..=2);
     assert_eq!(
         labels(&grid("sweep.rate = [1, 2]", &[]).unwrap()),
         ["1 one", "1 quorum", "2 one", "2 quorum"]
@@ -209,6 +210,34 @@ fn flat_sweep_files_still_load() {
 }
 
 #[test]
+fn level_override_applies_to_the_writes_of_a_flat_file_without_w() {
+    let name = |text, path| grid(text, &[flag(path, "all")]).unwrap().points[0].spec.treatment_name();
+    assert_eq!(name("level = 'one'", "levels"), "all");
+    assert_eq!(name("w = 2", "levels"), "R=all_W=2");
+    assert_eq!(name("n = 3", "r"), "R=all_W=one");
+}
+
+#[test]
+fn only_the_levels_that_exceed_n_are_skipped() {
+    let grid = grid("replication.levels = [1, 3]\nsweep.n = [2, 3]", &[]).unwrap();
+    assert_eq!(labels(&grid), ["2 1", "3 1", "3 3"]);
+    assert_eq!(grid.skipped_for_quorum, 1);
+}
+
+#[test]
+fn seeds_are_a_count_or_an_inclusive_range() {
+    let parse = |text: &str| text.parse().ok().map(SeedRange::range);
+    assert_eq!(["5", "0..200", "7..=7"].map(parse), [1..=5, 0..=200, 7..=7].map(Some));
+    for text in ["", "0", "9..1", "a..b", "1.."] {
+        assert_eq!(parse(text), None, "{text}");
+    }
+    for text in ["sweep = { seeds = '11..20', precision = '2%' }", "seeds = '11..20'"] {
+        let plan = grid(text, &[flag("sweep.precision", "0.5%")]).unwrap().sampling;
+        assert_eq!((plan.seeds.range(), plan.precision.map(Precision::fraction)), (11..=20, Some(0.005)));
+    }
+}
+
+#[test]
 fn mistakes_in_sweeps_name_their_line() {
     assert_errors(
         grid,
@@ -218,6 +247,9 @@ fn mistakes_in_sweeps_name_their_line() {
             ("[sweep]\nn = 3", 2, "needs a list"),
             ("[sweep]\nn = [1]\nreplication.n = [2]", 2, "cannot be combined"),
             ("[sweep]\nseeds = 1", 2, "from 2 to 1000"),
+            ("[sweep]\nprecision = 0.5", 2, "with the percent sign"),
+            ("[sweep]\nmax_seeds = 50", 2, "requires `precision`"),
+            ("[sweep]\nprecision = '1%'\nmax_seeds = 5", 3, "from 20 to 100000"),
             ("[sweep]\nr = [4, 5]", 2, "no combination is possible"),
             ("n = 3\nm = 4", 2, "`nodes`, `n`"),
             ("drop = '1%'", 1, "a number from 0 to 0.9"),

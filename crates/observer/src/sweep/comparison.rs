@@ -3,15 +3,15 @@
 
 use std::collections::BTreeMap;
 
-use super::{MeanEstimate, Measurements, PairedDifference, SweepResults, SweepRun};
+use super::{MeanEstimate, PairedDifference, PointResult, SweepResults, TrialConfiguration};
 use crate::metrics::Rate;
 use crate::spec::{GridPoint, SweepGrid};
 
 /// The results of a sweep, grouped for comparison.
 #[derive(Debug, Clone, PartialEq)]
 pub struct SweepSummary<'a> {
-    /// The sweep.
-    pub grid: &'a SweepGrid,
+    /// The results that are compared.
+    pub results: &'a SweepResults,
     /// True if a replication setting is swept. Otherwise the rows of each condition are the values of the last
     /// axis, and none of them is Pareto-optimal.
     pub has_choices: bool,
@@ -33,12 +33,8 @@ pub struct SweepCondition<'a> {
 pub struct SweepRow<'a> {
     /// The settings that distinguish the row, such as `N=3 R=1 W=2`.
     pub name: String,
-    /// The configuration.
-    pub point: &'a GridPoint,
-    /// The configuration's results.
-    pub measured: &'a Measurements,
-    /// The fraction of successful reads that were stale.
-    pub stale: Rate,
+    /// The configuration and its results.
+    pub point: &'a PointResult,
     /// The fraction of requests that failed.
     pub failed: Rate,
     /// The mean response time of reads plus that of writes, in milliseconds.
@@ -51,32 +47,29 @@ pub struct SweepRow<'a> {
 }
 
 impl<'a> SweepSummary<'a> {
-    /// Groups and compares the finished configurations.
+    /// Groups and compares the configurations.
     #[must_use]
-    pub fn of(results: &'a SweepResults<'_>) -> Self {
-        let grid = results.grid;
-        let has_choices = grid.axes.iter().any(|axis| is_choice(axis));
-        let (row_axes, condition_axes): (Vec<usize>, Vec<usize>) = (0..grid.axes.len()).partition(|&axis| {
-            if has_choices { is_choice(&grid.axes[axis]) } else { axis + 1 == grid.axes.len() }
-        });
-        let rows = results.finished().map(|(point, result)| SweepRow {
-            name: if row_axes.is_empty() {
-                point.spec.treatment_name()
-            } else {
-                grid.label(point, &row_axes)
-            },
+    pub fn of(results: &'a SweepResults) -> Self {
+        let has_choices = results.axes.iter().any(|axis| is_choice(axis));
+        let (row_axes, condition_axes): (Vec<usize>, Vec<usize>) =
+            (0..results.axes.len()).partition(|&axis| {
+                if has_choices { is_choice(&results.axes[axis]) } else { axis + 1 == results.axes.len() }
+            });
+        let rows = results.points.iter().map(|point| SweepRow {
+            name: if row_axes.is_empty() { point.treatment.clone() } else { results.label(point, &row_axes) },
             point,
-            measured: &result.measured,
-            stale: result.measured.stale(),
-            failed: result.measured.failed(),
-            round_ms: result.measured.round_ms(),
+            failed: point.measured.failed(),
+            round_ms: point.measured.round_ms(),
             increase: None,
             is_pareto_optimal: false,
         });
         let compare = |(name, mut rows): (String, Vec<SweepRow<'a>>)| {
             for index in 0..rows.len() {
                 rows[index].increase = rows[..index].last().and_then(|previous| {
-                    PairedDifference::of(&previous.stale_by_seed(), &rows[index].stale_by_seed())
+                    PairedDifference::of(
+                        &previous.point.measured.stale_by_seed(),
+                        &rows[index].point.measured.stale_by_seed(),
+                    )
                 });
                 rows[index].is_pareto_optimal = has_choices
                     && rows[index].costs().is_some()
@@ -84,8 +77,8 @@ impl<'a> SweepSummary<'a> {
             }
             SweepCondition { name, rows }
         };
-        let groups = group_by(rows, |row| grid.label(row.point, &condition_axes));
-        Self { grid, has_choices, conditions: groups.into_iter().map(compare).collect() }
+        let groups = group_by(rows, |row| results.label(row.point, &condition_axes));
+        Self { results, has_choices, conditions: groups.into_iter().map(compare).collect() }
     }
 
     /// Returns the rows of all conditions.
@@ -95,12 +88,8 @@ impl<'a> SweepSummary<'a> {
 }
 
 impl SweepRow<'_> {
-    fn stale_by_seed(&self) -> Vec<Rate> {
-        self.measured.runs.iter().map(SweepRun::stale_rate).collect()
-    }
-
     fn costs(&self) -> Option<(f64, f64)> {
-        Some((self.stale.rate?, self.round_ms?.mean))
+        Some((self.point.stale.rate?, self.round_ms?.mean))
     }
 
     fn dominates(&self, other: &Self) -> bool {
@@ -110,15 +99,28 @@ impl SweepRow<'_> {
 }
 
 impl SweepGrid {
-    /// Formats the values of `point` on the axes with the given indexes, as in `N=3 links.drop=0.1`.
-    ///
-    /// # Panics
-    /// If an index is not that of an axis.
+    /// Returns the simulation inputs of one of the grid's points.
     #[must_use]
-    pub fn label(&self, point: &GridPoint, axes: &[usize]) -> String {
-        let setting = |&axis: &usize| format!("{}={}", axis_name(&self.axes[axis]), point.values[axis]);
-        axes.iter().map(setting).collect::<Vec<_>>().join(" ")
+    pub fn configuration(&self, point: &GridPoint) -> TrialConfiguration {
+        let label = if self.axes.is_empty() {
+            point.spec.treatment_name()
+        } else {
+            label(self.axes.iter().zip(&point.values))
+        };
+        TrialConfiguration { label, spec: point.spec.clone(), probe_delay: None }
     }
+}
+
+impl SweepResults {
+    /// Formats the values of `point` on the axes with the given indexes.
+    pub(crate) fn label(&self, point: &PointResult, axes: &[usize]) -> String {
+        label(axes.iter().map(|&axis| (&self.axes[axis], &point.values[axis])))
+    }
+}
+
+/// Formats pairs of an axis and a value, as in `N=3 links.drop=0.1`.
+fn label<'a>(settings: impl Iterator<Item = (&'a String, &'a String)>) -> String {
+    settings.map(|(axis, value)| format!("{}={value}", axis_name(axis))).collect::<Vec<_>>().join(" ")
 }
 
 /// Returns true if the axis with this path is a replication setting.

@@ -3,6 +3,8 @@
 use serde::{Deserialize, Serialize};
 
 use super::statistics::{MeanEstimate, average, pool_over_seeds};
+use crate::estimates::is_among_timeouts;
+use crate::history::{Operation, OperationOutcome};
 use crate::lab::Trial;
 use crate::metrics::{LatencySamples, MetricsSettings, Rate, latencies, measure, nearest_rank};
 
@@ -55,14 +57,49 @@ pub struct LatencyStats {
     pub p50_ms: Option<f64>,
     /// The 99th percentile.
     pub p99_ms: Option<f64>,
+    /// True if the median falls among timeouts.
+    pub p50_is_lower_bound: bool,
+    /// True if the 99th percentile falls among timeouts.
+    pub p99_is_lower_bound: bool,
 }
 
 /// The counts and the latency samples of one simulation, without its preload and warm-up.
-#[derive(Debug)]
+#[derive(Debug, Default, PartialEq, Serialize, Deserialize)]
 pub struct RunSamples {
-    counts: SweepRun,
-    reads: LatencySamples,
-    writes: LatencySamples,
+    /// The numbers of requests.
+    pub counts: SweepRun,
+    reads: RequestTimes,
+    writes: RequestTimes,
+}
+
+/// The latencies of the reads or the writes of one simulation, rounded to microseconds.
+#[derive(Debug, Default, PartialEq, Serialize, Deserialize)]
+struct RequestTimes {
+    response_ms: Vec<f64>,
+    service_ms: Vec<f64>,
+    /// The number of requests whose latency is only a lower bound.
+    timeouts: u64,
+}
+
+impl RequestTimes {
+    fn new(samples: LatencySamples, timeouts: u64) -> Self {
+        let rounded = |times: Vec<f64>| times.into_iter().map(round_to_microseconds).collect();
+        Self { response_ms: rounded(samples.response_ms), service_ms: rounded(samples.service_ms), timeouts }
+    }
+}
+
+impl LatencyStats {
+    pub(super) fn new(mut times_ms: Vec<f64>, timeouts: u64) -> Self {
+        times_ms.sort_unstable_by(f64::total_cmp);
+        let requests = times_ms.len() as u64;
+        Self {
+            mean_ms: average(&times_ms).map(round_to_microseconds),
+            p50_ms: nearest_rank(&times_ms, 500).copied(),
+            p99_ms: nearest_rank(&times_ms, 990).copied(),
+            p50_is_lower_bound: is_among_timeouts(0.5, timeouts, requests),
+            p99_is_lower_bound: is_among_timeouts(0.01, timeouts, requests),
+        }
+    }
 }
 
 impl From<Trial> for RunSamples {
@@ -74,7 +111,8 @@ impl From<Trial> for RunSamples {
             unsent,
             ..SweepRun::default()
         };
-        for operation in history.operations.iter().filter(|it| it.sent >= history.measured_from_ns) {
+        let operations = || history.operations.iter().filter(|it| it.sent >= history.measured_from_ns);
+        for operation in operations() {
             match (operation.is_write(), operation.is_answered()) {
                 (false, true) => counts.reads += 1,
                 (false, false) => counts.unanswered += 1,
@@ -90,36 +128,47 @@ impl From<Trial> for RunSamples {
             .reduce(|read, write| Some(read? + write?))
             .flatten()
             .map(round_to_microseconds);
-        Self { counts, reads, writes }
+        let timeouts = |is_write| {
+            let has_timed_out =
+                |operation: &&Operation| matches!(operation.outcome, OperationOutcome::Unknown { .. });
+            operations().filter(has_timed_out).filter(|operation| operation.is_write() == is_write).count()
+                as u64
+        };
+        Self {
+            counts,
+            reads: RequestTimes::new(reads, timeouts(false)),
+            writes: RequestTimes::new(writes, timeouts(true)),
+        }
     }
 }
 
 impl FromIterator<RunSamples> for Measurements {
     fn from_iter<I: IntoIterator<Item = RunSamples>>(runs: I) -> Self {
         let runs: Vec<RunSamples> = runs.into_iter().collect();
-        let stats = |samples: fn(&RunSamples) -> &[f64]| {
-            let mut times: Vec<f64> = runs.iter().flat_map(samples).copied().collect();
-            times.sort_unstable_by(f64::total_cmp);
-            let quantile =
-                |thousandths| nearest_rank(&times, thousandths).copied().map(round_to_microseconds);
-            let mean_ms = average(&times).map(round_to_microseconds);
-            LatencyStats { mean_ms, p50_ms: quantile(500), p99_ms: quantile(990) }
+        let stats = |kind: fn(&RunSamples) -> &RequestTimes| {
+            let times = || runs.iter().map(kind);
+            let timeouts = times().map(|it| it.timeouts).sum();
+            let response_ms = times().flat_map(|it| &it.response_ms).copied().collect();
+            let service_ms = times().flat_map(|it| &it.service_ms).copied().collect();
+            (LatencyStats::new(response_ms, timeouts), LatencyStats::new(service_ms, timeouts))
         };
+        let (read, read_service) = stats(|run| &run.reads);
+        let (write, write_service) = stats(|run| &run.writes);
         Self {
-            read: stats(|run| &run.reads.response_ms),
-            write: stats(|run| &run.writes.response_ms),
-            read_service: stats(|run| &run.reads.service_ms),
-            write_service: stats(|run| &run.writes.service_ms),
+            read,
+            write,
+            read_service,
+            write_service,
             runs: runs.into_iter().map(|run| run.counts).collect(),
         }
     }
 }
 
 impl Measurements {
-    /// Returns the fraction of successful reads that were stale.
+    /// Returns the stale rate of each seed.
     #[must_use]
-    pub fn stale(&self) -> Rate {
-        self.pooled(SweepRun::stale_rate)
+    pub fn stale_by_seed(&self) -> Vec<Rate> {
+        self.runs.iter().map(SweepRun::stale_rate).collect()
     }
 
     /// Returns the fraction of the reads and writes sent that were rejected or timed out.
@@ -137,7 +186,7 @@ impl Measurements {
         MeanEstimate::of(&self.runs.iter().filter_map(|run| run.round_ms).collect::<Vec<_>>())
     }
 
-    pub(crate) fn pooled(&self, rate: impl Fn(&SweepRun) -> Rate) -> Rate {
+    fn pooled(&self, rate: impl Fn(&SweepRun) -> Rate) -> Rate {
         pool_over_seeds(&self.runs.iter().map(rate).collect::<Vec<_>>())
     }
 
@@ -147,7 +196,9 @@ impl Measurements {
 }
 
 impl SweepRun {
-    pub(super) fn stale_rate(&self) -> Rate {
+    /// Returns the fraction of successful reads that were stale.
+    #[must_use]
+    pub fn stale_rate(&self) -> Rate {
         Rate::new(self.stale, self.reads)
     }
 }

@@ -1,6 +1,7 @@
 //! Confidence intervals over seeds. The requests of one run are correlated, so each seed counts as one sample,
 //! and two configurations are compared seed by seed.
 
+use crate::estimates::IntervalEstimate;
 use crate::metrics::Rate;
 
 /// The mean of independent samples.
@@ -26,7 +27,7 @@ impl MeanEstimate {
     }
 }
 
-/// The difference between two rates that were measured with the same seeds, from -1 to 1.
+/// The difference between two rates that were measured with the same sequence of seeds, from -1 to 1.
 ///
 /// The 95 % confidence interval covers both Student's interval of the differences per seed and the interval for
 /// independent trials (Newcombe, 1998, method 10). The latter has a width even if all seeds agree.
@@ -43,18 +44,35 @@ pub struct PairedDifference {
 impl PairedDifference {
     /// Computes `other` minus `baseline` from one rate per seed. Returns `None` if either has no trials.
     pub(super) fn of(baseline: &[Rate], other: &[Rate]) -> Option<Self> {
-        let pairs = baseline.iter().zip(other);
-        let margin = margin(pairs.filter_map(|(baseline, other)| Some(other.rate? - baseline.rate?)));
-        let [baseline, other] = [baseline, other].map(sum);
-        let difference = other.rate? - baseline.rate?;
-        let below = libm::hypot(other.rate? - other.low, baseline.high - baseline.rate?);
-        let above = libm::hypot(other.high - other.rate?, baseline.rate? - baseline.low);
+        let estimate = |runs| {
+            let total = sum(runs);
+            Some(IntervalEstimate::new(total.rate?, (total.low, total.high)))
+        };
+        let IntervalEstimate { value: difference, low, high } = estimate(other)?.minus(estimate(baseline)?);
+        let margin = paired_margin(baseline, other).unwrap_or(0.0);
         Some(Self {
             difference,
-            low: (difference - below.max(margin)).max(-1.0),
-            high: (difference + above.max(margin)).min(1.0),
+            low: low.min(difference - margin).max(-1.0),
+            high: high.max(difference + margin).min(1.0),
         })
     }
+}
+
+/// Returns the margin of the difference between two pooled rates, from each seed's contribution to its error.
+/// The contributions of a shared seed cancel as far as its two runs agree. With equal numbers of seeds and
+/// trials, the result is the margin of Student's paired interval.
+fn paired_margin(baseline: &[Rate], other: &[Rate]) -> Option<f64> {
+    let mut contributions = vec![0.0; baseline.len().max(other.len())];
+    for (runs, sign) in [(baseline, -1.0), (other, 1.0)] {
+        let total = sum(runs);
+        for (contribution, run) in contributions.iter_mut().zip(runs) {
+            *contribution += sign * (run.count as f64 - total.rate? * run.n as f64) / total.n as f64;
+        }
+    }
+    let squares: f64 = contributions.iter().map(|contribution| contribution * contribution).sum();
+    let shared = baseline.len().min(other.len());
+    let degrees_of_freedom = shared.checked_sub(1)?;
+    Some(t_quantile(degrees_of_freedom)? * libm::sqrt(squares * shared as f64 / degrees_of_freedom as f64))
 }
 
 /// Pools the rates of several runs with one seed each. The trials within a run are correlated, so the 95 %

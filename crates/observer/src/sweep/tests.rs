@@ -1,8 +1,8 @@
-//! Tests of sweeps: resuming from saved results, comparisons, confidence intervals and short simulations.
+//! Tests of sweeps: cache keys, comparisons, confidence intervals, common random numbers and short simulations.
 
-use super::results::settings;
 use super::{
-    MeanEstimate, Measurements, PairedDifference, PointResult, SweepResults, SweepRun, SweepSummary,
+    LatencyStats, MeanEstimate, Measurements, PairedDifference, RunSamples, SweepResults, SweepRun,
+    SweepSummary, pool_over_seeds,
 };
 use crate::metrics::Rate;
 use crate::report::{SweepInfo, sweep_report};
@@ -14,41 +14,74 @@ fn grid(text: &str) -> SweepGrid {
 
 /// Returns results in which each seed has 100 successful reads. `figures` are the stale reads, the failed reads
 /// and the latency of each configuration.
-fn invented<'a>(grid: &'a SweepGrid, figures: &[(u64, u64, Option<f64>)]) -> SweepResults<'a> {
-    let mut results = SweepResults::parse(grid, "").unwrap();
-    for (point, &(stale, unanswered, round_ms)) in grid.points.iter().zip(figures) {
-        let run = SweepRun { reads: 100, stale, unanswered, round_ms, ..SweepRun::default() };
-        let measured = Measurements { runs: vec![run; grid.seeds as usize], ..Measurements::default() };
-        results.insert(PointResult { settings: settings(&point.spec, grid.seeds), measured });
-    }
-    results
+fn invented(grid: &SweepGrid, figures: &[(u64, u64, Option<f64>)]) -> SweepResults {
+    let measured = figures.iter().map(|&(stale, unanswered, round_ms)| {
+        let run = |seed| SweepRun { seed, reads: 100, stale, unanswered, round_ms, ..SweepRun::default() };
+        Measurements { runs: grid.sampling.seeds.range().map(run).collect(), ..Measurements::default() }
+    });
+    SweepResults::new(grid, measured.enumerate())
 }
 
 fn simulate(text: &str) -> Vec<Measurements> {
-    grid(text).points.iter().map(|point| PointResult::simulate(&point.spec, 2).unwrap().measured).collect()
+    let grid = grid(text);
+    let run = |point, seed| RunSamples::from(grid.configuration(point).simulate(seed).unwrap());
+    grid.points.iter().map(|point| (1..=2).map(|seed| run(point, seed)).collect()).collect()
+}
+
+fn stale(measured: &Measurements) -> Rate {
+    pool_over_seeds(&measured.stale_by_seed())
 }
 
 #[test]
-fn results_resume_a_superset_and_name_any_changed_setting() {
-    let text = "replication.r = 1\n[sweep]\nseeds = 2\nlinks.drop = [0.1, 0.3]\n";
-    let first = grid(text);
-    let results = invented(&first, &[(1, 0, Some(0.1 + 0.2)); 2]);
-    let lines: String = results.finished().map(|(point, result)| result.to_line(&point.spec)).collect();
-    assert!(SweepResults::parse(&first, &lines).unwrap().finished().eq(results.finished()));
-    let superset = grid(&format!("name = 'renamed'\n{text}read_repair = [true, false]"));
-    assert_eq!(SweepResults::parse(&superset, &lines).unwrap().missing().count(), 2);
-
-    for (changed, path) in [
-        (text.replace("0.3", "0.4"), "links.drop"),
-        (text.replace('2', "3"), "sweep.seeds"),
-        (format!("duration = '1s'\n{text}"), "duration"),
-        (format!("workload.value_bytes = 99\n{text}"), "workload.value_bytes"),
-        (format!("step = [{{ at = '1s', crash = 'replica0' }}]\n{text}"), "step"),
-    ] {
-        let error = SweepResults::parse(&grid(&changed), &lines).unwrap_err().to_string();
-        assert!(error.ends_with(&format!("different settings: {path}")), "{error}");
+fn cache_key_depends_only_on_the_settings_that_affect_a_run() {
+    let key = |text| {
+        let grid = grid(text);
+        grid.configuration(&grid.points[0]).cache_key()
+    };
+    for text in ["name = 'renamed'", "sweep = { seeds = 3, precision = '1%', read_repair = [true, false] }"] {
+        assert_eq!(key(text), key(""), "{text}");
     }
-    assert!(SweepResults::parse(&first, "{}\n").unwrap_err().to_string().starts_with("line 1 is not"));
+    for text in [
+        "links.drop = 0.1",
+        "duration = '1s'",
+        "workload.value_bytes = 99",
+        "step = [{ at = '1s', crash = 'replica0' }]",
+    ] {
+        assert_ne!(key(text), key(""), "{text}");
+    }
+}
+
+#[test]
+fn configurations_share_the_requests_and_crashes_of_a_seed() {
+    let grid = grid(
+        "duration = '2s'\nmembers = 3\nworkload = { mix = 'a', rate = 20, records = 3 }\n\
+         nemesis = { quiet = '0s', crash = { per_minute = 120, mean = '100ms' } }\n\
+         sweep = { n = [2, 3], r = [1, 2], links = { drop = [0, 0.05], latency = ['1ms', '9ms'] } }",
+    );
+    let observe = |index: usize, seed| {
+        let point = &grid.points[index];
+        let history = grid.configuration(point).simulate(seed).unwrap().history;
+        let mut operations = history.operations;
+        operations.retain(|operation| operation.intended >= history.measured_from_ns);
+        operations.sort_by_key(|operation| operation.intended);
+        let start = operations[0].intended;
+        let requests = operations.into_iter().map(|it| (it.intended - start, it.session, it.kind, it.key));
+        let crashes = point.spec.experiment(seed).unwrap().scenario.steps().to_vec();
+        (requests.take(15).collect::<Vec<_>>(), crashes)
+    };
+    let first = observe(0, 1);
+    assert_eq!(first, observe(15, 1), "these two configurations differ on every axis");
+    let other_seed = observe(0, 2);
+    assert!(first.0 != other_seed.0 && first.1 != other_seed.1);
+}
+
+#[test]
+fn percentiles_among_timeouts_are_marked_as_lower_bounds() {
+    let stats = LatencyStats::new([vec![2.0; 490], vec![1000.0; 10]].concat(), 10);
+    let measured = Measurements { read: stats, read_service: stats, ..Measurements::default() };
+    let results = SweepResults::new(&grid(""), [(0, measured)]);
+    let cells = SweepSummary::of(&results).conditions[0].rows[0].cells();
+    assert_eq!(cells[5..7], ["2 / 2", ">= 1000 / 1000"]);
 }
 
 #[test]
@@ -79,6 +112,8 @@ fn differences_are_paired_by_seed() {
     let baseline = rates([5, 20, 50, 80]);
     assert!(PairedDifference::of(&baseline, &rates([15, 30, 60, 90])).unwrap().low > 0.0);
     assert!(PairedDifference::of(&baseline, &rates([90, 60, 30, 15])).unwrap().low < 0.0);
+    let unshared = [rates([15, 30, 60, 90]); 2].concat();
+    assert!(PairedDifference::of(&baseline, &unshared).unwrap().low < 0.0, "only shared seeds cancel");
 }
 
 #[test]
@@ -110,7 +145,7 @@ fn closed_loop_reads_miss_their_own_writes_unless_quorums_overlap() {
     let base = "duration = '300ms'\nmembers = 3\nlinks.latency = '3ms'\n\
                 workload = { mix = 'a', arrivals = 'closed', sessions = 1, sessions_at = 'roaming', records = 1 }\n";
     let measured = simulate(&format!("{base}sweep = {{ kind = ['siblings', 'lww'], r = [1, 2] }}"));
-    let has_stale: Vec<bool> = measured.iter().map(|it| it.stale().count > 0).collect();
+    let has_stale: Vec<bool> = measured.iter().map(|it| stale(it).count > 0).collect();
     assert_eq!(has_stale, [true, false, true, false], "{measured:?}");
     assert_eq!(measured[0].read.p99_ms, None, "too few reads");
     assert_eq!(
@@ -120,7 +155,7 @@ fn closed_loop_reads_miss_their_own_writes_unless_quorums_overlap() {
     );
 
     let registers = &simulate(&format!("{base}replication.kind = 'register'"))[0];
-    assert_eq!((registers.stale().rate, registers.failed().rate), (Some(0.0), Some(0.0)), "{registers:?}");
+    assert_eq!((stale(registers).rate, registers.failed().rate), (Some(0.0), Some(0.0)), "{registers:?}");
 }
 
 #[test]
@@ -131,5 +166,6 @@ fn short_outage_fails_requests_and_queues_the_later_ones() {
          step = [{ at = '100ms', crash = 'node1' }, { at = '900ms', restart = 'node1' }]",
     )[0];
     assert!(measured.failed().count > 0, "{measured:?}");
+    assert!(measured.read.p99_is_lower_bound && measured.write_service.p99_is_lower_bound, "{measured:?}");
     assert!(measured.read.mean_ms > measured.read_service.mean_ms.map(|mean| mean + 10.0), "{measured:?}");
 }

@@ -1,0 +1,72 @@
+//! One configuration of a sweep or of the advisor, which can be simulated with any seed.
+
+use std::path::Path;
+use std::time::Duration;
+
+use serde_json::{Value, json};
+
+use crate::lab::{ExperimentError, Trial};
+use crate::spec::{ExperimentSpec, InvalidSetting};
+
+/// All inputs of a simulation except its seed.
+#[derive(Debug, Clone)]
+pub struct TrialConfiguration {
+    /// The configuration's name in messages, such as `N=3 R=1`.
+    pub label: String,
+    /// The settings. Only the first treatment runs.
+    pub spec: ExperimentSpec,
+    /// A fixed delay between each write of a probe workload and its read.
+    pub probe_delay: Option<Duration>,
+}
+
+/// A configuration could not be simulated.
+#[derive(Debug, thiserror::Error)]
+pub enum SimulationError {
+    /// The settings contradict each other.
+    #[error(transparent)]
+    Setting(#[from] InvalidSetting),
+    /// The simulation did not complete.
+    #[error(transparent)]
+    Experiment(#[from] ExperimentError),
+}
+
+impl TrialConfiguration {
+    /// Simulates the configuration once.
+    ///
+    /// # Errors
+    /// [`SimulationError`] if the simulation could not be started or completed.
+    ///
+    /// # Panics
+    /// If called from within a tokio runtime, or if no runtime can be created.
+    pub fn simulate(&self, seed: u64) -> Result<Trial, SimulationError> {
+        let mut experiment = self.spec.experiment(seed)?;
+        if let Some(delay) = self.probe_delay {
+            experiment.workload.probe = Some(delay..=delay);
+        }
+        Ok(experiment.simulate_trial()?)
+    }
+
+    /// Returns a cache key: with the same build and seed, configurations with equal keys have equal results.
+    #[must_use]
+    pub fn cache_key(&self) -> Value {
+        json!([self.spec.effective_settings(), self.probe_delay])
+    }
+}
+
+impl ExperimentSpec {
+    /// Returns the settings that affect the results of a given seed, in the structure of an experiment file. A
+    /// trace is identified by its file name and its hash, because its directory may differ between machines.
+    #[must_use]
+    pub fn effective_settings(&self) -> Value {
+        let mut settings = json!(self);
+        if let Value::Object(settings) = &mut settings {
+            settings.retain(|key, _| !["name", "description", "seed"].contains(&key.as_str()));
+        }
+        if let Some(replay) = &self.workload.replay {
+            let name = self.workload.trace.as_deref().and_then(Path::file_name).unwrap_or_default();
+            settings["workload"]["trace"] = json!(name.to_string_lossy());
+            settings["workload"]["trace_sha256"] = json!(replay.file().sha256());
+        }
+        settings
+    }
+}
