@@ -80,11 +80,8 @@ async fn merged_shards_equal_the_unsharded_sweep_even_if_the_precision_is_not_re
     let workspace = Workspace::new(SMALL);
     let sweep = "sweep x.toml --precision 3% --max-seeds 22";
     let whole = workspace.run(&format!("{sweep} --no-cache"), 4, &["precision not reached"]).await;
-    assert!(
-        whole.text().contains("20 to 22 seeds") && whole.text().contains("in 1 of them"),
-        "{}",
-        whole.text()
-    );
+    let text = String::from_utf8_lossy(&whole.stdout);
+    assert!(text.contains("20 to 22 seeds") && text.contains("in 1 of them"), "{text}");
     let expected = workspace.take_results();
     for index in 0..3 {
         workspace.run(&format!("{sweep} --shard {index}/3 --jobs 1 --out shards"), 0, &[]).await;
@@ -104,7 +101,7 @@ async fn merged_shards_equal_the_unsharded_sweep_even_if_the_precision_is_not_re
     workspace.run("merge shards cut.shard", 2, &["cut.shard has no valid checksum"]).await;
     assert!(!workspace.path("chinwag-out/x").exists());
 
-    assert_eq!(workspace.run("merge shards", 4, &[]).await.text(), whole.text());
+    assert_eq!(workspace.run("merge shards", 4, &[]).await.stdout, whole.stdout);
     assert!(workspace.take_results() == expected);
 }
 
