@@ -48,7 +48,7 @@ def nodes(route: str, tmp_path_factory: pytest.TempPathFactory) -> Iterator[list
         subprocess.run(["chinwag", *line.split()], cwd=folder, env=env, check=True, timeout=60)
 
     with ExitStack() as processes:
-        run("secret new --out cluster.secret")
+        run("auth secret new --out cluster.secret")
         for name in "abc":
             node = processes.enter_context(
                 subprocess.Popen(
@@ -62,13 +62,13 @@ def nodes(route: str, tmp_path_factory: pytest.TempPathFactory) -> Iterator[list
             processes.callback(node.kill)
             assert node.stdout
             address, _gossip, http = re.findall(r"127.0.0.1:\d+", node.stdout.readline())
-            env["CHINWAG_CONNECT"] = env.setdefault("CHINWAG_SEED", address)
+            env["CHINWAG_CONNECT"] = env.setdefault("CHINWAG_SEED_NODE", address)
             urls.append(f"http://{http}")
-        run("status --until-safe")
+        run("cluster status --until-safe")
         run("bucket create register --kind register")
         run("bucket create lww --kind lww")
         run("bucket create few --siblings-max 2")
-        run("status --until-safe")
+        run("cluster status --until-safe")
         yield urls
 
 

@@ -141,7 +141,7 @@ def test_server_sent_events_are_not_buffered(client: Client, urls: list[str]) ->
 def test_failures_raise_the_matching_exception(client: Client, urls: list[str]) -> None:
     with pytest.raises(Mismatch):
         client.bucket("register").cas("absent", 7, "v")
-    with pytest.raises(Refused, match="does not support"):
+    with pytest.raises(Refused, match="does not support `update`"):
         client.bucket("lww").update("absent", INCREMENT)
     with pytest.raises(Refused, match="exceeds the limit"):
         client.update("absent", lambda _: bytes(2**20 + 1))
@@ -151,6 +151,34 @@ def test_failures_raise_the_matching_exception(client: Client, urls: list[str]) 
         unreachable.put("absent", "v")
     with Client(["http://127.0.0.1:1", urls[1]]) as with_failover:
         assert with_failover.get("absent").value is None
+
+
+def test_error_has_a_separate_hint(client: Client) -> None:
+    few = client.bucket("few").consistency("all")
+    few.put("crowded", "1")
+    few.put("crowded", "2")
+    with pytest.raises(Refused, match="too many siblings") as rejected:
+        few.put("crowded", "3")
+    assert rejected.value.hint and "pass its context" in rejected.value.hint
+    assert rejected.value.hint not in str(rejected.value)
+    with pytest.raises(Refused, match=r"hint: .*`context`") as rejected:
+        few.delete("crowded")
+    assert rejected.value.code == "context-required"
+
+
+@pytest.mark.parametrize(
+    ("method", "arguments", "message"),
+    [
+        ("put", ("cart", {"tea": 1}), "value must be bytes or str, not dict"),
+        ("put", (7, "v"), "key must be bytes or str, not int"),
+        ("get", (None,), "key must be bytes or str, not NoneType"),
+        ("put_many", ([("cart", 1)],), "value must be bytes or str, not int"),
+        ("page", (7,), "prefix must be bytes or str, not int"),
+    ],
+)
+def test_wrong_type_is_rejected_before_sending(method: str, arguments: tuple[object], message: str) -> None:
+    with pytest.raises(TypeError, match=message), Client("http://127.0.0.1:1") as client:
+        getattr(client, method)(*arguments)
 
 
 def test_notebook_runs_and_draws_its_plots(tmp_path: Path) -> None:

@@ -50,12 +50,17 @@ class Client(BaseClient):
     """A blocking client of the cluster behind `urls`.
 
     `urls` lists one or more gateways (by default http://127.0.0.1:8001); when one fails, the client tries the
-    next. `token` is a bearer token from `chinwag token new`. `timeout` (by default 5) is the number of
+    next. `token` is a bearer token from `chinwag auth token new`. `timeout` (by default 5) is the number of
     seconds that the cluster may take for a request, and also for how long the client retries after the first
     failure. `verify` configures the verification of https certificates, as in httpx.
 
     A new client uses the bucket `default` and quorum consistency. Threads may share a client. After a fork,
     or after pickling, the client opens its own connections.
+
+    Example:
+        with Client("http://127.0.0.1:8001") as client:
+            cart = client.get("cart")
+            client.put("cart", "tea", cart.context)
     """
 
     def __init__(
@@ -96,9 +101,8 @@ class Client(BaseClient):
     ) -> Iterator[Changes]:
         """Yields the current values of `key`, or of all keys with `prefix`, and then every change.
 
-        No change is missed, but of several quick writes only the last may be reported, and a key may be
-        reported twice. A batch may be empty. To resume after an error or in another process, pass the
-        `cursor` of the last batch.
+        The latest value of each key is delivered at least once. Rapid updates may be coalesced, and a batch
+        may be empty. To resume after an error or in another process, pass the `cursor` of the last batch.
         """
         while True:
             changes = self.poll(key, prefix=prefix, cursor=cursor, wait=_WATCH_WAIT)
@@ -147,7 +151,7 @@ def _awaitable(
 class AsyncClient(BaseClient):
     """An asyncio client, with the arguments, defaults and operations of `Client`.
 
-    Any operation may be cancelled. A cancelled write may still be applied.
+    Any operation may be canceled. A canceled write may still be applied.
     """
 
     def __init__(
@@ -189,9 +193,8 @@ class AsyncClient(BaseClient):
     ) -> AsyncIterator[Changes]:
         """Yields the current values of `key`, or of all keys with `prefix`, and then every change.
 
-        No change is missed, but of several quick writes only the last may be reported, and a key may be
-        reported twice. A batch may be empty. To resume after an error or in another process, pass the
-        `cursor` of the last batch.
+        The latest value of each key is delivered at least once. Rapid updates may be coalesced, and a batch
+        may be empty. To resume after an error or in another process, pass the `cursor` of the last batch.
         """
         while True:
             changes = await self.poll(key, prefix=prefix, cursor=cursor, wait=_WATCH_WAIT)

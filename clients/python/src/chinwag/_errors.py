@@ -8,6 +8,15 @@ class Error(Exception):
 
     code: str | None = None
     """The gateway's error code, such as `no-bucket`; None if the error did not come from a gateway."""
+    hint: str | None = None
+    """A suggested remedy, if one is known. Tracebacks show it below the message."""
+
+    def __init__(self, *args: object, code: str | None = None, hint: str | None = None) -> None:
+        super().__init__(*args)
+        self.code = code
+        self.hint = hint
+        if hint:
+            self.add_note(f"hint: {hint}")
 
 
 class Refused(Error):
@@ -34,13 +43,23 @@ class UnknownOutcome(Error):
     """A write may have been applied, or may still be. Read the key before you retry the write."""
 
     operation: str | None = None
-    """The operation id of a register change, for `chinwag resolve`."""
+    """The operation id of a register change, for `chinwag register resolve`."""
+
+
+# The gateway's hints for these codes refer to HTTP headers, which users of this client never see.
+_HINTS = {
+    "context-required": "Call `get` first, and pass the `context` of its result to `delete`.",
+    "mismatch": "Call `get` again, and retry with the `version` of its result.",
+    "unknown": "Read the key before you repeat the write.",
+    "wrong-kind": "Use `context` only in a siblings bucket, and `cas` only in a register bucket.",
+}
 
 
 def error_from_problem(problem: dict[str, Any]) -> Error:
     error_types = {412: Mismatch, 408: Unavailable, 429: Unavailable, 503: Unavailable, 504: UnknownOutcome}
-    error = error_types.get(problem["status"], Refused)(f"{problem['detail']}. {problem['hint']}")
-    error.code = problem["code"]
+    code = problem["code"]
+    hint = _HINTS.get(code, problem["hint"])
+    error = error_types.get(problem["status"], Refused)(problem["detail"], code=code, hint=hint)
     if isinstance(error, UnknownOutcome):
         error.operation = problem.get("operation")
     return error

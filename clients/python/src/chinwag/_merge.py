@@ -33,7 +33,7 @@ class _Crdt:
                             entry, merged._entries.get(name, entry), key=cls._sort_key
                         )
                 case _:
-                    raise ValueError(f"the key holds something else than a {cls._type_name}")
+                    raise ValueError(f"the stored value is not a {cls._type_name}")
         return merged
 
     @classmethod
@@ -56,7 +56,7 @@ class _Crdt:
 def _require_str(text: object) -> str:
     # JSON would also accept a number, but other clients could then no longer read the key.
     if not isinstance(text, str):
-        raise TypeError(f"sets and maps hold str, not {type(text).__name__}")
+        raise TypeError(f"the items of a set or map must be str, not {type(text).__name__}")
     return text
 
 
@@ -139,7 +139,7 @@ class Counter(_Crdt):
     def add(self, amount: int = 1) -> None:
         """Adds `amount`, which may be negative. Raises OverflowError unless it fits a signed 64-bit int."""
         if not -(2**63) <= amount < 2**63:
-            raise OverflowError("an increment must fit 64 bits")
+            raise OverflowError(f"the increment {amount} does not fit in a signed 64-bit integer")
         self._entries[secrets.token_urlsafe(9)] = operator.index(amount)
 
     @property

@@ -63,7 +63,7 @@ class Entry:
     def value(self) -> bytes | None:
         """The only value, or None if the key is absent. Raises ValueError if there are siblings."""
         if len(self.values) > 1:
-            raise ValueError(f"the key has {len(self.values)} siblings: merge `values`")
+            raise ValueError(f"the key has {len(self.values)} siblings; use `values` instead of `value`")
         return next(iter(self.values), None)
 
 
@@ -116,7 +116,7 @@ class BaseClient:
     def __init__(self, urls: str | Iterable[str], token: str | None, timeout: float) -> None:
         urls = [url.strip().rstrip("/") for url in (urls.split(",") if isinstance(urls, str) else urls)]
         if not urls or not all(url.startswith(("http://", "https://")) for url in urls):
-            raise ValueError("give the addresses of `chinwag node --http`, such as http://127.0.0.1:8001")
+            raise ValueError(f"expected one or more HTTP URLs such as http://127.0.0.1:8001, but got {urls}")
         self._gateways = _Gateways(urls)
         self._token = token
         self._timeout = timeout
@@ -161,7 +161,7 @@ class BaseClient:
     def session_token(self) -> str:
         """The session's current state. Pass it to `session` to resume, in this process or another."""
         if self._session is None:
-            raise AttributeError("this client is no session: make one with `session()`")
+            raise AttributeError("this client has no session; create one with `session()`")
         return self._session.token
 
 
@@ -201,7 +201,7 @@ def _send(
     """Sends a request, and fails over from one gateway to the next.
 
     A write that may have been applied is resent at most `resends` times. A register change is exempt from
-    that limit, because the register recognises its Idempotency-Key.
+    that limit, because the register recognizes its Idempotency-Key.
     """
     query = {**query, "consistency": client._consistency, "timeout": _format_duration(client._timeout)}
     if client._primaries and path not in ("keys", "watch"):
@@ -237,9 +237,7 @@ def _send(
             if (error := _error_from_response(response)) is None:
                 return response
         else:
-            error = (Unavailable if isinstance(response, _NOT_SENT_ERRORS) else UnknownOutcome)(
-                f"{url}: {response!r}"
-            )
+            error = _error_from_transport(url, response)
         if isinstance(error, Mismatch):
             raise error
         if isinstance(error, Refused):
@@ -261,6 +259,14 @@ def _is_register_change(client: BaseClient, headers: Mapping[str, str], error: U
     return is_register and "Idempotency-Key" in headers
 
 
+def _error_from_transport(url: str, error: httpx.RequestError) -> Error:
+    cause = str(error) or type(error).__name__
+    if isinstance(error, _NOT_SENT_ERRORS):
+        hint = "Check that the node is running, and that the URL is its --http address, not its QUIC address."
+        return Unavailable(f"cannot connect to {url}: {cause}", hint=hint)
+    return UnknownOutcome(f"no response from {url}: {cause}")
+
+
 def _error_from_response(response: httpx.Response) -> Error | None:
     if response.headers.get("Content-Type") == "application/problem+json":
         error = error_from_problem(response.json())
@@ -268,7 +274,7 @@ def _error_from_response(response: httpx.Response) -> Error | None:
     if response.status_code in (200, 204, 300):
         return None
     # The response comes from a proxy, or the gateway could not parse the request.
-    message = f"{response.url.host}: {response.status_code} {response.reason_phrase}"
+    message = f"{response.url.host} responded with HTTP {response.status_code} {response.reason_phrase}"
     if response.is_server_error:
         return UnknownOutcome(message)
     return Unavailable(message) if response.status_code in (408, 429) else Refused(message)
@@ -276,6 +282,7 @@ def _error_from_response(response: httpx.Response) -> Error | None:
 
 def get(self: BaseClient, key: Data) -> Operation[Entry]:
     """Reads a key of any kind of bucket. An absent key yields an entry without values."""
+    key = _to_bytes(key, "key")
     response = yield from _send(self, "GET", "key", query={"key": key})
     values = [response.content] if response.status_code == 200 else []
     if response.status_code == 300:
@@ -284,16 +291,16 @@ def get(self: BaseClient, key: Data) -> Operation[Entry]:
             for sibling in response.json()["siblings"]
         ]
     receipt = _parse_receipt(response)
-    return Entry(_to_bytes(key), values, receipt.context, receipt.version)
+    return Entry(key, values, receipt.context, receipt.version)
 
 
 def put(self: BaseClient, key: Data, value: Data, context: str | None = None) -> Operation[Receipt]:
     """Writes a key of any kind of bucket.
 
     In a siblings bucket, the value replaces only the siblings that `context` covers. Raises `UnknownOutcome`
-    if the write may or may not have been applied.
+    if the write may or may not have been applied, and TypeError unless `key` and `value` are bytes or str.
     """
-    return _write(self, key, _to_bytes(value), {"Chinwag-Context": context})
+    return _write(self, key, _to_bytes(value, "value"), {"Chinwag-Context": context})
 
 
 def delete(self: BaseClient, key: Data, context: str | None = None) -> Operation[Receipt]:
@@ -311,12 +318,13 @@ def cas(self: BaseClient, key: Data, version: int | None, value: Data | None) ->
     A `value` of None deletes the register. Raises `Mismatch` if the condition does not hold.
     """
     condition = {"If-None-Match": "*"} if version is None else {"If-Match": f'"{version}"'}
-    return _write(self, key, None if value is None else _to_bytes(value), condition)
+    return _write(self, key, None if value is None else _to_bytes(value, "value"), condition)
 
 
 def _write(
     client: BaseClient, key: Data, value: bytes | None, headers: Mapping[str, str | None], resends: int = 0
 ) -> Operation[Receipt]:
+    key = _to_bytes(key, "key")
     method = "DELETE" if value is None else "PUT"
     # Every write gets an idempotency key, even one that this client never retries, because a proxy may send
     # the request twice.
@@ -337,7 +345,7 @@ def update(self: BaseClient, key: Data, merge: Callable[[Sequence[bytes]], Data]
     backoff = _Backoff(self)
     current = yield from get(self, key)
     while True:
-        value = _to_bytes(merge(current.values))
+        value = _to_bytes(merge(current.values), "result of `merge`")
         try:
             if current.context:
                 yield from _write(self, key, value, {"Chinwag-Context": current.context}, resends=2)
@@ -345,6 +353,9 @@ def update(self: BaseClient, key: Data, merge: Callable[[Sequence[bytes]], Data]
                 yield from cas(self, key, current.version, value)
             return value
         except (Mismatch, Refused) as error:
+            if error.code == "wrong-kind":
+                message = "a last-writer-wins bucket does not support `update`"
+                raise Refused(message, code=error.code, hint="Use a siblings or register bucket.") from None
             yield backoff.next_delay(error)
             previous, current = current, (yield from get(self, key))
             # A put is rejected if it would leave too many siblings. Retry only if the key has changed.
@@ -354,7 +365,7 @@ def update(self: BaseClient, key: Data, merge: Callable[[Sequence[bytes]], Data]
 
 def get_many(self: BaseClient, keys: Iterable[Data]) -> Operation[list[Entry | Error]]:
     """Reads keys concurrently. Returns an `Entry` or an `Error` for each, in the order of `keys`."""
-    return _batch(self, "batch/get", [_encode(key) for key in keys], _parse_entry)
+    return _batch(self, "batch/get", [_encode(key, "key") for key in keys], _parse_entry)
 
 
 def put_many(
@@ -367,8 +378,8 @@ def put_many(
     items = [
         _without_none(
             {
-                "key": _encode(item[0]),
-                "value": _encode(item[1]),
+                "key": _encode(item[0], "key"),
+                "value": _encode(item[1], "value"),
                 "context": item[2] if len(item) == 3 else None,
             }
         )
@@ -422,6 +433,7 @@ def page(self: BaseClient, prefix: Data = "", *, after: Data = "", limit: int = 
 
     If too few replicas respond, the page is still returned, with `incomplete` set.
     """
+    prefix = _to_bytes(prefix, "prefix")
     payload = (
         yield from _send(self, "GET", "keys", query={"prefix": prefix, "after": after, "limit": limit})
     ).json()
@@ -452,6 +464,8 @@ def poll(
 
     Returns an empty batch if nothing changes within `wait` seconds, which is capped at 60.
     """
+    key = None if key is None else _to_bytes(key, "key")
+    prefix = None if prefix is None else _to_bytes(prefix, "prefix")
     deadline = time.monotonic() + min(wait, 60)
     while True:
         try:
@@ -488,8 +502,14 @@ def _format_duration(seconds: float) -> str:
     return f"{max(1, round(1000 * min(seconds, 60)))}ms"
 
 
-def _to_bytes(data: Data) -> bytes:
-    return data.encode() if isinstance(data, str) else bytes(memoryview(data))
+def _to_bytes(data: Data, name: str) -> bytes:
+    """Encodes a str as UTF-8, or copies a bytes-like object. `name` describes `data` in the error."""
+    try:
+        return data.encode() if isinstance(data, str) else bytes(memoryview(data))
+    except TypeError:
+        error = TypeError(f"the {name} must be bytes or str, not {type(data).__name__}")
+        error.add_note("hint: Serialize the object first, for example with `json.dumps`.")
+        raise error from None
 
 
 def _path_segment(data: Data) -> str:
@@ -497,8 +517,8 @@ def _path_segment(data: Data) -> str:
     return quote(data, safe="").replace(".", "%2E")
 
 
-def _encode(data: Data) -> object:
-    return {"base64": base64.b64encode(_to_bytes(data)).decode()}
+def _encode(data: Data, name: str) -> object:
+    return {"base64": base64.b64encode(_to_bytes(data, name)).decode()}
 
 
 def _decode(data: str | dict[str, str]) -> bytes:

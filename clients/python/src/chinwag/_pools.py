@@ -1,4 +1,4 @@
-"""Connection pools that stay correct across forks, threads, event loops and cancelled tasks."""
+"""Connection pools that stay correct across forks, threads, event loops and canceled tasks."""
 
 import asyncio
 import contextlib
@@ -53,7 +53,7 @@ class BlockingPool:
 class AsyncPool:
     """The connections of one event loop.
 
-    httpx can leak a connection permanently when a request is cancelled. Each request therefore runs to
+    httpx can leak a connection permanently when a request is canceled. Each request therefore runs to
     completion in its own task, and a cancellation only stops the caller from waiting for that task.
     """
 
@@ -87,7 +87,7 @@ class AsyncPool:
         task.add_done_callback(finish)
         await asyncio.wait([task])
         if task.cancelled():
-            raise httpx.ReadError("the request was cancelled, or the client was closed")
+            raise httpx.ReadError("the request was canceled, or the client was closed")
         return task.result()
 
     def session_lock(self, session: object | None) -> contextlib.AbstractAsyncContextManager[object]:
