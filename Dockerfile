@@ -1,4 +1,4 @@
-# One static binary and nothing else, run by a user who is not root.
+# The image contains only a statically linked binary, which runs as a non-root user.
 FROM rust:1.95-bookworm AS build
 WORKDIR /source
 COPY . .

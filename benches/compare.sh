@@ -1,6 +1,6 @@
 #!/usr/bin/env bash
-# Measures how often `chinwag compare` finds a significant difference between runs that differ only in their seed.
-# Usage: benches/compare.sh SEEDS ARGUMENTS_OF_OBSERVE...
+# Measures how often `chinwag experiment compare` finds a significant difference between runs that differ only in their seed.
+# Usage: benches/compare.sh SEEDS EXPERIMENT_ARGUMENTS...
 set -euo pipefail
 chinwag=${CHINWAG:-target/debug/chinwag}
 seeds=$1
@@ -11,9 +11,9 @@ trap 'rm -rf "$out"' EXIT
 pairs=0
 significant=0
 for seed in $(seq "$seeds"); do
-  "$chinwag" observe "$@" --seed "$seed" --out "$out/$seed" >/dev/null
+  "$chinwag" experiment run "$@" --seed "$seed" --out "$out/$seed" >/dev/null
   for earlier in $(seq $((seed - 1))); do
-    comparison=$("$chinwag" compare "$out/$earlier"/* "$out/$seed"/*)
+    comparison=$("$chinwag" experiment compare "$out/$earlier"/* "$out/$seed"/*)
     pairs=$((pairs + 1))
     if grep 'yes, ' <<<"$comparison"; then significant=$((significant + 1)); fi
   done

@@ -1,6 +1,7 @@
 #!/usr/bin/env bash
-# How long a Redis replica stays behind after a cut of 14 s: with packets really dropped, between two network namespaces,
-# and as `chinwag observe --store redis` plays it. Needs root, redis-server, iproute2 and nftables, and chinwag on the path.
+# Measures how long a Redis replica lags after a network partition of 14 s. Compares real packet loss between two network
+# namespaces with the emulation of `chinwag experiment run --store redis`.
+# Requires root, redis-server, iproute2, nftables, and chinwag on the PATH.
 set -euo pipefail
 out=$(mktemp -d)
 namespaces=(chinwag-primary chinwag-replica)
@@ -24,12 +25,12 @@ ip -n chinwag-replica link set two up
 redis=(redis-server --protected-mode no --save '' --dir "$out" --daemonize yes --logfile "$out/log")
 within primary "${redis[@]}" --bind 10.77.0.1 --repl-diskless-sync-delay 0
 within replica "${redis[@]}" --bind 10.77.0.2 --replicaof 10.77.0.1 6379
-ask() { within "$1" redis-cli -h "$2" "${@:3}"; }
-write() { ask primary 10.77.0.1 set key "$1" >/dev/null; }
-until ask replica 10.77.0.2 info replication | grep -q master_link_status:up; do sleep 0.1; done
+query() { within "$1" redis-cli -h "$2" "${@:3}"; }
+write() { query primary 10.77.0.1 set key "$1" >/dev/null; }
+until query replica 10.77.0.2 info replication | grep -q master_link_status:up; do sleep 0.1; done
 
 write before
-# Dropped where they arrive: a sender that learns of a drop tries again at once.
+# Drop packets at the receiver, because a sender that sees a local drop retries immediately.
 for namespace in "${namespaces[@]}"; do
   ip netns exec "$namespace" nft 'add table inet cut; add chain inet cut in { type filter hook input priority 0; };
     add rule inet cut in iifname { one, two } drop'
@@ -37,8 +38,8 @@ done
 for ((second = 0; second < 14; second++)); do write "$second"; sleep 1; done
 for namespace in "${namespaces[@]}"; do ip netns exec "$namespace" nft delete table inet cut; done
 healed=$(date +%s%N)
-until [ "$(ask replica 10.77.0.2 get key)" = 13 ]; do sleep 0.01; done
-echo "packets dropped:  the replica agreed $((($(date +%s%N) - healed) / 1000000)) ms after the heal"
+until [ "$(query replica 10.77.0.2 get key)" = 13 ]; do sleep 0.01; done
+echo "real partition:      the replica converged $((($(date +%s%N) - healed) / 1000000)) ms after the partition healed"
 
 cat >"$out/cut.toml" <<'TOML'
 name = "cut"
@@ -52,6 +53,6 @@ partition = [["node0"], ["node1"]]
 at = "17s"
 heal = true
 TOML
-printf "played here:      "
-chinwag observe "$out/cut.toml" --store redis --members 2 --rate 50 --levels one --verbose --out "$out" |
+printf "emulated partition:  "
+chinwag experiment run "$out/cut.toml" --store redis --nodes 2 --rate 50 --consistency one --verbose --out "$out" |
   grep "^Convergence"

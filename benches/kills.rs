@@ -1,7 +1,7 @@
 //! Crash test: repeatedly kills a node under load, and reports the effect on writes and the restart times.
 //!
 //! `cargo bench -p chinwag --bench kills -- --kills 200 --durability buffered` kills the only node of a
-//! cluster; with `--members 3` it kills one of three at a time. The cluster starts with `--keys` keys of 100
+//! cluster; with `--nodes 3` it kills one of three at a time. The cluster starts with `--keys` keys of 100
 //! bytes. A violated guarantee ends the run, and prints the violation and the nodes' logs.
 
 use std::error::Error;
@@ -35,8 +35,8 @@ struct Arguments {
     #[arg(long, default_value = "buffered")]
     durability: String,
     /// Number of nodes: 1 or 3
-    #[arg(long, default_value_t = 1)]
-    members: usize,
+    #[arg(long, alias = "members", default_value_t = 1)]
+    nodes: usize,
     /// Number of keys to preload, each with a 100-byte value
     #[arg(long, default_value_t = 100_000)]
     keys: usize,
@@ -49,8 +49,8 @@ struct Arguments {
 }
 
 fn main() -> Result<(), Box<dyn Error>> {
-    let Arguments { kills, durability, members, keys, seed, bench: _ } = Arguments::parse();
-    let plan = kills::CrashTestPlan { kills, durability, nodes: members, filler: keys, seed };
+    let Arguments { kills, durability, nodes, keys, seed, bench: _ } = Arguments::parse();
+    let plan = kills::CrashTestPlan { kills, durability, nodes, filler: keys, seed };
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
     let mut outcome = runtime.block_on(kills::run(&plan));
     outcome.startup_times.sort_unstable();
@@ -59,17 +59,18 @@ fn main() -> Result<(), Box<dyn Error>> {
     let mut out = io::stdout().lock();
     writeln!(
         out,
-        "{kills} kills of {members} at `{}`, seed {seed}: no acknowledged write lost, no version's name given twice, every start well",
+        "{kills} kills, {nodes} nodes, durability `{}`, seed {seed}: no acknowledged write was lost, no \
+         dot was reused, and every restart succeeded",
         plan.durability
     )?;
     writeln!(
         out,
-        "{} writes acknowledged, {} cut short, of which {} had been applied",
+        "{} writes acknowledged; {} interrupted, of which {} were applied",
         outcome.acknowledged, outcome.unknown, outcome.applied
     )?;
     writeln!(
         out,
-        "from start to service with {keys} keys: median {median:?}, longest {longest:?}, {:?} per million keys",
+        "startup time with {keys} keys: median {median:?}, longest {longest:?}, {:?} per million keys",
         per_million(median, keys)
     )?;
     Ok(())

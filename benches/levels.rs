@@ -105,7 +105,8 @@ async fn main() -> Result<(), BenchError> {
     }
     writeln!(
         out,
-        "goal of \"one, causal\": 1.15 x and 1.3 x\n\nbytes of a causal token, 256 partitions\nowners  median     p99  worst case"
+        "latency goal for \"one, causal\": p50 at most 1.15 x, p99 at most 1.3 x\n\ncausal session token \
+         size in bytes, 256 partitions\n     N  median     p99  worst case"
     )?;
     for n in [3, 5, 7] {
         let [median, p99] = quantiles(&mut measure(n, &[CAUSAL], One, time / 5).await?[0].token_sizes);

@@ -75,8 +75,9 @@ fn describe_turnover(rounds: usize, results: &TurnoverResults) -> String {
     let (before, quiet) = p99(&results.quiet);
     let (during, moving) = p99(&results.moving);
     format!(
-        "{rounds} machines replaced, {KEYS} keys, {} requests at one and quorum: {} missing, {} refused, {} without an answer\n\
-         p99 {before:.2} ms before ({quiet} requests), {during:.2} ms while partitions move ({moving}): {:.2} x (goal 1.25)",
+        "{rounds} nodes replaced, {KEYS} keys, {} requests at one and quorum: {} missing, {} rejected, {} \
+         with unknown outcome\np99 {before:.2} ms before ({quiet} requests), {during:.2} ms during \
+         rebalancing ({moving}): {:.2} x (goal 1.25)",
         results.latencies.len(),
         results.missing,
         results.rejected.len(),
@@ -90,7 +91,7 @@ async fn replace(keys: usize) -> Result<String, BenchError> {
     let mut cluster = TestCluster::start(&["a", "b", "c"], &[]).await;
     let client = cluster.client(&["b"]);
     load::preload(&client, keys).await?;
-    cluster.add("d", &["--seed", &cluster.address("b").to_string(), "--join", "manual"]).await;
+    cluster.add("d", &["--seed-node", &cluster.address("b").to_string(), "--join", "manual"]).await;
     cluster.wait_until_all_alive().await;
     let start = Instant::now();
     let before = loopback_bytes()?;
@@ -112,9 +113,9 @@ async fn replace(keys: usize) -> Result<String, BenchError> {
         (0..keys).map(|index| load::key(index).len() + load::VALUE_BYTES).sum::<usize>() as f64;
     let at_best = payload_bytes / chinwag_node::NodeLimits::default().repair_bandwidth as f64;
     Ok(format!(
-        "{keys_moved} of {keys} keys moved in {:.1} s, and deleted where they were after {:.1} s; \
-         one member's --repair-bandwidth allows {at_best:.1} s\n\
-         {:.1} MB in all packets, for {:.1} MB of keys and values: {:.2} x (goal 1.3)",
+        "{keys_moved} of {keys} keys moved in {:.1} s, old copies deleted after {:.1} s; the minimum at \
+         one node's --repair-bandwidth is {at_best:.1} s\n{:.1} MB of network traffic for {:.1} MB of keys \
+         and values: {:.2} x (goal 1.3)",
         streamed_after.unwrap_or_default().as_secs_f64(),
         start.elapsed().as_secs_f64(),
         sent / 1e6,

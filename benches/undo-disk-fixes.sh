@@ -38,7 +38,7 @@ cargo build --quiet --locked
 binary=${CARGO_TARGET_DIR:-target}/debug/chinwag
 
 observe() { # SCENARIO SEEDS
-  "$binary" observe "$1" --seeds "$2" --workload registers --rate 60 --sessions 12 --records 100 --deletes 0.2 \
+  "$binary" experiment run "$1" --seeds "$2" --workload registers --rate 60 --clients 12 --records 100 --deletes 0.2 \
     --no-shrink --out out
 }
 
@@ -46,7 +46,7 @@ for fault in 1 2 3 4 5; do
   for ((first = 1; first <= seeds_max; first += 4)); do
     for scenario in disk-outage disk-faults; do
       UNDO=$fault observe $scenario $first..$((first + 3)) >seen && continue
-      broken=$(grep -m 1 '^seed .* broke' seen)
+      broken=$(grep -m 1 '^seed .* failed:' seen)
       read -r _ seed _ <<<"$broken"
       observe $scenario "$seed..$seed" >/dev/null
       echo "fault $fault: $scenario, ${broken:0:160}"

@@ -1,21 +1,22 @@
 #!/usr/bin/env bash
-# A rolling upgrade of four members, as docs/how-to/upgrade.md has it, while clients of both builds write: benches/upgrade.sh OLD NEW.
+# Tests a rolling upgrade of four nodes (see docs/how-to/upgrade.md) while clients of both versions write.
+# Usage: benches/upgrade.sh OLD_BINARY NEW_BINARY. Commands that the old binary runs use the names of version 0.1.1.
 set -euo pipefail
-old=$(realpath "${1:?give the old binary}") new=$(realpath "${2:?give the new binary}")
+old=$(realpath "${1:?missing path of the old binary}") new=$(realpath "${2:?missing path of the new binary}")
 work=$(mktemp -d)
 trap 'kill $(jobs -p) 2>/dev/null; wait; rm -rf "$work"' EXIT
 cd "$work"
 declare -A pid address
 
 start() { # BINARY NAME FLAGS...
-  rm -f said && mkfifo said
-  "$1" node --name "${@:2}" >said 2>>"$2.log" &
+  rm -f banner && mkfifo banner
+  "$1" node --name "${@:2}" >banner 2>>"$2.log" &
   pid[$2]=$!
-  read -r _ _ _ _ "address[$2]" _ <said
+  read -r _ _ _ _ "address[$2]" _ <banner
 }
 
 stop() { # NAME
-  "$new" status --until-safe --connect "${address[$1]}" >/dev/null
+  "$new" cluster status --until-safe --connect "${address[$1]}" >/dev/null
   kill "${pid[$1]}" && wait "${pid[$1]}"
 }
 
@@ -27,7 +28,7 @@ write() { # BINARY VERB BUCKET
   done
 }
 
-go_on() { # until 200 more puts are acknowledged
+wait_for_writes() { # until 200 more puts are acknowledged
   local goal=$(($(wc -l <default) + 200))
   until [ "$(wc -l <default)" -ge $goal ]; do sleep 0.1; done
 }
@@ -36,7 +37,7 @@ go_on() { # until 200 more puts are acknowledged
 start "$old" a --listen 127.0.0.1:0
 for name in b c d; do start "$old" $name --listen 127.0.0.1:0 --seed "${address[a]}"; done
 export CHINWAG_CONNECT=${address[a]},${address[b]},${address[c]},${address[d]}
-"$new" status --until-safe >/dev/null
+"$new" cluster status --until-safe >/dev/null
 "$old" bucket create registers --kind register >/dev/null
 touch default errors
 for binary in "$old" "$new"; do
@@ -47,10 +48,10 @@ for binary in "$old" "$new"; do
 done
 
 for name in a b c d; do
-  go_on
+  wait_for_writes
   stop $name
   start "$new" $name
-  go_on
+  wait_for_writes
   echo "$name runs $("$new" --version). $("$new" list --consistency all 2>&1 >/dev/null && echo 'The list is complete.')"
 done
 touch enough && wait "${writers[@]}"
@@ -62,4 +63,4 @@ for bucket in default registers; do
   [ "$lost" = 0 ]
 done
 stop d
-echo "the old build on an upgraded directory: $(timeout 5 "$old" node --name d 2>&1)"
+echo "starting the old version on an upgraded data directory: $(timeout 5 "$old" node --name d 2>&1)"

@@ -1,5 +1,5 @@
 #!/usr/bin/env bash
-# aioprometheus 23.12.0 (Python): of 100 requests that took 1 to 100 ms, the 99th percentile is 51 ms
+# aioprometheus 23.12.0 (Python): the reported p99 of latencies from 1 to 100 ms is 51 ms
 #
 # Guess:   A summary's percentiles are right, but for the error it allows, which is 0.1 % for the 99th.
 # Instead: A value larger than all that are stored is stored twice, and counted once. Values are sorted before they are

@@ -1,5 +1,5 @@
 #!/usr/bin/env bash
-# atomr-distributed-data 0.10.1 (Rust): ben takes his milk off a shopping list, and anna's is gone too
+# atomr-distributed-data 0.10.1 (Rust): tags are not unique across replicas, so removing a set element also removes a concurrent add
 #
 # Guess:   In an observed-remove set a removal takes away only what the remover had seen. "Each addition gets a unique
 #          tag", says its documentation.

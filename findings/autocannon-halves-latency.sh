@@ -1,5 +1,5 @@
 #!/usr/bin/env bash
-# autocannon 9.0.0 (JavaScript): at a fixed rate the median latency is half of what every single request took
+# autocannon 9.0.0 (JavaScript): at a fixed request rate, the reported median is half of the actual latency
 #
 # Guess:   Given a rate, latencies are corrected for coordinated omission: one that is longer than the interval also
 #          counts for the requests that should have been sent meanwhile. Here there are none, and nothing is added.

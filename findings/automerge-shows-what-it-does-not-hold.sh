@@ -1,5 +1,5 @@
 #!/usr/bin/env bash
-# @automerge/automerge 3.5.0 (JavaScript): a merged document shows a list item nobody wrote, and a count of ten as 0
+# @automerge/automerge 3.5.0 (JavaScript): a merged document shows a list item that was never written, and shows a counter of 10 as 0
 #
 # Guess:   Replicas with the same heads show the same values; that is what a CRDT is for.
 # Instead: One replica changes a text in a list while the other deletes that item and adds another: the first then shows

@@ -1,5 +1,5 @@
 #!/usr/bin/env bash
-# pymemcache 4.0.0 and uhashring 2.5 (Python): two thirds of the keys stored as text are not found as bytes
+# pymemcache 4.0.0 and uhashring 2.5 (Python): the same key usually maps to different servers as str and as bytes
 #
 # Guess:   "user:1" and b"user:1" are the same key, as they are for a single server.
 # Instead: With several servers the place of bytes is computed from how Python prints them, b'...' and all.

@@ -1,5 +1,5 @@
 #!/usr/bin/env bash
-# cassandra-driver 4.10.0 (JavaScript): TimeUuid.min(date) and max(date) enclose none of 1,000 ids of that millisecond
+# cassandra-driver 4.10.0 (JavaScript): TimeUuid.min(date) and max(date) do not enclose the ids of that millisecond
 #
 # Guess:   They enclose all version 1 identifiers of that date, as CQL's minTimeuuid and maxTimeuuid do.
 # Instead: Such an identifier counts tenths of microseconds. Unless told, both take the next number of the counter that

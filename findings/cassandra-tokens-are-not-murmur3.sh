@@ -1,5 +1,5 @@
 #!/usr/bin/env bash
-# cassandra-driver 3.30.1 and mmh3 5.3.2 (Python): murmur3 finds Cassandra's token of "andrew", but not of "andré"
+# cassandra-driver 3.30.1 and mmh3 5.3.2 (Python): standard MurmurHash3 matches Cassandra's token for "andrew", but not for "andré"
 #
 # Guess:   The token of Murmur3Partitioner is the first half of murmur3 x64 128 with seed 0, as any library computes it.
 # Instead: Cassandra takes the bytes after the last full sixteen as signed, so most keys with a byte from 128 on among

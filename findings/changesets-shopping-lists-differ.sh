@@ -1,5 +1,5 @@
 #!/usr/bin/env bash
-# changesets 1.0.2 (JavaScript): two people change a shopping list at once, and one of them is to buy "salteggs"
+# changesets 1.0.2 (JavaScript): concurrent inserts at the same position shift a later delete, so the replicas diverge
 #
 # Guess:   If each applies the other's change, transformed as for ShareJS, both have the same text.
 # Instead: Where both insert something in the same place, the side that goes first counts the length of what it inserts

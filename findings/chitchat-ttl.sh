@@ -1,5 +1,5 @@
 #!/usr/bin/env bash
-# chitchat 0.13.0 (Rust): setting a key with a time to live again, to the same value, does not keep it alive
+# chitchat 0.13.0 (Rust): setting a key to the same value again does not renew its time to live
 #
 # Guess:   Each set_with_ttl("leader", "me") begins the time to live anew, as in Redis, etcd or DNS.
 # Instead: A value that has not changed is no change, and the old time goes on. The key goes while its owner is renewing

@@ -1,5 +1,5 @@
 #!/usr/bin/env bash
-# clandestined 1.1.0 (Python): of three replicas in two zones, two are on the same server
+# clandestined 1.1.0 (Python): with three replicas in two zones, two replicas are placed on the same server
 #
 # Guess:   A Cluster with replicas=3 names three servers for each key, as there are six.
 # Instead: It goes round the zones and takes each zone's best server for the key. Where it comes to a zone again, that

@@ -1,5 +1,5 @@
 #!/usr/bin/env bash
-# consistent-hash 1.2.2 (JavaScript): two processes with the same servers look for most keys in different places
+# consistent-hash 1.2.2 (JavaScript): ring positions are random by default, so two processes map most keys to different servers
 #
 # Guess:   Consistent hashing is there for all who know the servers to find a key on the same one.
 # Instead: The servers get random places on the ring, and others in each process. Only distribution: "uniform" has them

@@ -1,5 +1,5 @@
 #!/usr/bin/env bash
-# crdt-merge 0.11.0 (Python): once ben has a mail address, one of two replicas goes back to his old phone number
+# crdt-merge 0.11.0 (Python): updating one column can restore an old value in another column on one replica
 #
 # Guess:   merge() gives the same table in whatever order three of them are merged, as its documentation says.
 # Instead: A row has one time for all its columns. Merged with the row that has the address, the old number counts as

@@ -1,5 +1,5 @@
 #!/usr/bin/env bash
-# crdts 0.0.4 (Python): "hello" in a replicated list is "helo", and two replicas have an item in different places
+# crdts 0.0.4 (Python): a replicated list drops duplicate items, and its replicas can disagree on the order
 #
 # Guess:   An RGArray is a list: it has what was appended, equal items too, and the same order on every replica.
 # Instead: It tells items apart by their value alone, although each also has a time and a writer. Of equal ones every

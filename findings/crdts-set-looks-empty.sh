@@ -1,5 +1,5 @@
 #!/usr/bin/env bash
-# crdts 0.2.0 (JavaScript): a set that has two elements says that its size is 0, and a loop over it finds none
+# crdts 0.2.0 (JavaScript): a set with two elements reports size 0 and iterates as empty
 #
 # Guess:   Its sets extend JavaScript's Set, so what reads a Set reads them: size, for, forEach and the spread.
 # Instead: They keep their elements elsewhere. Only add, has, values and the package's own methods look there; all that

@@ -1,5 +1,5 @@
 #!/usr/bin/env bash
-# curl 7.88.1 of Debian 12: with --http2-prior-knowledge the first URL is fetched, and all others fail
+# curl 7.88.1 of Debian 12: with --http2-prior-knowledge, every URL after the first fails with an HTTP/2 framing error
 #
 # Guess:   Several URLs of one server share a connection, as they do with HTTP/1.1.
 # Instead: From the second on curl says "Error in the HTTP2 framing layer", and the server has seen no such request.

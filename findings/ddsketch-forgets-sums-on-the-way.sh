@@ -1,5 +1,5 @@
 #!/usr/bin/env bash
-# ddsketch 3.0.1 (Python) and @datadog/sketches-js 2.1.1: a mean of 500 ms is 0 ms once the sketch was sent
+# ddsketch 3.0.1 (Python) and @datadog/sketches-js 2.1.1: serialization drops the sum, so a mean of 500 ms becomes 0 ms
 #
 # Guess:   A sketch that was encoded and decoded answers as before, within its accuracy.
 # Instead: Quantiles and counts do, but sum, minimum and maximum are not in the format, and begin anew at 0 and

@@ -1,5 +1,5 @@
 #!/usr/bin/env bash
-# edn-data 1.2.2, jsedn 0.4.1 (JavaScript) and edn_format 0.8.0 (Python): of a Jepsen history they read one operation
+# edn-data 1.2.2, jsedn 0.4.1 (JavaScript) and edn_format 0.8.0 (Python): the readers silently return only the first operation of a Jepsen history
 #
 # Guess:   Reading a file with one operation a line gives all of them, or an error, as a JSON parser has it.
 # Instead: They return the first value of the text and ignore what follows it.

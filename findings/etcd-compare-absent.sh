@@ -1,5 +1,5 @@
 #!/usr/bin/env bash
-# etcd 3.4.23: of a key that is absent, value = "x" and value != "x" are both false
+# etcd 3.4.23: for a missing key, the comparisons value = "x" and value != "x" are both false
 #
 # Guess:   "Unless the job is done, take it", value("job") != "done", goes through for a job that has no key yet.
 # Instead: Every comparison of an absent key's value fails, =, !=, < and > alike. Comparisons of its version do hold: it

@@ -1,5 +1,5 @@
 #!/usr/bin/env bash
-# etcd 3.4.23: a lease of 5 s lives for 15 s and longer while the server keeps restarting
+# etcd 3.4.23: each server restart resets a lease's timer, so a 5 s lease can last 15 s or longer
 #
 # Guess:   The server stores when a lease ends, as Redis does for its keys.
 # Instead: It stores how long a lease lives, and whoever becomes leader begins the whole time anew.

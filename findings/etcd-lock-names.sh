@@ -1,5 +1,5 @@
 #!/usr/bin/env bash
-# etcd 3.4.23: whoever wants the lock backup waits for backup/monday, but not the other way round
+# etcd 3.4.23: the lock backup waits for the lock backup/monday, but not the reverse
 #
 # Guess:   Two names are two locks, or else the tree excludes in both directions.
 # Instead: A holder is a key under NAME/, and whoever comes waits for all older keys under NAME/, those of longer names

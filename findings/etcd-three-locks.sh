@@ -1,5 +1,5 @@
 #!/usr/bin/env bash
-# etcd 3.4.23 and etcd3 for JavaScript and Python: one lock is held by three clients at once
+# etcd 3.4.23 and etcd3 for JavaScript and Python: the clients use different keys for the same lock name, so three clients can hold the lock at once
 #
 # Guess:   A lock's name locks out whoever uses the same etcd.
 # Instead: etcdctl and Go's library keep the lock job in a key under job/, etcd3 1.1.2 for JavaScript in the key job

@@ -1,5 +1,5 @@
 #!/usr/bin/env bash
-# fakeredis 2.41.0 (Python): a worker whose lease has run out still writes its result in tests, and not in Redis
+# fakeredis 2.41.0 (Python): the expiry of a watched key does not abort a transaction, as it does in Redis
 #
 # Guess:   WATCH on a lease with a time to live is as safe in this stand-in as in Redis, which refuses the transaction
 #          once the lease has expired.

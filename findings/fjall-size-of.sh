@@ -1,5 +1,5 @@
 #!/usr/bin/env bash
-# fjall 3.1.13 (Rust): serializable transactions miss a conflict if they looked with size_of
+# fjall 3.1.13 (Rust): serializable transactions do not track size_of as a read, which allows write skew
 #
 # Guess:   If two transactions each see that the other's key is absent and insert their own, the second commit is
 #          refused, however they looked.

@@ -1,5 +1,5 @@
 #!/usr/bin/env bash
-# getrandom 0.4.4 (Rust): linked statically with glibc, it has no randomness where there is no /dev
+# getrandom 0.4.4 (Rust): a binary that is statically linked with glibc cannot get random numbers without /dev
 #
 # Guess:   A static binary needs no files: the crate makes the system call of its name, however it is linked.
 # Instead: It looks for glibc's function at run time. A static binary finds none, so it opens /dev/random and /dev/urandom,

@@ -1,5 +1,5 @@
 #!/usr/bin/env bash
-# hdrhistogram 0.10.8 (Python) and hdr-histogram-js 3.0.1: one encoded histogram has a p99 of 2 ms and of 900 ms
+# hdrhistogram 0.10.8 (Python) and hdr-histogram-js 3.0.1: the two libraries round differently, and report a p99 of 2 ms and 900 ms for the same histogram
 #
 # Guess:   Ports of HdrHistogram read the same percentile from the same bytes.
 # Instead: Of 160 requests two took 900 ms. The 99th percentile is request 158.4: Python and C round to the 158th,

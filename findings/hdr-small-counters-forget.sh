@@ -1,5 +1,5 @@
 #!/usr/bin/env bash
-# hdr-histogram-js 3.0.1 and hdrhistogram 0.10.8 (Python): 16-bit counters make the median 0 at request 65,536
+# hdr-histogram-js 3.0.1 and hdrhistogram 0.10.8 (Python): 16-bit counters overflow at 65,536 requests, and the median becomes 0
 #
 # Guess:   A counter that is full is refused, as in the Java original, or stays where it is.
 # Instead: It begins again at 0, while the total goes on. Percentiles then look for requests that are in no counter, and

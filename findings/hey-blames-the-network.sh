@@ -1,5 +1,5 @@
 #!/usr/bin/env bash
-# hey 0.1.4: connecting takes less than 1 ms, and is said to have taken 0.3 s at its fastest
+# hey 0.1.4: the fastest and slowest connection times that it reports are those of the whole request
 #
 # Guess:   Of "DNS+dialup", "resp wait" and the other phases hey prints the average, the fastest and the slowest.
 # Instead: For DNS+dialup the last two are those of the whole request.

@@ -1,5 +1,5 @@
 #!/usr/bin/env bash
-# hdrhistogram 0.10.8 (Python): a histogram log that it reads and writes again has lost its tags
+# hdrhistogram 0.10.8 (Python): the histogram log writer drops tags
 #
 # Guess:   HistogramLogWriter writes what HistogramLogReader has read, with each interval's tag.
 # Instead: The writer never writes one: two series become one in which every interval is there twice. The maximum is

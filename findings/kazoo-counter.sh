@@ -1,5 +1,5 @@
 #!/usr/bin/env bash
-# kazoo 2.11.0 (ZooKeeper for Python): a Counter counts one += twice when its reply is lost
+# kazoo 2.11.0 (ZooKeeper for Python): a Counter applies an increment twice when the reply is lost
 #
 # Guess:   The counter writes value + 1 only if the version is still the same, so that a repeated attempt is harmless.
 # Instead: When the connection breaks after the write, the client reads again, finds its own write and adds to that.

@@ -1,5 +1,5 @@
 #!/usr/bin/env bash
-# kazoo 2.11.0 (ZooKeeper for Python): a Lock says is_acquired after its session expired and another client holds it
+# kazoo 2.11.0 (ZooKeeper for Python): Lock.is_acquired stays true after the session expires and another client acquires the lock
 #
 # Guess:   A process that stood still for longer than its session lives finds out that its lock has gone once it is
 #          connected again.

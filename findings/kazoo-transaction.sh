@@ -1,5 +1,5 @@
 #!/usr/bin/env bash
-# kazoo 2.11.0 (ZooKeeper for Python): a transaction that was refused raises nothing
+# kazoo 2.11.0 (ZooKeeper for Python): a rejected transaction raises no exception
 #
 # Guess:   A transaction with a failed check() raises, as set() with an old version does.
 # Instead: commit() returns the exceptions in its list of results, and leaving a "with client.transaction()" block

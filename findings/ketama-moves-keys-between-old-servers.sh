@@ -1,5 +1,5 @@
 #!/usr/bin/env bash
-# ketama in uhashring 2.5 (Python) and hashring 3.2.0 (JavaScript): a small new server moves keys between old ones
+# ketama in uhashring 2.5 (Python) and hashring 3.2.0 (JavaScript): adding a server with a low weight moves keys between the existing servers
 #
 # Guess:   With consistent hashing keys only ever move to the server that joins: a thirtieth of them, if it has weight 1
 #          and the three others 10.

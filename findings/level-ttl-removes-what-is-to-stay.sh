@@ -1,5 +1,5 @@
 #!/usr/bin/env bash
-# level-ttl 3.1.1 (JavaScript): an account that has been paid for is removed when its trial would have ended
+# level-ttl 3.1.1 (JavaScript): a put without a TTL keeps the previous TTL, so the new value expires
 #
 # Guess:   A value lives as long as the put() says that stored it, and for good if that names no time.
 # Instead: A put() without a time leaves the time of the one before in force. When that is over, the key is removed,

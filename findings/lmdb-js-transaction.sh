@@ -1,5 +1,5 @@
 #!/usr/bin/env bash
-# lmdb 3.5.9 (JavaScript): a transaction whose callback throws is rejected, and keeps what the callback had written
+# lmdb 3.5.9 (JavaScript): a transaction whose callback throws is reported as failed, but its writes are committed
 #
 # Guess:   A transaction() whose promise is rejected was rolled back, as that of transactionSync() is.
 # Instead: Transactions that wait at the same time are committed as one, and one callback's writes cannot be taken out

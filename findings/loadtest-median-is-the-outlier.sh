@@ -1,5 +1,5 @@
 #!/usr/bin/env bash
-# loadtest 8.2.1 (JavaScript): 999 of 1,000 requests take less than 1 ms, one takes 250 ms, and the median is 250 ms
+# loadtest 8.2.1 (JavaScript): if 999 of 1,000 requests take under 1 ms and one takes 250 ms, the reported median is 250 ms
 #
 # Guess:   Percentiles of a load generator are those of its requests, here at worst rounded down to 0 ms.
 # Instead: A percentile of 0 counts as not found yet, and the next latency that occurred takes its place.

@@ -1,5 +1,5 @@
 #!/usr/bin/env bash
-# loro-crdt 1.20.0 (JavaScript): two replicas that know the same payments disagree on whether anything is owed
+# loro-crdt 1.20.0 (JavaScript): floating-point counters diverge when replicas apply the same increments in different orders
 #
 # Guess:   Replicas of a CRDT that have the same updates have the same value, and a Loro counter may count fractions.
 # Instead: Each replica adds up the fractions in the order in which it learned of them, and with floating-point numbers

@@ -1,5 +1,5 @@
 #!/usr/bin/env bash
-# lsm-tree 3.1.10 (Rust): after deleting everything and a major compaction, disk_space() is 0 and the files are all there
+# lsm-tree 3.1.10 (Rust): after a major compaction, disk_space() returns 0 although the old files still exist
 #
 # Guess:   With the counter's next sequence number as the watermark, which is above every write, a compaction deletes the
 #          files it has replaced.

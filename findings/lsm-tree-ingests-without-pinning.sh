@@ -1,5 +1,5 @@
 #!/usr/bin/env bash
-# lsm-tree 3.1.10 (Rust): with filters and indexes pinned at all levels, each get from an ingested table reads both anew
+# lsm-tree 3.1.10 (Rust): ingestion ignores the pinning policy, so each get can reread the table's filter and index
 #
 # Guess:   A pinning policy of "all levels" keeps every table's filter and index in memory, and a get reads one data block.
 # Instead: Ingestion ignores the policy until the tree is opened again. Filter and index are one block each, so where the

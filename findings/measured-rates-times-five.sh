@@ -1,5 +1,5 @@
 #!/usr/bin/env bash
-# measured-core 2.0.0 (JavaScript): at 10 requests a second, a meter that is to update each second shows 50
+# measured-core 2.0.0 (JavaScript): a meter with a 1 s tick interval reports five times the actual rate
 #
 # Guess:   A meter with a shorter tickInterval follows the rate more closely; the rate itself stays what it is.
 # Instead: The meter divides by that interval, but still ticks every 5 s. With 1 s all averages are five times too high,

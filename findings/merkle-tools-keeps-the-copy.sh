@@ -1,5 +1,5 @@
 #!/usr/bin/env bash
-# merkle-tools 1.4.1 (JavaScript): a fourth leaf makes a tree of three one of six
+# merkle-tools 1.4.1 (JavaScript): a padding leaf stays in the tree, so adding a fourth leaf yields six leaves
 #
 # Guess:   If Bitcoin's kind of Merkle tree has an odd number of leaves, the last one counts twice, but only while the
 #          root is computed.

@@ -1,5 +1,5 @@
 #!/usr/bin/env bash
-# node-persist 4.0.4 (JavaScript): a second value is saved while the first still is, and the first is what stays
+# node-persist 4.0.4 (JavaScript): a write that arrives during another write to the same key is dropped, but reports success
 #
 # Guess:   Once a call of setItem() has succeeded, its value is in the file, or one that was set later.
 # Instead: Values wait in line for their file. Once one is written, all others in the line count as older: they are

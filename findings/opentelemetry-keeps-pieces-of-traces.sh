@@ -1,5 +1,5 @@
 #!/usr/bin/env bash
-# OpenTelemetry 1.46.2 (Python) and 2.12.2 (JavaScript): of the traces that one service keeps, the other has a tenth
+# OpenTelemetry 1.46.2 (Python) and 2.12.2 (JavaScript): the two SDKs sample different trace ids, so most sampled traces are incomplete
 #
 # Guess:   A sampler that goes by the id of a trace decides alike in every service that has the same ratio.
 # Instead: Python looks at the last 64 bits of the id, JavaScript at its four parts of 32 bits joined by XOR. So they

@@ -1,5 +1,5 @@
 #!/usr/bin/env bash
-# parse-prometheus-text-format 1.1.1 (JavaScript): of a histogram with a label only the last value's buckets are left
+# parse-prometheus-text-format 1.1.1 (JavaScript): parsing a labeled histogram keeps only the buckets of the last label value
 #
 # Guess:   One entry per combination of labels, as the same parser gives for counters and gauges.
 # Instead: All are written into one entry: the buckets of "put" replace those of "get", and count and sum are gone.

@@ -1,5 +1,5 @@
 #!/usr/bin/env bash
-# partd 1.4.2 (Python): votes for C++ and C# are votes for C as well
+# partd 1.4.2 (Python): special characters are removed from keys, so C, C++ and C# collide
 #
 # Guess:   What is appended to the key "C++" is read from that key only.
 # Instead: Each key is a file. Characters such as + and # are left out of its name, so three keys are one file.

@@ -1,5 +1,5 @@
 #!/usr/bin/env bash
-# PostgreSQL 15.20: statement_timeout does not end the wait for a synchronous standby, and cancelling makes it a success
+# PostgreSQL 15.20: statement_timeout does not end the wait for a synchronous standby, and a canceled commit reports success
 #
 # Guess:   While the synchronous standby is away, statement_timeout bounds how long a write waits, and the client gets
 #          an error.

@@ -1,5 +1,5 @@
 #!/usr/bin/env bash
-# pottery 3.0.1 (Python): turning a shared queue of three by four steps to the left leaves two
+# pottery 3.0.1 (Python): rotating a queue by more than its length loses elements
 #
 # Guess:   A RedisDeque does what Python's deque does, for which four steps are one more than a full turn.
 # Instead: It appends the first four, of which there are only three, and then cuts off four at the front.

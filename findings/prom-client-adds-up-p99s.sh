@@ -1,5 +1,5 @@
 #!/usr/bin/env bash
-# prom-client 15.1.3 (JavaScript): with two workers the 99th percentile of 1 to 100 ms is 199 ms
+# prom-client 15.1.3 (JavaScript): percentiles are summed across workers, so two workers report a p99 of 199 ms for latencies up to 100 ms
 #
 # Guess:   Quantiles cannot be merged, so a summary is refused or left out when the metrics of workers are combined.
 # Instead: They are added up, as counters are: each worker more adds its own p99.

@@ -1,5 +1,5 @@
 #!/usr/bin/env bash
-# prometheus-api-client 0.7.2 (Python): a program that asks for the last ten minutes gets those before it was started
+# prometheus-api-client 0.7.2 (Python): the default time range ends when the package was imported, not at the time of the query
 #
 # Guess:   Without start_time and end_time, get_metric_range_data returns the ten minutes up to now, each time anew.
 # Instead: "Now" is when the package was imported. It stays that for as long as the program runs.

@@ -1,5 +1,5 @@
 #!/usr/bin/env bash
-# prometheus-client 0.27.0 (Python) and prom-client 15.1.3 (JavaScript): all requests took 0.7 s, half are within 1 s
+# prometheus-client 0.27.0 (Python) and prom-client 15.1.3 (JavaScript): the libraries label the same bucket le="1.0" and le="1", so a query misses half of the requests
 #
 # Guess:   Services in two languages with the same histogram can be asked together how many requests took 1 s or less.
 # Instead: That bucket has the label le="1.0" in Python and le="1" in JavaScript. To Prometheus 2 these are two texts,

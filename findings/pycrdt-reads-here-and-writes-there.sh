@@ -1,5 +1,5 @@
 #!/usr/bin/env bash
-# pycrdt 0.14.13 (Python): in "Café: closed", putting "open" in the place of "closed" makes "Café:opend"
+# pycrdt 0.14.13 (Python): text reads use character offsets but writes use byte offsets, which corrupts non-ASCII text
 #
 # Guess:   If text[6:12] is "closed", then text[6:12] = "open" replaces that word.
 # Instead: Reading counts characters, and writing counts the bytes of UTF-8. Each é, ü or ß before a place moves what is

@@ -1,5 +1,5 @@
 #!/usr/bin/env bash
-# pymemcache 4.0.0 (Python): add() of a key that exists says True, so everybody is given the usual memcached lock
+# pymemcache 4.0.0 (Python): by default, add() returns True for an existing key, so every client acquires a lock built on add()
 #
 # Guess:   Memcached's add stores only what is absent, so the second client to add a lock is told False, as pylibmc
 #          tells it.

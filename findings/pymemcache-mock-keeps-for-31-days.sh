@@ -1,5 +1,5 @@
 #!/usr/bin/env bash
-# pymemcache 4.0.0 (Python): what its own stand-in for tests keeps for 31 days, memcached forgets at once
+# pymemcache 4.0.0 (Python): the mock client keeps a key with a 31-day TTL, but memcached expires the key immediately
 #
 # Guess:   MockMemcacheClient, which comes with the client, keeps and returns what the client would.
 # Instead: It adds any time to live to the present. Memcached does so up to 30 days, and takes more as a date, here one

@@ -1,5 +1,5 @@
 #!/usr/bin/env bash
-# pysyncobj 0.3.17 (Python): ten jobs are taken from a replicated set of twenty, and each replica has others left
+# pysyncobj 0.3.17 (Python): pop() on a replicated set removes a different element on each replica
 #
 # Guess:   ReplSet.pop() takes the same element out on every server, as Raft gives all of them the same operations in
 #          the same order.

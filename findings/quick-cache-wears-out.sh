@@ -1,5 +1,5 @@
 #!/usr/bin/env bash
-# quick_cache 0.6.24 and 0.8.0 (Rust): a cache that was made smaller and as large again a thousand times has a quarter fewer hits
+# quick_cache 0.6.24 and 0.8.0 (Rust): shrinking and regrowing a cache 1,000 times reduces its hits by a quarter
 #
 # Guess:   An empty cache that is set back to its capacity works like a new one of that capacity.
 # Instead: set_capacity() takes the share of often used items from the last size, and rounds it down. Each call may lose an item

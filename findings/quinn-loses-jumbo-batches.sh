@@ -1,5 +1,5 @@
 #!/usr/bin/env bash
-# quinn 0.11.12 (Rust): allowed jumbo frames of 9,000 bytes, a connection finds them, loses what it sends and falls back to 1,200
+# quinn 0.11.12 (Rust): with 9,000-byte jumbo frames, batched packets are lost and the connection falls back to 1,200 bytes
 #
 # Guess:   On a path with an MTU of 9,000 or more, letting MTU discovery go up to 8,952 gives larger packets and more throughput.
 # Instead: quinn hands Linux up to ten packets in one call, whatever their size. Above 6,550 bytes each that is more than the 64 KiB of

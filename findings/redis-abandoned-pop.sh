@@ -1,5 +1,5 @@
 #!/usr/bin/env bash
-# redis 1.8.0 (Rust) and ioredis 6.2.0 (JavaScript): a BLPOP that its client gave up swallows the next element
+# redis 1.8.0 (Rust) and ioredis 6.2.0 (JavaScript): a BLPOP that timed out on the client still consumes the next element, which is lost
 #
 # Guess:   blpop("jobs", 5.0) waits for five seconds, and after an error nothing has been taken.
 # Instead: A connection shared by tasks limits each answer to half a second by default, and ioredis to its

@@ -1,5 +1,5 @@
 #!/usr/bin/env bash
-# redis-py 8.2.1 and ioredis 6.2.0 (JavaScript): one INCR counts twice when its reply is lost
+# redis-py 8.2.1 and ioredis 6.2.0 (JavaScript): an automatic retry applies INCR twice when the reply is lost
 #
 # Guess:   If the connection breaks after the server has done the work, the client gets an error, as from node-redis:
 #          the outcome is unknown.

@@ -1,5 +1,5 @@
 #!/usr/bin/env bash
-# Redis 7.0.15: counting a HyperLogLog aborts other clients' transactions, and makes a replica differ
+# Redis 7.0.15: PFCOUNT modifies its key, which aborts other clients' transactions and makes replicas differ
 #
 # Guess:   PFCOUNT only reads: a replica that refuses writes answers it.
 # Instead: It stores its answer in the key. A transaction that WATCHes the key fails because somebody counted it, and a

@@ -1,5 +1,5 @@
 #!/usr/bin/env bash
-# Redis 7.0.15: WAIT on a new connection counts replicas that have nothing; after any other command it tells the truth
+# Redis 7.0.15: WAIT as the first command of a connection counts replicas that have not received earlier writes
 #
 # Guess:   How many replicas have everything does not depend on what a connection that wrote nothing did before.
 # Instead: WAIT compares with the moment of the connection's last command, be it a read or a PING. A new connection has

@@ -1,5 +1,5 @@
 #!/usr/bin/env bash
-# redlock 4.2.0 (JavaScript): told to try once, it tries eleven times, and a nightly job runs on both servers
+# redlock 4.2.0 (JavaScript): a per-call retry count of 0 is ignored, so the client makes eleven attempts
 #
 # Guess:   lockWithOptions(name, time, { retryCount: 0 }) fails at once if somebody else holds the lock.
 # Instead: 0 counts as not given, so the 10 retries of the constructor apply. The same 0 given there does what it says.

@@ -1,5 +1,5 @@
 #!/usr/bin/env bash
-# rocksdict 0.3.29 (Python): of the temperatures -12.5 to 21.0, those from -5.0 on are -12.5 only
+# rocksdict 0.3.29 (Python): negative floating-point keys sort incorrectly, so range scans return the wrong keys
 #
 # Guess:   RocksDB keeps keys sorted, so keys(from_key=x) returns x and what is greater, whether whole numbers or not.
 # Instead: Whole numbers are sorted by value, others by their bytes. A minus is a bit at the front, so that negative

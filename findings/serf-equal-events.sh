@@ -1,5 +1,5 @@
 #!/usr/bin/env bash
-# Serf 0.9.4: of two equal events that two members fire at the same logical time, every member hears one
+# Serf 0.9.4: identical events that two members send at the same Lamport time are delivered as one event
 #
 # Guess:   Two members that each fire "restart web" make two restarts, as two different events would be heard.
 # Instead: An event has no sender and no number. Two that agree in Lamport time, name and payload are one that came

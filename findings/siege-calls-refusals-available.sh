@@ -1,5 +1,5 @@
 #!/usr/bin/env bash
-# siege 4.0.7: a server refuses every request as one too many, and its availability is 100 %
+# siege 4.0.7: availability is reported as 100% when the server rejects every request with status 429
 #
 # Guess:   A refusal counts against the server: as unavailable, or at least as a failed transaction.
 # Instead: Only 408 and 500 to 509 count as failed. 429 (Too Many Requests), 403 and 404 are neither successful nor

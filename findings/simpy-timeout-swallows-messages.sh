@@ -1,5 +1,5 @@
 #!/usr/bin/env bash
-# simpy 4.1.2 (Python): a node that waits for messages with a timeout receives none of the six sent to it
+# simpy 4.1.2 (Python): a get() that has timed out still consumes the next message
 #
 # Guess:   After a timeout get() is over. The next message stays in the Store until somebody asks for it.
 # Instead: The get() still waits, ahead of all later ones. The message goes to it, though nobody looks at it any more.

@@ -1,5 +1,5 @@
 #!/usr/bin/env bash
-# snowflake-id 1.1.0 (JavaScript): two servers with the numbers 0 and 1 give their orders the same identifiers
+# snowflake-id 1.1.0 (JavaScript): machine id 0 is treated as 1, so two servers generate the same identifiers
 #
 # Guess:   Identifiers differ if each server has a number, mid, of its own.
 # Instead: The number 0 counts as not given, and then it is 1.

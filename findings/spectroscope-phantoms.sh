@@ -1,5 +1,5 @@
 #!/usr/bin/env bash
-# spectroscope 0.1.0 (Rust): sets pass as linearizable with elements read before, without or against their add
+# spectroscope 0.1.0 (Rust): a set history passes as linearizable even if an element is read before its add, or without a successful add
 #
 # Guess:   SetFullChecker::linearizable() finds an element that is read too early as it finds one that appears late.
 # Instead: An element read before its add began, after its add had failed, or never added at all counts as stable, and

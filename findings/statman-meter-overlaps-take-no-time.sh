@@ -1,5 +1,5 @@
 #!/usr/bin/env bash
-# statman-meter 1.2.1 (JavaScript): one request takes 300 ms and another begins meanwhile, and both have taken no time
+# statman-meter 1.2.1 (JavaScript): all meters share one stopwatch, so overlapping requests are timed incorrectly
 #
 # Guess:   startEvent() measures each request from its own start to its own stop().
 # Instead: All meters of a program share one stopwatch, the one started last. Whatever ends is measured with that.

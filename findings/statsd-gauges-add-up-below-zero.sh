@@ -1,5 +1,5 @@
 #!/usr/bin/env bash
-# hot-shots 18.0.0 and statsd-client 0.4.7 (JavaScript): a gauge that is set to -5 three times stands at -15
+# hot-shots 18.0.0 and statsd-client 0.4.7 (JavaScript): setting a gauge to -5 three times results in -15
 #
 # Guess:   gauge() sets a value, gaugeDelta() changes it: they have one function for each.
 # Instead: They send -5 as it is, and to a StatsD server a number with a sign is a change. Sending 0 first, as the

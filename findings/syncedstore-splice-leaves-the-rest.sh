@@ -1,5 +1,5 @@
 #!/usr/bin/env bash
-# @syncedstore/core 0.6.0 (JavaScript): tasks that are moved from one list to another are then in both
+# @syncedstore/core 0.6.0 (JavaScript): splice() returns all remaining items, but removes only one
 #
 # Guess:   splice(1) takes everything from the second item on out of a shared list and returns it, as an Array's does.
 # Instead: It returns all of that, and takes out a single item.

@@ -1,5 +1,5 @@
 #!/usr/bin/env bash
-# tdigest 0.1.3 (JavaScript) and pytdigest 0.1.4 (Python): of 1,000 requests 990 took 1 ms, and the p90 is 810 ms
+# tdigest 0.1.3 (JavaScript) and pytdigest 0.1.4 (Python): the reported p90 is 810 ms although 990 of 1,000 requests took 1 ms
 #
 # Guess:   A t-digest is off by a fraction of a percent, least at the ends, and exact for a handful of different values.
 # Instead: Equal values are one centroid however many they are, and quantiles lie on a straight line between two

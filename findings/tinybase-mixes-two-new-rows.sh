@@ -1,5 +1,5 @@
 #!/usr/bin/env bash
-# tinybase 10.0.1 (JavaScript): two devices add a row each, and merged they have a single one, a mixture of both
+# tinybase 10.0.1 (JavaScript): rows added on two devices get the same id, and merge into one row
 #
 # Guess:   addRow returns a unique id, and a MergeableStore is there to be merged: afterwards there are both rows.
 # Instead: Every store numbers its rows from 0. Rows with the same number are one row to the merge, which then takes the

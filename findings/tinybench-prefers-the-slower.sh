@@ -1,5 +1,5 @@
 #!/usr/bin/env bash
-# tinybench 6.2.3 (JavaScript): what takes five times as long has five times the throughput
+# tinybench 6.2.3 (JavaScript): a task that takes five times as long can report five times the throughput
 #
 # Guess:   Throughput is how much was done in the time it took.
 # Instead: It is the mean of one divided by each latency. Half the runs at 1 ms and half at 100 ms give 505 operations a

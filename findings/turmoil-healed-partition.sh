@@ -1,5 +1,5 @@
 #!/usr/bin/env bash
-# turmoil 0.7.2 (Rust): a TCP connection that wrote during a partition never delivers again, though no call fails
+# turmoil 0.7.2 (Rust): a TCP connection that was written to during a network partition stalls forever, without an error
 #
 # Guess:   What is written in a simulated partition arrives a little after repair(), as it does after hold() and
 #          release().

@@ -1,5 +1,5 @@
 #!/usr/bin/env bash
-# unstorage 1.17.6 (JavaScript): what was stored for one search is returned for every other
+# unstorage 1.17.6 (JavaScript): keys are truncated at the first question mark, so different keys collide
 #
 # Guess:   Different strings are different keys, so an address is a good key for the answer from there.
 # Instead: Of a key only what stands before the first question mark counts.

@@ -1,5 +1,5 @@
 #!/usr/bin/env bash
-# unstorage 1.17.6 (JavaScript): a stored text comes back as a number, and then often as another one
+# unstorage 1.17.6 (JavaScript): a stored numeric string is returned as a number, sometimes with a different value
 #
 # Guess:   A string that was stored is returned as the same string.
 # Instead: setItem keeps a string as it is, without quotes, and getItem reads whatever could be JSON as JSON.

@@ -1,5 +1,5 @@
 #!/usr/bin/env bash
-# uuid7 0.1.0 (Python): to everybody else its identifiers are of the year 2199, and they sort after all others
+# uuid7 0.1.0 (Python): the identifiers follow an early draft, so other libraries date them to the year 2199
 #
 # Guess:   A package of this name makes version 7 identifiers as RFC 9562 has them, with 48 bits of milliseconds first.
 # Instead: It follows an early draft, which counts whole seconds and then their fractions. The version digit is 7, so

@@ -1,5 +1,5 @@
 #!/usr/bin/env bash
-# vectorclock 0.0.0 and @thi.ng/vclock 0.1.10 (JavaScript): events that they sort can have an effect before its cause
+# vectorclock 0.0.0 and @thi.ng/vclock 0.1.10 (JavaScript): sorting events by vector clock can place an effect before its cause
 #
 # Guess:   Comparators made for sort() put causes before effects, and leave open only the order of concurrent events.
 # Instead: "Concurrent" is told to sort() as "equal", and one such event between an effect and its cause keeps them as

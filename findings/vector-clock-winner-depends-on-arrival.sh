@@ -1,5 +1,5 @@
 #!/usr/bin/env bash
-# vectorclock 0.5.3 (Python): of the same three versions three replicas keep three different ones
+# vectorclock 0.5.3 (Python): tie-breaking is not transitive, so the winning version depends on the arrival order
 #
 # Guess:   compare(other, tiebreak=True) orders versions the same way everywhere, so all replicas keep the same winner.
 # Instead: Two versions have one order, three may have none: a is before b, b before c, and c before a. Ties go to the

@@ -1,5 +1,5 @@
 #!/usr/bin/env bash
-# walrus 0.9.8 (Python): two seats are free, and two guests are let in; none is free, and all are
+# walrus 0.9.8 (Python): a list slice that ends at 0 returns the whole list
 #
 # Guess:   guests[:free] are as many guests as there are free seats, as with any list in Python.
 # Instead: In a list that is kept in Redis, 0 as the end of a slice is taken for no end, and the slice is the whole list.

@@ -1,5 +1,5 @@
 #!/usr/bin/env bash
-# whisper 1.1.10 (Python): a minute had 60 requests; one more is reported late, and the minute has 1
+# whisper 1.1.10 (Python): a late data point replaces the aggregated sum of its interval
 #
 # Guess:   Graphite's files add up what belongs to one minute, so a late value is added, or refused.
 # Instead: Sums are made on the way from the finest archive to the next. A value too old for the finest goes straight to

@@ -1,5 +1,5 @@
 #!/usr/bin/env bash
-# yjs 13.6.33 (JavaScript): the last five of three messages are five, two of them undefined
+# yjs 13.6.33 (JavaScript): slicing the last five items of a three-item array returns five items, two of them undefined
 #
 # Guess:   slice(-5) of a shared list gives its last five items, or all of them if there are fewer, as an Array's does.
 # Instead: It counts back past the beginning of the list and returns an undefined for each place it finds there.

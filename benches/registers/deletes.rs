@@ -39,15 +39,18 @@ pub(crate) async fn run(keys: u64) -> Result<()> {
     while before.abs_diff(disk_usage_kib(&data)) > 1024 {
         before = disk_usage_kib(&data);
         sleep(SETTLE_TIME).await;
-        print_usage("left alone")?;
+        print_usage("after idling")?;
     }
     cluster.terminate_all().await;
     let inspected =
         cluster.run("a", &["store", "stats", "--json", "--data", &data.to_string_lossy()]).await.json();
     let [registers, absences] = ["registers", "absences"]
         .map(|table| inspected["tables"][table]["records"].as_u64().unwrap_or(u64::MAX));
-    writeln!(stdout(), "{registers} records are left, for 256 partitions with a floor each")?;
-    ensure!(registers <= 256 && absences == 0, "not all registers were forgotten");
+    writeln!(
+        stdout(),
+        "{registers} records remain; each of the 256 partitions keeps one garbage collection watermark"
+    )?;
+    ensure!(registers <= 256 && absences == 0, "some deleted registers were not garbage collected");
     Ok(())
 }
 

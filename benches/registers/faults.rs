@@ -102,7 +102,7 @@ async fn start() -> TestCluster {
     let mut cluster = TestCluster::empty().await;
     let address = |host| SocketAddr::from(([127, 0, 0, host], 7001));
     for (host, name) in (2..).zip(NODES) {
-        cluster.add_at(name, address(host), &["--seed", &address(2).to_string()]).await;
+        cluster.add_at(name, address(host), &["--seed-node", &address(2).to_string()]).await;
     }
     cluster.wait_until_stable().await;
     for n in ["3", "5"] {
@@ -198,9 +198,9 @@ fn print_pauses(
                 2 * owners[*key].iter().filter(|owner| episode.victims.contains(&owner.as_str())).count()
                     < owners[*key].len();
             let (situation, from) = if has_majority {
-                ("a majority lives", episode.began_ns)
+                ("majority up", episode.began_ns)
             } else {
-                ("a majority is back", episode.healed_ns)
+                ("majority restored", episode.healed_ns)
             };
             let within = times.iter().copied().filter(|time| (from..episode.ended_ns).contains(time));
             let times: Vec<u64> = [from].into_iter().chain(within).chain([episode.ended_ns]).collect();

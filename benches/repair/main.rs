@@ -109,7 +109,7 @@ async fn run(arguments: &Arguments) -> Result<(), BenchError> {
         control.push(restart);
     }
     bench.load.end().await;
-    print_line(&format!("median of each: {}", describe_ratios(&before, &rebuilds, &control)))
+    print_line(&format!("medians over all rounds: {}", describe_ratios(&before, &rebuilds, &control)))
 }
 
 /// Describes the effect of a rebuild on latency. Uses the medians over all rounds, because a busy machine
@@ -127,8 +127,8 @@ fn describe_ratios(before: &[PhaseStats], rebuilds: &[PhaseStats], control: &[Ph
     let [p50, p50_restart] = ratios(PhaseStats::p50);
     let [p99, p99_restart] = ratios(PhaseStats::p99);
     format!(
-        "while refilled p50 is {p50:.2} and p99 {p99:.2} of before (goal: p99 below {GOAL}), \
-         {p50_restart:.2} and {p99_restart:.2} of a restart that lost nothing"
+        "latency during the rebuild: p50 {p50:.2} x and p99 {p99:.2} x the baseline (goal: p99 below \
+         {GOAL}); p50 {p50_restart:.2} x and p99 {p99_restart:.2} x a restart without data loss"
     )
 }
 
@@ -142,7 +142,7 @@ fn print_line(text: &str) -> Result<(), BenchError> {
 /// Sleeps for one poll interval. Fails if the rebuild that began at `started` has timed out.
 async fn sleep_or_time_out(started: Instant) -> Result<(), BenchError> {
     if started.elapsed() > REBUILD_TIMEOUT {
-        return Err(format!("{WIPED_NODE} is not whole after {REBUILD_TIMEOUT:?}").into());
+        return Err(format!("{WIPED_NODE} was not rebuilt within {REBUILD_TIMEOUT:?}").into());
     }
     sleep(POLL_INTERVAL).await;
     Ok(())
@@ -192,7 +192,8 @@ impl RepairBench {
         let after = phase.length.as_secs_f64();
         let total = started.elapsed().as_secs_f64();
         let description = format!(
-            "  {key_count} keys again after {after:.1} s ({filled}), found equal to the others after {total:.1} s ({equal})"
+            "  {key_count} keys restored after {after:.1} s ({filled}), verified in sync after {total:.1} \
+             s ({equal})"
         );
         Ok((phase, description))
     }
@@ -213,7 +214,7 @@ async fn stored_keys(node: &Client) -> Result<u64, BenchError> {
     let metrics = node.metrics().await?;
     let metric = metrics.into_iter().find(|it| it.name == "chinwag_storage_keys");
     let value = metric.and_then(|it| it.samples.first().map(|it| it.value));
-    value.ok_or_else(|| "a member does not say how many keys it holds".into())
+    value.ok_or_else(|| "a node did not report its key count".into())
 }
 
 /// Returns the (partition, peer) pairs that a node has found equal since it started.

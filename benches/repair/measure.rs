@@ -58,7 +58,7 @@ fn cpu_time(cluster: &TestCluster, name: &str) -> Duration {
 
 impl PhaseStats {
     pub(crate) const HEADINGS: &str =
-        "                 s  requests  failed    p50 ms    p99 ms   ms of CPU a second: a, b, c, d";
+        "                 s  requests  failed    p50 ms    p99 ms   CPU ms per second: a, b, c, d";
 
     /// Returns the median latency in milliseconds.
     pub(crate) fn p50(&self) -> f64 {
@@ -124,6 +124,6 @@ impl fmt::Display for ExchangeTraffic {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let Self { exchanges, bytes, keys } = self;
         let megabytes = *bytes as f64 / 1e6;
-        write!(f, "{keys} key states in {exchanges} exchanges of {megabytes:.1} MB in all")
+        write!(f, "{keys} key states in {exchanges} exchanges, {megabytes:.1} MB in total")
     }
 }

@@ -1,5 +1,6 @@
 #!/usr/bin/env bash
-# Makes a Debian package in target/, of what deploy/build.sh builds or of the binary that is given, and prints its path. Needs dpkg-dev.
+# Builds a Debian package in target/ and prints its path. Requires dpkg-dev.
+# Usage: deploy/debian/build.sh [BINARY]. Without BINARY, the script first runs deploy/build.sh.
 set -euo pipefail
 umask 022
 binary=${1:+$(realpath "$1")}
@@ -17,10 +18,10 @@ put etc/chinwag/node.toml <deploy/debian/node.toml
 put DEBIAN/conffiles <<</etc/chinwag/node.toml
 cat LICENSE-MIT crates/observer/vendor/LICENSES.txt | put usr/share/doc/chinwag/copyright
 gzip -9n <CHANGELOG.md | put usr/share/doc/chinwag/changelog.gz
-"$binary" completions bash | put usr/share/bash-completion/completions/chinwag
-"$binary" completions zsh | put usr/share/zsh/vendor-completions/_chinwag
-"$binary" completions fish | put usr/share/fish/vendor_completions.d/chinwag.fish
-"$binary" man --out "$root/usr/share/man/man1"
+"$binary" generate completions bash | put usr/share/bash-completion/completions/chinwag
+"$binary" generate completions zsh | put usr/share/zsh/vendor-completions/_chinwag
+"$binary" generate completions fish | put usr/share/fish/vendor_completions.d/chinwag.fish
+"$binary" generate man --out "$root/usr/share/man/man1"
 gzip -9n "$root"/usr/share/man/man1/*
 
 version=$("$binary" --version | cut -d' ' -f2 | tr - '~') architecture=$(dpkg --print-architecture)
@@ -34,9 +35,9 @@ Installed-Size: $(du -sk "$root" | cut -f1)
 Depends: adduser, procps${libraries:+, $libraries}
 Section: database
 Priority: optional
-Description: key-value cluster that measures its own staleness
- Its members find each other by gossip, take writes while some of them cannot
- be reached, and bring their copies back together afterwards.
+Description: Dynamo-style key-value store that measures its own staleness
+ chinwag is a leaderless, eventually consistent key-value store. It accepts
+ writes while nodes are unreachable, and repairs the replicas afterward.
 END
 package=./target/chinwag_${version}_$architecture.deb
 mkdir -p target

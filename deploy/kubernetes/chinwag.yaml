@@ -1,10 +1,11 @@
-# Four members. docs/how-to/deploy.md says how to make the image and the secret, and how to scale.
+# A four-node cluster. docs/how-to/deploy.md describes how to build the image, create the secret, and scale the cluster.
+# This manifest uses the aliases `chinwag status` and CHINWAG_SEED, so that it works with 0.1.1 images as well as newer ones.
 apiVersion: v1
 kind: Service
 metadata: { name: chinwag }
 spec:
   clusterIP: None
-  # A member is ready only once it has found the others.
+  # A node becomes ready only after it has found its peers, so their names must resolve before they are ready.
   publishNotReadyAddresses: true
   selector: { app: chinwag }
   ports:
@@ -23,13 +24,14 @@ metadata: { name: chinwag }
 spec:
   serviceName: chinwag
   replicas: 4
-  # The first founds the cluster only once most of its seeds answer. Updates still take one at a time.
+  # Pods must start in parallel, because the first node bootstraps the cluster only when a majority of its seed nodes respond.
+  # Rolling updates still replace one pod at a time.
   podManagementPolicy: Parallel
   selector: { matchLabels: { app: chinwag } }
   template:
     metadata: { labels: { app: chinwag } }
     spec:
-      # How long preStop may wait.
+      # This limits how long the preStop hook waits until the node is safe to stop.
       terminationGracePeriodSeconds: 300
       automountServiceAccountToken: false
       securityContext: { runAsNonRoot: true, fsGroup: 65532, seccompProfile: { type: RuntimeDefault } }

@@ -1,7 +1,8 @@
-"""Plays chinwag.yaml without Kubernetes: its variables, arguments, probe and preStop, with a network
-namespace for each pod and /etc/hosts for the headless service. Names resolve late, and addresses change.
+"""Tests the environment, arguments, readiness probe and preStop hook of chinwag.yaml without Kubernetes.
 
-It needs Linux, `ip`, PyYAML, and chinwag on the PATH. All that it starts ends with it.
+Each pod is a network namespace, and /etc/hosts emulates the headless service. The test covers delayed DNS
+records and changing addresses. It requires Linux, `ip`, PyYAML, and chinwag on the PATH. All child processes
+exit with the script.
 """
 
 import os
@@ -20,6 +21,7 @@ if sys.argv[1:] != ["inside"]:
 [CONTAINER] = SET["spec"]["template"]["spec"]["containers"]
 READY = CONTAINER["readinessProbe"]["exec"]["command"]
 PRE_STOP = CONTAINER["lifecycle"]["preStop"]["exec"]["command"]
+MEMBERS = ["chinwag", "cluster", "members"]
 BEGAN = time.monotonic()
 
 
@@ -32,7 +34,7 @@ def until(what, holds):
     while not holds():
         if time.monotonic() > deadline:
             shell("tail -n 30 /run/*/log")
-            sys.exit(f"never so: {what}")
+            sys.exit(f"timed out waiting until: {what}")
         time.sleep(0.1)
     print(f"{time.monotonic() - BEGAN:5.1f} s  {what}", flush=True)
 
@@ -62,7 +64,7 @@ class Pod:
             return subprocess.Popen(inside, env=self.env, stdout=subprocess.PIPE, stderr=log, text=True)
 
     def run(self, *command):
-        """What it printed; None if it failed."""
+        """Runs a command in the pod. Returns its output, or None if it failed."""
         printed, _ = (process := self.start(*command)).communicate(timeout=90)
         return None if process.returncode else printed
 
@@ -77,7 +79,7 @@ def publish():
 
 
 def settle(what):
-    """Until all are ready and all owners list every key; then one more is written."""
+    """Waits until all pods are ready and list every key, and then writes another key."""
     until(
         what,
         lambda: all(
@@ -90,13 +92,13 @@ def settle(what):
 
 
 shell("""mount -t tmpfs none /run; touch /run/hosts; mount --bind /run/hosts /etc/hosts
-    ip link add pods up type bridge; chinwag secret new --out /run/cluster.secret""")
+    ip link add pods up type bridge; chinwag auth secret new --out /run/cluster.secret""")
 ordinals, keys = range(SET["spec"]["replicas"]), []
 pods = [Pod(it, 10 + it) for it in ordinals]
-until("all run, and no name resolves", lambda: all(it.run("chinwag", "members") for it in pods))
+until("all pods run without DNS", lambda: all(it.run(*MEMBERS) for it in pods))
 assert not any(it.run(*READY) for it in pods)
 publish()
-settle("the names resolve, and there is one cluster")
+settle("the names resolve, and the pods form one cluster")
 
 for ordinal in reversed(ordinals):
     assert pods[ordinal].run(*PRE_STOP)
@@ -104,23 +106,23 @@ for ordinal in reversed(ordinals):
     assert pods[ordinal].member.wait() == 0
     pods[ordinal].delete()
     pods[ordinal] = Pod(ordinal, 20 + ordinal)
-    settle(f"{pods[ordinal].name} is back at another address, while its name has the old one")
+    settle(f"{pods[ordinal].name} has rejoined at a new address while its DNS record is stale")
     publish()
 
 pods[1].delete()
 waiting = pods[0].start(*PRE_STOP)
 until(
-    "preStop waits while another is gone",
-    lambda: f"warning: {pods[1].name} does not answer" in (pods[0].root / "log").read_text(),
+    "preStop waits while another pod is down",
+    lambda: f"{pods[1].name} is not responding" in (pods[0].root / "log").read_text(),
 )
 assert waiting.poll() is None
 pods[1] = Pod(1, 31)
-until("and ends once that one is back", lambda: waiting.poll() == 0)
+until("preStop finishes when that pod is back", lambda: waiting.poll() == 0)
 
 for what, hosts in [("new addresses", [40, 41, 42, 43]), ("each other's addresses", [41, 42, 43, 40])]:
     for pod in pods:
         pod.delete()
     pods = [Pod(*it) for it in zip(ordinals, hosts, strict=True)]
-    until(f"all were killed, and run at {what}", lambda: all(it.run("chinwag", "members") for it in pods))
+    until(f"all pods restarted at {what}", lambda: all(it.run(*MEMBERS) for it in pods))
     publish()
-    settle("the names follow, and nothing is lost")
+    settle("DNS is updated, and no key is lost")

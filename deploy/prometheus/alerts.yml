@@ -1,4 +1,4 @@
-# For `rule_files` in prometheus.yml. One job is taken for one cluster.
+# Alerting rules for chinwag. Add this file to `rule_files` in prometheus.yml. The rules assume one scrape job per cluster.
 groups:
   - name: chinwag
     rules:
@@ -7,54 +7,54 @@ groups:
         for: 5m
         labels: { severity: warning }
         annotations:
-          summary: "A member is down"
-          description: "`chinwag status` names it. Start it, or remove it if it will not come back."
+          summary: "A chinwag node is down"
+          description: "Run `chinwag cluster status` to identify the node. Restart the node, or remove it if it is permanently lost."
       - alert: ChinwagRequestsFail
         expr: sum by (job) (rate(chinwag_requests_total{outcome=~"unavailable|unknown|internal"}[5m])) / sum by (job) (rate(chinwag_requests_total[5m])) > 0.01
         for: 5m
         labels: { severity: critical }
         annotations:
-          summary: "More than 1 % of requests fail"
-          description: "Too few replicas answer: see `chinwag status`."
+          summary: "More than 1% of requests are failing"
+          description: "Replicas are unreachable, overloaded or failing. Run `chinwag cluster status` for details."
       - alert: ChinwagReadsAreStale
         expr: sum by (job, bucket, level) (rate(chinwag_reads_total{verdict="stale"}[5m])) / sum by (job, bucket, level) (rate(chinwag_reads_total[5m])) > 0.05
         for: 15m
         labels: { severity: warning }
         annotations:
-          summary: "More than 5 % of reads of {{ $labels.bucket }} at {{ $labels.level }} are stale"
-          description: "Look for a slow member, or read at a higher level or in sessions."
+          summary: "More than 5% of reads in bucket {{ $labels.bucket }} at consistency level {{ $labels.level }} are stale"
+          description: "Check for a slow node. To reduce stale reads, use a higher consistency level or session guarantees."
       - alert: ChinwagReadsAreUnverified
         expr: sum by (job) (rate(chinwag_reads_total{verdict="unverified",level!~"local_.*"}[5m])) / sum by (job) (rate(chinwag_reads_total{level!~"local_.*"}[5m])) > 0.05
         for: 15m
         labels: { severity: warning }
         annotations:
-          summary: "Nobody can tell how stale reads are"
-          description: "Owners do not reply. Behind a cut these reads may be stale by any amount."
+          summary: "Staleness cannot be verified for more than 5% of reads"
+          description: "Some replicas are not responding. During a network partition, these reads may be arbitrarily stale."
       - alert: ChinwagHintsAreOld
         expr: chinwag_hints_oldest_age_seconds > 3600
         for: 5m
         labels: { severity: warning }
         annotations:
-          summary: "{{ $labels.target }} has missed writes for an hour"
-          description: "Start it, or remove it."
+          summary: "Hints for {{ $labels.target }} have been undelivered for more than an hour"
+          description: "The node is missing writes. Restart the node, or remove it if it is permanently lost."
       - alert: ChinwagRegistersLackAVoter
         expr: chinwag_register_partitions_to_refill > 0
         for: 15m
         labels: { severity: warning }
         annotations:
-          summary: "{{ $labels.instance }} does not vote on registers"
-          description: "`chinwag status` says what it waits for."
+          summary: "{{ $labels.instance }} is not voting on some registers"
+          description: "The node has not finished copying register state from its peers. Run `chinwag cluster status` for details."
       - alert: ChinwagRecordsAreDamaged
         expr: increase(chinwag_storage_bad_records_total[1h]) > 0
         for: 0m
         labels: { severity: warning }
         annotations:
-          summary: "{{ $labels.instance }} has found damaged records"
-          description: "Other replicas fill them in. Check its disk."
+          summary: "{{ $labels.instance }} has found corrupt records"
+          description: "The records are repaired from other replicas automatically. Check the node's disk."
       - alert: ChinwagCertificateEnds
         expr: (chinwag_http_certificate_expiry_timestamp_seconds or chinwag_certificate_expiry_timestamp_seconds) - time() < 7 * 86400
         for: 1h
         labels: { severity: warning }
         annotations:
-          summary: "A certificate of {{ $labels.instance }} ends within a week"
-          description: "Replace the files of --http-cert and --http-key; the member's log says if it cannot use them."
+          summary: "A certificate of {{ $labels.instance }} expires within a week"
+          description: "For the HTTP certificate, replace the files given by --http-cert and --http-key. Check the node's log for reload or renewal errors."

@@ -80,7 +80,7 @@ impl Cluster {
         let program = std::env::var_os("CHINWAG").unwrap_or_else(|| DEFAULT_BINARY.into());
         ensure!(
             Path::new(&program).exists(),
-            "build chinwag first, with deploy/build.sh, or name a binary in CHINWAG"
+            "the chinwag binary was not found; run deploy/build.sh, or set CHINWAG to the binary's path"
         );
         let mut cluster = self;
         let secret = cluster.secret();
@@ -89,8 +89,8 @@ impl Cluster {
             .arg(&secret)
             .stderr(Stdio::null())
             .status()?;
-        ensure!(status.success(), "no secret could be made");
-        let [first, ..] = cluster.addresses[..] else { unreachable!("there are three") };
+        ensure!(status.success(), "failed to create a cluster secret");
+        let [first, ..] = cluster.addresses[..] else { unreachable!("the cluster has three nodes") };
         for (number, address) in cluster.addresses.clone().into_iter().enumerate() {
             let mut command = Command::new(&program);
             command.args(["node", "--name", &format!("member{number}"), "--listen", &address.to_string()]);
@@ -107,9 +107,13 @@ impl Cluster {
                     let client = cluster.client(address)?;
                     let members = client.members().await?;
                     let alive = members.iter().filter(|it| it.state == MemberState::Alive).count();
-                    ensure!(alive == cluster.addresses.len(), "{alive} members are alive");
-                    ensure!(client.ring().await?.members.len() == alive, "not all are admitted");
-                    ensure!(client.status().await?.under_way.is_empty(), "partitions move");
+                    ensure!(alive == cluster.addresses.len(), "only {alive} nodes are alive");
+                    ensure!(
+                        client.ring().await?.members.len() == alive,
+                        "some nodes have not joined the \
+                        ring"
+                    );
+                    ensure!(client.status().await?.under_way.is_empty(), "a rebalance is in progress");
                     Ok(())
                 })
                 .await?;
@@ -161,7 +165,7 @@ impl Cluster {
 
     pub async fn redis() -> Result<Self> {
         let mut cluster = Self::new(TargetKind::Redis, CLUSTER_SIZE)?;
-        let [first, ..] = cluster.addresses[..] else { unreachable!("there are three") };
+        let [first, ..] = cluster.addresses[..] else { unreachable!("the cluster has three nodes") };
         for (number, address) in cluster.addresses.clone().into_iter().enumerate() {
             let mut server = Command::new("redis-server");
             server.args(["--port", &address.port().to_string(), "--bind", "127.0.0.1", "--save", ""]);
@@ -180,7 +184,11 @@ impl Cluster {
                 tokio::io::AsyncWriteExt::write_all(&mut stream, &encode_command(&[b"WAIT", b"2", b"100"]))
                     .await?;
                 read_reply(&mut stream, &mut received).await?;
-                ensure!(read_reply(&mut stream, &mut received).await? == 2, "the replicas are not there yet");
+                ensure!(
+                    read_reply(&mut stream, &mut received).await? == 2,
+                    "the replicas have not \
+                    connected yet"
+                );
                 Ok(())
             })
             .await?;
@@ -267,7 +275,7 @@ impl Cluster {
         self.processes.iter().try_fold(0, |max, process| {
             let status = std::fs::read_to_string(format!("/proc/{}/status", process.id()))?;
             let kib = status.lines().find_map(|line| line.strip_prefix(field)?.split_whitespace().nth(1));
-            Ok((kib.context("a member has ended")?.parse::<u64>()? >> 10).max(max))
+            Ok((kib.context("a node has exited")?.parse::<u64>()? >> 10).max(max))
         })
     }
 
@@ -306,7 +314,7 @@ impl Cluster {
         let program = command.get_program().to_string_lossy().into_owned();
         let process = command.stdin(Stdio::null()).stdout(log.try_clone()?).stderr(log).spawn();
         self.processes
-            .push(process.with_context(|| format!("{program} cannot be started: is it installed?"))?);
+            .push(process.with_context(|| format!("cannot start {program}; check that it is installed"))?);
         Ok(())
     }
 
@@ -320,7 +328,7 @@ impl Cluster {
             }
         });
         if attempts.await.is_err() {
-            let error = last_error.unwrap_or_else(|| anyhow::anyhow!("it does not answer"));
+            let error = last_error.unwrap_or_else(|| anyhow::anyhow!("the cluster is not responding"));
             for process in 0..self.processes.len() {
                 eprint!("{}", std::fs::read_to_string(self.log(process))?);
             }

@@ -45,7 +45,7 @@ pub async fn run(large: usize, rounds: usize, time: Duration) -> Result<()> {
             print!("{keys} keys: {took:.2?} a page, {cpu:.2?} of server CPU; ");
             costs.push(cpu);
         }
-        println!("that is {:.2} x the CPU", costs[1].div_duration_f64(costs[0]));
+        println!("CPU ratio: {:.2} x", costs[1].div_duration_f64(costs[0]));
     }
     Ok(())
 }

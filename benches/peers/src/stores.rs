@@ -80,11 +80,11 @@ impl LoadSession for Session {
         match self {
             Self::Chinwag { client, contexts } => {
                 let value = client.get(key_name(key)).consistency(Consistency::Quorum).await?;
-                *contexts[key].lock().expect("nobody panics with it") = Some(value.context);
-                ensure!(!value.siblings.is_empty(), "there is no value");
+                *contexts[key].lock().expect("the lock is not poisoned") = Some(value.context);
+                ensure!(!value.siblings.is_empty(), "key not found");
             }
             Self::Registers(client) => {
-                ensure!(client.read(key_name(key)).await?.is_some(), "there is no value")
+                ensure!(client.read(key_name(key)).await?.is_some(), "key not found")
             }
             Self::Http(http, Some(contexts)) => http.chinwag("GET", key, &contexts[key], b"").await?,
             Self::Http2(http, contexts) => send_http2(http, key, &contexts[key], None).await?,
@@ -92,11 +92,11 @@ impl LoadSession for Session {
             Self::Etcd(grpc) => {
                 let request = RangeRequest { key: key_name(key).into() };
                 let found: RangeResponse = call_grpc(grpc, request, "/etcdserverpb.KV/Range").await?;
-                ensure!(found.count == 1, "there is no value");
+                ensure!(found.count == 1, "key not found");
             }
             Self::Redis { stream, received } => {
                 stream.write_all(&encode_command(&[b"GET", key_name(key).as_bytes()])).await?;
-                ensure!(read_reply(stream, received).await? > 0, "there is no value");
+                ensure!(read_reply(stream, received).await? > 0, "key not found");
             }
         }
         Ok(())
@@ -106,11 +106,11 @@ impl LoadSession for Session {
         match self {
             Self::Chinwag { client, contexts } => {
                 let mut put = client.put(key_name(key), value).consistency(Consistency::Quorum);
-                if let Some(context) = contexts[key].lock().expect("nobody panics with it").clone() {
+                if let Some(context) = contexts[key].lock().expect("the lock is not poisoned").clone() {
                     put = put.context(context);
                 }
                 let written = put.await?;
-                *contexts[key].lock().expect("nobody panics with it") = Some(written.context);
+                *contexts[key].lock().expect("the lock is not poisoned") = Some(written.context);
             }
             Self::Registers(client) => drop(client.write(key_name(key), value).await?),
             Self::Http(http, Some(contexts)) => http.chinwag("PUT", key, &contexts[key], &value).await?,
@@ -127,7 +127,7 @@ impl LoadSession for Session {
                 commands.extend(encode_command(&[b"WAIT", b"1", b"1000"]));
                 stream.write_all(&commands).await?;
                 read_reply(stream, received).await?;
-                ensure!(read_reply(stream, received).await? >= 1, "no replica has it");
+                ensure!(read_reply(stream, received).await? >= 1, "no replica acknowledged the write");
             }
         }
         Ok(())
@@ -136,7 +136,7 @@ impl LoadSession for Session {
     /// Reads the key first to learn its context, so that the put replaces any existing value.
     async fn preload(&mut self, key: usize, value: Bytes) -> Result<()> {
         self.get(key).await.ok();
-        self.put(key, value).await.context("a key cannot be put")
+        self.put(key, value).await.context("failed to preload a key")
     }
 }
 
@@ -152,7 +152,7 @@ impl HttpConnection {
         value: &[u8],
     ) -> Result<()> {
         let context_header = if method == "PUT" {
-            context.lock().expect("nobody panics with it").clone()
+            context.lock().expect("the lock is not poisoned").clone()
         } else {
             String::new()
         };
@@ -163,7 +163,7 @@ impl HttpConnection {
             )
             .await?;
         let header = head.split_inclusive('\n').find(|it| it.starts_with("chinwag-context"));
-        *context.lock().expect("nobody panics with it") = header.unwrap_or_default().to_owned();
+        *context.lock().expect("the lock is not poisoned") = header.unwrap_or_default().to_owned();
         Ok(())
     }
 
@@ -214,9 +214,9 @@ async fn send_http2(
     if let Some(value) = &value {
         *request.method_mut() = Method::PUT;
         request.headers_mut().insert(http::header::CONTENT_LENGTH, value.len().into());
-        request
-            .headers_mut()
-            .extend(context.lock().expect("nobody panics with it").clone().map(|header| (CONTEXT, header)));
+        request.headers_mut().extend(
+            context.lock().expect("the lock is not poisoned").clone().map(|header| (CONTEXT, header)),
+        );
     }
     std::future::poll_fn(|cx| http.poll_ready(cx)).await?;
     let (response, mut body) = http.send_request(request, value.is_none())?;
@@ -226,7 +226,7 @@ async fn send_http2(
     while let Some(bytes) = body.data().await {
         body.flow_control().release_capacity(bytes?.len())?;
     }
-    *context.lock().expect("nobody panics with it") = head.headers.remove(CONTEXT);
+    *context.lock().expect("the lock is not poisoned") = head.headers.remove(CONTEXT);
     Ok(())
 }
 
@@ -290,7 +290,7 @@ pub async fn read_reply(stream: &mut TcpStream, received: &mut BytesMut) -> Resu
         }
         ensure!(stream.read_buf(received).await? > 0, "Redis has closed the connection");
     };
-    ensure!(kind != b'-', "Redis says: {line}");
+    ensure!(kind != b'-', "Redis returned an error: {line}");
     if kind == b'+' {
         return Ok(0);
     }

@@ -62,7 +62,8 @@ async fn many_keys(table: ComparisonTable, keys: usize) -> Result<()> {
     table.compare(&loads).await?;
 
     println!(
-        "64 in flight, puts, {keys} keys: as many rounds as put every key twice, each until all is quiet"
+        "64 in flight, puts, {keys} keys: rounds continue until every key is written twice, and each round \
+         waits until the nodes are idle"
     );
     loads.iter_mut().for_each(|(_, load)| load.case.reads = 0);
     let mut rounds = [Vec::new(), Vec::new()];
@@ -78,7 +79,7 @@ async fn many_keys(table: ComparisonTable, keys: usize) -> Result<()> {
     }
     let names = loads.each_ref().map(|it| it.0);
     print(&names, &rounds.each_ref().map(|it| median(it)));
-    println!("their means, which have the rare merges of tables in them");
+    println!("means of the same rounds, which include occasional compactions");
     print(&names, &rounds.map(|it| mean(&it)));
     print_memory(&full).await
 }
@@ -90,7 +91,7 @@ async fn six_members(table: ComparisonTable) -> Result<()> {
         println!("{sessions} in flight, gets");
         let case = LoadCase { sessions, reads: 100, clients: Some(3), ..LoadCase::DEFAULT };
         table
-            .compare(&[("six members", preload(&six, case).await?), ("three", preload(&three, case).await?)])
+            .compare(&[("six nodes", preload(&six, case).await?), ("three", preload(&three, case).await?)])
             .await?;
     }
     Ok(())
@@ -109,7 +110,10 @@ async fn more_in_flight(table: ComparisonTable, case: LoadCase, sessions: usize)
 }
 
 async fn hot_key(table: ComparisonTable) -> Result<()> {
-    println!("64 in flight, beside 100 blind writers on a key that is reconciled every second");
+    println!(
+        "64 in flight, while 100 clients write one hot key without a context; its siblings are merged \
+              every second"
+    );
     let cluster = Cluster::chinwag().await?;
     let load = preload(&cluster, LoadCase::DEFAULT).await?;
     let clients: Vec<_> =
@@ -136,11 +140,11 @@ async fn hot_key(table: ComparisonTable) -> Result<()> {
         }
         measure(&load, table.time).await
     };
-    table.rows(&["beside them", "alone"], row).await
+    table.rows(&["with hot key", "alone"], row).await
 }
 
 async fn connections(table: ComparisonTable) -> Result<()> {
-    println!("1000 in flight, gets, beside four busy threads for each core");
+    println!("1000 in flight, gets, competing with four busy threads per core");
     let cluster = Cluster::chinwag().await?;
     let measuring = Arc::new(());
     for _ in 0..4 * std::thread::available_parallelism()?.get() {
@@ -153,7 +157,7 @@ async fn connections(table: ComparisonTable) -> Result<()> {
 }
 
 async fn frozen_disk(table: ComparisonTable) -> Result<()> {
-    println!("64 in flight, from two seconds after one disk has stopped");
+    println!("64 in flight, starting two seconds after one node's disk is frozen");
     let cluster = Cluster::new(TargetKind::Chinwag, 3)?;
     let disk = LoopbackDisk(tempfile::tempdir()?);
     disk.run("truncate -s 2G image && mkfs.ext4 -q image && mkdir top && mount -o loop image top && mkdir top/data")?;
@@ -191,10 +195,10 @@ impl Drop for LoopbackDisk {
 }
 
 async fn print_memory(cluster: &Cluster) -> Result<()> {
-    eprintln!("leaving it idle for 90 s");
+    eprintln!("leaving the cluster idle for 90 s");
     sleep(Duration::from_secs(90)).await;
     println!(
-        "  a member had {} MiB at most, and {} when idle",
+        "  highest memory use of a node: {} MiB at peak, {} MiB when idle",
         cluster.max_memory_mib("VmHWM")?,
         cluster.max_memory_mib("VmRSS")?
     );

@@ -16,7 +16,7 @@ pub struct ComparisonTable {
 
 impl ComparisonTable {
     pub fn begin(rounds: usize, time: Duration) -> Self {
-        println!("medians of {rounds} rounds of {time:?}; failures of all");
+        println!("medians of {rounds} rounds of {time:?}; failures are totals");
         println!("                   ops/s  get p50 / p99 ms  put p50 / p99 ms  server CPU us/op  failed");
         Self { rounds, time }
     }
@@ -52,7 +52,7 @@ pub fn print(names: &[&str], rows: &[Measurement]) {
     let ratios = names.iter().zip(rows).skip(1).map(|(name, row)| {
         format!("{:.2} x {name} at {:.2} x its CPU", rows[0].rate / row.rate, rows[0].cpu / row.cpu)
     });
-    println!("  that is {}", ratios.collect::<Vec<_>>().join(", "));
+    println!("  ratio: {}", ratios.collect::<Vec<_>>().join(", "));
 }
 
 /// Returns the median of each field separately, except that failures are summed.

@@ -41,7 +41,7 @@ fn main() -> Result<()> {
     let mut out = io::stdout().lock();
     writeln!(
         out,
-        "{keys} keys, records of {RECORD_BYTES} bytes, {WRITES} overwrites at random: CPU us a write"
+        "{keys} keys, records of {RECORD_BYTES} bytes, {WRITES} random overwrites: CPU us per write"
     )?;
     let mut plain = f64::MAX;
     let mut with_tree = f64::MAX;
@@ -50,7 +50,7 @@ fn main() -> Result<()> {
         let with = Round::new(keys, Some(initial_tree(keys)?))?.run(round)?;
         writeln!(
             out,
-            "  {:.2} without a tree, {:.2} with ({} marks, {} sums saved): {:.3} times as much",
+            "  {:.2} without a tree, {:.2} with ({} dirty marks, {} digests saved): {:.3} times as much",
             without.micros,
             with.micros,
             with.marks,
@@ -61,7 +61,10 @@ fn main() -> Result<()> {
         (plain, with_tree) = (plain.min(without.micros), with_tree.min(with.micros));
     }
     let ratio = with_tree / plain;
-    writeln!(out, "with a tree, of without, the best of each: {ratio:.3} (goal: at most {GOAL})")?;
+    writeln!(
+        out,
+        "CPU with a Merkle tree relative to without, best run of each: {ratio:.3} (goal: at most {GOAL})"
+    )?;
     if ratio <= GOAL { Ok(()) } else { Err("the goal is missed".into()) }
 }
 
@@ -167,7 +170,7 @@ impl Round {
 
     fn write(&mut self, number: u64, index: u64, record: Bytes) -> Result<WriteBatch> {
         let raw_key = raw_key(index);
-        let old = self.engine.get(ColumnFamily::Keys, &raw_key)?.ok_or("a key is there")?;
+        let old = self.engine.get(ColumnFamily::Keys, &raw_key)?.ok_or("a key is missing")?;
         let mut batch = WriteBatch::default();
         if let Some(tree) = &mut self.tree {
             // 5,000 writes a second.

@@ -24,7 +24,7 @@ fn main() -> Result<(), Box<dyn Error>> {
     let mut out = io::stdout();
     writeln!(
         out,
-        "members  partitions  rounds: median  most  goal  configuration  one decision  of one member"
+        "members  partitions  rounds: median   max  goal  configuration  one decision     per member"
     )?;
     for members in [10_usize, 100, 1_000] {
         let (configuration, report) = join_configuration(members)?;
@@ -43,7 +43,7 @@ fn main() -> Result<(), Box<dyn Error>> {
             "{members:7}  {partitions:10}  {median:14}  {most:4}  {goal:4}  {size:10.1} kB  {all:9.0} kB  {each:10.1} kB"
         )?;
     }
-    Ok(writeln!(out, "a join is three decisions")?)
+    Ok(writeln!(out, "a join takes three configuration decisions")?)
 }
 
 /// Returns the configuration in which the last of `members` nodes joins, and the report of an idle member.
@@ -64,7 +64,7 @@ fn join_configuration(members: usize) -> Result<(ClusterConfiguration, NodeRepor
     let reports: NodeReports = all.iter().map(|(name, _)| (name.id(), report.clone())).collect();
     let next = initial
         .next(&ConfigurationChange { join: all[..1].to_vec(), ..ConfigurationChange::default() }, &reports)?;
-    Ok((next.ok_or("nobody was admitted")?, report))
+    Ok((next.ok_or("no node joined the ring")?, report))
 }
 
 /// Simulates the dissemination of a configuration from one node. Returns the number of rounds until all nodes

@@ -43,7 +43,7 @@ fn main() -> Result<()> {
             read(&engine, keys.parse()?, start.elapsed())
         };
     }
-    println!("    keys           write CPU us  longest ms  open ms  read CPU us  MiB");
+    println!("    keys           write CPU us      max ms  open ms  read CPU us  MiB");
     for keys in ["4000", "1000000", "10000000"] {
         for name in ["chinwag", "Bitcask", "fjall"] {
             let directory = tempfile::tempdir()?;
@@ -83,7 +83,7 @@ fn read(engine: &EngineUnderTest, keys: u64, open_time: Duration) -> Result<()> 
         let entry = entry(mix(number) % keys);
         ensure!(
             engine.read(&entry[..KEY_BYTES])?.is_some_and(|record| record == entry[KEY_BYTES..]),
-            "a record is lost"
+            "a record is missing or has the wrong value"
         );
     }
     let status = fs::read_to_string("/proc/self/status")?;

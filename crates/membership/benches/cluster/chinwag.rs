@@ -41,7 +41,7 @@ impl Subject for Chinwag {
             key_space: KeySpace::Bytes,
             n: ReplicationFactor::default(),
         };
-        let hosts = 0..Host::try_from(members).expect("members are counted in thousands");
+        let hosts = 0..Host::try_from(members).expect("the member count is in range");
         let members = hosts
             .map(|host| {
                 let membership = Membership::new(
@@ -52,7 +52,7 @@ impl Subject for Chinwag {
                     0,
                     MonotonicTime::ORIGIN,
                 );
-                membership.expect("the record keeps the rules").me().clone()
+                membership.expect("the member record is valid").me().clone()
             })
             .collect();
         ChinwagSetup { config, parameters, members }
@@ -68,7 +68,7 @@ impl Subject for Chinwag {
             seed,
             MonotonicTime::ORIGIN,
         );
-        Self::running(membership.expect("the record keeps the rules"))
+        Self::running(membership.expect("the member record is valid"))
     }
 
     fn joining(
@@ -87,7 +87,7 @@ impl Subject for Chinwag {
             seed,
             time(now),
         );
-        let mut node = Self::running(membership.expect("the record keeps the rules"));
+        let mut node = Self::running(membership.expect("the member record is valid"));
         node.feed(now, SwimInput::Join { seeds: vec![record(contact).address] }, effects);
         node
     }
@@ -120,7 +120,7 @@ impl Subject for Chinwag {
 
     fn deadline(&self) -> Option<Micros> {
         let at = self.membership.deadline()?.elapsed().as_nanos().div_ceil(1_000);
-        Some(Micros::try_from(at).expect("runs take hours, not ages"))
+        Some(Micros::try_from(at).expect("the simulated time is in range"))
     }
 
     fn wake(&mut self, now: Micros, effects: &mut Effects) {
@@ -135,7 +135,7 @@ impl Chinwag {
     }
 
     fn feed(&mut self, now: Micros, input: SwimInput<'_>, effects: &mut Effects) {
-        self.membership.handle(time(now), input).expect("members understand each other");
+        self.membership.handle(time(now), input).expect("simulated members send valid messages");
         self.drain(false, effects);
     }
 
@@ -151,7 +151,10 @@ impl Chinwag {
                     effects.packets.push((host(to), Packet::Request(exchange.0, bytes)));
                 }
                 SwimOutput::Reply { exchange, bytes } => {
-                    let (to, number) = self.pending_requests.remove(&exchange).expect("it was asked, once");
+                    let (to, number) = self
+                        .pending_requests
+                        .remove(&exchange)
+                        .expect("each exchange has exactly one pending request");
                     effects.packets.push((to, Packet::Response(number, bytes)));
                 }
                 SwimOutput::Event(event) => effects.reports.extend(report(&event, from_timer)),
@@ -181,9 +184,10 @@ fn report(event: &MembershipEvent, from_timer: bool) -> Option<ViewChange> {
 fn record(host: Host) -> MemberRecord {
     let scattered = u64::from(host + 1).wrapping_mul(0x9e37_79b9_7f4a_7c15);
     MemberRecord {
-        name: Name::new(format!("m{host}")).expect("it is short and plain"),
+        name: Name::new(format!("m{host}")).expect("the generated name is valid"),
         directory_id: scattered,
-        generation: Generation::new(1_800_000_000 + scattered % 86_400).expect("it is low"),
+        generation: Generation::new(1_800_000_000 + scattered % 86_400)
+            .expect("the remainder is below 86,400"),
         revision: 0,
         address: address(host, 7_000),
         gossip: gossip_address(host),
@@ -194,7 +198,7 @@ fn record(host: Host) -> MemberRecord {
 
 fn gossip_address(host: Host) -> SocketAddr {
     let port = 32_768 + host.wrapping_mul(40_503) % 28_232;
-    address(host, u16::try_from(port).expect("it is below 61,000"))
+    address(host, u16::try_from(port).expect("the port is below 61,000"))
 }
 
 fn address(host: Host, port: u16) -> SocketAddr {

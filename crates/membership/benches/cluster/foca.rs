@@ -95,7 +95,7 @@ impl Runtime<Id> for FocaDriver<'_> {
         if let Timer::ChangeSuspectToDown { member_id, .. } = &timer {
             self.effects.reports.push(ViewChange::Suspected(member_id.host));
         }
-        let mut after = Micros::try_from(after.as_micros()).expect("timers are set for minutes, not ages");
+        let mut after = Micros::try_from(after.as_micros()).expect("the timer duration is in range");
         if let Some(phase) = &mut self.phase {
             after = phase.random_range(0..after);
         }
@@ -123,7 +123,7 @@ impl Subject for Foca {
 
     fn setup(members: usize) -> Config {
         let members = u32::try_from(members).ok().and_then(NonZeroU32::new);
-        Config::new_lan(members.expect("members are counted in thousands"))
+        Config::new_lan(members.expect("the member count is in range"))
     }
 
     fn converged(config: &Config, host: Host, members: usize, seed: u64, effects: &mut Effects) -> Self {
@@ -132,7 +132,7 @@ impl Subject for Foca {
         let mut phase = SmallRng::seed_from_u64(!seed);
         let driver = FocaDriver { now: 0, timers: &mut this.timers, phase: Some(&mut phase), effects };
         let others = others.map(|other| Member::alive(Id::first(other)));
-        this.instance.apply_many(others, false, driver).expect("all are strangers to each other");
+        this.instance.apply_many(others, false, driver).expect("the members have distinct identities");
         this
     }
 
@@ -159,7 +159,7 @@ impl Subject for Foca {
 
     fn leave(&mut self, now: Micros, effects: &mut Effects) {
         let driver = FocaDriver { now, timers: &mut self.timers, phase: None, effects };
-        self.instance.leave_cluster(driver).expect("it is a member");
+        self.instance.leave_cluster(driver).expect("the node is a member");
         self.timers.due.clear();
     }
 
@@ -190,7 +190,7 @@ impl Subject for Foca {
 struct FixedWidth;
 
 #[derive(Debug, thiserror::Error)]
-#[error("cut off, or of an unknown kind")]
+#[error("the message is truncated or has an unknown type")]
 struct CodecError;
 
 fn put_id(id: &Id, mut buf: impl BufMut) {

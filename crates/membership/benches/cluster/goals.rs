@@ -85,7 +85,7 @@ impl Goals {
             let label = row.label();
             let reached = number(ours.value);
             let wanted = number(goal.value());
-            format!("N = {members}, loss {} %, {label}: {reached} for {wanted}", loss * 100.0)
+            format!("N = {members}, loss {} %, {label}: measured {reached}, goal {wanted}", loss * 100.0)
         };
         match verdict {
             Verdict::Met => self.met += 1,

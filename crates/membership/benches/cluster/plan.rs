@@ -75,7 +75,7 @@ impl BenchmarkPlan {
                 "--subject" => plan.subjects = list(&value, subject)?,
                 "--amount" => plan.amount = Some(number(&value)?),
                 "--seed" => plan.seed = number(&value)?,
-                _ => return Err(format!("there is no {flag}")),
+                _ => return Err(format!("unknown flag {flag}")),
             }
         }
         Ok(plan)
@@ -195,18 +195,18 @@ fn list<T>(text: &str, item: impl Fn(&str) -> Result<T, String>) -> Result<Vec<T
 }
 
 fn number<T: FromStr>(text: &str) -> Result<T, String> {
-    text.parse().ok().ok_or_else(|| format!("{text} is no such number"))
+    text.parse().ok().ok_or_else(|| format!("invalid number {text}"))
 }
 
 fn scenario(text: &str) -> Result<Scenario, String> {
     let found = SCENARIOS.iter().find(|(name, _)| *name == text);
-    found.map(|(_, scenario)| *scenario).ok_or_else(|| format!("there is no scenario {text}"))
+    found.map(|(_, scenario)| *scenario).ok_or_else(|| format!("unknown scenario {text}"))
 }
 
 fn subject(text: &str) -> Result<Implementation, String> {
     match text {
         "chinwag" => Ok(Implementation::Chinwag),
         "foca" => Ok(Implementation::Foca),
-        _ => Err(format!("there is no subject {text}")),
+        _ => Err(format!("unknown subject {text}")),
     }
 }

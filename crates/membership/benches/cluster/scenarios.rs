@@ -47,7 +47,7 @@ impl BenchmarkCase {
     }
 
     fn last_host(&self) -> Host {
-        Host::try_from(self.members - 1).expect("members are counted in thousands")
+        Host::try_from(self.members - 1).expect("the member count is in range")
     }
 }
 
@@ -66,7 +66,7 @@ pub(crate) fn crash<S: Subject>(setup: &S::Setup, case: BenchmarkCase, trials: u
         let all = cluster.run_until_done(begin + 180 * SECOND, SECOND / 20, |sim| {
             sim.tracked.as_ref().is_some_and(|tracked| tracked.observers == 0)
         });
-        let tracked = cluster.tracked.as_ref().expect("it was just asked to be");
+        let tracked = cluster.tracked.as_ref().expect("tracking was enabled above");
         suspected.extend(tracked.first_suspected.map(|at| seconds(at - begin)));
         first.extend(tracked.first_gone.map(|at| seconds(at - begin)));
         last.extend(tracked.last_gone.filter(|_| all).map(|at| seconds(at - begin)));
@@ -119,7 +119,8 @@ pub(crate) fn join<S: Subject>(setup: &S::Setup, case: BenchmarkCase, trials: u3
         cluster.start_converged(others);
         let begin = run_to_random_start(&mut cluster);
         let newcomer = case.last_host();
-        let contact = Host::try_from(cluster.random_below(others as u64)).expect("it is one of the members");
+        let contact =
+            Host::try_from(cluster.random_below(others as u64)).expect("the index is below the member count");
         cluster.track(newcomer);
         cluster.join(newcomer, contact);
         let mut complete = None;
@@ -130,7 +131,7 @@ pub(crate) fn join<S: Subject>(setup: &S::Setup, case: BenchmarkCase, trials: u3
             let known_at = sim.tracked.iter().flat_map(|tracked| &tracked.up_at[..others]);
             complete.is_some() && known_at.flatten().count() == others
         });
-        let tracked = cluster.tracked.as_ref().expect("it was just asked to be");
+        let tracked = cluster.tracked.as_ref().expect("tracking was enabled above");
         let known_by: Vec<Micros> = tracked.up_at[..others].iter().copied().flatten().collect();
         known.push(if known_by.len() == others {
             known_by.iter().max().map_or(0.0, |at| seconds(at - begin))
@@ -185,7 +186,7 @@ pub(crate) fn leave<S: Subject>(setup: &S::Setup, case: BenchmarkCase, trials: u
         cluster.run_until_done(begin + 60 * SECOND, GOSSIP_ROUND, |sim| {
             sim.tracked.as_ref().is_some_and(|tracked| tracked.observers == 0)
         });
-        let tracked = cluster.tracked.as_ref().expect("it was just asked to be");
+        let tracked = cluster.tracked.as_ref().expect("tracking was enabled above");
         let last = tracked.last_gone.filter(|_| tracked.observers == 0);
         rounds.push(last.map_or(f64::INFINITY, |at| (at - begin) as f64 / GOSSIP_ROUND as f64));
         cluster.run_until(begin + 5 * SECOND);

@@ -10,12 +10,13 @@ use crate::scenarios::{BenchmarkCase, Measurements};
 
 /// The legend that is printed before the tables.
 pub(crate) const LEGEND: &str = "\
-One-way latency 1 to 5 ms, independent loss, a probe a second; virtual time. ± two standard errors (trials or node-hours).
-What has a * was recorded in a simulation of the same rules, see benches/cluster/rows.rs.
-goal: the better of the other two, to the digits recorded; or what was set: hold 18/60, gossip rounds at most ceil(log2 N) + 4,
-several crashes at once in at most 1.5 times what one takes, and where nothing is recorded a load at most 5 % above that of
-the smallest cluster.
-even: worse than the better of the two, by no more than the noise of both.";
+Simulated time, one-way latency of 1 to 5 ms, independent packet loss, and one probe per second.
+±: two standard errors over trials or node-hours.
+*: recorded earlier in a simulation with the same rules; see benches/cluster/rows.rs.
+goal: the better of the other two implementations, except for these fixed goals: hold 18/60; at most
+  ceil(log2 N) + 4 gossip rounds; simultaneous crashes detected in at most 1.5 times the time for one crash;
+  and, without a recorded value, a load at most 5 % above that of the smallest cluster.
+even: worse than the goal, but within the measurement noise.";
 
 pub(crate) fn print(
     out: &mut impl Write,

@@ -91,8 +91,9 @@ impl ReplicaPair {
 
 fn pick(keys: usize, differing: usize, layout: KeyLayout, seed: u64) -> BTreeSet<usize> {
     let mut random = SplitMix(seed);
-    let mut below =
-        |bound: usize| usize::try_from(random.next() % bound as u64).expect("it is below a usize");
+    let mut below = |bound: usize| {
+        usize::try_from(random.next() % bound as u64).expect("the value is below a usize bound")
+    };
     let (from, among) = match layout {
         KeyLayout::Uniform | KeyLayout::Ascii => (0, keys),
         KeyLayout::Clustered => {

@@ -168,7 +168,7 @@ struct ReplicaAtCutoff<'a> {
 
 impl ExchangeSource for ReplicaAtCutoff<'_> {
     fn snapshot(&self) -> TreeSnapshot {
-        self.replica.tree.snapshot_at(self.cutoff).expect("the cut was not settled")
+        self.replica.tree.snapshot_at(self.cutoff).expect("the cutoff is still available")
     }
 
     fn scan(&self, interval: PrefixInterval) -> Vec<TreeEntry> {

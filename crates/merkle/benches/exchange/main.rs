@@ -46,19 +46,10 @@ fn main() -> io::Result<()> {
     equal(&mut out, &mut goals)?;
     writes_in_flight(&mut out, &mut goals)?;
     let met = goals.print(&mut out)?;
-    writeln!(
-        out,
-        "\nBytes are counted until each side knows which of its keys the other does not hold alike."
-    )?;
-    writeln!(
-        out,
-        "The engine's share of a write, and kills of a process, are the storage crate's to measure;"
-    )?;
-    writeln!(
-        out,
-        "a thousand crashes of a model are a test of this one: cargo test -p chinwag-merkle crashes"
-    )?;
-    if met { Ok(()) } else { Err(io::Error::other("not every goal is met")) }
+    writeln!(out, "\nBytes are counted until each side knows which of its keys differ.")?;
+    writeln!(out, "The benchmarks of chinwag-storage measure the storage engine's share of the write cost.")?;
+    writeln!(out, "To test crash recovery of the tree, run: cargo test -p chinwag-merkle crashes")?;
+    if met { Ok(()) } else { Err(io::Error::other("some goals were missed")) }
 }
 
 /// The results of one table row: mean bytes, maximum round trips and mean keys read.
@@ -73,7 +64,8 @@ fn exchanges(out: &mut impl Write, goals: &mut Goals, size: usize, layout: KeyLa
     let base = keys(size, layout);
     writeln!(
         out,
-        "\n{} keys, {layout:?}: of the differing ones half are changed, a quarter missing on each side",
+        "\n{} keys, {layout:?}: half of the differing keys are changed, and a quarter are missing on each \
+         side",
         base.len()
     )?;
     writeln!(
@@ -110,9 +102,13 @@ fn exchanges(out: &mut impl Write, goals: &mut Goals, size: usize, layout: KeyLa
             }
             (KeyLayout::Uniform, 10_000) if million => {
                 goals.at_most(name("bytes per key"), per_key, 40.0);
-                goals.at_most(name("bytes, of 1.5 elements of 24 bytes per key"), per_key / 36.0, 1.2);
+                goals.at_most(
+                    name("bytes, relative to 1.5 entries of 24 bytes per key"),
+                    per_key / 36.0,
+                    1.2,
+                );
                 let small = (sketch * sketch::SMALL_CELL_BYTES) as f64;
-                goals.at_most(name("bytes, of the smallest sketch's"), row.bytes / small, 1.6);
+                goals.at_most(name("bytes, relative to the smallest sketch"), row.bytes / small, 1.6);
             }
             (KeyLayout::Clustered, 1_000..) => goals.at_most(name("bytes per key"), per_key, 9.0),
             _ => {}
@@ -167,18 +163,22 @@ fn exchange_row(
 
 fn run(pair: &ReplicaPair, salt: u64) -> PairOutcome {
     let outcome = exchange(&pair.replicas[0], &pair.replicas[1], SplitMix(salt).next(), None);
-    assert_eq!((outcome.initiator.bulk, outcome.responder.bulk), (None, None), "most is held by both");
+    assert_eq!(
+        (outcome.initiator.bulk, outcome.responder.bulk),
+        (None, None),
+        "the replicas share most keys"
+    );
     outcome
 }
 
 fn maintenance(out: &mut impl Write, goals: &mut Goals, size: usize) -> io::Result<()> {
-    progress("  upkeep")?;
+    progress("  tree maintenance")?;
     let uniform = data::SortedReplica::new(keys(size, KeyLayout::Uniform));
     let ascii = keys(size, KeyLayout::Ascii);
     let updates = updates::updates(&uniform);
     writeln!(
         out,
-        "\n{size} keys: ns of CPU for an overwrite, two hashes of 28 bytes ({:.0} ns) among them",
+        "\n{size} keys: CPU ns per overwrite, including two hashes of 28 bytes ({:.0} ns)",
         updates.hashes
     )?;
     for (fan, nanos) in updates.fixed {
@@ -190,11 +190,15 @@ fn maintenance(out: &mut impl Write, goals: &mut Goals, size: usize) -> io::Resu
     let per_key = |bytes: usize, keys: usize| bytes as f64 / keys as f64;
     writeln!(
         out,
-        "  directory      {:>6.0}   {:.2} times the best of them",
+        "  leaf index     {:>6.0}   {:.2} times the best fixed tree",
         updates.leaf_index,
         updates.leaf_index / fixed
     )?;
-    writeln!(out, "  tree           {:>6.0}   with marks, and young versions remembered", updates.tree)?;
+    writeln!(
+        out,
+        "  tree           {:>6.0}   including dirty marks and tracking of recent versions",
+        updates.tree
+    )?;
     let loaded = per_key(uniform.leaf_index.bytes(), size);
     let [grown, grown_ascii] = [&uniform.entries, &ascii].map(|entries| updates::grow(entries));
     let grown_uniform = per_key(grown.bytes, size);
@@ -203,7 +207,7 @@ fn maintenance(out: &mut impl Write, goals: &mut Goals, size: usize) -> io::Resu
         out,
         "  bytes of memory per key: {loaded:.2} loaded, {grown_uniform:.2} grown key by key, {skewed:.2} of skewed keys"
     )?;
-    writeln!(out, "  keys read again for each new one: {:.2}", grown.keys_read as f64 / size as f64)?;
+    writeln!(out, "  keys rescanned per inserted key: {:.2}", grown.keys_read as f64 / size as f64)?;
     writeln!(out, "  a snapshot: {:.3} ms", updates::snapshot_seconds(&uniform) * 1e3)?;
     let encode = sketch::encode_seconds(&uniform.entries[..100_000.min(size)], 2_048);
     writeln!(out, "  riblt, 2048 cells of 100,000 keys: {:.0} ms for each side", encode * 1e3)?;
@@ -214,7 +218,7 @@ fn maintenance(out: &mut impl Write, goals: &mut Goals, size: usize) -> io::Resu
     goals.at_most(name("memory per key, bytes"), grown_uniform.max(loaded), 1.2);
     goals.at_most(name("memory per key, bytes, byte-ordered"), skewed, 2.5);
     goals.at_most(
-        name("all leaves rescanned, CPU s per 1e6 keys, reading aside"),
+        name("all leaves rescanned, CPU s per 1e6 keys, excluding reads"),
         recovery * 1e6 / size as f64,
         0.5,
     );
@@ -279,19 +283,16 @@ fn equal(out: &mut impl Write, goals: &mut Goals) -> io::Result<()> {
     let pair = ReplicaPair::new(&keys(100_000, KeyLayout::Uniform), 0, KeyLayout::Uniform, 0);
     let alone = run(&pair, 1);
     let bytes = alone.bytes.iter().sum::<usize>() as f64;
-    writeln!(out, "\nequal ranges: {roots} bytes for {trees} at once, {bytes} for one alone")?;
-    goals.at_most("equal ranges, bytes each of 256 at once", roots as f64 / f64::from(trees), 12.0);
-    goals.at_most("equal ranges, bytes alone", bytes, 64.0);
+    writeln!(out, "\nequal ranges: {roots} bytes for a batch of {trees}, {bytes} for a single range")?;
+    goals.at_most("equal ranges, bytes per range in a batch of 256", roots as f64 / f64::from(trees), 12.0);
+    goals.at_most("equal ranges, bytes for a single range", bytes, 64.0);
     goals.at_most("equal ranges, keys read", alone.keys_scanned() as f64, 0.0);
     Ok(())
 }
 
 /// Measures false differences between replicas that lose no writes but have writes in flight.
 fn writes_in_flight(out: &mut impl Write, goals: &mut Goals) -> io::Result<()> {
-    writeln!(
-        out,
-        "\nwrites underway, nothing lost, 0.5 % of deliveries slow; compared every 500 ms for 40 s"
-    )?;
+    writeln!(out, "\nwrites in flight, no loss, 0.5 % of deliveries slow; compared every 500 ms for 40 s")?;
     writeln!(
         out,
         "{:>9} {:>8} {:>8} {:>8} | {:>12} {:>8} {:>14} {:>13} {:>9}",
@@ -301,9 +302,9 @@ fn writes_in_flight(out: &mut impl Write, goals: &mut Goals) -> io::Result<()> {
         "grace ms",
         "differ live",
         "clean",
-        "false at cut",
+        "false diffs",
         "false writes",
-        "young max"
+        "max recent"
     )?;
     let case = |keys, delay_max_ms, grace_ms| InFlightCase { rate: 10, keys, delay_max_ms, grace_ms };
     let cases = [
@@ -314,7 +315,7 @@ fn writes_in_flight(out: &mut impl Write, goals: &mut Goals) -> io::Result<()> {
     ];
     for case in cases {
         let InFlightCase { rate, keys, delay_max_ms, grace_ms } = case;
-        progress(&format!("writes underway, slow ones {delay_max_ms} ms, grace {grace_ms} ms"))?;
+        progress(&format!("writes in flight, maximum delay {delay_max_ms} ms, grace {grace_ms} ms"))?;
         let results = inflight::run(case);
         let live = results.live as f64 / results.comparisons as f64;
         let clean = format!("{}/{}", results.roots_equal, results.comparisons);

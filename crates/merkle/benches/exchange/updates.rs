@@ -47,7 +47,8 @@ pub(crate) fn updates(replica: &SortedReplica) -> UpdateTimes {
     let writes: Vec<Overwrite> = (0..WRITES)
         .map(|_| {
             let [key, old, new] = [random.next(), random.next(), random.next()];
-            let key = usize::try_from(key % replica.entries.len() as u64).expect("it is below a usize");
+            let key = usize::try_from(key % replica.entries.len() as u64)
+                .expect("the value is below a usize bound");
             Overwrite { position: replica.entries[key].position, old, new }
         })
         .collect();
@@ -63,7 +64,7 @@ pub(crate) fn updates(replica: &SortedReplica) -> UpdateTimes {
     });
     let mut leaf_index = replica.leaf_index.clone();
     let mut tree = MerkleTree::from_entries(PrefixInterval::WHOLE, replica.entries.iter().copied())
-        .expect("it is in order");
+        .expect("the entries are sorted");
     // The simulated time, in tenths of a millisecond.
     let mut now = 1_000_000;
     tree.set_horizon(Cutoff::at(now / 10, 5_000).previous());
@@ -149,7 +150,7 @@ pub(crate) fn leaves_scanned_at_tokens(replica: &SortedReplica, tokens: u64) -> 
         let scan = leaf.map(|leaf| replica.within(leaf)).unwrap_or_default();
         let upper = lower.split_off(token, scan).expect("the scan is in order");
         joined = joined.max(u64::from(lower.scan_to_join(token, &upper).is_some()));
-        let whole = lower.join(token, &upper, &[]).expect("they were one");
+        let whole = lower.join(token, &upper, &[]).expect("the halves come from one index");
         assert!(whole.leaves().eq(replica.leaf_index.leaves()), "nothing has changed");
     }
     (split, joined)
