@@ -60,7 +60,7 @@ async fn offline_inspection_does_not_modify_the_data_directory() {
     let data = cluster.data_dir("a");
     for subcommand in ["check", "stats", "dump"] {
         let rejected = run_with_secret(&cluster, &["store", subcommand, "--data", path_str(&data)]).await;
-        rejected.assert_failed(2, &["is in use", "stop the member first"]);
+        rejected.assert_failed(2, &["is in use", "stop the node first"]);
     }
     // Kill the node, so that its WAL ends at an arbitrary point.
     cluster.kill("c");
@@ -109,11 +109,13 @@ async fn node_restored_from_online_backup_catches_up() {
     let file = cluster.path("a.backup");
     let data = cluster.data_dir("a");
     let created =
-        run_with_secret(&cluster, &["backup", "--data", path_str(&data), "--out", path_str(&file)]).await;
-    assert!(created.text().contains(" records in "), "{created:?}");
+        run_with_secret(&cluster, &["store", "backup", "--data", path_str(&data), "--out", path_str(&file)])
+            .await;
+    assert!(created.text().contains(" records backed up to "), "{created:?}");
     let again =
-        run_with_secret(&cluster, &["backup", "--data", path_str(&data), "--out", path_str(&file)]).await;
-    again.assert_failed(2, &["exists already"]);
+        run_with_secret(&cluster, &["store", "backup", "--data", path_str(&data), "--out", path_str(&file)])
+            .await;
+    again.assert_failed(2, &["already exists"]);
 
     // After the backup, all nodes acknowledge more puts and deletes, including the node that will be lost.
     let client = cluster.client(&NAMES);
@@ -131,8 +133,11 @@ async fn node_restored_from_online_backup_catches_up() {
     cluster.kill("a");
     std::fs::remove_dir_all(&data).unwrap();
     assert_corrupt_backups_are_rejected(&cluster, &file, &data).await;
-    let restored =
-        run_with_secret(&cluster, &["restore", "--from", path_str(&file), "--data", path_str(&data)]).await;
+    let restored = run_with_secret(
+        &cluster,
+        &["store", "restore", "--from", path_str(&file), "--data", path_str(&data)],
+    )
+    .await;
     assert!(restored.text().contains(" records restored to "), "{restored:?}");
     cluster.restart(&["a"]).await;
     cluster.wait_until_all_alive().await;
@@ -177,16 +182,18 @@ async fn assert_corrupt_backups_are_rejected(cluster: &TestCluster, file: &Path,
     ] {
         let broken = cluster.path("broken.backup");
         std::fs::write(&broken, bytes).unwrap();
-        let rejected =
-            run_with_secret(cluster, &["restore", "--from", path_str(&broken), "--data", path_str(data)])
-                .await;
-        rejected.assert_failed(2, &["broken.backup cannot be restored", expected_text]);
+        let rejected = run_with_secret(
+            cluster,
+            &["store", "restore", "--from", path_str(&broken), "--data", path_str(data)],
+        )
+        .await;
+        rejected.assert_failed(2, &["cannot restore", "broken.backup", expected_text]);
         assert!(!data.exists(), "nothing is made of it");
     }
 }
 
 async fn generation_of(cluster: &TestCluster, name: &str) -> u64 {
-    let members = cluster.run("b", &["members", "--json"]).await.json();
+    let members = cluster.run("b", &["cluster", "members", "--json"]).await.json();
     let has_name = |member: &&Json| member["name"] == name;
     members["members"].as_array().unwrap().iter().find(has_name).unwrap()["generation"].as_u64().unwrap()
 }
@@ -212,21 +219,24 @@ async fn wal_corruption_is_reported_and_lost_data_is_recovered_from_peers() {
     std::fs::write(&wal, bytes).unwrap();
 
     let checked = run_with_secret(&cluster, &["store", "check", "--data", path_str(&data), "--json"]).await;
-    assert_eq!((checked.code, &checked.json()["fault_count"]), (Some(1), &1.into()), "{checked:?}");
-    for (command, expected_text) in [("dump", "`chinwag store check` says what"), ("stats", "")] {
+    assert_eq!((checked.code, &checked.json()["fault_count"]), (Some(5), &1.into()), "{checked:?}");
+    for (command, expected_text) in [("dump", "`chinwag store check` for details"), ("stats", "")] {
         let output = run_with_secret(&cluster, &["store", command, "--data", path_str(&data)]).await;
         assert!(
-            output.code == Some(i32::from(command == "dump")) && output.stderr.contains(expected_text),
+            output.code == Some(if command == "dump" { 5 } else { 0 })
+                && output.stderr.contains(expected_text),
             "{output:?}"
         );
     }
-    let created =
-        run_with_secret(&cluster, &["backup", "--data", path_str(&data), "--out", path_str(&file), "--json"])
-            .await;
-    assert_eq!((created.code, &created.json()["damaged"]), (Some(1), &1.into()), "{created:?}");
+    let created = run_with_secret(
+        &cluster,
+        &["store", "backup", "--data", path_str(&data), "--out", path_str(&file), "--json"],
+    )
+    .await;
+    assert_eq!((created.code, &created.json()["damaged"]), (Some(5), &1.into()), "{created:?}");
 
     std::fs::remove_dir_all(&data).unwrap();
-    run_with_secret(&cluster, &["restore", "--from", path_str(&file), "--data", path_str(&data)])
+    run_with_secret(&cluster, &["store", "restore", "--from", path_str(&file), "--data", path_str(&data)])
         .await
         .text();
     cluster.restart(&["a"]).await;
@@ -245,21 +255,26 @@ async fn offline_backup_reads_the_data_directory() {
     let data = cluster.data_dir("b");
     let new = cluster.path("new.data");
     let before = snapshot_files(&data);
-    let created =
-        run_with_secret(&cluster, &["backup", "--data", path_str(&data), "--out", path_str(&file), "--json"])
-            .await
-            .json();
+    let created = run_with_secret(
+        &cluster,
+        &["store", "backup", "--data", path_str(&data), "--out", path_str(&file), "--json"],
+    )
+    .await
+    .json();
     assert!(created["records"].as_u64().unwrap() > KEYS as u64 && created["damaged"] == 0, "{created}");
     assert!(snapshot_files(&data) == before, "nothing in the directory has changed");
-    run_with_secret(&cluster, &["restore", "--from", path_str(&file), "--data", path_str(&new)]).await.text();
+    run_with_secret(&cluster, &["store", "restore", "--from", path_str(&file), "--data", path_str(&new)])
+        .await
+        .text();
     let lines = |data: PathBuf| {
         let cluster = &cluster;
         async move { run_with_secret(cluster, &["store", "dump", "--data", path_str(&data)]).await.json_lines() }
     };
     assert_eq!(lines(new.clone()).await, lines(data).await);
     let full =
-        run_with_secret(&cluster, &["restore", "--from", path_str(&file), "--data", path_str(&new)]).await;
-    full.assert_failed(2, &["exists already"]);
+        run_with_secret(&cluster, &["store", "restore", "--from", path_str(&file), "--data", path_str(&new)])
+            .await;
+    full.assert_failed(2, &["already exists"]);
 }
 
 #[tokio::test]
@@ -269,8 +284,9 @@ async fn backup_to_a_directory_is_rejected_and_leaves_no_partial_file() {
     let directory = cluster.path("backups");
     std::fs::create_dir(&directory).unwrap();
     for out in [path_str(&directory), &format!("{}/", directory.display())] {
-        let rejected = run_with_secret(&cluster, &["backup", "--data", path_str(&data), "--out", out]).await;
-        rejected.assert_failed(2, &["exists already"]);
+        let rejected =
+            run_with_secret(&cluster, &["store", "backup", "--data", path_str(&data), "--out", out]).await;
+        rejected.assert_failed(2, &["already exists"]);
         assert!(!cluster.path("backups.partial").exists());
         assert_eq!(std::fs::read_dir(&directory).unwrap().count(), 0);
     }
@@ -282,11 +298,15 @@ async fn restore_accepts_a_directory_with_a_trailing_slash() {
     cluster.run("a", &["put", "key", "value"]).await.text();
     let data = cluster.data_dir("a");
     let file = cluster.path("a.backup");
-    run_with_secret(&cluster, &["backup", "--data", path_str(&data), "--out", path_str(&file)]).await.text();
+    run_with_secret(&cluster, &["store", "backup", "--data", path_str(&data), "--out", path_str(&file)])
+        .await
+        .text();
     std::fs::create_dir(cluster.path("empty")).unwrap();
     for name in ["new", "empty"] {
         let target = format!("{}/", cluster.path(name).display());
-        run_with_secret(&cluster, &["restore", "--from", path_str(&file), "--data", &target]).await.text();
+        run_with_secret(&cluster, &["store", "restore", "--from", path_str(&file), "--data", &target])
+            .await
+            .text();
         let dump = run_with_secret(&cluster, &["store", "dump", "--data", &target]).await;
         assert!(dump.text().contains("key"), "{dump:?}");
     }

@@ -1,4 +1,4 @@
-//! End-to-end tests of `chinwag check`, `chinwag explain` and `chinwag predict`: exit codes, anomaly names
+//! End-to-end tests of `chinwag experiment check`, `chinwag experiment explain` and `chinwag experiment predict`: exit codes, anomaly names
 //! and the line numbers of errors.
 
 use std::path::PathBuf;
@@ -12,7 +12,11 @@ fn history_path(name: &str) -> PathBuf {
 }
 
 async fn run_check(name: &str, extra_arguments: &[&str]) -> CommandOutput {
-    CommandOutput::run(chinwag().arg("check").arg(history_path(name)).args(extra_arguments), b"").await
+    CommandOutput::run(
+        chinwag().args(["experiment", "check"]).arg(history_path(name)).args(extra_arguments),
+        b"",
+    )
+    .await
 }
 
 fn stdout_text(output: &CommandOutput) -> String {
@@ -22,7 +26,7 @@ fn stdout_text(output: &CommandOutput) -> String {
 #[tokio::test]
 async fn anomaly_is_reported_with_its_operations_and_exits_with_1() {
     let output = run_check("read-your-writes.jsonl", &[]).await;
-    assert_eq!(output.code, Some(1), "{}", output.stderr);
+    assert_eq!(output.code, Some(5), "{}", output.stderr);
     let expected = "read-your-writes: 1\n  key k: get 2 missed put 1, which the same session had completed 10 ms earlier\n";
     assert!(stdout_text(&output).ends_with(expected), "{}", stdout_text(&output));
 
@@ -40,7 +44,7 @@ async fn a_clean_history_exits_with_0() {
         assert!(stdout_text(&output).ends_with("\nno anomaly found\n"), "{}", stdout_text(&output));
     }
     // Only the requested properties are checked.
-    assert_eq!(run_check("stale.jsonl", &["--only", "causal"]).await.code, Some(0));
+    assert_eq!(run_check("stale.jsonl", &["--metrics", "causal"]).await.code, Some(0));
 }
 
 #[tokio::test]
@@ -52,7 +56,11 @@ async fn undecided_verdict_exits_with_4_in_every_format() {
     });
     let history = history.concat();
     let run = async |extra_arguments: &[&str]| {
-        CommandOutput::run(chinwag().args(["check", "-"]).args(extra_arguments), history.as_bytes()).await
+        CommandOutput::run(
+            chinwag().args(["experiment", "check", "-"]).args(extra_arguments),
+            history.as_bytes(),
+        )
+        .await
     };
     let output = run(&["--budget", "1"]).await;
     assert_eq!(output.code, Some(4), "{}{}", stdout_text(&output), output.stderr);
@@ -72,27 +80,28 @@ async fn every_third_party_history_format_is_checked() {
     let expected = [
         ("elle-cli-register.json", 0, "no anomaly"),
         ("elle-cli-set.jsonl", 0, "elements                           1 tried; 1 stable"),
-        ("elle-list-append.edn", 1, "\nG1c: 1\n"),
-        ("elle-rw-register.jsonl", 1, "\nG1c: 1\n"),
-        ("etcd-robustness.json", 1, "not checked                        1 operations such as leases"),
+        ("elle-list-append.edn", 5, "\nG1c: 1\n"),
+        ("elle-rw-register.jsonl", 5, "\nG1c: 1\n"),
+        ("etcd-robustness.json", 5, "not checked                        1 operations such as leases"),
         ("jepsen-0.1.log", 0, "no anomaly"),
-        ("jepsen-0.2.log", 1, "key 0: get 7 missed put 2, acknowledged before"),
-        ("jepsen-0.3-history.edn", 1, "key 7: get 8 missed put 6, acknowledged 0.4 ms before"),
+        ("jepsen-0.2.log", 5, "key 0: get 7 missed put 2, acknowledged before"),
+        ("jepsen-0.3-history.edn", 5, "key 7: get 8 missed put 6, acknowledged 0.4 ms before"),
         ("jepsen-history.txt", 0, "no anomaly"),
-        ("jepsen-set-full.edn", 1, "3 attempted; 1 stable (0 initially stale), 1 lost, 1 never read"),
-        ("knossos-cas-register.edn", 1, "\nmonotonic-reads: 1\n"),
-        ("knossos-mutex.edn", 1, "\nlinearizability: 1\n"),
-        ("list-append.edn", 1, "\nlinearizability: 1\n"),
-        ("maelstrom-broadcast.edn", 1, "\n  get 3 missed put 1, acknowledged 1 ms before"),
+        ("jepsen-set-full.edn", 5, "3 attempted; 1 stable (0 initially stale), 1 lost, 1 never read"),
+        ("knossos-cas-register.edn", 5, "\nmonotonic-reads: 1\n"),
+        ("knossos-mutex.edn", 5, "\nlinearizability: 1\n"),
+        ("list-append.edn", 5, "\nlinearizability: 1\n"),
+        ("maelstrom-broadcast.edn", 5, "\n  get 3 missed put 1, acknowledged 1 ms before"),
         ("maelstrom-lin-kv.edn", 0, "no anomaly"),
         ("porcupine-etcd.log", 0, "no anomaly"),
-        ("porcupine-kv.txt", 1, "key \"3\": get 9 missed put 7, acknowledged before"),
-        ("register.csv", 1, "key cart: get 4 missed put 3, acknowledged 3 ms before"),
+        ("porcupine-kv.txt", 5, "key \"3\": get 9 missed put 7, acknowledged before"),
+        ("register.csv", 5, "key cart: get 4 missed put 3, acknowledged 3 ms before"),
     ];
     let folder = history_path("tools");
     assert_eq!(std::fs::read_dir(&folder).unwrap().count(), expected.len(), "each file has its verdict here");
     for (name, code, expected_text) in expected {
-        let output = CommandOutput::run(chinwag().arg("check").arg(folder.join(name)), b"").await;
+        let output =
+            CommandOutput::run(chinwag().args(["experiment", "check"]).arg(folder.join(name)), b"").await;
         assert_eq!(output.code, Some(code), "{name}: {}{}", stdout_text(&output), output.stderr);
         assert!(stdout_text(&output).contains(expected_text), "{name}: {}", stdout_text(&output));
     }
@@ -102,8 +111,8 @@ async fn every_third_party_history_format_is_checked() {
 async fn reads_csv_has_a_verdict_for_every_read() {
     let folder = tempfile::tempdir().unwrap();
     let table = folder.path().join("reads.csv");
-    let output = run_check("stale.jsonl", &["--reads", table.to_str().unwrap()]).await;
-    assert_eq!(output.code, Some(1), "{}", output.stderr);
+    let output = run_check("stale.jsonl", &["--reads-out", table.to_str().unwrap()]).await;
+    assert_eq!(output.code, Some(5), "{}", output.stderr);
     let expected =
         "id,sent_ms,level,key,stale,writes_missed,age_ms\n2,20,one,k,true,1,10\n3,40,one,k,false,0,\n";
     assert_eq!(std::fs::read_to_string(&table).unwrap(), expected);
@@ -116,7 +125,7 @@ async fn malformed_line_is_reported_and_exits_with_2() {
     assert!(output.stderr.contains("malformed.jsonl: line 3: EOF while parsing"), "{}", output.stderr);
 
     let edn = b"{:process 0 :type :invoke :f :read}\n{:process 1 :type :ok :f :read}";
-    let output = CommandOutput::run(chinwag().args(["check", "-"]), edn).await;
+    let output = CommandOutput::run(chinwag().args(["experiment", "check", "-"]), edn).await;
     assert_eq!(output.code, Some(2));
     assert!(
         output.stderr.starts_with("error: -: line 2: the response has no matching invocation"),
@@ -124,7 +133,7 @@ async fn malformed_line_is_reported_and_exits_with_2() {
         output.stderr
     );
 
-    let output = CommandOutput::run(chinwag().args(["check", "-"]), b"what is this\n").await;
+    let output = CommandOutput::run(chinwag().args(["experiment", "check", "-"]), b"what is this\n").await;
     assert_eq!(output.code, Some(2));
     assert!(output.stderr.contains("no operation found"), "{}", output.stderr);
     assert_eq!(run_check("no-such-file", &[]).await.code, Some(2));
@@ -133,15 +142,15 @@ async fn malformed_line_is_reported_and_exits_with_2() {
 #[tokio::test]
 async fn third_party_logs_are_checked_as_registers() {
     let output = run_check("jepsen.edn", &[]).await;
-    assert_eq!(output.code, Some(1));
+    assert_eq!(output.code, Some(5));
     assert!(stdout_text(&output).contains("stale: 1\n"), "{}", stdout_text(&output));
     assert_eq!(run_check("porcupine.txt", &[]).await.code, Some(0));
-    assert_eq!(run_check("jepsen.log", &[]).await.code, Some(1));
+    assert_eq!(run_check("jepsen.log", &[]).await.code, Some(5));
 }
 
 #[tokio::test]
 async fn clock_bound_excuses_staleness_within_it() {
-    assert_eq!(run_check("stale.jsonl", &["--clock-bound", "1ms"]).await.code, Some(1));
+    assert_eq!(run_check("stale.jsonl", &["--clock-bound", "1ms"]).await.code, Some(5));
     assert_eq!(run_check("stale.jsonl", &["--clock-bound", "5ms"]).await.code, Some(0));
 }
 
@@ -149,7 +158,7 @@ async fn clock_bound_excuses_staleness_within_it() {
 async fn explain_describes_stale_reads_and_rejects_other_operations() {
     let explain = async |extra_arguments: &[&str]| {
         CommandOutput::run(
-            chinwag().arg("explain").arg(history_path("stale.jsonl")).args(extra_arguments),
+            chinwag().args(["experiment", "explain"]).arg(history_path("stale.jsonl")).args(extra_arguments),
             b"",
         )
         .await
@@ -177,7 +186,19 @@ async fn explain_describes_stale_reads_and_rejects_other_operations() {
 #[tokio::test]
 async fn predict_is_deterministic_and_accepts_flags_or_a_history() {
     let predict = || async {
-        let flags = ["predict", "--fit", "lnkd-ssd", "--r", "1", "--w", "1", "--trials", "20000", "--json"];
+        let flags = [
+            "experiment",
+            "predict",
+            "--fit",
+            "lnkd-ssd",
+            "--r",
+            "1",
+            "--w",
+            "1",
+            "--trials",
+            "20000",
+            "--json",
+        ];
         CommandOutput::run(chinwag().args(flags), b"").await
     };
     let first = predict().await;
@@ -187,22 +208,27 @@ async fn predict_is_deterministic_and_accepts_flags_or_a_history() {
     let fresh = document[0]["predictions"][0]["fresh_at_once"].as_f64().unwrap();
     assert!((fresh - 0.974).abs() < 0.01, "{fresh}");
 
-    let output =
-        CommandOutput::run(chinwag().arg("predict").arg("--from").arg(history_path("clean.jsonl")), b"")
-            .await;
+    let output = CommandOutput::run(
+        chinwag().args(["experiment", "predict"]).arg("--from").arg(history_path("clean.jsonl")),
+        b"",
+    )
+    .await;
     assert_eq!(output.code, Some(0), "{}", output.stderr);
     assert!(
         stdout_text(&output).starts_with("no read can be compared with a prediction\n"),
         "{}",
         stdout_text(&output)
     );
-    let output =
-        CommandOutput::run(chinwag().arg("predict").arg("--from").arg(history_path("malformed.jsonl")), b"")
-            .await;
+    let output = CommandOutput::run(
+        chinwag().args(["experiment", "predict"]).arg("--from").arg(history_path("malformed.jsonl")),
+        b"",
+    )
+    .await;
     assert_eq!(output.code, Some(2));
     assert!(output.stderr.contains("malformed.jsonl: line 3: EOF while parsing"), "{}", output.stderr);
 
-    let output = CommandOutput::run(chinwag().args(["predict", "--r", "4", "--w", "1"]), b"").await;
+    let output =
+        CommandOutput::run(chinwag().args(["experiment", "predict", "--r", "4", "--w", "1"]), b"").await;
     assert_eq!(output.code, Some(2));
     assert!(output.stderr.contains("R is 4, but must be from 1 to N (3)"), "{}", output.stderr);
 }
@@ -213,16 +239,33 @@ async fn commands_default_to_the_latest_run_unless_one_is_named() {
     let run = async |arguments: &[&str]| {
         CommandOutput::run(chinwag().current_dir(directory.path()).args(arguments), b"").await
     };
-    let readers = [&["check"][..], &["explain"], &["report", "--format", "csv"], &["predict", "--from"]];
+    let readers = [
+        &["experiment", "check"][..],
+        &["experiment", "explain"],
+        &["experiment", "report", "--format", "csv"],
+        &["experiment", "predict", "--from"],
+    ];
     for reader in readers {
         run(reader).await.assert_failed(2, &["no experiment results found in chinwag-out", "chinwag demo"]);
     }
 
     std::fs::write(directory.path().join("short.toml"), "name = \"short\"\nduration = \"2s\"\n").unwrap();
     for seed in ["1", "2"] {
-        run(&["observe", "short.toml", "--seed", seed, "--rate", "50", "--sessions", "4", "--r", "1"])
-            .await
-            .text();
+        run(&[
+            "experiment",
+            "run",
+            "short.toml",
+            "--seed",
+            seed,
+            "--rate",
+            "50",
+            "--clients",
+            "4",
+            "--r",
+            "1",
+        ])
+        .await
+        .text();
     }
     let runs = std::fs::read_dir(directory.path().join("chinwag-out")).unwrap();
     let mut runs: Vec<_> =
@@ -236,6 +279,6 @@ async fn commands_default_to_the_latest_run_unless_one_is_named() {
         let named = run(&[reader, &[latest.as_str()]].concat()).await;
         assert_eq!((named.stdout, named.stderr), (output.stdout, String::new()));
     }
-    let seed = run(&["report", earlier, "--format", "json"]).await.json()["seed"].clone();
+    let seed = run(&["experiment", "report", earlier, "--format", "json"]).await.json()["seed"].clone();
     assert_eq!(seed, 1, "the earlier one");
 }

@@ -16,8 +16,8 @@ async fn run_with_closed_stdout(command: &mut Command) -> Option<i32> {
 async fn closed_stdout_does_not_change_the_exit_code() {
     let history = concat!(env!("CARGO_MANIFEST_DIR"), "/crates/history/tests/histories/lost-update.jsonl");
     assert_eq!(
-        run_with_closed_stdout(chinwag().args(["check", history])).await,
-        Some(1),
+        run_with_closed_stdout(chinwag().args(["experiment", "check", history])).await,
+        Some(5),
         "there is an anomaly in it"
     );
 
@@ -29,7 +29,11 @@ async fn closed_stdout_does_not_change_the_exit_code() {
         command
     };
     assert_eq!(run_with_closed_stdout(&mut client_command(&["get", "absent", "--json"])).await, Some(1));
-    assert_eq!(run_with_closed_stdout(&mut client_command(&["dump"])).await, Some(0), "it has read enough");
+    assert_eq!(
+        run_with_closed_stdout(&mut client_command(&["cluster", "dump"])).await,
+        Some(0),
+        "it has read enough"
+    );
     let commands = cluster.path("commands");
     std::fs::write(&commands, "put one 1\nnonsense\nput two 2\n").unwrap();
     let mut console = client_command(&["console"]);
@@ -45,7 +49,7 @@ async fn node_keeps_running_when_its_log_pipe_is_closed() {
     let (reader, writer) = std::io::pipe().unwrap();
     drop(reader);
     let mut command = cluster.node_command("b");
-    command.args(["--listen", "127.0.0.1:0", "--seed", &cluster.address("a").to_string(), "--data"]);
+    command.args(["--listen", "127.0.0.1:0", "--seed-node", &cluster.address("a").to_string(), "--data"]);
     let _b = Process::spawn(command.arg(cluster.data_dir("b")).stdout(Stdio::null()).stderr(writer));
     cluster.wait_until_seen_by("a", "b", "alive").await;
 }
@@ -59,14 +63,14 @@ async fn node_shuts_down_gracefully_when_its_terminal_closes() {
     let mut terminal = Command::new("script");
     // Reset SIGHUP to its default: a node keeps running if it starts with the signal ignored, as under nohup.
     let line = format!(
-        "exec env --default-signal=HUP {:?} node --name b --listen 127.0.0.1:0 --seed {}",
+        "exec env --default-signal=HUP {:?} node --name b --listen 127.0.0.1:0 --seed-node {}",
         chinwag().get_program(),
         cluster.address("a")
     );
     terminal.args(["--command", &line, "/dev/null"]).current_dir(cluster.path(""));
     let mut terminal = Process::spawn(terminal.stdin(Stdio::piped()).stdout(Stdio::null()));
     cluster.wait_until_seen_as("b", "alive").await;
-    cluster.run("a", &["status", "--wait"]).await;
+    cluster.run("a", &["cluster", "status", "--wait"]).await;
     terminal.kill();
     cluster.wait_until_seen_as("b", "left").await;
 }

@@ -55,9 +55,11 @@ impl TestCluster {
     pub(crate) async fn empty() -> Self {
         let directory = tempfile::tempdir().expect("a temporary directory can be made");
         let cluster = Self { nodes: BTreeMap::new(), directory };
-        let output =
-            CommandOutput::run(chinwag().args(["secret", "new", "--out"]).arg(cluster.secret_path()), b"")
-                .await;
+        let output = CommandOutput::run(
+            chinwag().args(["auth", "secret", "new", "--out"]).arg(cluster.secret_path()),
+            b"",
+        )
+        .await;
         assert_eq!(output.code, Some(0), "{output:?}");
         cluster
     }
@@ -69,7 +71,7 @@ impl TestCluster {
         let (first, others) = names.split_first().expect("a cluster has a first member");
         cluster.add(first, flags).await;
         let seed = cluster.address(first).to_string();
-        let flags = [flags, &["--seed", &seed]].concat();
+        let flags = [flags, &["--seed-node", &seed]].concat();
         let new = |&name: &&str| (name.to_owned(), TestNode::new(ANY_PORT, &flags));
         cluster.launch(others.iter().map(new).collect()).await;
         cluster.wait_until_all_alive().await;
@@ -247,7 +249,7 @@ impl TestCluster {
 
     /// Returns each member's state in the membership list of `observer`, by name.
     pub(crate) async fn member_states(&self, observer: &str) -> BTreeMap<String, String> {
-        let output = self.run(observer, &["members", "--json"]).await;
+        let output = self.run(observer, &["cluster", "members", "--json"]).await;
         if output.code != Some(0) {
             return BTreeMap::from([(observer.to_owned(), output.stderr)]);
         }
@@ -301,7 +303,7 @@ impl TestCluster {
     /// Returns the preference list of `key`.
     pub(crate) async fn preference_list(&self, key: &str) -> Vec<String> {
         let node = self.running().first().expect("somebody runs").clone();
-        let located = self.run(&node, &["ring", "--key", key, "--json"]).await.json();
+        let located = self.run(&node, &["cluster", "ring", "--key", key, "--json"]).await.json();
         let owners = located["owners"].as_array().unwrap_or_else(|| panic!("{located}"));
         owners.iter().map(|it| it.as_str().unwrap().to_owned()).collect()
     }

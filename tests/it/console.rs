@@ -34,18 +34,18 @@ put cart 'after the end'
     assert_eq!(line(), "ok on a: replaced nothing, other values stay as siblings");
     assert_eq!(line(), "sibling 1  tea");
     assert_eq!(line(), "sibling 2  milk and sugar");
-    assert_eq!(line(), "`resolve cart N|VALUE` replaces them");
+    assert_eq!(line(), "use `resolve cart N|VALUE` to replace the siblings");
     assert!(line().ends_with("value"));
     assert!(line().ends_with(":1  tea"));
     assert!(line().ends_with(":2  milk and sugar"));
-    assert!(line().starts_with("ok on a: replaced what you read"));
+    assert!(line().starts_with("ok on a: replaced the values you read"));
     assert_eq!(line(), "milk and sugar");
     assert_eq!(line(), "consistency is one");
     assert!(line().starts_with("name"));
     assert!(line().starts_with(&format!("a     {}  alive", cluster.address("a"))));
     let ring: Vec<&str> = [line(), line(), line(), line()].into();
     assert!(ring[0].starts_with("partition ") && ring[2] == "owners     a", "{ring:?}");
-    assert!(line().starts_with("ok on a: deleted what you"));
+    assert!(line().starts_with("ok on a: deleted the value"));
     assert_eq!(line(), "cart has no value");
     assert_eq!(lines.next(), None);
 
@@ -58,7 +58,7 @@ async fn script_continues_after_errors_and_exits_with_the_worst_code() {
     let cluster = single_node().await;
     let script = "nonsense\nresolve cart 1\nput cart 2 x tea\nput cart tea\n";
     let output = cluster.run_with_input("a", &["console"], script.as_bytes()).await;
-    output.assert_failed(2, &["no command `nonsense`", "nothing is known of cart", "needs quotes"]);
+    output.assert_failed(2, &["unknown command `nonsense`", "no causal context for cart", "quote a value"]);
     assert_eq!(
         cluster.run("a", &["get", "cart", "--raw"]).await.text(),
         "tea",

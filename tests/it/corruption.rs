@@ -21,7 +21,7 @@ async fn run_in_register_bucket(cluster: &TestCluster, node: &str, line: &str) -
 
 async fn wait_for_value(cluster: &TestCluster, node: &str, value: &str) {
     wait_until(&format!("{node} reads {value}"), async || {
-        let read = run_in_register_bucket(cluster, node, "read x").await;
+        let read = run_in_register_bucket(cluster, node, "get x").await;
         let text = String::from_utf8_lossy(&read.stdout);
         assert!(read.code != Some(0) || text.contains(value), "{text}");
         satisfied(read.code == Some(0), &read)
@@ -47,7 +47,7 @@ fn edit(path: &Path, change: impl FnOnce(&mut [u8])) {
 #[tokio::test]
 async fn a_corrupt_block_costs_only_its_own_keys_and_shows_in_the_status() {
     let mut cluster = with_registers(&["a"], &["--n", "1"]).await;
-    run_in_register_bucket(&cluster, "a", "write x kept").await.text();
+    run_in_register_bucket(&cluster, "a", "put x kept").await.text();
     let client = cluster.client(&["a"]);
     let puts = (0..2000).map(|index| (format!("key {index}"), format!("{index:0500}"), None));
     assert!(client.put_many(puts).await.iter().all(Result::is_ok));
@@ -57,12 +57,12 @@ async fn a_corrupt_block_costs_only_its_own_keys_and_shows_in_the_status() {
     cluster.interrupt("a").await;
     edit(&largest_file(&cluster.data_dir("a").join("db/tables")), |bytes| bytes[bytes.len() / 3] ^= 1);
     let checked = check(&cluster, "a").await;
-    assert_eq!(checked.code, Some(1), "{checked:?}");
+    assert_eq!(checked.code, Some(5), "{checked:?}");
 
     cluster.restart(&["a"]).await;
     let keys = cluster.dump("a").await.len();
     assert!((1980..2000).contains(&keys), "{keys} keys");
-    let status = cluster.run("a", &["status"]).await;
+    let status = cluster.run("a", &["cluster", "status"]).await;
     assert!(
         String::from_utf8_lossy(&status.stdout).contains("a found corrupt data on its disk"),
         "{status:?}"
@@ -75,18 +75,19 @@ async fn a_corrupt_block_costs_only_its_own_keys_and_shows_in_the_status() {
 #[tokio::test]
 async fn a_node_whose_last_vote_is_corrupt_does_not_vote_until_it_has_that_vote_again() {
     let mut cluster = with_registers(&["a", "b", "c"], &[]).await;
-    run_in_register_bucket(&cluster, "a", "write x old").await.text();
+    run_in_register_bucket(&cluster, "a", "put x old").await.text();
     cluster.interrupt("c").await;
-    run_in_register_bucket(&cluster, "a", "cas x fresh --if-value old").await.text();
+    run_in_register_bucket(&cluster, "a", "register cas x fresh --if-value old").await.text();
     cluster.interrupt("b").await;
     edit(&largest_file(&cluster.data_dir("b").join("log")), |bytes| {
         bytes[bytes.windows(5).rposition(|window| window == b"fresh").unwrap()] ^= 1;
     });
-    assert_eq!(check(&cluster, "b").await.code, Some(1));
+    assert_eq!(check(&cluster, "b").await.code, Some(5));
 
     cluster.interrupt("a").await;
     cluster.restart(&["b", "c"]).await;
-    let second = run_in_register_bucket(&cluster, "c", "cas x second --if-value old --timeout 2s").await;
+    let second =
+        run_in_register_bucket(&cluster, "c", "register cas x second --if-value old --timeout 2s").await;
     assert!(matches!(second.code, Some(2 | 3)), "only the stopped node knows the value: {second:?}");
     cluster.restart(&["a"]).await;
     wait_for_value(&cluster, "c", "fresh").await;
@@ -95,7 +96,7 @@ async fn a_node_whose_last_vote_is_corrupt_does_not_vote_until_it_has_that_vote_
 #[tokio::test]
 async fn the_cluster_resumes_after_a_power_loss_has_left_holes_in_unsynced_data() {
     let mut cluster = with_registers(&["a", "b", "c"], &[]).await;
-    run_in_register_bucket(&cluster, "a", "write x before").await.text();
+    run_in_register_bucket(&cluster, "a", "put x before").await.text();
     let read = |cluster: &TestCluster, directory| {
         ["a", "b"].map(|node| fs::read(largest_file(&cluster.data_dir(node).join(directory))).unwrap())
     };

@@ -9,10 +9,10 @@ const NODES: [&str; 3] = ["a", "b", "c"];
 async fn cluster_with_data() -> TestCluster {
     let mut cluster = TestCluster::start(&NODES, &[]).await;
     let seeds = NODES.map(|node| cluster.address(node).to_string()).join(",");
-    NODES.iter().for_each(|node| cluster.set_flags(node, &["--seed", &seeds]));
+    NODES.iter().for_each(|node| cluster.set_flags(node, &["--seed-node", &seeds]));
     cluster.run("a", &["bucket", "create", "locks", "--kind", "register"]).await.text();
     cluster.run("a", &["put", "key", "value", "--consistency", "all"]).await.text();
-    cluster.run("a", &["write", "register", "first", "--bucket", "locks"]).await.text();
+    cluster.run("a", &["put", "register", "first", "--bucket", "locks"]).await.text();
     cluster
 }
 
@@ -44,10 +44,10 @@ async fn bootstrapped_twice() -> TestCluster {
     ["a", "b"].iter().for_each(|node| rename_directory(&cluster, node, "lost"));
     cluster.restart(&["a", "b"]).await;
     cluster.wait_until_stable().await;
-    wait_for_exit_code(&cluster, "b", &["status", "--ready"], 0).await;
+    wait_for_exit_code(&cluster, "b", &["cluster", "status", "--ready"], 0).await;
     cluster.restart(&["c"]).await;
     for node in ["a", "b"] {
-        wait_for_exit_code(&cluster, node, &["status", "--ready"], 2).await;
+        wait_for_exit_code(&cluster, node, &["cluster", "status", "--ready"], 2).await;
         for read in [&["get", "key", "--consistency", "one"][..], &["list"], &["put", "key", "new"]] {
             cluster.run(node, read).await.assert_failed(2, &["c still holds data"]);
         }
@@ -58,9 +58,9 @@ async fn bootstrapped_twice() -> TestCluster {
 /// Runs both `recover` commands on `node`, and waits until registers respond.
 async fn recover(cluster: &TestCluster, node: &str) {
     wait_for_warnings(cluster, node, &["chinwag cluster recover --help"]).await;
-    cluster.run(node, &["recover", "--yes"]).await.text();
-    wait_for_exit_code(cluster, node, &["recover", "--registers", "--yes"], 0).await;
-    cluster.run(node, &["status", "--wait"]).await.text();
+    cluster.run(node, &["cluster", "recover", "--yes"]).await.text();
+    wait_for_exit_code(cluster, node, &["cluster", "recover", "--registers", "--yes"], 0).await;
+    cluster.run(node, &["cluster", "status", "--wait"]).await.text();
 }
 
 #[tokio::test]
@@ -92,8 +92,8 @@ async fn earlier_cluster_is_remembered_until_an_operator_removes_its_node() {
     cluster.restart(&["b"]).await;
     cluster.run("b", &["get", "key"]).await.assert_failed(2, &["c still holds data"]);
     wait_for_warnings(&cluster, "b", &["c (1 keys)", "chinwag cluster remove c --data-is-lost"]).await;
-    cluster.run("b", &["remove", "c"]).await.assert_failed(2, &["--data-is-lost"]);
-    wait_for_exit_code(&cluster, "b", &["remove", "c", "--data-is-lost"], 0).await;
+    cluster.run("b", &["cluster", "remove", "c"]).await.assert_failed(2, &["--data-is-lost"]);
+    wait_for_exit_code(&cluster, "b", &["cluster", "remove", "c", "--data-is-lost"], 0).await;
     for node in ["a", "b"] {
         wait_for_exit_code(&cluster, node, &["get", "key"], 1).await;
     }
@@ -107,29 +107,35 @@ async fn after_all_nodes_are_restored_no_version_or_fencing_token_is_issued_agai
         NODES.map(|node| (path(cluster.data_dir(node)), path(cluster.path(&format!("{node}.backup")))));
     let secret = path(cluster.secret_path());
     for (data, backup) in &paths {
-        cluster.run("a", &["backup", "--data", data, "--out", backup, "--secret", &secret]).await.text();
+        cluster
+            .run("a", &["store", "backup", "--data", data, "--out", backup, "--secret", &secret])
+            .await
+            .text();
     }
     let token = async |cluster: &TestCluster| -> u64 {
-        let output = cluster.run("a", &["lock", "job", "--", "printenv", "CHINWAG_FENCING_TOKEN"]).await;
+        let output =
+            cluster.run("a", &["register", "lock", "job", "--", "printenv", "CHINWAG_FENCING_TOKEN"]).await;
         output.text().trim().parse().unwrap()
     };
     let issued = [token(&cluster).await, token(&cluster).await];
-    cluster.run("a", &["write", "register", "second", "--bucket", "locks"]).await.text();
+    cluster.run("a", &["put", "register", "second", "--bucket", "locks"]).await.text();
     for (node, (data, backup)) in NODES.into_iter().zip(&paths) {
         cluster.kill(node);
         rename_directory(&cluster, node, "lost");
-        cluster.run("a", &["restore", "--from", backup, "--data", data]).await.text();
+        cluster.run("a", &["store", "restore", "--from", backup, "--data", data]).await.text();
     }
     cluster.restart(&NODES).await;
     cluster.wait_until_all_alive().await;
     recover(&cluster, "a").await;
 
     assert!(token(&cluster).await > issued[1]);
-    let read = cluster.run("b", &["read", "register", "--bucket", "locks", "--json"]).await.json();
+    let read = cluster.run("b", &["get", "register", "--bucket", "locks", "--json"]).await.json();
     assert!(read["value"] == "first" && read["version"].as_u64() > Some(2), "{read}");
-    cluster.run("c", &["write", "register", "third", "--bucket", "locks"]).await.text();
-    let stale = cluster.run("a", &["cas", "register", "x", "--if-version", "2", "--bucket", "locks"]).await;
-    assert_eq!(stale.code, Some(1), "{stale:?}");
+    cluster.run("c", &["put", "register", "third", "--bucket", "locks"]).await.text();
+    let stale = cluster
+        .run("a", &["register", "cas", "register", "x", "--if-version", "2", "--bucket", "locks"])
+        .await;
+    assert_eq!(stale.code, Some(5), "{stale:?}");
 }
 
 #[tokio::test]
@@ -149,18 +155,21 @@ async fn a_node_without_a_zone_waits_and_status_names_differing_settings() {
     let mut cluster = TestCluster::start(&["a"], &["--zone", "east"]).await;
     let seed = cluster.address("a").to_string();
     cluster
-        .add("b", &["--seed", &seed, "--zone", "west", "--durability", "fsync", "--value-limit", "9"])
+        .add(
+            "b",
+            &["--seed-node", &seed, "--zone", "west", "--durability", "fsync", "--value-bytes-max", "9"],
+        )
         .await;
-    cluster.add("c", &["--seed", &seed]).await;
+    cluster.add("c", &["--seed-node", &seed]).await;
     cluster.wait_until_all_alive().await;
     cluster.wait_until_stable().await;
-    let differences = ["(buffered on a, c; fsync on b)", "--value-limit differs"];
+    let differences = ["(buffered on a, c; fsync on b)", "--value-bytes-max differs"];
     wait_for_warnings(
         &cluster,
         "a",
         &[&["c has not joined the ring, because it has no zone"][..], &differences].concat(),
     )
     .await;
-    cluster.run("a", &["join", "c"]).await.text();
+    cluster.run("a", &["cluster", "join", "c"]).await.text();
     wait_for_warnings(&cluster, "a", &["additional zone: c"]).await;
 }

@@ -147,8 +147,11 @@ fn documented_commands_parse() {
     let mut checked = 0;
     let mut wrong = Vec::new();
     for (document, text) in documents(&files(Path::new(env!("CARGO_MANIFEST_DIR")))) {
-        let is_built_in = |line: &String| cfg!(feature = "parquet") || !line.starts_with("export");
-        for line in command_lines(&text).into_iter().filter(is_built_in) {
+        // The examples of this generated page are tested with the help texts that they come from.
+        if document.ends_with("reference/commands.md") {
+            continue;
+        }
+        for line in command_lines(&text) {
             // The flags before `--help` are parsed first, so an unknown flag is still rejected.
             let (own, _of_another_program) = line.split_once(" -- ").unwrap_or((&line, ""));
             let script = format!("exec \"$0\" {own} --help");

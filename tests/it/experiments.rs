@@ -23,8 +23,10 @@ async fn results_of_a_level_do_not_depend_on_the_other_levels() {
     let text = "duration = '4s'\nlinks = { latency = '50ms', drop = 0.01 }\nworkload.rate = 50\n\
                 nemesis = { quiet = '1s', crash = { per_minute = 60, mean = '300ms' } }";
     std::fs::write(directory.path().join("far.toml"), text).unwrap();
-    run(&directory, "observe far.toml --levels one --out alone").await.text();
-    let together = run(&directory, "observe far.toml --levels strict_quorum,one --out together --json").await;
+    run(&directory, "experiment run far.toml --consistency one --out alone").await.text();
+    let together =
+        run(&directory, "experiment run far.toml --consistency strict_quorum,one --out together --json")
+            .await;
     for file in ["history.jsonl", "summary.json", "report.html"] {
         let alone = std::fs::read(only_run(&directory, "alone").join(file)).unwrap();
         let listed = std::fs::read(only_run(&directory, "together").join("one").join(file)).unwrap();
@@ -34,9 +36,11 @@ async fn results_of_a_level_do_not_depend_on_the_other_levels() {
     assert!(treatments[0]["events"].as_array().unwrap().len() > 1);
     assert_eq!(treatments[0]["events"], treatments[1]["events"], "both levels get the same faults");
 
-    assert_eq!(run(&directory, "report together --format json").await.text(), together.text());
-    run(&directory, "report together --format hdr").await.assert_failed(2, &["2 runs", "--consistency"]);
-    let explained = run(&directory, "explain together").await;
+    assert_eq!(run(&directory, "experiment report together --format json").await.text(), together.text());
+    run(&directory, "experiment report together --format hdr")
+        .await
+        .assert_failed(2, &["2 runs", "--consistency"]);
+    let explained = run(&directory, "experiment explain together").await;
     assert!(explained.stderr.contains("only the history of strict_quorum; for one,"), "{explained:?}");
 }
 
@@ -51,7 +55,7 @@ async fn demo_shows_the_trade_off_on_one_screen() {
         "{text}"
     );
 
-    let summary = run(&directory, "report --format json").await.json();
+    let summary = run(&directory, "experiment report --format json").await.json();
     let [one, sloppy, strict] = [0, 1, 2].map(|index| &summary["treatments"][index]);
     let count = |value: &Value| value.as_u64().unwrap();
     let failed = |run: &Value| count(&run["errors"]) + count(&run["unknown"]);
@@ -65,8 +69,8 @@ async fn demo_shows_the_trade_off_on_one_screen() {
 async fn mistake_is_reported_before_anything_runs() {
     let directory = TempDir::new().unwrap();
     std::fs::write(directory.path().join("typo.toml"), "[replication]\nkind = 'lwww'").unwrap();
-    run(&directory, "observe typo.toml").await.assert_failed(2, &["typo.toml, line 2", "`siblings`"]);
-    run(&directory, "observe --reads 2").await.assert_failed(2, &["--reads", "from 0 to 1"]);
+    run(&directory, "experiment run typo.toml").await.assert_failed(2, &["typo.toml, line 2", "`siblings`"]);
+    run(&directory, "experiment run --reads 2").await.assert_failed(2, &["--reads", "from 0 to 1"]);
     assert!(!directory.path().join("chinwag-out").exists());
 }
 
@@ -75,8 +79,9 @@ async fn shipped_schema_is_current_and_accepts_the_shipped_experiments() {
     let scenarios = Path::new(env!("CARGO_MANIFEST_DIR")).join("scenarios");
     let schema = scenarios.join("experiment.schema.json");
     let directory = TempDir::new().unwrap();
-    let is_current = run(&directory, "schema").await.text() == std::fs::read_to_string(&schema).unwrap();
-    assert!(is_current, "run `chinwag schema > scenarios/experiment.schema.json`");
+    let is_current =
+        run(&directory, "generate schema").await.text() == std::fs::read_to_string(&schema).unwrap();
+    assert!(is_current, "run `chinwag generate schema > scenarios/experiment.schema.json`");
     if !is_installed("check-jsonschema") {
         return;
     }
@@ -98,7 +103,8 @@ async fn closed_loop_ends_although_its_requests_fail_instantly() {
     let text = "duration = '14s'\ntopology.nodes = 3\n\
                 step = [{ at = '100ms', crash = 'node0' }, { at = '13s', restart = 'node0' }]";
     std::fs::write(directory.path().join("down.toml"), text).unwrap();
-    let line = "observe down.toml --levels one --closed --think 0s --sessions 1 --sessions-at pinned --json";
+    let line =
+        "experiment run down.toml --consistency one --closed --think 0s --clients 1 --routing pinned --json";
     let summary = run(&directory, line).await.json();
     assert!(summary["errors"].as_u64().unwrap() > 100, "{}", summary["errors"]);
 }
@@ -107,7 +113,7 @@ async fn closed_loop_ends_although_its_requests_fail_instantly() {
 async fn interrupted_experiment_keeps_its_finished_runs() {
     let directory = TempDir::new().unwrap();
     std::fs::write(directory.path().join("calm.toml"), "duration = '2s'\nworkload.rate = 20").unwrap();
-    let line = "observe calm.toml --live --levels one,quorum,strict_quorum,all --out .";
+    let line = "experiment run calm.toml --live --consistency one,quorum,strict_quorum,all --out .";
     let mut process = Process::spawn(chinwag().current_dir(&directory).args(line.split(' ')));
     let exists = |name: &str| {
         std::fs::read_dir(&directory).unwrap().any(|run| run.unwrap().path().join(name).exists())

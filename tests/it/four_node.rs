@@ -41,7 +41,7 @@ async fn start(extra_flags: &[&str]) -> TestCluster {
 async fn preset_has_expected_placement_and_key_range() {
     let cluster = start(&[]).await;
     for name in NAMES {
-        assert_eq!(cluster.run(name, &["ring", "--keys"]).await.text(), TABLE);
+        assert_eq!(cluster.run(name, &["cluster", "ring", "--key-ranges"]).await.text(), TABLE);
     }
     for key in ["0", "255"] {
         read_and_write_through_every_node(&cluster, key).await;

@@ -216,7 +216,7 @@ async fn http_seeds(cluster: &TestCluster) -> Vec<Bytes> {
     let mut session = cluster.client(&["a"]).session(Guarantees::CAUSAL);
     let context = session.put("h", "v").await.unwrap().context;
     let session = session.token();
-    let token = cluster.run("a", &["token", "new", "--bucket", "default"]).await;
+    let token = cluster.run("a", &["auth", "token", "new", "--bucket", "default"]).await;
     let cursor = cluster.client(&["a"]).watch(KeySelector::One("h".into())).next().await.unwrap().cursor;
     let id = OperationId { created_at_us: 1 << 50, client: 1 };
     let requests = [

@@ -138,7 +138,7 @@ async fn standalone_gateway_serves_binary_keys_over_tls_with_a_token() {
         .env("CHINWAG_LOG", "trace")
         .stderr(std::fs::File::create(cluster.path("gateway.log")).unwrap());
     let (_gateway, url) = Process::spawn_until_output(&mut command, "serves ").await;
-    let token = cluster.run("a", &["token", "new", "--bucket", "default"]).await;
+    let token = cluster.run("a", &["auth", "token", "new", "--bucket", "default"]).await;
     let binary_key_url = format!("{url}/v1/buckets/default/keys/%00%ff/a+b%2F%3F");
     let request = async |arguments: &[&str]| {
         curl(
@@ -179,7 +179,7 @@ async fn metrics_are_valid_and_bundled_alerts_and_panels_use_existing_names() {
     cluster.run("a", &["put", "key", "value", "--consistency", "one"]).await.text();
     cluster.restart(&["b"]).await;
     cluster.wait_until_all_alive().await;
-    let got = cluster.run("b", &["get", "key", "--consistency", "one", "--evidence", "--json"]).await.json();
+    let got = cluster.run("b", &["get", "key", "--consistency", "one", "--metadata", "--json"]).await.json();
     assert!(matches_pattern(got["staleness"].as_str().unwrap(), "stale;versions=1;age-ms=…"), "{got}");
     let status = curl(&format!("{}/v1/status", cluster.url("a")), &[]).await.json();
     assert_eq!(status["staleness"][0]["verdicts"]["stale"], 1, "{status}");

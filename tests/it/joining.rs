@@ -11,7 +11,7 @@ const NAMES: [&str; 4] = ["a", "b", "c", "d"];
 async fn four_nodes_discover_each_other_through_one_seed() {
     let cluster = TestCluster::start(&NAMES, &[]).await;
     for observer in NAMES {
-        let response = cluster.run(observer, &["members", "--json"]).await.json();
+        let response = cluster.run(observer, &["cluster", "members", "--json"]).await.json();
         let members = response["members"].as_array().unwrap();
         assert_eq!(members.len(), NAMES.len());
         for (member, name) in members.iter().zip(NAMES) {
@@ -22,7 +22,7 @@ async fn four_nodes_discover_each_other_through_one_seed() {
         }
     }
 
-    let text = cluster.run("c", &["members"]).await;
+    let text = cluster.run("c", &["cluster", "members"]).await;
     let lines: Vec<Vec<&str>> = text.text().lines().map(|it| it.split_whitespace().collect()).collect();
     assert_eq!(lines[0][..4], ["name", "address", "state", "incarnation"]);
     for (line, name) in lines[1..].iter().zip(NAMES) {
@@ -30,15 +30,19 @@ async fn four_nodes_discover_each_other_through_one_seed() {
     }
 
     assert_all_nodes_have_the_same_ring(&cluster).await;
-    let rejected = cluster.run("b", &["ring", "--keys"]).await;
-    rejected.assert_failed(2, &["not the integers 0 to 255"]);
+    let rejected = cluster.run("b", &["cluster", "ring", "--key-ranges"]).await;
+    rejected.assert_failed(2, &["keys are the integers 0 to 255"]);
     assert!(rejected.stdout.is_empty());
 }
 
 async fn assert_all_nodes_have_the_same_ring(cluster: &TestCluster) {
-    let ring = cluster.run("a", &["ring", "--json"]).await.json();
+    let ring = cluster.run("a", &["cluster", "ring", "--json"]).await.json();
     for other in &NAMES[1..] {
-        assert_eq!(cluster.run(other, &["ring", "--json"]).await.json(), ring, "{other} sees another ring");
+        assert_eq!(
+            cluster.run(other, &["cluster", "ring", "--json"]).await.json(),
+            ring,
+            "{other} sees another ring"
+        );
     }
     let mut next = 0;
     for range in ring["partitions"].as_array().unwrap() {
@@ -49,8 +53,8 @@ async fn assert_all_nodes_have_the_same_ring(cluster: &TestCluster) {
         assert!(owners.len() == 3 && owners.iter().all(|it| NAMES.contains(it)), "{range}");
     }
     assert_eq!(next, 256);
-    let text = cluster.run("d", &["ring"]).await;
-    assert!(text.text().starts_with("256 partitions on 4 members, 3 replicas per key, placed by md5\n"));
+    let text = cluster.run("d", &["cluster", "ring"]).await;
+    assert!(text.text().starts_with("256 partitions on 4 members, 3 replicas per key, partitioner md5\n"));
 }
 
 #[tokio::test]
@@ -59,7 +63,7 @@ async fn node_joins_through_a_seed_that_starts_later() {
     // Reserve a port that does not respond until the seed starts on it.
     let socket = std::net::UdpSocket::bind("127.0.0.1:0").unwrap();
     let seed = socket.local_addr().unwrap();
-    cluster.add("early", &["--seed", &seed.to_string()]).await;
+    cluster.add("early", &["--seed-node", &seed.to_string()]).await;
     wait_until("the member says that it keeps trying", async || {
         let log = cluster.log("early");
         let reports_retry = |line: &str| line.contains("retrying") && line.contains(&seed.to_string());

@@ -169,7 +169,7 @@ async fn sloppy_quorum_uses_fallbacks_unless_primaries_are_required() {
     cluster.wait_until_seen_as("c", "down").await;
     cluster.wait_until_seen_as("d", "down").await;
 
-    let strict = cluster.run("a", &["put", &key, "strict", "--primaries"]).await;
+    let strict = cluster.run("a", &["put", &key, "strict", "--strict"]).await;
     strict.assert_failed(2, &["2 of the key's primaries required, 1 reachable"]);
     let sloppy = cluster.run("a", &["put", &key, "sloppy", "--json"]).await.json();
     assert_eq!(sloppy["replicas"].as_array().unwrap().len(), 2, "{sloppy}");

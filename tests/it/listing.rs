@@ -120,7 +120,7 @@ async fn watch_drops_keys_lost_with_a_removed_node() {
     mirror.follow(&mut watch, |mirror| mirror.keys.len() == 30).await;
     let lost = cluster.dump("c").await.len();
     cluster.interrupt("c").await;
-    cluster.run("a", &["remove", "c", "--data-is-lost"]).await.text();
+    cluster.run("a", &["cluster", "remove", "c", "--data-is-lost"]).await.text();
     mirror.follow(&mut watch, |mirror| mirror.resets == 2 && mirror.keys.len() == 30 - lost).await;
 }
 

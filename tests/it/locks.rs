@@ -1,4 +1,4 @@
-//! Tests of the client's locks, and that `chinwag lock` never releases a lock while a process of its command
+//! Tests of the client's locks, and that `chinwag register lock` never releases a lock while a process of its command
 //! is running.
 
 use std::path::Path;
@@ -22,7 +22,7 @@ async fn single_node() -> TestCluster {
 fn lock(cluster: &TestCluster, script: &str) -> Process {
     let mut command = chinwag();
     command.current_dir(cluster.path("")).env("CHINWAG_CONNECT", cluster.address("a").to_string());
-    Process::spawn(command.args(["lock", "job", "--lease", "1m", "--", "sh", "-c", script]))
+    Process::spawn(command.args(["register", "lock", "job", "--lease", "1m", "--", "sh", "-c", script]))
 }
 
 /// Waits for a line in a file of the cluster's directory, and removes the file.
@@ -44,9 +44,9 @@ fn process_state(pid: &str) -> Option<char> {
     stat.rsplit_once(") ")?.1.chars().next().filter(|&state| state != 'Z')
 }
 
-/// Returns a client of the bucket `locks`, which the first `chinwag lock` creates.
+/// Returns a client of the bucket `locks`, which the first `chinwag register lock` creates.
 async fn lock_client(cluster: &TestCluster) -> Client {
-    cluster.run("a", &["lock", "first", "--", "true"]).await.text();
+    cluster.run("a", &["register", "lock", "first", "--", "true"]).await.text();
     cluster.client(&["a"]).bucket("locks")
 }
 
@@ -57,8 +57,8 @@ async fn a_client_lock_excludes_the_command_until_it_is_released() {
     let first = client.lock("job").lease(Duration::from_secs(600)).holder("the test").await.unwrap();
     let first_token = first.fencing_token();
     assert!(matches!(client.lock("job").wait(Duration::ZERO).await, Err(LockError::TimedOut)));
-    let contender = cluster.run("a", &["lock", "job", "--wait", "0s", "--", "true"]).await;
-    contender.assert_failed(1, &["held by the test"]);
+    let contender = cluster.run("a", &["register", "lock", "job", "--wait", "0s", "--", "true"]).await;
+    contender.assert_failed(5, &["held by the test"]);
 
     first.release().await.unwrap();
     let second = client.lock("job").wait(Duration::ZERO).await.unwrap();
@@ -112,7 +112,10 @@ async fn the_lock_is_held_until_background_processes_end() {
     let daemon = take_line(&cluster, "daemon").await;
     let command = take_line(&cluster, "command").await;
     wait_until("the command ends", async || satisfied(process_state(&command).is_none(), &command)).await;
-    cluster.run("a", &["lock", "job", "--wait", "0s", "--", "true"]).await.assert_failed(1, &["held by"]);
+    cluster
+        .run("a", &["register", "lock", "job", "--wait", "0s", "--", "true"])
+        .await
+        .assert_failed(5, &["held by"]);
     kill("TERM", &daemon).await;
     assert_eq!(holder.wait(WAIT_TIMEOUT).await.code(), Some(5));
 }

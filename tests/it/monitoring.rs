@@ -8,7 +8,7 @@ use serde_json::Value;
 use crate::cluster::TestCluster;
 use crate::process::{CommandOutput, Process, WAIT_TIMEOUT, chinwag, satisfied, wait_until};
 
-/// A running `chinwag members --watch`, and the files that receive its output.
+/// A running `chinwag cluster members --watch`, and the files that receive its output.
 struct MembersWatch {
     process: Process,
     stdout_path: std::path::PathBuf,
@@ -20,7 +20,7 @@ impl MembersWatch {
         let stdout_path = cluster.path("watch.out");
         let stderr_path = cluster.path("watch.said");
         let mut command = chinwag();
-        command.args(["members", "--watch", "--json", "--secret"]).arg(cluster.secret_path());
+        command.args(["cluster", "members", "--watch", "--json", "--secret"]).arg(cluster.secret_path());
         command.args(["--connect", &cluster.address(node).to_string()]);
         command
             .stdin(Stdio::null())
@@ -64,7 +64,7 @@ async fn members_watch_reports_changes_survives_a_restart_and_exits_on_sigint() 
     assert_eq!(tables[0]["members"].as_array().unwrap().len(), 2, "first of all the members as they are");
 
     let seed = cluster.address("a").to_string();
-    cluster.add("c", &["--seed", &seed]).await;
+    cluster.add("c", &["--seed-node", &seed]).await;
     let up = watch.wait_for_change("c", "up").await;
     assert_eq!(up["address"], cluster.address("c").to_string());
     assert!(up["time"].as_str().unwrap().ends_with('Z'), "{up}");
@@ -84,7 +84,7 @@ async fn members_watch_reports_changes_survives_a_restart_and_exits_on_sigint() 
     cluster.kill("a");
     wait_until("the loss of the member is spoken of", async || {
         let stderr = std::fs::read_to_string(&watch.stderr_path).unwrap();
-        satisfied(stderr.contains("trying again"), stderr)
+        satisfied(stderr.contains("retrying"), stderr)
     })
     .await;
     cluster.restart(&["a"]).await;
@@ -107,7 +107,7 @@ async fn members_watch_reports_changes_survives_a_restart_and_exits_on_sigint() 
 async fn metrics_are_available_in_prometheus_format_and_as_json() {
     let cluster = TestCluster::start(&["a", "b"], &["--n", "2"]).await;
     cluster.run("a", &["put", "key", "value", "--consistency", "all"]).await.text();
-    let output = cluster.run("a", &["metrics"]).await;
+    let output = cluster.run("a", &["cluster", "metrics"]).await;
     let text = output.text();
     for line in [
         "# TYPE chinwag_membership_members gauge",
@@ -125,7 +125,7 @@ async fn metrics_are_available_in_prometheus_format_and_as_json() {
             None => assert!(line.starts_with("# TYPE ") || line.starts_with(names.last().unwrap()), "{line}"),
         }
     }
-    let json = cluster.run("a", &["metrics", "--json"]).await.json();
+    let json = cluster.run("a", &["cluster", "metrics", "--json"]).await.json();
     let in_json: Vec<&str> =
         json["metrics"].as_array().unwrap().iter().map(|it| it["name"].as_str().unwrap()).collect();
     assert_eq!(in_json, names, "the same, in the same order");
@@ -134,7 +134,7 @@ async fn metrics_are_available_in_prometheus_format_and_as_json() {
 #[tokio::test]
 async fn bench_measures_gets_and_puts_and_stops_on_time_or_on_sigint() {
     let cluster = TestCluster::start(&["a", "b", "c"], &[]).await;
-    let all = ["bench", "--duration", "300ms", "--records", "50", "--sessions", "8", "--json"];
+    let all = ["cluster", "bench", "--duration", "300ms", "--records", "50", "--clients", "8", "--json"];
     let report = cluster.run("b", &all).await.json();
     for kind in ["get", "put"] {
         let of_kind = &report[kind];
@@ -151,7 +151,8 @@ async fn bench_measures_gets_and_puts_and_stops_on_time_or_on_sigint() {
     assert!(report["get"]["p50_ms"].as_f64() > Some(0.0), "{report}");
     assert!(report["get"]["p99_ms"].is_null() && report["put"]["max_ms"].is_null(), "{report}");
     // More concurrent puts than a key may have siblings, and no get that would merge them.
-    let crowded = "bench --json --records 1 --reads 0 --sessions 150 --rate 500000 --duration 1ms";
+    let crowded =
+        "cluster bench --json --records 1 --read-percent 0 --clients 150 --rate 500000 --duration 1ms";
     let report = cluster.run("b", &Vec::from_iter(crowded.split(' '))).await.json();
     assert_eq!((&report["put"]["answered"], &report["put"]["failed"]), (&500.into(), &0.into()), "{report}");
     wait_until("all keys are there, and no others", async || {
@@ -161,13 +162,15 @@ async fn bench_measures_gets_and_puts_and_stops_on_time_or_on_sigint() {
     .await;
 
     let mut endless = chinwag();
-    endless.args(["bench", "--duration", "1h", "--records", "50", "--secret"]).arg(cluster.secret_path());
+    endless
+        .args(["cluster", "bench", "--duration", "1h", "--records", "50", "--secret"])
+        .arg(cluster.secret_path());
     endless.args(["--connect", &cluster.address("a").to_string()]);
     let out = cluster.path("bench.out");
     endless.stdin(Stdio::null()).stdout(File::create(&out).unwrap());
     let mut process = Process::spawn(&mut endless);
     wait_until("it has measured something", async || {
-        let answered = cluster.run("a", &["metrics", "--json"]).await.json();
+        let answered = cluster.run("a", &["cluster", "metrics", "--json"]).await.json();
         let requests =
             answered["metrics"].as_array().unwrap().iter().find(|it| it["name"] == "chinwag_requests_total");
         let samples = requests.unwrap()["samples"].as_array().unwrap().clone();
@@ -178,5 +181,5 @@ async fn bench_measures_gets_and_puts_and_stops_on_time_or_on_sigint() {
     CommandOutput::run(Command::new("sh").args(["-c", &interrupt]), b"").await;
     assert_eq!(process.wait(WAIT_TIMEOUT).await.code(), Some(0));
     let table = std::fs::read_to_string(&out).unwrap();
-    assert!(table.contains("per second") && table.lines().count() == 4, "{table}");
+    assert!(table.contains("ops/s") && table.lines().count() == 4, "{table}");
 }

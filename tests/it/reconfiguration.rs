@@ -9,7 +9,7 @@ use crate::turnover::replace_all_nodes;
 /// Returns one field of each member's status, sorted by name.
 async fn status_column(cluster: &TestCluster, node: &str, field: &str) -> Vec<Value> {
     let status: Value =
-        serde_json::from_slice(&cluster.run(node, &["status", "--json"]).await.stdout).unwrap();
+        serde_json::from_slice(&cluster.run(node, &["cluster", "status", "--json"]).await.stdout).unwrap();
     status["members"].as_array().unwrap().iter().map(|it| it[field].clone()).collect()
 }
 
@@ -34,16 +34,19 @@ async fn replacing_all_nodes_under_load_loses_no_key() {
 async fn waiting_node_owns_nothing_until_it_replaces_a_member() {
     let mut cluster = TestCluster::start(&["a", "b", "c"], &[]).await;
     cluster.run("a", &["put", "k", "v", "--consistency", "all"]).await.text();
-    assert_output(&cluster.run("a", &["status"]).await, 0, "safe to stop a    yes");
-    cluster.run("a", &["leave"]).await.assert_failed(2, &["add a node first"]);
-    cluster.run("a", &["remove", "b"]).await.assert_failed(2, &["chinwag cluster decommission b"]);
-    cluster.run("a", &["replace", "a", "d"]).await.assert_failed(2, &["no node named d is waiting"]);
+    assert_output(&cluster.run("a", &["cluster", "status"]).await, 0, "safe to stop a       yes");
+    cluster.run("a", &["cluster", "decommission"]).await.assert_failed(2, &["add a node first"]);
+    cluster.run("a", &["cluster", "remove", "b"]).await.assert_failed(2, &["chinwag cluster decommission b"]);
+    cluster
+        .run("a", &["cluster", "replace", "a", "d"])
+        .await
+        .assert_failed(2, &["no node named d is waiting"]);
 
     cluster
-        .add("d", &["--seed", &cluster.address("a").to_string(), "--join", "manual", "--zone", "east"])
+        .add("d", &["--seed-node", &cluster.address("a").to_string(), "--join", "manual", "--zone", "east"])
         .await;
     cluster.wait_until_all_alive().await;
-    let plan = cluster.run("b", &["replace", "a", "d", "--dry-run", "--json"]).await.json();
+    let plan = cluster.run("b", &["cluster", "replace", "a", "d", "--dry-run", "--json"]).await.json();
     assert_eq!(
         plan["moves"][1],
         serde_json::json!({ "member": "d", "gains": 256, "loses": 0, "keys": 1, "bytes": 2 })
@@ -51,11 +54,15 @@ async fn waiting_node_owns_nothing_until_it_replaces_a_member() {
     assert_eq!(status_column(&cluster, "d", "standing").await, ["member", "member", "member", "waiting"]);
     assert_eq!(cluster.run("d", &["get", "k", "--raw"]).await.text(), "v", "it asks the owners");
 
-    cluster.run("a", &["replace", "a", "d"]).await.text();
+    cluster.run("a", &["cluster", "replace", "a", "d"]).await.text();
     let (exit_status, log) = cluster.wait_for_exit("a").await;
     assert!(exit_status.success() && log.contains("keys=1 bytes=2"), "{log}");
     assert_eq!(cluster.run("d", &["get", "k", "--local", "--raw"]).await.text(), "v");
-    assert_output(&cluster.run("b", &["replace", "a", "d"]).await, 0, "no partition moves");
+    assert_output(
+        &cluster.run("b", &["cluster", "replace", "a", "d"]).await,
+        0,
+        "no partitions need to move",
+    );
     assert_eq!(status_column(&cluster, "b", "zone").await, [Value::Null, Value::Null, "east".into()]);
 }
 
@@ -64,17 +71,27 @@ async fn one_survivor_of_three_recovers_and_removes_the_others() {
     let mut cluster = TestCluster::start(&["a", "b", "c"], &[]).await;
     cluster.run("a", &["put", "k", "v", "--consistency", "all"]).await.text();
     cluster.interrupt("b").await;
-    assert_output(&cluster.run("a", &["status"]).await, 1, "256 partitions would have no quorum");
-    cluster.run("a", &["recover", "--yes"]).await.assert_failed(2, &["recovery is not needed"]);
+    assert_output(&cluster.run("a", &["cluster", "status"]).await, 5, "256 partitions would have no quorum");
+    cluster.run("a", &["cluster", "recover", "--yes"]).await.assert_failed(2, &["recovery is not needed"]);
     cluster.interrupt("c").await;
-    assert_output(&cluster.run("a", &["recover"]).await, 1, "These guarantees end");
-    cluster.run("a", &["remove", "b"]).await.assert_failed(2, &["majority", "chinwag cluster recover"]);
-    cluster.run("a", &["join", "a"]).await.assert_failed(2, &["majority"]);
-    cluster.run("a", &["recover", "--yes"]).await.text();
-    cluster.run("a", &["remove", "b", "c"]).await.assert_failed(2, &["256 partitions", "--data-is-lost"]);
-    assert_output(&cluster.run("a", &["remove", "b", "c", "--data-is-lost"]).await, 0, "partitions 0-255");
+    assert_output(&cluster.run("a", &["cluster", "recover"]).await, 5, "It has two risks");
+    cluster
+        .run("a", &["cluster", "remove", "b"])
+        .await
+        .assert_failed(2, &["majority", "chinwag cluster recover"]);
+    cluster.run("a", &["cluster", "join", "a"]).await.assert_failed(2, &["majority"]);
+    cluster.run("a", &["cluster", "recover", "--yes"]).await.text();
+    cluster
+        .run("a", &["cluster", "remove", "b", "c"])
+        .await
+        .assert_failed(2, &["256 partitions", "--data-is-lost"]);
+    assert_output(
+        &cluster.run("a", &["cluster", "remove", "b", "c", "--data-is-lost"]).await,
+        0,
+        "partitions 0-255",
+    );
     assert_eq!(
-        cluster.run("a", &["get", "k", "--raw", "--consistency", "one", "--primaries"]).await.text(),
+        cluster.run("a", &["get", "k", "--raw", "--consistency", "one", "--strict"]).await.text(),
         "v"
     );
     cluster.restart(&["b"]).await;
@@ -91,7 +108,7 @@ async fn bootstrap_node_rejoins_after_losing_its_disk() {
     cluster.restart(&["a"]).await;
     cluster.wait_until_stable().await;
     assert_eq!(cluster.run("a", &["get", "k", "--local", "--raw"]).await.text(), "v");
-    assert_output(&cluster.run("b", &["status"]).await, 0, "safe to stop b    yes");
+    assert_output(&cluster.run("b", &["cluster", "status"]).await, 0, "safe to stop b       yes");
 }
 
 #[tokio::test]
@@ -102,7 +119,7 @@ async fn nodes_with_identical_seeds_bootstrap_one_cluster() {
     for ((name, socket), advertised) in ["a", "b", "c"].into_iter().zip(sockets).zip(&seeds) {
         let address = socket.local_addr().unwrap();
         drop(socket);
-        cluster.add_at(name, address, &["--seed", &seeds.join(","), "--advertise", advertised]).await;
+        cluster.add_at(name, address, &["--seed-node", &seeds.join(","), "--advertise", advertised]).await;
         if name == "a" {
             cluster
                 .run("a", &["put", "k", "v", "--consistency", "one"])
@@ -126,10 +143,7 @@ async fn buckets_can_be_created_and_changed_while_a_node_is_down() {
     for value in ["first", "last"] {
         cluster.run("b", &["put", "k", value, "--bucket", "seen"]).await.text();
     }
-    assert_eq!(
-        cluster.run("a", &["get", "k", "--bucket", "seen", "--raw", "--primaries"]).await.text(),
-        "last"
-    );
+    assert_eq!(cluster.run("a", &["get", "k", "--bucket", "seen", "--raw", "--strict"]).await.text(), "last");
     cluster.run("b", &["bucket", "set", "seen", "--value-bytes-max", "4"]).await.text();
     cluster.restart(&["c"]).await;
     cluster.wait_until_stable().await;

@@ -19,34 +19,38 @@ async fn run_in_register_bucket(cluster: &TestCluster, node: &str, line: &str) -
 #[tokio::test]
 async fn register_stays_consistent_across_crash_restart_and_join() {
     let mut cluster = three_nodes_with_register_bucket().await;
-    run_in_register_bucket(&cluster, "a", "read leader").await.assert_failed(1, &["leader has no value"]);
+    run_in_register_bucket(&cluster, "a", "get leader").await.assert_failed(1, &["leader has no value"]);
     cluster.kill("c");
-    assert_eq!(run_in_register_bucket(&cluster, "a", "write leader ann").await.text(), "version  1\n");
+    assert_eq!(run_in_register_bucket(&cluster, "a", "put leader ann").await.text(), "version  1\n");
     assert_eq!(
         run_in_register_bucket(&cluster, "b", "read leader").await.text(),
         "value    ann\nversion  1\n"
     );
     cluster.restart(&["c"]).await;
     assert_eq!(
-        run_in_register_bucket(&cluster, "c", "cas leader bob --if-value ann").await.text(),
+        run_in_register_bucket(&cluster, "c", "register cas leader bob --if-value ann").await.text(),
         "version  2\n"
     );
-    cluster.add("d", &["--seed", &cluster.address("a").to_string()]).await;
+    cluster.add("d", &["--seed-node", &cluster.address("a").to_string()]).await;
     cluster.wait_until_stable().await;
-    let mismatch = run_in_register_bucket(&cluster, "d", "cas leader eve --if-version 1 --json").await;
+    let mismatch =
+        run_in_register_bucket(&cluster, "d", "register cas leader eve --if-version 1 --json").await;
     assert_eq!(
         (mismatch.code, mismatch.json()),
-        (Some(1), json!({"key": "leader", "value": "bob", "version": 2, "applied": false}))
+        (Some(5), json!({"key": "leader", "value": "bob", "version": 2, "applied": false}))
     );
     assert_eq!(run_in_register_bucket(&cluster, "d", "delete leader").await.text(), "version  3\n");
-    let lines = b"cas leader --absent 'e v'\ncas leader bob x\nread leader\ndelete leader\n";
+    let lines = b"cas leader --absent 'e v'\ncas leader bob x\nget leader\ndelete leader\nput leader kim\n";
     let console = cluster.run_with_input("b", &["console", "--bucket", "config"], lines).await;
-    console.assert_failed(1, &["it holds e v (version 4)"]);
-    assert_eq!(console.stdout, b"ok: version 4\ne v (version 4)\nok: version 5\n");
+    console.assert_failed(5, &["the register holds e v (version 4)"]);
+    assert_eq!(console.stdout, b"ok: version 4\ne v (version 4)\nok: version 5\nok: version 6\n");
 
-    for line in ["get leader", "put leader x"] {
-        run_in_register_bucket(&cluster, "a", line).await.assert_failed(2, &["are registers"]);
-    }
+    assert_eq!(
+        run_in_register_bucket(&cluster, "a", "get leader --json").await.json(),
+        json!({"key": "leader", "value": "kim", "version": 6, "siblings": [{"value": "kim"}]})
+    );
+    assert_eq!(run_in_register_bucket(&cluster, "a", "get leader --raw").await.text(), "kim");
+    run_in_register_bucket(&cluster, "a", "get leader --local").await.assert_failed(2, &["omit --local"]);
     cluster.run("a", &["write", "leader", "x"]).await.assert_failed(2, &["not applied", "--kind register"]);
     cluster
         .run("a", &["bucket", "set", "config", "--ttl", "1h"])
@@ -62,22 +66,36 @@ async fn lock_is_exclusive_with_increasing_fencing_tokens_after_a_holder_dies() 
         "mkdir {0}.held && echo $CHINWAG_FENCING_TOKEN >> {0} && rmdir {0}.held && exit 7",
         log.display()
     );
-    let kill_holder = r#"kill -9 $("$0" read job --bucket locks | sed -n 's/.*process \([0-9]*\) .*/\1/p')"#;
-    let dying =
-        ["lock", "job", "--lease", "2s", "--", "sh", "-c", kill_holder, env!("CARGO_BIN_EXE_chinwag")];
+    let kill_holder = r#"kill -9 $("$0" get job --bucket locks | sed -n 's/.*process \([0-9]*\) .*/\1/p')"#;
+    let dying = [
+        "register",
+        "lock",
+        "job",
+        "--lease",
+        "2s",
+        "--",
+        "sh",
+        "-c",
+        kill_holder,
+        env!("CARGO_BIN_EXE_chinwag"),
+    ];
     let died = cluster.run("a", &dying).await;
     assert_eq!(died.code, None, "{died:?}");
     cluster
-        .run("b", &["lock", "job", "--wait", "0s", "--", "true"])
+        .run("b", &["register", "lock", "job", "--wait", "0s", "--", "true"])
         .await
-        .assert_failed(1, &["held by process"]);
-    let hold = async |node| cluster.run(node, &["lock", "job", "--", "sh", "-c", &script]).await.code;
+        .assert_failed(5, &["held by process"]);
+    let hold =
+        async |node| cluster.run(node, &["register", "lock", "job", "--", "sh", "-c", &script]).await.code;
     assert_eq!(tokio::join!(hold("a"), hold("b"), hold("c")), (Some(7), Some(7), Some(7)));
     let tokens: Vec<u64> =
         std::fs::read_to_string(log).unwrap().lines().map(|it| it.parse().unwrap()).collect();
     assert!(tokens.len() == 3 && tokens.is_sorted_by(|a, b| a < b), "{tokens:?}");
-    cluster.run("a", &["lock", "job", "--", "/no/such/program"]).await.assert_failed(2, &["cannot run"]);
-    cluster.run("a", &["read", "job", "--bucket", "locks"]).await.assert_failed(1, &["no value"]);
+    cluster
+        .run("a", &["register", "lock", "job", "--", "/no/such/program"])
+        .await
+        .assert_failed(2, &["cannot run"]);
+    cluster.run("a", &["get", "job", "--bucket", "locks"]).await.assert_failed(1, &["no value"]);
 }
 
 #[tokio::test]
@@ -85,7 +103,7 @@ async fn command_is_killed_when_its_lease_cannot_be_renewed() {
     let cluster = three_nodes_with_register_bucket().await;
     let running = cluster.path("running");
     let script = format!("trap '' TERM; touch {}; exec tail -f /dev/null", running.display());
-    let lock = ["lock", "job", "--bucket", "config", "--lease", "2s", "--", "sh", "-c", &script];
+    let lock = ["register", "lock", "job", "--bucket", "config", "--lease", "2s", "--", "sh", "-c", &script];
     let stopping = async {
         wait_until("the command runs", async || satisfied(running.exists(), "no file")).await;
         tokio::join!(cluster.signal("b", "STOP"), cluster.signal("c", "STOP"));
@@ -95,7 +113,7 @@ async fn command_is_killed_when_its_lease_cannot_be_renewed() {
 
 #[tokio::test]
 async fn linearizability_verdict_reports_its_coverage() {
-    let line = "observe registers --workload registers --rate 40 --sessions 10 --records 16 --deletes 0.2 --seeds 1..4 --json";
+    let line = "experiment run registers --workload registers --rate 40 --clients 10 --records 16 --deletes 0.2 --seeds 1..4 --json";
     let output = CommandOutput::run(chinwag().args(line.split(' ')), b"").await;
     let verdict = &output.json_lines()[0]["linearizability"];
     assert!(verdict["keys"] == 64 && verdict["compare_and_sets"].as_u64() > Some(200), "{verdict}");

@@ -63,7 +63,7 @@ async fn one_repair_round_syncs_two_replicas_in_both_directions() {
         );
     }
 
-    let report = cluster.run("b", &["repair", "--json"]).await;
+    let report = cluster.run("b", &["cluster", "repair", "--json"]).await;
     report.text();
     let report = report.json();
     assert_eq!((&report["keys_sent"], &report["keys_received"]), (&EACH.into(), &EACH.into()));
@@ -71,20 +71,24 @@ async fn one_repair_round_syncs_two_replicas_in_both_directions() {
     let b = cluster.dump("b").await;
     assert_eq!(a.len(), 2 * EACH);
     assert_eq!(versions(&a), versions(&b));
-    assert_eq!(cluster.run("a", &["dump", "--json"]).await.json_lines().len(), 2 * EACH, "page by page");
+    assert_eq!(
+        cluster.run("a", &["cluster", "dump", "--json"]).await.json_lines().len(),
+        2 * EACH,
+        "page by page"
+    );
 
-    let again = cluster.run("a", &["repair", "--json"]).await.json();
+    let again = cluster.run("a", &["cluster", "repair", "--json"]).await.json();
     assert_eq!((&again["partitions_differed"], &again["failed"]), (&0.into(), &serde_json::json!([])));
 }
 
 #[tokio::test]
 async fn repair_with_a_stopped_peer_names_it_and_fails() {
     let mut cluster = TestCluster::start(&["a", "b", "c"], &NO_REPAIR).await;
-    cluster.run("a", &["repair"]).await.text();
+    cluster.run("a", &["cluster", "repair"]).await.text();
     cluster.interrupt("b").await;
     cluster.wait_until_seen_as("b", "left").await;
-    let repaired = cluster.run("a", &["repair"]).await;
-    repaired.assert_failed(1, &["run this again once they are back"]);
+    let repaired = cluster.run("a", &["cluster", "repair"]).await;
+    repaired.assert_failed(5, &["the repair is incomplete"]);
     let stdout = String::from_utf8_lossy(&repaired.stdout);
     assert!(stdout.starts_with("1  exchanges\n"), "with the third one it was done: {stdout}");
     assert!(

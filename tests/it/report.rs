@@ -20,7 +20,7 @@ async fn run_experiment(directory: &Path, flags: &[&str]) -> (CommandOutput, Pat
     std::fs::write(&scenario, text).expect("a temporary file can be written");
     let out = directory.join("out");
     let mut command = chinwag();
-    command.arg("observe").arg(scenario).args(["--rate", "200", "--out"]).arg(&out).args(flags);
+    command.args(["experiment", "run"]).arg(scenario).args(["--rate", "200", "--out"]).arg(&out).args(flags);
     let output = CommandOutput::run(&mut command, &[]).await;
     let results = std::fs::read_dir(out).expect("results were written").next().expect("one run");
     (output, results.expect("a directory").path())
@@ -75,7 +75,7 @@ async fn report_page_is_self_contained() {
     assert!(requested.iter().any(|url| url.contains("/x.png")), "requests are seen: {requested:?}");
     assert!(console.iter().any(|line| line.contains("heard")), "the console is heard: {console:?}");
 
-    let (output, results) = run_experiment(directory.path(), &["--levels", "mixed"]).await;
+    let (output, results) = run_experiment(directory.path(), &["--consistency", "mixed"]).await;
     output.text();
     let found = load_page(&browser, &results.join("report.html"), directory.path());
     assert_eq!(found, (Vec::new(), Vec::new()));
@@ -120,11 +120,11 @@ async fn assert_charts_work(page: &Path) {
 #[tokio::test]
 async fn runs_are_compared_and_their_charts_render_and_export() {
     let directories = [(); 2].map(|()| tempfile::tempdir().expect("a temporary directory can be made"));
-    let (_, one) = run_experiment(directories[0].path(), &["--levels", "one"]).await;
-    let (_, all) = run_experiment(directories[1].path(), &["--levels", "all"]).await;
+    let (_, one) = run_experiment(directories[0].path(), &["--consistency", "one"]).await;
+    let (_, all) = run_experiment(directories[1].path(), &["--consistency", "all"]).await;
     let page = directories[0].path().join("comparison.html");
     let mut command = chinwag();
-    command.arg("compare").arg(&one);
+    command.args(["experiment", "compare"]).arg(&one);
     CommandOutput::run(&mut command, &[]).await.assert_failed(2, &["nothing to compare", "second run"]);
     let output = CommandOutput::run(command.arg(&all).arg("--html").arg(&page), &[]).await;
     assert!(output.text().contains("settings that differ"), "{output:?}");
@@ -150,7 +150,7 @@ fn python_snippets() -> impl Iterator<Item = (&'static str, &'static str)> {
 #[tokio::test]
 async fn documented_python_snippets_read_the_history() {
     let directory = tempfile::tempdir().expect("a temporary directory can be made");
-    let (output, results) = run_experiment(directory.path(), &["--levels", "mixed"]).await;
+    let (output, results) = run_experiment(directory.path(), &["--consistency", "mixed"]).await;
     output.text();
     let history = std::fs::read_to_string(results.join("history.jsonl")).expect("a history");
     let lines = history.lines().map(|line| serde_json::from_str::<Value>(line).expect("JSON"));
@@ -182,10 +182,10 @@ async fn every_output_format_can_be_regenerated_from_the_summary() {
     let directory = tempfile::tempdir().expect("a temporary directory can be made");
     let (output, results) = run_experiment(
         directory.path(),
-        &["--levels", "mixed", "--format", "csv", "--fail-if", "stale.n > 0"],
+        &["--consistency", "mixed", "--format", "csv", "--fail-if", "stale.n > 0"],
     )
     .await;
-    assert_eq!(output.code, Some(1), "{output:?}");
+    assert_eq!(output.code, Some(5), "{output:?}");
     assert!(output.stderr.contains("failed: stale.n is"), "{output:?}");
     let csv = String::from_utf8(output.stdout).expect("text");
     assert!(csv.starts_with("level,metric,unit,value,low,high,n,treatment\n"), "{csv}");
@@ -195,7 +195,7 @@ async fn every_output_format_can_be_regenerated_from_the_summary() {
     let mut regenerated = std::collections::BTreeMap::new();
     for format in ["csv", "json", "prometheus", "hdr"] {
         let mut command = chinwag();
-        command.arg("report").arg(&summary).args(["--format", format]);
+        command.args(["experiment", "report"]).arg(&summary).args(["--format", format]);
         regenerated.insert(format, CommandOutput::run(&mut command, &[]).await.text().to_owned());
     }
     assert_eq!(regenerated["csv"], csv);
@@ -210,11 +210,13 @@ async fn every_output_format_can_be_regenerated_from_the_summary() {
                 .await;
         assert_eq!((output.text(), output.stderr.as_str()), ("", ""));
     }
-    let page = CommandOutput::run(chinwag().arg("report").arg(&summary), &[]).await;
+    let page = CommandOutput::run(chinwag().args(["experiment", "report"]).arg(&summary), &[]).await;
     assert_eq!(page.text(), std::fs::read_to_string(results.join("report.html")).expect("a page"));
 
-    let history = CommandOutput::run(chinwag().arg("report").arg(results.join("history.jsonl")), &[]).await;
+    let history =
+        CommandOutput::run(chinwag().args(["experiment", "report"]).arg(results.join("history.jsonl")), &[])
+            .await;
     history.assert_failed(2, &["history.jsonl is not the summary.json of an experiment"]);
-    let seeds = ["observe", "x.toml", "--seeds", "1..2", "--format", "csv"];
+    let seeds = ["experiment", "run", "x.toml", "--seeds", "1..2", "--format", "csv"];
     CommandOutput::run(chinwag().args(seeds), &[]).await.assert_failed(2, &["--seeds", "--format"]);
 }

@@ -87,7 +87,7 @@ async fn nodes_are_tried_in_order_until_one_responds() {
     unreachable.assert_failed(2, &["cannot reach", &silent, "HTTP"]);
     CommandOutput::run(&mut command("127.0.0.1:port"), b"")
         .await
-        .assert_failed(2, &["not an address", "HOST:PORT"]);
+        .assert_failed(2, &["invalid node address", "HOST:PORT"]);
 }
 
 #[tokio::test]

@@ -113,14 +113,14 @@ async fn requests_in_flight_do_not_block_shutdown() {
 
 /// Returns the generation of the member `name`, as the node a sees it.
 async fn generation(cluster: &TestCluster, name: &str) -> u64 {
-    let response = cluster.run("a", &["members", "--json"]).await.json();
+    let response = cluster.run("a", &["cluster", "members", "--json"]).await.json();
     let has_name = |member: &&Json| member["name"] == name;
     response["members"].as_array().unwrap().iter().find(has_name).unwrap()["generation"].as_u64().unwrap()
 }
 
 #[tokio::test]
 async fn node_restarted_without_flags_reuses_its_address_and_peers() {
-    const ALONE: &str = "alone in a cluster of its own";
+    const ALONE: &str = "the only member of its cluster";
     let mut cluster = TestCluster::start(&["a", "b"], &[]).await;
     assert!(cluster.log("a").contains(ALONE), "the first is told how others join it: {}", cluster.log("a"));
     assert!(!cluster.log("b").contains(ALONE), "{}", cluster.log("b"));

@@ -86,7 +86,7 @@ async fn no_operation_fails_and_no_write_is_lost() {
     .await;
 
     for name in NODES {
-        cluster.run(name, &["status", "--until-safe"]).await.text();
+        cluster.run(name, &["cluster", "status", "--until-safe"]).await.text();
         assert!(cluster.stop_with_signal(name, "TERM").await.success());
         cluster.restart(&[name]).await;
     }

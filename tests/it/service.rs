@@ -40,9 +40,11 @@ async fn node_notifies_systemd_and_reloads_files_on_sighup() {
         message
     };
     assert_eq!(next_notification().await, b"READY=1\n");
-    let token =
-        CommandOutput::run(chinwag().args(["token", "new", "--secret"]).arg(cluster.secret_path()), b"")
-            .await;
+    let token = CommandOutput::run(
+        chinwag().args(["auth", "token", "new", "--secret"]).arg(cluster.secret_path()),
+        b"",
+    )
+    .await;
     let url = startup_line.replace(", data in a (new)", "/metrics");
     let expires_at = async |expires_secs: u64| {
         let metrics = curl(&url, &["--cacert", &chain, "--oauth2-bearer", token.text().trim()]).await;
@@ -58,8 +60,8 @@ async fn node_notifies_systemd_and_reloads_files_on_sighup() {
     write_certificate(&cluster, 2051);
     fs::write(cluster.secret_path(), chinwag_client::ClusterSecret::from_bytes([1; 32]).expose()).unwrap();
     for (settings, expected_text) in [
-        ("log = 'info'", r#""message":"reloaded""#),
-        ("n = 2", "needs a restart"),
+        ("log = 'info'", r#""message":"reloaded the configuration""#),
+        ("n = 2", "require a restart"),
         ("repair-bandwidth = 0", "must be at least"),
     ] {
         fs::remove_file(cluster.path("a.log")).unwrap();
@@ -68,7 +70,7 @@ async fn node_notifies_systemd_and_reloads_files_on_sighup() {
         wait_for_log(&cluster, "a", expected_text).await;
     }
     assert!(
-        expires_at(2_556_144_000).await && cluster.log("a").contains("another cluster's secret is not taken")
+        expires_at(2_556_144_000).await && cluster.log("a").contains("ignoring a secret of another cluster")
     );
     signal("-TERM");
     assert_eq!(next_notification().await, b"STOPPING=1\n");
@@ -81,11 +83,13 @@ async fn secret_rotates_while_nodes_and_clients_run() {
     let mut cluster = TestCluster::start(&["a", "b"], &[&HTTP[..], &["--n", "2"]].concat()).await;
     let client = cluster.client(&["a"]).consistency(Consistency::All);
     let mut context = client.put("k", "v").await.unwrap().context;
-    let token = cluster.run("a", &["token", "new"]).await;
+    let token = cluster.run("a", &["auth", "token", "new"]).await;
     let old = cluster.path("old.secret").display().to_string();
     fs::copy(cluster.secret_path(), &old).unwrap();
     for (step, accepts_old_token) in [(1, true), (2, true), (3, false)] {
-        assert!(cluster.run("a", &["secret", "rotate"]).await.text().starts_with(&format!("step {step}")));
+        assert!(
+            cluster.run("a", &["auth", "secret", "rotate"]).await.text().starts_with(&format!("step {step}"))
+        );
         // Make b and the client repeat their handshakes with a, which is one rotation step behind.
         cluster.interrupt("b").await;
         cluster.restart(&["b"]).await;
@@ -103,20 +107,22 @@ async fn secret_rotates_while_nodes_and_clients_run() {
     }
     cluster.run("a", &["get", "k", "--secret", &old]).await.assert_failed(2, &["different cluster secrets"]);
     cluster.run("b", &["put", "k", "w", "--context", &context.to_string()]).await.text();
-    cluster.run("b", &["repair"]).await.text();
+    cluster.run("b", &["cluster", "repair"]).await.text();
 }
 
 #[tokio::test]
 async fn shell_completions_and_man_pages_are_generated() {
     let folder = tempfile::tempdir().unwrap();
     let mut bash = Command::new("bash");
-    let script = r#"eval "$("$0" completions bash)"; COMP_WORDS=(chinwag wat) COMP_CWORD=1; _chinwag chinwag wat; echo $COMPREPLY"#;
+    let script = r#"eval "$("$0" generate completions bash)"; COMP_WORDS=(chinwag wat) COMP_CWORD=1; _chinwag chinwag wat; echo $COMPREPLY"#;
     assert_eq!(
         CommandOutput::run(bash.args(["-c", script]).arg(chinwag().get_program()), b"").await.text(),
         "watch\n"
     );
-    CommandOutput::run(chinwag().args(["man", "--out"]).arg(folder.path()), b"").await.text();
+    CommandOutput::run(chinwag().args(["generate", "man", "--out"]).arg(folder.path()), b"").await.text();
     assert!(
-        fs::read_to_string(folder.path().join("chinwag-secret-rotate.1")).unwrap().contains("three steps")
+        fs::read_to_string(folder.path().join("chinwag-auth-secret-rotate.1"))
+            .unwrap()
+            .contains("three steps")
     );
 }

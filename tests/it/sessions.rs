@@ -33,9 +33,9 @@ async fn causal_session_never_reads_an_effect_without_its_cause() {
 
     let other =
         run_in_session(&cluster, "b", "carol", &["get", "photo", "--guarantee", "monotonic-reads"]).await;
-    other.assert_failed(2, &["was begun with causal"]);
+    other.assert_failed(2, &["was started with causal"]);
     let token = std::fs::read_to_string(cluster.path("carol")).unwrap();
-    for (text, expected_text) in [("my notes", "something else than a session"), (&token[..32], "corrupt")] {
+    for (text, expected_text) in [("my notes", "not a session file"), (&token[..32], "corrupt")] {
         std::fs::write(cluster.path("file"), text).unwrap();
         run_in_session(&cluster, "b", "file", &["put", "other", "value"])
             .await
@@ -44,7 +44,7 @@ async fn causal_session_never_reads_an_effect_without_its_cause() {
     }
     let console = cluster.run_with_input("a", &["console"], b"get other\nsession\nsession off\n").await;
     assert!(console.text().starts_with("other has no value\nsession  causal\ntoken "), "{console:?}");
-    assert!(console.text().ends_with("there is no session\n"));
+    assert!(console.text().ends_with("session guarantees are off\n"));
 }
 
 #[tokio::test]

@@ -66,7 +66,7 @@ async fn assert_local_values(cluster: &TestCluster, wanted: &[&str]) {
 }
 
 async fn assert_delete_needs_a_context(cluster: &TestCluster) {
-    cluster.run("a", &["delete", KEY]).await.assert_failed(2, &["a delete needs the context", "chinwag get"]);
+    cluster.run("a", &["delete", KEY]).await.assert_failed(2, &["requires a causal context", "chinwag get"]);
     let before = cluster.run("a", &["get", KEY, "--json"]).await.json();
     assert_eq!(values(&before), BTreeSet::from(["tea with milk"]), "nothing was deleted");
 
@@ -80,7 +80,7 @@ async fn assert_delete_needs_a_context(cluster: &TestCluster) {
     }
     for name in cluster.preference_list(KEY).await {
         assert_eq!(stored_values(&cluster.dump(&name).await), [None], "{name} holds a tombstone");
-        let line = cluster.run(&name, &["dump", "--json"]).await.json_lines().pop().unwrap();
+        let line = cluster.run(&name, &["cluster", "dump", "--json"]).await.json_lines().pop().unwrap();
         assert_eq!((&line["key"], &line["versions"][0]["deleted"]), (&KEY.into(), &true.into()));
     }
 }

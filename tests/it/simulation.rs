@@ -11,13 +11,13 @@ const STORM: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/scenarios/storm.toml")
 
 /// Simulates `seeds`, and panics with the command's output if any of them violates an invariant.
 fn search_nemesis(seeds: &str) {
-    search_scenario(NEMESIS, seeds, &["--members", "8", "--rate", "10", "--sessions", "8"]);
+    search_scenario(NEMESIS, seeds, &["--nodes", "8", "--rate", "10", "--clients", "8"]);
 }
 
 fn search_scenario(scenario: &str, seeds: &str, flags: &[&str]) {
     let mut command = chinwag();
-    command.args(["observe", scenario, "--sim", "--seeds", seeds]).args(flags);
-    command.args(["--levels", "mixed", "--sessions-at", "pinned"]);
+    command.args(["experiment", "run", scenario, "--sim", "--seeds", seeds]).args(flags);
+    command.args(["--consistency", "mixed", "--routing", "pinned"]);
     let output = command.output().expect("the binary under test can be started");
     let stdout = String::from_utf8_lossy(&output.stdout);
     assert!(output.status.success(), "{stdout}{}", String::from_utf8_lossy(&output.stderr));
@@ -39,18 +39,14 @@ fn five_fresh_nemesis_seeds_violate_no_invariant() {
 
 #[test]
 fn storm_violates_no_invariant() {
-    search_scenario(
-        STORM,
-        "1..4",
-        &["--members", "6", "--rate", "20", "--deletes", "0.3", "--sessions", "8"],
-    );
+    search_scenario(STORM, "1..4", &["--nodes", "6", "--rate", "20", "--deletes", "0.3", "--clients", "8"]);
 }
 
 #[test]
 fn constant_ring_changes_violate_no_invariant() {
     let churn = concat!(env!("CARGO_MANIFEST_DIR"), "/scenarios/churn.toml");
-    search_scenario(churn, "1..4", &["--rate", "40", "--deletes", "0.2", "--sessions", "12", "--primaries"]);
-    search_scenario(churn, "5..6", &["--rate", "40", "--deletes", "0.2", "--sessions", "12"]);
+    search_scenario(churn, "1..4", &["--rate", "40", "--deletes", "0.2", "--clients", "12", "--strict"]);
+    search_scenario(churn, "5..6", &["--rate", "40", "--deletes", "0.2", "--clients", "12"]);
 }
 
 /// Regression seeds for three bugs:
@@ -61,7 +57,7 @@ fn constant_ring_changes_violate_no_invariant() {
 ///   although other peers were in contact with them.
 #[test]
 fn lww_regression_seeds_survive_a_storm() {
-    let flags = ["--members", "5", "--rate", "60", "--deletes", "0.3", "--kind", "lww", "--sessions", "12"];
+    let flags = ["--nodes", "5", "--rate", "60", "--deletes", "0.3", "--kind", "lww", "--clients", "12"];
     for seed in [118, 123, 434, 727, 866] {
         search_scenario(STORM, &format!("{seed}..{seed}"), &flags);
     }
@@ -70,7 +66,7 @@ fn lww_regression_seeds_survive_a_storm() {
 #[test]
 fn multi_seed_results_are_reported_as_json() {
     let mut command = chinwag();
-    command.args(["observe", STORM, "--seeds", "1..1", "--members", "3", "--rate", "5", "--json"]);
+    command.args(["experiment", "run", STORM, "--seeds", "1..1", "--nodes", "3", "--rate", "5", "--json"]);
     let output = command.output().expect("the binary under test can be started");
     let report: serde_json::Value = serde_json::from_slice(&output.stdout).expect("one JSON document");
     assert_eq!((&report["runs"], &report["broken"]), (&2.into(), &serde_json::json!([])), "{report}");
@@ -87,8 +83,8 @@ fn two_calm_minutes_leave_anti_entropy_nothing_to_repair() {
     let path = directory.path().join("calm.toml");
     std::fs::write(&path, scenario).expect("a temporary file can be written");
     let mut command = chinwag();
-    command.arg("observe").arg(&path).args(["--seeds", "1..3", "--rate", "200", "--json"]);
-    command.args(["--read-repair", "off", "--hinted-handoff", "off", "--levels", "mixed"]);
+    command.args(["experiment", "run"]).arg(&path).args(["--seeds", "1..3", "--rate", "200", "--json"]);
+    command.args(["--read-repair", "off", "--hinted-handoff", "off", "--consistency", "mixed"]);
     let output = command.output().expect("the binary under test can be started");
     let report: serde_json::Value = serde_json::from_slice(&output.stdout).expect("one JSON document");
     assert_eq!(report["broken"], serde_json::json!([]), "{report}");
@@ -113,16 +109,17 @@ fn same_seed_gives_the_same_run_in_two_processes() {
             let out = directory.path().join(format!("{out}{seed}"));
             let mut command = chinwag();
             command.args([
-                "observe",
+                "experiment",
+                "run",
                 "--sim",
                 "--seed",
                 &seed.to_string(),
                 "--rate",
                 "40",
-                "--sessions",
+                "--clients",
                 "8",
             ]);
-            command.args(["--levels", "mixed", "--verbose"]);
+            command.args(["--consistency", "mixed", "--verbose"]);
             let output = command.arg(&path).arg("--out").arg(&out).output();
             let stdout = String::from_utf8(output.expect("the binary can be started").stdout).expect("text");
             let trace =
@@ -144,7 +141,8 @@ fn trace_is_replayed_without_an_experiment_file() {
     let directory = tempfile::tempdir().unwrap();
     let replay = |rows: &str| {
         std::fs::write(directory.path().join("t.csv"), rows).unwrap();
-        let flags = ["observe", "--trace", "t.csv", "--kind", "lww", "--levels", "one", "--json"];
+        let flags =
+            ["experiment", "run", "--trace", "t.csv", "--kind", "lww", "--consistency", "one", "--json"];
         chinwag().current_dir(&directory).args(flags).output().unwrap()
     };
     let output = replay("0,a,put,cart,100\n1,b,scan,cart,\n");

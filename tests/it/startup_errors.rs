@@ -12,7 +12,7 @@ async fn wrong_secret_is_rejected_for_clients_and_nodes() {
     let cluster = TestCluster::start(&["a"], &["--n", "1"]).await;
     let mut other_cluster = TestCluster::empty().await;
     let address = cluster.address("a").to_string();
-    for arguments in [&["put", "k", "v"][..], &["get", "k"], &["members"], &["dump"]] {
+    for arguments in [&["put", "k", "v"][..], &["get", "k"], &["cluster", "members"], &["cluster", "dump"]] {
         let mut command = chinwag();
         command
             .env("CHINWAG_CONNECT", &address)
@@ -22,7 +22,7 @@ async fn wrong_secret_is_rejected_for_clients_and_nodes() {
         rejected.assert_failed(2, &[&address, "different cluster secrets"]);
     }
 
-    other_cluster.add("b", &["--n", "1", "--seed", &address]).await;
+    other_cluster.add("b", &["--n", "1", "--seed-node", &address]).await;
     let (status, log) = other_cluster.wait_for_exit("b").await;
     assert_eq!(status.code(), Some(2), "{log}");
     assert_final_error(&log, &["error: ", &address, "different cluster secrets"]);
@@ -53,10 +53,10 @@ async fn foreign_node_at_a_seed_address_does_not_stop_the_cluster() {
 async fn unresolvable_seed_does_not_prevent_startup() {
     let mut cluster = TestCluster::start(&["a"], &[]).await;
     let seeds = format!("nobody.invalid,localhost:{}", cluster.address("a").port());
-    cluster.add("b", &["--seed", &seeds]).await;
+    cluster.add("b", &["--seed-node", &seeds]).await;
     cluster.wait_until_all_alive().await;
     let log = cluster.log("b");
-    assert!(log.contains("nobody.invalid:7001") && log.contains("seed has no address"), "{log}");
+    assert!(log.contains("nobody.invalid:7001") && log.contains("cannot resolve a seed node"), "{log}");
 }
 
 /// Asserts that the last error in `log`, with its hint, contains each of `words`.
@@ -77,7 +77,7 @@ async fn node_with_different_cluster_parameters_is_rejected() {
         ("c", "--n", "2", "3"),
         ("d", "--partitioner", "byte-ordered", "md5"),
     ] {
-        cluster.add(name, &["--seed", &seed, flag, value]).await;
+        cluster.add(name, &["--seed-node", &seed, flag, value]).await;
         let (status, log) = cluster.wait_for_exit(name).await;
         assert_eq!(status.code(), Some(2), "{log}");
         assert_final_error(&log, &["error: ", &flag[2..], value, theirs, &seed]);
@@ -86,7 +86,7 @@ async fn node_with_different_cluster_parameters_is_rejected() {
     // The rejected start created the data directory, which must not prevent a start with the right
     // parameters.
     let mut command = cluster.node_command("b");
-    command.args(["--listen", "127.0.0.1:0", "--seed", &seed, "--data"]).arg(cluster.data_dir("b"));
+    command.args(["--listen", "127.0.0.1:0", "--seed-node", &seed, "--data"]).arg(cluster.data_dir("b"));
     let _running = Process::spawn(command.stdout(Stdio::null()).stderr(Stdio::null()));
     cluster.wait_until_seen_by("a", "b", "alive").await;
 }
@@ -100,7 +100,7 @@ async fn rejected_start_leaves_the_data_directory_usable() {
     let data = cluster.data_dir("b");
     std::fs::write(cluster.path("more.toml"), "[buckets.default]\nkind = \"lww\"\n").unwrap();
     let mut command = cluster.node_command("b");
-    command.args(["--n", "2", "--listen", "127.0.0.1:0", "--seed", &seed, "--config"]);
+    command.args(["--n", "2", "--listen", "127.0.0.1:0", "--seed-node", &seed, "--config"]);
     command.arg(cluster.path("more.toml")).arg("--data").arg(&data);
     let rejected = CommandOutput::run(&mut command, b"").await;
     rejected.assert_failed(2, &["this node is configured with kind lww and n 2"]);
@@ -110,8 +110,8 @@ async fn rejected_start_leaves_the_data_directory_usable() {
     let data = data.to_str().unwrap().to_owned();
     let backup = path("b.backup");
     let copy = path("copy");
-    cluster.run("a", &["backup", "--data", &data, "--out", &backup]).await.text();
-    cluster.run("a", &["restore", "--from", &backup, "--data", &copy]).await.text();
+    cluster.run("a", &["store", "backup", "--data", &data, "--out", &backup]).await.text();
+    cluster.run("a", &["store", "restore", "--from", &backup, "--data", &copy]).await.text();
     cluster.restart(&["b"]).await;
     cluster.wait_until_all_alive().await;
     assert_eq!(cluster.dump("b").await.len(), 1);
@@ -139,12 +139,12 @@ async fn node_adopts_cluster_buckets_unless_its_config_conflicts() {
         ("b", &["--config", &wider][..], "kind siblings and n 2", "`carts` has kind siblings and n 1"),
         ("c", &["--last-write-wins"], "kind lww and n 3", "`default` has kind siblings and n 3"),
     ] {
-        cluster.add(name, &[&["--seed", &seed], flags].concat()).await;
+        cluster.add(name, &[&["--seed-node", &seed], flags].concat()).await;
         let (status, log) = cluster.wait_for_exit(name).await;
         assert_eq!(status.code(), Some(2), "{log}");
         assert_final_error(&log, &["error: ", ours, theirs, "remove [buckets."]);
     }
-    cluster.add("d", &["--seed", &seed]).await;
+    cluster.add("d", &["--seed-node", &seed]).await;
     cluster.wait_until_stable().await;
 
     let run = async |arguments: &[&str]| cluster.run("d", arguments).await;
@@ -157,7 +157,7 @@ async fn node_adopts_cluster_buckets_unless_its_config_conflicts() {
     let written = run(&["put", "k", "v", "--bucket", "seen", "--consistency", "one"]).await;
     assert!(!written.text().contains("context"), "{written:?}");
     run(&["delete", "k", "--bucket", "seen", "--consistency", "one"]).await.text();
-    let dumped = run(&["dump"]).await;
+    let dumped = run(&["cluster", "dump"]).await;
     assert!(dumped.text().contains("  seen      k "), "{dumped:?}");
 }
 
@@ -168,7 +168,7 @@ async fn duplicate_name_data_directory_or_port_is_rejected() {
 
     let second = cluster.path("second");
     let mut command = cluster.node_command("b");
-    command.args(["--listen", "127.0.0.1:0", "--seed", &address, "--data"]).arg(&second);
+    command.args(["--listen", "127.0.0.1:0", "--seed-node", &address, "--data"]).arg(&second);
     let same_name = CommandOutput::run(&mut command, b"").await;
     same_name.assert_failed(2, &["the name b is in use", &cluster.address("b").to_string()]);
 
@@ -182,7 +182,7 @@ async fn duplicate_name_data_directory_or_port_is_rejected() {
     let mut command = cluster.node_command("c");
     command.args(["--listen", &address, "--data"]).arg(cluster.path("third"));
     let same_port = CommandOutput::run(&mut command, b"").await;
-    same_port.assert_failed(2, &["cannot listen on", &address, "another process listens there"]);
+    same_port.assert_failed(2, &["cannot listen on", &address, "another process uses this port"]);
     assert!(same_port.stdout.is_empty());
 
     // The failed starts have not disturbed the running nodes.
@@ -218,21 +218,21 @@ async fn invalid_settings_are_rejected_with_their_location() {
         (&["--config", &buckets], &["[buckets.carts]", "1 to 15", "16"]),
         (&["--config", &absent], &["cannot read", &absent]),
         (&["--replicas", &replicas], &["replicas.txt", "line 2"]),
-        (&["--replicas", &others], &["others.txt", "no line for a member named x"]),
+        (&["--replicas", &others], &["others.txt", "does not list the node x"]),
         (&["--data", &not_a_directory], &["cannot use", &not_a_directory]),
         (&["--data", &below_a_file], &["cannot use", &below_a_file]),
         (&["--data", &nowhere], &["cannot use", &nowhere]),
         (&["--partitions", "100"], &["100", "power of two"]),
         (&["--partitioner", "sha"], &["sha", "md5"]),
         (&["--n", "16"], &["16", "1 to 15"]),
-        (&["--anti-entropy", "5"], &["--anti-entropy 5", "e.g. 5s"]),
+        (&["--anti-entropy", "5"], &["`5` for --anti-entropy", "e.g. 5s"]),
         (&["--preset", "five-node"], &["five-node", "four-node"]),
         (&["--preset", "four-node"], &["replica0"]),
         (&["--listen", "0.0.0.0:0"], &["0.0.0.0", "--advertise"]),
         (&["--listen", "here"], &["--listen", "here"]),
         // An address from a range that is reserved for documentation (RFC 5737).
         (&["--listen", "192.0.2.1:0"], &["cannot listen on 192.0.2.1:0", "this machine has no such address"]),
-        (&["--seed", "127.0.0.1:port"], &["`127.0.0.1:port` is not an address", "HOST:PORT"]),
+        (&["--seed-node", "127.0.0.1:port"], &["invalid node address `127.0.0.1:port`", "HOST:PORT"]),
     ] {
         let mut command = cluster.node_command("x");
         if !flags.contains(&"--data") {
@@ -258,7 +258,7 @@ async fn assert_secret_and_name_are_required(cluster: &TestCluster) {
     let whole = std::fs::read_to_string(cluster.secret_path()).unwrap();
     std::fs::write(cluster.path("half.secret"), &whole[..whole.len() / 2]).unwrap();
     for (flags, words) in [
-        (&["--secret", "cluster.secret"][..], &["needs a name", "--name"][..]),
+        (&["--secret", "cluster.secret"][..], &["has no name", "--name"][..]),
         (&["--secret", "cluster.secret", "--name", "a b"], &["name", "invalid character"]),
         (&["--secret", "absent", "--name", "a"], &["cannot read the cluster secret absent", "secret new"]),
         (&["--secret", "no.secret", "--name", "a"], &["no.secret", "invalid cluster secret"]),
@@ -300,4 +300,19 @@ async fn config_file_supplies_settings_and_flags_override_it() {
     })
     .await;
     assert!(cluster.data_dir("c").is_dir());
+}
+
+#[tokio::test]
+async fn former_environment_variables_apply_unless_the_current_ones_are_set() {
+    let cluster = TestCluster::empty().await;
+    for (former, current) in
+        [("CHINWAG_SEED", "CHINWAG_SEED_NODE"), ("CHINWAG_VALUE_LIMIT", "CHINWAG_VALUE_BYTES_MAX")]
+    {
+        let mut command = cluster.node_command("a");
+        command.args(["--listen", "127.0.0.1:0", "--data"]).arg(cluster.data_dir("a"));
+        CommandOutput::run(command.env(former, "from:former"), b"").await.assert_failed(2, &["from:former"]);
+        CommandOutput::run(command.env(current, "from:current"), b"")
+            .await
+            .assert_failed(2, &["from:current"]);
+    }
 }

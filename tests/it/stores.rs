@@ -10,18 +10,22 @@ use tempfile::TempDir;
 use crate::cluster::TestCluster;
 use crate::process::{CommandOutput, Process, chinwag, is_installed, satisfied, wait_until};
 
-/// Returns a `chinwag observe` command for `store` and a scenario with `links`. All of its files go into
+/// Returns a `chinwag experiment run` command for `store` and a scenario with `links`. All of its files go into
 /// `directory`.
 fn observe(directory: &Path, store: &str, links: &str, flags: &str) -> Command {
     let scenario = directory.join("scenario.toml");
     let text = format!("name = \"links\"\nduration = \"5s\"\n[links]\n{links}\n");
     std::fs::write(&scenario, text).unwrap();
     let mut command = chinwag();
-    command.arg("observe").arg(scenario).args(["--store", store, "--out"]).arg(directory.join("out"));
+    command
+        .args(["experiment", "run"])
+        .arg(scenario)
+        .args(["--store", store, "--out"])
+        .arg(directory.join("out"));
     if !store.contains("://") {
-        command.args(["--members", "3"]);
+        command.args(["--nodes", "3"]);
     }
-    command.args("--records 20 --rate 60 --sessions 24".split(' ')).args(flags.split(' '));
+    command.args("--records 20 --rate 60 --clients 24".split(' ')).args(flags.split(' '));
     command.env("TMPDIR", directory);
     command
 }
@@ -57,7 +61,7 @@ async fn assert_delays_make_reads_at_one_stale(store: &str) {
             directory.path(),
             store,
             links,
-            "--workload probe --probe-until 50ms --levels one,quorum --json",
+            "--workload probe --probe-until 50ms --consistency one,quorum --json",
         );
         let output = CommandOutput::run(&mut command, &[]).await;
         let summary = output.json();
@@ -86,7 +90,7 @@ async fn measuring_a_running_cluster_leaves_its_keys_alone() {
     client.put("0", "not the experiment's").await.unwrap();
     let directory = TempDir::new().unwrap();
     let store = format!("chinwag://{}", cluster.address("b"));
-    let mut command = observe(directory.path(), &store, "", "--levels one,quorum --json --secret");
+    let mut command = observe(directory.path(), &store, "", "--consistency one,quorum --json --secret");
     let output = CommandOutput::run(command.arg(cluster.secret_path()), &[]).await;
     let summary = output.json();
     assert_eq!((output.code, &summary["violations"]), (Some(0), &Value::Array(Vec::new())), "{output:?}");
@@ -113,7 +117,7 @@ async fn redis_password_is_used_and_never_printed() {
     wait_until("Redis listens", connect).await;
     let run = async |login: &str| {
         let store = format!("redis://{login}127.0.0.1:{port}");
-        CommandOutput::run(&mut observe(directory.path(), &store, "", "--levels one --json"), &[]).await
+        CommandOutput::run(&mut observe(directory.path(), &store, "", "--consistency one --json"), &[]).await
     };
     let output = run(":s3cret%40@").await;
     assert_eq!(output.code, Some(0), "{output:?}");
@@ -127,7 +131,7 @@ async fn redis_exits_when_its_experiment_is_killed() {
         return;
     }
     let directory = TempDir::new().unwrap();
-    let mut experiment = Process::spawn(&mut observe(directory.path(), "redis", "", "--levels one"));
+    let mut experiment = Process::spawn(&mut observe(directory.path(), "redis", "", "--consistency one"));
     let run = async |wanted: bool| {
         let running = processes_in(directory.path());
         satisfied((running >= 6) == wanted && (wanted || running == 0), running)
@@ -144,17 +148,24 @@ async fn unsupported_options_of_other_stores_are_rejected_before_the_run() {
         let output = CommandOutput::run(&mut observe(directory.path(), store, links, flags), &[]).await;
         output.assert_failed(2, words);
     };
-    assert_rejected("redis", "", "--levels all", &["no get at `all`", "--write-level"]).await;
+    assert_rejected("redis", "", "--consistency all", &["no get at `all`", "--write-consistency"]).await;
     assert_rejected(
         "redis",
         "",
-        "--levels one --write-level 4",
+        "--consistency one --write-consistency 4",
         &["no put at `4`", "does not exceed the number of nodes"],
     )
     .await;
     assert_rejected("redis", "", "--read-repair off", &["--store", "--read-repair"]).await;
-    assert_rejected("etcd", "", "--levels one --write-level all", &["no put at `all`", "majority"]).await;
-    assert_rejected("redis://127.0.0.1:1", "drop = 0.1", "--levels one", &["faults", "quiet.toml"]).await;
-    assert_rejected("redis://127.0.0.1", "", "--levels one", &["expected HOST:PORT"]).await;
-    assert_rejected("mongo", "", "--levels one", &["expected redis"]).await;
+    assert_rejected(
+        "etcd",
+        "",
+        "--consistency one --write-consistency all",
+        &["no put at `all`", "majority"],
+    )
+    .await;
+    assert_rejected("redis://127.0.0.1:1", "drop = 0.1", "--consistency one", &["faults", "quiet.toml"])
+        .await;
+    assert_rejected("redis://127.0.0.1", "", "--consistency one", &["expected HOST:PORT"]).await;
+    assert_rejected("mongo", "", "--consistency one", &["expected redis"]).await;
 }

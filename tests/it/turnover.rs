@@ -46,16 +46,16 @@ pub(crate) async fn replace_all_nodes(rounds: usize) -> TurnoverResults {
         for round in 0..rounds {
             let [oldest, staying, new] = [0, 2, 3].map(|offset| format!("m{}", round + offset));
             client.replace(cluster.client(&[&staying]));
-            cluster.add(&new, &["--seed", &cluster.address(&staying).to_string()]).await;
+            cluster.add(&new, &["--seed-node", &cluster.address(&staying).to_string()]).await;
             let added = SystemTime::now();
-            cluster.run(&new, &["status", "--wait"]).await.text();
+            cluster.run(&new, &["cluster", "status", "--wait"]).await.text();
             let joining = last_move(&cluster, &staying);
             if round % 2 == 0 {
-                cluster.run(&oldest, &["leave"]).await.text();
+                cluster.run(&oldest, &["cluster", "decommission"]).await.text();
                 assert!(cluster.wait_for_exit(&oldest).await.0.success());
             } else {
                 cluster.kill(&oldest);
-                cluster.run(&new, &["remove", &oldest]).await.text();
+                cluster.run(&new, &["cluster", "remove", &oldest]).await.text();
             }
             let mut results = results.borrow_mut();
             results.quiet.push(added..joining.start);

@@ -19,14 +19,14 @@ crash = "node2"
 at = "2s"
 links = { drop = 0.05 }
 "#;
-const FLAGS: [&str; 6] = ["--members", "4", "--rate", "30", "--sessions", "2"];
+const FLAGS: [&str; 6] = ["--nodes", "4", "--rate", "30", "--clients", "2"];
 
 /// Runs a command in `directory`, asserts that it reports an invariant violation, and returns its output.
 async fn run_expecting_violation(directory: &Path, arguments: &[&str]) -> String {
     let mut command = chinwag();
     command.current_dir(directory).args(arguments);
     let output = CommandOutput::run(&mut command, b"").await;
-    assert_eq!(output.code, Some(1), "{output:?}");
+    assert_eq!(output.code, Some(5), "{output:?}");
     String::from_utf8(output.stdout).expect("what is printed here is text")
 }
 
@@ -52,7 +52,7 @@ async fn replay_all(directory: &Path, report: &str, violation: &str) -> usize {
 async fn printed_commands_replay_the_violation_and_its_shrunk_form() {
     let directory = tempfile::tempdir().expect("a temporary directory can be made");
     std::fs::write(directory.path().join("down.toml"), LEFT_DOWN).expect("a file can be written");
-    let arguments = [&["observe", "down.toml", "--seed", "3"], &FLAGS[..]].concat();
+    let arguments = [&["experiment", "run", "down.toml", "--seed", "3"], &FLAGS[..]].concat();
     let report = run_expecting_violation(directory.path(), &arguments).await;
     let violation = lines_with_prefix(&report, "seed ")[0];
     assert!(violation.starts_with("3 failed: converged: node2 "), "{report}");
@@ -71,7 +71,8 @@ async fn printed_commands_replay_the_violation_and_its_shrunk_form() {
 async fn soak_stops_at_first_violation() {
     let directory = tempfile::tempdir().expect("a temporary directory can be made");
     std::fs::write(directory.path().join("down.toml"), LEFT_DOWN).expect("a file can be written");
-    let arguments = [&["soak", "down.toml", "--minutes", "5", "--no-shrink"], &FLAGS[..]].concat();
+    let arguments =
+        [&["experiment", "soak", "down.toml", "--minutes", "5", "--no-shrink"], &FLAGS[..]].concat();
     let report = run_expecting_violation(directory.path(), &arguments).await;
     assert!(report.contains("a seed failed"), "{report}");
     let violations = lines_with_prefix(&report, "seed ");

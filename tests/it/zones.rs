@@ -7,7 +7,7 @@ use crate::http::{HTTP, curl};
 async fn local_levels_work_while_the_other_zone_is_paused() {
     let mut cluster =
         TestCluster::start(&["a"], &[&HTTP[..], &["--n", "2", "--zone", "east"]].concat()).await;
-    cluster.add("b", &["--n", "2", "--zone", "west", "--seed", &cluster.address("a").to_string()]).await;
+    cluster.add("b", &["--n", "2", "--zone", "west", "--seed-node", &cluster.address("a").to_string()]).await;
     cluster.wait_until_all_alive().await;
     cluster.wait_until_stable().await;
     cluster.run("a", &["put", "both", "v", "--consistency", "each_quorum"]).await.text();
