@@ -15,6 +15,9 @@ use super::failure::{CliError, Diagnostic};
 use super::output;
 use super::request::read_failed;
 
+/// The port on which a node listens by default.
+pub(crate) const DEFAULT_PORT: u16 = 7001;
+
 /// The flags that tell a client command how to connect to the cluster.
 #[derive(Debug, clap::Args)]
 #[command(next_help_heading = "Connection")]
@@ -238,16 +241,20 @@ fn resolve(name: &str) -> Result<Vec<SocketAddr>, AddressError> {
 
 /// Normalizes an address to `HOST:PORT`, adding the default port 7001 if it has none.
 pub(crate) fn with_port(address: &str) -> Result<String, AddressError> {
-    const DEFAULT_PORT: u16 = 7001;
+    with_port_or(address, DEFAULT_PORT)
+}
+
+/// Normalizes an address to `HOST:PORT`, adding `default_port` if it has none.
+pub(crate) fn with_port_or(address: &str, default_port: u16) -> Result<String, AddressError> {
     let address = address.trim();
     if address.contains("://") {
         return Err(AddressError::Url(address.to_owned()));
     }
     if let Ok(ip) = address.trim_start_matches('[').trim_end_matches(']').parse::<IpAddr>() {
-        return Ok(SocketAddr::new(ip, DEFAULT_PORT).to_string());
+        return Ok(SocketAddr::new(ip, default_port).to_string());
     }
     match address.rsplit_once(':') {
-        None if !address.is_empty() => Ok(format!("{address}:{DEFAULT_PORT}")),
+        None if !address.is_empty() => Ok(format!("{address}:{default_port}")),
         Some((host, port)) if !host.is_empty() && port.parse::<u16>().is_ok() => Ok(address.to_owned()),
         None | Some(_) => Err(AddressError::Malformed(address.to_owned())),
     }

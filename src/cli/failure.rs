@@ -4,6 +4,10 @@
 use std::fmt;
 use std::process::ExitCode;
 
+use chinwag_client::split_hint;
+
+use super::output;
+
 /// The outcome of a command, which determines the process's exit code. Later variants are more severe.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) enum Exit {
@@ -77,6 +81,25 @@ pub(crate) trait Diagnostic: std::error::Error + Send + Sync + 'static {
 /// The type-erased error of a failed command.
 #[derive(Debug)]
 pub(crate) struct CliError(Box<dyn Diagnostic>);
+
+impl CliError {
+    /// Prints the error with its chain of causes, and at most one hint. The command's own hint takes
+    /// precedence over a hint in the message of a library's error.
+    pub(crate) fn print(&self) {
+        let mut descriptions: Vec<String> = Vec::new();
+        let mut hint = self.hint();
+        for error in std::iter::successors(Some(self as &dyn std::error::Error), |error| error.source()) {
+            let text = error.to_string();
+            let (description, library_hint) = split_hint(&text);
+            hint = hint.or_else(|| library_hint.map(str::to_owned));
+            // Most errors already include their cause in their message.
+            if !descriptions.iter().any(|outer| outer.contains(description)) {
+                descriptions.push(description.to_owned());
+            }
+        }
+        output::print_error(descriptions.join(": ").trim_end(), hint.as_deref());
+    }
+}
 
 impl<E: Diagnostic> From<E> for CliError {
     fn from(error: E) -> Self {

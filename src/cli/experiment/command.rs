@@ -1,6 +1,6 @@
 //! `chinwag experiment`: the list of subcommands.
 
-use super::{advise, check, compare, explain, merge, observe, predict, report, soak, sweep};
+use super::{advise, check, compare, explain, export, merge, observe, predict, report, soak, sweep};
 use crate::cli::block_on;
 use crate::cli::failure::{CliError, Exit};
 
@@ -17,8 +17,7 @@ pub(crate) enum ExperimentCommand {
     Explain(explain::ExplainCommand),
     Check(check::CheckCommand),
     Predict(predict::PredictCommand),
-    #[cfg(feature = "parquet")]
-    Export(super::export::ExportCommand),
+    Export(export::ExportCommand),
 }
 
 impl ExperimentCommand {
@@ -34,7 +33,6 @@ impl ExperimentCommand {
             Self::Explain(command) => command.run(),
             Self::Check(command) => command.run(),
             Self::Predict(command) => command.run(),
-            #[cfg(feature = "parquet")]
             Self::Export(command) => command.run(),
         }
     }

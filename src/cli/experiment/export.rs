@@ -1,9 +1,9 @@
 //! `chinwag experiment export`: converts a history to a Parquet file.
 
-use std::io;
+use std::fs::File;
+use std::io::{self, BufRead};
 use std::path::{Path, PathBuf};
 
-use chinwag_observer::history::{ParquetExportError, export};
 use clap::Args;
 
 use super::runs::{DEFAULT_RUNS_DIRECTORY, LocateRunError, RunFile, locate};
@@ -17,6 +17,8 @@ use crate::cli::output;
 /// The file has one row per operation, with the columns described in docs/reference/history.md. Versions, contexts and
 /// replicas are list columns. The run's configuration and the scenario's steps are stored in the file's
 /// metadata.
+///
+/// This command requires a build with the `parquet` feature.
 #[derive(Debug, Args)]
 #[command(after_long_help = "Examples:
   # Convert the history of the latest run
@@ -51,7 +53,7 @@ pub(crate) enum ExportCommandError {
     Export {
         path: String,
         #[source]
-        source: ParquetExportError,
+        source: io::Error,
     },
     /// The output file could not be created or renamed into place.
     #[error("cannot write {path}: {source}")]
@@ -91,4 +93,16 @@ fn export_to(history: &Path, file: &Path) -> Result<u64, ExportCommandError> {
         .map_err(|source| ExportCommandError::Export { path: path(history), source })?;
     temporary.persist(file).map_err(|error| write_error(error.error))?;
     Ok(count)
+}
+
+#[cfg(feature = "parquet")]
+fn export(history: impl BufRead, file: &mut File) -> io::Result<u64> {
+    chinwag_observer::history::export(history, file).map_err(io::Error::other)
+}
+
+#[cfg(not(feature = "parquet"))]
+fn export(_: impl BufRead, _: &mut File) -> io::Result<u64> {
+    Err(io::Error::other(
+        "this build cannot write Parquet files\nhint: build chinwag with `--features parquet`",
+    ))
 }

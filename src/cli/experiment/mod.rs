@@ -9,7 +9,6 @@ pub(crate) mod compare;
 pub(crate) mod demo;
 mod display;
 pub(crate) mod explain;
-#[cfg(feature = "parquet")]
 pub(crate) mod export;
 mod external_target;
 mod file;

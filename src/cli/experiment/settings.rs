@@ -278,6 +278,9 @@ mod tests {
                 "members = 5\nreplication = { n = 5, r = 2, w = 'all', strict = true }",
             ),
             ("--levels one,2 --kind lww", "replication = { levels = ['one', 2], kind = 'lww' }"),
+            ("--consistency all --clients 2", "replication.consistency = 'all'\nworkload.clients = 2"),
+            ("--set sessions=2 --routing pinned", "workload = { sessions = 2, sessions_at = 'pinned' }"),
+            ("--guarantee causal", "workload.sessions_guarantee = 'causal'"),
             ("--read-repair off --hinted-handoff on", "replication.read_repair = false"),
             (
                 "--hinted-handoff off --anti-entropy off",

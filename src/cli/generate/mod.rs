@@ -1,5 +1,7 @@
 //! `chinwag generate`: files that are derived from the code.
 
+mod reference;
+
 use std::path::{Path, PathBuf};
 use std::{fs, io};
 
@@ -33,6 +35,15 @@ pub(crate) enum GenerateCommand {
   # Save the schema for an editor
   chinwag generate schema > experiment.schema.json")]
     Schema,
+    /// Write the manual's pages on commands, settings, metrics and errors, in Markdown
+    #[command(after_long_help = "Examples:
+  # Update the pages in a checkout of the repository
+  chinwag generate reference")]
+    Reference {
+        /// Output directory, created if missing
+        #[arg(long, value_name = "DIR", default_value = "docs/reference")]
+        out: PathBuf,
+    },
 }
 
 #[derive(Debug, thiserror::Error)]
@@ -50,6 +61,9 @@ impl GenerateCommand {
                 output::print_bytes(&script)?;
             }
             Self::Man { out } => write_into(&out, || clap_mangen::generate_to(syntax::documented(), &out))?,
+            Self::Reference { out } => write_into(&out, || {
+                reference::pages().into_iter().try_for_each(|(name, text)| fs::write(out.join(name), text))
+            })?,
             Self::Schema => output::print(&format!("{:#}\n", json_schema()))?,
         }
         Ok(Exit::Success)

@@ -22,8 +22,8 @@ use crate::cli::request::read_failed;
 
 /// The hint printed after a restore: repair this node before restoring or stopping the next one.
 const RESTORE_HINT: &str = "\
-hint: the directory lacks all writes made after the backup. Start the node, and run \
-`chinwag cluster repair --connect ADDRESS` against it before you restore or stop another node";
+hint: the directory lacks all writes made after the backup. Before you restore or stop another node, start \
+this node, and run `chinwag cluster status --wait` and `chinwag cluster repair` against it";
 
 /// The file in a data directory that holds the node's client address.
 const ADDRESS_FILE: &str = "address";

@@ -89,6 +89,27 @@ fn aliases_parse_like_the_current_names() {
 }
 
 #[test]
+fn commands_and_flags_of_version_0_1_1_are_accepted() {
+    let mut root = definition::<Invocation>();
+    root.build();
+    let mut missing = Vec::new();
+    for line in include_str!("commands-0.1.1.txt").lines().filter(|line| !line.starts_with('#')) {
+        let (path, flags) = line.split_once(':').unwrap();
+        let names = aliases::expand(words(path));
+        let command = names[1..].iter().try_fold(&root, clap::Command::find_subcommand).expect(path);
+        let mut accepted = Vec::new();
+        for arg in command.get_arguments() {
+            let suffix = if arg.get_num_args().unwrap().takes_values() { "=" } else { "" };
+            let names = arg.get_all_aliases().into_iter().flatten().chain(arg.get_long());
+            accepted.extend(names.map(|name| format!("--{name}{suffix}")));
+        }
+        let rejected = flags.split_whitespace().filter(|flag| !accepted.iter().any(|name| name == flag));
+        missing.extend(rejected.map(|flag| format!("{path} {flag}")));
+    }
+    assert!(missing.is_empty(), "{missing:?}");
+}
+
+#[test]
 fn suggestions_use_current_names() {
     for (line, suggestion) in [
         ("staus", "'chinwag cluster status'"),

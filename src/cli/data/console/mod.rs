@@ -94,8 +94,8 @@ async fn run_repl(session: &mut ConsoleSession, mut input: ConsoleInput) -> Resu
         match result {
             Ok(text) => output::print(&text)?,
             Err(error) => {
-                output::print_error(&error.to_string(), error.hint().as_deref());
                 worst = worst.max(error.exit());
+                CliError::from(error).print();
             }
         }
     }

@@ -20,7 +20,7 @@ use super::NodeCommandError;
 use super::addresses::PersistedAddresses;
 use super::buckets;
 use super::resolver::AddressResolver;
-use crate::cli::connection::with_port;
+use crate::cli::connection::{DEFAULT_PORT, with_port, with_port_or};
 use crate::cli::failure::CliError;
 use crate::cli::log::LogFormat;
 use crate::cli::syntax::aliases::renamed_variable;
@@ -43,6 +43,8 @@ pub(super) struct NodeSettings {
     #[arg(long, env = "CHINWAG_LISTEN", value_name = "ADDR", value_parser = parse_listen_address)]
     pub(super) listen: Option<SocketAddr>,
     /// Address to advertise to peers and clients if it differs from --listen, as HOST or HOST:PORT
+    ///
+    /// The port defaults to the port of --listen.
     #[arg(long, env = "CHINWAG_ADVERTISE", value_name = "ADDR")]
     #[arg(help_heading = "Network", hide_short_help = true)]
     pub(super) advertise: Option<String>,
@@ -255,7 +257,7 @@ impl NodeSettings {
 
     pub(super) fn config(&self) -> Result<Config, NodeCommandError> {
         let name = Name::new(self.name.as_deref().ok_or(NodeCommandError::NameMissing)?)?;
-        let mut config = Config::new(name, SocketAddr::from(([127, 0, 0, 1], 7001)));
+        let mut config = Config::new(name, SocketAddr::from(([127, 0, 0, 1], DEFAULT_PORT)));
         let preset = self.preset.as_deref().map(str::parse::<Preset>).transpose()?;
         if let Some(path) = &self.replicas {
             apply_replicas_file(&mut config, path, preset)?;
@@ -335,12 +337,9 @@ impl NodeSettings {
         config: &mut Config,
     ) -> Result<AddressResolver, NodeCommandError> {
         let seeds = self.seeds(config)?;
-        let resolver = AddressResolver::resolve(
-            seeds,
-            self.advertise.as_deref().map(with_port).transpose()?,
-            config.listen,
-        )
-        .await;
+        let port = NonZeroU16::new(config.listen.port()).map_or(DEFAULT_PORT, NonZeroU16::get);
+        let advertised = self.advertise.as_deref().map(|name| with_port_or(name, port)).transpose()?;
+        let resolver = AddressResolver::resolve(seeds, advertised, config.listen).await;
         config.advertise = resolver.advertised();
         config.more_seeds = resolver.seeds().contains(&None);
         config.seeds = resolver.seeds().into_iter().flatten().collect();
@@ -429,6 +428,22 @@ mod tests {
             ("b", 5, false)
         );
         assert_eq!(merged.seed_node, ["127.0.0.1:1"]);
+    }
+
+    #[test]
+    fn former_keys_are_accepted() {
+        assert_eq!(
+            settings("seed = ['a']\nvalue-limit = 9"),
+            settings("seed-node = ['a']\nvalue-bytes-max = 9")
+        );
+    }
+
+    #[tokio::test]
+    async fn advertised_port_defaults_to_the_listening_port() {
+        let settings = settings("name = 'a'\nlisten = '0.0.0.0:7002'\nadvertise = '192.0.2.1'");
+        let mut config = settings.config().unwrap();
+        settings.resolve_addresses(&mut config).await.unwrap();
+        assert_eq!(config.advertise, "192.0.2.1:7002".parse().ok());
     }
 
     #[test]

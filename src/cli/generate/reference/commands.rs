@@ -1,0 +1,110 @@
+//! The reference page of the commands and their flags.
+
+use std::collections::BTreeMap;
+use std::collections::btree_map::Entry;
+
+use clap::{Arg, Command};
+
+use super::markdown::Page;
+use crate::cli::HEADINGS;
+use crate::cli::syntax::{aliases, descendants};
+
+/// Returns the page for `root`, which must have been built.
+pub(super) fn page(root: &Command) -> Page {
+    let mut page = Page::new("Commands");
+    page.paragraph("This page has the text that `--help` prints for each command.");
+    for (heading, names) in HEADINGS {
+        page.paragraph(&format!("**{heading}**"));
+        page.list(names.iter().filter_map(|name| Some(summary(name, root.find_subcommand(name)?))));
+    }
+    let mut first_uses = BTreeMap::new();
+    for (path, command) in descendants(root) {
+        page.heading(1 + path.split(' ').count(), &format!("chinwag {path}"));
+        page.text(&command.get_long_about().or_else(|| command.get_about()).unwrap_or_default().to_string());
+        let children = descendants(command).into_iter().filter(|(name, _)| !name.contains(' '));
+        if command.has_subcommands() {
+            page.list(children.map(|(name, child)| summary(&format!("{path} {name}"), child)));
+        }
+        if !command.is_subcommand_required_set() {
+            page.code("text", &command.clone().render_usage().to_string());
+            add_examples(&mut page, command);
+            add_options(&mut page, &path, command, &mut first_uses);
+        }
+    }
+    page.heading(2, "Aliases");
+    page.paragraph("The following names are also accepted in place of a command.");
+    page.list(aliases::COMMANDS.iter().map(|(alias, expansion)| format!("`{alias}` means `{expansion}`.")));
+    page.paragraph("`read` and `write` act like `get` and `put`, but only on registers.");
+    page.heading(2, "Exit codes");
+    page.paragraph("See [Errors and exit codes](errors.md#exit-codes).");
+    page
+}
+
+fn link(path: &str) -> String {
+    format!("[`{path}`](#chinwag-{})", path.replace(' ', "-"))
+}
+
+fn summary(path: &str, command: &Command) -> String {
+    format!("{}: {}.", link(path), command.get_about().unwrap_or_default())
+}
+
+fn add_examples(page: &mut Page, command: &Command) {
+    let text = command.get_after_long_help().unwrap_or_default().to_string();
+    if let Some((_, examples)) = text.split_once("Examples:\n") {
+        page.code("sh", &examples.lines().map(str::trim).collect::<Vec<_>>().join("\n"));
+    }
+}
+
+/// Lists the arguments by heading. Many commands share the options under a heading, so `first_uses` maps the
+/// text of each such list to the command that shows it, and later commands link there.
+fn add_options(page: &mut Page, path: &str, command: &Command, first_uses: &mut BTreeMap<String, String>) {
+    let mut sections = BTreeMap::<_, Page>::new();
+    for arg in command.get_positionals().chain(flags(command)) {
+        let section = sections.entry(arg.get_help_heading()).or_default();
+        section.entry(&arg.to_string(), &[&description(arg), &facts(arg, "--")]);
+    }
+    for (heading, section) in sections {
+        let text = section.to_string();
+        match (heading, first_uses.entry(text.clone())) {
+            (None, _) => page.paragraph(&text),
+            (Some(heading), Entry::Occupied(first)) => {
+                page.paragraph(&format!("**{heading} options** are the same as for {}.", link(first.get())));
+            }
+            (Some(heading), Entry::Vacant(first)) => {
+                first.insert(path.to_owned());
+                page.paragraph(&format!("**{heading} options**\n{text}"));
+            }
+        }
+    }
+}
+
+/// Returns the documented flags of `command`, except `--help`.
+pub(super) fn flags(command: &Command) -> impl Iterator<Item = &Arg> {
+    command
+        .get_arguments()
+        .filter(|arg| !arg.is_hide_set() && arg.get_long().is_some_and(|name| name != "help"))
+}
+
+/// Returns the help text of `arg`, and that of each of its values.
+pub(super) fn description(arg: &Arg) -> String {
+    let mut text = arg.get_long_help().or_else(|| arg.get_help()).unwrap_or_default().to_string();
+    for value in arg.get_possible_values() {
+        text.extend(value.get_help().map(|help| format!("\n\n`{}`: {help}", value.get_name())));
+    }
+    text
+}
+
+/// Describes the values, the default, the environment variable and the aliases of `arg`.
+pub(super) fn facts(arg: &Arg, alias_prefix: &str) -> String {
+    let values = arg.get_possible_values().into_iter().filter(|value| value.get_help().is_none());
+    let defaults = arg.get_default_values().iter().filter(|_| arg.get_action().takes_values());
+    let aliases = arg.get_all_aliases().unwrap_or_default();
+    let facts: [(&str, Vec<String>); 4] = [
+        ("Values", values.map(|value| value.get_name().to_owned()).collect()),
+        ("Default", defaults.map(|value| value.display().to_string()).collect()),
+        ("Environment variable", arg.get_env().iter().map(|name| name.display().to_string()).collect()),
+        ("Also accepted as", aliases.iter().map(|alias| format!("{alias_prefix}{alias}")).collect()),
+    ];
+    let facts = facts.iter().filter(|(_, items)| !items.is_empty());
+    facts.map(|(label, items)| format!("{label}: `{}`. ", items.join("`, `"))).collect()
+}

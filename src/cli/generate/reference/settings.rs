@@ -1,0 +1,145 @@
+//! The reference page of the settings of nodes, buckets and experiments.
+
+use std::any::TypeId;
+use std::collections::BTreeMap;
+use std::num::NonZeroU16;
+
+use chinwag_observer::spec::json_schema;
+use clap::{Arg, ArgAction, Command};
+use serde_json::Value as Json;
+
+use super::commands::{description, facts, flags};
+use super::markdown::Page;
+
+/// The tables of an experiment file that have a section. The page on fault scenarios describes the others.
+const EXPERIMENT_TABLES: [&str; 6] = ["topology", "replication", "workload", "links", "disk", "sweep"];
+
+/// Returns the page for `root`, which must have been built.
+pub(super) fn page(root: &Command) -> Page {
+    let mut page = Page::new("Settings");
+    page.paragraph(
+        "This page lists the settings of [nodes](#node-settings), [buckets](#bucket-settings) and \
+         [experiments](#experiment-settings). All files are in TOML. A duration is a string with a unit, \
+         such as `\"500ms\"` or `\"1h\"`.",
+    );
+    add_node_settings(&mut page, subcommand(root, "node"));
+    add_bucket_settings(&mut page, subcommand(subcommand(root, "bucket"), "create"));
+    add_experiment_settings(&mut page);
+    page
+}
+
+fn subcommand<'a>(parent: &'a Command, name: &str) -> &'a Command {
+    parent.find_subcommand(name).expect("callers name an existing command")
+}
+
+fn add_node_settings(page: &mut Page, node: &Command) {
+    page.heading(2, "Node settings");
+    page.paragraph(
+        "Each setting is a key of the `--config` file, a flag of [`chinwag node`](commands.md#chinwag-node) \
+         with the same name, and an environment variable. A flag takes precedence over a variable, which \
+         takes precedence over the file.",
+    );
+    page.code("toml", "name = \"b\"\nlisten = \"10.0.0.2:7001\"\nseed-node = [\"10.0.0.1\"]");
+    let mut sections = BTreeMap::<_, Page>::new();
+    for arg in flags(node).filter(|arg| arg.get_id() != "config") {
+        add_flag(sections.entry(arg.get_help_heading()).or_default(), arg);
+    }
+    for (heading, section) in sections {
+        page.heading(3, heading.unwrap_or("General"));
+        page.paragraph(&section.to_string());
+    }
+}
+
+fn add_bucket_settings(page: &mut Page, create: &Command) {
+    page.heading(2, "Bucket settings");
+    page.paragraph(
+        "Each setting is a flag of [`chinwag bucket create`](commands.md#chinwag-bucket-create), and a key \
+         of a `[buckets.NAME]` table in a node's configuration file. The guide to \
+         [buckets](../how-to/buckets.md) explains when to use each form.",
+    );
+    page.code("toml", "[buckets.cache]\nkind = \"lww\"\nttl = \"1h\"");
+    for arg in flags(create).filter(|arg| arg.get_help_heading().is_none() && arg.get_id() != "json") {
+        add_flag(page, arg);
+    }
+}
+
+fn add_flag(page: &mut Page, arg: &Arg) {
+    let facts = format!("Type: {}. {}", toml_type(arg), facts(arg, ""));
+    page.entry(arg.get_long().unwrap_or_default(), &[&description(arg), &facts]);
+}
+
+fn toml_type(arg: &Arg) -> &'static str {
+    let integers = [
+        TypeId::of::<u8>(),
+        TypeId::of::<u16>(),
+        TypeId::of::<NonZeroU16>(),
+        TypeId::of::<u32>(),
+        TypeId::of::<u64>(),
+        TypeId::of::<usize>(),
+    ];
+    match arg.get_action() {
+        ArgAction::SetTrue => "boolean",
+        ArgAction::Append => "array of strings",
+        _ if integers.iter().any(|integer| arg.get_value_parser().type_id() == *integer) => "integer",
+        _ => "string",
+    }
+}
+
+fn add_experiment_settings(page: &mut Page) {
+    page.heading(2, "Experiment settings");
+    page.paragraph(
+        "[Experiment files](experiments.md) shows how these settings fit together, and \
+         [Fault scenarios](scenarios.md) describes the contents of `step` and `nemesis`. The flag \
+         `--set PATH=VALUE` overrides any setting.",
+    );
+    // `members` is the name that version 0.1 had for `topology.nodes`.
+    for (key, schema) in properties(json_schema()).filter(|(key, _)| *key != "members") {
+        if !EXPERIMENT_TABLES.contains(&key) {
+            add_property(page, key, schema);
+        }
+    }
+    for table in EXPERIMENT_TABLES {
+        let schema = &json_schema()["properties"][table];
+        page.heading(3, &format!("`[{table}]`"));
+        page.text(describe(schema));
+        for (key, schema) in properties(schema) {
+            add_property(page, key, schema);
+        }
+    }
+}
+
+/// Adds a setting, followed by its own keys if it is a table or a list of tables.
+fn add_property(page: &mut Page, path: &str, schema: &Json) {
+    let text = describe(schema);
+    let default = match &schema["default"] {
+        Json::Null | Json::Object(_) => String::new(),
+        _ if text.to_lowercase().contains("default") => String::new(),
+        value => format!("Default: `{value}`."),
+    };
+    page.entry(path, &[text, &default]);
+    if !["step", "nemesis"].contains(&path) {
+        for (key, schema) in properties(schema) {
+            add_property(page, &format!("{path}.{key}"), schema);
+        }
+    }
+}
+
+fn describe(schema: &Json) -> &str {
+    schema["description"].as_str().or_else(|| definition(schema)["description"].as_str()).unwrap_or_default()
+}
+
+fn properties(schema: &Json) -> impl Iterator<Item = (&str, &Json)> {
+    definition(schema)["properties"]
+        .as_object()
+        .into_iter()
+        .flatten()
+        .map(|(key, schema)| (key.as_str(), schema))
+}
+
+/// Follows the reference of a schema, of an optional value or of a list's items to its definition.
+fn definition(schema: &Json) -> &Json {
+    ["/$ref", "/allOf/0/$ref", "/anyOf/0/$ref", "/items/$ref"]
+        .into_iter()
+        .find_map(|pointer| json_schema().pointer(schema.pointer(pointer)?.as_str()?.strip_prefix('#')?))
+        .unwrap_or(schema)
+}
