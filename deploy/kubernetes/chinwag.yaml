@@ -49,7 +49,7 @@ spec:
             - { name: CHINWAG_ADVERTISE, valueFrom: { fieldRef: { fieldPath: status.podIP } } }
             - { name: CHINWAG_LISTEN, value: "0.0.0.0:7001" }
             - { name: CHINWAG_GOSSIP_LISTEN, value: "0.0.0.0:7101" }
-            - { name: CHINWAG_SEED_NODE, value: "chinwag-0.chinwag,chinwag-1.chinwag,chinwag-2.chinwag" }
+            - { name: CHINWAG_SEED, value: "chinwag-0.chinwag,chinwag-1.chinwag,chinwag-2.chinwag" }
             - { name: CHINWAG_SECRET, value: /etc/chinwag/cluster.secret }
             - { name: CHINWAG_DATA, value: /data/member }
             - { name: CHINWAG_MEMORY, value: 512MiB }
@@ -58,12 +58,12 @@ spec:
             - { name: quic, containerPort: 7001, protocol: UDP }
             - { name: gossip, containerPort: 7101, protocol: UDP }
           readinessProbe:
-            exec: { command: [chinwag, cluster, status, --ready, --timeout, 2s] }
+            exec: { command: [chinwag, status, --ready, --timeout, 2s] }
             periodSeconds: 5
             timeoutSeconds: 3
           lifecycle:
             preStop:
-              exec: { command: [chinwag, cluster, status, --until-safe] }
+              exec: { command: [chinwag, status, --until-safe] }
           resources:
             requests: { cpu: 500m, memory: 1Gi }
           securityContext: { allowPrivilegeEscalation: false, readOnlyRootFilesystem: true, capabilities: { drop: [ALL] } }

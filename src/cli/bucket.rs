@@ -55,6 +55,7 @@ pub(crate) enum BucketCommand {
     #[command(after_long_help = "Examples:
   # Show all buckets
   chinwag bucket list")]
+    #[command(alias = "ls")]
     List(BucketRequestArgs),
 }
 

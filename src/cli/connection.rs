@@ -254,7 +254,8 @@ pub(crate) fn with_port_or(address: &str, default_port: u16) -> Result<String, A
         return Ok(SocketAddr::new(ip, default_port).to_string());
     }
     match address.rsplit_once(':') {
-        None if !address.is_empty() => Ok(format!("{address}:{default_port}")),
+        // The resolver would read a port without a host, such as 7002, as an IPv4 address.
+        None if !address.bytes().all(|byte| byte.is_ascii_digit()) => Ok(format!("{address}:{default_port}")),
         Some((host, port)) if !host.is_empty() && port.parse::<u16>().is_ok() => Ok(address.to_owned()),
         None | Some(_) => Err(AddressError::Malformed(address.to_owned())),
     }
@@ -303,7 +304,7 @@ mod tests {
         for url in ["http://127.0.0.1:8001", "https://db.internal/"] {
             assert!(matches!(resolve_all(&names(&[url])), Err(AddressError::Url(_))), "{url}");
         }
-        for wrong in ["", ":7001", "127.0.0.1:", "127.0.0.1:70010"] {
+        for wrong in ["", "7002", ":7001", "127.0.0.1:", "127.0.0.1:70010"] {
             assert!(matches!(resolve_all(&names(&[wrong])), Err(AddressError::Malformed(_))), "{wrong}");
         }
     }

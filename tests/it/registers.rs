@@ -50,6 +50,9 @@ async fn register_stays_consistent_across_crash_restart_and_join() {
         json!({"key": "leader", "value": "kim", "version": 6, "siblings": [{"value": "kim"}]})
     );
     assert_eq!(run_in_register_bucket(&cluster, "a", "get leader --raw").await.text(), "kim");
+    run_in_register_bucket(&cluster, "a", "put leader x --context YQ")
+        .await
+        .assert_failed(2, &["omit --context"]);
     run_in_register_bucket(&cluster, "a", "get leader --local").await.assert_failed(2, &["omit --local"]);
     cluster.run("a", &["write", "leader", "x"]).await.assert_failed(2, &["not applied", "--kind register"]);
     cluster

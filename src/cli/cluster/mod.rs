@@ -21,6 +21,7 @@ pub(crate) enum ClusterCommand {
     Members(members::MembersCommand),
     Ring(ring::RingCommand),
     Join(change::JoinCommand),
+    #[command(alias = "leave")]
     Decommission(change::DecommissionCommand),
     Remove(change::RemoveCommand),
     Replace(change::ReplaceCommand),

@@ -239,7 +239,10 @@ impl ResolveCommand {
         let resolved = client.resolve(key.clone(), id).await;
         client.close().await;
         match resolved.map_err(UnresolvedError)? {
-            Some(version) => return print_change(&key, Ok(version), &self.register.output),
+            Some(version) => {
+                output::print_stderr("the operation was applied");
+                return print_change(&key, Ok(version), &self.register.output);
+            }
             None if self.register.output.json => {
                 output::print_json(&with_applied(to_json(&key, None), false))?
             }

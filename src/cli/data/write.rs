@@ -104,6 +104,9 @@ enum WriteCommandError {
         /// The key, formatted for the `chinwag get` command in the hint.
         key: String,
     },
+    /// A context was given in an `lww` or `register` bucket. Nothing was changed.
+    #[error("the bucket does not keep siblings, so it accepts no causal context")]
+    ContextUnsupported,
     /// The value could not be read. Nothing was sent.
     #[error("cannot read the value from standard input: {0}")]
     Input(#[source] io::Error),
@@ -121,10 +124,13 @@ impl Diagnostic for WriteCommandError {
     }
 
     fn hint(&self) -> Option<String> {
-        let Self::ContextMissing { key } = self else { return None };
-        Some(format!(
-            "run `chinwag get {key}` in the same bucket, and pass the printed context with --context"
-        ))
+        match self {
+            Self::ContextMissing { key } => Some(format!(
+                "run `chinwag get {key}` in the same bucket, and pass the printed context with --context"
+            )),
+            Self::ContextUnsupported => Some("omit --context".to_owned()),
+            Self::Input(_) | Self::InputTooLong(_) | Self::PrintFailed(_) => None,
+        }
     }
 }
 
@@ -154,10 +160,13 @@ impl WriteArgs {
         if self.operation.is_some() {
             return self.write_register(requester, session_file, key, value).await;
         }
-        let may_be_register = context.is_none();
+        let has_context = context.is_some();
         let put = requester.put_or_delete(key.clone(), value.clone(), context);
         let response = put.consistency(self.level.consistency).primaries(self.level.strict).await;
-        if may_be_register && let Err(RequestError::WrongKind(_)) = response {
+        if let Err(RequestError::WrongKind(_)) = response {
+            if has_context {
+                return Err(WriteCommandError::ContextUnsupported.into());
+            }
             return self.write_register(requester, session_file, key, value).await;
         }
         requester.client.close().await;

@@ -40,7 +40,7 @@ const PAGE_TIMEOUT: Duration = Duration::from_secs(30);
 #[derive(Debug, clap::Args)]
 #[command(after_long_help = "Examples:
   # Back up a running or stopped node
-  store backup --data /var/lib/chinwag --out a.backup")]
+  chinwag store backup --data /var/lib/chinwag --out a.backup")]
 pub(crate) struct BackupCommand {
     /// Data directory of the node to back up
     #[arg(long, value_name = "DIR")]

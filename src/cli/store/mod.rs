@@ -35,7 +35,7 @@ pub(crate) enum StoreCommand {
     /// Exits with 5 if corrupt records were skipped.
     #[command(after_long_help = "Examples:
   # Export the data of a stopped node
-  store dump --data /var/lib/chinwag > node.jsonl")]
+  chinwag store dump --data /var/lib/chinwag > node.jsonl")]
     Dump(StoreArgs),
     Backup(BackupCommand),
     Restore(RestoreCommand),

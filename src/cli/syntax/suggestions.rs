@@ -19,6 +19,19 @@ pub(super) const DESTRUCTIVE_COMMANDS: [&str; 6] = [
 
 const DESTRUCTIVE_FLAGS: [&str; 4] = ["delete", "data-is-lost", "accept-loss", "yes"];
 
+/// Words that users try for a command, and the command to suggest.
+const COMMAND_SYNONYMS: [(&str, &str); 4] =
+    [("start", "node"), ("shell", "console"), ("health", "cluster status"), ("nodes", "cluster members")];
+
+/// The words that users try for each flag.
+const FLAG_SYNONYMS: [(&str, &[&str]); 5] = [
+    ("connect", &["host", "port", "address", "endpoints", "server", "url"]),
+    ("listen", &["host", "port", "address", "bind"]),
+    ("consistency", &["r", "w", "level", "quorum"]),
+    ("seed-node", &["peers", "connect"]),
+    ("n", &["replication-factor", "rf"]),
+];
+
 /// The lowest Jaro-Winkler similarity, from 0 to 1, at which a name is suggested.
 const SIMILARITY_MIN: f64 = 0.8;
 
@@ -32,6 +45,11 @@ pub(super) fn improve(mut error: clap::Error, args: &[OsString]) -> clap::Error 
             ContextKind::SuggestedSubcommand,
             similar_command(&root, &path, &typed(ContextKind::InvalidSubcommand)),
         ),
+        ErrorKind::UnknownArgument if command.is_subcommand_required_set() => {
+            let tip = "options must follow the full name of the command";
+            error.insert(ContextKind::Suggested, ContextValue::StyledStrs(vec![tip.into()]));
+            return error;
+        }
         ErrorKind::UnknownArgument => {
             (ContextKind::SuggestedArg, similar_flag(command, &typed(ContextKind::InvalidArg)))
         }
@@ -42,6 +60,7 @@ pub(super) fn improve(mut error: clap::Error, args: &[OsString]) -> clap::Error 
         error.remove(ContextKind::Usage);
     }
     if let Some(suggestion) = suggestion {
+        error.remove(ContextKind::Suggested);
         error.insert(kind, ContextValue::String(suggestion));
     }
     error
@@ -58,12 +77,14 @@ fn addressed_command<'a>(root: &'a Command, args: &[OsString]) -> (String, &'a C
     (names.join(" "), command)
 }
 
-/// Finds the command in `group` whose name or alias resembles `typed`.
+/// Finds the command in `group` whose name or alias resembles `typed`, or an exact match in another group.
 fn similar_command(root: &Command, group: &str, typed: &str) -> Option<String> {
     let commands = descendants(root);
     let names = commands.iter().map(|(path, command)| (command.get_name(), path.as_str()));
-    let candidates = aliases::COMMANDS.iter().copied().chain(names);
-    let path = most_similar(typed, candidates.filter(|(_, path)| path.starts_with(group) && *path != group))?;
+    let candidates = aliases::COMMANDS.iter().copied().chain(COMMAND_SYNONYMS).chain(names);
+    let is_candidate =
+        |&(name, path): &(&str, &str)| path != group && (path.starts_with(group) || name == typed);
+    let path = most_similar(typed, candidates.filter(is_candidate))?;
     (!DESTRUCTIVE_COMMANDS.contains(&path)).then(|| format!("chinwag {path}"))
 }
 
@@ -72,8 +93,10 @@ fn similar_flag(command: &Command, typed: &str) -> Option<String> {
     let mut candidates = vec![("help", "help")];
     for arg in command.get_arguments().filter(|arg| !arg.is_hide_set()) {
         let Some(long) = arg.get_long() else { continue };
-        let aliases = arg.get_all_aliases().unwrap_or_default();
-        candidates.extend(aliases.into_iter().chain([long]).map(|name| (name, long)));
+        let mut names = vec![long];
+        names.extend(arg.get_all_aliases().unwrap_or_default());
+        names.extend(FLAG_SYNONYMS.iter().filter(|(flag, _)| *flag == long).flat_map(|(_, words)| *words));
+        candidates.extend(names.into_iter().map(|name| (name, long)));
     }
     let long = most_similar(typed.strip_prefix("--")?, candidates)?;
     (!DESTRUCTIVE_FLAGS.contains(&long)).then(|| format!("--{long}"))
