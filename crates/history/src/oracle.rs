@@ -85,8 +85,8 @@ impl SelfTestReport {
         let [with, without, registers] = self.operations;
         writeln!(
             out,
-            "\nfalse alarms are a share of what is in order, missed ones of what is broken, among {with} simulated \
-             operations\nof stores that tell contexts, {without} of stores that do not, and {registers} of registers"
+            "\nFalse alarms are a share of the correct cases. Misses are a share of the true anomalies.\n\
+             Simulated operations: {with} with causal contexts, {without} without, {registers} on registers."
         )
         .ok();
         out

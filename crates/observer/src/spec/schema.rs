@@ -44,7 +44,7 @@ pub fn json_schema() -> &'static Json {
             schema["properties"][name] = table.to_value();
         }
         schema["properties"]["sweep"] = json!({
-            "description": "The settings that `chinwag sweep` varies, each with a list of values.",
+            "description": "The settings that `chinwag experiment sweep` varies, each with a list of values.",
             "type": "object",
             "properties": {
                 "seeds": {
