@@ -269,7 +269,7 @@ mod tests {
 
     #[test]
     fn conditions_are_evaluated_with_units() {
-        assert_eq!(evaluate("stale.rate > 0.1%"), Ok(Some("stale.rate is 0.12: > 0.1%".to_owned())));
+        assert_eq!(evaluate("stale.rate > 0.1%"), Ok(Some("stale.rate is 0.12, which is > 0.1%".to_owned())));
         assert_eq!(evaluate("stale.rate>12%"), Ok(None));
         assert!(evaluate("stale.rate >= 12%").unwrap().is_some());
         assert!(evaluate("stale.n < 1000").unwrap().is_some());

@@ -223,7 +223,7 @@ mod tests {
         let text = shrink_into(directory.path(), &spec, 7, &results).unwrap().unwrap();
         let file = directory.path().join(SHRUNK_FILE);
         assert!(
-            text.contains("2 of 2 faults, 2 of 2 sessions")
+            text.contains("2 of 2 faults, 2 of 2 clients")
                 && text.contains(&observe_command(RunMode::Simulated, &file, 7)),
             "{text}"
         );

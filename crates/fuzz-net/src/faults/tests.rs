@@ -122,7 +122,7 @@ fn out_of_range_values_are_rejected_with_a_hint() {
         ("drop = nan", "invalid probability NaN"),
         ("latency = 'soon'", "invalid duration \"soon\""),
         ("latency = '2h'", "latency 2h exceeds the limit of 1h"),
-        ("latency = { uniform = { min = '1s', max = '2h' } }", "at most 1h"),
+        ("latency = { uniform = { min = '1s', max = '2h' } }", "limit of 1h"),
         ("latency = 3", "expected a latency: \"2ms\", or a table with one of `fixed`"),
         (
             "latency = { normal = 1 }",

@@ -168,7 +168,7 @@ fn nemesis_errors_report_their_line() {
         (
             "[nemesis]\nquiet = '1s'\nlinks = { per_minute = 1, mean = '1s' }\n[[step]]\nat = '1s'\nheal = true",
             7,
-            "the nemesis on line 3 draws all steps",
+            "steps cannot be combined with the nemesis on line 3",
         ),
         (
             "[nemesis]\nquiet = '1s'\nlinks = { per_minute = -1, mean = '1s' }",

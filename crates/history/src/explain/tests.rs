@@ -122,7 +122,7 @@ fn slow_link_is_reported_as_late() {
     );
     let text = explanation.to_string();
     assert!(
-        text.starts_with("get 2 of key k was stale: it missed put 1\n\nbecause  a → c was slow"),
+        text.starts_with("get 2 of key k was stale: it missed put 1\n\ncause:   the link a → c was slow"),
         "{text}"
     );
     assert!(
@@ -163,7 +163,7 @@ fn link_cut_before_or_during_send_is_reported() {
     history.repairs = vec![repaired(910, RepairMechanism::Exchange)];
     let cause = explained(&history).cause;
     assert_eq!((cause.why, cause.link), (CauseKind::Cut, a_to_c()));
-    assert_eq!(cause.text, "the link a → c was cut (since 0.0400 s, in the phase \"trouble\")");
+    assert_eq!(cause.text, "the link a → c was blocked (since 0.0400 s, in the phase \"trouble\")");
     assert_eq!(cause.arrival, "c received the write 800 ms after serving the read, by anti-entropy");
     let there = Some(SpanPacketStats { cut: 1, ..SpanPacketStats::default() });
     let mut history = history_with(there);
