@@ -193,4 +193,4 @@ def test_each_quorum_write_is_read_locally_in_every_zone(client: Client, urls: l
     for url in urls:
         with Client([url], timeout=30) as nearby:
             assert nearby.consistency("local_one").get("zoned").value == b"v"
-            assert nearby.consistency("local_quorum", primaries=True).get("zoned").value == b"v"
+            assert nearby.consistency("local_quorum", strict=True).get("zoned").value == b"v"

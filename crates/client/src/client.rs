@@ -55,7 +55,7 @@ const REPAIR_TIMEOUT: Duration = Duration::from_secs(600);
 /// concurrently.
 ///
 /// By default a client uses the bucket `default`, the consistency level [`Consistency::Quorum`], sloppy
-/// quorums and a timeout of 5 s. [`Client::bucket`], [`Client::consistency`], [`Client::primaries`] and
+/// quorums and a timeout of 5 s. [`Client::bucket`], [`Client::consistency`], [`Client::strict`] and
 /// [`Client::with_timeout`] change these defaults.
 #[derive(Debug, Clone)]
 pub struct Client {
@@ -65,7 +65,7 @@ pub struct Client {
     /// The bucket that requests address; `None` for `default`.
     bucket: Option<String>,
     /// Whether requests count only primaries toward their quorum, unless a request overrides it.
-    primaries: bool,
+    strict: bool,
     /// The consistency level of requests that do not set their own.
     consistency: Consistency,
 }
@@ -166,7 +166,7 @@ impl Client {
             id_generator: Arc::default(),
             timeout: TIMEOUT_DEFAULT,
             bucket: None,
-            primaries: false,
+            strict: false,
             consistency: Consistency::Quorum,
         }
     }
@@ -225,14 +225,21 @@ impl Client {
         Self { bucket: Some(name.into()), ..self.clone() }
     }
 
-    /// Returns a client whose requests, if `primaries` is true, count only primaries toward their quorum. No
+    /// Returns a client whose requests, if `strict` is true, count only primaries toward their quorum. No
     /// fallback is then used in place of an unreachable primary, so reads and writes with R + W > N either
     /// overlap or fail, even during a network partition.
     ///
     /// The default is false (sloppy quorum). Individual requests can override the setting.
     #[must_use]
-    pub fn primaries(&self, primaries: bool) -> Self {
-        Self { primaries, ..self.clone() }
+    pub fn strict(&self, strict: bool) -> Self {
+        Self { strict, ..self.clone() }
+    }
+
+    /// The former name of [`Client::strict`].
+    #[doc(hidden)]
+    #[must_use]
+    pub fn primaries(&self, strict: bool) -> Self {
+        self.strict(strict)
     }
 
     /// Returns a client whose requests use the given consistency level unless they set their own. The default
@@ -481,7 +488,7 @@ impl Client {
     fn options(&self) -> RequestOptions {
         RequestOptions {
             consistency: self.consistency,
-            primaries: self.primaries,
+            primaries: self.strict,
             timeout_ms: to_timeout_ms(self.timeout),
             trace: None,
             staleness: false,

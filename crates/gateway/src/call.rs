@@ -254,15 +254,15 @@ impl ApiCall {
     }
 }
 
-/// Returns the error for a query parameter that is not among `known`. If the name is one that Riak or the
-/// command line uses, the hint gives the equivalent.
+/// Returns the error for a query parameter that is not among `known`. If the name is one that other stores
+/// such as Riak use, the hint gives the equivalent.
 fn unknown_parameter(name: &str, known: &[&str]) -> Problem {
     let hint = match name {
         "r" | "w" | "rw" | "level" if known.contains(&"consistency") => {
             "use `consistency`, as in `?consistency=2` or `?consistency=quorum`".to_owned()
         }
-        "pr" | "pw" | "strict" | "sloppy_quorum" if known.contains(&"primaries") => {
-            "use `?primaries=true` for a strict quorum".to_owned()
+        "pr" | "pw" | "sloppy_quorum" if known.contains(&"strict") => {
+            "use `?strict=true` for a strict quorum".to_owned()
         }
         _ if known.is_empty() => "this endpoint accepts no query parameters".to_owned(),
         _ => format!("this endpoint accepts these parameters: {}", known.join(", ")),

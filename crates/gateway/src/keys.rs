@@ -95,7 +95,7 @@ impl FromStr for DurationParameter {
 pub(crate) async fn client_for(call: &ApiCall) -> Result<(Client, BucketKind), Problem> {
     let timeout = call.query("timeout")?.map_or(TIMEOUT_DEFAULT, |DurationParameter(duration)| duration);
     let consistency = call.query("consistency")?.unwrap_or_default();
-    let primaries = call.flag("primaries")?;
+    let strict = call.flag("strict")? | call.flag("primaries")?;
     let settings = &call.gateway.settings;
     let for_bucket = |client: &Client| client.bucket(call.bucket()).with_timeout(timeout);
     let client = for_bucket(&settings.client);
@@ -104,7 +104,7 @@ pub(crate) async fn client_for(call: &ApiCall) -> Result<(Client, BucketKind), P
         BucketKind::Siblings | BucketKind::Lww => client,
         BucketKind::Register => for_bucket(&settings.register_client),
     };
-    Ok((client.consistency(consistency).primaries(primaries), kind))
+    Ok((client.consistency(consistency).strict(strict), kind))
 }
 
 impl BucketClient {

@@ -136,12 +136,14 @@ const TIMEOUT: Parameter = parameter(
     "The request timeout, such as `500ms` or `2s`. Longer timeouts than 60 seconds are reduced to 60 \
      seconds.",
 );
-const PRIMARIES: Parameter = parameter(
+const STRICT: Parameter = parameter(
     ParameterLocation::Query,
-    "primaries",
+    "strict",
     FLAG_SCHEMA,
     "Use a strict quorum: count only the key's primary replicas, and use no fallback nodes.",
 );
+const PRIMARIES: Parameter =
+    Parameter { name: "primaries", description: "The former name of `strict`.", ..STRICT };
 pub(crate) const SESSION: Parameter = parameter(
     ParameterLocation::Header,
     "Chinwag-Session",
@@ -171,12 +173,13 @@ const DOT: Parameter = parameter(
     "The dot (version identifier) of the value, which is the same on every replica.",
 );
 
-const fn write_parameters(key: Parameter) -> [Parameter; 12] {
+const fn write_parameters(key: Parameter) -> [Parameter; 13] {
     [
         BUCKET,
         key,
         CONSISTENCY,
         TIMEOUT,
+        STRICT,
         PRIMARIES,
         CONTEXT,
         SESSION,
@@ -217,12 +220,13 @@ const fn write_parameters(key: Parameter) -> [Parameter; 12] {
     ]
 }
 
-const fn read_parameters(key: Parameter) -> [Parameter; 9] {
+const fn read_parameters(key: Parameter) -> [Parameter; 10] {
     [
         BUCKET,
         key,
         CONSISTENCY,
         TIMEOUT,
+        STRICT,
         PRIMARIES,
         SESSION,
         parameter(
@@ -419,7 +423,7 @@ const BATCH_GET: Route = Route {
     summary: "Read several keys (not atomically)",
     method: "POST",
     path: "/v1/buckets/{bucket}/batch/get",
-    parameters: &[BUCKET, CONSISTENCY, TIMEOUT, PRIMARIES],
+    parameters: &[BUCKET, CONSISTENCY, TIMEOUT, STRICT, PRIMARIES],
     body: Some(json_of::<multi_key::Batch<multi_key::Data>>()),
     responses: &[ResponseSpec(
         200,

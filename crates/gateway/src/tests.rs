@@ -25,7 +25,7 @@ use crate::server::GatewayState;
 use crate::{BearerTokenKey, GatewaySettings, TokenGrant};
 
 /// A fake node with the buckets `b` and `r`. Its requests time out, with these exceptions: a get of `large`
-/// succeeds, a get of `never` gets no response, a get of `hinted` fails with a hint, and the register `down`
+/// succeeds, a get of `never` gets no response, a strict get fails with a hint, and the register `down`
 /// is unavailable.
 #[derive(Debug)]
 struct FakeNode;
@@ -55,7 +55,7 @@ impl RequestHandler for FakeNode {
                 tokio::spawn(async move { sender.closed().await });
                 return receiver;
             }
-            Request::Get { key, .. } if key == "hinted" => {
+            Request::Get { options, .. } if options.primaries => {
                 Response::Error(ErrorResponse::invalid("the cause").with_hint("the remedy"))
             }
             Request::Register(request) if request.key == "down" => {
@@ -300,7 +300,8 @@ async fn an_error_names_its_cause_and_has_a_separate_hint() {
         ("GET /v1/buckets/b/keys/k?local&local", "", "invalid", "`local` occurs more than once", "only once"),
         ("DELETE /v1/buckets/b/keys/k", "", "context-required", "requires a causal context", "GET the key"),
         ("PUT /v1/buckets/b/keys/k", "If-Match: \"1\"", "wrong-kind", "not support If-Match", "register"),
-        ("GET /v1/buckets/b/keys/hinted", "", "refused", "the cause", "The remedy."),
+        ("GET /v1/buckets/b/keys/k?strict", "", "refused", "the cause", "The remedy."),
+        ("GET /v1/buckets/b/keys/k?primaries", "", "refused", "the cause", "The remedy."),
     ];
     for (line, header, code, detail, hint) in cases {
         let (_, response) = send_request(&gateway(false), line, header).await;

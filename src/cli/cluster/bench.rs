@@ -153,7 +153,7 @@ impl BenchCommand {
         let mut clients = Vec::new();
         for _ in 0..self.connections {
             for client in self.connection.client_per_live_node().await? {
-                clients.push(self.bucket.apply_to(client).primaries(self.level.strict));
+                clients.push(self.bucket.apply_to(client).strict(self.level.strict));
             }
         }
         Ok(clients)

@@ -98,7 +98,7 @@ impl GetCommand {
         let client =
             if self.local { self.connection.first_node_client()? } else { self.connection.client()? };
         let (mut requester, session_file) = self.session.open(self.bucket.apply_to(client))?;
-        let get = requester.get(key.clone()).consistency(self.level.consistency).primaries(self.level.strict);
+        let get = requester.get(key.clone()).consistency(self.level.consistency).strict(self.level.strict);
         let result = get
             .local(self.local)
             .include_metadata(self.metadata)

@@ -162,7 +162,7 @@ impl WriteArgs {
         }
         let has_context = context.is_some();
         let put = requester.put_or_delete(key.clone(), value.clone(), context);
-        let response = put.consistency(self.level.consistency).primaries(self.level.strict).await;
+        let response = put.consistency(self.level.consistency).strict(self.level.strict).await;
         if let Err(RequestError::WrongKind(_)) = response {
             if has_context {
                 return Err(WriteCommandError::ContextUnsupported.into());

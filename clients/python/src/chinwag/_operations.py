@@ -122,7 +122,7 @@ class BaseClient:
         self._timeout = timeout
         self._bucket = "default"
         self._consistency: Consistency = "quorum"
-        self._primaries = False
+        self._strict = False
         self._session: _Session | None = None
         # The buckets that are known to hold registers. A bucket never changes its kind.
         self._register_buckets: set[str] = set()
@@ -133,18 +133,18 @@ class BaseClient:
         derived._bucket = name
         return derived
 
-    def consistency(self, level: Consistency, *, primaries: bool = False) -> Self:
+    def consistency(self, level: Consistency, *, strict: bool = False, primaries: bool = False) -> Self:
         """Returns a client with this consistency level that shares this client's connections and session.
 
-        The default level is "quorum". With `primaries`, only primaries count toward the quorum, and no
-        fallback is used in place of an unreachable one.
+        The default level is "quorum". With `strict`, only primaries count toward the quorum, and no
+        fallback is used in place of an unreachable one. `primaries` is the former name of `strict`.
 
         "local_one" and "local_quorum" count only the replicas in the zone of the gateway that serves the
         request, so all of the client's URLs should be in one zone. "each_quorum" needs a majority in every
         zone.
         """
         derived = copy.copy(self)
-        derived._consistency, derived._primaries = level, primaries
+        derived._consistency, derived._strict = level, strict or primaries
         return derived
 
     def session(self, guarantee_or_token: str = "causal") -> Self:
@@ -204,7 +204,8 @@ def _send(
     that limit, because the register recognizes its Idempotency-Key.
     """
     query = {**query, "consistency": client._consistency, "timeout": _format_duration(client._timeout)}
-    if client._primaries and path not in ("keys", "watch"):
+    if client._strict and path not in ("keys", "watch"):
+        # Every version of the gateway accepts this former name of `strict`.
         query["primaries"] = "true"
     query_string = urlencode(_without_none(query), quote_via=quote)
     target = f"/v1/buckets/{_path_segment(client._bucket)}/{path}?{query_string}"

@@ -138,7 +138,7 @@ impl Client {
                     self.read(key.clone()).await?.map(|register| (register.value, register.version)).unzip();
                 return Ok(KeyEntry { key, values: Vec::from_iter(value), context: None, version });
             }
-            Ok(KeyEntry::from_get(key.clone(), self.get(key).primaries(true).await?))
+            Ok(KeyEntry::from_get(key.clone(), self.get(key).strict(true).await?))
         };
         stream::iter(keys).map(read).buffered(BATCH_CONCURRENCY)
     }

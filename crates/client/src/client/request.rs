@@ -97,11 +97,17 @@ macro_rules! request_options {
             }
 
             /// If true, counts only primaries toward the quorum: no fallback is used in place of an
-            /// unreachable primary. The default is the [client's setting](Client::primaries), initially
+            /// unreachable primary. The default is the [client's setting](Client::strict), initially
             /// false.
-            pub fn primaries(mut self, primaries: bool) -> Self {
-                self.options.primaries = primaries;
+            pub fn strict(mut self, strict: bool) -> Self {
+                self.options.primaries = strict;
                 self
+            }
+
+            /// The former name of [`strict`](Self::strict).
+            #[doc(hidden)]
+            pub fn primaries(self, strict: bool) -> Self {
+                self.strict(strict)
             }
 
             /// Sets how long the coordinator may take, clamped to the range from 1 ms to about 49 days. The
@@ -218,14 +224,7 @@ impl<'a> IntoFuture for Get<'a> {
                 accept_loss: self.accept_loss,
             };
             match self.client.send_with_failover(replicas, request, timeout).await? {
-                Response::Get(GetResponse {
-                    siblings,
-                    context,
-                    metadata: evidence,
-                    session,
-                    waited,
-                    staleness,
-                }) => {
+                Response::Get(GetResponse { siblings, context, metadata, session, waited, staleness }) => {
                     update_session_token(self.session, session);
                     let siblings = siblings
                         .into_iter()
@@ -234,7 +233,7 @@ impl<'a> IntoFuture for Get<'a> {
                     Ok(GetResult {
                         siblings,
                         context: Context::from_sealed(context),
-                        metadata: evidence,
+                        metadata,
                         waited,
                         staleness,
                     })

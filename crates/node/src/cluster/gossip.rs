@@ -482,7 +482,7 @@ impl GossipTask {
         let MemberIncarnation { name, generation, incarnation } = member_incarnation;
         let address = member.record().address;
         let by_whom = by.as_deref().map(tracing::field::display);
-        tracing::info!(member = %name, %address, %generation, %incarnation, by = by_whom, "{kind}");
+        tracing::info!(member = %name, %address, %generation, %incarnation, by = by_whom, "membership change: {kind}");
         Some(MemberChange {
             at_ms: self.context.now_ms(),
             kind,

@@ -142,7 +142,7 @@ async fn writes_skip_a_full_node_which_catches_up_once_it_has_space() {
     assert_eq!(write_rejection(&nodes, second, second).as_ref(), Some(&reason), "it says so itself, too");
     let result = client(&nodes[first]).put("k", "two").consistency(Consistency::All).await.unwrap();
     assert!(result.replicas.contains(&located.fallbacks[0]), "{result:?}");
-    let strict = client(&nodes[first]).put("k", "three").consistency(Consistency::All).primaries(true).await;
+    let strict = client(&nodes[first]).put("k", "three").consistency(Consistency::All).strict(true).await;
     let Err(RequestError::Unavailable(message)) = strict else { panic!("{strict:?}") };
     assert!(
         message.contains(&format!("{} is rejecting writes: the disk of /full", located.owners[1])),

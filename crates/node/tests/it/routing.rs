@@ -119,6 +119,6 @@ async fn client_routes_to_primaries_and_fails_over_when_one_stops() {
     }
 
     until("all know that it has left", || nodes.iter().all(|it| has_left(it, "f"))).await;
-    let strict = application.put(key, "fourth").consistency(Consistency::All).primaries(true).await;
+    let strict = application.put(key, "fourth").consistency(Consistency::All).strict(true).await;
     assert!(matches!(strict, Err(RequestError::Unavailable(_))), "no member can do it: {strict:?}");
 }

@@ -50,7 +50,7 @@ fn assert_unavailable<T: std::fmt::Debug>(result: &Result<T, RequestError>, word
 #[tokio::test]
 async fn local_levels_work_right_after_the_other_zone_crashes() {
     let mut nodes = start_cluster(6, &["e1", "e2", "e3", "e4", "w1", "w2", "w3"]).await;
-    let local = |node| client(node).consistency(LocalQuorum).primaries(true);
+    let local = |node| client(node).consistency(LocalQuorum).strict(true);
     let [writer, reader, remote] = [&nodes[0], &nodes[1], &nodes[4]].map(local);
     for key in keys() {
         let written = writer.put(key.clone(), "old").consistency(EachQuorum).await.unwrap();

@@ -150,7 +150,7 @@ pub(super) async fn begin_traced_history(
         if cluster.plan().regions.is_empty() { workload.sessions_at } else { SessionRouting::Pinned };
     let mut node_clients = session_clients(cluster.clients(), routing).await;
     for node_client in &mut node_clients {
-        node_client.client = node_client.client.primaries(workload.primaries);
+        node_client.client = node_client.client.strict(workload.primaries);
     }
     let zero = Instant::now();
     recorder.enable_tracing(cluster.trace_resolver(zero));

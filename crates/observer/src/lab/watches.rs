@@ -149,7 +149,7 @@ impl Watchers {
                     client.read(key.clone()).await.map(|found| found.map(|it| it.value).into_iter().collect())
                 }
                 BucketKind::Siblings | BucketKind::Lww => client
-                    .primaries(true)
+                    .strict(true)
                     .get(key.clone())
                     .await
                     .map(|found| found.siblings.into_iter().map(|sibling| sibling.value).collect()),

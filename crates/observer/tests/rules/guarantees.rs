@@ -14,7 +14,7 @@ const TTL: Duration = Duration::from_secs(5);
 
 impl ScriptedCluster {
     fn sloppy(&self, coordinator: char) -> Client {
-        self.client(coordinator).primaries(false)
+        self.client(coordinator).strict(false)
     }
 
     /// Returns true if a read with fallbacks allowed succeeds and finds no value.

@@ -15,7 +15,7 @@ const MAX_EMPTY_TOKEN_BYTES: usize = 36;
 
 impl ScriptedCluster {
     fn plain(&self, node: char) -> Client {
-        self.client(node).primaries(false)
+        self.client(node).strict(false)
     }
 
     fn resume(&self, node: char, token: &SessionToken) -> Session {

@@ -157,7 +157,7 @@ impl ScriptedCluster {
         let config =
             quic_config(&credential.with_tls(pinned::tls(StdRng::seed_from_u64(2).random(), START_TIME)))
                 .unwrap();
-        Client::with_quic(self.endpoint.clone(), config, &[address(node)]).unwrap().primaries(true)
+        Client::with_quic(self.endpoint.clone(), config, &[address(node)]).unwrap().strict(true)
     }
 
     pub(crate) async fn status(&self) -> chinwag_client::admin::ClusterStatus {

@@ -134,6 +134,9 @@ impl Diagnostic for NodeCommandError {
                 return bind_error_hint(flag, source);
             }
             Self::Open(EngineOpenError::Corrupt { .. }) => START_EMPTY_HINT,
+            Self::Open(EngineOpenError::InUse { .. }) => {
+                "stop the other process, or give each node its own directory with --data"
+            }
             Self::Addresses(_) => "pass --listen IP:PORT to replace the saved addresses",
             Self::NameMissing => "pass --name with a name that is unique in the cluster, such as --name a",
             Self::NotInReplicas { .. } => "set --name to a name from the file, or add a line for this node",
