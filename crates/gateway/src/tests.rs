@@ -177,7 +177,7 @@ async fn error_responses_have_the_right_status_and_outcome() {
         ("GET /v1/buckets/b/keys/k", "A: a", 503, "retry-after: 1"),
         ("PUT /v1/buckets/b/keys/k", "If-None-Match: *", 409, "wrong-kind"),
         ("PUT /v1/buckets/r/keys/k", "If-Match: 7", 409, "the quotes around an ETag"),
-        ("PUT /v1/buckets/b/keys/k?consistancy=all", "A: a", 400, "none of: consistency"),
+        ("PUT /v1/buckets/b/keys/k?consistancy=all", "A: a", 400, "parameters: consistency"),
         ("PUT /v1/buckets/b/keys/k", "Content-Length: 3000000", 413, "not-applied"),
         ("POST /v1/buckets/b/batch/put", "Content-Type: text/plain", 400, "Content-Type: application/json"),
         ("GET /v1/buckets/b/watch?cursor=torn", "A: a", 409, "malformed watch cursor"),

@@ -265,9 +265,9 @@ mod tests {
     fn validation_error_names_the_setting() {
         let error = |config: Config| config.validate().unwrap_err().to_string();
         let zero = Config { gossip_interval: Duration::ZERO, ..Config::default() };
-        assert!(error(zero).starts_with("gossip_interval is 0"));
+        assert!(error(zero).starts_with("gossip_interval must be more than 0"));
         let none = Config { gossip_members: 0, ..Config::default() };
-        assert!(error(none).starts_with("gossip_members is 0"));
+        assert!(error(none).starts_with("gossip_members must be from 1"));
         let slow = Config { probe_timeout: Duration::from_secs(1), ..Config::default() };
         assert_eq!(error(slow), "probe_timeout must be less than probe_interval");
     }

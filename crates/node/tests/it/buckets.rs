@@ -343,7 +343,7 @@ async fn requests_that_violate_bucket_rules_are_rejected_with_a_reason() {
         seen.delete("k", context.clone()).await.unwrap_err(),
     ] {
         assert!(
-            matches!(&error, RequestError::WrongKind(text) if text.contains("the bucket seen")),
+            matches!(&error, RequestError::WrongKind(text) if text.contains("bucket \"seen\"")),
             "{error}"
         );
         assert!(error.nothing_changed());
@@ -388,15 +388,15 @@ async fn node_settings_cannot_change_existing_buckets() {
     for (buckets, expected_message) in [
         (
             bucket_table([Bucket { kind: BucketKind::Lww, ..bucket_with_n("carts", 2) }]),
-            "started with kind lww and n 2",
+            "configured with kind lww and n 2",
         ),
-        (bucket_table([bucket_with_n("carts", 5)]), "started with kind siblings and n 5"),
+        (bucket_table([bucket_with_n("carts", 5)]), "configured with kind siblings and n 5"),
         (
             bucket_table([
                 bucket_with_n("carts", 2),
                 Bucket { kind: BucketKind::Lww, ..Bucket::new("default") },
             ]),
-            "bucket default",
+            "bucket `default`",
         ),
     ] {
         let result =
