@@ -148,12 +148,18 @@ async fn unsupported_options_of_other_stores_are_rejected_before_the_run() {
         let output = CommandOutput::run(&mut observe(directory.path(), store, links, flags), &[]).await;
         output.assert_failed(2, words);
     };
-    assert_rejected("redis", "", "--consistency all", &["no get at `all`", "--write-consistency"]).await;
+    assert_rejected(
+        "redis",
+        "",
+        "--consistency all",
+        &["get at consistency level `all`", "--write-consistency"],
+    )
+    .await;
     assert_rejected(
         "redis",
         "",
         "--consistency one --write-consistency 4",
-        &["no put at `4`", "does not exceed the number of nodes"],
+        &["put at consistency level `4`", "does not exceed the number of nodes"],
     )
     .await;
     assert_rejected("redis", "", "--read-repair off", &["--store", "--read-repair"]).await;
@@ -161,11 +167,10 @@ async fn unsupported_options_of_other_stores_are_rejected_before_the_run() {
         "etcd",
         "",
         "--consistency one --write-consistency all",
-        &["no put at `all`", "majority"],
+        &["put at consistency level `all`", "majority"],
     )
     .await;
-    assert_rejected("redis://127.0.0.1:1", "drop = 0.1", "--consistency one", &["faults", "quiet.toml"])
-        .await;
+    assert_rejected("redis://127.0.0.1:1", "drop = 0.1", "--consistency one", &["faults", "`quiet`"]).await;
     assert_rejected("redis://127.0.0.1", "", "--consistency one", &["expected HOST:PORT"]).await;
     assert_rejected("mongo", "", "--consistency one", &["expected redis"]).await;
 }
