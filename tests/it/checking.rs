@@ -79,7 +79,7 @@ async fn undecided_verdict_exits_with_4_in_every_format() {
 async fn every_third_party_history_format_is_checked() {
     let expected = [
         ("elle-cli-register.json", 0, "no anomaly"),
-        ("elle-cli-set.jsonl", 0, "elements                           1 tried; 1 stable"),
+        ("elle-cli-set.jsonl", 0, "elements                           1 attempted; 1 stable"),
         ("elle-list-append.edn", 5, "\nG1c: 1\n"),
         ("elle-rw-register.jsonl", 5, "\nG1c: 1\n"),
         ("etcd-robustness.json", 5, "not checked                        1 operations such as leases"),
@@ -274,7 +274,7 @@ async fn commands_default_to_the_latest_run_unless_one_is_named() {
     let [earlier, latest] = runs.as_slice() else { panic!("two runs left {runs:?}") };
     for reader in readers {
         let output = run(reader).await;
-        assert_eq!(output.stderr, format!("the latest run: {latest}\n"), "{output:?}");
+        assert_eq!(output.stderr, format!("using the latest run: {latest}\n"), "{output:?}");
         assert_ne!(output.code, Some(2), "{output:?}");
         let named = run(&[reader, &[latest.as_str()]].concat()).await;
         assert_eq!((named.stdout, named.stderr), (output.stdout, String::new()));

@@ -30,8 +30,8 @@ put cart 'after the end'
     assert_eq!(output.stderr, "");
     let mut lines = output.text().lines();
     let mut line = || lines.next().unwrap_or_default();
-    assert_eq!(line(), "ok on a: replaced nothing, other values stay as siblings");
-    assert_eq!(line(), "ok on a: replaced nothing, other values stay as siblings");
+    assert_eq!(line(), "ok on a: added the value; any existing values remain as siblings");
+    assert_eq!(line(), "ok on a: added the value; any existing values remain as siblings");
     assert_eq!(line(), "sibling 1  tea");
     assert_eq!(line(), "sibling 2  milk and sugar");
     assert_eq!(line(), "use `resolve cart N|VALUE` to replace the siblings");

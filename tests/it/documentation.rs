@@ -131,8 +131,9 @@ fn command_lines(text: &str) -> Vec<String> {
         let prefixes = ["chinwag ", "cargo run -- ", "cargo run --release -- "];
         let rest = prefixes.iter().find_map(|prefix| part.strip_prefix(prefix))?;
         let (line, _comment) = rest.split_once(" #").unwrap_or((rest, ""));
-        // A table column with the heading "chinwag" is not a command.
-        (!rest.starts_with(' ')).then(|| line.trim_end().trim_end_matches('&').to_owned())
+        let (line, _after_background_job) = line.split_once(" &").unwrap_or((line, ""));
+        // Neither a table column with the heading "chinwag" nor a data directory's marker is a command.
+        (!rest.starts_with(' ') && !rest.starts_with("store,")).then(|| line.to_owned())
     };
     lines
         .iter()
@@ -157,6 +158,8 @@ fn documented_commands_parse() {
             let script = format!("exec \"$0\" {own} --help");
             let mut command = Command::new("sh");
             command.args(["-c", &script, env!("CARGO_BIN_EXE_chinwag")]).current_dir(&directory);
+            // These shell variables of the documents must have valid values.
+            command.envs([("context", "YQ"), ("machine", "m1")]);
             let output = command.output().expect("there is a shell");
             checked += 1;
             if !output.status.success() {

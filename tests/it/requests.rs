@@ -61,7 +61,7 @@ async fn unreachable_consistency_level_is_rejected_without_writing() {
         );
     }
     let four = cluster.run("a", &["put", "k", "v", "--consistency", "4"]).await;
-    four.assert_failed(2, &["consistency 4", "N = 3"]);
+    four.assert_failed(2, &["consistency level 4", "N = 3"]);
     cluster.run("a", &["put", "k", "v", "--consistency", "most"]).await.assert_failed(2, &["`most`"]);
     assert_eq!(cluster.dump("a").await, []);
     cluster.run("a", &["put", "k", "v", "--consistency", "one"]).await.text();

@@ -120,9 +120,7 @@ async fn shell_completions_and_man_pages_are_generated() {
         "watch\n"
     );
     CommandOutput::run(chinwag().args(["generate", "man", "--out"]).arg(folder.path()), b"").await.text();
-    assert!(
-        fs::read_to_string(folder.path().join("chinwag-auth-secret-rotate.1"))
-            .unwrap()
-            .contains("three steps")
-    );
+    let page = |name| fs::read_to_string(folder.path().join(name)).unwrap();
+    assert!(page("chinwag-auth-secret-rotate.1").contains("three steps"));
+    assert!(page("chinwag-get.1").contains("Timeout for each request"), "flags that -h omits are described");
 }

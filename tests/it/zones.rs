@@ -13,7 +13,7 @@ async fn local_levels_work_while_the_other_zone_is_paused() {
     cluster.run("a", &["put", "both", "v", "--consistency", "each_quorum"]).await.text();
     let get_in = |zone| ["get", "both", "--raw", "--consistency", "local_one", "--zone", zone];
     assert_eq!(cluster.run("a", &get_in("west")).await.text(), "v");
-    cluster.run("a", &get_in("north")).await.assert_failed(2, &["no node of zone north"]);
+    cluster.run("a", &get_in("north")).await.assert_failed(2, &["no node in zone north"]);
 
     cluster.signal("b", "STOP").await;
     let url = format!("{}/v1/buckets/default/keys/near?consistency=local_quorum", cluster.url("a"));

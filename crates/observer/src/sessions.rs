@@ -1,6 +1,6 @@
 //! The effect and cost of session guarantees (Terry et al., "Session Guarantees for Weakly Consistent
 //! Replicated Data", 1994) in a run. Whether the guarantees held is checked from the history alone, as
-//! `chinwag check` does.
+//! `chinwag experiment check` does.
 
 use std::ops::AddAssign;
 use std::time::Duration;

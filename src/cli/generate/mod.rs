@@ -60,7 +60,9 @@ impl GenerateCommand {
                 clap_complete::generate(shell, &mut syntax::documented(), "chinwag", &mut script);
                 output::print_bytes(&script)?;
             }
-            Self::Man { out } => write_into(&out, || clap_mangen::generate_to(syntax::documented(), &out))?,
+            Self::Man { out } => {
+                write_into(&out, || clap_mangen::generate_to(for_man_pages(syntax::documented()), &out))?
+            }
             Self::Reference { out } => write_into(&out, || {
                 reference::pages().into_iter().try_for_each(|(name, text)| fs::write(out.join(name), text))
             })?,
@@ -68,6 +70,11 @@ impl GenerateCommand {
         }
         Ok(Exit::Success)
     }
+}
+
+/// Unhides the flags that `-h` omits, which `clap_mangen` would list without their descriptions.
+fn for_man_pages(command: clap::Command) -> clap::Command {
+    command.mut_args(|arg| arg.hide_short_help(false)).mut_subcommands(for_man_pages)
 }
 
 /// Creates `directory`, and then calls `write`.

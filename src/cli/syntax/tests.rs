@@ -50,7 +50,9 @@ fn long_help_has_examples_that_parse() {
     for path in paths() {
         let text = help_text(&format!("{path} --help"));
         let (_, examples) = text.split_once("\nExamples:\n").unwrap_or_default();
-        let examples: Vec<_> = examples.lines().filter_map(|line| line.strip_prefix("  chinwag ")).collect();
+        let lines = examples.lines().take_while(|line| !line.starts_with(char::is_alphabetic));
+        let commands = lines.filter(|line| !line.is_empty() && !line.starts_with("  #"));
+        let examples: Vec<_> = commands.map(|line| line.strip_prefix("  chinwag ").expect(line)).collect();
         assert!(examples.iter().any(|example| example.starts_with(&path)), "`{path}` has no example");
         for example in examples {
             let example = example.replace("$CONTEXT", "Y29udGV4dA");
