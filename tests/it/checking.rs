@@ -24,7 +24,7 @@ fn stdout_text(output: &CommandOutput) -> String {
 }
 
 #[tokio::test]
-async fn anomaly_is_reported_with_its_operations_and_exits_with_1() {
+async fn anomaly_is_reported_with_its_operations_and_exits_with_5() {
     let output = run_check("read-your-writes.jsonl", &[]).await;
     assert_eq!(output.code, Some(5), "{}", output.stderr);
     let expected = "read-your-writes: 1\n  key k: get 2 missed put 1, which the same session had completed 10 ms earlier\n";
@@ -84,18 +84,18 @@ async fn every_third_party_history_format_is_checked() {
         ("elle-rw-register.jsonl", 5, "\nG1c: 1\n"),
         ("etcd-robustness.json", 5, "not checked                        1 operations such as leases"),
         ("jepsen-0.1.log", 0, "no anomaly"),
-        ("jepsen-0.2.log", 5, "key 0: get 7 missed put 2, acknowledged before"),
-        ("jepsen-0.3-history.edn", 5, "key 7: get 8 missed put 6, acknowledged 0.4 ms before"),
+        ("jepsen-0.2.log", 5, "key 0: get 7 missed put 2, which was acknowledged earlier"),
+        ("jepsen-0.3-history.edn", 5, "key 7: get 8 missed put 6, which was acknowledged 0.4 ms earlier"),
         ("jepsen-history.txt", 0, "no anomaly"),
         ("jepsen-set-full.edn", 5, "3 attempted; 1 stable (0 initially stale), 1 lost, 1 never read"),
         ("knossos-cas-register.edn", 5, "\nmonotonic-reads: 1\n"),
         ("knossos-mutex.edn", 5, "\nlinearizability: 1\n"),
         ("list-append.edn", 5, "\nlinearizability: 1\n"),
-        ("maelstrom-broadcast.edn", 5, "\n  get 3 missed put 1, acknowledged 1 ms before"),
+        ("maelstrom-broadcast.edn", 5, "\n  get 3 missed put 1, which was acknowledged 1 ms earlier"),
         ("maelstrom-lin-kv.edn", 0, "no anomaly"),
         ("porcupine-etcd.log", 0, "no anomaly"),
-        ("porcupine-kv.txt", 5, "key \"3\": get 9 missed put 7, acknowledged before"),
-        ("register.csv", 5, "key cart: get 4 missed put 3, acknowledged 3 ms before"),
+        ("porcupine-kv.txt", 5, "key \"3\": get 9 missed put 7, which was acknowledged earlier"),
+        ("register.csv", 5, "key cart: get 4 missed put 3, which was acknowledged 3 ms earlier"),
     ];
     let folder = history_path("tools");
     assert_eq!(std::fs::read_dir(&folder).unwrap().count(), expected.len(), "each file has its verdict here");

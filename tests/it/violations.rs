@@ -55,7 +55,7 @@ async fn printed_commands_replay_the_violation_and_its_shrunk_form() {
     let arguments = [&["experiment", "run", "down.toml", "--seed", "3"], &FLAGS[..]].concat();
     let report = run_expecting_violation(directory.path(), &arguments).await;
     let violation = lines_with_prefix(&report, "seed ")[0];
-    assert!(violation.starts_with("3 failed: converged: node2 "), "{report}");
+    assert!(violation.starts_with("3 failed: converged: on node2: "), "{report}");
     assert!(report.contains("1 of 3 faults, 1 of 2 clients, "), "{report}");
 
     let before_shrinking =
@@ -63,7 +63,7 @@ async fn printed_commands_replay_the_violation_and_its_shrunk_form() {
     assert_eq!(replay_all(directory.path(), &before_shrinking, violation).await, 1);
     let shrunk = lines_with_prefix(&report, "  replay: chinwag ")[1];
     let again = run_expecting_violation(directory.path(), &shrunk.split(' ').collect::<Vec<_>>()).await;
-    assert!(lines_with_prefix(&again, "seed ")[0].starts_with("3 failed: converged: node2 "), "{again}");
+    assert!(lines_with_prefix(&again, "seed ")[0].starts_with("3 failed: converged: on node2: "), "{again}");
     assert!(again.contains("1 of 1 faults, 1 of 1 clients, "), "{again}");
 }
 
@@ -76,6 +76,6 @@ async fn soak_stops_at_first_violation() {
     let report = run_expecting_violation(directory.path(), &arguments).await;
     assert!(report.contains("a seed failed"), "{report}");
     let violations = lines_with_prefix(&report, "seed ");
-    assert!(violations[0].contains(" failed: converged: node2 "), "{report}");
+    assert!(violations[0].contains(" failed: converged: on node2: "), "{report}");
     assert_eq!(replay_all(directory.path(), &report, violations[0]).await, 1);
 }
