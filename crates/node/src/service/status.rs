@@ -50,7 +50,7 @@ impl NodeService {
             Durability::Fsync => "fsync".to_owned(),
         });
         let always = [
-            ("value-limit", self.config.limits.value_bytes.to_string()),
+            ("value-bytes-max", self.config.limits.value_bytes.to_string()),
             ("read-repair", switch(repairs.read_repair)),
             ("hinted-handoff", switch(repairs.hinted_handoff)),
             ("anti-entropy", switch(repairs.anti_entropy.is_some())),
