@@ -57,6 +57,10 @@ impl TreeSnapshot {
 }
 
 impl MerkleTree {
+    /// The most that one call of [`apply`](Self::apply) or [`record_superseded`](Self::record_superseded)
+    /// adds to [`history_bytes`](Self::history_bytes).
+    pub const HISTORY_BYTES_PER_WRITE: u64 = recent::HISTORY_BYTES as u64;
+
     /// Creates the tree of a replica that has no keys in `interval`.
     #[must_use]
     pub fn new(interval: PrefixInterval) -> Self {
@@ -300,6 +304,12 @@ impl MerkleTree {
     #[must_use]
     pub fn recent_keys(&self) -> usize {
         self.recent.len()
+    }
+
+    /// Returns the approximate memory that the retained old versions use, in bytes. Takes constant time.
+    #[must_use]
+    pub fn history_bytes(&self) -> u64 {
+        self.recent.bytes() as u64
     }
 
     const fn from_leaf_index(leaf_index: LeafIndex) -> Self {

@@ -27,6 +27,8 @@ const HISTORIES_MAX: usize = 1 << 18;
 /// The bounds on the number of writes that are buffered before they are applied to the keys' histories.
 /// Within these bounds, the buffer holds as many writes as there are histories.
 const BUFFERED_WRITES_MAX: RangeInclusive<usize> = 16..=512;
+/// The memory of one history without its earlier versions, in a B-tree whose nodes are 60% full.
+pub(super) const HISTORY_BYTES: usize = (size_of::<HistoryKey>() + size_of::<KeyHistory>()) * 5 / 3;
 
 /// Identifies the version history of one key in `HistoryTable::histories`.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
@@ -56,6 +58,8 @@ struct HistoryTable {
     /// The writes not yet applied to the histories, in order of arrival.
     writes: Vec<BufferedWrite>,
     last_number: u32,
+    /// The total length of `KeyHistory::earlier` in all histories.
+    earlier_versions: usize,
 }
 
 #[derive(Debug)]
@@ -85,7 +89,12 @@ struct KeyHistory {
 
 impl RecentVersions {
     pub(super) const fn new() -> Self {
-        let table = HistoryTable { histories: BTreeMap::new(), writes: Vec::new(), last_number: 0 };
+        let table = HistoryTable {
+            histories: BTreeMap::new(),
+            writes: Vec::new(),
+            last_number: 0,
+            earlier_versions: 0,
+        };
         Self { table: RefCell::new(table), horizon: None, latest_ms: 0 }
     }
 
@@ -119,10 +128,14 @@ impl RecentVersions {
         if is_below_horizon(self.horizon, timestamp_ms) {
             return;
         }
-        if let Some(history) = find_history(&mut self.histories(), position, current)
+        let table = self.table.get_mut();
+        table.apply_buffered(self.horizon);
+        if let Some(history) = find_history(&mut table.histories, position, current)
             && timestamp_ms < history.timestamp_ms
         {
+            let before = history.earlier.len();
             history.insert_superseded(timestamp_ms, Some(arrived));
+            table.earlier_versions += history.earlier.len() - before;
         }
     }
 
@@ -131,8 +144,15 @@ impl RecentVersions {
     /// versions that replaced them.
     pub(super) fn set_horizon(&mut self, horizon: Cutoff) {
         if self.horizon != Some(horizon) {
-            self.histories().retain(|_, history| !history.prune(horizon));
-            self.table.get_mut().writes.shrink_to_fit();
+            let table = self.table.get_mut();
+            table.apply_buffered(self.horizon);
+            table.writes.shrink_to_fit();
+            table.earlier_versions = 0;
+            table.histories.retain(|_, history| {
+                let is_expired = history.prune(horizon);
+                table.earlier_versions += history.earlier.len();
+                !is_expired
+            });
             self.horizon = Some(horizon);
         }
     }
@@ -197,19 +217,28 @@ impl RecentVersions {
     }
 
     pub(super) fn clear(&mut self) {
-        let HistoryTable { histories, writes, .. } = self.table.get_mut();
+        let HistoryTable { histories, writes, earlier_versions, .. } = self.table.get_mut();
         histories.clear();
         writes.clear();
+        *earlier_versions = 0;
+    }
+
+    /// Returns the approximate memory use in bytes. Each buffered write counts as a new history.
+    pub(super) fn bytes(&self) -> usize {
+        let HistoryTable { histories, writes, earlier_versions, .. } = &*self.table.borrow();
+        (histories.len() + writes.len()) * HISTORY_BYTES + earlier_versions * size_of::<TimedHash>()
     }
 
     pub(super) fn len(&self) -> usize {
         self.histories().len()
     }
 
-    /// Returns the number of superseded versions retained.
+    /// Returns the number of superseded versions retained, and checks their running count.
     #[cfg(test)]
     pub(super) fn versions(&self) -> usize {
-        self.histories().values().map(|history| history.earlier.len()).sum()
+        let versions = self.histories().values().map(|history| history.earlier.len()).sum();
+        assert_eq!(self.table.borrow().earlier_versions, versions);
+        versions
     }
 
     /// Applies the buffered writes, and returns the histories.
@@ -225,7 +254,9 @@ impl HistoryTable {
         self.writes.sort_by_key(|it| it.position);
         for BufferedWrite { position, old, new, timestamp_ms } in self.writes.drain(..) {
             if let Some(history) = find_history(&mut self.histories, position, old) {
+                let before = history.earlier.len();
                 history.advance(new, timestamp_ms);
+                self.earlier_versions += history.earlier.len() - before;
             } else if !is_below_horizon(horizon, timestamp_ms) && self.histories.len() < HISTORIES_MAX {
                 self.last_number = self.last_number.wrapping_add(1);
                 let history = KeyHistory { base: old, earlier: Box::default(), current: new, timestamp_ms };

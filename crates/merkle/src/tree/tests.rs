@@ -472,3 +472,19 @@ fn hot_key_retains_one_version_per_cutoff_period() {
     let last = Cutoff::at(start + 10_000 * 1_000, 0);
     assert_eq!(tree.total_at(last.previous()), Some([EntryHash(9_995)].into_iter().collect()));
 }
+
+#[test]
+fn history_size_follows_writes_late_versions_and_expiry() {
+    let mut tree = MerkleTree::new(PrefixInterval::WHOLE);
+    tree.set_horizon(Cutoff::at(10_000, 0));
+    assert_eq!(tree.apply(1, None, Some(EntryHash(1)), 10_000), None);
+    assert_eq!(tree.history_bytes(), MerkleTree::HISTORY_BYTES_PER_WRITE);
+    assert_eq!(tree.apply(1, Some(EntryHash(1)), Some(EntryHash(3)), 20_000), None);
+    tree.record_superseded(1, Some(EntryHash(3)), EntryHash(2), 15_000);
+    assert_eq!(tree.recent.versions(), 2);
+    assert!(tree.history_bytes() > MerkleTree::HISTORY_BYTES_PER_WRITE);
+    tree.set_horizon(Cutoff::at(15_000, 0));
+    assert_eq!(tree.recent.versions(), 1);
+    tree.set_horizon(Cutoff::at(25_000, 0));
+    assert_eq!(tree.history_bytes(), 0);
+}

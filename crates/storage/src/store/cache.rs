@@ -11,13 +11,13 @@ use siphasher::sip128::{Hasher128, SipHasher13};
 use std::fmt;
 use std::hash::{BuildHasherDefault, Hasher};
 
-/// The overhead of one cache entry in bytes.
-const ENTRY_BYTES: u64 = 72;
-/// Buffers are rounded up to a multiple of this size. The allocator rounds about as much anyway, and the
-/// slack lets a causal context grow in place.
-const CAPACITY_STEP: usize = 32;
+/// The overhead of one cache entry in bytes: 64 in the array of entries, 8 for its share of the ghost entries,
+/// and up to 16 in the hash table.
+const ENTRY_BYTES: u64 = 88;
+/// Buffers are rounded up to a multiple of at least this size. The slack lets a causal context grow in place.
+const CAPACITY_STEP_MIN: usize = 32;
 /// The cache keeps one ghost entry, the key of an evicted state, for every eight states. A key that returns
-/// while it has a ghost entry is kept longer. Ghost entries do not count towards the cache's size.
+/// while it has a ghost entry is kept longer.
 const GHOSTS_PER_STATE: f64 = 0.125;
 /// One of this many parts of the cache is for states that were used only once. `quick_cache` permanently
 /// rounds the other parts down at each resize, so all capacities are multiples of this number.
@@ -37,14 +37,19 @@ pub(super) struct KeyCache {
     /// The configured capacity, which applies without memory pressure.
     bytes_max: u64,
     hasher: SipHasher13,
+    /// Whether [`reserve_when_half_full`](Self::reserve_when_half_full) has sized the tables of `states`.
+    is_reserved: bool,
 }
 
+/// The hash of a key. The alignment of a `u128` would add 16 bytes to each entry.
+type KeyHash = (u64, u64);
+
 type StateCache = Cache<
-    u128,
+    KeyHash,
     CacheEntry,
     EntryWeighter,
     BuildHasherDefault<PassThroughHasher>,
-    DefaultLifecycle<u128, CacheEntry>,
+    DefaultLifecycle<KeyHash, CacheEntry>,
 >;
 
 fn new_state_cache(bytes: u64) -> StateCache {
@@ -59,6 +64,12 @@ fn new_state_cache(bytes: u64) -> StateCache {
 
 fn round_to_parts(bytes: u64) -> u64 {
     bytes - bytes % u64::from(PARTS)
+}
+
+/// Rounds `bytes` up as mimalloc and jemalloc do, to one of four sizes between two powers of two, so that the
+/// cache counts the memory that a buffer really takes.
+fn allocation_size(bytes: usize) -> usize {
+    bytes.next_multiple_of(CAPACITY_STEP_MIN.max(bytes.next_power_of_two() / 8))
 }
 
 /// A cached state and the Merkle entry hash of its record, which is expensive to recompute.
@@ -88,7 +99,12 @@ impl CacheEntry {
 
 impl KeyCache {
     pub(super) fn new(bytes: u64, seed: u64) -> Self {
-        Self { states: new_state_cache(bytes), bytes_max: bytes, hasher: SipHasher13::new_with_keys(seed, 0) }
+        Self {
+            states: new_state_cache(bytes),
+            bytes_max: bytes,
+            hasher: SipHasher13::new_with_keys(seed, 0),
+            is_reserved: false,
+        }
     }
 
     /// Lowers the capacity to `bytes` below the current size, if the cached states are large. Returns false
@@ -116,6 +132,7 @@ impl KeyCache {
             self.resize(capacity);
         } else {
             self.states = new_state_cache(capacity);
+            self.is_reserved = false;
         }
     }
 
@@ -130,6 +147,7 @@ impl KeyCache {
 
     /// Caches `state`, whose encoding is `body`.
     pub(super) fn insert(&mut self, key: &StoreKey, state: &KeyState, body: &[u8], entry_hash: EntryHash) {
+        self.reserve_when_half_full();
         let hash = self.hash(key);
         if body.len() >= SHARED_BYTES_MIN * state.siblings().len().max(1) {
             return self.states.insert(
@@ -145,11 +163,20 @@ impl KeyCache {
             entry.entry_hash = entry_hash;
             return;
         }
-        let capacity = body.len().next_multiple_of(CAPACITY_STEP);
+        let capacity = allocation_size(body.len());
         let mut buffer = Vec::with_capacity(capacity);
         buffer.extend_from_slice(body);
         buffer.resize(capacity, 0);
         self.states.insert(hash, CacheEntry { stored: CachedState::Encoded(buffer.into()), entry_hash });
+    }
+
+    /// Sizes the tables for a full cache, with a margin. A table exists twice while it grows, and a full cache
+    /// would have no room for the copy.
+    fn reserve_when_half_full(&mut self) {
+        if !self.is_reserved && self.states.weight() > self.bytes_max / 2 {
+            self.states.reserve(self.states.len() * 5 / 4);
+            self.is_reserved = true;
+        }
     }
 
     pub(super) fn remove(&mut self, key: &StoreKey) {
@@ -160,12 +187,12 @@ impl KeyCache {
         self.states.get(&self.hash(key))
     }
 
-    fn hash(&self, key: &StoreKey) -> u128 {
+    fn hash(&self, key: &StoreKey) -> KeyHash {
         let mut hasher = self.hasher;
         hasher.write(&key.position.to_le_bytes());
         hasher.write_u64(key.bucket.0.into());
         hasher.write(&key.key);
-        hasher.finish128().as_u128()
+        hasher.finish128().as_u64()
     }
 }
 
@@ -180,8 +207,8 @@ impl fmt::Debug for KeyCache {
 
 struct EntryWeighter;
 
-impl Weighter<u128, CacheEntry> for EntryWeighter {
-    fn weight(&self, _: &u128, entry: &CacheEntry) -> u64 {
+impl Weighter<KeyHash, CacheEntry> for EntryWeighter {
+    fn weight(&self, _: &KeyHash, entry: &CacheEntry) -> u64 {
         let bytes = match &entry.stored {
             CachedState::Encoded(body) => body.len(),
             CachedState::Decoded(state) => state.weight(),
@@ -243,6 +270,25 @@ mod tests {
             assert_eq!((&entry.state(), entry.entry_hash), (&state, EntryHash(bytes as u128)));
             assert_eq!(value(&entry.state()) == value(&state), bytes >= SHARED_BYTES_MIN);
             assert!((bytes..bytes + 512).contains(&usize::try_from(cache.bytes()).unwrap()));
+        }
+    }
+
+    #[test]
+    fn tables_of_a_full_cache_are_reserved_early_and_counted() {
+        for bytes in [10, 100, 300, 1000] {
+            let mut cache = KeyCache::new(1 << 20, 1);
+            let mut positions = 0..(5 << 18) / (bytes as u128 + 100);
+            while cache.bytes() < 520 << 10 {
+                insert_state(&mut cache, &key(positions.next().unwrap()), bytes);
+            }
+            let half_full = cache.states.memory_used().map;
+            positions.for_each(|position| drop(insert_state(&mut cache, &key(position), bytes)));
+            let tables = cache.states.memory_used();
+            assert_eq!(tables.map, half_full, "values of {bytes} bytes");
+            assert!(
+                tables.total() as u64 <= ENTRY_BYTES * cache.states.len() as u64,
+                "values of {bytes} bytes"
+            );
         }
     }
 

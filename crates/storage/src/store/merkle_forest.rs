@@ -6,6 +6,7 @@
 use std::collections::BTreeSet;
 
 use super::group_map::GroupMap;
+use super::history_limit::HistoryLimit;
 use crate::key::{BucketId, GroupLayout, StoreKey};
 use chinwag_merkle::{
     Cutoff, Digest, EntryHash, MerkleTree, PrefixInterval, RefineOutcome, ReplicaGroup, TreeCheckpoint,
@@ -31,10 +32,11 @@ pub(super) struct MerkleForest {
     buckets: BTreeSet<BucketId>,
     /// The wall time of the last call of `advance_time`, in milliseconds since 1970.
     now_ms: Option<u64>,
+    history_limit: HistoryLimit,
 }
 
 impl MerkleForest {
-    pub(super) const fn new(layout: GroupLayout, tree_key: TreeKey) -> Self {
+    pub(super) const fn new(layout: GroupLayout, tree_key: TreeKey, history_bytes: u64) -> Self {
         Self {
             layout,
             tree_key,
@@ -42,6 +44,7 @@ impl MerkleForest {
             dirty_groups: BTreeSet::new(),
             buckets: BTreeSet::new(),
             now_ms: None,
+            history_limit: HistoryLimit::new(history_bytes),
         }
     }
 
@@ -74,7 +77,7 @@ impl MerkleForest {
         written_at_ms: u64,
     ) -> Option<PrefixInterval> {
         self.add_bucket(key.bucket);
-        let time_ms = self.effective_time_ms(written_at_ms);
+        let time_ms = self.admit_to_history(written_at_ms);
         self.tree_mut(self.layout.group_of(key)).apply(key.position, old, new, time_ms)
     }
 
@@ -94,7 +97,7 @@ impl MerkleForest {
         arrived: EntryHash,
         written_at_ms: u64,
     ) {
-        let time_ms = self.effective_time_ms(written_at_ms);
+        let time_ms = self.admit_to_history(written_at_ms);
         self.tree_mut(self.layout.group_of(key)).record_superseded(key.position, current, arrived, time_ms);
     }
 
@@ -123,6 +126,7 @@ impl MerkleForest {
         self.now_ms = Some(now_ms);
         let oldest_cutoff = Cutoff::at(now_ms, HISTORY_WINDOW_MS);
         self.trees.iter_mut().for_each(|(_, tree)| tree.set_horizon(oldest_cutoff));
+        self.history_limit.record_expiry();
     }
 
     /// See [`MerkleTree::clear_history`].
@@ -226,6 +230,13 @@ impl MerkleForest {
         let is_implausible =
             self.now_ms.is_some_and(|now_ms| written_at_ms > now_ms.saturating_add(FUTURE_SKEW_MAX_MS));
         if is_implausible { 0 } else { written_at_ms }
+    }
+
+    /// Returns the write time with which a tree records a version. The time is 0, which needs no history, if
+    /// the history is full.
+    fn admit_to_history(&mut self, written_at_ms: u64) -> u64 {
+        let measure = || self.trees.iter().map(|(_, tree)| tree.history_bytes()).sum();
+        if self.history_limit.admit(measure) { self.effective_time_ms(written_at_ms) } else { 0 }
     }
 
     fn tree_mut(&mut self, group: ReplicaGroup) -> &mut MerkleTree {

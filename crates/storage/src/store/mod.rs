@@ -11,6 +11,7 @@ mod exchange;
 mod expiry;
 mod group_map;
 mod hints;
+mod history_limit;
 mod identity;
 mod index;
 mod inspect;

@@ -46,6 +46,9 @@ pub struct StoreOptions {
     pub first_generation: u64,
     /// The capacity of the key cache in bytes. 0 disables the cache.
     pub cache_bytes: u64,
+    /// The memory in bytes in which the Merkle trees remember the writes of the last 25 seconds, about 140
+    /// bytes per key. Anti-entropy may mistake the writes that do not fit for differences between replicas.
+    pub history_bytes: u64,
     /// The quota for the hints of each unreachable primary, in bytes.
     pub hint_bytes_max: u64,
     /// The hybrid logical clock for last-writer-wins buckets. Without one, timestamps only count up from that
@@ -57,8 +60,8 @@ pub struct StoreOptions {
 }
 
 impl StoreOptions {
-    /// Creates options with 256 partitions, a replication factor of 3, a key cache of 16 MiB, and 256 MiB of
-    /// hints per unreachable primary.
+    /// Creates options with 256 partitions, a replication factor of 3, a key cache of 16 MiB, 96 MiB of Merkle
+    /// history, and 256 MiB of hints per unreachable primary.
     #[must_use]
     pub const fn new(tree_key: TreeKey, seed: u64, first_generation: u64) -> Self {
         Self {
@@ -69,6 +72,7 @@ impl StoreOptions {
             seed,
             first_generation,
             cache_bytes: 16 << 20,
+            history_bytes: 96 << 20,
             hint_bytes_max: 256 << 20,
             hlc: None,
             register_has_value: |_| true,
@@ -164,7 +168,7 @@ fn open_with(
         unsaved: GroupMap::new(),
         loss_counts: BTreeMap::new(),
         synced_epochs: GroupMap::new(),
-        forest: MerkleForest::new(layout, options.tree_key.clone()),
+        forest: MerkleForest::new(layout, options.tree_key.clone(), options.history_bytes),
         recent_dots: GroupMap::new(),
         scrub_cursor: ScrubCursor::new(),
         tombstones: TombstoneIndex::default(),

@@ -179,7 +179,10 @@ impl SimCluster {
         self.opened += 1;
         // Every other store has no key cache, so that reads find corrupt records.
         let cache_bytes = (self.opened % 2) << 20;
-        let options = StoreOptions { seed: self.opened, cache_bytes, partitions: 1, ..options() };
+        // Every third store has a Merkle history that is full after a few writes.
+        let history_bytes = if self.opened.is_multiple_of(3) { 400 } else { 1 << 20 };
+        let options =
+            StoreOptions { seed: self.opened, cache_bytes, history_bytes, partitions: 1, ..options() };
         // `reopen` closes the given handle, and the store gets a new one.
         let store = Store::open(Arc::new(engine.reopen()), &options).unwrap();
         if self.chance(2) {

@@ -3,7 +3,7 @@
 use super::*;
 use crate::ColumnFamily;
 use crate::format;
-use chinwag_merkle::{LeafIndex, PrefixInterval, TreeEntry};
+use chinwag_merkle::{LeafIndex, MerkleTree, PrefixInterval, TreeEntry};
 use proptest::prelude::*;
 
 fn entries(store: &Store, group_id: ReplicaGroup, interval: PrefixInterval) -> Vec<TreeEntry> {
@@ -170,4 +170,20 @@ fn tree_that_missed_a_change_is_detected() {
     bypassing_store.remove(ColumnFamily::Keys, format::state_key(&high));
     engine.commit(bypassing_store).wait().unwrap();
     assert_eq!(store.mismatched_groups().unwrap(), [group(3)]);
+}
+
+#[test]
+fn writes_beyond_the_history_limit_count_at_every_cutoff_until_the_history_expires() {
+    let options = StoreOptions { history_bytes: 10 * MerkleTree::HISTORY_BYTES_PER_WRITE, ..options() };
+    let store = Store::open(Arc::new(MemoryEngine::new()), &options).unwrap();
+    let interval = store.with_leaf_index(group(0), LeafIndex::interval).unwrap();
+    for (positions, now_ms) in [(0..25, NOW_MS + 60_000), (25..50, NOW_MS + 120_000)] {
+        store.advance_time(now_ms);
+        for position in positions {
+            let key = StoreKey::new(BucketId::DEFAULT, position, "key");
+            store.put(&key, &no_context(), Content::Value("value".into()), now_ms).unwrap();
+        }
+        let before_the_writes = store.entries(group(0), interval, Cutoff::at(now_ms, 0)).unwrap();
+        assert_eq!(store.len() - before_the_writes.len() as u64, 10);
+    }
 }
