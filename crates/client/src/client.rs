@@ -19,6 +19,7 @@ use bytes::Bytes;
 use chinwag_protocol::codec;
 use chinwag_protocol::credential::{Credential, CredentialError, DialError, certificate_rejection};
 use chinwag_protocol::frame::CallError;
+use chinwag_protocol::ids::client_initial_id;
 use chinwag_protocol::metrics::Metric;
 use chinwag_protocol::socket;
 use chinwag_protocol::wire::{
@@ -635,7 +636,9 @@ fn bind_connections(
 /// [`CredentialError`] if the credential cannot be used.
 pub fn quic_config(credential: &Credential) -> Result<quinn::ClientConfig, CredentialError> {
     let mut config = quinn::ClientConfig::new(Arc::new(credential.quic_client()?));
-    config.transport_config(Arc::new(transport_config()));
+    config
+        .transport_config(Arc::new(transport_config()))
+        .initial_dst_cid_provider(Arc::new(client_initial_id));
     Ok(config)
 }
 

@@ -1,4 +1,4 @@
-//! QUIC connection ids from a seeded random number generator, in place of the library's own randomness.
+//! QUIC connection ids: seeded ones in place of the library's own randomness, and those that mark a client.
 
 use std::fmt;
 use std::sync::Arc;
@@ -14,6 +14,8 @@ const LOCAL_ID_BYTES: usize = 8;
 /// The length of the destination id in a client's initial packet, in bytes. RFC 9000 section 7.2 requires at
 /// least 8.
 const INITIAL_ID_BYTES: usize = 20;
+/// The start of an initial id that marks a client. The other 12 bytes are random.
+const CLIENT_ID_PREFIX: &[u8] = b"cwclient";
 
 /// A seeded generator of this endpoint's connection ids.
 ///
@@ -60,4 +62,23 @@ pub fn initial_id_provider(rng: &mut StdRng) -> Arc<dyn Fn() -> ConnectionId + S
         let mut rng = rng.lock();
         ConnectionId::new(&rng.random::<[u8; INITIAL_ID_BYTES]>())
     })
+}
+
+/// Returns a random initial destination connection id that marks the connection as a client's.
+///
+/// A node must choose a connection's transport settings before the handshake proves the other side's role.
+/// The mark affects only those settings, grants no rights, and is ignored by nodes of release 0.1.1.
+///
+/// # Panics
+/// Panics if the operating system provides no random numbers, as QUIC's default generator does.
+pub fn client_initial_id() -> ConnectionId {
+    let random = ring::rand::generate(&ring::rand::SystemRandom::new());
+    let mut id: [u8; INITIAL_ID_BYTES] = random.expect("the system provides random numbers").expose();
+    id[..CLIENT_ID_PREFIX.len()].copy_from_slice(CLIENT_ID_PREFIX);
+    ConnectionId::new(&id)
+}
+
+/// Returns true if `id` came from [`client_initial_id`].
+pub fn is_client_initial_id(id: &ConnectionId) -> bool {
+    id.starts_with(CLIENT_ID_PREFIX)
 }

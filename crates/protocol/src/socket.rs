@@ -27,25 +27,37 @@ pub fn accept_jumbo_datagrams(
     socket: Arc<dyn AsyncUdpSocket>,
 ) -> Arc<dyn AsyncUdpSocket> {
     endpoint.max_udp_payload_size(JUMBO_BYTES).expect("the jumbo size is a valid UDP payload size");
-    Arc::new(JumboSocket(socket))
+    // The kernel returns at most 64 KiB at once.
+    limit_receive_segments(socket, u16::MAX.div_ceil(JUMBO_BYTES).into())
 }
 
-/// Limits the number of segments per receive call. The kernel returns at most 64 KiB at once, but by default
-/// quinn would allocate space for 64 jumbo datagrams per buffer, or 13 MB in total.
-#[derive(Debug)]
-struct JumboSocket(Arc<dyn AsyncUdpSocket>);
+/// Wraps `socket`, so that each of an endpoint's 32 receive buffers has space for only `segments_max`
+/// datagrams of the maximum size instead of 64. If the kernel coalesces a longer burst from one sender, the
+/// rest of the burst is lost.
+pub fn limit_receive_segments(
+    socket: Arc<dyn AsyncUdpSocket>,
+    segments_max: usize,
+) -> Arc<dyn AsyncUdpSocket> {
+    Arc::new(SegmentLimitedSocket { socket, segments_max })
+}
 
-impl AsyncUdpSocket for JumboSocket {
+#[derive(Debug)]
+struct SegmentLimitedSocket {
+    socket: Arc<dyn AsyncUdpSocket>,
+    segments_max: usize,
+}
+
+impl AsyncUdpSocket for SegmentLimitedSocket {
     fn max_receive_segments(&self) -> usize {
-        self.0.max_receive_segments().min(u16::MAX.div_ceil(JUMBO_BYTES).into())
+        self.socket.max_receive_segments().min(self.segments_max)
     }
 
     fn create_io_poller(self: Arc<Self>) -> Pin<Box<dyn UdpPoller>> {
-        self.0.clone().create_io_poller()
+        self.socket.clone().create_io_poller()
     }
 
     fn try_send(&self, transmit: &Transmit<'_>) -> io::Result<()> {
-        self.0.try_send(transmit)
+        self.socket.try_send(transmit)
     }
 
     fn poll_recv(
@@ -54,19 +66,19 @@ impl AsyncUdpSocket for JumboSocket {
         buffers: &mut [IoSliceMut<'_>],
         meta: &mut [RecvMeta],
     ) -> Poll<io::Result<usize>> {
-        self.0.poll_recv(context, buffers, meta)
+        self.socket.poll_recv(context, buffers, meta)
     }
 
     fn local_addr(&self) -> io::Result<SocketAddr> {
-        self.0.local_addr()
+        self.socket.local_addr()
     }
 
     fn max_transmit_segments(&self) -> usize {
-        self.0.max_transmit_segments()
+        self.socket.max_transmit_segments()
     }
 
     fn may_fragment(&self) -> bool {
-        self.0.may_fragment()
+        self.socket.may_fragment()
     }
 }
 

@@ -6,8 +6,8 @@ use std::sync::Arc;
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use chinwag_protocol::credential::{DialError, VALIDITY};
-use chinwag_protocol::ids::{SeededIds, initial_id_provider};
-use chinwag_protocol::socket::{accept_jumbo_datagrams, enable_jumbo_discovery};
+use chinwag_protocol::ids::{SeededIds, initial_id_provider, is_client_initial_id};
+use chinwag_protocol::socket::{accept_jumbo_datagrams, enable_jumbo_discovery, limit_receive_segments};
 use chinwag_protocol::{ClusterSecret, Credential, CredentialError, Role, TlsEnvironment};
 use parking_lot::Mutex;
 use quinn::{AckFrequencyConfig, IdleTimeout, Side, TimeSource, VarInt};
@@ -20,6 +20,11 @@ use crate::tracer::MessageTap;
 
 /// The size of one connection's datagram send buffer, in bytes.
 pub(crate) const DATAGRAM_BUFFER_BYTES: usize = 64 << 10;
+/// The number of datagrams in one receive buffer of the gossip endpoint. QUIC sends no more than this at once,
+/// and the default would take 2.4 MiB more memory.
+const GOSSIP_SEGMENTS_MAX: usize = 10;
+/// With this many open connections, further clients may delay their ACKs; see [`Endpoint::accept`].
+const MANY_CONNECTIONS: usize = 32;
 
 /// Identifies one of a node's two endpoints.
 #[derive(Debug, Clone, Copy)]
@@ -93,8 +98,18 @@ struct HandshakeConfig {
     server: quinn::ServerConfig,
     client: quinn::ClientConfig,
     client_transport: Arc<quinn::TransportConfig>,
+    /// The transport settings of `server`, but with QUIC's default ACK delay.
+    delayed_ack_transport: Arc<quinn::TransportConfig>,
     /// The time at which the certificate was issued, since the Unix epoch.
     issued_at: Duration,
+}
+
+impl HandshakeConfig {
+    fn server_with_delayed_acks(&self) -> Arc<quinn::ServerConfig> {
+        let mut server = self.server.clone();
+        server.transport_config(self.delayed_ack_transport.clone());
+        Arc::new(server)
+    }
 }
 
 impl Endpoint {
@@ -122,11 +137,17 @@ impl Endpoint {
         server.time_source(Arc::new(TokenTime(environment.clock.clone())));
         let has_jumbos =
             matches!(channel, EndpointKind::Data) && environment.sockets.may_support_jumbo_frames();
-        server.transport_config(transport(channel, Side::Server, has_jumbos));
-        let client_transport = transport(channel, Side::Client, has_jumbos);
+        server.transport_config(Arc::new(transport(channel, Side::Server, has_jumbos)));
+        let mut delayed_ack_transport = transport(channel, Side::Server, has_jumbos);
+        delayed_ack_transport.ack_frequency_config(None);
+        let client_transport = Arc::new(transport(channel, Side::Client, has_jumbos));
         let client = client_config(&credential, &client_transport, rng)?;
         let mut config = endpoint_config(channel, name, secret, rng);
-        let socket = if has_jumbos { accept_jumbo_datagrams(&mut config, socket) } else { socket };
+        let socket = match channel {
+            EndpointKind::Gossip => limit_receive_segments(socket, GOSSIP_SEGMENTS_MAX),
+            EndpointKind::Data if has_jumbos => accept_jumbo_datagrams(&mut config, socket),
+            EndpointKind::Data => socket,
+        };
         let quic =
             quinn::Endpoint::new_with_abstract_socket(config, Some(server.clone()), socket, runtime.clone())
                 .map_err(bind)?;
@@ -136,6 +157,7 @@ impl Endpoint {
             server,
             client,
             client_transport,
+            delayed_ack_transport: Arc::new(delayed_ack_transport),
             issued_at,
         };
         Ok(Self {
@@ -174,6 +196,24 @@ impl Endpoint {
     /// Returns the certificate's expiry time, since the Unix epoch.
     pub(crate) fn expires(&self) -> Duration {
         self.handshake_config.lock().issued_at + VALIDITY
+    }
+
+    /// Starts the handshake of an inbound connection.
+    ///
+    /// A node normally asks for an ACK within 1 ms. When the load is spread over many clients, a client rarely
+    /// has another request by then, so the node receives a separate ACK for every response. Such clients
+    /// therefore get QUIC's default of 25 ms, and a response that is lost is resent that much later. Peers
+    /// always keep the short delay, because their loss recovery determines staleness.
+    pub(crate) fn accept(
+        &self,
+        incoming: quinn::Incoming,
+    ) -> Result<quinn::Connecting, quinn::ConnectionError> {
+        if !is_client_initial_id(&incoming.orig_dst_cid()) || self.quic.open_connections() < MANY_CONNECTIONS
+        {
+            return incoming.accept();
+        }
+        let server = self.handshake_config.lock().server_with_delayed_acks();
+        incoming.accept_with(server)
     }
 
     /// Connects to the node at `address`.
@@ -222,7 +262,7 @@ impl TimeSource for TokenTime {
     }
 }
 
-fn transport(channel: EndpointKind, side: Side, has_jumbos: bool) -> Arc<quinn::TransportConfig> {
+fn transport(channel: EndpointKind, side: Side, has_jumbos: bool) -> quinn::TransportConfig {
     let mut transport = quinn::TransportConfig::default();
     // QUIC allocates state for every stream that the other side may open. The only streams are bidirectional
     // ones, which the dialing side of a data connection opens.
@@ -258,7 +298,7 @@ fn transport(channel: EndpointKind, side: Side, has_jumbos: bool) -> Arc<quinn::
             transport.ack_frequency_config(Some(ack));
         }
     }
-    Arc::new(transport)
+    transport
 }
 
 fn idle(timeout: Duration) -> IdleTimeout {

@@ -91,10 +91,11 @@ pub(crate) async fn accept_loop<F, H>(
             continue;
         }
         let remote = incoming.remote_address();
+        let connecting = endpoint.accept(incoming);
         let handle = handle.clone();
         let rejections = endpoint.rejections.clone();
         let task = async move {
-            let connection = match timeout(HANDSHAKE_TIMEOUT, incoming.into_future()).await {
+            let connection = match timeout(HANDSHAKE_TIMEOUT, async { connecting?.await }).await {
                 Ok(Ok(connection)) => connection,
                 Ok(Err(error)) => {
                     rejections.handshakes.increment();
