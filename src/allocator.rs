@@ -27,6 +27,24 @@ pub(crate) fn keep_freed_memory() {
     unsafe { libmimalloc_sys::mi_option_set_default(PURGE_DELAY, 5000) }
 }
 
+/// Allows or forbids transparent huge pages for the memory that this process touches from now on. Does nothing
+/// if they were forbidden before the first call, for example by `MIMALLOC_ALLOW_THP=0`.
+#[cfg(target_os = "linux")]
+pub(crate) fn allow_huge_pages(is_allowed: bool) {
+    use std::sync::LazyLock;
+
+    use nix::sys::prctl::{get_thp_disable, set_thp_disable};
+
+    static WERE_ALLOWED: LazyLock<bool> = LazyLock::new(|| get_thp_disable() == Ok(false));
+    if *WERE_ALLOWED && let Err(error) = set_thp_disable(!is_allowed) {
+        tracing::debug!(%error, "cannot change the use of transparent huge pages");
+    }
+}
+
+/// Does nothing, because only Linux has transparent huge pages.
+#[cfg(not(target_os = "linux"))]
+pub(crate) fn allow_huge_pages(_is_allowed: bool) {}
+
 #[cfg(test)]
 mod tests {
     use super::*;

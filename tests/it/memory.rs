@@ -20,3 +20,18 @@ async fn node_stays_within_its_memory_limit_with_more_data_than_memory() {
     let rss_mib = || resident_mib(cluster.pid("a"), "VmRSS:").unwrap();
     wait_until("it is within its limit", async || satisfied(rss_mib() < 192, rss_mib())).await;
 }
+
+#[cfg(target_os = "linux")]
+#[tokio::test]
+async fn node_uses_huge_pages_only_once_it_has_requests() {
+    let has_huge_pages = |pid: u32| {
+        std::fs::read_to_string(format!("/proc/{pid}/status")).unwrap().contains("THP_enabled:\t1")
+    };
+    let cluster = TestCluster::start(&["a"], &["--n", "1"]).await;
+    assert!(!has_huge_pages(cluster.pid("a")));
+    cluster.client(&["a"]).put("key", "value").await.unwrap();
+    // The node inherits the setting of this process, and never overrides a prohibition.
+    let inherited = has_huge_pages(std::process::id());
+    let is_restored = async || satisfied(has_huge_pages(cluster.pid("a")) == inherited, "another setting");
+    wait_until("the node restores the inherited setting", is_restored).await;
+}

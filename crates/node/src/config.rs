@@ -1,5 +1,7 @@
 //! A node's settings, with their defaults and validation.
 
+mod memory;
+
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
 use std::num::NonZeroU16;
@@ -12,6 +14,7 @@ use chinwag_membership::{
 use chinwag_topology::{ClusterConfiguration, StorageId};
 
 use crate::buckets::Buckets;
+pub use memory::MemoryBudget;
 
 /// The minimum repair bandwidth, in bytes per second.
 const REPAIR_BANDWIDTH_MIN: u64 = 1 << 10;
@@ -104,9 +107,16 @@ pub struct NodeLimits {
     /// The bytes per second that background repair may send. Only a quarter of it is used while the node is
     /// serving requests. The minimum is 1 KiB and the default is 16 MiB.
     pub repair_bandwidth: u64,
-    /// The memory budget in bytes, from which the key cache and the admission limit for client requests are
-    /// sized. The storage engine has a separate budget. The minimum is 64 MiB and the default is 512 MiB.
+    /// The memory limit in bytes, which [`memory_budget`](Self::memory_budget) divides. The minimum is 64 MiB
+    /// and the default is 512 MiB.
     pub memory: u64,
+}
+
+impl NodeLimits {
+    /// Returns the shares of the memory limit.
+    pub fn memory_budget(&self) -> MemoryBudget {
+        MemoryBudget::new(self.memory)
+    }
 }
 
 impl Default for NodeLimits {

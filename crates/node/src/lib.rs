@@ -44,7 +44,7 @@ pub use buckets::{Bucket, BucketKind, Buckets, BucketsError, SIBLINGS_MAX};
 pub use chinwag_membership as membership;
 pub use chinwag_storage as storage;
 pub use chinwag_topology as topology;
-pub use config::{Config, ConfigError, NodeLimits, PlacementConfig, RepairConfig};
+pub use config::{Config, ConfigError, MemoryBudget, NodeLimits, PlacementConfig, RepairConfig};
 pub use context::NodeFailure;
 pub use counters::QueueLoad;
 pub use environment::{Environment, SocketFactory, UdpSockets, WallClock};

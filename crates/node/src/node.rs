@@ -453,7 +453,7 @@ async fn serve(service: Arc<NodeService>, endpoint: Endpoint) {
         tasks: tasks.clone(),
         request_tasks: service.listeners.request_tasks.clone(),
         queues: service.context.queues.clone(),
-        memory_limiter: MemoryLimiter::new(service.config.limits.memory / 32),
+        memory_limiter: MemoryLimiter::new(service.config.limits.memory_budget().requests),
         closing: closing.clone(),
         stop: service.context.stop.clone(),
         streams: service.listeners.streams.clone(),

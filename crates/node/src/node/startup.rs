@@ -119,13 +119,15 @@ async fn load(
 ) -> Result<StartupState, StartError> {
     let cluster_time = Arc::new(ClusterTime::new(environment.clock.clone()));
     let hlc = Arc::new(HybridLogicalClock::new(cluster_time.clone()));
+    let budget = config.limits.memory_budget();
     let options = StoreOptions {
         partitions: config.parameters.partitions.count(),
         n: config.parameters.n.get(),
 
         hlc: Some(hlc.clone()),
         register_has_value: registers::has_value,
-        cache_bytes: config.limits.memory / 2,
+        cache_bytes: budget.key_cache,
+        history_bytes: budget.merkle_history,
         ..StoreOptions::new(tree_key(secret), rng.random(), environment.clock.now().as_secs())
     };
     let store = Store::open(environment.engine.clone(), &options)?;

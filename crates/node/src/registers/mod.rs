@@ -55,7 +55,7 @@ impl RegisterService {
         tables: RegisterStore,
     ) -> Self {
         let acceptor = Arc::new(RegisterAcceptor::new(tables));
-        let memory = config.limits.memory / 16;
+        let memory = config.limits.memory_budget().registers;
         let paxos = PaxosDriver::new(
             context.clone(),
             peers.clone(),

@@ -1,8 +1,8 @@
 //! The memory governor, which enforces a node's memory limit.
 //!
-//! Caches and queues have fixed shares of the limit, but the memory of compaction, connections and the
-//! allocator is not accounted for. This module therefore polls the process's resident set size, and shrinks
-//! the key cache to compensate.
+//! Caches and queues have [fixed shares](crate::MemoryBudget) of the limit, but the memory of compaction,
+//! connections and the allocator is only estimated. This module therefore polls the process's resident set
+//! size, and shrinks the key cache to compensate. It also decides when the process may use huge pages.
 
 use std::convert::Infallible;
 use std::time::Duration;
@@ -22,6 +22,9 @@ const HEADROOM_BYTES: u64 = 32 << 20;
 /// The time in which the cache would grow by all the spare memory. Regrowth is slow because memory pressure
 /// comes in bursts.
 const REGROWTH_MS: u64 = 10_000;
+/// Huge pages are forbidden within this distance of the limit, because the kernel would otherwise fill the
+/// gaps that released memory leaves.
+const HUGE_PAGE_HEADROOM_BYTES: u64 = 64 << 20;
 
 /// A process whose memory use can be measured and reduced. All sizes are in bytes.
 trait MemoryControl {
@@ -32,12 +35,16 @@ trait MemoryControl {
     /// Shrinks the cache by `bytes`. Returns `false` if the cache cannot shrink further.
     fn shrink_cache(&self, bytes: u64) -> bool;
     fn grow_cache(&self, bytes: u64);
+    /// Returns true if the node has had no recent request for data.
+    fn is_idle(&self) -> bool;
+    fn allow_huge_pages(&self, is_allowed: bool);
 }
 
 /// This process, with the node that runs in it.
 struct CurrentProcess<'a> {
     node: &'a Node,
     release_memory: fn(),
+    allow_huge_pages: fn(bool),
 }
 
 impl MemoryControl for CurrentProcess<'_> {
@@ -58,6 +65,14 @@ impl MemoryControl for CurrentProcess<'_> {
     fn grow_cache(&self, bytes: u64) {
         self.node.grow_cache(bytes);
     }
+
+    fn is_idle(&self) -> bool {
+        self.node.is_idle()
+    }
+
+    fn allow_huge_pages(&self, is_allowed: bool) {
+        (self.allow_huge_pages)(is_allowed);
+    }
 }
 
 /// Keeps the resident set of the whole process within a limit, by shrinking a node's key cache.
@@ -68,6 +83,7 @@ impl MemoryControl for CurrentProcess<'_> {
 #[derive(Debug)]
 pub struct MemoryGovernor {
     release_memory: fn(),
+    allow_huge_pages: fn(bool),
     limit_bytes: u64,
     /// The resident set size, in bytes, above which memory is reclaimed.
     high_watermark: u64,
@@ -84,12 +100,32 @@ impl MemoryGovernor {
     pub fn new(limit_bytes: u64, release_memory: fn()) -> Self {
         let high_watermark = limit_bytes - HEADROOM_BYTES.min(limit_bytes / 8);
         let low_watermark = high_watermark - limit_bytes / 32;
-        Self { release_memory, limit_bytes, high_watermark, low_watermark, has_warned: false }
+        Self {
+            release_memory,
+            allow_huge_pages: |_| {},
+            limit_bytes,
+            high_watermark,
+            low_watermark,
+            has_warned: false,
+        }
+    }
+
+    /// Lets the governor switch transparent huge pages on and off, by calling `allow_huge_pages` at each poll.
+    ///
+    /// Huge pages save a busy node CPU time, but partly used ones waste memory. The governor therefore allows
+    /// them only while the node is not [idle](Node::is_idle) and is at least 64 MiB below the limit.
+    #[must_use]
+    pub fn with_huge_pages(self, allow_huge_pages: fn(bool)) -> Self {
+        Self { allow_huge_pages, ..self }
     }
 
     /// Enforces the limit until the future is dropped, polling every 20 ms to 1 s. Cancel-safe.
     pub async fn enforce(&mut self, node: &Node) -> Infallible {
-        let process = CurrentProcess { node, release_memory: self.release_memory };
+        let process = CurrentProcess {
+            node,
+            release_memory: self.release_memory,
+            allow_huge_pages: self.allow_huge_pages,
+        };
         loop {
             let interval_ms = self.poll_once(&process).unwrap_or(POLL_INTERVAL_MS_MAX);
             sleep(Duration::from_millis(interval_ms)).await;
@@ -100,6 +136,8 @@ impl MemoryGovernor {
     /// next poll, or `None` if the resident set size is unavailable.
     fn poll_once(&mut self, process: &impl MemoryControl) -> Option<u64> {
         let mut resident = process.resident_bytes()?;
+        let has_room = resident + HUGE_PAGE_HEADROOM_BYTES <= self.limit_bytes;
+        process.allow_huge_pages(has_room && !process.is_idle());
         if resident > self.high_watermark {
             process.release_memory();
             resident = process.resident_bytes()?;
@@ -142,12 +180,14 @@ mod tests {
         cache: Cell<u64>,
         freed: Cell<u64>,
         rest: Cell<u64>,
+        is_idle: bool,
+        has_huge_pages: Cell<Option<bool>>,
     }
 
     impl FakeProcess {
         fn in_mib(cache: u64, freed: u64, rest: u64) -> Self {
             let [cache, freed, rest] = [cache, freed, rest].map(|mib| Cell::new(mib * MIB));
-            Self { cache, freed, rest }
+            Self { cache, freed, rest, is_idle: false, has_huge_pages: Cell::new(None) }
         }
 
         fn mib(&self) -> [u64; 3] {
@@ -173,6 +213,23 @@ mod tests {
 
         fn grow_cache(&self, bytes: u64) {
             self.cache.update(|size| (size + bytes).min(256 * MIB));
+        }
+
+        fn is_idle(&self) -> bool {
+            self.is_idle
+        }
+
+        fn allow_huge_pages(&self, is_allowed: bool) {
+            self.has_huge_pages.set(Some(is_allowed));
+        }
+    }
+
+    #[test]
+    fn huge_pages_need_load_and_spare_memory() {
+        for (is_idle, mib, expected) in [(true, 20, false), (false, 448, true), (false, 449, false)] {
+            let model = FakeProcess { is_idle, ..FakeProcess::in_mib(0, 0, mib) };
+            MemoryGovernor::new(512 * MIB, || {}).poll_once(&model);
+            assert_eq!(model.has_huge_pages.get(), Some(expected), "{mib} MiB");
         }
     }
 

@@ -180,6 +180,7 @@ impl NodeCommand {
     pub(crate) fn run(self) -> Result<Exit, CliError> {
         panics::exit_on_panic();
         allocator::keep_freed_memory();
+        allocator::allow_huge_pages(false);
         let runtime = NodeRuntime::new().map_err(RuntimeError)?;
         let (process, signals, appender) = runtime.block_on(self.start(&runtime))?;
         Ok(runtime.run(appender, process.serve(signals)).map_err(NodeCommandError::Thread)??)
@@ -211,8 +212,11 @@ impl NodeCommand {
         let listener = settings.listener().await?;
         let is_new = !directory.exists();
         let durability = settings.durability()?;
-        let options =
-            DiskOptions { durability, memory_bytes: config.limits.memory / 4, ..DiskOptions::default() };
+        let options = DiskOptions {
+            durability,
+            memory_bytes: config.limits.memory_budget().engine,
+            ..DiskOptions::default()
+        };
         let engine = Arc::new(DiskEngine::open(&directory, options).map_err(NodeCommandError::from)?);
         let mut seed = [0; 32];
         getrandom::fill(&mut seed).map_err(RandomnessError)?;
@@ -232,7 +236,8 @@ impl NodeCommand {
         };
         let gateway = listener.map(serve).transpose()?;
         log_if_alone(&startup_config, &node);
-        let memory = MemoryGovernor::new(startup_config.limits.memory, allocator::release_memory);
+        let memory = MemoryGovernor::new(startup_config.limits.memory, allocator::release_memory)
+            .with_huge_pages(allocator::allow_huge_pages);
         let process = NodeProcess {
             command: self,
             initial_settings,

@@ -1,0 +1,50 @@
+//! The division of a node's memory limit among its caches and buffers.
+
+/// The memory that a node needs whatever its limit: code, stacks, socket buffers and compaction.
+const FIXED_BYTES: u64 = 32 << 20;
+
+/// The shares of [`NodeLimits::memory`](super::NodeLimits::memory), in bytes. All shares can be full at once.
+///
+/// The shares leave 32 MiB and 1/32 of the limit for the program, its connections and the allocator. Below a
+/// limit of 103 MiB they leave less, so that the key cache stays useful.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct MemoryBudget {
+    /// The memtables, the write queue and the block cache: 1/4 of the limit. Whoever opens the storage engine
+    /// passes this share as [`DiskOptions::memory_bytes`](chinwag_storage::DiskOptions::memory_bytes).
+    pub engine: u64,
+    /// The recent writes that the Merkle trees remember: 3/16 of the limit.
+    pub merkle_history: u64,
+    /// The registers in use: 1/16 of the limit.
+    pub registers: u64,
+    /// The client requests in flight: 1/32 of the limit.
+    pub requests: u64,
+    /// The key cache: the remainder, but at least 1/8 of the limit.
+    pub key_cache: u64,
+}
+
+impl MemoryBudget {
+    pub(super) fn new(limit: u64) -> Self {
+        let engine = limit / 4;
+        let merkle_history = limit / 16 * 3;
+        let registers = limit / 16;
+        let requests = limit / 32;
+        let reserve = FIXED_BYTES + limit / 32;
+        let remainder = limit.saturating_sub(engine + merkle_history + registers + requests + reserve);
+        Self { engine, merkle_history, registers, requests, key_cache: remainder.max(limit / 8) }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn shares_leave_room_for_the_program() {
+        for (limit_mib, unassigned_mib) in [(64, 22), (128, 36), (512, 48), (4096, 160)] {
+            let MemoryBudget { engine, merkle_history, registers, requests, key_cache } =
+                MemoryBudget::new(limit_mib << 20);
+            let assigned = engine + merkle_history + registers + requests + key_cache;
+            assert_eq!(limit_mib - (assigned >> 20), unassigned_mib);
+        }
+    }
+}
