@@ -168,6 +168,11 @@ impl SimCluster {
         self.testbed.pause(name, duration);
     }
 
+    /// Returns the true time since the Unix epoch.
+    pub fn wall_time(&self) -> Duration {
+        self.testbed.true_time.now()
+    }
+
     /// Sets how far a node's wall clock is from the true time. The node need not have started yet.
     pub fn set_clock(&mut self, name: &str, offset: ClockOffset) {
         self.testbed.set_clock(name, offset);

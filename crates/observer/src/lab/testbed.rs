@@ -48,7 +48,7 @@ const SIMULATED_GOSSIP_PORT: u16 = 7100;
 pub(super) struct Testbed {
     kind: TestbedKind,
     table: FaultTable,
-    true_time: Arc<dyn WallClock>,
+    pub(super) true_time: Arc<dyn WallClock>,
     /// Each node's wall clock, by node name. A clock shows the true time unless the scenario skews it.
     clocks: BTreeMap<String, Arc<SkewedClock>>,
     /// Collects the request traces that the nodes report.

@@ -1,0 +1,400 @@
+//! The parser. It remembers the names that earlier lines have introduced, so that a misspelled name is
+//! reported before a script runs.
+
+use std::collections::{BTreeSet, VecDeque};
+use std::time::Duration;
+
+use chinwag_client::admin::BucketSettings;
+use chinwag_client::wire::MemberState;
+use chinwag_node::membership::{N_MAX, Name, Partitions, Preset, ReplicationFactor};
+use chinwag_node::{BucketKind, RepairConfig};
+
+use super::arguments::{Arguments, Parsed, duration, either, from_str, invalid, unless};
+use super::command::{
+    Assertion, ClientCommand, ClusterSpec, Command, Direction, InspectCommand, KeyOperation, LinkChange,
+    MessageFilter, NetworkCommand, NodeSpec, OperatorCommand, ProcessCommand, RequestSettings, Statement, TimeCommand,
+};
+use super::table::{self, CommandHelp};
+use super::{SyntaxError, help};
+use crate::failure::FailureCode;
+use crate::messages::MessageTopic;
+use crate::text::join;
+
+const LATENCY_DEFAULT: Duration = Duration::from_millis(10);
+const ANTI_ENTROPY_DEFAULT: Duration = Duration::from_secs(1);
+const ANTI_ENTROPY_MIN: Duration = Duration::from_millis(100);
+const SETTLE_LIMIT_DEFAULT: Duration = Duration::from_mins(2);
+const PARTITIONS_DEFAULT: u32 = 16;
+const PARTITIONS_MAX: u32 = 1024;
+const LAST_MESSAGES_DEFAULT: usize = 40;
+
+pub(super) const MEMBER_STATES: [MemberState; 4] =
+    [MemberState::Alive, MemberState::Suspect, MemberState::Down, MemberState::Left];
+
+/// Parses the lines of one script or prompt, in order.
+#[derive(Debug, Clone, Default)]
+pub(crate) struct Parser {
+    pub(super) nodes: BTreeSet<String>,
+    pub(super) clients: BTreeSet<String>,
+    /// The keys that were written, for completion.
+    pub(super) keys: BTreeSet<String>,
+}
+
+impl Parser {
+    /// Parses a line. Returns `None` for a blank line, a comment or recorded output. After an error, the
+    /// parser is unchanged.
+    pub(crate) fn parse(&mut self, line: &str) -> Parsed<Option<Statement>> {
+        if line.trim_start().starts_with('>') {
+            return Ok(None);
+        }
+        let unclosed = || SyntaxError::new("the line ends inside a quotation or after a backslash");
+        let mut words = VecDeque::from(shlex::split(line.trim()).ok_or_else(unclosed)?);
+        let Some(first) = words.pop_front() else { return Ok(None) };
+        let command = self.find_command(&first, &mut words)?;
+        let mut arguments = Arguments { words, command };
+        let mut next = self.clone();
+        let statement = next
+            .statement(first, &mut arguments)
+            .and_then(|statement| arguments.finish().map(|()| statement))
+            .map_err(|error| error.or_hint(format!("the usage is `{}`; see `help {}`", command.usage, command.name)))?;
+        *self = next;
+        Ok(Some(statement))
+    }
+
+    /// Identifies a line's command. If `first` is a client, takes the command's name from `rest`.
+    fn find_command(&self, first: &str, rest: &mut VecDeque<String>) -> Parsed<&'static CommandHelp> {
+        let client_command = |word: &str| table::find(word).filter(|it| it.follows_client());
+        if self.clients.contains(first) {
+            let names = || table::commands().filter(|it| it.follows_client()).map(|it| it.name);
+            let hint = format!("a client's commands are {}", join(names(), ", "));
+            let word = rest.pop_front().ok_or_else(|| SyntaxError::new(format!("a command must follow the client `{first}`")).or_hint(&hint))?;
+            return client_command(&word).ok_or_else(|| SyntaxError::unknown("client command", &word, names()).or_hint(hint));
+        }
+        match table::find(first) {
+            Some(command) if command.follows_client() => Err(SyntaxError::new(format!("`{first}` must follow a client's name"))
+                .or_hint(format!("create a client with `client x at NODE`, then write `{}`", command.usage.replace("CLIENT", "x")))),
+            Some(command) => Ok(command),
+            None if rest.front().is_some_and(|word| client_command(word).is_some()) => Err(if self.nodes.contains(first) {
+                SyntaxError::new(format!("`{first}` is a node, and only clients send requests")).or_hint(format!("create a client with `client x at {first}`"))
+            } else {
+                SyntaxError::unknown("client", first, self.clients.iter().map(String::as_str)).or_hint(format!("create the client with `client {first} at NODE`"))
+            }),
+            None => Err(SyntaxError::unknown("command", first, table::commands().map(|it| it.name)).or_hint("`help` lists the commands")),
+        }
+    }
+
+    fn statement(&mut self, first: String, arguments: &mut Arguments) -> Parsed<Statement> {
+        match arguments.command.name {
+            "help" => help::help(arguments.optional().as_deref()).map(Statement::Help),
+            name @ ("lesson" | "save" | "quit") => Err(SyntaxError::new(format!("`{name}` works only at the prompt"))
+                .or_hint("run `chinwag lab` in a terminal")),
+            "cluster" => self.cluster(arguments).map(Statement::Cluster),
+            _ if self.nodes.is_empty() => Err(SyntaxError::new("there is no cluster yet").or_hint("create one first, for example with `cluster a b c`")),
+            "expect" => self.assertion(arguments).map(Statement::Expect),
+            _ if arguments.command.follows_client() => Ok(Statement::Command(Command::Client(first, self.client_command(arguments)?))),
+            _ => self.command(arguments).map(Statement::Command),
+        }
+    }
+
+    fn command(&mut self, arguments: &mut Arguments) -> Parsed<Command> {
+        use Command::{Inspect, Network, Operator, Process, Time};
+        Ok(match arguments.command.name {
+            "start" => Process(ProcessCommand::Start(self.node_spec(arguments)?)),
+            "kill" => Process(ProcessCommand::Kill {
+                nodes: self.some_nodes(arguments)?,
+                loses_disk: arguments.option("disk", either("lost", "kept"))?.unwrap_or(false),
+            }),
+            "restart" => Process(ProcessCommand::Restart(self.some_nodes(arguments)?)),
+            "pause" => Process(ProcessCommand::Pause(self.node(arguments)?, arguments.duration()?)),
+            "skew" => Process(ProcessCommand::Skew(self.node(arguments)?, arguments.clock_offset()?)),
+            "join" => Operator(OperatorCommand::Join(self.node_spec(arguments)?)),
+            "decommission" => Operator(OperatorCommand::Decommission(self.node(arguments)?)),
+            "remove" => Operator(OperatorCommand::Remove(self.node(arguments)?)),
+            "repair" => Operator(OperatorCommand::Repair {
+                node: self.node(arguments)?,
+                peer: arguments.optional().map(|peer| self.known_node(peer)).transpose()?,
+            }),
+            "bucket" => Operator(OperatorCommand::Bucket(BucketSettings {
+                name: arguments.required("a name")?,
+                kind: arguments.option("kind", bucket_kind)?,
+                n: arguments.option("n", replication_factor)?.map(ReplicationFactor::get),
+                ttl: arguments.option("ttl", duration)?,
+                ..BucketSettings::default()
+            })),
+            "settle" => Operator(OperatorCommand::Settle(arguments.option("limit", duration)?.unwrap_or(SETTLE_LIMIT_DEFAULT))),
+            "cut" => self.cut(arguments, true)?,
+            "restore" => self.cut(arguments, false)?,
+            "partition" => Network(NetworkCommand::Partition(self.groups(arguments)?)),
+            "heal" => Network(NetworkCommand::AllLinks(LinkChange::Cut(false))),
+            "hold" => self.link_change(arguments, |_| Ok(LinkChange::Hold(true)))?,
+            "release" => self.link_change(arguments, |_| Ok(LinkChange::Hold(false)))?,
+            "latency" => self.link_change(arguments, |rest| rest.duration().map(LinkChange::Latency))?,
+            "loss" => self.link_change(arguments, |rest| rest.percentage().map(LinkChange::LossPercent))?,
+            "client" => self.client(arguments)?,
+            "run" => Time(TimeCommand::Run(arguments.duration()?)),
+            "step" => Time(TimeCommand::Step {
+                topics: topics(arguments)?,
+                count: if arguments.words.is_empty() { 1 } else { arguments.count()? },
+            }),
+            "wait" => Time(TimeCommand::Wait),
+            "time" => Inspect(InspectCommand::Time),
+            "store" => Inspect(InspectCommand::Store(self.any_nodes(arguments)?)),
+            "versions" => Inspect(InspectCommand::Versions(arguments.required("a key")?)),
+            "locate" => Inspect(InspectCommand::Locate(arguments.required("a key")?)),
+            "ring" => Inspect(InspectCommand::Ring),
+            "members" => Inspect(InspectCommand::Members(self.any_nodes(arguments)?)),
+            "hints" => Inspect(InspectCommand::Hints(self.any_nodes(arguments)?)),
+            "merkle" => Inspect(InspectCommand::Merkle(self.any_nodes(arguments)?)),
+            "status" => Inspect(InspectCommand::Status),
+            "mark" => Command::Mark,
+            "messages" => Inspect(InspectCommand::Messages(message_filter(arguments)?)),
+            "diagram" => match arguments.option("svg", |path| path.ends_with(".svg").then(|| path.to_owned()))? {
+                Some(path) => Command::Svg(message_filter(arguments)?, path),
+                None => Inspect(InspectCommand::Diagram(message_filter(arguments)?)),
+            },
+            name => unreachable!("the table's command `{name}` has no parser"),
+        })
+    }
+
+    fn cluster(&mut self, arguments: &mut Arguments) -> Parsed<ClusterSpec> {
+        *self = Self::default();
+        let mut names = arguments.list();
+        let preset = arguments.option("preset", |name| (name == "four-node").then_some(Preset::FourNode))?;
+        let partitions = arguments.option("partitions", |count| Partitions::new(from_str(count).filter(|count| *count <= PARTITIONS_MAX)?).ok())?;
+        if let Some(preset) = preset {
+            if !names.is_empty() || partitions.is_some() {
+                return Err(SyntaxError::new("a preset has its own nodes and partitions").or_hint("write `cluster preset=four-node`"));
+            }
+            names = preset.members().iter().map(|(name, _)| name.to_string()).collect();
+        }
+        if !(1..=usize::from(N_MAX)).contains(&names.len()) {
+            return Err(arguments.missing(&format!("the names of 1 to {N_MAX} nodes")));
+        }
+        let zones = arguments.option("zones", |list| {
+            let zones: Vec<Name> = list.split(',').map(|zone| Name::new(zone).ok()).collect::<Option<_>>()?;
+            (zones.len() == names.len()).then_some(zones)
+        })?;
+        let mut zones = zones.into_iter().flatten();
+        let mut nodes = Vec::new();
+        for name in names {
+            nodes.push(NodeSpec { name: self.new_name(&name)?, zone: zones.next() });
+            self.nodes.insert(name);
+        }
+        let interval = |text: &str| match text {
+            "on" => Some(ANTI_ENTROPY_DEFAULT),
+            _ => duration(text).filter(|interval| *interval >= ANTI_ENTROPY_MIN),
+        };
+        Ok(ClusterSpec {
+            n: arguments.option("n", unless("all", replication_factor))?.unwrap_or_else(|| Some(ReplicationFactor::default())),
+            nodes,
+            preset,
+            kind: arguments.option("kind", bucket_kind)?.unwrap_or_default(),
+            partitions: partitions.unwrap_or_else(|| Partitions::new(PARTITIONS_DEFAULT).expect("the default is valid")),
+            repair: RepairConfig {
+                read_repair: arguments.option("read-repair", either("on", "off"))?.unwrap_or(true),
+                hinted_handoff: arguments.option("hinted-handoff", either("on", "off"))?.unwrap_or(true),
+                anti_entropy: arguments.option("anti-entropy", unless("off", interval))?.unwrap_or(Some(ANTI_ENTROPY_DEFAULT)),
+            },
+            latency: arguments.option("latency", duration)?.unwrap_or(LATENCY_DEFAULT),
+            seed: arguments.option("seed", from_str)?.unwrap_or(1),
+            requests: request_settings(arguments)?,
+        })
+    }
+
+    fn client(&mut self, arguments: &mut Arguments) -> Parsed<Command> {
+        let name = arguments.required("a name")?;
+        self.new_name(&name)?;
+        if !arguments.keyword("at") {
+            return Err(arguments.missing("the word `at` after the name"));
+        }
+        let create = ClientCommand::Create {
+            nodes: self.some_nodes(arguments)?,
+            session: arguments.option("session", unless("none", from_str))?.flatten(),
+            settings: request_settings(arguments)?,
+        };
+        self.clients.insert(name.clone());
+        Ok(Command::Client(name, create))
+    }
+
+    fn client_command(&mut self, arguments: &mut Arguments) -> Parsed<ClientCommand> {
+        let key = match arguments.command.name {
+            "move" => return self.some_nodes(arguments).map(ClientCommand::Move),
+            "set" => return request_settings(arguments).map(ClientCommand::Set),
+            "list" => arguments.optional().unwrap_or_default(),
+            _ => arguments.required("a key")?,
+        };
+        let operation = match arguments.command.name {
+            "get" => KeyOperation::Get,
+            "put" => KeyOperation::Put {
+                value: arguments.required("a value")?,
+                is_blind: arguments.option("context", either("none", "last"))?.unwrap_or(false),
+            },
+            "delete" => KeyOperation::Delete,
+            "cas" => KeyOperation::Cas {
+                expected: Some(arguments.required("the old value")?).filter(|value| value != "-"),
+                value: arguments.required("the new value")?,
+            },
+            "list" => KeyOperation::List,
+            name => unreachable!("the table's command `{name}` has no parser"),
+        };
+        if matches!(operation, KeyOperation::Put { .. } | KeyOperation::Cas { .. }) {
+            self.keys.insert(key.clone());
+        }
+        let settings = request_settings(arguments)?;
+        Ok(ClientCommand::Request { key, operation, settings, in_background: arguments.keyword("&") })
+    }
+
+    fn assertion(&self, arguments: &mut Arguments) -> Parsed<Assertion> {
+        Ok(match arguments.required("a condition")?.as_str() {
+            "value" => Assertion::Values(vec![arguments.required("a value")?]),
+            "siblings" => Assertion::Values(arguments.values(1)?),
+            "missing" => Assertion::Values(Vec::new()),
+            "one-of" => Assertion::OneOf(arguments.values(1)?),
+            "ok" => Assertion::Ok,
+            "error" => {
+                let code = |word: String| choice("error code", &word, FailureCode::ALL, |it| it.name().to_owned());
+                Assertion::Error(arguments.optional().map(code).transpose()?)
+            }
+            "same" => Assertion::Same(arguments.words.pop_front()),
+            "different" => Assertion::Different(arguments.words.pop_front()),
+            "stored" => Assertion::Stored { node: self.node(arguments)?, key: arguments.required("a key")?, values: arguments.values(0)? },
+            "hints" => Assertion::Hints { node: self.node(arguments)?, count: arguments.count()? },
+            "tombstones" => Assertion::Tombstones { node: self.node(arguments)?, count: arguments.count()? },
+            "member" => Assertion::Member {
+                node: self.node(arguments)?,
+                peer: self.node(arguments)?,
+                state: choice("state", &arguments.required("a state")?, MEMBER_STATES, ToString::to_string)?,
+            },
+            "output" => Assertion::Output(arguments.required("a text")?),
+            word => {
+                let hint = format!("the conditions are {}", join(table::condition_names(), ", "));
+                return Err(SyntaxError::unknown("condition", word, table::condition_names()).or_hint(hint));
+            }
+        })
+    }
+
+    /// Parses the link of `cut` or `restore`, one end of which may be a client.
+    fn cut(&self, arguments: &mut Arguments, is_cut: bool) -> Parsed<Command> {
+        arguments.separate("->");
+        let index = arguments.words.iter().position(|word| self.clients.contains(word));
+        match index.and_then(|index| arguments.words.remove(index)) {
+            Some(_) if arguments.words.iter().any(|word| word == "->") => Err(SyntaxError::new("a client's link has no direction").or_hint("leave out `->`")),
+            Some(client) => Ok(Command::Client(client, ClientCommand::Link { node: self.node(arguments)?, is_cut })),
+            None => Ok(Command::Network(NetworkCommand::Links(self.link(arguments)?, LinkChange::Cut(is_cut)))),
+        }
+    }
+
+    /// Parses a change that applies to all links unless a link comes first.
+    fn link_change(&self, arguments: &mut Arguments, change: fn(&mut Arguments) -> Parsed<LinkChange>) -> Parsed<Command> {
+        arguments.separate("->");
+        let has_link = arguments.words.len() > 1 || arguments.words.iter().any(|word| self.nodes.contains(word));
+        Ok(Command::Network(if has_link {
+            NetworkCommand::Links(self.link(arguments)?, change(arguments)?)
+        } else {
+            NetworkCommand::AllLinks(change(arguments)?)
+        }))
+    }
+
+    fn link(&self, arguments: &mut Arguments) -> Parsed<Vec<Direction>> {
+        let from = self.node(arguments)?;
+        let is_one_way = arguments.keyword("->");
+        let to = self.known_node(arguments.required("a second node")?)?;
+        if from == to {
+            return Err(SyntaxError::new(format!("node `{from}` has no link to itself")));
+        }
+        Ok(if is_one_way { vec![(from, to)] } else { vec![(from.clone(), to.clone()), (to, from)] })
+    }
+
+    fn groups(&self, arguments: &mut Arguments) -> Parsed<Vec<Vec<String>>> {
+        arguments.separate("|");
+        let groups = Vec::from_iter(arguments.list().split(|word| word == "|").map(<[String]>::to_vec));
+        if groups.len() < 2 || groups.iter().any(Vec::is_empty) {
+            return Err(arguments.missing("at least two groups of nodes, separated by `|`"));
+        }
+        self.distinct_nodes(groups.concat())?;
+        Ok(groups)
+    }
+
+    /// Parses a node that may be new.
+    fn node_spec(&mut self, arguments: &mut Arguments) -> Parsed<NodeSpec> {
+        let word = arguments.required("a node")?;
+        self.nodes.remove(&word);
+        let name = self.new_name(&word)?;
+        self.nodes.insert(word);
+        Ok(NodeSpec { name, zone: arguments.option("zone", |zone| Name::new(zone).ok())? })
+    }
+
+    fn new_name(&self, word: &str) -> Parsed<Name> {
+        if self.nodes.contains(word) || self.clients.contains(word) || table::find(word).is_some() {
+            return Err(SyntaxError::new(format!("the name `{word}` is already in use")).or_hint("nodes, clients and commands must all have different names"));
+        }
+        Name::new(word).map_err(|_invalid| invalid("name", word, "use a short word of ASCII letters, digits, `.`, `_` and `-`"))
+    }
+
+    fn node(&self, arguments: &mut Arguments) -> Parsed<String> {
+        self.known_node(arguments.required("a node")?)
+    }
+
+    fn any_nodes(&self, arguments: &mut Arguments) -> Parsed<Vec<String>> {
+        self.distinct_nodes(arguments.list())
+    }
+
+    fn some_nodes(&self, arguments: &mut Arguments) -> Parsed<Vec<String>> {
+        Some(self.any_nodes(arguments)?).filter(|nodes| !nodes.is_empty()).ok_or_else(|| arguments.missing("a node"))
+    }
+
+    fn distinct_nodes(&self, words: Vec<String>) -> Parsed<Vec<String>> {
+        let mut nodes = Vec::new();
+        for word in words {
+            if nodes.contains(&word) {
+                return Err(SyntaxError::new(format!("node `{word}` is listed twice")));
+            }
+            nodes.push(self.known_node(word)?);
+        }
+        Ok(nodes)
+    }
+
+    fn known_node(&self, word: String) -> Parsed<String> {
+        if self.nodes.contains(&word) {
+            return Ok(word);
+        }
+        Err(SyntaxError::new(format!("`{word}` is not a node")).or_hint(format!("the nodes are {}", join(&self.nodes, ", "))))
+    }
+}
+
+fn choice<T, const N: usize>(what: &str, word: &str, all: [T; N], name: fn(&T) -> String) -> Parsed<T> {
+    let hint = format!("choose one of {}", join(all.iter().map(name), ", "));
+    all.into_iter().find(|candidate| name(candidate) == word).ok_or_else(|| invalid(what, word, &hint))
+}
+
+fn request_settings(arguments: &mut Arguments) -> Parsed<RequestSettings> {
+    let both = arguments.option("consistency", from_str)?;
+    Ok(RequestSettings {
+        r: arguments.option("r", from_str)?.or(both),
+        w: arguments.option("w", from_str)?.or(both),
+        is_strict: arguments.option("quorum", either("strict", "sloppy"))?,
+        timeout: arguments.option("timeout", duration)?,
+    })
+}
+
+fn topics(arguments: &mut Arguments) -> Parsed<Vec<MessageTopic>> {
+    let topic = |name: &str| MessageTopic::ALL.into_iter().find(|topic| topic.name() == name);
+    let topics = arguments.option("show", |list| match list {
+        "all" => Some(MessageTopic::ALL.to_vec()),
+        _ => list.split(',').map(topic).collect(),
+    })?;
+    Ok(topics.unwrap_or_else(|| vec![MessageTopic::Data]))
+}
+
+fn message_filter(arguments: &mut Arguments) -> Parsed<MessageFilter> {
+    let last = arguments.option("last", |count| from_str(count).filter(|count| *count > 0))?;
+    Ok(MessageFilter { topics: topics(arguments)?, last: last.unwrap_or(LAST_MESSAGES_DEFAULT) })
+}
+
+fn bucket_kind(name: &str) -> Option<BucketKind> {
+    BucketKind::ALL.into_iter().find(|kind| kind.name() == name)
+}
+
+fn replication_factor(text: &str) -> Option<ReplicationFactor> {
+    ReplicationFactor::new(from_str(text)?).ok()
+}

@@ -1,0 +1,39 @@
+//! The lab: real chinwag nodes on a simulated network, driven by a small command language. Simulated time
+//! passes only while a command runs, and the same commands always give the same output.
+//!
+//! ```
+//! let mut lab = chinwag_lab::Lab::new();
+//! for line in ["cluster a b c consistency=one", "client x at a", "client y at c", "hold a -> c"] {
+//!     lab.execute(line)?;
+//! }
+//! assert_eq!(lab.execute("x put cart milk")?.text, "ok\n");
+//! assert_eq!(lab.execute("y get cart")?.text, "cart has no value\n");
+//! # Ok::<_, chinwag_lab::SyntaxError>(())
+//! ```
+//!
+//! In reading order: `language` parses a line into a command, `session` passes the command to `simulation`,
+//! and `simulation` executes it on a [`SimCluster`](chinwag_observer::lab::SimCluster). `messages` records
+//! and holds the nodes' messages, which `diagram` draws. `script`, `check` and `lesson` handle whole files.
+
+mod check;
+mod diagram;
+mod failure;
+mod language;
+mod lesson;
+mod messages;
+mod names;
+mod script;
+mod session;
+mod simulation;
+mod text;
+
+pub use check::{ScriptCheck, ScriptProblem, junit_report};
+pub use language::{SyntaxError, reference_page};
+pub use lesson::{LESSONS, Lesson, LessonStep};
+pub use messages::{LabMessage, MessageState, MessageTopic};
+pub use script::{Script, ScriptError, ScriptLine};
+pub use session::{CommandOutput, Lab, OutputFile};
+pub use simulation::{
+    ClientSnapshot, KeySnapshot, LabSnapshot, LinkSnapshot, NodeSnapshot, ProcessState, VersionSnapshot,
+};
+pub use text::{quote, wrap};

@@ -1,0 +1,197 @@
+//! The taps on the nodes' connections. They match each arrival with its sending, and hold messages.
+//!
+//! A message is held above QUIC, just before the receiver reads it. Holding packets instead would make the
+//! sender close the silent connection after half a second, and the message would be lost.
+
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
+use std::net::SocketAddr;
+use std::sync::Arc;
+use std::task::{Context, Poll, Waker};
+
+use chinwag_node::MessageTap;
+use chinwag_node::membership::describe_datagram;
+use chinwag_protocol::frame::{Frame, StreamTap};
+use quinn::{Side, StreamId};
+
+use super::describe::StreamDecoder;
+use super::{LabMessage, MessageState, MessageTopic, SharedTraffic, Traffic};
+use crate::language::command::Direction;
+
+/// Identifies a stream at both of its ends: a secret of the connection's TLS session, and the stream's id.
+type StreamKey = ([u8; 16], StreamId);
+
+/// The messages between nodes that have not arrived yet, and the links on which messages are held.
+#[derive(Debug, Default)]
+pub(crate) struct Transit {
+    streams: BTreeMap<StreamKey, StreamState>,
+    /// The direction and the bytes of each gossip datagram, by message id.
+    datagrams: BTreeMap<u64, (Direction, Vec<u8>)>,
+    held: BTreeSet<Direction>,
+}
+
+#[derive(Debug, Default)]
+struct StreamState {
+    decoder: StreamDecoder,
+    /// The two ends, indexed by [`Side`].
+    ends: [StreamEnd; 2],
+}
+
+#[derive(Debug, Default)]
+struct StreamEnd {
+    /// The node at this end, once it has seen the stream.
+    node: Option<String>,
+    /// The ids of the messages that were sent to this end and have not been read, in order.
+    unread: VecDeque<u64>,
+    /// The reader, if it waits for a release.
+    reader: Option<Waker>,
+    is_closed: bool,
+}
+
+impl Transit {
+    /// Holds the messages in exactly these directions.
+    pub(crate) fn hold(&mut self, held: BTreeSet<Direction>) {
+        self.held = held;
+        self.ends().filter_map(|end| end.reader.take()).for_each(Waker::wake);
+    }
+
+    /// Closes the stream ends of a node that is being killed, so that none of its tasks waits for a release.
+    pub(crate) fn close_node(&mut self, node: &str) {
+        for end in self.ends().filter(|end| end.node.as_deref() == Some(node)) {
+            end.is_closed = true;
+            end.reader.take().into_iter().for_each(Waker::wake);
+        }
+    }
+
+    fn ends(&mut self) -> impl Iterator<Item = &mut StreamEnd> {
+        self.streams.values_mut().flat_map(|stream| &mut stream.ends)
+    }
+}
+
+impl Traffic {
+    /// Updates the states of the messages between nodes that have not arrived. `due_ms` returns the time by
+    /// which a message arrives unless a packet is dropped, or `None` if no packet can reach the receiver.
+    pub(crate) fn update_states(&mut self, due_ms: impl Fn(&LabMessage) -> Option<u64>) {
+        let Self { log, transit, .. } = self;
+        let now_ms = log.now_ms();
+        let is_overdue = |message: &LabMessage| due_ms(message).is_none_or(|due_ms| due_ms < now_ms);
+        transit.datagrams.retain(|&id, _| {
+            let is_lost = log.messages.get(&id).is_none_or(is_overdue);
+            if is_lost {
+                log.set_state(id, MessageState::Lost);
+            }
+            !is_lost
+        });
+        for StreamState { ends: [client, server], .. } in transit.streams.values() {
+            for (sender, receiver) in [(client, server), (server, client)] {
+                for id in &receiver.unread {
+                    let Some(message) = log.pending.get(id).map(|id| &log.messages[id]) else { continue };
+                    let state = if receiver.is_closed {
+                        MessageState::Lost
+                    } else if transit.held.contains(&(message.from.clone(), message.to.clone())) {
+                        MessageState::Held
+                    } else if sender.is_closed && is_overdue(message) {
+                        MessageState::Lost
+                    } else if due_ms(message).is_none() {
+                        MessageState::Blocked
+                    } else {
+                        MessageState::InFlight
+                    };
+                    log.set_state(*id, state);
+                }
+            }
+        }
+        transit.streams.retain(|_, stream| {
+            let is_finished = |end: &StreamEnd| end.is_closed || end.node.is_none() && end.unread.is_empty();
+            !stream.ends.iter().all(is_finished)
+        });
+    }
+}
+
+/// The tap on all connections of one node.
+#[derive(Debug)]
+pub(crate) struct NodeTap {
+    pub(crate) node: String,
+    pub(crate) traffic: SharedTraffic,
+}
+
+impl MessageTap for NodeTap {
+    fn on_stream(&self, connection: &quinn::Connection, stream: StreamId) -> Arc<dyn StreamTap> {
+        let mut secret = [0; 16];
+        connection.export_keying_material(&mut secret, b"chinwag lab", b"").expect("the handshake is complete");
+        let key = (secret, stream);
+        let side = connection.side();
+        let mut traffic = self.traffic.lock();
+        traffic.transit.streams.entry(key).or_default().ends[side as usize].node = Some(self.node.clone());
+        let inbound = (traffic.names.node_at(connection.remote_address()), self.node.clone());
+        Arc::new(StreamEndTap { key, side, inbound, traffic: self.traffic.clone() })
+    }
+
+    fn on_datagram_sent(&self, to: SocketAddr, datagram: &[u8]) {
+        let Traffic { names, log, transit } = &mut *self.traffic.lock();
+        let Some(text) = describe_datagram(datagram, |id| names.node(id)) else { return };
+        let to = names.node_at(to);
+        let id = log.send(&self.node, &to, MessageTopic::Gossip, text);
+        transit.datagrams.insert(id, ((self.node.clone(), to), datagram.to_vec()));
+    }
+
+    fn on_datagram_received(&self, from: SocketAddr, datagram: &[u8]) {
+        let Traffic { names, log, transit } = &mut *self.traffic.lock();
+        let received = ((names.node_at(from), self.node.clone()), datagram.to_vec());
+        // Of several equal datagrams, the earlier ones were most likely dropped.
+        if let Some((&id, _)) = transit.datagrams.iter().rfind(|(_, sent)| **sent == received) {
+            transit.datagrams.remove(&id);
+            log.set_state(id, MessageState::Delivered);
+        }
+    }
+}
+
+/// The tap on one end of a stream.
+#[derive(Debug)]
+struct StreamEndTap {
+    key: StreamKey,
+    side: Side,
+    /// The peer, and the node at this end.
+    inbound: Direction,
+    traffic: SharedTraffic,
+}
+
+impl StreamEndTap {
+    fn open_end<'a>(&self, transit: &'a mut Transit) -> Option<&'a mut StreamEnd> {
+        Some(&mut transit.streams.get_mut(&self.key)?.ends[self.side as usize]).filter(|end| !end.is_closed)
+    }
+}
+
+impl StreamTap for StreamEndTap {
+    fn on_send(&self, frame: &Frame) {
+        let Traffic { names, log, transit } = &mut *self.traffic.lock();
+        let stream = transit.streams.get_mut(&self.key);
+        let Some(stream) = stream.filter(|stream| !stream.ends[self.side as usize].is_closed) else { return };
+        let (topic, text) = stream.decoder.describe(frame, self.side, names);
+        let (peer, node) = &self.inbound;
+        stream.ends[!self.side as usize].unread.push_back(log.send(node, peer, topic, text));
+    }
+
+    fn poll_readable(&self, context: &mut Context<'_>) -> Poll<()> {
+        let transit = &mut self.traffic.lock().transit;
+        if transit.held.contains(&self.inbound) && let Some(end) = self.open_end(transit) {
+            end.reader = Some(context.waker().clone());
+            return Poll::Pending;
+        }
+        Poll::Ready(())
+    }
+
+    fn on_receive(&self, _frame: &Frame) {
+        let Traffic { log, transit, .. } = &mut *self.traffic.lock();
+        if let Some(id) = self.open_end(transit).and_then(|end| end.unread.pop_front()) {
+            log.set_state(id, MessageState::Delivered);
+        }
+    }
+}
+
+impl Drop for StreamEndTap {
+    fn drop(&mut self) {
+        if let Some(end) = self.open_end(&mut self.traffic.lock().transit) {
+            end.is_closed = true;
+        }
+    }
+}
