@@ -15,6 +15,8 @@ pub(crate) enum Exit {
     Success,
     /// The requested item, such as a key, does not exist (exit code 1).
     NotFound,
+    /// A lab script ran, and an expectation failed (exit code 1, as in other test runners).
+    ExpectationFailed,
     /// No problem was found, but the check was inconclusive: for example, the search budget ran out, or the
     /// history has no responses (exit code 4).
     Undecided,
@@ -32,7 +34,7 @@ impl Exit {
     /// The meaning of each exit code, for the help and the manual.
     pub(crate) const DOCUMENTED: [(Self, &str); 6] = [
         (Self::Success, "Success."),
-        (Self::NotFound, "Not found: the key has no value."),
+        (Self::NotFound, "Not found: the key has no value. In the lab: an expectation failed."),
         (Self::Failed, "The command could not run. A put or delete has changed nothing."),
         (Self::Unknown, "The outcome is unknown: the write may or may not have been applied."),
         (Self::Undecided, "Undecided: a check was inconclusive, or a listing is incomplete."),
@@ -43,7 +45,7 @@ impl Exit {
     pub(crate) fn code(self) -> u8 {
         match self {
             Self::Success => 0,
-            Self::NotFound => 1,
+            Self::NotFound | Self::ExpectationFailed => 1,
             Self::Failed => 2,
             Self::Unknown => 3,
             Self::Undecided => 4,

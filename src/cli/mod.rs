@@ -11,6 +11,8 @@ mod data;
 mod experiment;
 pub(crate) mod failure;
 mod generate;
+mod input;
+mod lab;
 mod log;
 pub(crate) mod output;
 mod request;
@@ -27,7 +29,7 @@ use self::log::{LogFormat, Logger};
 const HEADINGS: [(&str, &[&str]); 4] = [
     ("Read and write data", &["get", "put", "delete", "list", "watch", "register", "console"]),
     ("Run a cluster", &["node", "gateway", "cluster", "bucket", "auth", "store"]),
-    ("Study consistency", &["demo", "experiment"]),
+    ("Study consistency", &["demo", "lab", "experiment"]),
     ("Other", &["generate"]),
 ];
 
@@ -62,6 +64,7 @@ pub(crate) enum Command {
     #[command(subcommand)]
     Store(store::StoreCommand),
     Demo(experiment::demo::DemoCommand),
+    Lab(lab::LabCommand),
     #[command(subcommand)]
     Experiment(experiment::command::ExperimentCommand),
     #[command(subcommand)]
@@ -88,7 +91,9 @@ impl Invocation {
         match self {
             Self::Documented(Command::Node(_) | Command::Gateway(_)) => None,
             // These commands expect corruption, crashes and rejoins, and report them in their own output.
-            Self::Documented(Command::Store(_) | Command::Demo(_) | Command::Experiment(_)) => Some("off"),
+            Self::Documented(
+                Command::Store(_) | Command::Demo(_) | Command::Lab(_) | Command::Experiment(_),
+            ) => Some("off"),
             _ => Some("warn"),
         }
     }
@@ -111,6 +116,7 @@ impl Command {
             Self::Auth(command) => command.run(),
             Self::Store(command) => command.run(),
             Self::Demo(command) => block_on(command.run()),
+            Self::Lab(command) => command.run(),
             Self::Experiment(command) => command.run(),
             Self::Generate(command) => command.run(),
         }

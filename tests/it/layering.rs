@@ -8,7 +8,8 @@ use crate::documentation::files;
 
 /// The allowed dependencies, as (crate, crates that it may depend on).
 const CRATE_DEPENDENCIES: &[(&str, &[&str])] = &[
-    ("chinwag", &["gateway", "observer", "load", "node", "client", "protocol", "fuzz-net"]),
+    ("chinwag", &["gateway", "lab", "observer", "load", "node", "client", "protocol", "fuzz-net"]),
+    ("lab", &["observer", "node", "client", "protocol", "consensus", "fuzz-net"]),
     ("observer", &["history", "node", "client", "protocol", "fuzz-net", "safety"]),
     ("gateway", &["client", "protocol"]),
     ("history", &[]),

@@ -21,6 +21,7 @@ mod http;
 mod joining;
 mod killed_replica;
 mod kills;
+mod lab;
 mod layering;
 mod listing;
 #[cfg(target_os = "linux")]

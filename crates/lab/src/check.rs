@@ -34,7 +34,10 @@ impl ScriptCheck {
     /// Runs the script `source`. If the script has any recorded output, the output of every command is
     /// compared.
     pub fn run(source: &str) -> Self {
-        Self::try_run(source).unwrap_or_else(|error| Self { problems: vec![ScriptProblem::Invalid(error)], updated_source: None })
+        Self::try_run(source).unwrap_or_else(|error| Self {
+            problems: vec![ScriptProblem::Invalid(error)],
+            updated_source: None,
+        })
     }
 
     fn try_run(source: &str) -> Result<Self, ScriptError> {
@@ -45,7 +48,9 @@ impl ScriptCheck {
         for result in script.run() {
             let (line, output) = result?;
             updated += &format!("{}\n{}", line.text, textwrap::indent(&output.text, "> "));
-            problems.extend(output.unmet_expectation.map(|found| ScriptProblem::UnmetExpectation(line.clone(), found)));
+            problems.extend(
+                output.unmet_expectation.map(|found| ScriptProblem::UnmetExpectation(line.clone(), found)),
+            );
             if has_recorded_output && output.text != line.recorded_output {
                 problems.push(ScriptProblem::OutputDiffers(line.clone(), output.text));
             }
@@ -72,14 +77,25 @@ impl fmt::Display for ScriptProblem {
                 invalid.error.hint.iter().try_for_each(|hint| write!(f, "\nhint: {hint}"))
             }
             Self::UnmetExpectation(line, found) => {
-                write!(f, "line {}: expectation failed\n  command:  {}\n  found:    {}", line.number, line.text.trim(), block(found))
+                write!(
+                    f,
+                    "line {}: expectation failed\n  command:  {}\n  found:    {}",
+                    line.number,
+                    line.text.trim(),
+                    block(found)
+                )
             }
             Self::OutputDiffers(line, found) => write!(
                 f,
                 "line {}: the output differs\n  command:  {}\n  expected: {}\n  found:    {}",
-                line.number, line.text.trim(), block(&line.recorded_output), block(found)
+                line.number,
+                line.text.trim(),
+                block(&line.recorded_output),
+                block(found)
             ),
-            Self::NothingChecked => f.write_str("the script checks nothing\nhint: add an `expect`, or record the output with --update"),
+            Self::NothingChecked => f.write_str(
+                "the script checks nothing\nhint: add an `expect`, or record the output with --update",
+            ),
         }
     }
 }
@@ -91,10 +107,17 @@ pub fn junit_report(cases: &[(String, ScriptCheck, Duration)]) -> String {
     let mut lines = vec![
         r#"<?xml version="1.0" encoding="UTF-8"?>"#.to_owned(),
         "<testsuites>".to_owned(),
-        format!(r#"  <testsuite name="chinwag lab" tests="{}" failures="{failures}" errors="{errors}">"#, cases.len()),
+        format!(
+            r#"  <testsuite name="chinwag lab" tests="{}" failures="{failures}" errors="{errors}">"#,
+            cases.len()
+        ),
     ];
     for (name, check, time) in cases {
-        lines.push(format!(r#"    <testcase classname="lab" name="{}" time="{:.3}">"#, escape_xml(name), time.as_secs_f64()));
+        lines.push(format!(
+            r#"    <testcase classname="lab" name="{}" time="{:.3}">"#,
+            escape_xml(name),
+            time.as_secs_f64()
+        ));
         let details = escape_xml(&join(&check.problems, "\n"));
         if let Some(message) = details.lines().next() {
             let tag = if check.has_run() { "failure" } else { "error" };

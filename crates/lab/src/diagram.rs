@@ -44,13 +44,23 @@ enum DiagramRow<'a> {
 
 impl<'a> Diagram<'a> {
     /// Selects messages from `log`. Each of the `participants` that sends or receives one gets a line.
-    pub(crate) fn new(log: &'a MessageLog, filter: &MessageFilter, participants: impl Iterator<Item = &'a String>) -> Self {
-        let selected = Vec::from_iter(log.since_mark().filter(|message| filter.topics.contains(&message.topic)));
+    pub(crate) fn new(
+        log: &'a MessageLog,
+        filter: &MessageFilter,
+        participants: impl Iterator<Item = &'a String>,
+    ) -> Self {
+        let selected =
+            Vec::from_iter(log.since_mark().filter(|message| filter.topics.contains(&message.topic)));
         let (omitted, messages) = selected.split_at(selected.len().saturating_sub(filter.last));
         let notes = log.notes().range(omitted.last().map_or(0, |it| it.id)..);
         let mut rows = BTreeMap::from_iter(notes.map(|(&event, text)| (event, DiagramRow::Note(text))));
-        rows.extend(messages.iter().map(|&message| (message.arrival.unwrap_or(message.id), DiagramRow::Message(message))));
-        let takes_part = |name: &&str| messages.iter().any(|message| message.from == *name || message.to == *name);
+        rows.extend(
+            messages
+                .iter()
+                .map(|&message| (message.arrival.unwrap_or(message.id), DiagramRow::Message(message))),
+        );
+        let takes_part =
+            |name: &&str| messages.iter().any(|message| message.from == *name || message.to == *name);
         let lanes = participants.map(String::as_str).filter(takes_part).collect();
         Self { lanes, rows, zero_ms: log.mark_ms(), omitted: omitted.len() }
     }
@@ -101,7 +111,9 @@ impl<'a> Diagram<'a> {
 
     /// Returns the line that reports omitted messages, if there are any.
     pub(crate) fn omission(&self) -> Option<String> {
-        (self.omitted > 0).then(|| format!("({} not shown; `last=` sets the limit)\n", counted(self.omitted, "earlier message")))
+        (self.omitted > 0).then(|| {
+            format!("({} not shown; `last=` sets the limit)\n", counted(self.omitted, "earlier message"))
+        })
     }
 
     /// Draws the diagram with one row for each event, so that the order is exact but time is not to scale.
@@ -110,7 +122,9 @@ impl<'a> Diagram<'a> {
         for (&event, entry) in &self.rows {
             match entry {
                 DiagramRow::Note(_) => times.extend([(event, None)]),
-                DiagramRow::Message(message) => times.extend([(event, message.arrived_ms), (message.id, Some(message.sent_ms))]),
+                DiagramRow::Message(message) => {
+                    times.extend([(event, message.arrived_ms), (message.id, Some(message.sent_ms))])
+                }
             }
         }
         let events = Vec::from_iter(times.keys().copied());
@@ -127,12 +141,18 @@ impl<'a> Diagram<'a> {
         let mut ticks = Vec::from_iter(times.iter().filter_map(|(&event, &ms)| Some((event, ms?))));
         ticks.dedup_by_key(|(_, ms)| *ms);
         for (event, ms) in ticks {
-            body += &svg_text("time", (MARGIN_LEFT - 2 * CHARACTER_WIDTH, y_of(event)), &format!("{} ms", ms - self.zero_ms));
+            body += &svg_text(
+                "time",
+                (MARGIN_LEFT - 2 * CHARACTER_WIDTH, y_of(event)),
+                &format!("{} ms", ms - self.zero_ms),
+            );
         }
         for (&event, entry) in &self.rows {
             let y = y_of(event);
             let (line, label) = match entry {
-                DiagramRow::Note(text) => (svg_line("note", (MARGIN_LEFT, y), (label_x, y)), format!("[{text}]")),
+                DiagramRow::Note(text) => {
+                    (svg_line("note", (MARGIN_LEFT, y), (label_x, y)), format!("[{text}]"))
+                }
                 DiagramRow::Message(LabMessage { id, from, to, text, state, .. }) => {
                     let start = (x_of(self.lane(from)), y_of(*id));
                     let end_x = x_of(self.lane(to));

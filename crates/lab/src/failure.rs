@@ -22,8 +22,15 @@ pub(crate) enum FailureCode {
 
 impl FailureCode {
     pub(crate) const ALL: [Self; 9] = [
-        Self::Unavailable, Self::Unknown, Self::Unreachable, Self::DependencyNotMet, Self::DependencyLost,
-        Self::Mismatch, Self::Incomplete, Self::Invalid, Self::Internal,
+        Self::Unavailable,
+        Self::Unknown,
+        Self::Unreachable,
+        Self::DependencyNotMet,
+        Self::DependencyLost,
+        Self::Mismatch,
+        Self::Incomplete,
+        Self::Invalid,
+        Self::Internal,
     ];
 
     pub(crate) const fn name(self) -> &'static str {
@@ -87,7 +94,9 @@ impl From<RequestError> for Failure {
     fn from(error: RequestError) -> Self {
         let code = match error {
             RequestError::Connect { .. } => FailureCode::Unreachable,
-            RequestError::Invalid(_) | RequestError::WrongKind(_) | RequestError::TokenTooLarge(_) => FailureCode::Invalid,
+            RequestError::Invalid(_) | RequestError::WrongKind(_) | RequestError::TokenTooLarge(_) => {
+                FailureCode::Invalid
+            }
             RequestError::Unavailable(_) => FailureCode::Unavailable,
             RequestError::Unknown(_) => FailureCode::Unknown,
             RequestError::Internal(_) | RequestError::Protocol(_) => FailureCode::Internal,

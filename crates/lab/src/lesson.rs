@@ -64,7 +64,9 @@ pub const LESSONS: &[Lesson] = &[
 impl Lesson {
     /// Returns the lesson with this number or name.
     pub fn find(number_or_name: &str) -> Option<&'static Self> {
-        LESSONS.iter().find(|lesson| lesson.name == number_or_name || number_or_name.parse() == Ok(lesson.number))
+        LESSONS
+            .iter()
+            .find(|lesson| lesson.name == number_or_name || number_or_name.parse() == Ok(lesson.number))
     }
 
     /// Returns the lesson's title.
@@ -110,15 +112,20 @@ impl Lesson {
         let mut lab = Lab::new();
         let mut transcript = String::new();
         let mut is_in_answer = false;
-        let further_reading = LessonStep::Prose(format!("The [concept page](../concepts/{concept_page}) has the details."));
+        let further_reading =
+            LessonStep::Prose(format!("The [concept page](../concepts/{concept_page}) has the details."));
         for step in self.steps().into_iter().chain([further_reading]) {
             if !matches!(step, LessonStep::Command(_)) && !transcript.is_empty() {
                 page += &format!("```text\n{}```\n\n", std::mem::take(&mut transcript));
             }
             match step {
-                LessonStep::Command(line) => transcript += &format!("lab> {line}\n{}", lab.execute(&line)?.text),
+                LessonStep::Command(line) => {
+                    transcript += &format!("lab> {line}\n{}", lab.execute(&line)?.text)
+                }
                 LessonStep::Predict(question) => {
-                    page += &format!("**Predict:** {question}\n\n<details>\n<summary>Show the answer</summary>\n\n");
+                    page += &format!(
+                        "**Predict:** {question}\n\n<details>\n<summary>Show the answer</summary>\n\n"
+                    );
                     is_in_answer = true;
                 }
                 LessonStep::Prose(text) => {

@@ -83,7 +83,9 @@ impl Names {
         for (first, last) in context.runs() {
             runs.entry(self.actor(first.actor)).or_default().push((first.seq, last));
         }
-        let run = |&(first, last): &(u64, u64)| if first == last { first.to_string() } else { format!("{first}-{last}") };
+        let run = |&(first, last): &(u64, u64)| {
+            if first == last { first.to_string() } else { format!("{first}-{last}") }
+        };
         let entries = runs.iter().map(|(actor, runs)| match runs[..] {
             [(1, last)] => format!("{actor}:{last}"),
             _ => format!("{actor}:{{{}}}", join(runs.iter().map(run), ",")),
@@ -95,7 +97,9 @@ impl Names {
     pub(crate) fn translate(&self, message: &str) -> String {
         let nodes = self.nodes.iter().map(|(address, name)| (address.to_string(), name.to_string()));
         let actors = self.actors.keys().map(|&actor| (actor.to_string(), self.actor(actor)));
-        nodes.chain(actors).fold(message.to_owned(), |text, (identifier, name)| text.replace(&identifier, &name))
+        nodes
+            .chain(actors)
+            .fold(message.to_owned(), |text, (identifier, name)| text.replace(&identifier, &name))
     }
 }
 

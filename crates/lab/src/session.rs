@@ -91,7 +91,9 @@ impl Lab {
 
     fn start_cluster(&mut self, spec: ClusterSpec) -> Result<(), SyntaxError> {
         let runtime = virtual_time_runtime();
-        let simulation = runtime.block_on(Simulation::start(spec)).map_err(|failure| SyntaxError { message: failure.message, hint: None })?;
+        let simulation = runtime
+            .block_on(Simulation::start(spec))
+            .map_err(|failure| SyntaxError { message: failure.message, hint: None })?;
         self.running = Some((simulation, runtime));
         self.script.clear();
         Ok(())

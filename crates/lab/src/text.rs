@@ -51,7 +51,9 @@ pub(crate) fn key_values(key: &str, values: &[String]) -> String {
     match values {
         [] => format!("{key} has no value"),
         [value] => format!("{key} = {}", quote(value)),
-        _ => format!("{key} = {} ({} siblings)", join(values.iter().map(|it| quote(it)), " | "), values.len()),
+        _ => {
+            format!("{key} = {} ({} siblings)", join(values.iter().map(|it| quote(it)), " | "), values.len())
+        }
     }
 }
 

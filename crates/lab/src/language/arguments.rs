@@ -65,13 +65,21 @@ impl Arguments {
         let prefix = format!("{name}=");
         let index = self.words.iter().position(|word| word.starts_with(&prefix));
         let Some(word) = index.and_then(|index| self.words.remove(index)) else { return Ok(None) };
-        let invalid = || SyntaxError::new(format!("invalid option `{word}`")).or_hint(format!("{}: {}", help.usage(), help.meaning));
+        let invalid = || {
+            SyntaxError::new(format!("invalid option `{word}`")).or_hint(format!(
+                "{}: {}",
+                help.usage(),
+                help.meaning
+            ))
+        };
         parse(&word[prefix.len()..]).map(Some).ok_or_else(invalid)
     }
 
     pub(super) fn duration(&mut self) -> Parsed<Duration> {
         let word = self.required("a duration")?;
-        duration(&word).ok_or_else(|| invalid("duration", &word, "write a number and a unit, such as 50ms, 2s or 1m; the maximum is 1h"))
+        duration(&word).ok_or_else(|| {
+            invalid("duration", &word, "write a number and a unit, such as 50ms, 2s or 1m; the maximum is 1h")
+        })
     }
 
     pub(super) fn count<T: FromStr>(&mut self) -> Parsed<T> {
@@ -90,15 +98,18 @@ impl Arguments {
         let sign = if word.starts_with('-') { -1 } else { 1 };
         let amount = duration(word.strip_prefix(['+', '-']).unwrap_or(&word));
         let nanos = amount.and_then(|amount| i64::try_from(amount.as_nanos()).ok());
-        nanos.map(|nanos| ClockOffset::from_nanos(sign * nanos))
-            .ok_or_else(|| invalid("offset", &word, "write a duration from -1h to +1h, such as +5s or -200ms"))
+        nanos.map(|nanos| ClockOffset::from_nanos(sign * nanos)).ok_or_else(|| {
+            invalid("offset", &word, "write a duration from -1h to +1h, such as +5s or -200ms")
+        })
     }
 
     /// Fails if any word is left.
     pub(super) fn finish(&self) -> Parsed<()> {
         let Some(word) = self.words.front() else { return Ok(()) };
         Err(match word.split_once('=') {
-            Some((name, _)) if self.command.option(name).is_some() => SyntaxError::new(format!("the option `{name}` is given twice")),
+            Some((name, _)) if self.command.option(name).is_some() => {
+                SyntaxError::new(format!("the option `{name}` is given twice"))
+            }
             Some((name, _)) => SyntaxError::unknown("option", name, self.command.options().map(|it| it.name)),
             None => SyntaxError::new(format!("unexpected word `{word}`")),
         })

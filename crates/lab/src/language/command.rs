@@ -106,9 +106,15 @@ pub(crate) enum ClientCommand {
 #[derive(Debug)]
 pub(crate) enum KeyOperation {
     Get,
-    Put { value: String, is_blind: bool },
+    Put {
+        value: String,
+        is_blind: bool,
+    },
     Delete,
-    Cas { expected: Option<String>, value: String },
+    Cas {
+        expected: Option<String>,
+        value: String,
+    },
     /// Lists the keys that begin with the request's key.
     List,
 }

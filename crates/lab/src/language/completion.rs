@@ -13,12 +13,16 @@ impl Parser {
         let before = line.trim_end_matches(|c: char| !c.is_whitespace());
         let partial = &line[before.len()..];
         let words = shlex::split(before).unwrap_or_default();
-        let names = |follows_client| owned(table::commands().filter(|it| it.follows_client() == follows_client).map(|it| it.name));
+        let names = |follows_client| {
+            owned(table::commands().filter(|it| it.follows_client() == follows_client).map(|it| it.name))
+        };
         let has_client = words.first().is_some_and(|first| self.clients.contains(first));
         let mut candidates = match words.get(usize::from(has_client)) {
             None if has_client => names(true),
             None => [names(false), owned(&self.clients)].concat(),
-            Some(name) => table::find(name).map(|command| self.arguments(command, &words, partial)).unwrap_or_default(),
+            Some(name) => {
+                table::find(name).map(|command| self.arguments(command, &words, partial)).unwrap_or_default()
+            }
         };
         candidates.retain(|candidate| candidate.starts_with(partial));
         candidates.sort();
@@ -29,7 +33,10 @@ impl Parser {
     fn arguments(&self, command: &CommandHelp, words: &[String], partial: &str) -> Vec<String> {
         if let Some((name, _)) = partial.split_once('=') {
             let values = command.option(name).into_iter().flat_map(|option| option.values.split('|'));
-            return values.filter(|value| value.starts_with(char::is_lowercase)).map(|value| format!("{name}={value}")).collect();
+            return values
+                .filter(|value| value.starts_with(char::is_lowercase))
+                .map(|value| format!("{name}={value}"))
+                .collect();
         }
         let usage = match words {
             [first, condition, ..] if first == "expect" => {

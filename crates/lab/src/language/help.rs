@@ -50,8 +50,9 @@ pub(super) fn help(topic: Option<&str>) -> Parsed<String> {
             let option_help = |(command, option): (&CommandHelp, &OptionHelp)| {
                 format!("{}See `help {}`.", definition(&option.usage(), option.meaning), command.name)
             };
-            table::find(name).map(command_help).or_else(|| option().map(option_help))
-                .ok_or_else(|| SyntaxError::unknown("topic", name, topics()).or_hint("`help` lists the topics"))
+            table::find(name).map(command_help).or_else(|| option().map(option_help)).ok_or_else(|| {
+                SyntaxError::unknown("topic", name, topics()).or_hint("`help` lists the topics")
+            })
         }
     }
 }
@@ -75,7 +76,11 @@ fn synopsis(command: &CommandHelp) -> String {
 }
 
 fn command_help(command: &CommandHelp) -> String {
-    let mut text = format!("{}\n\n{}", synopsis(command), wrap(&format!("{}. {}", command.summary, command.details), ""));
+    let mut text = format!(
+        "{}\n\n{}",
+        synopsis(command),
+        wrap(&format!("{}. {}", command.summary, command.details), "")
+    );
     if command.name == "expect" {
         text += "\nConditions:\n";
         text.extend(CONDITIONS.iter().map(|(usage, meaning)| definition(usage, meaning)));
@@ -88,13 +93,14 @@ fn command_help(command: &CommandHelp) -> String {
 }
 
 fn definition(term: &str, meaning: &str) -> String {
-    format!("  {term}\n{}", wrap(meaning, "      "))
+    wrap(term, "  ") + &wrap(meaning, "      ")
 }
 
 /// Returns the manual's page on the lab's language, in Markdown.
 pub fn reference_page() -> String {
     let item = |term: &str, meaning: &str| format!("- `{term}`: {meaning}");
-    let options = |set: &[OptionHelp]| join(set.iter().map(|option| item(&option.usage().replace('|', " | "), option.meaning)), "\n");
+    let options =
+        |set: &[OptionHelp]| join(set.iter().map(|option| item(&option.usage(), option.meaning)), "\n");
     let code = |lines: &str| format!("```text\n{lines}\n```");
     let mut blocks = vec![
         "# The lab language".to_owned(),
@@ -108,9 +114,19 @@ pub fn reference_page() -> String {
     for (heading, commands) in GROUPS {
         blocks.push(format!("## {heading}"));
         for command in *commands {
-            blocks.push(format!("### {}\n\n`{}`\n\n{}. {}", command.name, synopsis(command), command.summary, command.details));
+            blocks.push(format!(
+                "### {}\n\n`{}`\n\n{}. {}",
+                command.name,
+                synopsis(command),
+                command.summary,
+                command.details
+            ));
             let mut items = Vec::from_iter(command.option_sets.iter().map(|&set| {
-                if set == REQUEST_OPTIONS { "- The [request options](#request-options).".to_owned() } else { options(set) }
+                if set == REQUEST_OPTIONS {
+                    "- The [request options](#request-options).".to_owned()
+                } else {
+                    options(set)
+                }
             }));
             if command.name == "expect" {
                 items.extend(CONDITIONS.iter().map(|(usage, meaning)| item(usage, meaning)));

@@ -12,7 +12,8 @@ use chinwag_node::{BucketKind, RepairConfig};
 use super::arguments::{Arguments, Parsed, duration, either, from_str, invalid, unless};
 use super::command::{
     Assertion, ClientCommand, ClusterSpec, Command, Direction, InspectCommand, KeyOperation, LinkChange,
-    MessageFilter, NetworkCommand, NodeSpec, OperatorCommand, ProcessCommand, RequestSettings, Statement, TimeCommand,
+    MessageFilter, NetworkCommand, NodeSpec, OperatorCommand, ProcessCommand, RequestSettings, Statement,
+    TimeCommand,
 };
 use super::table::{self, CommandHelp};
 use super::{SyntaxError, help};
@@ -56,7 +57,9 @@ impl Parser {
         let statement = next
             .statement(first, &mut arguments)
             .and_then(|statement| arguments.finish().map(|()| statement))
-            .map_err(|error| error.or_hint(format!("the usage is `{}`; see `help {}`", command.usage, command.name)))?;
+            .map_err(|error| {
+                error.or_hint(format!("the usage is `{}`; see `help {}`", command.usage, command.name))
+            })?;
         *self = next;
         Ok(Some(statement))
     }
@@ -67,31 +70,48 @@ impl Parser {
         if self.clients.contains(first) {
             let names = || table::commands().filter(|it| it.follows_client()).map(|it| it.name);
             let hint = format!("a client's commands are {}", join(names(), ", "));
-            let word = rest.pop_front().ok_or_else(|| SyntaxError::new(format!("a command must follow the client `{first}`")).or_hint(&hint))?;
-            return client_command(&word).ok_or_else(|| SyntaxError::unknown("client command", &word, names()).or_hint(hint));
+            let word = rest.pop_front().ok_or_else(|| {
+                SyntaxError::new(format!("a command must follow the client `{first}`")).or_hint(&hint)
+            })?;
+            return client_command(&word)
+                .ok_or_else(|| SyntaxError::unknown("client command", &word, names()).or_hint(hint));
         }
         match table::find(first) {
-            Some(command) if command.follows_client() => Err(SyntaxError::new(format!("`{first}` must follow a client's name"))
-                .or_hint(format!("create a client with `client x at NODE`, then write `{}`", command.usage.replace("CLIENT", "x")))),
+            Some(command) if command.follows_client() => {
+                Err(SyntaxError::new(format!("`{first}` must follow a client's name")).or_hint(format!(
+                    "create a client with `client x at NODE`, then write `{}`",
+                    command.usage.replace("CLIENT", "x")
+                )))
+            }
             Some(command) => Ok(command),
-            None if rest.front().is_some_and(|word| client_command(word).is_some()) => Err(if self.nodes.contains(first) {
-                SyntaxError::new(format!("`{first}` is a node, and only clients send requests")).or_hint(format!("create a client with `client x at {first}`"))
-            } else {
-                SyntaxError::unknown("client", first, self.clients.iter().map(String::as_str)).or_hint(format!("create the client with `client {first} at NODE`"))
-            }),
-            None => Err(SyntaxError::unknown("command", first, table::commands().map(|it| it.name)).or_hint("`help` lists the commands")),
+            None if rest.front().is_some_and(|word| client_command(word).is_some()) => {
+                Err(if self.nodes.contains(first) {
+                    SyntaxError::new(format!("`{first}` is a node, and only clients send requests"))
+                        .or_hint(format!("create a client with `client x at {first}`"))
+                } else {
+                    SyntaxError::unknown("client", first, self.clients.iter().map(String::as_str))
+                        .or_hint(format!("create the client with `client {first} at NODE`"))
+                })
+            }
+            None => Err(SyntaxError::unknown("command", first, table::commands().map(|it| it.name))
+                .or_hint("`help` lists the commands")),
         }
     }
 
     fn statement(&mut self, first: String, arguments: &mut Arguments) -> Parsed<Statement> {
         match arguments.command.name {
             "help" => help::help(arguments.optional().as_deref()).map(Statement::Help),
-            name @ ("lesson" | "save" | "quit") => Err(SyntaxError::new(format!("`{name}` works only at the prompt"))
-                .or_hint("run `chinwag lab` in a terminal")),
+            name @ ("lesson" | "save" | "quit") => {
+                Err(SyntaxError::new(format!("`{name}` works only at the prompt"))
+                    .or_hint("run `chinwag lab` in a terminal"))
+            }
             "cluster" => self.cluster(arguments).map(Statement::Cluster),
-            _ if self.nodes.is_empty() => Err(SyntaxError::new("there is no cluster yet").or_hint("create one first, for example with `cluster a b c`")),
+            _ if self.nodes.is_empty() => Err(SyntaxError::new("there is no cluster yet")
+                .or_hint("create one first, for example with `cluster a b c`")),
             "expect" => self.assertion(arguments).map(Statement::Expect),
-            _ if arguments.command.follows_client() => Ok(Statement::Command(Command::Client(first, self.client_command(arguments)?))),
+            _ if arguments.command.follows_client() => {
+                Ok(Statement::Command(Command::Client(first, self.client_command(arguments)?)))
+            }
             _ => self.command(arguments).map(Statement::Command),
         }
     }
@@ -121,7 +141,9 @@ impl Parser {
                 ttl: arguments.option("ttl", duration)?,
                 ..BucketSettings::default()
             })),
-            "settle" => Operator(OperatorCommand::Settle(arguments.option("limit", duration)?.unwrap_or(SETTLE_LIMIT_DEFAULT))),
+            "settle" => Operator(OperatorCommand::Settle(
+                arguments.option("limit", duration)?.unwrap_or(SETTLE_LIMIT_DEFAULT),
+            )),
             "cut" => self.cut(arguments, true)?,
             "restore" => self.cut(arguments, false)?,
             "partition" => Network(NetworkCommand::Partition(self.groups(arguments)?)),
@@ -148,10 +170,12 @@ impl Parser {
             "status" => Inspect(InspectCommand::Status),
             "mark" => Command::Mark,
             "messages" => Inspect(InspectCommand::Messages(message_filter(arguments)?)),
-            "diagram" => match arguments.option("svg", |path| path.ends_with(".svg").then(|| path.to_owned()))? {
-                Some(path) => Command::Svg(message_filter(arguments)?, path),
-                None => Inspect(InspectCommand::Diagram(message_filter(arguments)?)),
-            },
+            "diagram" => {
+                match arguments.option("svg", |path| path.ends_with(".svg").then(|| path.to_owned()))? {
+                    Some(path) => Command::Svg(message_filter(arguments)?, path),
+                    None => Inspect(InspectCommand::Diagram(message_filter(arguments)?)),
+                }
+            }
             name => unreachable!("the table's command `{name}` has no parser"),
         })
     }
@@ -160,10 +184,13 @@ impl Parser {
         *self = Self::default();
         let mut names = arguments.list();
         let preset = arguments.option("preset", |name| (name == "four-node").then_some(Preset::FourNode))?;
-        let partitions = arguments.option("partitions", |count| Partitions::new(from_str(count).filter(|count| *count <= PARTITIONS_MAX)?).ok())?;
+        let partitions = arguments.option("partitions", |count| {
+            Partitions::new(from_str(count).filter(|count| *count <= PARTITIONS_MAX)?).ok()
+        })?;
         if let Some(preset) = preset {
             if !names.is_empty() || partitions.is_some() {
-                return Err(SyntaxError::new("a preset has its own nodes and partitions").or_hint("write `cluster preset=four-node`"));
+                return Err(SyntaxError::new("a preset has its own nodes and partitions")
+                    .or_hint("write `cluster preset=four-node`"));
             }
             names = preset.members().iter().map(|(name, _)| name.to_string()).collect();
         }
@@ -185,15 +212,20 @@ impl Parser {
             _ => duration(text).filter(|interval| *interval >= ANTI_ENTROPY_MIN),
         };
         Ok(ClusterSpec {
-            n: arguments.option("n", unless("all", replication_factor))?.unwrap_or_else(|| Some(ReplicationFactor::default())),
+            n: arguments
+                .option("n", unless("all", replication_factor))?
+                .unwrap_or_else(|| Some(ReplicationFactor::default())),
             nodes,
             preset,
             kind: arguments.option("kind", bucket_kind)?.unwrap_or_default(),
-            partitions: partitions.unwrap_or_else(|| Partitions::new(PARTITIONS_DEFAULT).expect("the default is valid")),
+            partitions: partitions
+                .unwrap_or_else(|| Partitions::new(PARTITIONS_DEFAULT).expect("the default is valid")),
             repair: RepairConfig {
                 read_repair: arguments.option("read-repair", either("on", "off"))?.unwrap_or(true),
                 hinted_handoff: arguments.option("hinted-handoff", either("on", "off"))?.unwrap_or(true),
-                anti_entropy: arguments.option("anti-entropy", unless("off", interval))?.unwrap_or(Some(ANTI_ENTROPY_DEFAULT)),
+                anti_entropy: arguments
+                    .option("anti-entropy", unless("off", interval))?
+                    .unwrap_or(Some(ANTI_ENTROPY_DEFAULT)),
             },
             latency: arguments.option("latency", duration)?.unwrap_or(LATENCY_DEFAULT),
             seed: arguments.option("seed", from_str)?.unwrap_or(1),
@@ -252,12 +284,17 @@ impl Parser {
             "one-of" => Assertion::OneOf(arguments.values(1)?),
             "ok" => Assertion::Ok,
             "error" => {
-                let code = |word: String| choice("error code", &word, FailureCode::ALL, |it| it.name().to_owned());
+                let code =
+                    |word: String| choice("error code", &word, FailureCode::ALL, |it| it.name().to_owned());
                 Assertion::Error(arguments.optional().map(code).transpose()?)
             }
             "same" => Assertion::Same(arguments.words.pop_front()),
             "different" => Assertion::Different(arguments.words.pop_front()),
-            "stored" => Assertion::Stored { node: self.node(arguments)?, key: arguments.required("a key")?, values: arguments.values(0)? },
+            "stored" => Assertion::Stored {
+                node: self.node(arguments)?,
+                key: arguments.required("a key")?,
+                values: arguments.values(0)?,
+            },
             "hints" => Assertion::Hints { node: self.node(arguments)?, count: arguments.count()? },
             "tombstones" => Assertion::Tombstones { node: self.node(arguments)?, count: arguments.count()? },
             "member" => Assertion::Member {
@@ -278,16 +315,27 @@ impl Parser {
         arguments.separate("->");
         let index = arguments.words.iter().position(|word| self.clients.contains(word));
         match index.and_then(|index| arguments.words.remove(index)) {
-            Some(_) if arguments.words.iter().any(|word| word == "->") => Err(SyntaxError::new("a client's link has no direction").or_hint("leave out `->`")),
-            Some(client) => Ok(Command::Client(client, ClientCommand::Link { node: self.node(arguments)?, is_cut })),
-            None => Ok(Command::Network(NetworkCommand::Links(self.link(arguments)?, LinkChange::Cut(is_cut)))),
+            Some(_) if arguments.words.iter().any(|word| word == "->") => {
+                Err(SyntaxError::new("a client's link has no direction").or_hint("leave out `->`"))
+            }
+            Some(client) => {
+                Ok(Command::Client(client, ClientCommand::Link { node: self.node(arguments)?, is_cut }))
+            }
+            None => {
+                Ok(Command::Network(NetworkCommand::Links(self.link(arguments)?, LinkChange::Cut(is_cut))))
+            }
         }
     }
 
     /// Parses a change that applies to all links unless a link comes first.
-    fn link_change(&self, arguments: &mut Arguments, change: fn(&mut Arguments) -> Parsed<LinkChange>) -> Parsed<Command> {
+    fn link_change(
+        &self,
+        arguments: &mut Arguments,
+        change: fn(&mut Arguments) -> Parsed<LinkChange>,
+    ) -> Parsed<Command> {
         arguments.separate("->");
-        let has_link = arguments.words.len() > 1 || arguments.words.iter().any(|word| self.nodes.contains(word));
+        let has_link =
+            arguments.words.len() > 1 || arguments.words.iter().any(|word| self.nodes.contains(word));
         Ok(Command::Network(if has_link {
             NetworkCommand::Links(self.link(arguments)?, change(arguments)?)
         } else {
@@ -326,9 +374,12 @@ impl Parser {
 
     fn new_name(&self, word: &str) -> Parsed<Name> {
         if self.nodes.contains(word) || self.clients.contains(word) || table::find(word).is_some() {
-            return Err(SyntaxError::new(format!("the name `{word}` is already in use")).or_hint("nodes, clients and commands must all have different names"));
+            return Err(SyntaxError::new(format!("the name `{word}` is already in use"))
+                .or_hint("nodes, clients and commands must all have different names"));
         }
-        Name::new(word).map_err(|_invalid| invalid("name", word, "use a short word of ASCII letters, digits, `.`, `_` and `-`"))
+        Name::new(word).map_err(|_invalid| {
+            invalid("name", word, "use a short word of ASCII letters, digits, `.`, `_` and `-`")
+        })
     }
 
     fn node(&self, arguments: &mut Arguments) -> Parsed<String> {
@@ -340,7 +391,9 @@ impl Parser {
     }
 
     fn some_nodes(&self, arguments: &mut Arguments) -> Parsed<Vec<String>> {
-        Some(self.any_nodes(arguments)?).filter(|nodes| !nodes.is_empty()).ok_or_else(|| arguments.missing("a node"))
+        Some(self.any_nodes(arguments)?)
+            .filter(|nodes| !nodes.is_empty())
+            .ok_or_else(|| arguments.missing("a node"))
     }
 
     fn distinct_nodes(&self, words: Vec<String>) -> Parsed<Vec<String>> {
@@ -358,7 +411,8 @@ impl Parser {
         if self.nodes.contains(&word) {
             return Ok(word);
         }
-        Err(SyntaxError::new(format!("`{word}` is not a node")).or_hint(format!("the nodes are {}", join(&self.nodes, ", "))))
+        Err(SyntaxError::new(format!("`{word}` is not a node"))
+            .or_hint(format!("the nodes are {}", join(&self.nodes, ", "))))
     }
 }
 

@@ -60,7 +60,9 @@ fn peer_request(request: PeerRequest, names: &Names) -> (MessageTopic, String) {
             };
             (Data, format!("{purpose} {} = {}", store_key(&key, names), versions(&state, names)))
         }
-        PeerRequest::WriteDelta { key, .. } => (Data, format!("write one more sibling of {}", store_key(&key, names))),
+        PeerRequest::WriteDelta { key, .. } => {
+            (Data, format!("write one more sibling of {}", store_key(&key, names)))
+        }
         PeerRequest::Coordinate(put, _) => {
             let key = quote(&qualified(put.bucket.as_deref(), &utf8(&put.key)));
             match put.value {
@@ -72,7 +74,9 @@ fn peer_request(request: PeerRequest, names: &Names) -> (MessageTopic, String) {
             let key = quote(&names.key(key.bucket(), key.key()));
             let text = match request {
                 AcceptorRequest::Read => format!("read {key}"),
-                AcceptorRequest::Paxos(request) => paxos_request(request, &key, names, |state| format!("{key} = {}", register(&state))),
+                AcceptorRequest::Paxos(request) => {
+                    paxos_request(request, &key, names, |state| format!("{key} = {}", register(&state)))
+                }
                 AcceptorRequest::Purge(_) => format!("purge the deleted register {key}"),
             };
             (Data, text)
@@ -81,37 +85,59 @@ fn peer_request(request: PeerRequest, names: &Names) -> (MessageTopic, String) {
         PeerRequest::ChangeLogGrew(_) => (Data, "watched keys have changed".to_owned()),
         PeerRequest::Membership(_) => (Gossip, "membership request over a stream".to_owned()),
         PeerRequest::CompareRoots { .. } => (AntiEntropy, "compare Merkle roots".to_owned()),
-        PeerRequest::Vote { request, .. } => {
-            (Cluster, paxos_request(request, "a ring change", names, |next| format!("the ring of epoch {}", next.id().epoch())))
+        PeerRequest::Vote { request, .. } => (
+            Cluster,
+            paxos_request(request, "a ring change", names, |next| {
+                format!("the ring of epoch {}", next.id().epoch())
+            }),
+        ),
+        PeerRequest::SyncConfiguration { version, .. } => {
+            (Cluster, format!("announce the ring of epoch {}", version.epoch()))
         }
-        PeerRequest::SyncConfiguration { version, .. } => (Cluster, format!("announce the ring of epoch {}", version.epoch())),
-        PeerRequest::FetchRegisters { group, .. } => (Cluster, format!("request the registers of partition {}", group.partition)),
+        PeerRequest::FetchRegisters { group, .. } => {
+            (Cluster, format!("request the registers of partition {}", group.partition))
+        }
         PeerRequest::Time => (Cluster, "request the time".to_owned()),
         PeerRequest::ReplicaClocks { .. } => (Cluster, "request replica clocks".to_owned()),
         PeerRequest::VoteWatermark { .. } => (Cluster, "check for a disk rollback".to_owned()),
-        PeerRequest::AbandonVersions { .. } | PeerRequest::Salvage(_) => (Cluster, "accept a data loss".to_owned()),
-        PeerRequest::CheckWritable | PeerRequest::StorageUsage | PeerRequest::Staleness | PeerRequest::Settings => (Cluster, "request the node's status".to_owned()),
+        PeerRequest::AbandonVersions { .. } | PeerRequest::Salvage(_) => {
+            (Cluster, "accept a data loss".to_owned())
+        }
+        PeerRequest::CheckWritable
+        | PeerRequest::StorageUsage
+        | PeerRequest::Staleness
+        | PeerRequest::Settings => (Cluster, "request the node's status".to_owned()),
     }
 }
 
 fn peer_response(response: PeerResponse, names: &Names) -> String {
     match response {
-        PeerResponse::State(state) | PeerResponse::StateWithClock(Some(state), _) => format!("has {}", versions(&state, names)),
-        PeerResponse::Incomplete(state) => format!("has {}, but is still catching up", versions(&state, names)),
+        PeerResponse::State(state) | PeerResponse::StateWithClock(Some(state), _) => {
+            format!("has {}", versions(&state, names))
+        }
+        PeerResponse::Incomplete(state) => {
+            format!("has {}, but is still catching up", versions(&state, names))
+        }
         PeerResponse::Same | PeerResponse::StateWithClock(None, _) => "has the same version".to_owned(),
         PeerResponse::Stored => "stored".to_owned(),
         PeerResponse::Coordinated(Ok(_)) => "ok".to_owned(),
         PeerResponse::Coordinated(Err(_)) => "error".to_owned(),
-        PeerResponse::Failed(reason) | PeerResponse::NoSpace(reason) => format!("error: {}", join(reason.lines().take(1), "")),
+        PeerResponse::Failed(reason) | PeerResponse::NoSpace(reason) => {
+            format!("error: {}", join(reason.lines().take(1), ""))
+        }
         PeerResponse::EpochMismatch => "rejected: the rings differ".to_owned(),
         PeerResponse::NeedFullState => "needs all siblings".to_owned(),
         PeerResponse::Register { response, .. } => match response {
             AcceptorResponse::Read(None) => "has accepted nothing".to_owned(),
-            AcceptorResponse::Read(Some((accepted, state))) => format!("has {}, {}", register(&state), ballot(accepted, names)),
+            AcceptorResponse::Read(Some((accepted, state))) => {
+                format!("has {}, {}", register(&state), ballot(accepted, names))
+            }
             AcceptorResponse::Paxos(response, _) => paxos_response(response, names, |state| register(&state)),
             AcceptorResponse::Purged => "purged".to_owned(),
         },
-        PeerResponse::Voted(response) => paxos_response(response, names, |next| format!("epoch {}", next.id().epoch())),
+        PeerResponse::Voted(response) => {
+            paxos_response(response, names, |next| format!("epoch {}", next.id().epoch()))
+        }
         PeerResponse::RootsCompared { differing, unknown } => {
             let partitions = BTreeSet::from_iter(differing.iter().map(|group| group.partition));
             match partitions.len() {
@@ -123,14 +149,18 @@ fn peer_response(response: PeerResponse, names: &Names) -> String {
         }
         PeerResponse::EarlierCutoff(_) => "compare again, without the most recent writes".to_owned(),
         PeerResponse::Membership(_) => "membership response over a stream".to_owned(),
-        PeerResponse::ConfigurationSynced { report, .. } => format!("has the ring of epoch {}", report.configuration_id.epoch()),
+        PeerResponse::ConfigurationSynced { report, .. } => {
+            format!("has the ring of epoch {}", report.configuration_id.epoch())
+        }
         PeerResponse::Time(_) => "report the time".to_owned(),
         PeerResponse::ReplicaClocks(_) => "report replica clocks".to_owned(),
         PeerResponse::RegistersFetched(_) => "send registers".to_owned(),
         PeerResponse::RolledBack(true) => "the disk was rolled back".to_owned(),
         PeerResponse::RolledBack(false) => "no rollback".to_owned(),
         PeerResponse::Scanned(..) => "send the list of keys".to_owned(),
-        PeerResponse::StorageUsage(_) | PeerResponse::Staleness(_) | PeerResponse::Settings(_) => "report the node's status".to_owned(),
+        PeerResponse::StorageUsage(_) | PeerResponse::Staleness(_) | PeerResponse::Settings(_) => {
+            "report the node's status".to_owned()
+        }
     }
 }
 
@@ -142,10 +172,14 @@ fn exchange_frame(frame: ExchangeFrame, names: &Names) -> String {
         ExchangeFrame::Tree(_) | ExchangeFrame::Collision(_) => "compare hashes within the tree".to_owned(),
         ExchangeFrame::States(page) => {
             let states = decode_state_page(&page).unwrap_or_default();
-            let keys = states.iter().map(|(key, state)| format!("{} = {}", store_key(key, names), versions(state, names)));
+            let keys = states
+                .iter()
+                .map(|(key, state)| format!("{} = {}", store_key(key, names), versions(state, names)));
             format!("send {}", join(keys, ", "))
         }
-        ExchangeFrame::Purged(keys) => format!("has deleted and purged {}", join(keys.iter().map(|key| store_key(key, names)), ", ")),
+        ExchangeFrame::Purged(keys) => {
+            format!("has deleted and purged {}", join(keys.iter().map(|key| store_key(key, names)), ", "))
+        }
         ExchangeFrame::EndOfOffer => "request other versions of these keys".to_owned(),
         ExchangeFrame::EndOfResponse => "no more versions".to_owned(),
         ExchangeFrame::EndOfTurn { .. } => "no more keys".to_owned(),
@@ -156,7 +190,9 @@ fn exchange_frame(frame: ExchangeFrame, names: &Names) -> String {
 /// Describes a coordinator's response to a client.
 pub(crate) fn client_response(response: &Response) -> String {
     match response {
-        Response::Get(found) => or_else(join(found.siblings.iter().map(|it| value(&it.value)), " | "), "no value"),
+        Response::Get(found) => {
+            or_else(join(found.siblings.iter().map(|it| value(&it.value)), " | "), "no value")
+        }
         Response::Register(response) => match &response.outcome {
             RegisterOutcome::Found(Some(found)) => value(&found.value),
             RegisterOutcome::Found(None) => "no value".to_owned(),
@@ -169,17 +205,26 @@ pub(crate) fn client_response(response: &Response) -> String {
     }
 }
 
-fn paxos_request<V>(request: PaxosRequest<V>, subject: &str, names: &Names, describe: impl Fn(V) -> String) -> String {
+fn paxos_request<V>(
+    request: PaxosRequest<V>,
+    subject: &str,
+    names: &Names,
+    describe: impl Fn(V) -> String,
+) -> String {
     match request {
         PaxosRequest::Prepare(number) => format!("prepare {subject}, {}", ballot(number, names)),
-        PaxosRequest::Accept(number, proposal) => format!("accept {}, {}", describe(proposal), ballot(number, names)),
+        PaxosRequest::Accept(number, proposal) => {
+            format!("accept {}, {}", describe(proposal), ballot(number, names))
+        }
     }
 }
 
 fn paxos_response<V>(response: PaxosResponse<V>, names: &Names, describe: impl Fn(V) -> String) -> String {
     match response {
         PaxosResponse::Promise(None) => "promise".to_owned(),
-        PaxosResponse::Promise(Some((number, accepted))) => format!("promise; has {}, {}", describe(accepted), ballot(number, names)),
+        PaxosResponse::Promise(Some((number, accepted))) => {
+            format!("promise; has {}, {}", describe(accepted), ballot(number, names))
+        }
         PaxosResponse::Accepted => "accepted".to_owned(),
         PaxosResponse::Nack(number) => format!("nack; has promised {}", ballot(number, names)),
     }

@@ -157,13 +157,22 @@ impl MessageLog {
     pub(crate) fn send(&mut self, from: &str, to: &str, topic: MessageTopic, text: String) -> u64 {
         let id = self.next_event();
         let message = LabMessage {
-            id, from: from.to_owned(), to: to.to_owned(), topic, text, state: MessageState::InFlight,
-            sent_ms: self.now_ms(), arrived_ms: None, arrival: None,
+            id,
+            from: from.to_owned(),
+            to: to.to_owned(),
+            topic,
+            text,
+            state: MessageState::InFlight,
+            sent_ms: self.now_ms(),
+            arrived_ms: None,
+            arrival: None,
         };
         self.messages.insert(id, message);
         self.pending.insert(id);
         self.changed.insert(id);
-        if self.messages.len() > MESSAGES_MAX && let Some((oldest, _)) = self.messages.pop_first() {
+        if self.messages.len() > MESSAGES_MAX
+            && let Some((oldest, _)) = self.messages.pop_first()
+        {
             self.pending.remove(&oldest);
             self.changed.remove(&oldest);
         }

@@ -117,7 +117,9 @@ pub(crate) struct NodeTap {
 impl MessageTap for NodeTap {
     fn on_stream(&self, connection: &quinn::Connection, stream: StreamId) -> Arc<dyn StreamTap> {
         let mut secret = [0; 16];
-        connection.export_keying_material(&mut secret, b"chinwag lab", b"").expect("the handshake is complete");
+        connection
+            .export_keying_material(&mut secret, b"chinwag lab", b"")
+            .expect("the handshake is complete");
         let key = (secret, stream);
         let side = connection.side();
         let mut traffic = self.traffic.lock();
@@ -173,7 +175,9 @@ impl StreamTap for StreamEndTap {
 
     fn poll_readable(&self, context: &mut Context<'_>) -> Poll<()> {
         let transit = &mut self.traffic.lock().transit;
-        if transit.held.contains(&self.inbound) && let Some(end) = self.open_end(transit) {
+        if transit.held.contains(&self.inbound)
+            && let Some(end) = self.open_end(transit)
+        {
             end.reader = Some(context.waker().clone());
             return Poll::Pending;
         }

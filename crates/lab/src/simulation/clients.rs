@@ -5,7 +5,9 @@ use std::num::NonZeroU8;
 use std::sync::Arc;
 
 use bytes::Bytes;
-use chinwag_client::{Client, Consistency, Context, Expectation, Guarantees, Session, SessionToken, TIMEOUT_DEFAULT};
+use chinwag_client::{
+    Client, Consistency, Context, Expectation, Guarantees, Session, SessionToken, TIMEOUT_DEFAULT,
+};
 use chinwag_node::{BucketKind, buckets};
 use futures_util::FutureExt as _;
 use tokio::task::{JoinHandle, unconstrained, yield_now};
@@ -55,10 +57,21 @@ impl LabClient {
 }
 
 impl Simulation {
-    pub(super) async fn control_client(&mut self, name: String, command: ClientCommand) -> Result<(), Failure> {
+    pub(super) async fn control_client(
+        &mut self,
+        name: String,
+        command: ClientCommand,
+    ) -> Result<(), Failure> {
         match command {
             ClientCommand::Create { nodes, session, settings } => {
-                let client = LabClient { links: nodes, guarantees: session, pending: None, settings: settings.or(self.spec.requests), token: None, contexts: BTreeMap::new() };
+                let client = LabClient {
+                    links: nodes,
+                    guarantees: session,
+                    pending: None,
+                    settings: settings.or(self.spec.requests),
+                    token: None,
+                    contexts: BTreeMap::new(),
+                };
                 self.clients.insert(name, client);
             }
             ClientCommand::Move(nodes) => self.client_mut(&name).links = nodes,
@@ -97,21 +110,30 @@ impl Simulation {
         self.clients.get_mut(name).expect("the parser has checked the name")
     }
 
-    fn prepare(&self, name: &str, key: String, operation: &KeyOperation, settings: RequestSettings) -> Result<KeyRequest, Failure> {
+    fn prepare(
+        &self,
+        name: &str,
+        key: String,
+        operation: &KeyOperation,
+        settings: RequestSettings,
+    ) -> Result<KeyRequest, Failure> {
         let state = &self.clients[name];
         if let Some((description, _)) = &state.pending {
-            let failure = FailureCode::Invalid.because(format!("client {name} is still waiting for `{description}`"));
+            let failure =
+                FailureCode::Invalid.because(format!("client {name} is still waiting for `{description}`"));
             return Err(failure.with_hint("use `wait`, or another client"));
         }
         let Some(node) = state.links.iter().find(|node| self.cluster.node(node).is_some()) else {
-            let failure = FailureCode::Unreachable.because(format!("client {name} has no link to a running node"));
+            let failure =
+                FailureCode::Unreachable.because(format!("client {name} has no link to a running node"));
             return Err(failure.with_hint(&format!("`{name} move NODE` links the client to another node")));
         };
         let settings = settings.or(state.settings);
         let timeout = settings.timeout.unwrap_or(TIMEOUT_DEFAULT);
         let (bucket_name, bare_key) = self.traffic.lock().names.split_key(&key);
         let configuration = self.running_node(node)?.configuration();
-        let bucket = configuration.buckets().iter().find(|it| it.name == bucket_name.unwrap_or(buckets::DEFAULT));
+        let bucket =
+            configuration.buckets().iter().find(|it| it.name == bucket_name.unwrap_or(buckets::DEFAULT));
         let is_read = matches!(operation, KeyOperation::Get | KeyOperation::List);
         let mut level = if is_read { settings.r } else { settings.w }.unwrap_or_default();
         if bucket.and_then(|bucket| bucket.n).or(self.spec.n).is_none() {
@@ -124,7 +146,10 @@ impl Simulation {
             process: self.process(node)?.clone(),
             traffic: self.traffic.clone(),
         };
-        let mut client = Client::in_process(Arc::new(connection)).consistency(level).primaries(settings.is_strict.unwrap_or(false)).with_timeout(timeout);
+        let mut client = Client::in_process(Arc::new(connection))
+            .consistency(level)
+            .primaries(settings.is_strict.unwrap_or(false))
+            .with_timeout(timeout);
         if let Some(bucket_name) = bucket_name {
             client = client.bucket(bucket_name);
         }
@@ -182,7 +207,9 @@ fn describe_request(key: &str, operation: &KeyOperation) -> String {
         KeyOperation::Get => format!("get {key}"),
         KeyOperation::Put { value, .. } => format!("put {key} {}", quote(value)),
         KeyOperation::Delete => format!("delete {key}"),
-        KeyOperation::Cas { expected, value } => format!("cas {key} {} {}", quote(expected.as_deref().unwrap_or("-")), quote(value)),
+        KeyOperation::Cas { expected, value } => {
+            format!("cas {key} {} {}", quote(expected.as_deref().unwrap_or("-")), quote(value))
+        }
         KeyOperation::List => format!("list {key}"),
     }
 }
@@ -192,7 +219,9 @@ impl KeyRequest {
         let result = match (operation, self.kind.has_registers()) {
             (KeyOperation::Get, false) => self.get().await,
             (KeyOperation::Get, true) => self.read_register().await,
-            (KeyOperation::Put { value, is_blind }, false) => self.write(Some(value), self.context.clone().filter(|_| !is_blind)).await,
+            (KeyOperation::Put { value, is_blind }, false) => {
+                self.write(Some(value), self.context.clone().filter(|_| !is_blind)).await
+            }
             (KeyOperation::Put { value, .. }, true) => self.change_register(Some(value), None).await,
             (KeyOperation::Delete, false) => self.write(None, self.context.clone()).await,
             (KeyOperation::Delete, true) => self.change_register(None, None).await,
@@ -223,7 +252,8 @@ impl KeyRequest {
     /// Puts `value`, or deletes the key if there is no value.
     async fn write(&mut self, value: Option<String>, context: Option<Context>) -> Result<Reply, Failure> {
         if value.is_none() && context.is_none() && self.kind.has_siblings() {
-            let message = format!("the client has seen no version of {} that it could delete", quote(&self.name));
+            let message =
+                format!("the client has seen no version of {} that it could delete", quote(&self.name));
             return Err(FailureCode::Invalid.because(message).with_hint("get the key first"));
         }
         let key = self.key.clone();
@@ -249,7 +279,11 @@ impl KeyRequest {
         Ok(Reply::Values { key: self.name.clone(), values: Vec::from_iter(found.map(|it| utf8(&it.value))) })
     }
 
-    async fn change_register(&mut self, value: Option<String>, expectation: Option<Expectation>) -> Result<Reply, Failure> {
+    async fn change_register(
+        &mut self,
+        value: Option<String>,
+        expectation: Option<Expectation>,
+    ) -> Result<Reply, Failure> {
         let key = self.key.clone();
         let mut change = match (&mut self.session, value) {
             (Some(session), Some(value)) => session.write(key, value),

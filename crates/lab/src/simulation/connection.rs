@@ -29,7 +29,12 @@ pub(super) struct Process {
 
 impl Process {
     pub(super) fn new(name: &str, node: &Node) -> Self {
-        Self { name: name.to_owned(), handler: node.in_process(), paused_until: Mutex::new(Instant::now()), killed: CancellationToken::new() }
+        Self {
+            name: name.to_owned(),
+            handler: node.in_process(),
+            paused_until: Mutex::new(Instant::now()),
+            killed: CancellationToken::new(),
+        }
     }
 
     pub(super) fn pause(&self, duration: Duration) {
@@ -78,7 +83,8 @@ impl ClientConnection {
         let response = killed.run_until_cancelled(handler.clone().handle_request(request)).await?;
         // A node that is being killed still fails its requests, which a real client would never see.
         let response = response.ok().filter(|_| !killed.is_cancelled())?;
-        let id = self.traffic.lock().log.send(name, &self.client, MessageTopic::Data, client_response(&response));
+        let id =
+            self.traffic.lock().log.send(name, &self.client, MessageTopic::Data, client_response(&response));
         sleep(TICK).await;
         self.traffic.lock().log.set_state(id, MessageState::Delivered);
         Some(response)
@@ -96,16 +102,23 @@ impl RequestHandler for ClientConnection {
         let unknown = move |what| Response::Error(ErrorResponse::unknown(format!("node {node} {what}")));
         // The call has its own task, because a paused node serves a request even after the client gave up.
         let call = (!self.process.killed.is_cancelled()).then(|| {
-            let id = self.traffic.lock().log.send(&self.client, &self.process.name, MessageTopic::Data, self.description.clone());
+            let id = self.traffic.lock().log.send(
+                &self.client,
+                &self.process.name,
+                MessageTopic::Data,
+                self.description.clone(),
+            );
             tokio::spawn(self.clone().call(request, id))
         });
         tokio::spawn(async move {
             let response = timeout(self.timeout + RESPONSE_GRACE, async { call?.await.ok()? }).await;
-            sender.send(match response {
-                Ok(Some(response)) => response,
-                Ok(None) => unknown("was killed before it responded"),
-                Err(_elapsed) => unknown("did not respond in time"),
-            }).ok();
+            sender
+                .send(match response {
+                    Ok(Some(response)) => response,
+                    Ok(None) => unknown("was killed before it responded"),
+                    Err(_elapsed) => unknown("did not respond in time"),
+                })
+                .ok();
         });
         receiver
     }

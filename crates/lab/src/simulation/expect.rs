@@ -22,11 +22,17 @@ impl Simulation {
     fn evaluate(&self, assertion: &Assertion) -> Result<Finding, Failure> {
         Ok(match assertion {
             Assertion::Values(expected) => self.test_values(|values| values == expected),
-            Assertion::OneOf(allowed) => self.test_values(|values| matches!(values, [value] if allowed.contains(value))),
+            Assertion::OneOf(allowed) => {
+                self.test_values(|values| matches!(values, [value] if allowed.contains(value)))
+            }
             Assertion::Ok => self.test_result(Result::is_ok),
-            Assertion::Error(code) => self.test_result(|result| result.as_ref().is_err_and(|failure| code.is_none_or(|code| code == failure.code))),
+            Assertion::Error(code) => self.test_result(|result| {
+                result.as_ref().is_err_and(|failure| code.is_none_or(|code| code == failure.code))
+            }),
             Assertion::Same(key) => self.compare_replicas(key.as_deref())?,
-            Assertion::Different(key) => self.compare_replicas(key.as_deref()).map(|(are_same, found)| (!are_same, found))?,
+            Assertion::Different(key) => {
+                self.compare_replicas(key.as_deref()).map(|(are_same, found)| (!are_same, found))?
+            }
             Assertion::Stored { node, key, values } => {
                 let stored = self.contents(node)?.keys.get(key).map(KeySnapshot::values).unwrap_or_default();
                 (stored == *values, key_values(key, &stored))
@@ -36,14 +42,17 @@ impl Simulation {
                 (hints == *count, counted(hints, "hint"))
             }
             Assertion::Tombstones { node, count } => {
-                let tombstones = self.contents(node)?.keys.values().filter(|key| key.values().is_empty()).count();
+                let tombstones =
+                    self.contents(node)?.keys.values().filter(|key| key.values().is_empty()).count();
                 (tombstones == *count, counted(tombstones, "tombstone"))
             }
             Assertion::Member { node, peer, state } => match member(self.running_node(node)?, peer) {
                 Some(found) => (found.state == *state, format!("{node} considers {peer} {}", found.state)),
                 None => (false, format!("{node} does not know {peer}")),
             },
-            Assertion::Output(text) => (self.last_text.contains(text), or_else(self.last_text.trim_end().to_owned(), "no output")),
+            Assertion::Output(text) => {
+                (self.last_text.contains(text), or_else(self.last_text.trim_end().to_owned(), "no output"))
+            }
         })
     }
 

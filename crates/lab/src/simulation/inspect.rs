@@ -17,7 +17,9 @@ use crate::text::{join, key_values, or_else, quote, row, seconds, table};
 
 impl Simulation {
     pub(super) fn inspect(&self, command: InspectCommand) -> Result<String, Failure> {
-        let or_all = |nodes: Vec<String>| if nodes.is_empty() { self.present_nodes().cloned().collect() } else { nodes };
+        let or_all = |nodes: Vec<String>| {
+            if nodes.is_empty() { self.present_nodes().cloned().collect() } else { nodes }
+        };
         let participants = self.clients.keys().chain(self.nodes.keys());
         Ok(match command {
             InspectCommand::Time => seconds(self.traffic.lock().log.now_ms()),
@@ -29,8 +31,12 @@ impl Simulation {
             InspectCommand::Hints(nodes) => self.hints(&or_all(nodes))?,
             InspectCommand::Merkle(nodes) => self.merkle_trees(&or_all(nodes))?,
             InspectCommand::Status => self.status(),
-            InspectCommand::Messages(filter) => Diagram::new(&self.traffic.lock().log, &filter, participants).list(),
-            InspectCommand::Diagram(filter) => Diagram::new(&self.traffic.lock().log, &filter, participants).text(),
+            InspectCommand::Messages(filter) => {
+                Diagram::new(&self.traffic.lock().log, &filter, participants).list()
+            }
+            InspectCommand::Diagram(filter) => {
+                Diagram::new(&self.traffic.lock().log, &filter, participants).text()
+            }
         })
     }
 
@@ -46,8 +52,11 @@ impl Simulation {
         let mut text = String::new();
         for name in nodes {
             let keys = self.contents(name)?.keys.into_iter().map(|(key, stored)| (key, stored.values()));
-            let lines = keys.filter(|(_, values)| !values.is_empty()).map(|(key, values)| key_values(&key, &values) + "\n");
-            text += &textwrap::indent(&or_else(lines.collect(), "no keys\n"), &format!("{}: ", self.label(name)));
+            let lines = keys
+                .filter(|(_, values)| !values.is_empty())
+                .map(|(key, values)| key_values(&key, &values) + "\n");
+            text +=
+                &textwrap::indent(&or_else(lines.collect(), "no keys\n"), &format!("{}: ", self.label(name)));
         }
         Ok(text)
     }
@@ -56,7 +65,9 @@ impl Simulation {
         let mut rows = vec![row(["node", "versions", "version vector"])];
         for name in self.present_nodes() {
             rows.push(match self.contents(name)?.keys.remove(key) {
-                Some(stored) => vec![self.label(name), describe_versions(&stored.versions), stored.version_vector],
+                Some(stored) => {
+                    vec![self.label(name), describe_versions(&stored.versions), stored.version_vector]
+                }
                 None => row([&self.label(name), "no record"]),
             });
         }
@@ -67,15 +78,23 @@ impl Simulation {
         let (bucket, key) = self.traffic.lock().names.split_key(key);
         let location = self.best_informed_node()?.locate(bucket, &Bytes::from(key.to_owned()));
         let location = location.map_err(|error| FailureCode::Invalid.because(error.message))?;
-        Ok(format!("partition {}; primaries: {}; fallbacks: {}", location.partition, location.owners.join(" "), or_else(location.fallbacks.join(" "), "none")))
+        Ok(format!(
+            "partition {}; primaries: {}; fallbacks: {}",
+            location.partition,
+            location.owners.join(" "),
+            or_else(location.fallbacks.join(" "), "none")
+        ))
     }
 
     /// Returns the primaries of each partition of the default bucket, in the order of preference.
     pub(super) fn ring(&self) -> Result<Vec<Vec<String>>, Failure> {
         let configuration = self.configuration()?;
         let names = &self.traffic.lock().names;
-        let placements = configuration.placements().filter(|(group, _)| group.n == configuration.parameters().n.get());
-        Ok(placements.map(|(_, placement)| placement.read_replicas().iter().map(|&id| names.node(id)).collect()).collect())
+        let placements =
+            configuration.placements().filter(|(group, _)| group.n == configuration.parameters().n.get());
+        Ok(placements
+            .map(|(_, placement)| placement.read_replicas().iter().map(|&id| names.node(id)).collect())
+            .collect())
     }
 
     fn ring_table(&self) -> Result<String, Failure> {
@@ -83,7 +102,10 @@ impl Simulation {
         let mut first = 0;
         for equal in self.ring()?.chunk_by(PartialEq::eq) {
             let last = first + equal.len() - 1;
-            rows.push(vec![if first == last { first.to_string() } else { format!("{first}-{last}") }, equal[0].join(" ")]);
+            rows.push(vec![
+                if first == last { first.to_string() } else { format!("{first}-{last}") },
+                equal[0].join(" "),
+            ]);
             first = last + 1;
         }
         Ok(table(rows))
@@ -107,7 +129,12 @@ impl Simulation {
         for name in nodes {
             for (target, keys) in self.contents(name)?.hints {
                 lines.extend(keys.values().map(|hint| {
-                    format!("{} has a hint for {target}: {} = {}", self.label(name), quote(&hint.key), describe_versions(&hint.versions))
+                    format!(
+                        "{} has a hint for {target}: {} = {}",
+                        self.label(name),
+                        quote(&hint.key),
+                        describe_versions(&hint.versions)
+                    )
                 }));
             }
         }
@@ -126,12 +153,14 @@ impl Simulation {
         }
         // The hash of a node of the tree is the sum of the hashes of the keys below that node.
         let tree_row = |title: String, group: ReplicaGroup, keys: &[&String]| {
-            let cell = |(name, stored): &(&String, StoredKeys)| {
-                match keys.iter().filter_map(|key| stored.get(*key)?.hash).reduce(u128::wrapping_add) {
-                    Some(hash) => format!("{:06x}", hash & 0xff_ffff),
-                    None if self.replicates(name, group) => "empty".to_owned(),
-                    None => "-".to_owned(),
-                }
+            let cell = |(name, stored): &(&String, StoredKeys)| match keys
+                .iter()
+                .filter_map(|key| stored.get(*key)?.hash)
+                .reduce(u128::wrapping_add)
+            {
+                Some(hash) => format!("{:06x}", hash & 0xff_ffff),
+                None if self.replicates(name, group) => "empty".to_owned(),
+                None => "-".to_owned(),
             };
             let cells = Vec::from_iter(stores.iter().map(cell));
             let differs = BTreeSet::from_iter(cells.iter().filter(|cell| *cell != "-")).len() > 1;
@@ -150,12 +179,21 @@ impl Simulation {
         for name in self.present_nodes() {
             let node = &self.nodes[name];
             let mut facts = row([self.state(name).name()]);
-            facts.extend((self.configuration().is_ok() && !self.is_member(name)).then(|| "not in the ring".to_owned()));
+            facts.extend(
+                (self.configuration().is_ok() && !self.is_member(name)).then(|| "not in the ring".to_owned()),
+            );
             facts.extend(node.config.placement.zone.as_ref().map(|zone| format!("zone {zone}")));
-            facts.extend((node.clock_offset != ClockOffset::NONE).then(|| format!("clock off by {}", node.clock_offset)));
+            facts.extend(
+                (node.clock_offset != ClockOffset::NONE)
+                    .then(|| format!("clock off by {}", node.clock_offset)),
+            );
             rows.push(vec![format!("node {name}"), facts.join(", ")]);
         }
-        rows.extend(self.gone_members().iter().map(|name| row([&format!("node {name}"), "gone, but still in the ring"])));
+        rows.extend(
+            self.gone_members()
+                .iter()
+                .map(|name| row([&format!("node {name}"), "gone, but still in the ring"])),
+        );
         for (name, client) in &self.clients {
             let mut facts = vec![format!("at {}", or_else(join(&client.links, " "), "no node"))];
             facts.extend(client.guarantees.map(|guarantees| format!("session {guarantees}")));

@@ -67,7 +67,10 @@ pub(crate) struct Simulation {
 #[derive(Debug)]
 enum Reply {
     /// The sorted values that a get returned.
-    Values { key: String, values: Vec<String> },
+    Values {
+        key: String,
+        values: Vec<String>,
+    },
     Done(String),
 }
 
@@ -199,7 +202,9 @@ impl Simulation {
             while self.traffic.lock().log.arrived_after(start, topics).is_empty() {
                 if Instant::now() >= deadline {
                     let topics = join(topics.iter().map(|topic| topic.name()), " or ");
-                    self.output.print(&format!("no {topics} message arrived within {STEP_LIMIT:?}\nhint: see `help step`"));
+                    self.output.print(&format!(
+                        "no {topics} message arrived within {STEP_LIMIT:?}\nhint: see `help step`"
+                    ));
                     return;
                 }
                 sleep(TICK).await;

@@ -40,13 +40,18 @@ impl LinkState {
     }
 
     fn faults(&self) -> LinkFaults {
-        LinkFaults { latency: Latency::Fixed(self.latency), drop: self.loss_percent / 100.0, ..LinkFaults::default() }
+        LinkFaults {
+            latency: Latency::Fixed(self.latency),
+            drop: self.loss_percent / 100.0,
+            ..LinkFaults::default()
+        }
     }
 }
 
 impl Network {
     pub(super) fn new(latency: Duration) -> Self {
-        let default = LinkState { is_cut: false, is_held: false, latency: latency.max(TICK), loss_percent: 0.0 };
+        let default =
+            LinkState { is_cut: false, is_held: false, latency: latency.max(TICK), loss_percent: 0.0 };
         Self { default, links: BTreeMap::new() }
     }
 
@@ -94,10 +99,13 @@ impl Network {
 }
 
 impl Simulation {
-/// Returns the links between the nodes that are not gone.
-pub(super) fn present_links(&self) -> impl Iterator<Item = (&Direction, &LinkState)> {
-self.network.links.iter().filter(|((from, to), _)| ![self.state(from), self.state(to)].contains(&ProcessState::Gone))
-}
+    /// Returns the links between the nodes that are not gone.
+    pub(super) fn present_links(&self) -> impl Iterator<Item = (&Direction, &LinkState)> {
+        self.network
+            .links
+            .iter()
+            .filter(|((from, to), _)| ![self.state(from), self.state(to)].contains(&ProcessState::Gone))
+    }
 
     /// Makes the simulated network follow the links' states.
     pub(super) fn apply_network(&self) {

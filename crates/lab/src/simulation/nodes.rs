@@ -140,7 +140,8 @@ impl Simulation {
                 Some(preset) => preset.members(),
                 None => specs.iter().map(|it| (it.name.clone(), Tokens::default())).collect(),
             };
-            config.initial_zones = specs.iter().filter_map(|it| Some((it.name.clone(), it.zone.clone()?))).collect();
+            config.initial_zones =
+                specs.iter().filter_map(|it| Some((it.name.clone(), it.zone.clone()?))).collect();
         }
         for spec in &specs {
             self.start_process(spec.name.as_str()).await?;
@@ -154,8 +155,10 @@ impl Simulation {
         let mut config = Config::new(name.clone(), address);
         config.repair = self.spec.repair;
         config.placement.zone = zone;
-        config.buckets = Buckets::new([Bucket { kind: self.spec.kind, ..Bucket::new(buckets::DEFAULT) }]).expect("the bucket has no limits");
-        config.parameters.n = self.spec.n.unwrap_or_else(|| ReplicationFactor::new(N_MAX).expect("the maximum is valid"));
+        config.buckets = Buckets::new([Bucket { kind: self.spec.kind, ..Bucket::new(buckets::DEFAULT) }])
+            .expect("the bucket has no limits");
+        config.parameters.n =
+            self.spec.n.unwrap_or_else(|| ReplicationFactor::new(N_MAX).expect("the maximum is valid"));
         config.parameters.partitions = self.spec.partitions;
         if let Some(preset) = self.spec.preset {
             config.parameters.partitions = preset.partitions();
@@ -174,9 +177,11 @@ impl Simulation {
 
     pub(super) async fn start_process(&mut self, name: &str) -> Result<(), Failure> {
         if self.cluster.running().count() >= usize::from(N_MAX) {
-            return Err(FailureCode::Invalid.because(format!("cannot start {name}: the lab runs at most {N_MAX} nodes")));
+            return Err(FailureCode::Invalid
+                .because(format!("cannot start {name}: the lab runs at most {N_MAX} nodes")));
         }
-        let seeds = self.present_nodes().filter(|peer| *peer != name).map(|peer| self.nodes[peer].config.listen);
+        let seeds =
+            self.present_nodes().filter(|peer| *peer != name).map(|peer| self.nodes[peer].config.listen);
         let config = Config { seeds: seeds.collect(), ..self.nodes[name].config.clone() };
         let tap = Arc::new(NodeTap { node: name.to_owned(), traffic: self.traffic.clone() });
         let node = self.cluster.start_with(config, |environment| environment.message_tap = Some(tap)).await?;
@@ -191,15 +196,19 @@ impl Simulation {
             self.kill(name).await?;
             self.start_process(name).await?;
         }
-        self.run_until(START_LIMIT, |simulation| names.iter().all(|name| simulation.has_met_its_peers(name))).await;
+        self.run_until(START_LIMIT, |simulation| names.iter().all(|name| simulation.has_met_its_peers(name)))
+            .await;
         Ok(())
     }
 
     /// Returns true if the node `name` and each peer with a link to it know each other's current generation.
     fn has_met_its_peers(&self, name: &str) -> bool {
         let Some(node) = self.cluster.node(name) else { return true };
-        let mut peers = self.cluster.running().filter(|(peer, _)| *peer != name && self.network.connects(name, peer));
-        peers.all(|(peer_name, peer)| node.knows_cluster_time() && self.has_contact(node, peer_name) && self.has_contact(peer, name))
+        let mut peers =
+            self.cluster.running().filter(|(peer, _)| *peer != name && self.network.connects(name, peer));
+        peers.all(|(peer_name, peer)| {
+            node.knows_cluster_time() && self.has_contact(node, peer_name) && self.has_contact(peer, name)
+        })
     }
 
     /// Kills the node `name` if it is running.

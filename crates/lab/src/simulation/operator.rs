@@ -106,7 +106,11 @@ impl Simulation {
 
     /// Returns the nodes that were killed for good, and that the ring still lists.
     pub(super) fn gone_members(&self) -> Vec<String> {
-        self.nodes.keys().filter(|name| self.state(name) == ProcessState::Gone && self.is_member(name)).cloned().collect()
+        self.nodes
+            .keys()
+            .filter(|name| self.state(name) == ProcessState::Gone && self.is_member(name))
+            .cloned()
+            .collect()
     }
 
     /// Removes the nodes that were killed for good from the ring. Recovers the cluster first if a majority of
@@ -119,12 +123,18 @@ impl Simulation {
         let configuration = self.configuration()?;
         let is_lost = |voter: &_| {
             remove.iter().any(|name| self.nodes[name].config.name.id() == *voter)
-                || self.lost_disks.iter().any(|(node, disk)| node == voter && configuration.is_voter(*node, *disk))
+                || self
+                    .lost_disks
+                    .iter()
+                    .any(|(node, disk)| node == voter && configuration.is_voter(*node, *disk))
         };
         let admin = self.admin_client()?;
         if 2 * configuration.voters().filter(is_lost).count() >= configuration.voters().count() {
             let status = admin.recover(false).await?;
-            self.output.print(&format!("a majority of the voters is lost; recovered the cluster on {}", status.member));
+            self.output.print(&format!(
+                "a majority of the voters is lost; recovered the cluster on {}",
+                status.member
+            ));
         }
         admin.change_ring(RingChange { remove, data_is_lost: true, ..RingChange::default() }).await?;
         Ok(())
@@ -160,7 +170,8 @@ impl Simulation {
                 ProcessState::Paused => obstacles.push(format!("node {name} is paused")),
                 ProcessState::Running | ProcessState::Gone => {}
             }
-            let unreachable = self.present_nodes().filter(|peer| name < *peer && !self.network.connects(name, peer));
+            let unreachable =
+                self.present_nodes().filter(|peer| name < *peer && !self.network.connects(name, peer));
             broken_links.extend(unreachable.map(|peer| format!("{name} and {peer}")));
         }
         if !broken_links.is_empty() {
@@ -172,18 +183,22 @@ impl Simulation {
     async fn repair(&self, node: &str, peer: Option<String>) -> Result<String, Failure> {
         let client = Client::in_process(self.running_node(node)?.in_process());
         let report = client.repair_within(RepairScope { with: peer, partitions: None }).await?;
-        let summary = format!("{node} sent {} and received {}", counted(report.keys_sent, "key"), report.keys_received);
+        let summary =
+            format!("{node} sent {} and received {}", counted(report.keys_sent, "key"), report.keys_received);
         if report.failed.is_empty() {
             return Ok(summary);
         }
-        let failures = report.failed.iter().map(|it| format!("the repair with {} failed: {}", it.member, it.reason));
+        let failures =
+            report.failed.iter().map(|it| format!("the repair with {} failed: {}", it.member, it.reason));
         Err(FailureCode::Incomplete.because(format!("{summary}; {}", join(failures, "; "))))
     }
 
     async fn create_bucket(&mut self, settings: BucketSettings) -> Result<String, Failure> {
         let name = settings.name.clone();
         if name == buckets::DEFAULT {
-            return Err(FailureCode::Invalid.because("the default bucket already exists").with_hint("the options of `cluster` configure it"));
+            return Err(FailureCode::Invalid
+                .because("the default bucket already exists")
+                .with_hint("the options of `cluster` configure it"));
         }
         self.traffic.lock().names.add_bucket(&name);
         self.admin_client()?.create_bucket(settings).await?;

@@ -29,7 +29,8 @@ impl Simulation {
             let Some(reason) = self.unsettled() else { return Ok(self.describe_settled()) };
             if Instant::now() >= deadline {
                 let reasons = join([reason].into_iter().chain(removal.err().map(|it| it.message)), "; ");
-                let failure = FailureCode::Incomplete.because(format!("not settled after {limit:?}: {reasons}"));
+                let failure =
+                    FailureCode::Incomplete.because(format!("not settled after {limit:?}: {reasons}"));
                 return Err(failure.with_hint(match self.spec.repair.anti_entropy {
                     None => "anti-entropy is off; use `repair`, or let time pass with `run`",
                     Some(_) => "`status` lists the faults; a key travels only between its own replicas",
@@ -64,7 +65,8 @@ impl Simulation {
         let in_component = |component: &Component<'_>| {
             self.wrong_view(component).or_else(|| self.undelivered_hint(component)).or_else(|| {
                 // A minority of a register's acceptors may stay behind forever.
-                self.difference(component, |key| !key.is_register).unwrap_or_else(|failure| Some(failure.message))
+                self.difference(component, |key| !key.is_register)
+                    .unwrap_or_else(|failure| Some(failure.message))
             })
         };
         self.components().iter().find_map(in_component).or_else(|| self.data_in_flight())
@@ -73,7 +75,8 @@ impl Simulation {
     fn components(&self) -> Vec<Component<'_>> {
         let mut components: Vec<Component<'_>> = Vec::new();
         for (name, _) in self.cluster.running() {
-            let linked = components.extract_if(.., |nodes| nodes.iter().any(|peer| self.network.connects(name, peer)));
+            let linked =
+                components.extract_if(.., |nodes| nodes.iter().any(|peer| self.network.connects(name, peer)));
             let merged = linked.flatten().chain([name]).collect();
             components.push(merged);
         }
@@ -100,11 +103,15 @@ impl Simulation {
                 return Some(format!("node {name} has no contact with {peer}"));
             }
             let is_undetected = |member: &MemberInfo| {
-                matches!(member.state, MemberState::Alive | MemberState::Suspect) && !component.contains(&member.name)
+                matches!(member.state, MemberState::Alive | MemberState::Suspect)
+                    && !component.contains(&member.name)
             };
             match node.members().into_iter().find(is_undetected) {
-                Some(member) => Some(format!("node {name} has not detected that {} is unreachable", member.name)),
-                None => (!node.knows_cluster_time()).then(|| format!("node {name} does not know the cluster time")),
+                Some(member) => {
+                    Some(format!("node {name} has not detected that {} is unreachable", member.name))
+                }
+                None => (!node.knows_cluster_time())
+                    .then(|| format!("node {name} does not know the cluster time")),
             }
         })
     }
@@ -112,14 +119,17 @@ impl Simulation {
     /// Returns true if `node` considers the current generation of `peer` alive, and can connect to it.
     pub(super) fn has_contact(&self, node: &Node, peer: &str) -> bool {
         let view = |node: &Node| member(node, peer).map(|member| (member.state, member.generation));
-        view(node) == self.cluster.node(peer).and_then(view) && !node.is_connection_failing(self.nodes[peer].config.name.id())
+        view(node) == self.cluster.node(peer).and_then(view)
+            && !node.is_connection_failing(self.nodes[peer].config.name.id())
     }
 
     fn undelivered_hint(&self, component: &Component<'_>) -> Option<String> {
         component.iter().find_map(|name| {
             let backlogs = self.cluster.node(name)?.store().backlogs();
-            let has_hints = |peer: &str| backlogs.iter().any(|it| it.target == self.nodes[peer].config.name.id().0);
-            let target = component.iter().find(|peer| has_hints(peer) && self.network.connects(name, peer))?;
+            let has_hints =
+                |peer: &str| backlogs.iter().any(|it| it.target == self.nodes[peer].config.name.id().0);
+            let target =
+                component.iter().find(|peer| has_hints(peer) && self.network.connects(name, peer))?;
             Some(format!("node {name} has hints for {target}"))
         })
     }
@@ -127,7 +137,9 @@ impl Simulation {
     fn data_in_flight(&self) -> Option<String> {
         let log = &self.traffic.lock().log;
         let message = log.pending().find(|message| {
-            message.topic == MessageTopic::Data && message.state == MessageState::InFlight && self.network.connects(&message.from, &message.to)
+            message.topic == MessageTopic::Data
+                && message.state == MessageState::InFlight
+                && self.network.connects(&message.from, &message.to)
         })?;
         Some(format!("a message from {} to {} is in flight", message.from, message.to))
     }

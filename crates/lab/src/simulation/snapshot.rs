@@ -86,8 +86,12 @@ pub struct ClientSnapshot {
 impl Simulation {
     pub(crate) fn snapshot(&self) -> LabSnapshot {
         let links = self.present_links().map(|((from, to), link)| LinkSnapshot {
-            from: from.clone(), to: to.clone(), is_cut: link.is_cut, is_held: link.is_held,
-            latency_ms: millis(link.latency), loss_percent: link.loss_percent,
+            from: from.clone(),
+            to: to.clone(),
+            is_cut: link.is_cut,
+            is_held: link.is_held,
+            latency_ms: millis(link.latency),
+            loss_percent: link.loss_percent,
         });
         let clients = self.clients.iter().map(|(name, client)| ClientSnapshot {
             name: name.clone(),
@@ -121,7 +125,11 @@ impl Simulation {
             clock_offset_ms: node.clock_offset.as_nanos() / 1_000_000,
             members: members.into_iter().map(|member| (member.name, member.state.to_string())).collect(),
             store: contents.keys.into_values().collect(),
-            hints: contents.hints.into_iter().map(|(target, keys)| (target, keys.into_values().collect())).collect(),
+            hints: contents
+                .hints
+                .into_iter()
+                .map(|(target, keys)| (target, keys.into_values().collect()))
+                .collect(),
         }
     }
 }

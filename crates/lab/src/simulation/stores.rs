@@ -91,11 +91,16 @@ impl StoreReader<'_> {
         Ok(StoreContents { keys, hints })
     }
 
-    fn states(&self, read_page: impl Fn(Option<&StoreKey>) -> Result<StatePage, ReadError>) -> Result<StoredKeys, ReadError> {
+    fn states(
+        &self,
+        read_page: impl Fn(Option<&StoreKey>) -> Result<StatePage, ReadError>,
+    ) -> Result<StoredKeys, ReadError> {
         let mut keys = StoredKeys::new();
         let mut page = read_page(None)?;
         loop {
-            keys.extend(page.states.iter().map(|(key, state)| self.key(key, state)).map(|it| (it.key.clone(), it)));
+            keys.extend(
+                page.states.iter().map(|(key, state)| self.key(key, state)).map(|it| (it.key.clone(), it)),
+            );
             let Some(after) = page.next else { return Ok(keys) };
             page = read_page(Some(&after))?;
         }
@@ -129,7 +134,10 @@ impl StoreReader<'_> {
                 let snapshot = KeySnapshot {
                     key: self.names.key(key.bucket(), key.key()),
                     partition: group.partition,
-                    versions: vec![VersionSnapshot { value: Some(utf8(&accepted.value)), version: format!("version {}", accepted.version) }],
+                    versions: vec![VersionSnapshot {
+                        value: Some(utf8(&accepted.value)),
+                        version: format!("version {}", accepted.version),
+                    }],
                     version_vector: String::new(),
                     is_register: true,
                     group,
@@ -152,7 +160,12 @@ impl Simulation {
         match &entry.lifecycle {
             Lifecycle::Started(_) => {
                 let store = self.running_node(name)?.store();
-                Ok(StoreReader { store, names: &self.traffic.lock().names, now_ms: millis(entry.clock_offset.applied_to(self.cluster.wall_time())) }.contents()?)
+                Ok(StoreReader {
+                    store,
+                    names: &self.traffic.lock().names,
+                    now_ms: millis(entry.clock_offset.applied_to(self.cluster.wall_time())),
+                }
+                .contents()?)
             }
             Lifecycle::Stopped(disk) => Ok(disk.clone()),
             Lifecycle::Gone => Ok(StoreContents::default()),
@@ -163,26 +176,35 @@ impl Simulation {
     pub(super) fn replicates(&self, name: &str, group: ReplicaGroup) -> bool {
         let id = self.nodes[name].config.name.id();
         self.cluster.node(name).is_some_and(|node| {
-            node.configuration().placements().any(|(placed, placement)| placed == group && placement.contains(id))
+            node.configuration()
+                .placements()
+                .any(|(placed, placement)| placed == group && placement.contains(id))
         })
     }
 
     /// Describes the first selected key whose replicas among `nodes` have different values. A tombstone equals
     /// an absent key, because replicas purge tombstones at different times.
-    pub(super) fn difference(&self, nodes: &BTreeSet<&String>, is_selected: impl Fn(&KeySnapshot) -> bool) -> Result<Option<String>, Failure> {
+    pub(super) fn difference(
+        &self,
+        nodes: &BTreeSet<&String>,
+        is_selected: impl Fn(&KeySnapshot) -> bool,
+    ) -> Result<Option<String>, Failure> {
         let mut stores = BTreeMap::new();
         for name in nodes {
             stores.insert(name, self.contents(name)?.keys);
         }
         let selected = stores.values().flat_map(StoredKeys::values).filter(|key| is_selected(key));
         for (key, group) in BTreeMap::from_iter(selected.map(|it| (&it.key, it.group))) {
-            let replicas = stores.iter().filter(|(name, _)| self.replicates(name, group)).map(|(name, keys)| {
-                let versions = keys.get(key).into_iter().flat_map(|stored| &stored.versions);
-                (name, Vec::from_iter(versions.filter(|version| version.value.is_some())))
-            });
+            let replicas =
+                stores.iter().filter(|(name, _)| self.replicates(name, group)).map(|(name, keys)| {
+                    let versions = keys.get(key).into_iter().flat_map(|stored| &stored.versions);
+                    (name, Vec::from_iter(versions.filter(|version| version.value.is_some())))
+                });
             let replicas = Vec::from_iter(replicas);
             if replicas.iter().any(|(_, versions)| *versions != replicas[0].1) {
-                let each = replicas.into_iter().map(|(name, versions)| format!("{name} has {}", describe_versions(versions)));
+                let each = replicas
+                    .into_iter()
+                    .map(|(name, versions)| format!("{name} has {}", describe_versions(versions)));
                 return Ok(Some(format!("the replicas of {} differ: {}", quote(key), join(each, ", "))));
             }
         }

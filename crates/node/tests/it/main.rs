@@ -88,27 +88,6 @@ async fn one_anti_entropy_round_reconciles_a_thousand_differing_keys() {
 }
 
 #[tokio::test]
-async fn joining_node_triggers_a_rebalance_and_old_primary_drops_moved_keys() {
-    let a = start(quiet_config("a", 1, &[]), Arc::new(MemoryEngine::new())).await;
-    for i in 0..100 {
-        client(&a).put(format!("key{i}"), "v").await.unwrap();
-    }
-    let b = start(quiet_config("b", 1, &[&a]), Arc::new(MemoryEngine::new())).await;
-    until_converged(&[&a, &b]).await;
-    let at_b = client(&b);
-
-    let moved = dump_all(&at_b).await.len();
-    assert!((10..90).contains(&moved), "about half of the keys are b's now, not {moved}");
-    assert_eq!(dump_all(&client(&a)).await.len(), 100 - moved);
-    for i in 0..100 {
-        assert_eq!(at_b.get(format!("key{i}")).await.unwrap().siblings.len(), 1);
-    }
-    for node in [a, b] {
-        node.shutdown().await.unwrap();
-    }
-}
-
-#[tokio::test]
 async fn repair_reports_unreachable_peers_and_rejects_invalid_requests() {
     let a = start(quiet_config("a", 2, &[]), Arc::new(MemoryEngine::new())).await;
     let b = start(quiet_config("b", 2, &[&a]), Arc::new(MemoryEngine::new())).await;

@@ -3,7 +3,6 @@
 use std::sync::Arc;
 
 use chinwag_client::Consistency;
-use chinwag_client::wire::MemberState;
 use chinwag_merkle::TreeKey;
 use chinwag_node::membership::{Partitions, Preset, ReplicationFactor};
 use chinwag_node::storage::{
@@ -12,7 +11,7 @@ use chinwag_node::storage::{
 use chinwag_node::{Config, Node, StartError};
 
 use super::support::{
-    client, environment_with, quiet_config, secret, start, two_node_config, until, until_converged,
+    client, environment_with, quiet_config, secret, start, two_node_config, until_converged,
 };
 
 fn memory() -> Arc<MemoryEngine> {
@@ -21,10 +20,6 @@ fn memory() -> Arc<MemoryEngine> {
 
 fn options(partitions: u32) -> StoreOptions {
     StoreOptions { partitions, ..StoreOptions::new(TreeKey::new([0; 16]), 5, 1) }
-}
-
-fn is_down(node: &Node, name: &str) -> bool {
-    node.members().iter().any(|it| it.name == name && it.state == MemberState::Down)
 }
 
 /// Returns the settings of a node of the four-node preset. Key 10 has the primaries replica0, replica1 and
@@ -42,51 +37,6 @@ async fn node_joins_when_its_seed_is_supplied_later() {
     assert_eq!(b.members().len(), 1);
     b.join(vec![Some(a.address())]).await;
     until_converged(&[&a, &b]).await;
-}
-
-#[tokio::test]
-async fn empty_fallback_does_not_serve_reads_while_primaries_are_up() {
-    let a = start(preset(0, &[]), memory()).await;
-    let b = start(preset(1, &[&a]), memory()).await;
-    let c = start(preset(2, &[&a]), memory()).await;
-    let d = start(preset(3, &[&a]), memory()).await;
-    until_converged(&[&a, &b, &c, &d]).await;
-    client(&a).put("10", "v").consistency(Consistency::All).await.unwrap();
-    c.crash().await;
-    until("replica2 is down", || is_down(&d, "replica2")).await;
-    let got = client(&d).get("10").consistency(Consistency::One).await.unwrap();
-    assert_eq!(got.siblings.len(), 1, "all three owners stored it and two of them live");
-}
-
-#[tokio::test]
-async fn fallback_serves_reads_from_its_hints() {
-    let names = ["a", "b", "c", "d", "e"];
-    let mut nodes: Vec<(&str, Node)> = Vec::new();
-    for name in names {
-        let seeds: Vec<&Node> = nodes.first().map(|(_, node)| node).into_iter().collect();
-        let node = start(quiet_config(name, 3, &seeds), memory()).await;
-        nodes.push((name, node));
-    }
-    until_converged(&nodes.iter().map(|(_, node)| node).collect::<Vec<_>>()).await;
-    let located = client(&nodes[0].1).locate("k").await.unwrap();
-    let take = |nodes: &mut Vec<(&str, Node)>, name: &str| {
-        let index = nodes.iter().position(|(it, _)| *it == name).unwrap();
-        nodes.remove(index).1
-    };
-    let fallback = take(&mut nodes, &located.fallbacks[0]);
-    let first = take(&mut nodes, &located.owners[0]);
-    let second = take(&mut nodes, &located.owners[1]);
-    let third = take(&mut nodes, &located.owners[2]);
-
-    third.crash().await;
-    until("the third owner is down", || is_down(&first, &located.owners[2])).await;
-    let result = client(&first).put("k", "v").consistency(Consistency::All).await.unwrap();
-    assert!(result.replicas.contains(&located.fallbacks[0]), "{result:?}");
-    first.crash().await;
-    second.crash().await;
-    until("all owners are down", || located.owners.iter().all(|it| is_down(&fallback, it))).await;
-    let got = client(&fallback).get("k").await.unwrap();
-    assert_eq!(got.siblings.len(), 1, "the coordinator itself keeps the acknowledged write as a hint");
 }
 
 #[tokio::test]

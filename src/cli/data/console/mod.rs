@@ -1,19 +1,18 @@
 //! `chinwag console`: an interactive prompt. This module has the read-eval-print loop; its submodules handle
-//! input, tokenizing, parsing and execution.
+//! tokenizing, parsing and execution.
 
 mod command;
 mod context_cache;
-mod input;
 mod session;
 mod words;
 
 use chinwag_client::Consistency;
 
 use self::command::PromptCommand;
-use self::input::{ConsoleInput, InputLine};
 use self::session::{ConsoleError, ConsoleSession};
 use crate::cli::connection::{BucketArgs, ConnectionArgs};
 use crate::cli::failure::{CliError, Diagnostic, Exit};
+use crate::cli::input::{InputLine, PromptInput};
 use crate::cli::output::{self, text};
 use crate::cli::request::read_failed;
 
@@ -57,7 +56,11 @@ impl ConsoleCommand {
         let client = self.bucket.apply_to(self.connection.first_node_client()?);
         let members = client.members().await.map_err(read_failed)?;
         let has_registers = client.ring().await.map_err(read_failed)?.has_registers;
-        let input = ConsoleInput::open(!self.no_history)?;
+        let mut input = PromptInput::open((!self.no_history).then_some("history"))?;
+        input.set_completer(|line| {
+            let (start, words) = command::completions(line);
+            (start, words.into_iter().map(str::to_owned).collect())
+        });
         if input.is_terminal() {
             let members = text::counted(members.len(), "member", "members");
             let coordinator = self.connection.first_address();
@@ -73,7 +76,7 @@ impl ConsoleCommand {
 }
 
 /// Reads and executes commands until `quit` or the end of input.
-async fn run_repl(session: &mut ConsoleSession, mut input: ConsoleInput) -> Result<Exit, CliError> {
+async fn run_repl(session: &mut ConsoleSession, mut input: PromptInput) -> Result<Exit, CliError> {
     let is_terminal = input.is_terminal();
     let mut worst = Exit::Success;
     loop {
@@ -105,7 +108,7 @@ async fn run_repl(session: &mut ConsoleSession, mut input: ConsoleInput) -> Resu
 }
 
 /// Reads a line on a blocking thread, so that the runtime can keep the connection alive meanwhile.
-async fn next_line(mut input: ConsoleInput, prompt: String) -> Result<(InputLine, ConsoleInput), CliError> {
+async fn next_line(mut input: PromptInput, prompt: String) -> Result<(InputLine, PromptInput), CliError> {
     let reading = tokio::task::spawn_blocking(move || input.read_line(&prompt).map(|line| (line, input)));
     reading.await.expect("reading a line does not panic and is not aborted")
 }

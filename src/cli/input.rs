@@ -1,4 +1,4 @@
-//! Console input: a terminal with line editing, history and completion, or a pipe.
+//! The input of a prompt: a terminal with line editing, history and completion, or a pipe.
 
 use std::io::{self, BufRead, IsTerminal, Read};
 use std::path::PathBuf;
@@ -10,9 +10,8 @@ use rustyline::highlight::Highlighter;
 use rustyline::hint::Hinter;
 use rustyline::history::FileHistory;
 use rustyline::validate::Validator;
-use rustyline::{Config, Editor, Helper};
+use rustyline::{CompletionType, Config, Editor, Helper};
 
-use super::command::completions;
 use crate::cli::failure::{CliError, Diagnostic};
 use crate::cli::output;
 
@@ -21,8 +20,8 @@ const HISTORY_LINES_MAX: usize = 1_000;
 /// The maximum length of a line read from a pipe, in bytes. Exceeds the largest request, escapes included.
 const LINE_BYTES_MAX: usize = 4 * MESSAGE_BYTES_MAX;
 
-/// The source of the console's lines.
-pub(super) enum ConsoleInput {
+/// The source of a prompt's lines.
+pub(crate) enum PromptInput {
     /// An interactive terminal.
     Terminal(Box<LineEditor>),
     /// A script, or a file of commands.
@@ -31,14 +30,14 @@ pub(super) enum ConsoleInput {
 
 /// The result of reading one line.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(super) enum InputLine {
+pub(crate) enum InputLine {
     Text(String),
     /// The user pressed Ctrl-C; the line is discarded.
     Cancelled,
     End,
 }
 
-pub(super) struct LineEditor {
+pub(crate) struct LineEditor {
     editor: Editor<WordCompleter, FileHistory>,
     history: Option<PathBuf>,
 }
@@ -50,23 +49,30 @@ struct PromptError(#[source] ReadlineError);
 
 impl Diagnostic for PromptError {}
 
-impl ConsoleInput {
+impl PromptInput {
     /// Opens standard input, with line editing if both standard input and output are terminals.
-    /// `with_history` enables the history file.
-    pub(super) fn open(with_history: bool) -> Result<Self, CliError> {
+    /// `history_file` is the name of the file that keeps the history, if any.
+    pub(crate) fn open(history_file: Option<&str>) -> Result<Self, CliError> {
         if !(io::stdin().is_terminal() && io::stdout().is_terminal()) {
             return Ok(Self::Pipe);
         }
-        let history = if with_history { history_path() } else { None };
+        let history = history_file.and_then(history_path);
         Ok(Self::Terminal(Box::new(LineEditor::open(history).map_err(PromptError)?)))
     }
 
-    pub(super) fn is_terminal(&self) -> bool {
+    pub(crate) fn is_terminal(&self) -> bool {
         matches!(self, Self::Terminal(_))
     }
 
+    /// Sets the function that completes the last word of a line.
+    pub(crate) fn set_completer(&mut self, complete: impl Fn(&str) -> Completions + Send + 'static) {
+        if let Self::Terminal(terminal) = self {
+            terminal.editor.set_helper(Some(WordCompleter(Box::new(complete))));
+        }
+    }
+
     /// Waits for the next line.
-    pub(super) fn read_line(&mut self, prompt: &str) -> Result<InputLine, CliError> {
+    pub(crate) fn read_line(&mut self, prompt: &str) -> Result<InputLine, CliError> {
         let read = match self {
             Self::Terminal(terminal) => terminal.read_line(prompt),
             Self::Pipe => read_piped_line(&mut io::stdin().lock()).map_err(ReadlineError::Io),
@@ -75,7 +81,7 @@ impl ConsoleInput {
     }
 
     /// Saves the history for the next session.
-    pub(super) fn close(self) {
+    pub(crate) fn close(self) {
         if let Self::Terminal(terminal) = self {
             terminal.close();
         }
@@ -99,9 +105,9 @@ impl LineEditor {
             .history_ignore_dups(true)?
             .history_ignore_space(true)
             .auto_add_history(true)
+            .completion_type(CompletionType::List)
             .build();
         let mut editor = Editor::with_config(config)?;
-        editor.set_helper(Some(WordCompleter));
         if let Some(path) = &history {
             // The history file does not exist before the first session, and an unreadable one only costs the
             // history.
@@ -137,17 +143,20 @@ impl LineEditor {
     }
 }
 
-/// Returns `$XDG_STATE_HOME/chinwag/history`, by default under `~/.local/state` (XDG base directory
+/// Returns `$XDG_STATE_HOME/chinwag/FILE`, by default under `~/.local/state` (XDG base directory
 /// specification).
-fn history_path() -> Option<PathBuf> {
+fn history_path(file: &str) -> Option<PathBuf> {
     let absolute = |name| std::env::var_os(name).map(PathBuf::from).filter(|path| path.is_absolute());
     let state =
         absolute("XDG_STATE_HOME").or_else(|| absolute("HOME").map(|home| home.join(".local/state")))?;
-    Some(state.join("chinwag").join("history"))
+    Some(state.join("chinwag").join(file))
 }
 
 /// The tab completer for command names and arguments.
-struct WordCompleter;
+struct WordCompleter(Box<dyn Fn(&str) -> Completions + Send>);
+
+/// The byte offset of the word to complete, and the candidates.
+type Completions = (usize, Vec<String>);
 
 impl Completer for WordCompleter {
     type Candidate = Pair;
@@ -158,8 +167,11 @@ impl Completer for WordCompleter {
         cursor: usize,
         _: &rustyline::Context<'_>,
     ) -> rustyline::Result<(usize, Vec<Pair>)> {
-        let (start, words) = completions(line.get(..cursor).unwrap_or_default());
-        let pair = |word: &str| Pair { display: word.to_owned(), replacement: format!("{word} ") };
+        let (start, words) = (self.0)(line.get(..cursor).unwrap_or_default());
+        let pair = |word: String| {
+            let separator = if word.ends_with('=') { "" } else { " " };
+            Pair { replacement: format!("{word}{separator}"), display: word }
+        };
         Ok((start, words.into_iter().map(pair).collect()))
     }
 }

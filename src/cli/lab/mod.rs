@@ -1,0 +1,174 @@
+//! `chinwag lab`: runs a script, checks scripts (`check`), or opens a prompt (`prompt`).
+
+mod check;
+mod prompt;
+
+use std::io::{self, IsTerminal as _, Read as _};
+use std::path::{Path, PathBuf};
+
+use chinwag_lab::{CommandOutput, LESSONS, Lesson, Script, ScriptError, ScriptProblem};
+
+use self::prompt::LabPrompt;
+use crate::cli::failure::{CliError, Diagnostic, Exit};
+use crate::cli::output;
+
+/// The path that stands for standard input.
+const STDIN: &str = "-";
+/// The maximum size of a script.
+const SCRIPT_BYTES_MAX: u64 = 64 << 20;
+
+/// Script, break and watch a simulated cluster, or take a lesson
+///
+/// The lab runs real nodes on a simulated network. Time passes only when a command needs it, and a script
+/// prints the same output every time. Without a script, the lab opens a prompt, where `help` lists the
+/// commands. If standard input is not a terminal, the lab reads the script from there.
+///
+/// The exit code is 1 if an expectation failed, and 2 if a script is invalid. A failed request is ordinary
+/// output, and does not affect the exit code.
+#[derive(Debug, clap::Args)]
+#[command(after_long_help = "Examples:
+  # Take the first lesson
+  chinwag lab --lesson 1
+
+  # Run a script, and show each command above its output
+  chinwag lab --echo cart.lab
+
+  # Run all scripts in a directory as tests
+  chinwag lab --check scripts --junit report.xml")]
+pub(crate) struct LabCommand {
+    /// Script to run, or - for standard input
+    #[arg(group = "mode")]
+    script: Option<PathBuf>,
+
+    /// Print each command of the script before its output
+    #[arg(long, conflicts_with_all = ["check", "lesson", "lessons"])]
+    echo: bool,
+
+    /// Take the lesson with this number or name
+    #[arg(long, group = "mode", value_parser = find_lesson)]
+    lesson: Option<&'static Lesson>,
+
+    /// List the lessons
+    #[arg(long, group = "mode")]
+    lessons: bool,
+
+    /// Run these scripts, and the *.lab files below these directories, as tests
+    #[arg(long, group = "mode", value_name = "PATH", num_args = 1..)]
+    check: Vec<PathBuf>,
+
+    /// With --check: record each command's output in the script, as its expected output
+    #[arg(long, requires = "check", conflicts_with_all = ["script", "lesson", "lessons"])]
+    update: bool,
+
+    /// With --check: write a JUnit XML report
+    #[arg(long, value_name = "FILE", requires = "check", conflicts_with_all = ["script", "lesson", "lessons"])]
+    junit: Option<PathBuf>,
+
+    /// Do not read or write the prompt's history file ($XDG_STATE_HOME/chinwag/lab-history)
+    #[arg(long)]
+    no_history: bool,
+}
+
+#[derive(Debug, thiserror::Error)]
+enum LabError {
+    #[error("cannot read {}: {}", source_name(.0), .1)]
+    Read(PathBuf, #[source] io::Error),
+    #[error("cannot write {}: {}", .0.display(), .1)]
+    Write(PathBuf, #[source] io::Error),
+    #[error("{}, {}\n  {}", source_name(.0), .1, .1.line.text.trim())]
+    Script(PathBuf, Box<ScriptError>),
+    #[error("there are no *.lab files below {}", .0.display())]
+    NoScripts(PathBuf),
+    #[error("there is no lesson `{}`; the lessons are numbered from 1 to {}", .0, LESSONS.len())]
+    UnknownLesson(String),
+}
+
+impl Diagnostic for LabError {
+    fn hint(&self) -> Option<String> {
+        match self {
+            Self::Script(_, invalid) => invalid.error.hint.clone(),
+            Self::Read(path, _) => {
+                let lesson = Lesson::find(path.to_str()?)?;
+                Some(format!("to take the lesson, run `chinwag lab --lesson {}`", lesson.name))
+            }
+            Self::Write(..) | Self::NoScripts(_) | Self::UnknownLesson(_) => None,
+        }
+    }
+}
+
+impl LabCommand {
+    pub(crate) fn run(self) -> Result<Exit, CliError> {
+        if self.lessons {
+            output::print(&lesson_list())?;
+            Ok(Exit::Success)
+        } else if !self.check.is_empty() {
+            check::run(&self.check, self.update, self.junit.as_deref())
+        } else if self.lesson.is_some() || self.script.is_none() && io::stdin().is_terminal() {
+            LabPrompt::open(!self.no_history)?.run(self.lesson)
+        } else {
+            run_script(self.script.as_deref().unwrap_or_else(|| Path::new(STDIN)), self.echo)
+        }
+    }
+}
+
+fn run_script(path: &Path, echo: bool) -> Result<Exit, CliError> {
+    let invalid = |error| LabError::Script(path.to_owned(), Box::new(error));
+    let script = Script::parse(&read_script(path)?).map_err(invalid)?;
+    let mut exit = Exit::Success;
+    for result in script.run() {
+        let (line, printed) = result.map_err(invalid)?;
+        if echo && line.text.trim().starts_with(|first| first != '#') {
+            output::print(&format!("{}{}\n", prompt::PROMPT, line.text.trim()))?;
+        }
+        emit(&printed)?;
+        if let Some(found) = printed.unmet_expectation {
+            let problem = ScriptProblem::UnmetExpectation(line.clone(), found);
+            output::print_error(&format!("{}, {problem}", source_name(path)), None);
+            exit = Exit::ExpectationFailed;
+        }
+    }
+    Ok(exit)
+}
+
+/// Prints a command's text, and writes the file that it has produced.
+fn emit(printed: &CommandOutput) -> Result<(), CliError> {
+    output::print(&printed.text)?;
+    if let Some(file) = &printed.file {
+        write_file(Path::new(&file.path), &file.contents)?;
+        output::print_stderr(&format!("wrote {}", file.path));
+    }
+    Ok(())
+}
+
+fn read_script(path: &Path) -> Result<String, LabError> {
+    let read = |source: &mut dyn io::Read| {
+        let mut limited = source.take(SCRIPT_BYTES_MAX);
+        let text = io::read_to_string(&mut limited)?;
+        if limited.limit() == 0 { Err(io::ErrorKind::FileTooLarge.into()) } else { Ok(text) }
+    };
+    let text = if path == STDIN {
+        read(&mut io::stdin())
+    } else {
+        std::fs::File::open(path).and_then(|mut file| read(&mut file))
+    };
+    text.map_err(|error| LabError::Read(path.to_owned(), error))
+}
+
+fn write_file(path: &Path, contents: &str) -> Result<(), LabError> {
+    std::fs::write(path, contents).map_err(|error| LabError::Write(path.to_owned(), error))
+}
+
+fn source_name(path: &Path) -> String {
+    if path == STDIN { "standard input".to_owned() } else { path.display().to_string() }
+}
+
+fn find_lesson(number_or_name: &str) -> Result<&'static Lesson, LabError> {
+    Lesson::find(number_or_name).ok_or_else(|| LabError::UnknownLesson(number_or_name.to_owned()))
+}
+
+fn lesson_list() -> String {
+    LESSONS
+        .iter()
+        .map(|lesson| format!("{:>2}  {:<16}{}\n", lesson.number, lesson.name, lesson.title()))
+        .collect()
+}
