@@ -85,7 +85,7 @@ impl Failure {
                 FailureCode::Mismatch.because(key_values(key, current.map(|it| utf8(&it.value)).as_slice()))
             }
             RegisterError::NotApplied(error) => error.into(),
-            error @ RegisterError::Unknown { .. } => FailureCode::Unknown.because(error),
+            RegisterError::Unknown { reason, .. } => FailureCode::Unknown.because(reason),
         }
     }
 }
@@ -103,7 +103,11 @@ impl From<RequestError> for Failure {
             RequestError::DependencyNotMet(_) => FailureCode::DependencyNotMet,
             RequestError::DependencyLost(_) => FailureCode::DependencyLost,
         };
-        code.because(error)
+        // The code already says what these prefixes say.
+        let message = error.to_string();
+        let prefixes =
+            ["outcome unknown: ", "dependency not met: ", "dependency lost: ", "quorum unavailable: "];
+        code.because(prefixes.iter().find_map(|prefix| message.strip_prefix(prefix)).unwrap_or(&message))
     }
 }
 

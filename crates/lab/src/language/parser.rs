@@ -211,13 +211,20 @@ impl Parser {
             "on" => Some(ANTI_ENTROPY_DEFAULT),
             _ => duration(text).filter(|interval| *interval >= ANTI_ENTROPY_MIN),
         };
+        let fewer_nodes =
+            u8::try_from(nodes.len()).ok().filter(|count| *count < ReplicationFactor::default().get());
+        let default_n = fewer_nodes.and_then(|count| ReplicationFactor::new(count).ok()).unwrap_or_default();
+        let n = arguments.option("n", unless("all", replication_factor))?.unwrap_or(Some(default_n));
+        let kind = arguments.option("kind", bucket_kind)?.unwrap_or_default();
+        if n.is_none() && kind.has_registers() {
+            return Err(SyntaxError::new("registers need a fixed replication factor")
+                .or_hint("replace `n=all` with a number"));
+        }
         Ok(ClusterSpec {
-            n: arguments
-                .option("n", unless("all", replication_factor))?
-                .unwrap_or_else(|| Some(ReplicationFactor::default())),
+            n,
             nodes,
             preset,
-            kind: arguments.option("kind", bucket_kind)?.unwrap_or_default(),
+            kind,
             partitions: partitions
                 .unwrap_or_else(|| Partitions::new(PARTITIONS_DEFAULT).expect("the default is valid")),
             repair: RepairConfig {

@@ -135,7 +135,8 @@ const NODES: &[CommandHelp] = &[
         name: "decommission",
         usage: "decommission NODE",
         summary: "Let a node hand off its data and leave",
-        details: "Waits up to 30s. The node stops once its data is on the other nodes.",
+        details: "Waits up to 30s. The node stops once its data is on the other nodes. At least N nodes \
+                  must remain, so a cluster with `n=all` needs `remove`.",
         option_sets: &[],
         example: "join d\ndecommission a",
     },
@@ -572,8 +573,9 @@ const CLUSTER: &[OptionHelp] = &[
     OptionHelp {
         name: "n",
         values: "NUMBER|all",
-        meaning: "The replication factor, from 1 to 15. The default is 3. With `all`, every node stores \
-                  every key, and the levels `quorum` and `all` refer to the current number of members.",
+        meaning: "The replication factor, from 1 to 15. The default is 3, or the number of listed nodes \
+                  if that is less. With `all`, every node stores every key, and the levels `quorum` and \
+                  `all` refer to the current number of members.",
     },
     OptionHelp {
         name: "read-repair",
@@ -637,7 +639,7 @@ const BUCKET: &[OptionHelp] = &[
 const ZONE: &[OptionHelp] = &[OptionHelp {
     name: "zone",
     values: "ZONE",
-    meaning: "The new node's zone. It is required if the cluster has zones.",
+    meaning: "The new node's zone. Give one if the cluster has zones.",
 }];
 
 const DISK: &[OptionHelp] = &[OptionHelp {

@@ -36,6 +36,7 @@ fn mistakes_are_reported_with_a_remedy() {
         ("x get cart r=most", "invalid option `r=most`", "one | quorum | all"),
         ("x get cart r=1 r=2", "given twice", "help get"),
         ("cluster a b read_repair=off", "unknown option", "`read-repair`"),
+        ("cluster a b c n=all kind=register", "fixed replication factor", "a number"),
         ("run 5", "invalid duration", "50ms"),
         ("loss NaN%", "invalid percentage", "100%"),
         ("partition a b|a", "listed twice", "help partition"),

@@ -203,7 +203,8 @@ impl Simulation {
                 if Instant::now() >= deadline {
                     let topics = join(topics.iter().map(|topic| topic.name()), " or ");
                     self.output.print(&format!(
-                        "no {topics} message arrived within {STEP_LIMIT:?}\nhint: see `help step`"
+                        "no {topics} message arrived within {STEP_LIMIT:?}\n\
+                         hint: end a request with `&` to step through it; `step show=all` includes gossip"
                     ));
                     return;
                 }

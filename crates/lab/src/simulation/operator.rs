@@ -9,7 +9,7 @@ use chinwag_client::Client;
 use chinwag_client::admin::{BucketSettings, RingChange};
 use chinwag_client::wire::RepairScope;
 use chinwag_node::topology::{ClusterConfiguration, RingStatus};
-use chinwag_node::{Node, buckets};
+use chinwag_node::{BucketKind, Node, buckets};
 
 use super::{ProcessState, Simulation};
 use crate::failure::{Failure, FailureCode};
@@ -26,6 +26,11 @@ impl Simulation {
             OperatorCommand::Join(spec) => self.join(spec).await,
             OperatorCommand::Decommission(name) => {
                 self.running_node(&name)?;
+                if self.spec.n.is_none() {
+                    return Err(FailureCode::Invalid
+                        .because(format!("with `n=all`, no node can take over the replicas of {name}"))
+                        .with_hint(&format!("use `settle`, and then `remove {name}`")));
+                }
                 self.change_ring(RingChange { leave: vec![name.clone()], ..RingChange::default() }).await?;
                 self.await_ring(&format!("the decommission of {name}")).await?;
                 Ok(format!("{name} has left the ring"))
@@ -142,7 +147,7 @@ impl Simulation {
 
     /// Returns true if all running nodes have the same ring, and no node has yet to join or leave it.
     pub(super) fn is_ring_stable(&self) -> bool {
-        let Ok(newest) = self.configuration() else { return true };
+        let Ok(newest) = self.configuration() else { return self.present_nodes().next().is_none() };
         self.nodes.iter().all(|(name, entry)| {
             let id = entry.config.name.id();
             let Some(node) = self.cluster.node(name) else {
@@ -199,6 +204,14 @@ impl Simulation {
             return Err(FailureCode::Invalid
                 .because("the default bucket already exists")
                 .with_hint("the options of `cluster` configure it"));
+        }
+        if self.spec.n.is_none()
+            && settings.n.is_none()
+            && settings.kind.is_some_and(BucketKind::has_registers)
+        {
+            return Err(FailureCode::Invalid
+                .because("registers need a fixed replication factor")
+                .with_hint("give the bucket its own `n=`"));
         }
         self.traffic.lock().names.add_bucket(&name);
         self.admin_client()?.create_bucket(settings).await?;
