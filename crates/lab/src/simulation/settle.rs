@@ -28,7 +28,13 @@ impl Simulation {
             self.run_until(interval, |simulation| simulation.unsettled().is_none()).await;
             let Some(reason) = self.unsettled() else { return Ok(self.describe_settled()) };
             if Instant::now() >= deadline {
-                let reasons = join([reason].into_iter().chain(removal.err().map(|it| it.message)), "; ");
+                let outsiders = self.cluster.running().filter(|(name, _)| !self.is_member(name));
+                let outsiders = outsiders
+                    .map(|(name, _)| format!("node {name} is not in the ring, so it relays no keys"));
+                let reasons = join(
+                    [reason].into_iter().chain(outsiders).chain(removal.err().map(|it| it.message)),
+                    "; ",
+                );
                 let failure =
                     FailureCode::Incomplete.because(format!("not settled after {limit:?}: {reasons}"));
                 return Err(failure.with_hint(match self.spec.repair.anti_entropy {
