@@ -148,7 +148,7 @@ impl Simulation {
         };
         let mut client = Client::in_process(Arc::new(connection))
             .consistency(level)
-            .primaries(settings.is_strict.unwrap_or(false))
+            .strict(settings.is_strict.unwrap_or(false))
             .with_timeout(timeout);
         if let Some(bucket_name) = bucket_name {
             client = client.bucket(bucket_name);
