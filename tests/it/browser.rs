@@ -7,6 +7,9 @@ use serde_json::{Value, json};
 use crate::http::curl;
 use crate::process::{Process, satisfied, wait_until};
 
+pub(crate) const TAB: char = '\u{e004}';
+pub(crate) const ENTER: char = '\u{e007}';
+
 pub(crate) struct Browser {
     session: String,
     _driver: Process,
@@ -51,6 +54,13 @@ impl Browser {
 
     pub(crate) async fn evaluate(&self, expression: &str) -> Value {
         self.post("/execute/sync", json!({ "script": format!("return {expression}"), "args": [] })).await
+    }
+
+    /// Clicks the center of the first element that matches `xpath`. Fails if another element covers that point.
+    pub(crate) async fn click(&self, xpath: &str) {
+        let found = self.post("/element", json!({ "using": "xpath", "value": xpath })).await;
+        let id = found.as_object().and_then(|reference| reference.values().next()?.as_str()).unwrap();
+        self.post(&format!("/element/{id}/click"), json!({})).await;
     }
 
     pub(crate) async fn press(&self, keys: &str) {

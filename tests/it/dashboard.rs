@@ -3,13 +3,10 @@
 
 use serde_json::json;
 
-use crate::browser::Browser;
+use crate::browser::{Browser, ENTER, TAB};
 use crate::cluster::TestCluster;
 use crate::http::HTTP;
 use crate::process::is_installed;
-
-const TAB: char = '\u{e004}';
-const ENTER: char = '\u{e007}';
 
 #[tokio::test]
 async fn dashboard_resolves_siblings_and_shows_killed_node_as_down() {

@@ -22,6 +22,7 @@ mod joining;
 mod killed_replica;
 mod kills;
 mod lab;
+mod lab_web;
 mod layering;
 mod listing;
 #[cfg(target_os = "linux")]

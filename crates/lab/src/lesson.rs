@@ -34,6 +34,31 @@ pub enum LessonStep {
     Command(String),
 }
 
+impl LessonStep {
+    /// Divides the lines of a script into commands and paragraphs.
+    pub(crate) fn parse<'a>(lines: impl Iterator<Item = &'a str>) -> Vec<Self> {
+        let mut lines = lines.peekable();
+        let mut steps = Vec::new();
+        while let Some(line) = lines.next() {
+            let mut paragraph = |prefix: &str| {
+                let mut text = line[prefix.len()..].to_owned();
+                while let Some(next) = lines.next_if(|next| next.starts_with(prefix)) {
+                    text.extend([" ", &next[prefix.len()..]]);
+                }
+                text
+            };
+            if line.starts_with("#? ") {
+                steps.push(Self::Predict(paragraph("#? ")));
+            } else if line.starts_with("# ") {
+                steps.push(Self::Prose(paragraph("# ")));
+            } else if !line.is_empty() && !line.starts_with('#') {
+                steps.push(Self::Command(line.to_owned()));
+            }
+        }
+        steps
+    }
+}
+
 macro_rules! lesson {
     ($number:literal, $name:literal, $concept_page:literal) => {
         Lesson {
@@ -76,24 +101,8 @@ impl Lesson {
 
     /// Returns the parts that the reader sees, in order.
     pub fn steps(&self) -> Vec<LessonStep> {
-        let mut lines = self.source.lines().skip(1).peekable();
-        let mut steps = Vec::new();
-        while let Some(line) = lines.next() {
-            let mut paragraph = |prefix: &str| {
-                let mut text = line[prefix.len()..].to_owned();
-                while let Some(next) = lines.next_if(|next| next.starts_with(prefix)) {
-                    text.extend([" ", &next[prefix.len()..]]);
-                }
-                text
-            };
-            if line.starts_with("#? ") {
-                steps.push(LessonStep::Predict(paragraph("#? ")));
-            } else if line.starts_with("# ") {
-                steps.push(LessonStep::Prose(paragraph("# ")));
-            } else if !line.is_empty() && !line.starts_with("expect ") {
-                steps.push(LessonStep::Command(line.to_owned()));
-            }
-        }
+        let mut steps = LessonStep::parse(self.source.lines().skip(1));
+        steps.retain(|step| !matches!(step, LessonStep::Command(line) if line.starts_with("expect ")));
         steps
     }
 

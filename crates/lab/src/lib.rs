@@ -14,6 +14,7 @@
 //! In reading order: `language` parses a line into a command, `session` passes the command to `simulation`,
 //! and `simulation` executes it on a [`SimCluster`](chinwag_observer::lab::SimCluster). `messages` records
 //! and holds the nodes' messages, which `diagram` draws. `script`, `check` and `lesson` handle whole files.
+//! `web` shows a lab in a browser.
 
 mod check;
 mod diagram;
@@ -26,6 +27,7 @@ mod script;
 mod session;
 mod simulation;
 mod text;
+mod web;
 
 pub use check::{ScriptCheck, ScriptProblem, junit_report};
 pub use language::{SyntaxError, reference_page};
@@ -37,3 +39,4 @@ pub use simulation::{
     ClientSnapshot, KeySnapshot, LabSnapshot, LinkSnapshot, NodeSnapshot, ProcessState, VersionSnapshot,
 };
 pub use text::{quote, wrap};
+pub use web::{LabGuide, LabRecording, LabServer, RecordingError};

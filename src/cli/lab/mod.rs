@@ -1,7 +1,8 @@
-//! `chinwag lab`: runs a script, checks scripts (`check`), or opens a prompt (`prompt`).
+//! `chinwag lab`: runs a script, checks scripts (`check`), opens a prompt (`prompt`), or serves a page (`web`).
 
 mod check;
 mod prompt;
+mod web;
 
 use std::io::{self, IsTerminal as _, Read as _};
 use std::path::{Path, PathBuf};
@@ -33,6 +34,12 @@ const SCRIPT_BYTES_MAX: u64 = 64 << 20;
   # Run a script, and show each command above its output
   chinwag lab --echo cart.lab
 
+  # Use the lab in a browser
+  chinwag lab --web
+
+  # Save a script as a page that replays it
+  chinwag lab cart.lab --html cart.html
+
   # Run all scripts in a directory as tests
   chinwag lab --check scripts --junit report.xml")]
 pub(crate) struct LabCommand {
@@ -51,6 +58,18 @@ pub(crate) struct LabCommand {
     /// List the lessons
     #[arg(long, group = "mode")]
     lessons: bool,
+
+    /// Serve the lab to a browser on 127.0.0.1, starting with the script or lesson if one is given
+    #[arg(long, conflicts_with_all = ["check", "update", "junit", "lessons", "echo"])]
+    web: bool,
+
+    /// With --web: listen on this port [default: a free port]
+    #[arg(long, requires = "web", conflicts_with_all = ["check", "lessons", "echo", "html"])]
+    port: Option<u16>,
+
+    /// Save the script or lesson as a self-contained page that replays it
+    #[arg(long, value_name = "FILE", requires = "mode", conflicts_with_all = ["check", "lessons", "web"])]
+    html: Option<PathBuf>,
 
     /// Run these scripts, and the *.lab files below these directories, as tests
     #[arg(long, group = "mode", value_name = "PATH", num_args = 1..)]
@@ -81,6 +100,8 @@ enum LabError {
     NoScripts(PathBuf),
     #[error("there is no lesson `{}`; the lessons are numbered from 1 to {}", .0, LESSONS.len())]
     UnknownLesson(String),
+    #[error("cannot listen on 127.0.0.1:{0}: {1}")]
+    Listen(u16, #[source] io::Error),
 }
 
 impl Diagnostic for LabError {
@@ -91,6 +112,7 @@ impl Diagnostic for LabError {
                 let lesson = Lesson::find(path.to_str()?)?;
                 Some(format!("to take the lesson, run `chinwag lab --lesson {}`", lesson.name))
             }
+            Self::Listen(port, _) => (*port != 0).then(|| "leave out --port to use a free port".to_owned()),
             Self::Write(..) | Self::NoScripts(_) | Self::UnknownLesson(_) => None,
         }
     }
@@ -103,17 +125,28 @@ impl LabCommand {
             Ok(Exit::Success)
         } else if !self.check.is_empty() {
             check::run(&self.check, self.update, self.junit.as_deref())
+        } else if self.web {
+            web::serve(self.port.unwrap_or(0), self.lesson, self.script.as_deref())
+        } else if let Some(destination) = &self.html {
+            web::write_replay(&self, destination)
         } else if self.lesson.is_some() || self.script.is_none() && io::stdin().is_terminal() {
             LabPrompt::open(!self.no_history)?.run(self.lesson)
         } else {
-            run_script(self.script.as_deref().unwrap_or_else(|| Path::new(STDIN)), self.echo)
+            run_script(&load_script(self.script_path())?, self.script_path(), self.echo)
         }
+    }
+
+    fn script_path(&self) -> &Path {
+        self.script.as_deref().unwrap_or_else(|| Path::new(STDIN))
     }
 }
 
-fn run_script(path: &Path, echo: bool) -> Result<Exit, CliError> {
+fn load_script(path: &Path) -> Result<Script, LabError> {
+    Script::parse(&read_script(path)?).map_err(|error| LabError::Script(path.to_owned(), Box::new(error)))
+}
+
+fn run_script(script: &Script, path: &Path, echo: bool) -> Result<Exit, CliError> {
     let invalid = |error| LabError::Script(path.to_owned(), Box::new(error));
-    let script = Script::parse(&read_script(path)?).map_err(invalid)?;
     let mut exit = Exit::Success;
     for result in script.run() {
         let (line, printed) = result.map_err(invalid)?;

@@ -1,0 +1,116 @@
+//! The requests of the live page. The format is private to the page, which the same binary serves.
+
+use serde::Deserialize;
+use serde_json::{Value, json};
+
+use super::guide::LabGuide;
+use super::recording::{LabRecording, RecordingError};
+use crate::lesson::{LESSONS, Lesson};
+
+#[derive(Debug, Deserialize)]
+#[serde(tag = "type", rename_all = "kebab-case")]
+pub(super) enum PageRequest {
+    /// Returns the lessons and the whole recording.
+    Load,
+    /// Returns the candidates for the last word of `line`.
+    Complete { line: String },
+    /// Returns the recording as an HTML file.
+    Replay,
+    /// Changes the recording, provided that the page shows its current revision.
+    Change { revision: u64, change: RecordingChange },
+}
+
+#[derive(Debug, Deserialize)]
+#[serde(rename_all = "kebab-case")]
+pub(super) enum RecordingChange {
+    Execute { after: usize, command: String },
+    Advance,
+    Undo,
+    Lesson(String),
+    Sandbox,
+}
+
+#[derive(Debug, thiserror::Error)]
+enum ChangeError {
+    #[error(transparent)]
+    Recording(#[from] RecordingError),
+    #[error("there is no lesson `{0}`")]
+    UnknownLesson(String),
+    #[error("nothing was done, because the lab has changed in another tab or has restarted")]
+    OutdatedPage,
+}
+
+impl ChangeError {
+    fn hint(&self) -> Option<&str> {
+        match self {
+            Self::Recording(error) => error.hint(),
+            Self::UnknownLesson(_) => Some("choose one from the Lessons menu"),
+            Self::OutdatedPage => Some("this page now shows the current state; try again"),
+        }
+    }
+}
+
+/// The recording that all tabs share.
+pub(super) struct PageBackend {
+    recording: LabRecording,
+    /// The number of changes that were attempted.
+    revision: u64,
+}
+
+impl PageBackend {
+    pub(super) const fn new(recording: LabRecording) -> Self {
+        Self { recording, revision: 0 }
+    }
+
+    pub(super) fn handle(&mut self, request: PageRequest) -> Value {
+        match request {
+            PageRequest::Load => json!({
+                "lessons": Vec::from_iter(LESSONS.iter().map(Lesson::title)),
+                "revision": self.revision,
+                "update": self.recording.update_after(0),
+            }),
+            PageRequest::Complete { line } => {
+                let (offset, candidates) = self.recording.lab().completer()(&line);
+                json!({ "before": line[..offset], "candidates": candidates })
+            }
+            PageRequest::Replay => json!({ "html": self.recording.to_html() }),
+            PageRequest::Change { revision, change } => {
+                let result = self.apply(revision, change);
+                let kept_frames = match result {
+                    Ok(unchanged) => unchanged,
+                    Err(ChangeError::OutdatedPage) => 0,
+                    Err(_) => self.recording.frame_count(),
+                };
+                let error =
+                    result.err().map(|error| json!({ "message": error.to_string(), "hint": error.hint() }));
+                json!({
+                    "revision": self.revision,
+                    "update": self.recording.update_after(kept_frames),
+                    "error": error,
+                })
+            }
+        }
+    }
+
+    /// Returns the number of unchanged frames.
+    fn apply(&mut self, revision: u64, change: RecordingChange) -> Result<usize, ChangeError> {
+        if revision != self.revision {
+            return Err(ChangeError::OutdatedPage);
+        }
+        self.revision += 1;
+        Ok(match change {
+            RecordingChange::Execute { after, command } => self.recording.execute(after, &command)?,
+            RecordingChange::Advance => self.recording.advance_guide()?,
+            RecordingChange::Undo => self.recording.undo()?,
+            RecordingChange::Lesson(name) => {
+                let lesson = Lesson::find(&name).ok_or(ChangeError::UnknownLesson(name))?;
+                self.recording = LabRecording::start(LabGuide::from_lesson(lesson))?;
+                0
+            }
+            RecordingChange::Sandbox => {
+                self.recording = LabRecording::sandbox()?;
+                0
+            }
+        })
+    }
+}
