@@ -230,7 +230,7 @@ impl ConnectionManager {
     /// failure to connect.
     pub(crate) async fn announce_registers(self: &Arc<Self>, bucket: &Option<String>, deadline: Instant) {
         let Some(replicas) = &self.replicas else { return };
-        let is_first_use = !replicas.lock().routes.knows(bucket);
+        let is_first_use = !replicas.lock().routes.has_requested_ring(bucket);
         if is_first_use && self.contact(deadline).await.is_ok() {
             replicas.lock().routes.await_ring(bucket, Instant::now());
         }

@@ -111,15 +111,17 @@ impl RoutingTable {
         }
     }
 
-    /// Returns true if a request for `bucket` has been routed or announced.
-    pub(crate) fn knows(&self, bucket: &Option<String>) -> bool {
-        self.rings.contains_key(bucket)
+    /// Returns true if the ring of `bucket` has been requested.
+    pub(crate) fn has_requested_ring(&self, bucket: &Option<String>) -> bool {
+        self.rings.get(bucket).is_some_and(|cached| cached.requested_at.is_some())
     }
 
     /// Announces the first register operation on `bucket`, so that its route already asks for the ring.
     pub(crate) fn await_ring(&mut self, bucket: &Option<String>, now: Instant) {
-        let awaited = CachedRing { awaited_until: Some(now + DISCOVERY_TIMEOUT), ..CachedRing::default() };
-        self.rings.entry(bucket.clone()).or_insert(awaited);
+        let cached = self.rings.entry(bucket.clone()).or_default();
+        if cached.requested_at.is_none() {
+            cached.awaited_until = Some(now + DISCOVERY_TIMEOUT);
+        }
     }
 
     /// Caches the ring that the cluster returned for a bucket.

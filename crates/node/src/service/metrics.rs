@@ -267,9 +267,9 @@ impl NodeService {
         vec![
             load("gossip inputs", &queues.gossip_inputs, gossip::INPUTS_MAX),
             load("gossip datagrams", &queues.datagrams, gossip::DATAGRAMS_MAX),
-            load("frames of calls, per stream", &queues.request_frames, frames),
-            load("frames of answers, per stream", &queues.response_frames, frames),
-            load("requests under way, per stream", &queues.requests, serve::REQUESTS_PER_STREAM_MAX),
+            load("request frames, per stream", &queues.request_frames, frames),
+            load("response frames, per stream", &queues.response_frames, frames),
+            load("requests in flight, per stream", &queues.requests, serve::REQUESTS_PER_STREAM_MAX),
             QueueLoad { name: "bytes of hints, per target", high_water: hints, bound: hints_bound },
         ]
     }

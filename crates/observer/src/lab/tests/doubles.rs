@@ -235,5 +235,5 @@ fn full_queue_is_detected() {
     (*sessions, *rate, *read_share, *context_share) = (1000, 1000.0, 0.0, 1.0);
     let results = simulate(experiment, with_defect("node0", CommitsLate));
     assert_violates(&results, [Invariant::QueuesBounded]);
-    assert!(results.violations[0].what.starts_with("requests under way"), "{:?}", results.violations);
+    assert!(results.violations[0].what.starts_with("requests in flight"), "{:?}", results.violations);
 }
