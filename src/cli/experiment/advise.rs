@@ -215,7 +215,7 @@ impl AdviseCommand {
             let query = self.resolve(file::load(path)?)?;
             // The delays must not depend on the candidates, and measuring them requires several replicas per key.
             let n = query.max_replication_factor().min(3);
-            let trial = run_outside_runtime(|| query.configuration([n, 1, 1]).simulate(1))?;
+            let trial = run_outside_runtime(|| query.configuration([n, 1, 1]).simulate_traced(1))?;
             return Ok((query, samples(&trial.history.operations)?));
         }
         let delays = match &self.from {

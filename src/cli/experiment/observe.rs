@@ -6,7 +6,7 @@ use std::path::PathBuf;
 use chinwag_observer::failure_detection::FailureDetectorStats;
 use chinwag_observer::invariants::InvariantViolation;
 use chinwag_observer::lab::ExperimentResults;
-use chinwag_observer::metrics::{MetricsSettings, Rate, measure};
+use chinwag_observer::metrics::{self, Rate};
 use chinwag_observer::registers::LinearizabilityResult;
 use chinwag_observer::sessions::SessionCounters;
 use chinwag_observer::spec::{ExperimentFile, ExperimentSpec, Override, SeedRange};
@@ -128,7 +128,7 @@ impl ObserveCommand {
     }
 
     fn run_seed(&self, treatment: &ExperimentSpec, seed: u64) -> Result<SeedOutcome, ExperimentCommandError> {
-        let results = treatment.experiment(seed)?.simulate(&mut |_| {})?;
+        let results = treatment.experiment(seed)?.verify()?;
         let failure = describe_violation(&results).map(|breach| FailingSeed {
             seed,
             breach,
@@ -141,7 +141,7 @@ impl ObserveCommand {
         Ok(SeedOutcome {
             treatment: treatment.treatment_name(),
             seed,
-            stale: measure(&compact_history, &MetricsSettings::default()).stale.rate,
+            stale: metrics::stale_rate(&compact_history),
             repairs: RepairTotals::of(activity.values()),
             failure_detector,
             failure,

@@ -308,7 +308,7 @@ impl SoakSearch {
 }
 
 fn simulate(treatment: &ExperimentSpec, seed: u64) -> Result<ExperimentResults, ExperimentCommandError> {
-    Ok(treatment.experiment(seed)?.simulate(&mut |_| {})?)
+    Ok(treatment.experiment(seed)?.verify()?)
 }
 
 impl SoakReport {

@@ -1,13 +1,14 @@
 //! The cluster of an experiment: starts the nodes, waits until they know each other, and crashes and restarts
 //! them as the scenario directs.
 
+mod connections;
 mod plan;
 mod supervisor;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
-use chinwag_client::wire::{MemberChange, MemberState};
+use chinwag_client::wire::MemberChange;
 use chinwag_client::{Client, admin};
 use chinwag_fuzz_net::{ClockOffset, DiskFault, NodeSupervisor, RingAction};
 use chinwag_node::membership::Name;
@@ -79,8 +80,8 @@ struct NodeStart {
 }
 
 impl Cluster {
-    /// Starts all nodes, with the first as the gossip seed of the others, and waits until each considers all
-    /// others alive.
+    /// Starts all nodes, and waits until each considers all others alive. A simulated cluster starts already
+    /// formed. Live nodes bootstrap their cluster, with the first as the gossip seed of the others.
     ///
     /// `seed` determines the cluster secret and all of the nodes' randomness. After an error, the nodes that
     /// were already started run until the runtime is dropped.
@@ -100,8 +101,12 @@ impl Cluster {
             ring_changes: JoinSet::new(),
             supervisor: Supervisor::default(),
         };
-        for name in cluster.plan.shape.names() {
-            cluster.start_node(&name).await?;
+        if cluster.nodes.testbed.is_simulated() {
+            cluster.start_formed().await?;
+        } else {
+            for name in cluster.plan.shape.names() {
+                cluster.start_node(&name).await?;
+            }
         }
         cluster.clients = cluster.nodes.connect()?;
         cluster.wait_until_formed().await?;
@@ -124,17 +129,17 @@ impl Cluster {
     }
 
     /// Returns a resolver for the traces of coordinator-to-replica requests, for a history that begins at
-    /// `zero`.
-    pub(super) fn trace_resolver(&self, zero: Instant) -> TraceResolver {
+    /// `zero`. Returns `None` if the testbed collects no traces.
+    pub(super) fn trace_resolver(&self, zero: Instant) -> Option<TraceResolver> {
         let names = self.plan.shape.names().into_iter().map(|name| (name.id(), name)).collect();
         let key_space = self.plan.shape.key_space();
-        TraceResolver {
-            collector: self.nodes.testbed.traces(),
+        Some(TraceResolver {
+            collector: self.nodes.testbed.traces()?,
             zero,
             names,
             key_space,
             table: self.nodes.testbed.table_with_packet_log(),
-        }
+        })
     }
 
     /// Returns each node's activity counters, summed over all its runs.
@@ -205,17 +210,14 @@ impl Cluster {
 
     /// Returns the pairs (node, peer) of running nodes in which the node does not consider the peer alive.
     pub(super) fn not_seen_alive(&self) -> Vec<(String, String)> {
-        let sees_alive = |node: &Node, name: &String| {
-            node.members().iter().any(|member| member.name == *name && member.state == MemberState::Alive)
-        };
-        let pairs = self
-            .nodes
-            .running()
-            .flat_map(|(observer, node)| self.nodes.running().map(move |(peer, _)| (observer, node, peer)));
+        let running: Vec<_> = self.nodes.running().map(|(name, node)| (name, node.id())).collect();
+        let mut pairs = Vec::new();
+        for (observer, node) in self.nodes.running() {
+            let alive = node.alive_members();
+            let unseen = running.iter().filter(|(_, id)| alive.binary_search(id).is_err());
+            pairs.extend(unseen.map(|&(peer, _)| (observer.clone(), peer.clone())));
+        }
         pairs
-            .filter(|(_, node, peer)| !sees_alive(node, peer))
-            .map(|(observer, _, peer)| (observer.clone(), peer.clone()))
-            .collect()
     }
 
     /// Returns the number of undelivered hints whose target is considered alive, by the node that stores
@@ -279,16 +281,32 @@ impl Cluster {
         Box::pin(self.nodes.shutdown()).await
     }
 
+    async fn start_formed(&mut self) -> Result<(), ClusterError> {
+        let at = Instant::now();
+        let names = self.plan.shape.names();
+        let configs = names.iter().map(|name| self.node_config(name)).collect();
+        self.nodes.start_formed(configs).await?;
+        for name in &names {
+            self.record_start(name, at);
+        }
+        self.connect_peers().await;
+        Ok(())
+    }
+
     async fn start_node(&mut self, name: &Name) -> Result<(), ClusterError> {
         let at = Instant::now();
         let config = self.node_config(name);
-        let members = self.nodes.start(config).await?.members();
-        let own_entry = members.iter().find(|member| member.name == name.as_str());
+        self.nodes.start(config).await?;
+        self.record_start(name, at);
+        Ok(())
+    }
+
+    fn record_start(&mut self, name: &Name, at: Instant) {
+        let node = self.nodes.shared_node(name.as_str()).expect("the node has just started");
+        let own_entry = node.members().into_iter().find(|member| member.name == name.as_str());
         self.starts
             .insert(name.to_string(), NodeStart { at, generation: own_entry.map_or(0, |it| it.generation) });
-        let node = self.nodes.shared_node(name.as_str()).expect("the node has just started");
         self.replicas.record_start(name.as_str(), node);
-        Ok(())
     }
 
     fn node_config(&mut self, name: &Name) -> Config {

@@ -4,6 +4,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
+use futures_util::stream::{self, StreamExt as _};
 use tokio::time::{Instant, sleep};
 
 use super::divergence::ClusterFingerprint;
@@ -15,12 +16,17 @@ const POLL_INTERVAL: Duration = Duration::from_millis(50);
 /// How often the replicas are read while they differ and their fingerprint is unchanged. A replica may have
 /// changed and changed back between two polls.
 const UNCHANGED_POLL_INTERVAL: Duration = Duration::from_secs(1);
+/// The number of replicas that are read at the same time.
+const CONCURRENT_READS: usize = 32;
 
-/// Reads the local state of every replica, one after another. Nodes that do not respond are omitted.
+/// Reads the local state of every replica concurrently. Nodes that do not respond are omitted.
 pub(super) async fn read_replicas<T: Target>(clients: &BTreeMap<String, T>, keys: &[String]) -> FinalState {
     let mut replicas = BTreeMap::new();
-    for (name, client) in clients {
-        match client.dump(keys).await {
+    let mut dumps = stream::iter(clients)
+        .map(|(name, client)| async move { (name, client.dump(keys).await) })
+        .buffer_unordered(CONCURRENT_READS);
+    while let Some((name, dump)) = dumps.next().await {
+        match dump {
             Some(dump) => drop(replicas.insert(name.clone(), dump)),
             None => tracing::debug!(%name, "failed to read a replica's data"),
         }

@@ -31,6 +31,8 @@ struct InspectorState {
     nodes: BTreeMap<String, ReplicaHandle>,
     /// Every configuration that was seen on any node, by epoch.
     configurations: BTreeMap<Epoch, Arc<ClusterConfiguration>>,
+    /// The configuration of each node at the last inspection.
+    inspected: BTreeMap<String, Arc<ClusterConfiguration>>,
     /// The epochs for which two different configurations were seen.
     forks: BTreeSet<Epoch>,
     /// The number of times that any node was started.
@@ -48,8 +50,12 @@ impl InspectorState {
 
     /// Records the nodes' current configurations, and updates the key placements from the newest one.
     fn refresh_placements(&mut self) {
-        for (_, node) in self.running() {
+        for (name, node) in self.running() {
             let configuration = node.configuration();
+            let previous = self.inspected.insert(name, configuration.clone());
+            if previous.is_some_and(|previous| Arc::ptr_eq(&previous, &configuration)) {
+                continue;
+            }
             let epoch = configuration.id().epoch();
             let n = configuration.parameters().n.get();
             if self.configurations.last_key_value().is_some_and(|(newest, _)| *newest < epoch) {
@@ -98,6 +104,11 @@ impl ReplicaInspector {
         state.refresh_placements();
     }
 
+    /// Records the nodes' current configurations, in which [`forks`](Self::forks) are found.
+    pub(super) fn record_configurations(&self) {
+        self.0.lock().refresh_placements();
+    }
+
     /// Returns the current placement of the keys.
     pub(super) fn placements(&self) -> Placements {
         let mut state = self.0.lock();
@@ -122,14 +133,9 @@ impl ReplicaInspector {
         let newest = running.iter().map(|(_, node)| node.configuration().id().epoch()).max();
         let is_settled = |node: &Node| {
             let configuration = node.configuration();
-            let is_decided = Some(configuration.id().epoch()) == newest
-                && configuration
-                    .current_members()
-                    .all(|id| configuration.members()[&id].storage_id.is_some());
-            is_decided
-                && configuration
-                    .current_members()
-                    .all(|id| configuration.ring_status(id) == Some(RingStatus::Active))
+            let mut members = configuration.members().values().filter(|member| !member.has_departed());
+            Some(configuration.id().epoch()) == newest
+                && members.all(|member| member.storage_id.is_some() && member.status == RingStatus::Active)
                 && node.is_stable()
         };
         running.into_iter().filter(|(_, node)| !is_settled(node)).map(|(name, _)| name).collect()
@@ -206,7 +212,6 @@ impl DivergenceSampler {
 
     /// Takes a sample if one is due. Missed samples are skipped.
     pub(super) fn tick(&mut self) {
-        self.replicas.0.lock().refresh_placements();
         let elapsed = self.start.elapsed();
         if elapsed >= self.next {
             self.sample();

@@ -8,11 +8,10 @@ use std::sync::Arc;
 
 use chinwag_client::Client;
 use chinwag_fuzz_net::{FaultTable, Scenario};
-use chinwag_node::WallClock;
+use chinwag_node::{BucketKind, WallClock};
 
 use super::cluster::{Cluster, ClusterPlan};
-use super::disks::Disks;
-use super::error::{ClusterError, ExperimentError};
+use super::error::ExperimentError;
 use super::in_process::InProcessDeployment;
 use super::recorder::HistoryStorage;
 use super::registers::RegisterClient;
@@ -97,9 +96,7 @@ impl Experiment {
                 Box::pin(self.run_on_testbed(testbed, storage, on_progress)).await
             }
             SystemUnderTest::Simulated => {
-                let disks =
-                    Disks::new(self.scenario.disk(), self.seed).map_err(ClusterError::TempDirectory)?;
-                let testbed = Testbed::simulated_with(table, disks);
+                let testbed = Testbed::for_scenario(&self.scenario, self.seed)?;
                 Box::pin(self.run_on_testbed(testbed, storage, on_progress)).await
             }
             SystemUnderTest::ExternalStore { store, directory } => {
@@ -128,7 +125,9 @@ impl Experiment {
     ) -> Result<ExperimentResults, ExperimentError> {
         let plan = self.cluster.clone();
         let seed = self.seed;
-        let runner = self.into_runner(testbed.table().clone(), storage, on_progress)?;
+        let mut runner = self.into_runner(testbed.table().clone(), storage, on_progress)?;
+        // A sample reads the disks, and may thus find corruption. A replay must find it at the same time.
+        runner.samples_divergence = testbed.traces().is_some() || testbed.has_faulty_disks();
         let cluster = Cluster::start(plan, testbed, seed).await?;
         if cluster.plan().has_registers() {
             runner.run(InProcessDeployment::new(cluster, RegisterClient)).await
@@ -148,7 +147,7 @@ impl Experiment {
         let Self { scenario, workload, mut keys, .. } = self;
         let plan = workload.plan()?;
         keys.extend(plan.inserted(scenario.duration()));
-        Ok(Runner { scenario, plan, keys, header, table, storage, on_progress })
+        Ok(Runner { scenario, plan, keys, header, table, storage, samples_divergence: true, on_progress })
     }
 
     /// Returns the history's header for a run on the planned cluster.
@@ -177,6 +176,33 @@ impl Experiment {
         on_progress: &mut dyn FnMut(ExperimentProgress),
     ) -> Result<ExperimentResults, ExperimentError> {
         self.simulate_into(HistoryStorage::Memory, on_progress)
+    }
+
+    /// Simulates the experiment in order to check its invariants, for searches over many seeds.
+    ///
+    /// The run has the same packets and violations as with [`simulate`](Self::simulate). If no invariant is
+    /// violated, the results may lack the request traces and the divergence samples, which only reports use.
+    ///
+    /// # Errors
+    /// See [`Experiment::run`].
+    ///
+    /// # Panics
+    /// See [`simulate`](Self::simulate).
+    pub fn verify(self) -> Result<ExperimentResults, ExperimentError> {
+        // The invariant of last-writer-wins buckets needs the traces.
+        if self.cluster.kind == BucketKind::Lww {
+            return self.simulate(&mut |_| {});
+        }
+        let untraced = virtual_time_runtime().block_on(async {
+            let testbed = Testbed::for_scenario(&self.scenario, self.seed)?.without_traces();
+            Box::pin(self.clone().run_on_testbed(testbed, HistoryStorage::Memory, &mut |_| {})).await
+        })?;
+        if untraced.violations.is_empty() {
+            return Ok(untraced);
+        }
+        let traced = self.simulate(&mut |_| {})?;
+        // A violation is never dropped, even if a bug makes the repeated run differ.
+        Ok(if traced.violations.is_empty() { untraced } else { traced })
     }
 
     /// Like [`simulate`](Self::simulate), but stores the history as `storage` specifies.

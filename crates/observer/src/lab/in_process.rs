@@ -17,6 +17,7 @@ use super::events::is_buffered;
 use super::placement::{Placements, fetch_placements};
 use super::recorder::Recorder;
 use super::results::ExperimentResults;
+use super::routing::coordinators;
 use super::target::{NodeClient, Target};
 use super::time::nanos;
 use super::watches::Watchers;
@@ -71,6 +72,7 @@ impl<C: Target> Deployment for InProcessDeployment<C> {
         workload: &Workload,
         recorder: &Recorder,
     ) -> (Vec<NodeClient<C>>, Instant) {
+        self.cluster.connect_gossip(scenario).await;
         let (clients, zero) = begin_traced_history(&self.cluster, workload, recorder).await;
         if scenario.watch {
             self.watchers = Some(Watchers::start(self.cluster.clients(), self.cluster.plan().kind, zero));
@@ -152,8 +154,12 @@ pub(super) async fn begin_traced_history(
     for node_client in &mut node_clients {
         node_client.client = node_client.client.strict(workload.primaries);
     }
+    let coordinators = coordinators(&node_clients, &cluster.plan().regions, workload);
+    cluster.connect_coordinators(&coordinators, workload.rate).await;
     let zero = Instant::now();
-    recorder.enable_tracing(cluster.trace_resolver(zero));
+    if let Some(resolver) = cluster.trace_resolver(zero) {
+        recorder.enable_tracing(resolver);
+    }
     (node_clients, zero)
 }
 

@@ -119,6 +119,28 @@ impl<T: Target> SessionPlacement<T> {
     }
 }
 
+/// Returns the names of the nodes to which the sessions of `workload` send requests while no node fails.
+pub(super) fn coordinators<T: Target>(
+    clients: &[NodeClient<T>],
+    regions: &[Region],
+    workload: &Workload,
+) -> BTreeSet<String> {
+    let mut placement = SessionPlacement::new(clients, regions, workload);
+    if matches!(workload.sessions_at, SessionRouting::Roaming | SessionRouting::Random) {
+        let clients = placement.regions.iter().flat_map(|region| &region.pool.clients);
+        return clients.map(|client| client.node.clone()).collect();
+    }
+    let sessions_per_placement = if workload.probe.is_some() { 2 } else { 1 };
+    std::iter::repeat_with(|| placement.place())
+        .flat_map(|routers| routers.into_iter().take(sessions_per_placement))
+        .take(workload.sessions as usize)
+        .map(|mut router| {
+            let node = router.route();
+            router.client(node).node.clone()
+        })
+        .collect()
+}
+
 /// Returns the node index for the reader of a session's probes. With enough sessions, readers are spread
 /// evenly over all nodes other than the writer's.
 fn reader_node_index(session: usize, nodes: usize) -> usize {

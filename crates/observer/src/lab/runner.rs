@@ -45,6 +45,8 @@ pub(super) struct Runner<'a> {
     /// The faults of the links between the deployment's nodes.
     pub(super) table: FaultTable,
     pub(super) storage: HistoryStorage,
+    /// Whether to count the keys with divergent replicas every second, if the nodes can be inspected.
+    pub(super) samples_divergence: bool,
     /// Receives the progress about ten times a second.
     pub(super) on_progress: &'a mut dyn FnMut(ExperimentProgress),
 }
@@ -55,7 +57,8 @@ impl Runner<'_> {
         self,
         mut deployment: impl Deployment,
     ) -> Result<ExperimentResults, ExperimentError> {
-        let Self { scenario, mut plan, keys, mut header, table, storage, on_progress } = self;
+        let Self { scenario, mut plan, keys, mut header, table, storage, samples_divergence, on_progress } =
+            self;
         let workload = plan.workload().clone();
         let duration = scenario.duration();
         let writes_until = workload.last_write(&scenario);
@@ -67,7 +70,10 @@ impl Runner<'_> {
         let (clients, zero) = deployment.begin_history(&scenario, &workload, &recorder).await;
         let nodes = deployment.nodes().clone();
         let inspector = deployment.inspector();
-        let mut sampler = inspector.clone().map(|inspector| DivergenceSampler::new(inspector, zero));
+        let mut sampler = inspector
+            .clone()
+            .filter(|_| samples_divergence)
+            .map(|inspector| DivergenceSampler::new(inspector, zero));
         let (loaded, config) = prepare(&mut plan, &clients, &recorder, zero, duration, writes_until).await;
         let start = config.start;
         let deadline = start + duration + CONVERGENCE_TIMEOUT;
@@ -90,6 +96,9 @@ impl Runner<'_> {
             wait_for_convergence(&nodes, owners, fingerprint, is_finished, deadline).await
         };
         let reporting = every(PROGRESS_INTERVAL, || {
+            if let Some(inspector) = &inspector {
+                inspector.record_configurations();
+            }
             if let Some(sampler) = &mut sampler {
                 sampler.tick();
             }

@@ -9,6 +9,7 @@ use std::time::Duration;
 use chinwag_client::{Client, ClusterSecret};
 use chinwag_fuzz_net::{ClockOffset, FaultTable};
 use chinwag_node::{Config, CrashReport, Environment, Node};
+use futures_util::future::join_all;
 use rand::rngs::StdRng;
 use rand::{RngExt as _, SeedableRng as _};
 
@@ -130,6 +131,21 @@ impl SimCluster {
         Ok(self.nodes.entry(name).or_insert_with(|| Arc::new(node)))
     }
 
+    /// Starts the first nodes as a cluster that has already formed. See [`Node::start_formed`].
+    pub(super) async fn start_formed(&mut self, configs: Vec<Config>) -> Result<(), ClusterError> {
+        let names: Vec<String> = configs.iter().map(|config| config.name.to_string()).collect();
+        let mut nodes = Vec::new();
+        for (name, mut config) in names.iter().zip(configs) {
+            config.gossip_listen = self.testbed.gossip_address(config.listen);
+            nodes.push((config, self.testbed.environment(name, &mut self.rng)?));
+        }
+        let nodes = Node::start_formed(nodes, &self.secret).await.map_err(|(index, source)| {
+            ClusterError::Start { member: names[index].clone(), source: Box::new(source) }
+        })?;
+        self.nodes.extend(names.into_iter().zip(nodes.into_iter().map(Arc::new)));
+        Ok(())
+    }
+
     /// Stops a node at once, as SIGKILL does. The node sends nothing more, and keeps its disk.
     ///
     /// # Errors
@@ -195,11 +211,13 @@ impl SimCluster {
     /// Stops all nodes gracefully. Returns the number of tasks that are still running afterwards, by owner.
     /// If all clients were dropped before, any entry indicates a bug.
     pub async fn shutdown(self) -> BTreeMap<String, usize> {
-        for (name, node) in self.nodes {
+        // The nodes stop together. Otherwise, all remaining nodes would gossip about each departure.
+        let stop = |(name, node)| async move {
             if let Err(error) = into_exclusive(node).shutdown().await {
                 tracing::warn!(%name, %error, "node did not shut down cleanly");
             }
-        }
+        };
+        join_all(self.nodes.into_iter().map(stop)).await;
         self.testbed.leaked_tasks().await
     }
 }

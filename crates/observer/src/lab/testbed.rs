@@ -11,7 +11,9 @@ use std::sync::atomic::{AtomicI64, Ordering::Relaxed};
 use std::time::Duration;
 
 use chinwag_client::{Client, ClusterSecret, Credential, Role, TlsEnvironment, client};
-use chinwag_fuzz_net::{ClockOffset, DiskFault, FaultTable, FaultySocket, SimNet, SimRuntime, SimSocket};
+use chinwag_fuzz_net::{
+    ClockOffset, DiskFault, FaultTable, FaultySocket, Scenario, SimNet, SimRuntime, SimSocket,
+};
 use chinwag_node::storage::{DiskEngine, DiskOptions, Engine};
 use chinwag_node::{Environment, SocketFactory, UdpSockets, WallClock};
 use chinwag_protocol::ids::{SeededIds, initial_id_provider};
@@ -51,8 +53,8 @@ pub(super) struct Testbed {
     pub(super) true_time: Arc<dyn WallClock>,
     /// Each node's wall clock, by node name. A clock shows the true time unless the scenario skews it.
     clocks: BTreeMap<String, Arc<SkewedClock>>,
-    /// Collects the request traces that the nodes report.
-    traces: Arc<TraceCollector>,
+    /// Collects the request traces that the nodes report. `None` if requests are not traced.
+    traces: Option<Arc<TraceCollector>>,
     /// Modifies each node's environment last. Tests use it to break one mechanism on purpose.
     #[cfg(test)]
     pub(super) environment_hook: EnvironmentHook,
@@ -113,13 +115,34 @@ impl Testbed {
         Self::new(kind, table, true_time)
     }
 
+    /// Creates the simulated network and disks that `scenario` needs.
+    pub(super) fn for_scenario(scenario: &Scenario, seed: u64) -> Result<Self, ClusterError> {
+        let disks = Disks::new(scenario.disk(), seed).map_err(ClusterError::TempDirectory)?;
+        let testbed = Self::simulated_with(FaultTable::new(seed), disks);
+        if let TestbedKind::Simulated { net, .. } = &testbed.kind
+            && !scenario.limits_mtu()
+        {
+            net.disable_mtu_discovery();
+        }
+        Ok(testbed)
+    }
+
+    /// Turns off the collection of request traces and packet outcomes, which changes no packet.
+    pub(super) fn without_traces(self) -> Self {
+        Self { traces: None, ..self }
+    }
+
+    pub(super) const fn is_simulated(&self) -> bool {
+        matches!(self.kind, TestbedKind::Simulated { .. })
+    }
+
     fn new(kind: TestbedKind, table: FaultTable, true_time: Arc<dyn WallClock>) -> Self {
         Self {
             kind,
             table,
             true_time,
             clocks: BTreeMap::new(),
-            traces: Arc::default(),
+            traces: Some(Arc::default()),
             #[cfg(test)]
             environment_hook: EnvironmentHook::default(),
         }
@@ -176,7 +199,7 @@ impl Testbed {
             tls,
             engine,
             seed,
-            tracer: Some(self.traces.clone()),
+            tracer: self.traces.clone().map(|traces| traces as _),
             message_tap: None,
         };
         #[cfg(test)]
@@ -303,8 +326,8 @@ impl Testbed {
         &self.table
     }
 
-    /// Returns the collector of request traces.
-    pub(super) fn traces(&self) -> Arc<TraceCollector> {
+    /// Returns the collector of request traces, if requests are traced.
+    pub(super) fn traces(&self) -> Option<Arc<TraceCollector>> {
         self.traces.clone()
     }
 

@@ -12,6 +12,7 @@ mod sessions;
 mod staleness;
 mod stored_state;
 mod unreachable;
+mod untraced;
 mod write_period;
 
 use std::collections::{BTreeMap, BTreeSet};

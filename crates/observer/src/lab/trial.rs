@@ -9,9 +9,8 @@ use chinwag_fuzz_net::FaultTable;
 
 use super::cluster::Cluster;
 use super::deployment::Deployment;
-use super::disks::Disks;
 use super::driver::drive;
-use super::error::{ClusterError, ExperimentError};
+use super::error::ExperimentError;
 use super::events::FaultTimeline;
 use super::experiment::Experiment;
 use super::in_process::InProcessDeployment;
@@ -36,8 +35,8 @@ pub struct Trial {
 
 impl Experiment {
     /// Simulates the scenario and the workload, and returns the history. Unlike in
-    /// [`simulate`](Self::simulate), writes continue to the end, no recovery is awaited, and no invariant is
-    /// checked.
+    /// [`simulate`](Self::simulate), writes continue to the end, no recovery is awaited, no invariant is
+    /// checked, and requests are not traced.
     ///
     /// # Errors
     /// See [`Experiment::run`].
@@ -45,10 +44,25 @@ impl Experiment {
     /// # Panics
     /// If called from within a tokio runtime, or if no runtime can be created.
     pub fn simulate_trial(self) -> Result<Trial, ExperimentError> {
+        self.simulate_trial_on(Testbed::without_traces)
+    }
+
+    /// Like [`simulate_trial`](Self::simulate_trial), but also records when each replica received and answered
+    /// each request.
+    ///
+    /// # Errors
+    /// See [`Experiment::run`].
+    ///
+    /// # Panics
+    /// See [`simulate_trial`](Self::simulate_trial).
+    pub fn simulate_traced_trial(self) -> Result<Trial, ExperimentError> {
+        self.simulate_trial_on(identity)
+    }
+
+    fn simulate_trial_on(self, customize: fn(Testbed) -> Testbed) -> Result<Trial, ExperimentError> {
         virtual_time_runtime().block_on(async {
-            let table = FaultTable::new(self.seed);
-            let disks = Disks::new(self.scenario.disk(), self.seed).map_err(ClusterError::TempDirectory)?;
-            let testbed = Testbed::simulated_with(table.clone(), disks);
+            let testbed = customize(Testbed::for_scenario(&self.scenario, self.seed)?);
+            let table = testbed.table().clone();
             let cluster = Cluster::start(self.cluster.clone(), testbed, self.seed).await?;
             if self.cluster.has_registers() {
                 Box::pin(self.run_trial(InProcessDeployment::new(cluster, RegisterClient), &table)).await

@@ -108,7 +108,7 @@ impl ModelValidation {
         self.set_links(&table, &roles);
         let start = Instant::now();
         let mut operations = self.drive(&cluster, &roles, start).await;
-        let resolver = cluster.trace_resolver(start);
+        let resolver = cluster.trace_resolver(start).expect("a testbed collects traces by default");
         operations.iter_mut().for_each(|operation| resolver.attach_spans(operation));
         cluster.shutdown().await;
         let header = HistoryHeader { seed: Some(self.seed), ..HistoryHeader::default() };

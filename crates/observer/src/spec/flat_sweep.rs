@@ -42,7 +42,7 @@ const ROUNDS_PER_SECOND: u32 = 2;
 #[derive(Deserialize)]
 #[serde(deny_unknown_fields, default)]
 struct FlatPoint {
-    #[serde(deserialize_with = "integer::<_, _, 1, 200>")]
+    #[serde(deserialize_with = "integer::<_, _, 1, 1000>")]
     nodes: u16,
     #[serde(deserialize_with = "parsed")]
     n: ReplicationFactor,

@@ -11,7 +11,7 @@ use super::{ExperimentSpec, SpecError, SpecProblem, TopologySpec};
 use crate::history::Region;
 
 /// The maximum number of nodes in all regions together.
-const NODES_MAX: usize = 200;
+const NODES_MAX: usize = 1000;
 /// The longest round-trip time, in milliseconds. Requests time out after one second.
 const RTT_MAX_MS: f64 = 1000.0;
 
@@ -22,8 +22,8 @@ pub struct RegionSpec {
     /// Name of the region, and the zone of its nodes: letters, digits, `.`, `_` and `-`.
     pub name: String,
     /// Number of nodes in the region, at least 1.
-    #[serde(deserialize_with = "integer::<_, _, 1, 200>")]
-    #[schemars(range(min = 1, max = 200))]
+    #[serde(deserialize_with = "integer::<_, _, 1, 1000>")]
+    #[schemars(range(min = 1, max = 1000))]
     pub nodes: u16,
     /// The region's share of the clients, relative to the other regions' shares; 0 for no clients. Default: 1.
     #[serde(default = "default_share", deserialize_with = "share")]
@@ -186,8 +186,8 @@ mod tests {
             ("name = 'b'", "name = 'a'", 4, "invalid region name"),
             ("name = 'b'", "name = 'node0'", 4, "invalid region name"),
             ("name = 'b'", "name = 'b c'", 4, "invalid region name"),
-            ("nodes = 4", "nodes = 0", 4, "1 to 200"),
-            ("nodes = 4", "nodes = 200", 3, "201 nodes"),
+            ("nodes = 4", "nodes = 0", 4, "1 to 1000"),
+            ("nodes = 4", "nodes = 1000", 3, "1001 nodes"),
             ("nodes = 4", "nodes = 4, client_share = 0", 3, "no region has clients"),
             ("[1, 50],", "", 5, "each of the 2 regions"),
             ("[50, 0.5]", "[50]", 6, "each of the 2 regions"),

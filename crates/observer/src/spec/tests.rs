@@ -144,7 +144,7 @@ fn mistakes_name_their_line_and_the_valid_choices() {
             ("[replication]\nlevels = 'one'\nr = 1", 3, "cannot be combined"),
             ("[replication]\nkind = 'register'\nlevels = 'one'", 3, "linearizable"),
             ("[replication]\nanti_entropy = 5", 2, "such as 5s"),
-            ("\nmembers = 0", 2, "from 1 to 200"),
+            ("\nmembers = 0", 2, "from 1 to 1000"),
             ("[[step]]\nat = '1s'\ncrash = 'a'", 3, "replica0"),
         ],
     );

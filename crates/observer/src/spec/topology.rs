@@ -13,12 +13,12 @@ use crate::lab::ClusterShape;
 #[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields, default)]
 pub struct TopologySpec {
-    /// Number of nodes, from 1 to 200, named node0, node1 and so on, on an MD5 ring.
+    /// Number of nodes, from 1 to 1000, named node0, node1 and so on, on an MD5 ring.
     ///
     /// Default: the four-node preset (replica0 to replica3), or N nodes if N is above 4. If the faults name
     /// replica0, replica1 and so on, the nodes have those names.
-    #[serde(deserialize_with = "some_integer::<_, _, 1, 200>")]
-    #[schemars(range(min = 1, max = 200))]
+    #[serde(deserialize_with = "some_integer::<_, _, 1, 1000>")]
+    #[schemars(range(min = 1, max = 1000))]
     pub nodes: Option<u16>,
     /// Regions, in place of `nodes`. Each takes the next nodes from node0 on, and is their zone. Default: none.
     #[serde(skip_serializing_if = "Vec::is_empty")]

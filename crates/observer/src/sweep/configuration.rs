@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use serde_json::{Value, json};
 
-use crate::lab::{ExperimentError, Trial};
+use crate::lab::{Experiment, ExperimentError, Trial};
 use crate::spec::{ExperimentSpec, InvalidSetting};
 
 /// All inputs of a simulation except its seed.
@@ -39,11 +39,26 @@ impl TrialConfiguration {
     /// # Panics
     /// If called from within a tokio runtime, or if no runtime can be created.
     pub fn simulate(&self, seed: u64) -> Result<Trial, SimulationError> {
+        Ok(self.experiment(seed)?.simulate_trial()?)
+    }
+
+    /// Like [`simulate`](Self::simulate), but also records the delays of the messages to and from replicas.
+    ///
+    /// # Errors
+    /// See [`simulate`](Self::simulate).
+    ///
+    /// # Panics
+    /// See [`simulate`](Self::simulate).
+    pub fn simulate_traced(&self, seed: u64) -> Result<Trial, SimulationError> {
+        Ok(self.experiment(seed)?.simulate_traced_trial()?)
+    }
+
+    fn experiment(&self, seed: u64) -> Result<Experiment, InvalidSetting> {
         let mut experiment = self.spec.experiment(seed)?;
         if let Some(delay) = self.probe_delay {
             experiment.workload.probe = Some(delay..=delay);
         }
-        Ok(experiment.simulate_trial()?)
+        Ok(experiment)
     }
 
     /// Returns a cache key: with the same build and seed, configurations with equal keys have equal results.

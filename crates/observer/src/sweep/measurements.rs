@@ -6,7 +6,7 @@ use super::statistics::{MeanEstimate, average, pool_over_seeds};
 use crate::estimates::is_among_timeouts;
 use crate::history::{Operation, OperationOutcome};
 use crate::lab::Trial;
-use crate::metrics::{LatencySamples, MetricsSettings, Rate, latencies, measure, nearest_rank};
+use crate::metrics::{LatencySamples, MetricsSettings, Rate, latencies, nearest_rank, stale_rate};
 
 /// The results of one configuration, over all its seeds.
 #[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize)]
@@ -107,7 +107,7 @@ impl From<Trial> for RunSamples {
         let settings = MetricsSettings::default();
         let mut counts = SweepRun {
             seed: history.header.seed.unwrap_or_default(),
-            stale: measure(&compact_history, &settings).stale.rate.count,
+            stale: stale_rate(&compact_history).count,
             unsent,
             ..SweepRun::default()
         };
