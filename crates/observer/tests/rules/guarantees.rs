@@ -92,7 +92,7 @@ async fn the_later_write_wins_across_a_network_partition_when_clocks_agree() {
     cluster.create_bucket(BucketKind::Lww, None).await;
     cluster.partition_only("abc", "abc").await;
     let nodes =
-        ['a', 'b', 'c'].map(|node| Client::in_process(cluster.nodes[&node].in_process()).bucket("bucket"));
+        ['a', 'b', 'c'].map(|node| Client::in_process(cluster.node(node).in_process()).bucket("bucket"));
     let pairs = [(0, 1), (1, 0), (0, 2), (2, 0), (1, 2), (2, 1)];
     for (earlier, later) in pairs {
         let key = format!("{earlier}{later}");

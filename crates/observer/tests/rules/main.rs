@@ -38,7 +38,7 @@ async fn is_purged_without(cluster: &ScriptedCluster, owner: &str) -> bool {
     let b = cluster.client('b');
     b.delete("key", b.get("key").await.unwrap().context).await.unwrap();
     b.repair().await.unwrap();
-    cluster.nodes[&'b'].tombstones() == 0
+    cluster.node('b').tombstones() == 0
 }
 
 #[test]
@@ -197,7 +197,7 @@ fn hints_for_a_removed_node_are_rerouted() {
         cluster.crash("c").await;
         assert!(cluster.put('a', Quorum).await);
         cluster.change("", "", "c").await;
-        cluster.nodes[&'a'].deliverable_hints() > 0
+        cluster.node('a').deliverable_hints() > 0
     });
 }
 

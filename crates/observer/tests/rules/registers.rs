@@ -65,7 +65,11 @@ impl ScriptedCluster {
     /// learned of that.
     async fn leave_and_on_read_switch(&self, nodes: &str, then: impl FnOnce()) {
         let watching = async {
-            while self.nodes.values().all(|node| node.configuration().phase() != MovePhase::ReadsSwitched) {
+            while self
+                .nodes
+                .running()
+                .all(|(_, node)| node.configuration().phase() != MovePhase::ReadsSwitched)
+            {
                 sleep(Duration::from_millis(1)).await;
             }
             then();
@@ -101,7 +105,7 @@ impl ScriptedCluster {
     }
 
     fn epoch(&self) -> u64 {
-        self.nodes[&'1'].configuration().placement(ReplicaGroup { partition: 0, n: 3 }).epoch()
+        self.node('1').configuration().placement(ReplicaGroup { partition: 0, n: 3 }).epoch()
     }
 }
 
@@ -187,7 +191,7 @@ fn acceptor_status_is_durable_before_the_move_ends() {
         cluster.leave_and_on_read_switch("abc", || cluster.partition("abc", "def")).await;
         cluster.stall("def", "seats");
         cluster.partition_only("", "").await;
-        cluster.nodes[&'1'].configuration().phase() == MovePhase::Stable
+        cluster.node('1').configuration().phase() == MovePhase::Stable
     });
 }
 

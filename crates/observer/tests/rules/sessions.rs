@@ -232,7 +232,7 @@ async fn tombstone_is_kept_until_its_dependencies_are_stable() {
             two.repair().await.unwrap();
             sleep(Duration::from_secs(5)).await;
         }
-        cluster.nodes[&'a'].tombstones()
+        cluster.node('a').tombstones()
     };
     assert_eq!(tombstones().await, 1);
     let mut reader = two.session(Guarantees::CAUSAL);

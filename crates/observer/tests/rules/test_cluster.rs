@@ -3,54 +3,35 @@
 //! the voters of the configuration. A set of nodes is written as one string, such as `"abc"`.
 
 use std::collections::BTreeMap;
-use std::io;
-use std::net::SocketAddr;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
 use std::time::Duration;
 
 use bytes::Bytes;
 use chinwag_client::admin::RingChange;
-use chinwag_client::client::quic_config;
-use chinwag_client::{Client, ClusterSecret, Consistency, Credential, Role};
-use chinwag_fuzz_net::{FaultTable, NodeSelector, SimNet, SimRuntime};
+use chinwag_client::{Client, Consistency};
+use chinwag_fuzz_net::NodeSelector;
 use chinwag_node::membership::{Name, Partitions, Position, Tokens};
 use chinwag_node::storage::{
     AdmissionError, CloseError, ColumnFamily, Commit, Engine, EngineHealth, MemoryEngine, ReadError,
     RecordPage, WriteBatch,
 };
 use chinwag_node::topology::MovePhase;
-use chinwag_node::{Config, Environment, Node, RepairConfig, SocketFactory, WallClock};
-use chinwag_protocol::pinned;
+use chinwag_node::{Config, Node, RepairConfig};
+use chinwag_observer::lab::SimCluster;
 use parking_lot::Mutex;
-use rand::rngs::StdRng;
-use rand::{RngExt, SeedableRng};
-use tokio::time::{Instant, sleep};
+use tokio::time::sleep;
 
 pub(crate) const ALL: &str = "abcdef12345";
 const VOTERS: &str = "12345";
-const START_TIME: Duration = Duration::from_secs(1_800_000_000);
 /// A virtual time long enough for everything possible to happen, including the detection of a crashed node.
 const SETTLE_TIME: Duration = Duration::from_secs(30);
 
 pub(crate) struct ScriptedCluster {
-    table: FaultTable,
-    net: SimNet,
-    runtime: SimRuntime,
-    began: Instant,
-    rng: StdRng,
+    pub(crate) nodes: SimCluster,
+    clients: BTreeMap<String, Client>,
     hinted_handoff: bool,
     pub(crate) disks: BTreeMap<char, Arc<TestDisk>>,
-    endpoint: quinn::Endpoint,
-    pub(crate) nodes: BTreeMap<char, Node>,
-}
-
-fn address(node: char) -> SocketAddr {
-    ([10, 0, 0, u8::try_from(node).unwrap()], 7000).into()
-}
-
-fn secret() -> ClusterSecret {
-    ClusterSecret::from_bytes([1; 32])
 }
 
 fn names(nodes: &str) -> Vec<String> {
@@ -61,21 +42,15 @@ impl ScriptedCluster {
     /// Starts all nodes and lets them settle. Read repair and anti-entropy are disabled, so that a write
     /// stays on the replicas that received it.
     pub(crate) async fn new(hinted_handoff: bool) -> Self {
-        let table = FaultTable::new(1);
-        let runtime = SimRuntime::new();
-        table.set_links(&NodeSelector::All, &NodeSelector::All, toml::from_str("latency = '2ms'").unwrap());
-        let net = SimNet::new(table.clone());
-        let config = quinn::EndpointConfig::default();
-        let socket = net.bind_client(address('z')).unwrap();
-        let endpoint =
-            quinn::Endpoint::new_with_abstract_socket(config, None, socket, runtime.for_node("clients"))
-                .unwrap();
-        let began = Instant::now();
-        let rng = StdRng::seed_from_u64(1);
-        let disks = BTreeMap::new();
-        let nodes = BTreeMap::new();
-        let mut cluster = Self { table, net, runtime, began, rng, hinted_handoff, disks, endpoint, nodes };
+        let nodes = SimCluster::new(1);
+        nodes.network().set_links(
+            &NodeSelector::All,
+            &NodeSelector::All,
+            toml::from_str("latency = '2ms'").unwrap(),
+        );
+        let mut cluster = Self { nodes, clients: BTreeMap::new(), hinted_handoff, disks: BTreeMap::new() };
         cluster.start(ALL).await;
+        cluster.clients = cluster.nodes.connect().unwrap();
         let voters: String =
             cluster.status().await.members.into_iter().filter(|it| it.is_voter).map(|it| it.name).collect();
         assert_eq!(voters, VOTERS);
@@ -85,6 +60,7 @@ impl ScriptedCluster {
     pub(crate) async fn start(&mut self, nodes: &str) {
         let name = |node: char| Name::new(node.to_string()).unwrap();
         for node in nodes.chars().rev() {
+            let mut address = |node: char| self.nodes.address(&node.to_string());
             let mut config = Config::new(name(node), address(node));
             config.parameters.partitions = Partitions::new(1).unwrap();
             config.initial_members = (0..)
@@ -92,35 +68,19 @@ impl ScriptedCluster {
                 .map(|(position, owner)| (name(owner), Tokens::Explicit(vec![Position(position)])))
                 .collect();
             config.seeds = VOTERS.chars().map(address).collect();
-            config.gossip_listen = Some(SocketAddr::new(config.listen.ip(), 7100));
             config.repair =
                 RepairConfig { read_repair: false, hinted_handoff: self.hinted_handoff, anti_entropy: None };
             let records = self.disks.get(&node).map_or_else(MemoryEngine::new, |it| it.records.reopen());
             let disk = TestDisk::new(records);
             self.disks.insert(node, disk.clone());
-            let host = Arc::new(SimulatedHost { node, net: self.net.clone(), began: self.began });
-            let runtime = self.runtime.for_node(config.name.as_str());
-            let environment = Environment {
-                sockets: host.clone(),
-                gossip_runtime: runtime.clone(),
-                runtime,
-                clock: host,
-                tls: pinned::tls(self.rng.random(), START_TIME),
-                engine: disk,
-                seed: self.rng.random(),
-                tracer: None,
-                message_tap: None,
-            };
-            self.nodes.insert(node, Node::start(config, &secret(), environment).await.unwrap());
+            self.nodes.start_with(config, |environment| environment.engine = disk).await.unwrap();
         }
         sleep(SETTLE_TIME).await;
     }
 
     pub(crate) async fn crash(&mut self, nodes: &str) {
         for node in nodes.chars() {
-            self.nodes.remove(&node).unwrap().crash().await;
-            self.runtime.kill(&node.to_string());
-            self.net.close_sockets(&node.to_string());
+            self.nodes.kill(&node.to_string()).await.unwrap();
         }
         sleep(SETTLE_TIME).await;
     }
@@ -141,23 +101,23 @@ impl ScriptedCluster {
     /// Blocks all links between two sets of nodes, in addition to the links that are already blocked.
     pub(crate) fn partition(&self, left: &str, right: &str) {
         let [left, right] = [left, right].map(|side| NodeSelector::nodes(names(side)));
-        self.table.block(&left, &right);
-        self.table.block(&right, &left);
+        self.nodes.network().block(&left, &right);
+        self.nodes.network().block(&right, &left);
     }
 
     /// Heals all links except those between the two sets of nodes, and lets the cluster settle.
     pub(crate) async fn partition_only(&self, left: &str, right: &str) {
-        self.table.heal();
+        self.nodes.network().heal();
         self.partition(left, right);
         sleep(SETTLE_TIME).await;
     }
 
     pub(crate) fn client(&self, node: char) -> Client {
-        let credential = Credential::mint(&secret(), Role::Client, [2; 32], START_TIME).unwrap();
-        let config =
-            quic_config(&credential.with_tls(pinned::tls(StdRng::seed_from_u64(2).random(), START_TIME)))
-                .unwrap();
-        Client::with_quic(self.endpoint.clone(), config, &[address(node)]).unwrap().strict(true)
+        self.clients[&node.to_string()].strict(true)
+    }
+
+    pub(crate) fn node(&self, node: char) -> &Node {
+        self.nodes.node(&node.to_string()).unwrap()
     }
 
     pub(crate) async fn status(&self) -> chinwag_client::admin::ClusterStatus {
@@ -182,7 +142,7 @@ impl ScriptedCluster {
     /// replicas.
     pub(crate) async fn begin_to_leave(&self, nodes: &str) {
         let partitioning = async {
-            while self.nodes[&'1'].configuration().phase() == MovePhase::Stable {
+            while self.node('1').configuration().phase() == MovePhase::Stable {
                 sleep(Duration::from_millis(1)).await;
             }
             self.partition(VOTERS, VOTERS);
@@ -207,29 +167,6 @@ impl ScriptedCluster {
 
     pub(crate) async fn misses(&self, coordinator: char, level: Consistency) -> bool {
         self.finds(coordinator, level).await == Some(false)
-    }
-}
-
-#[derive(Debug)]
-struct SimulatedHost {
-    node: char,
-    net: SimNet,
-    began: Instant,
-}
-
-impl SocketFactory for SimulatedHost {
-    fn bind(
-        &self,
-        address: SocketAddr,
-        _runtime: &dyn quinn::Runtime,
-    ) -> io::Result<Arc<dyn quinn::AsyncUdpSocket>> {
-        Ok(self.net.bind(address, &self.node.to_string())?)
-    }
-}
-
-impl WallClock for SimulatedHost {
-    fn now(&self) -> Duration {
-        START_TIME + self.began.elapsed()
     }
 }
 
