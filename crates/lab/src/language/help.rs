@@ -2,7 +2,8 @@
 
 use super::SyntaxError;
 use super::arguments::Parsed;
-use super::table::{self, CONDITIONS, CommandHelp, GROUPS, OptionHelp, REQUEST_OPTIONS};
+use super::options::{OptionHelp, REQUEST_OPTIONS};
+use super::table::{self, CONDITIONS, CommandHelp, GROUPS};
 use crate::failure::FailureCode;
 use crate::text::{join, wrap};
 

@@ -5,6 +5,7 @@ mod arguments;
 pub(crate) mod command;
 mod completion;
 mod help;
+mod options;
 mod parser;
 mod table;
 #[cfg(test)]

@@ -1,4 +1,8 @@
-//! The table of all commands and options, with their documentation.
+//! The table of all commands, with their documentation.
+
+use super::options::{
+    BUCKET, CLUSTER, CONTEXT, DISK, KIND, LAST, LIMIT, OptionHelp, REQUEST_OPTIONS, SESSION, SHOW, SVG, ZONE,
+};
 
 /// The documentation of one command.
 pub(super) struct CommandHelp {
@@ -12,15 +16,6 @@ pub(super) struct CommandHelp {
     pub(super) example: &'static str,
 }
 
-/// The documentation of one `name=value` option.
-#[derive(PartialEq, Eq)]
-pub(super) struct OptionHelp {
-    pub(super) name: &'static str,
-    /// The alternatives, separated by `|`. Placeholders are in capitals.
-    pub(super) values: &'static str,
-    pub(super) meaning: &'static str,
-}
-
 impl CommandHelp {
     pub(super) fn follows_client(&self) -> bool {
         self.usage.starts_with("CLIENT")
@@ -32,12 +27,6 @@ impl CommandHelp {
 
     pub(super) fn option(&self, name: &str) -> Option<&'static OptionHelp> {
         self.options().find(|option| option.name == name)
-    }
-}
-
-impl OptionHelp {
-    pub(super) fn usage(&self) -> String {
-        format!("{}={}", self.name, self.values.replace('|', " | "))
     }
 }
 
@@ -531,155 +520,3 @@ pub(super) const CONDITIONS: &[(&str, &str)] = &[
     ("member NODE NODE STATE", "The first node considers the second `alive`, `suspect`, `down` or `left`."),
     ("output TEXT", "The output of the last command, other than `expect`, contains this text."),
 ];
-
-pub(super) const REQUEST_OPTIONS: &[OptionHelp] = &[
-    OptionHelp {
-        name: "consistency",
-        values: "one|quorum|all|NUMBER",
-        meaning: "Sets both `r` and `w`. The default is `quorum`, a majority of the N replicas. With \
-                  zones, there are also `local_one`, `local_quorum` and `each_quorum`.",
-    },
-    OptionHelp {
-        name: "r",
-        values: "one|quorum|all|NUMBER",
-        meaning: "The number of replicas that must respond to a read.",
-    },
-    OptionHelp {
-        name: "w",
-        values: "one|quorum|all|NUMBER",
-        meaning: "The number of replicas that must store a write.",
-    },
-    OptionHelp {
-        name: "quorum",
-        values: "sloppy|strict",
-        meaning: "In a sloppy quorum, the default, a fallback may replace an unreachable primary. A \
-                  strict quorum counts only primaries.",
-    },
-    OptionHelp {
-        name: "timeout",
-        values: "DURATION",
-        meaning: "How long the coordinator may take. The default is 5s.",
-    },
-];
-
-const KIND: &[OptionHelp] = &[OptionHelp {
-    name: "kind",
-    values: "siblings|lww|register",
-    meaning: "How concurrent writes are resolved: all are kept as siblings (the default), the last \
-              writer wins, or each key is a linearizable register.",
-}];
-
-const CLUSTER: &[OptionHelp] = &[
-    OptionHelp {
-        name: "n",
-        values: "NUMBER|all",
-        meaning: "The replication factor, from 1 to 15. The default is 3, or the number of listed nodes \
-                  if that is less. With `all`, every node stores every key, and the levels `quorum` and \
-                  `all` refer to the current number of members.",
-    },
-    OptionHelp {
-        name: "read-repair",
-        values: "on|off",
-        meaning: "Whether a get updates the stale replicas that it finds. The default is `on`.",
-    },
-    OptionHelp {
-        name: "hinted-handoff",
-        values: "on|off",
-        meaning: "Whether a write for an unreachable replica is stored as a hint and delivered later. \
-                  The default is `on`. With `off`, no fallbacks are used.",
-    },
-    OptionHelp {
-        name: "anti-entropy",
-        values: "on|off|DURATION",
-        meaning: "The mean interval between a node's Merkle tree comparisons, at least 100ms. The \
-                  default is 1s. These comparisons ignore the writes of the last 5 to 10 seconds.",
-    },
-    OptionHelp {
-        name: "latency",
-        values: "DURATION",
-        meaning: "The one-way delay between nodes. The default is 10ms. A client is always 1ms from its \
-                  node.",
-    },
-    OptionHelp {
-        name: "partitions",
-        values: "NUMBER",
-        meaning: "The number of partitions of the ring: a power of two up to 1024. The default is 16.",
-    },
-    OptionHelp {
-        name: "zones",
-        values: "ZONE,...",
-        meaning: "One zone for each node, in order. By default there are no zones.",
-    },
-    OptionHelp {
-        name: "preset",
-        values: "four-node",
-        meaning: "In place of node names: the nodes replica0 to replica3, with the keys 0 to 255 placed \
-                  on the ring in order.",
-    },
-    OptionHelp {
-        name: "seed",
-        values: "NUMBER",
-        meaning: "The seed of all random choices. The default is 1.",
-    },
-];
-
-const BUCKET: &[OptionHelp] = &[
-    OptionHelp {
-        name: "n",
-        values: "NUMBER",
-        meaning: "The replication factor, from 1 to 15. The default is the cluster's.",
-    },
-    OptionHelp {
-        name: "ttl",
-        values: "DURATION",
-        meaning: "The time after which a value expires. By default values do not expire.",
-    },
-];
-
-const ZONE: &[OptionHelp] = &[OptionHelp {
-    name: "zone",
-    values: "ZONE",
-    meaning: "The new node's zone. Give one if the cluster has zones.",
-}];
-
-const DISK: &[OptionHelp] = &[OptionHelp {
-    name: "disk",
-    values: "kept|lost",
-    meaning: "With `lost`, the node will restart with an empty disk. The default is `kept`.",
-}];
-
-const SESSION: &[OptionHelp] = &[OptionHelp {
-    name: "session",
-    values: "none|causal|read-your-writes|monotonic-reads|monotonic-writes|writes-follow-reads",
-    meaning: "The session guarantees, with commas between several. `causal` includes all others. The \
-              default is `none`.",
-}];
-
-const CONTEXT: &[OptionHelp] = &[OptionHelp {
-    name: "context",
-    values: "last|none",
-    meaning: "With `none`, the put carries no causal context and replaces no sibling. The default is \
-              `last`.",
-}];
-
-const LIMIT: &[OptionHelp] =
-    &[OptionHelp { name: "limit", values: "DURATION", meaning: "How long to wait. The default is 2m." }];
-
-const SHOW: &[OptionHelp] = &[OptionHelp {
-    name: "show",
-    values: "data|anti-entropy|gossip|cluster|all",
-    meaning: "The kinds of message, with commas between several. The default is `data`: requests, \
-              replication, read repair and hints. `cluster` covers ring changes and clock comparisons.",
-}];
-
-const LAST: &[OptionHelp] = &[OptionHelp {
-    name: "last",
-    values: "NUMBER",
-    meaning: "The maximum number of messages. The default is 40.",
-}];
-
-const SVG: &[OptionHelp] = &[OptionHelp {
-    name: "svg",
-    values: "FILE",
-    meaning: "Writes the diagram to a file, whose name must end in `.svg`.",
-}];

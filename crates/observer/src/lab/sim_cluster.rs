@@ -57,7 +57,7 @@ impl SimCluster {
     /// # Panics
     /// Panics if called outside a tokio runtime.
     pub fn new(seed: u64) -> Self {
-        Self::on_testbed(Testbed::simulated(FaultTable::new(seed)), seed)
+        Self::on_testbed(Testbed::simulated(FaultTable::new(seed)).without_traces(), seed)
     }
 
     /// Creates a cluster on `testbed`, which may have disks that can fail, or this machine's sockets.

@@ -1,0 +1,168 @@
+//! The options to which the command table refers, with their documentation.
+
+/// The documentation of one `name=value` option.
+#[derive(PartialEq, Eq)]
+pub(super) struct OptionHelp {
+    pub(super) name: &'static str,
+    /// The alternatives, separated by `|`. Placeholders are in capitals.
+    pub(super) values: &'static str,
+    pub(super) meaning: &'static str,
+}
+
+impl OptionHelp {
+    pub(super) fn usage(&self) -> String {
+        format!("{}={}", self.name, self.values.replace('|', " | "))
+    }
+}
+
+pub(super) const REQUEST_OPTIONS: &[OptionHelp] = &[
+    OptionHelp {
+        name: "consistency",
+        values: "one|quorum|all|NUMBER",
+        meaning: "Sets both `r` and `w`. The default is `quorum`, a majority of the N replicas. With \
+                  zones, there are also `local_one`, `local_quorum` and `each_quorum`.",
+    },
+    OptionHelp {
+        name: "r",
+        values: "one|quorum|all|NUMBER",
+        meaning: "The number of replicas that must respond to a read.",
+    },
+    OptionHelp {
+        name: "w",
+        values: "one|quorum|all|NUMBER",
+        meaning: "The number of replicas that must store a write.",
+    },
+    OptionHelp {
+        name: "quorum",
+        values: "sloppy|strict",
+        meaning: "In a sloppy quorum, the default, a fallback may replace an unreachable primary. A \
+                  strict quorum counts only primaries.",
+    },
+    OptionHelp {
+        name: "timeout",
+        values: "DURATION",
+        meaning: "How long the coordinator may take. The default is 5s.",
+    },
+];
+
+pub(super) const KIND: &[OptionHelp] = &[OptionHelp {
+    name: "kind",
+    values: "siblings|lww|register",
+    meaning: "How concurrent writes are resolved: all are kept as siblings (the default), the last \
+              writer wins, or each key is a linearizable register.",
+}];
+
+pub(super) const CLUSTER: &[OptionHelp] = &[
+    OptionHelp {
+        name: "n",
+        values: "NUMBER|all",
+        meaning: "The replication factor, from 1 to 15. The default is 3, or the number of listed nodes \
+                  if that is less. With `all`, every node stores every key, and the levels `quorum` and \
+                  `all` refer to the current number of members.",
+    },
+    OptionHelp {
+        name: "read-repair",
+        values: "on|off",
+        meaning: "Whether a get updates the stale replicas that it finds. The default is `on`.",
+    },
+    OptionHelp {
+        name: "hinted-handoff",
+        values: "on|off",
+        meaning: "Whether a write for an unreachable replica is stored as a hint and delivered later. \
+                  The default is `on`. With `off`, no fallbacks are used.",
+    },
+    OptionHelp {
+        name: "anti-entropy",
+        values: "on|off|DURATION",
+        meaning: "The mean interval between a node's Merkle tree comparisons, at least 100ms. The \
+                  default is 1s. These comparisons ignore the writes of the last 5 to 10 seconds.",
+    },
+    OptionHelp {
+        name: "latency",
+        values: "DURATION",
+        meaning: "The one-way delay between nodes. The default is 10ms. A client is always 1ms from its \
+                  node.",
+    },
+    OptionHelp {
+        name: "partitions",
+        values: "NUMBER",
+        meaning: "The number of partitions of the ring: a power of two up to 1024. The default is 16.",
+    },
+    OptionHelp {
+        name: "zones",
+        values: "ZONE,...",
+        meaning: "One zone for each node, in order. By default there are no zones.",
+    },
+    OptionHelp {
+        name: "preset",
+        values: "four-node",
+        meaning: "In place of node names: the nodes replica0 to replica3, with the keys 0 to 255 placed \
+                  on the ring in order.",
+    },
+    OptionHelp {
+        name: "seed",
+        values: "NUMBER",
+        meaning: "The seed of all random choices. The default is 1.",
+    },
+];
+
+pub(super) const BUCKET: &[OptionHelp] = &[
+    OptionHelp {
+        name: "n",
+        values: "NUMBER",
+        meaning: "The replication factor, from 1 to 15. The default is the cluster's.",
+    },
+    OptionHelp {
+        name: "ttl",
+        values: "DURATION",
+        meaning: "The time after which a value expires. By default values do not expire.",
+    },
+];
+
+pub(super) const ZONE: &[OptionHelp] = &[OptionHelp {
+    name: "zone",
+    values: "ZONE",
+    meaning: "The new node's zone. Give one if the cluster has zones.",
+}];
+
+pub(super) const DISK: &[OptionHelp] = &[OptionHelp {
+    name: "disk",
+    values: "kept|lost",
+    meaning: "With `lost`, the node will restart with an empty disk. The default is `kept`.",
+}];
+
+pub(super) const SESSION: &[OptionHelp] = &[OptionHelp {
+    name: "session",
+    values: "none|causal|read-your-writes|monotonic-reads|monotonic-writes|writes-follow-reads",
+    meaning: "The session guarantees, with commas between several. `causal` includes all others. The \
+              default is `none`.",
+}];
+
+pub(super) const CONTEXT: &[OptionHelp] = &[OptionHelp {
+    name: "context",
+    values: "last|none",
+    meaning: "With `none`, the put carries no causal context and replaces no sibling. The default is \
+              `last`.",
+}];
+
+pub(super) const LIMIT: &[OptionHelp] =
+    &[OptionHelp { name: "limit", values: "DURATION", meaning: "How long to wait. The default is 2m." }];
+
+pub(super) const SHOW: &[OptionHelp] = &[OptionHelp {
+    name: "show",
+    values: "data|anti-entropy|gossip|cluster|all",
+    meaning: "The kinds of message, with commas between several. The default is `data`: requests, \
+              replication, read repair and hints. `cluster` covers ring changes and clock comparisons.",
+}];
+
+pub(super) const LAST: &[OptionHelp] = &[OptionHelp {
+    name: "last",
+    values: "NUMBER",
+    meaning: "The maximum number of messages. The default is 40.",
+}];
+
+pub(super) const SVG: &[OptionHelp] = &[OptionHelp {
+    name: "svg",
+    values: "FILE",
+    meaning: "Writes the diagram to a file, whose name must end in `.svg`.",
+}];
