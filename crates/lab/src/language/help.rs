@@ -18,7 +18,7 @@ const SYNTAX: &[&str] = &[
     "Simulated time passes only while a command waits for something. A request waits for its response, \
      unless the line ends with `&`. Inspection takes no time and sends no messages.",
     "In a script, lines that begin with `>` are the expected output of the command above them. \
-     `chinwag lab --check` compares these lines, and `--update` writes them.",
+     `chinwag lab --check FILE` compares these lines, and `--update` writes them.",
 ];
 
 const TERMS: &[(&str, &str)] = &[
