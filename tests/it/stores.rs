@@ -116,7 +116,7 @@ async fn redis_password_is_used_and_never_printed() {
     let connect = async || satisfied(std::net::TcpStream::connect(("127.0.0.1", port)).is_ok(), port);
     wait_until("Redis listens", connect).await;
     let run = async |login: &str| {
-        let store = format!("redis://{login}127.0.0.1:{port}");
+        let store = format!("valkey://{login}127.0.0.1:{port}");
         CommandOutput::run(&mut observe(directory.path(), &store, "", "--consistency one --json"), &[]).await
     };
     let output = run(":s3cret%40@").await;

@@ -46,6 +46,8 @@ const CLEAR_TIMEOUT: Duration = Duration::from_secs(20);
 /// - `redis://HOST:PORT,HOST:PORT` (primary first) or `etcd://HOST:PORT,HOST:PORT`: a store that is already
 ///   running. Put `USER:PASSWORD@` before the first address if the store requires a login. Use `rediss` for
 ///   Redis over TLS.
+///
+/// `valkey` and `valkeys` work like `redis` and `rediss`.
 #[derive(Clone, PartialEq, Eq)]
 pub struct StoreSpec {
     kind: StoreKind,
@@ -59,17 +61,25 @@ pub struct StoreSpec {
 enum StoreKind {
     Redis,
     RedisOverTls,
+    Valkey,
+    ValkeyOverTls,
     Etcd,
 }
 
 impl StoreKind {
-    const ALL: [Self; 3] = [Self::Redis, Self::RedisOverTls, Self::Etcd];
+    const ALL: [Self; 5] = [Self::Redis, Self::RedisOverTls, Self::Valkey, Self::ValkeyOverTls, Self::Etcd];
+
+    fn uses_tls(self) -> bool {
+        matches!(self, Self::RedisOverTls | Self::ValkeyOverTls)
+    }
 
     /// Returns the URL scheme.
     fn scheme(self) -> &'static str {
         match self {
             Self::Redis => "redis",
             Self::RedisOverTls => "rediss",
+            Self::Valkey => "valkey",
+            Self::ValkeyOverTls => "valkeys",
             Self::Etcd => "etcd",
         }
     }
@@ -80,7 +90,7 @@ impl StoreKind {
 pub enum ParseStoreError {
     /// The kind of store is not supported.
     #[error(
-        "expected redis, etcd, or the URL of a running store: chinwag://HOST:PORT, \
+        "expected redis, valkey, etcd, or the URL of a running store: chinwag://HOST:PORT, \
          redis://HOST:PORT,HOST:PORT (primary first) or etcd://HOST:PORT"
     )]
     UnknownKind,
@@ -300,7 +310,9 @@ impl StoreSpec {
     /// Checks that this store supports all consistency levels of `workload`.
     fn check_levels(&self, workload: &Workload, node_count: usize) -> Result<(), ExternalStoreError> {
         let check = |kind, level| match self.kind {
-            StoreKind::Redis | StoreKind::RedisOverTls => redis::check_level(kind, level, node_count),
+            StoreKind::Redis | StoreKind::RedisOverTls | StoreKind::Valkey | StoreKind::ValkeyOverTls => {
+                redis::check_level(kind, level, node_count)
+            }
             StoreKind::Etcd => etcd::check_level(kind, level),
         };
         for &(level, _) in &workload.levels {
@@ -329,11 +341,19 @@ impl StoreSpec {
         let is_running = self.node_count().is_some();
         let login = self.login.as_deref();
         match self.kind {
-            StoreKind::Redis | StoreKind::RedisOverTls if is_running => {
-                redis::attach(self.kind.scheme(), login, names).map(DeployedStore::Redis)
+            StoreKind::Redis | StoreKind::RedisOverTls | StoreKind::Valkey | StoreKind::ValkeyOverTls
+                if is_running =>
+            {
+                let scheme = if self.kind.uses_tls() { "rediss" } else { "redis" };
+                redis::attach(scheme, login, names).map(DeployedStore::Redis)
             }
             StoreKind::Redis | StoreKind::RedisOverTls => {
-                redis::start(names, directory, table).await.map(DeployedStore::Redis)
+                redis::start(&["redis-server", "valkey-server"], names, directory, table)
+                    .await
+                    .map(DeployedStore::Redis)
+            }
+            StoreKind::Valkey | StoreKind::ValkeyOverTls => {
+                redis::start(&["valkey-server"], names, directory, table).await.map(DeployedStore::Redis)
             }
             StoreKind::Etcd if is_running => etcd::attach(login, names).await.map(DeployedStore::Etcd),
             StoreKind::Etcd => etcd::start(names, directory, table).await.map(DeployedStore::Etcd),
@@ -351,7 +371,7 @@ impl FromStr for StoreSpec {
             .find(|kind| kind.scheme() == name)
             .ok_or(ParseStoreError::UnknownKind)?;
         let Some(nodes) = nodes else {
-            let can_start = kind != StoreKind::RedisOverTls;
+            let can_start = !kind.uses_tls();
             return can_start
                 .then_some(Self { kind, addresses: Vec::new(), login: None })
                 .ok_or(ParseStoreError::UnknownKind);
@@ -433,7 +453,15 @@ mod tests {
     #[test]
     fn store_urls_round_trip_and_hide_the_password() {
         let shown = |text: &str| text.parse::<StoreSpec>().map(|store| store.to_string());
-        for same in ["redis", "etcd", "redis://a:1,b:2", "rediss://a:1", "etcd://[::1]:2379"] {
+        for same in [
+            "redis",
+            "etcd",
+            "redis://a:1,b:2",
+            "rediss://a:1",
+            "valkey",
+            "valkeys://a:1",
+            "etcd://[::1]:2379",
+        ] {
             assert_eq!(shown(same).unwrap(), same);
         }
         assert_eq!(shown("redis://:hunter2@a:1,b:2").unwrap(), "redis://:PASSWORD@a:1,b:2");

@@ -11,8 +11,8 @@ use std::time::Duration;
 
 use chinwag_fuzz_net::{FaultTable, TcpRelay};
 use parking_lot::{Mutex, MutexGuard};
-use redis::aio::MultiplexedConnection;
-use redis::{AsyncConnectionConfig, Client, ErrorKind, FromRedisValue, Pipeline, RedisError, pipe};
+use redis::aio::{ConnectionLike as _, MultiplexedConnection};
+use redis::{AsyncConnectionConfig, Client, FromRedisValue, Pipeline, Value, pipe};
 use tokio::time::{Instant, sleep, timeout_at};
 
 use super::servers::{ReservedPort, ServerProcesses, find_program};
@@ -24,8 +24,9 @@ use crate::lab::error::ExternalStoreError;
 use crate::lab::target::{OperationFailure, ReplicaDump, SessionHandle, Target};
 use crate::workload::value_name;
 
-/// Either program can be used; both accept the same settings.
-const PROGRAMS: [&str; 2] = ["redis-server", "valkey-server"];
+/// The error codes with which Redis rejects a command or a transaction before executing it.
+const NOT_APPLIED: [&str; 9] =
+    ["READONLY", "NOREPLICAS", "NOAUTH", "NOPERM", "OOM", "LOADING", "MASTERDOWN", "MISCONF", "EXECABORT"];
 /// Writes reach the operating system before they are acknowledged, but are not fsynced. A replica's full
 /// synchronization starts at once, without waiting for other replicas.
 const SETTINGS: [&str; 10] = [
@@ -90,13 +91,15 @@ pub(super) fn attach(
 }
 
 /// Starts a primary with the first name and replicas with the others, and waits until the replicas are
-/// connected. The data survives a process crash, because the operating system still writes it out.
+/// connected. The data survives a process crash, because the operating system still writes it out. The
+/// server is the first of `programs` that is installed.
 pub(super) async fn start(
+    programs: &[&'static str],
     names: &[String],
     directory: &Path,
     table: &FaultTable,
 ) -> Result<ExternalDeployment<RedisClient>, ExternalStoreError> {
-    let program = find_program(&PROGRAMS)?;
+    let program = find_program(programs)?;
     let mut servers = ServerProcesses::default();
     let mut relays = Vec::new();
     let mut pools = Vec::new();
@@ -130,10 +133,10 @@ pub(super) async fn start(
 async fn wait_for_replicas(primary: &RedisPool, replicas: usize) -> Result<(), ExternalStoreError> {
     let deadline = Instant::now() + SYNC_TIMEOUT;
     let mut request = pipe();
-    request.set("ready", 1).ignore().del("ready").ignore().cmd("WAIT").arg(replicas).arg(200);
+    request.set("ready", 1).del("ready").cmd("WAIT").arg(replicas).arg(200);
     loop {
         let following = primary.query(&request, CONTROL_TIMEOUT).await;
-        if following == Ok((replicas,)) {
+        if following.is_ok_and(|(_, _, count): (Value, Value, usize)| count == replicas) {
             return Ok(());
         }
         if Instant::now() > deadline {
@@ -170,11 +173,22 @@ impl RedisPool {
         Ok(Self { name: name.to_owned(), client, idle: Mutex::default() })
     }
 
+    /// Sends `request`, and converts the list of its replies.
     async fn query<V: FromRedisValue>(
         &self,
         request: &Pipeline,
         timeout: Duration,
     ) -> Result<V, OperationOutcome> {
+        let replies = self.send(request, timeout).await?;
+        if let Some(reason) = first_error(&replies) {
+            return Err(failed_outcome(replies.iter().all(is_rejection), reason));
+        }
+        V::from_redis_value(Value::Array(replies))
+            .map_err(|error| OperationOutcome::Unknown { reason: error.to_string() })
+    }
+
+    /// Sends `request`, and returns the reply to each command, which may be an error.
+    async fn send(&self, request: &Pipeline, timeout: Duration) -> Result<Vec<Value>, OperationOutcome> {
         let deadline = Instant::now() + timeout;
         let idle = self.idle().pop();
         let mut connection = match idle {
@@ -190,7 +204,7 @@ impl RedisPool {
                     .map_err(|error| refused(error.to_string()))?
             }
         };
-        match timeout_at(deadline, request.query_async(&mut connection)).await {
+        match timeout_at(deadline, connection.req_packed_commands(request, 0, request.len())).await {
             Ok(Ok(response)) => {
                 self.idle().push(connection);
                 Ok(response)
@@ -198,7 +212,7 @@ impl RedisPool {
             Ok(Err(error)) => {
                 // The idle connections are just as old, and are probably broken too.
                 self.idle().clear();
-                Err(outcome(&error))
+                Err(OperationOutcome::Unknown { reason: error.to_string() })
             }
             Err(_elapsed) => Err(OperationOutcome::Unknown { reason: "the request timed out".to_owned() }),
         }
@@ -209,13 +223,43 @@ impl RedisPool {
     }
 }
 
-/// Classifies an error. If Redis responded with the error, the write was not applied.
-fn outcome(error: &RedisError) -> OperationOutcome {
-    let reason = error.to_string();
-    match error.kind() {
-        ErrorKind::Server(_) | ErrorKind::Extension => OperationOutcome::Refused { reason },
-        _ => OperationOutcome::Unknown { reason },
+fn first_error(replies: &[Value]) -> Option<String> {
+    replies.iter().find_map(|reply| match reply {
+        Value::ServerError(error) => {
+            Some(format!("{} {}", error.code(), error.details().unwrap_or_default()))
+        }
+        Value::Array(nested) => first_error(nested),
+        _ => None,
+    })
+}
+
+fn is_rejection(reply: &Value) -> bool {
+    matches!(reply, Value::ServerError(error) if NOT_APPLIED.contains(&error.code()))
+}
+
+fn failed_outcome(is_rejected: bool, reason: String) -> OperationOutcome {
+    if is_rejected { OperationOutcome::Refused { reason } } else { OperationOutcome::Unknown { reason } }
+}
+
+/// Judges the replies to a `SET` or a transaction, which are followed by the reply to `WAIT` if `replicas` is
+/// not zero. A failed `WAIT` does not undo the write.
+fn check_write(mut replies: Vec<Value>, replicas: usize) -> Result<(), OperationOutcome> {
+    let error = first_error(&replies);
+    let wait = replies.pop_if(|_| replicas > 0);
+    if let Some(reason) = error {
+        let is_rejected = match replies.as_slice() {
+            // If `MULTI` succeeded, only `EXEC` can apply the commands.
+            [Value::Okay, .., exec] => is_rejection(exec),
+            commands => commands.iter().all(is_rejection),
+        };
+        return Err(failed_outcome(is_rejected, reason));
     }
+    let acknowledged = wait.and_then(|count| usize::from_redis_value(count).ok()).unwrap_or(0);
+    if acknowledged < replicas {
+        let reason = format!("only {acknowledged} of {replicas} replicas acknowledged the write");
+        return Err(OperationOutcome::Unknown { reason });
+    }
+    Ok(())
 }
 
 impl StoreNode for RedisClient {
@@ -262,23 +306,25 @@ impl Target for RedisClient {
         self.primary.name.clone_into(&mut operation.node);
         let mut write = pipe();
         match value {
-            Some(value) => write.cmd("SET").arg(key(&operation.key)).arg(value).ignore(),
+            Some(value) => write.cmd("SET").arg(key(&operation.key)).arg(value),
             None => {
                 // `WAIT` covers only this connection's writes, and deleting an absent key writes nothing, so
                 // replicas that still have the key would not be waited for. Setting the key first, in the
                 // same transaction, makes the delete a real write that no reader can observe half done.
                 let key = key(&operation.key);
-                write.cmd("MULTI").ignore().cmd("SET").arg(&key).arg("").ignore();
-                write.cmd("DEL").arg(&key).ignore().cmd("EXEC").ignore()
+                write.cmd("MULTI").cmd("SET").arg(&key).arg("");
+                write.cmd("DEL").arg(&key).cmd("EXEC")
             }
         };
         let replicas = operation.level.required_responses(self.node_count).unwrap_or(self.node_count) - 1;
         if replicas > 0 {
             // A timeout of 0 waits indefinitely, so only the client's timeout applies.
-            write.cmd("WAIT").arg(replicas).arg(0).ignore();
+            write.cmd("WAIT").arg(replicas).arg(0);
         }
-        let () =
-            self.primary.query(&write, timeout).await.map_err(|outcome| to_failure(operation, outcome))?;
+        let replies = self.primary.send(&write, timeout).await;
+        replies
+            .and_then(|replies| check_write(replies, replicas))
+            .map_err(|outcome| to_failure(operation, outcome))?;
         operation.outcome = OperationOutcome::Ok;
         Ok(())
     }
@@ -305,4 +351,33 @@ fn key(key: &str) -> String {
 
 fn version(value: &[u8]) -> RecordedVersion {
     RecordedVersion { value: Some(value_name(value)), dot: RecordedDot::NONE }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn write_is_refused_only_if_redis_rejected_the_write_itself() {
+        for (replies, replicas, expected) in [
+            ("+OK", 0, "ok"),
+            ("+OK,:2", 2, "ok"),
+            ("+OK,:1", 2, "unknown"),
+            ("+OK,-UNBLOCKED demoted", 2, "unknown"),
+            ("+OK,-NOPERM wait", 2, "unknown"),
+            ("-ERR from a proxy", 0, "unknown"),
+            ("-READONLY replica,-ERR replica", 2, "refused"),
+            ("+OK,+QUEUED,+QUEUED,*2\r\n+OK\r\n:1,-UNBLOCKED demoted", 2, "unknown"),
+            ("+OK,-READONLY replica,-READONLY replica,-EXECABORT discarded", 0, "refused"),
+            ("-NOPERM multi,+OK,:1,-EXECABORT discarded", 0, "unknown"),
+        ] {
+            let parse = |reply| redis::parse_redis_value(format!("{reply}\r\n").as_bytes()).unwrap();
+            let outcome = match check_write(replies.split(',').map(parse).collect(), replicas) {
+                Ok(()) => "ok",
+                Err(OperationOutcome::Refused { .. }) => "refused",
+                Err(_) => "unknown",
+            };
+            assert_eq!(outcome, expected, "{replies}");
+        }
+    }
 }
