@@ -53,7 +53,7 @@ pub use node::{CrashReport, Node, NodeActivity, StartError};
 pub use repair::log::RepairLogEntry;
 pub use service::metrics::catalog::METRICS;
 pub use tracer::{MergeSource, MessageTap, RequestTracer, TraceEvent};
-pub use transport::endpoint::EndpointError;
+pub use transport::endpoint::{DATA_IDLE_TIMEOUT, EndpointError};
 
 /// The messages between nodes, for a [`MessageTap`] that decodes them. These types are not a stable API.
 #[doc(hidden)]

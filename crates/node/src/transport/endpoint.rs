@@ -26,6 +26,9 @@ const GOSSIP_SEGMENTS_MAX: usize = 10;
 /// With this many open connections, further clients may delay their ACKs; see [`Endpoint::accept`].
 const MANY_CONNECTIONS: usize = 32;
 
+/// The time after which a node closes a connection for requests that carries no traffic.
+pub const DATA_IDLE_TIMEOUT: Duration = Duration::from_secs(30);
+
 /// Identifies one of a node's two endpoints.
 #[derive(Debug, Clone, Copy)]
 pub(crate) enum EndpointKind {
@@ -288,7 +291,7 @@ fn transport(channel: EndpointKind, side: Side, has_jumbos: bool) -> quinn::Tran
         }
         EndpointKind::Data => {
             // Outlast a short network partition, so that service resumes immediately when it heals.
-            transport.max_idle_timeout(Some(idle(Duration::from_secs(30))));
+            transport.max_idle_timeout(Some(idle(DATA_IDLE_TIMEOUT)));
             // The default ACK delay of 25 ms would add to the recovery time of every lost packet.
             let mut ack = AckFrequencyConfig::default();
             ack.max_ack_delay(Some(Duration::from_millis(1)));

@@ -2,6 +2,9 @@
 //! datagram for a peer without a connection starts a dial and may be lost; the membership protocol tolerates
 //! that.
 //!
+//! The number of connections is deliberately not limited. A probe that must wait for a handshake fails more
+//! often on a slow or lossy link, and so causes false suspicions.
+//!
 //! The newest connection replaces an older one, because a restarted node dials again while its peer still
 //! holds the connection to the previous process. The exception is a simultaneous dial, in which the two nodes
 //! could disagree on which connection is newer. Both then keep the one that the node with the smaller address
@@ -27,9 +30,6 @@ use crate::transport::serve::{accept_loop, role_of};
 
 /// A replaced connection is still read for this long, because datagrams may be in flight on it.
 const DRAIN_PERIOD: Duration = Duration::from_millis(500);
-/// The maximum number of open connections. SWIM probes every peer in turn, so a node would otherwise keep a
-/// connection to each. With more peers than this, some probes begin with a handshake.
-const CONNECTIONS_MAX: usize = 128;
 
 /// A received datagram with the gossip address of its sender.
 pub(crate) type ReceivedDatagram = (SocketAddr, Bytes);
@@ -211,23 +211,7 @@ impl GossipTransport {
             }
             Some(GossipPeerState::Open(_) | GossipPeerState::Dialling(None)) | None => {}
         }
-        self.retire_oldest_if_full(&mut peers);
         peers.insert(remote, GossipPeerState::Open(open));
-    }
-
-    /// Retires the oldest connection if `CONNECTIONS_MAX` are open. Gossip chooses its peers at random, so no
-    /// connection is more likely to be needed again than another.
-    fn retire_oldest_if_full(&self, peers: &mut BTreeMap<SocketAddr, GossipPeerState>) {
-        let open = peers.iter().filter_map(|(address, state)| match state {
-            GossipPeerState::Open(open) => Some((open.since, *address)),
-            GossipPeerState::Dialling(_) => None,
-        });
-        if open.clone().count() >= CONNECTIONS_MAX
-            && let Some((_, address)) = open.min()
-            && let Some(GossipPeerState::Open(oldest)) = peers.remove(&address)
-        {
-            self.retire(oldest);
-        }
     }
 
     /// Closes a replaced connection after the datagrams in flight on it have had time to arrive.

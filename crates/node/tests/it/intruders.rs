@@ -104,22 +104,6 @@ async fn newest_gossip_connection_replaces_the_previous_one() {
     assert_unharmed(&a, &b).await;
 }
 
-#[tokio::test]
-async fn node_keeps_only_the_newest_128_gossip_connections() {
-    let node = start(quiet_config("a", 1, &[]), Arc::new(MemoryEngine::new())).await;
-    let credential = credential(&secret(), Role::Member).for_gossip();
-    let mut connections = Vec::new();
-    for _ in 0..130 {
-        connections.push(connect(&endpoint(&credential), node.gossip_address()).await);
-    }
-    let (oldest, newest) = connections.split_at(2);
-    for connection in oldest {
-        let closed = connection.closed().await;
-        assert!(closed.to_string().contains("replaced"), "{closed}");
-    }
-    assert!(newest.iter().all(|connection| connection.close_reason().is_none()));
-}
-
 /// The first byte of a gossip message. A message of another version is not treated as a protocol error.
 const GOSSIP_VERSION: u8 = 4;
 

@@ -27,7 +27,7 @@ use crate::invariants::{Invariant, InvariantViolation, missed_by_quorums};
 use crate::registers::LinearizabilityResult;
 use crate::sessions::SessionResults;
 use crate::summary::QueuePeak;
-use crate::workload::{SessionRouting, Workload};
+use crate::workload::{ArrivalProcess, SessionRouting, Workload};
 
 /// A cluster in this process, whose sessions send their requests through clients of type `C`.
 #[derive(Debug)]
@@ -155,7 +155,9 @@ pub(super) async fn begin_traced_history(
         node_client.client = node_client.client.strict(workload.primaries);
     }
     let coordinators = coordinators(&node_clients, &cluster.plan().regions, workload);
-    cluster.connect_coordinators(&coordinators, workload.rate).await;
+    // A closed loop ignores the rate, and sends as fast as the cluster responds.
+    let is_closed = matches!(workload.arrivals, ArrivalProcess::Closed { .. });
+    cluster.connect_coordinators(&coordinators, if is_closed { f64::INFINITY } else { workload.rate }).await;
     let zero = Instant::now();
     if let Some(resolver) = cluster.trace_resolver(zero) {
         recorder.enable_tracing(resolver);

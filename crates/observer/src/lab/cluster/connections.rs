@@ -2,11 +2,10 @@
 //! handshakes of the first requests would distort the latency and the staleness of a short run.
 
 use std::collections::BTreeSet;
-use std::time::Duration;
 
 use chinwag_fuzz_net::{LinkFaults, Scenario};
-use chinwag_node::Node;
-use chinwag_node::membership::NodeId;
+use chinwag_node::membership::{self, NodeId};
+use chinwag_node::{DATA_IDLE_TIMEOUT, Node};
 use futures_util::future::join_all;
 use futures_util::stream::{self, StreamExt as _};
 use tokio::time::sleep;
@@ -15,12 +14,9 @@ use super::{Cluster, POLL_INTERVAL};
 
 /// Up to this many nodes, background traffic alone soon connects nearly every pair.
 const FULL_MESH_NODES_MAX: usize = 32;
-/// The time after which a node closes an unused connection for requests, in seconds.
-const IDLE_TIMEOUT_SECS: f64 = 30.0;
-/// The number of gossip connections that a node keeps open.
-const GOSSIP_CONNECTIONS_MAX: usize = 128;
-/// The time after which a gossip handshake has succeeded or failed.
-const GOSSIP_DIAL_TIMEOUT: Duration = Duration::from_millis(500);
+/// The number of gossip connections with which a node starts at most. A full mesh of 500 nodes would take
+/// several GiB.
+const GOSSIP_CONNECTIONS_MAX: usize = 256;
 /// The number of handshakes that one node has in flight. Many more would overflow its receive buffer.
 const CONCURRENT_DIALS: usize = 16;
 
@@ -45,7 +41,8 @@ impl Cluster {
         let has_faults = !scenario.steps().is_empty() || *links != only_latency;
         if has_faults && self.nodes.running().count() > FULL_MESH_NODES_MAX {
             self.dial_gossip_peers();
-            sleep(GOSSIP_DIAL_TIMEOUT).await;
+            // A gossip handshake succeeds or fails within the probe timeout.
+            sleep(membership::Config::default().probe_timeout).await;
         }
     }
 
@@ -66,7 +63,7 @@ impl Cluster {
     /// most of those connections from idling out.
     pub(in crate::lab) async fn connect_coordinators(&self, coordinators: &BTreeSet<String>, rate: f64) {
         let all = self.node_ids();
-        let replica_requests = rate * f64::from(self.plan.shape.n().get()) * IDLE_TIMEOUT_SECS;
+        let replica_requests = rate * f64::from(self.plan.shape.n().get()) * DATA_IDLE_TIMEOUT.as_secs_f64();
         if all.len() > FULL_MESH_NODES_MAX && replica_requests >= (coordinators.len() * all.len()) as f64 {
             connect(coordinators.iter().filter_map(|name| Some((self.nodes.node(name)?, all.clone())))).await;
         }

@@ -1,5 +1,7 @@
 //! Counts the connections and requests of clusters of different sizes.
 
+use std::time::Duration;
+
 use chinwag_fuzz_net::{FaultTable, NodeSupervisor as _};
 use chinwag_node::BucketKind;
 
