@@ -71,6 +71,12 @@ debian() {
   export LD_LIBRARY_PATH
 }
 
+# conda_forge PACKAGE=VERSION...: their programs are then at the front of PATH.
+conda_forge() {
+  micromamba create --yes --quiet --prefix "$tmp/conda" --override-channels --channel conda-forge "$@" >/dev/null
+  export PATH="$tmp/conda/bin:$PATH"
+}
+
 # pypi PACKAGE==VERSION...: `python` is then the one that has them.
 pypi() {
   python3 -m venv "$tmp/venv"
