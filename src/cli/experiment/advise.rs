@@ -51,7 +51,8 @@ const OPTIMISTIC_MEASUREMENT: &str = "The prediction misses the target. Simulate
 /// delay set by --within.
 ///
 /// A candidate meets the target if the lower bound of the 95% confidence interval of its fraction of fresh
-/// reads is at least --fresh. All quorums are strict. The command exits with 5 if no candidate meets the target.
+/// reads is at least --fresh. All quorums are strict. If no candidate meets the target, the command exits with
+/// 5, or with 4 if a result was inconclusive.
 ///
 /// The search starts at the replication factor --n. The default cluster has five nodes, one more than in
 /// `experiment run`, so that both of the common replication factors, 3 and 5, fit.
@@ -201,7 +202,7 @@ impl AdviseCommand {
                 self.recommendation(&query, chosen)
             ))?;
         }
-        Ok(if chosen.is_some() { Exit::Success } else { Exit::Violation })
+        Ok(exit_status(&tried))
     }
 
     /// Returns the advisor's query and the message delays to predict from.
@@ -327,6 +328,16 @@ impl AdviseCommand {
     }
 }
 
+fn exit_status(tried: &[CandidateResult]) -> Exit {
+    if tried.iter().any(|result| result.meets) {
+        Exit::Success
+    } else if tried.iter().all(|result| result.high < result.wanted) {
+        Exit::Violation
+    } else {
+        Exit::Undecided
+    }
+}
+
 /// Describes the effect of node failures on strict quorums of these sizes.
 fn fault_tolerance([n, r, w]: [u8; 3]) -> String {
     let requests = match (r == n, w == n) {
@@ -432,9 +443,9 @@ mod tests {
             query.candidates(1, &DelaySamples::from_fit(&LatencyFit::published()[0], 1)).unwrap()[0];
         let read_service =
             LatencyStats { p99_ms: Some(1000.0), p99_is_lower_bound: true, ..LatencyStats::default() };
-        let table = results_table(&[
-            query.evaluate(candidate, &Measurements { read_service, ..Measurements::default() })
-        ]);
+        let tried = [query.evaluate(candidate, &Measurements { read_service, ..Measurements::default() })];
+        assert_eq!(exit_status(&tried), Exit::Undecided);
+        let table = results_table(&tried);
         assert!(table.contains(">= 1000 ms") && table.contains("inconclusive !"), "{table}");
     }
 

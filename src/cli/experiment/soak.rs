@@ -12,7 +12,7 @@ use serde::{Deserialize, Serialize};
 use serde_json::json;
 use tokio::sync::oneshot;
 
-use super::batch::{Shard, ShardFile, WorkerArgs, WorkerEvent, Workers, check_writable, time_left};
+use super::batch::{Shard, ShardWriter, WorkerArgs, WorkerEvent, Workers, time_left};
 use super::merge::ShardResults;
 use super::run::RunMode;
 use super::run_directory::RunDirectory;
@@ -132,9 +132,6 @@ impl SoakCommand {
         if !spec.kind().has_registers() {
             spec = file.with_default("consistency", "mixed").resolve(&overrides)?;
         }
-        if self.shard.is_some() {
-            check_writable(&self.out)?;
-        }
         let first_seed = match self.seeds.map(SeedRange::first).or(self.first_seed) {
             Some(seed) => seed,
             None => getrandom::u64().map_err(RandomnessError)?,
@@ -148,6 +145,7 @@ impl SoakCommand {
 
 impl SoakSearch {
     async fn run(mut self) -> Result<Exit, CliError> {
+        let writer = self.shard_writer()?;
         let progress = ProgressReporter::new(
             self.command.minutes.map_or_else(|| self.seed_count(), |limit| limit.as_secs()),
         );
@@ -164,8 +162,9 @@ impl SoakSearch {
             if self.command.seeds.is_some() || self.report.records.is_empty() {
                 exit = exit.max(Exit::Undecided);
             }
-        } else if let Some(shard) = self.command.shard {
-            self.write_shard(shard)?;
+        } else if let Some(writer) = writer {
+            let path = writer.write(ShardResults::Soak(self.report.clone()))?;
+            output::print(&format!("{}\n", path.display()))?;
         }
         if let Some((offset, Some(results))) = self.failures.pop_first() {
             let seed = self.seed(offset);
@@ -248,11 +247,10 @@ impl SoakSearch {
         progress.show(position, &format!("{done} seeds, about {left} left"));
     }
 
-    fn write_shard(&self, shard: Shard) -> Result<(), CliError> {
-        let settings: Vec<_> = self.treatments.iter().map(ExperimentSpec::effective_settings).collect();
+    fn shard_writer(&self) -> Result<Option<ShardWriter>, CliError> {
+        let Some(shard) = self.command.shard else { return Ok(None) };
         let plan = json!({ "command": "soak", "seeds": self.command.seeds.map(|seeds| seeds.to_string()) });
-        let file = ShardFile::new(shard, &settings, &plan, ShardResults::Soak(self.report.clone()))?;
-        output::print(&format!("{}\n", file.write(&self.command.out)?.display()))
+        Ok(Some(ShardWriter::new(shard, &self.command.out, self.treatments.iter(), &plan)?))
     }
 
     /// Returns the treatment that runs with `seed`. The treatments take turns.

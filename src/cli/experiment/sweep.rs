@@ -12,7 +12,7 @@ use rand::seq::SliceRandom as _;
 use serde::{Deserialize, Serialize};
 use serde_json::json;
 
-use super::batch::{Shard, ShardFile, TrialArgs, TrialRunner, check_writable, write_atomically};
+use super::batch::{Shard, ShardWriter, TrialArgs, TrialRunner, check_writable, write_atomically};
 use super::file;
 use super::merge::ShardResults;
 use super::runs::DEFAULT_RUNS_DIRECTORY;
@@ -97,16 +97,21 @@ impl SweepCommand {
         let name = self.sweep.file_stem().unwrap_or_default().to_string_lossy().into_owned();
         let directory = output_directory(self.out.as_deref(), &name);
         check_writable(&directory)?;
+        let specs = grid.points.iter().map(|point| &point.spec);
+        let plan = json!({ "command": "sweep", "axes": grid.axes, "sampling": grid.sampling });
+        let writer = self.shard.map(|shard| ShardWriter::new(shard, &directory, specs, &plan)).transpose()?;
         print_notes(&grid);
 
         let results = self.simulate(&grid).await?;
         let report =
             SweepReport { name, command: self.replay_command(), file_text: file.text().to_owned(), results };
-        let Some(shard) = self.shard else { return report.publish(Some(&directory), &self.output) };
-        output::print_stderr(&format!("Shard {shard} is complete. {}", report.results.describe_sampling()));
-        let settings: Vec<_> = grid.points.iter().map(|point| point.spec.effective_settings()).collect();
-        let plan = json!({ "command": "sweep", "axes": grid.axes, "sampling": grid.sampling });
-        let path = ShardFile::new(shard, &settings, &plan, ShardResults::Sweep(report))?.write(&directory)?;
+        let Some(writer) = writer else { return report.publish(Some(&directory), &self.output) };
+        output::print_stderr(&format!(
+            "Shard {} is complete. {}",
+            writer.shard,
+            report.results.describe_sampling()
+        ));
+        let path = writer.write(ShardResults::Sweep(report))?;
         output::print(&format!("{}\n", path.display()))?;
         Ok(Exit::Success)
     }

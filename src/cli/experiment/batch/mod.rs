@@ -9,5 +9,5 @@ mod workers;
 
 pub(super) use files::{ResultFileError, check_writable, write_atomically};
 pub(super) use runner::{TrialArgs, TrialRunner};
-pub(super) use shard::{Shard, ShardFile};
+pub(super) use shard::{Shard, ShardFile, ShardWriter};
 pub(super) use workers::{WorkerArgs, WorkerEvent, Workers, time_left};

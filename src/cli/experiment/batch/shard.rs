@@ -4,11 +4,14 @@ use std::fmt;
 use std::path::{Path, PathBuf};
 use std::str::FromStr;
 
+use chinwag_observer::spec::ExperimentSpec;
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
 
-use super::files::{ResultFileError, build_id, fingerprint, read_checksummed, write_checksummed};
+use super::files::{
+    ResultFileError, build_id, check_writable, fingerprint, read_checksummed, write_checksummed,
+};
 
 /// The largest number of shards.
 const SHARDS_MAX: usize = 100_000;
@@ -75,15 +78,31 @@ pub(crate) struct ShardFile<T> {
     pub(crate) results: T,
 }
 
-impl<T: Serialize + DeserializeOwned> ShardFile<T> {
-    /// Describes a finished shard. `configurations` has the settings of all configurations of the whole job, and
-    /// `plan` has the job's other parameters.
-    pub(crate) fn new(
+impl<T: DeserializeOwned> ShardFile<T> {
+    pub(crate) fn read(path: &Path) -> Result<Self, ResultFileError> {
+        read_checksummed(path)
+    }
+}
+
+/// Writes a [`ShardFile`]. The writer is created before the simulations, so that an error wastes no work.
+#[derive(Debug)]
+pub(crate) struct ShardWriter {
+    pub(crate) shard: Shard,
+    job: Value,
+    path: PathBuf,
+}
+
+impl ShardWriter {
+    /// Identifies the build, and checks that `directory` is writable. `configurations` are those of the whole job,
+    /// and `plan` has the job's other parameters.
+    pub(crate) fn new<'a>(
         shard: Shard,
-        configurations: &[Value],
+        directory: &Path,
+        configurations: impl Iterator<Item = &'a ExperimentSpec>,
         plan: &Value,
-        results: T,
     ) -> Result<Self, ResultFileError> {
+        check_writable(directory)?;
+        let configurations: Vec<Value> = configurations.map(ExperimentSpec::effective_settings).collect();
         // The hash detects every difference. The first configuration's settings usually explain the difference.
         let job = json!({
             "build": build_id()?,
@@ -92,18 +111,21 @@ impl<T: Serialize + DeserializeOwned> ShardFile<T> {
             "settings": configurations.first(),
             "settings_hash": fingerprint(&json!(configurations).to_string()),
         });
-        Ok(Self { shard, version: env!("CARGO_PKG_VERSION").to_owned(), job, results })
+        Ok(Self {
+            shard,
+            job,
+            path: directory.join(format!("{}-of-{}.{EXTENSION}", shard.index, shard.count)),
+        })
     }
 
-    /// Writes the file into `directory`, and returns its path.
-    pub(crate) fn write(&self, directory: &Path) -> Result<PathBuf, ResultFileError> {
-        let path = directory.join(format!("{}-of-{}.{EXTENSION}", self.shard.index, self.shard.count));
-        write_checksummed(&path, self)?;
+    /// Writes the file, and returns its path.
+    pub(crate) fn write(self, results: impl Serialize) -> Result<PathBuf, ResultFileError> {
+        let Self { shard, job, path } = self;
+        write_checksummed(
+            &path,
+            &ShardFile { shard, version: env!("CARGO_PKG_VERSION").to_owned(), job, results },
+        )?;
         Ok(path)
-    }
-
-    pub(crate) fn read(path: &Path) -> Result<Self, ResultFileError> {
-        read_checksummed(path)
     }
 }
 
