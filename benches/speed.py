@@ -5,8 +5,9 @@ The binaries take turns, so that a change in the machine's load affects both. Ea
 directory, and both binaries get the same files and arguments. The arguments use the names of release 0.1.1, and
 set everything whose default has changed since.
 
-The exit status is 1 if a run fails, if the binaries did different amounts of work, or if the case `fidelity`
-finds a significant difference. See docs/reference/performance.md.
+The exit status is 1 if a run fails, if the binaries did different amounts of work, if a node of the new
+binary exceeds its memory limit, or if the case `fidelity` finds a significant difference.
+See docs/reference/performance.md.
 """
 
 import argparse
@@ -22,6 +23,8 @@ from contextlib import contextmanager
 from dataclasses import dataclass
 from pathlib import Path
 from typing import Any
+
+import real_nodes
 
 SCENARIOS = Path(__file__).resolve().parent.parent / "scenarios"
 
@@ -114,6 +117,8 @@ class Case:
     measure: Callable[[Path], Cost]
     # False if release 0.1.1 cannot run the case.
     has_baseline: bool = True
+    # The peak memory that no run of the new binary may exceed.
+    limit_mib: float = float("inf")
 
 
 def simulation(arguments: str, input_file: str, count: Callable[[Run], int]) -> Callable[[Path], Cost]:
@@ -156,6 +161,10 @@ def cluster(nodes: int, rate: int) -> Callable[[Path], Cost]:
     return simulation(f"{OBSERVE} --members {nodes} --rate {rate}", TEN_SECONDS, all_operations)
 
 
+def on_real_nodes(measure: Callable[[Path], real_nodes.Usage]) -> Case:
+    return Case(lambda binary: Cost(*measure(binary)), limit_mib=real_nodes.MEMORY_LIMIT_MIB)
+
+
 CASES = {
     "sweep": Case(simulation(RUN_SWEEP, SWEEP, sweep_reads)),
     "storm": Case(simulation(f"{OBSERVE} --rate 500 --seeds 1..1", scenario("storm"), answered_reads)),
@@ -165,6 +174,10 @@ CASES = {
     "100-loaded": Case(cluster(100, rate=500)),
     "500-idle": Case(cluster(500, rate=1), has_baseline=False),
     "500-loaded": Case(cluster(500, rate=2500), has_baseline=False),
+    "node-idle": on_real_nodes(real_nodes.idle),
+    "node-loaded": on_real_nodes(real_nodes.loaded),
+    "connections": on_real_nodes(real_nodes.connections),
+    "million-keys": on_real_nodes(real_nodes.million_keys),
 }
 
 COST_ROW = "{:<12}{:>9}{:>9}{:>9}{:>9}{:>9}{:>8}{:>9}{:>9}"
@@ -179,7 +192,7 @@ def median(costs: list[Cost]) -> Cost:
 
 
 def compare_cost(name: str, old_binary: Path, new_binary: Path, rounds: int) -> bool:
-    """Prints the row of one case. Returns false if the binaries did different amounts of work."""
+    """Prints the row of one case. Returns false if the work differed or the memory limit was exceeded."""
     case = CASES[name]
     if not case.has_baseline:
         new = case.measure(new_binary)
@@ -193,7 +206,10 @@ def compare_cost(name: str, old_binary: Path, new_binary: Path, rounds: int) -> 
     is_same_work = abs(new.operations - old.operations) <= WORK_TOLERANCE * old.operations
     row = COST_ROW.format(name, *cpu, *memory, old.operations, new.operations)
     print(row if is_same_work else f"{row}  different work", flush=True)
-    return is_same_work
+    peak_mib = max(cost.peak_mib for _, cost in turns)
+    if peak_mib > case.limit_mib:
+        print(f"{name}: a node used {peak_mib:.0f} MiB, but its limit is {case.limit_mib} MiB", flush=True)
+    return is_same_work and peak_mib <= case.limit_mib
 
 
 def paired_p_value(differences: list[float]) -> float:
