@@ -283,7 +283,7 @@ async fn large_responses_are_subject_to_backpressure() {
         for _ in 0..CALLS {
             assert!(responses.next().await.unwrap().unwrap().body.len() > 1 << 20);
         }
-        let load = a.queues().into_iter().find(|it| it.name.contains("answers")).unwrap();
+        let load = a.queues().into_iter().find(|it| it.name.contains("response")).unwrap();
         assert!(load.high_water < CALLS / 2, "{role:?}: {load:?}");
     }
 }
