@@ -78,7 +78,7 @@ async fn cache_survives_concurrent_sweeps_and_corrupt_entries() {
 #[tokio::test]
 async fn merged_shards_equal_the_unsharded_sweep_even_if_the_precision_is_not_reached() {
     let workspace = Workspace::new(SMALL);
-    let sweep = "sweep x.toml --precision 3% --max-seeds 22";
+    let sweep = "sweep x.toml --precision 5% --max-seeds 22";
     let whole = workspace.run(&format!("{sweep} --no-cache"), 4, &["precision not reached"]).await;
     let text = String::from_utf8_lossy(&whole.stdout);
     assert!(text.contains("20 to 22 seeds") && text.contains("in 1 of them"), "{text}");

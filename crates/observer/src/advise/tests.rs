@@ -96,7 +96,7 @@ fn failed_reads_and_writes_lower_availability() {
 
 #[test]
 fn only_candidates_near_the_target_get_more_seeds() {
-    let query = AdviceQuery { precision: "0.2%".parse().ok(), ..query(0.99) };
+    let query = AdviceQuery { precision: "0.3%".parse().ok(), ..query(0.99) };
     let needs_more =
         |stale| query.next_batch(&vec![SweepRun { reads: 200, stale, ..SweepRun::default() }; 20]).is_some();
     assert_eq!([0, 2, 30].map(needs_more), [false, true, false]);

@@ -6,7 +6,7 @@
 //! by chance. Three measures counter that bias:
 //!
 //! - The first batch has at least [`SamplingPlan::MIN_SEEDS`] seeds.
-//! - The variance is inflated by a factor that falls from 2 towards 1 as seeds are added.
+//! - The variance is inflated by a factor that falls from 6 towards 1 as seeds are added.
 //! - The reported interval has the requested width, even if the data suggests a narrower one.
 //!
 //! The margin is never below that of Wilson's interval, so a count of zero also needs enough reads.
@@ -14,6 +14,10 @@
 use super::pool_over_seeds;
 use crate::metrics::Rate;
 use crate::spec::SamplingPlan;
+
+/// The number of seeds at which the variance is doubled. Crashes cause rare bursts of stale reads, which a small
+/// sample often misses. The value was chosen with `benches/precision.sh`: at 20, coverage fell as low as 88 %.
+const INFLATION_SEEDS: f64 = 100.0;
 
 /// The seeds that a configuration needs next.
 #[derive(Debug, Clone, PartialEq)]
@@ -72,7 +76,7 @@ impl SamplingPlan {
 /// Returns the longer side of the pooled rate's interval after inflating the variance, or `None` without trials.
 fn inflated_margin(runs: &[Rate]) -> Option<f64> {
     let Rate { rate, low, high, .. } = pool_over_seeds(runs);
-    let inflation = 1.0 + SamplingPlan::MIN_SEEDS as f64 / runs.len() as f64;
+    let inflation = 1.0 + INFLATION_SEEDS / runs.len() as f64;
     Some(f64::max(rate? - low, high - rate?) * libm::sqrt(inflation))
 }
 
