@@ -100,7 +100,7 @@ fn parse_ttl(text: &str) -> Result<Duration, ParseTtlError> {
 impl BucketLimitArgs {
     fn settings(&self) -> BucketSettings {
         let &Self { ref name, ttl, value_bytes_max, siblings_max } = self;
-        BucketSettings { name: name.clone(), kind: None, n: None, ttl, value_bytes_max, siblings_max }
+        BucketSettings { name: name.clone(), ttl, value_bytes_max, siblings_max, ..BucketSettings::default() }
     }
 }
 

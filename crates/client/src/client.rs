@@ -7,6 +7,7 @@ mod multi_key;
 mod register;
 mod request;
 mod session;
+mod typed;
 mod update;
 mod watch;
 
@@ -36,7 +37,7 @@ pub use error::{RequestError, SetupError, UnknownCause};
 pub use lock::{LEASE_DEFAULT, LEASE_RANGE, Lease, LeaseLost, LockError, LockRequest, LockWaitReason};
 pub use multi_key::{KeyEntry, KeyPage, List};
 pub use register::{RegisterChange, RegisterError};
-pub use request::{Get, GetResult, Put, PutResult, Sibling};
+pub use request::{Apply, ApplyResult, Get, GetResult, Put, PutResult, Sibling};
 pub use session::{Session, SessionToken, SessionTokenError};
 pub use update::{MergeError, UpdateError};
 pub use watch::{ChangeBatch, ChangeCursor, CursorError, Watch};
@@ -257,7 +258,7 @@ impl Client {
     /// [`Get::consistency`] and [`Get::timeout`] set them.
     ///
     /// A missing, deleted or expired key yields no siblings. Concurrent writes yield several: merge them, and
-    /// pass the result's context to [`Put::context`].
+    /// pass the result's context to [`Put::context`]. In a typed bucket, use [`GetResult::into_value`].
     ///
     /// # Errors
     /// - [`RequestError::Connect`]: no node can be reached.
@@ -290,8 +291,8 @@ impl Client {
     /// [`Put::consistency`] and [`Put::timeout`] set them.
     ///
     /// By default the write has no causal context, so the value becomes a sibling of any existing values.
-    /// [`Put::context`] makes it replace the values that were read. In a last-writer-wins bucket, the value
-    /// replaces the existing one without a context.
+    /// [`Put::context`] makes it replace the values that were read. In a last-writer-wins or typed bucket,
+    /// the value replaces the existing one without a context. [`Put::ttl`] makes the value expire.
     ///
     /// # Errors
     /// - [`RequestError::Connect`] or [`RequestError::Unavailable`]: no node, or fewer than W replicas, can
@@ -318,7 +319,7 @@ impl Client {
     }
 
     /// Deletes the versions of `key` that `context` covers. A value that was written concurrently survives.
-    /// In a last-writer-wins bucket, pass `None`. For a register, use
+    /// In a last-writer-wins or typed bucket, pass `None`. For a register, use
     /// [`delete_register`](Self::delete_register).
     ///
     /// Returns a builder with the options and defaults of [`Client::put`]: unless set otherwise, a quorum and
@@ -523,7 +524,7 @@ impl Client {
         request: &Request,
         timeout: Duration,
     ) -> Result<Response, RequestError> {
-        let is_write = matches!(request, Request::Put { .. });
+        let is_write = matches!(request, Request::Put { .. } | Request::Write(_));
         let stays_in_zone = connections.must_stay_in_zone(request);
         let mut replicas = replicas.into_iter();
         let mut replica_error = None;
@@ -546,7 +547,12 @@ impl Client {
                     contact.map_err(|error| replica_error.take().unwrap_or(error))?
                 }
             };
-            let &NodeConnection { address, ref connection, ref caller } = &*node;
+            let &NodeConnection { address, ref connection, ref caller, revision } = &*node;
+            if request.revision() > revision {
+                return Err(ErrorResponse::invalid(format!(
+                    "this request requires chinwag 0.2.0 or later, but the node at {address} runs an older version"
+                )).with_hint("upgrade all nodes first").into());
+            }
             let error = match timeout_at(deadline, caller.request(request)).await {
                 Ok(Ok(response)) => match decode_response(&response) {
                     Err(error @ RequestError::Unavailable(_)) if is_replica => {

@@ -9,6 +9,7 @@ use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
+use chinwag_protocol::Revision;
 use chinwag_protocol::codec;
 use chinwag_protocol::credential::{DialError, Role};
 use chinwag_protocol::frame::Caller;
@@ -77,6 +78,7 @@ pub(crate) struct NodeConnection {
     pub(crate) address: SocketAddr,
     pub(crate) connection: quinn::Connection,
     pub(crate) caller: Caller,
+    pub(crate) revision: Revision,
 }
 
 impl ConnectionManager {
@@ -362,7 +364,8 @@ impl ConnectionManager {
             let connection = connecting.await?;
             let (send, recv) = connection.open_bi().await?;
             let (caller, driver) = Caller::new(connection.clone(), send, recv, None);
-            Ok((Arc::new(NodeConnection { address, connection, caller }), driver))
+            let revision = Revision::of(&connection);
+            Ok((Arc::new(NodeConnection { address, connection, caller, revision }), driver))
         };
         match timeout_at(deadline.min(Instant::now() + CONNECT_TIMEOUT), handshake).await {
             Ok(connected) => connected.map_err(|reason| (address, reason)),

@@ -46,12 +46,12 @@ pub use chinwag_protocol::register::{
 };
 pub use chinwag_protocol::{
     ClusterSecret, Consistency, Credential, CredentialError, DialError, Guarantees, GuaranteesError,
-    HandshakeMismatch, Role, SecretError, TlsEnvironment, admin, metrics, split_hint, staleness, wire,
+    HandshakeMismatch, Role, SecretError, TlsEnvironment, admin, metrics, split_hint, staleness, typed, wire,
 };
 pub use client::{
-    ChangeBatch, ChangeCursor, Client, CursorError, Get, GetResult, KeyEntry, KeyPage, LEASE_DEFAULT,
-    LEASE_RANGE, Lease, LeaseLost, List, LockError, LockRequest, LockWaitReason, MergeError, Put, PutResult,
-    RegisterChange, RegisterError, RequestError, Session, SessionToken, SessionTokenError, SetupError,
-    Sibling, TIMEOUT_DEFAULT, UnknownCause, UpdateError, Watch,
+    Apply, ApplyResult, ChangeBatch, ChangeCursor, Client, CursorError, Get, GetResult, KeyEntry, KeyPage,
+    LEASE_DEFAULT, LEASE_RANGE, Lease, LeaseLost, List, LockError, LockRequest, LockWaitReason, MergeError,
+    Put, PutResult, RegisterChange, RegisterError, RequestError, Session, SessionToken, SessionTokenError,
+    SetupError, Sibling, TIMEOUT_DEFAULT, UnknownCause, UpdateError, Watch,
 };
 pub use context::{Context, ContextError};

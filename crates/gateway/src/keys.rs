@@ -101,7 +101,7 @@ pub(crate) async fn client_for(call: &ApiCall) -> Result<(Client, BucketKind), P
     let client = for_bucket(&settings.client);
     let kind = call.gateway.bucket_kind(&call.bucket(), &client).await?;
     let client = match kind {
-        BucketKind::Siblings | BucketKind::Lww => client,
+        BucketKind::Siblings | BucketKind::Lww | BucketKind::Typed => client,
         BucketKind::Register => for_bucket(&settings.register_client),
     };
     Ok((client.consistency(consistency).strict(strict), kind))

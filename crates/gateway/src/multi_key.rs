@@ -88,7 +88,9 @@ pub(crate) struct Entry {
 }
 
 impl From<chinwag_client::KeyEntry> for Entry {
-    fn from(chinwag_client::KeyEntry { key, values, context, version }: chinwag_client::KeyEntry) -> Self {
+    fn from(
+        chinwag_client::KeyEntry { key, values, context, version, .. }: chinwag_client::KeyEntry,
+    ) -> Self {
         Self {
             key: key.into(),
             values: values.into_iter().map(Data::from).collect(),

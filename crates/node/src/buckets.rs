@@ -9,6 +9,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 
+use chinwag_protocol::typed::Expiry;
 use chinwag_storage::{BucketId, Content};
 pub use chinwag_topology::{Bucket, BucketKind};
 
@@ -23,17 +24,29 @@ const NAME_BYTES_MAX: usize = 64;
 /// The maximum number of siblings that a put may leave, unless the bucket sets its own limit. Each put stores
 /// and sends all siblings of its key.
 pub const SIBLINGS_MAX: usize = 100;
+/// The maximum number of members of a set or fields of a hash, unless the bucket sets its own limit.
+pub const TYPED_ENTRIES_MAX: usize = 1024;
 
-/// Returns the content that a put of `value` writes at `now_ms`, with the bucket's TTL applied. `None` is a
-/// delete and yields a tombstone.
-pub(crate) fn content(bucket: &Bucket, value: Option<Bytes>, now_ms: u64) -> Content {
-    match (value, bucket.ttl) {
+/// Returns the `siblings-max` that is in effect, or `None` if the bucket's kind has no such limit.
+pub(crate) fn siblings_limit(bucket: &Bucket) -> Option<usize> {
+    match bucket.kind {
+        BucketKind::Siblings => bucket.siblings_max.or(Some(SIBLINGS_MAX)),
+        BucketKind::Typed => bucket.siblings_max.or(Some(TYPED_ENTRIES_MAX)),
+        BucketKind::Lww | BucketKind::Register => None,
+    }
+}
+
+/// Returns the expiry of a write that does not set its own.
+pub(crate) fn default_expiry(bucket: &Bucket) -> Expiry {
+    bucket.ttl.map_or(Expiry::Never, Expiry::After)
+}
+
+/// Returns the content that a put of `value` writes at `now_ms`. `None` is a delete and yields a tombstone.
+pub(crate) fn content(bucket: &Bucket, value: Option<Bytes>, expiry: Option<Expiry>, now_ms: u64) -> Content {
+    match (value, expiry.unwrap_or_else(|| default_expiry(bucket)).time_ms(now_ms)) {
         (None, _) => Content::Tombstone,
         (Some(value), None) => Content::Value(value),
-        (Some(value), Some(ttl)) => {
-            let ttl_ms = u64::try_from(ttl.as_millis()).unwrap_or(u64::MAX);
-            Content::Expiring { value, expires_at_ms: now_ms.saturating_add(ttl_ms) }
-        }
+        (Some(value), Some(expires_at_ms)) => Content::Expiring { value, expires_at_ms },
     }
 }
 
@@ -51,13 +64,21 @@ fn validate(bucket: &Bucket) -> Result<(), InvalidBucketReason> {
     if let Some(bytes) = bucket.value_bytes_max.filter(|limit| !(1..=VALUE_BYTES_LIMIT).contains(limit)) {
         return Err(InvalidBucketReason::ValueBytes(bytes));
     }
+    if bucket.db.is_some() && bucket.kind.has_siblings() {
+        return Err(InvalidBucketReason::DbWithSiblings);
+    }
+    if bucket.loose_conditions && !bucket.kind.is_typed() {
+        return Err(InvalidBucketReason::LooseConditionsUnsupported(bucket.kind));
+    }
     match (bucket.kind, bucket.siblings_max) {
-        (BucketKind::Siblings, Some(0)) => Err(InvalidBucketReason::ZeroSiblingLimit),
+        (BucketKind::Siblings | BucketKind::Typed, Some(0)) => Err(InvalidBucketReason::ZeroSiblingLimit),
         (kind @ (BucketKind::Lww | BucketKind::Register), Some(_)) => {
             Err(InvalidBucketReason::SiblingLimitUnsupported(kind))
         }
         (BucketKind::Register, None) if bucket.ttl.is_some() => Err(InvalidBucketReason::RegisterWithTtl),
-        (BucketKind::Siblings, _) | (BucketKind::Lww | BucketKind::Register, None) => Ok(()),
+        (BucketKind::Siblings | BucketKind::Typed, _) | (BucketKind::Lww | BucketKind::Register, None) => {
+            Ok(())
+        }
     }
 }
 
@@ -81,6 +102,11 @@ pub enum BucketsError {
          hint: choose another name for one of the buckets"
     )]
     IdCollision(String, String),
+    /// Two buckets have the same database number.
+    #[error(
+        "the buckets `{0}` and `{1}` both have db = {2}\nhint: choose another number for one of the buckets"
+    )]
+    DuplicateDb(String, String, u32),
     /// The table has more than [`BUCKETS_MAX`] buckets.
     #[error("too many buckets: {0} exceeds the limit of {BUCKETS_MAX}")]
     TooMany(usize),
@@ -110,6 +136,14 @@ pub enum InvalidBucketReason {
     /// A register bucket has a TTL. Nodes could not agree on the moment at which a value expires.
     #[error("registers do not support expiry\nhint: remove the setting `ttl`")]
     RegisterWithTtl,
+    /// A bucket with siblings has a database number.
+    #[error(
+        "Redis clients cannot use a bucket of kind siblings\nhint: remove the setting `db`, or use the kind typed"
+    )]
+    DbWithSiblings,
+    /// `loose-conditions` is enabled for a bucket that is not typed.
+    #[error("loose-conditions requires a bucket of kind typed, but the kind is {0}")]
+    LooseConditionsUnsupported(BucketKind),
 }
 
 /// The bucket table. It always contains the `default` bucket.
@@ -126,8 +160,8 @@ impl Buckets {
     /// Builds a table of `buckets`, and adds `default` if it is missing.
     ///
     /// # Errors
-    /// Returns [`BucketsError`] if a bucket is invalid, two buckets have the same name or id, or there are
-    /// too many buckets.
+    /// Returns [`BucketsError`] if a bucket is invalid, two buckets have the same name, id or database
+    /// number, or there are too many buckets.
     pub fn new(buckets: impl IntoIterator<Item = Bucket>) -> Result<Self, BucketsError> {
         let mut table: BTreeMap<_, Arc<Bucket>> = BTreeMap::new();
         for bucket in buckets {
@@ -136,6 +170,11 @@ impl Buckets {
                 let same_id = BucketsError::IdCollision(other.name.clone(), bucket.name.clone());
                 let is_duplicate = other.name == bucket.name;
                 return Err(if is_duplicate { BucketsError::Duplicate(bucket.name) } else { same_id });
+            }
+            if let Some(db) = bucket.db
+                && let Some(other) = table.values().find(|other| other.db == bucket.db)
+            {
+                return Err(BucketsError::DuplicateDb(other.name.clone(), bucket.name, db));
             }
             table.insert(BucketId::of(&bucket.name), Arc::new(bucket));
         }
@@ -212,9 +251,14 @@ mod tests {
             (Bucket { value_bytes_max: Some(VALUE_BYTES_LIMIT + 1), ..bucket() }, "1 to 2097152"),
             (Bucket { siblings_max: Some(0), ..bucket() }, "at least 1"),
             (Bucket { siblings_max: Some(1), kind: BucketKind::Lww, ..bucket() }, "has no siblings"),
+            (Bucket { db: Some(0), ..bucket() }, "remove the setting `db`"),
+            (Bucket { loose_conditions: true, ..bucket() }, "requires a bucket of kind typed"),
         ] {
             assert!(error_message(bucket.clone()).contains(expected), "{}", error_message(bucket));
         }
+        let same_db =
+            ["a", "b"].map(|name| Bucket { kind: BucketKind::Typed, db: Some(3), ..Bucket::new(name) });
+        assert_eq!(Buckets::new(same_db), Err(BucketsError::DuplicateDb("a".to_owned(), "b".to_owned(), 3)));
         let many = (0..BUCKETS_MAX).map(|i| Bucket::new(format!("b{i}")));
         assert_eq!(Buckets::new(many), Err(BucketsError::TooMany(BUCKETS_MAX + 1)));
         assert_eq!(Buckets::new([bucket(), bucket()]), Err(BucketsError::Duplicate("carts".to_owned())));

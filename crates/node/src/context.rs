@@ -12,6 +12,7 @@ use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
 use tokio_util::task::task_tracker::TaskTrackerToken;
 
+use crate::buckets::Bucket;
 use crate::cluster_time::ClusterTime;
 use crate::counters::QueueHighWaterMarks;
 use crate::environment::WallClock;
@@ -68,6 +69,13 @@ impl NodeContext {
     /// Timestamps that nodes compare with each other use [`ClusterTime::now_ms`] instead.
     pub(crate) fn now_ms(&self) -> u64 {
         u64::try_from(self.wall_clock.now().as_millis()).unwrap_or(u64::MAX)
+    }
+
+    /// Returns the time at which the expiry of keys in `bucket` is evaluated, in milliseconds since the Unix
+    /// epoch. Typed buckets use cluster time: a typed write drops the entries that have expired, so a single
+    /// wall clock that is ahead would destroy data.
+    pub(crate) fn expiry_clock_ms(&self, bucket: &Bucket) -> u64 {
+        if bucket.kind.is_typed() { self.cluster_time.now_ms() } else { self.now_ms() }
     }
 
     /// Calls `generate` with the node's seeded random number generator.

@@ -39,6 +39,7 @@ pub mod runtime;
 mod service;
 pub mod tracer;
 mod transport;
+mod typed;
 
 pub use buckets::{Bucket, BucketKind, Buckets, BucketsError, SIBLINGS_MAX};
 pub use chinwag_membership as membership;

@@ -15,7 +15,7 @@ use rustls::server::{ParsedCertificate, WebPkiClientVerifier};
 use rustls::time_provider::TimeProvider;
 use rustls::{RootCertStore, version};
 
-use crate::codec::PROTOCOL_VERSION;
+use crate::revision::Revision;
 use crate::secret::ClusterSecret;
 
 /// The ALPN protocol names for request streams and for gossip datagrams, without the version.
@@ -182,7 +182,7 @@ impl Credential {
                 .with_protocol_versions(&[&version::TLS13])?
                 .with_root_certificates(self.roots()?)
                 .with_client_auth_cert(vec![self.certificate.clone()], self.key.clone_key())?;
-        config.alpn_protocols = vec![self.alpn()];
+        config.alpn_protocols = Revision::alpn_names(self.protocol);
         config.resumption = rustls::client::Resumption::disabled();
         Ok(config.try_into()?)
     }
@@ -200,15 +200,9 @@ impl Credential {
                 .with_protocol_versions(&[&version::TLS13])?
                 .with_client_cert_verifier(verifier)
                 .with_single_cert(vec![self.certificate.clone()], self.key.clone_key())?;
-        config.alpn_protocols = vec![self.alpn()];
+        config.alpn_protocols = Revision::alpn_names(self.protocol);
         config.send_tls13_tickets = 0;
         Ok(config.try_into()?)
-    }
-
-    /// Returns the ALPN protocol name (RFC 7301). It includes the protocol version, so that incompatible
-    /// builds fail in the handshake.
-    fn alpn(&self) -> Vec<u8> {
-        format!("{}/{PROTOCOL_VERSION}", self.protocol).into_bytes()
     }
 
     fn roots(&self) -> Result<RootCertStore, CredentialError> {

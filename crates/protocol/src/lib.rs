@@ -6,7 +6,8 @@
 //! Suggested reading order:
 //!
 //! 1. Authentication: [`secret`] and [`credential`].
-//! 2. Messages: [`wire`], [`session`], [`register`], [`staleness`], [`listing`], [`admin`] and [`metrics`].
+//! 2. Messages: [`wire`], [`session`], [`typed`], [`register`], [`staleness`], [`listing`], [`admin`] and
+//!    [`metrics`].
 //! 3. Transport: [`codec`] (encoding), [`frame`] (multiplexing calls on one stream) and [`socket`] (UDP
 //!    sockets).
 
@@ -23,14 +24,18 @@ pub mod metrics;
 #[cfg(feature = "pinned")]
 pub mod pinned;
 pub mod register;
+mod revision;
 pub mod secret;
 pub mod session;
 pub mod socket;
 pub mod staleness;
+pub mod typed;
 pub mod wire;
+mod write;
 
 pub use credential::{Credential, CredentialError, DialError, HandshakeMismatch, Role, TlsEnvironment};
 pub use hint::split_hint;
+pub use revision::Revision;
 pub use secret::{ClusterSecret, SecretError};
 pub use session::{Guarantees, GuaranteesError};
 pub use wire::Consistency;

@@ -19,6 +19,8 @@ use crate::metrics::Metric;
 use crate::register::{OperationId, RegisterRequest, RegisterResponse};
 use crate::session::WireSessionToken;
 use crate::staleness::Staleness;
+use crate::typed::{Ttl, TypedResult, TypedValue};
+pub use crate::write::{Mutation, WriteRequest};
 
 /// The options of a get or put.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
@@ -156,6 +158,8 @@ pub enum Request {
     Changes(ChangesRequest),
     /// Returns the zones of this node and of all members. Nodes before version 0.2.0 close the connection.
     Zones,
+    /// Writes a value with its own expiry, or applies operations to a typed key. Since version 0.2.0.
+    Write(WriteRequest),
 }
 
 /// A coordinator's response.
@@ -211,6 +215,10 @@ pub enum Response {
     Changes(ChangesResponse),
     /// The response to `Zones`.
     Zones(ZoneInfo),
+    /// The response to a get of a set, a hash or a key that expires. Since version 0.2.0.
+    ExtendedGet(GetResponse, GetExtension),
+    /// The response to [`Mutation::Apply`], with the result of each operation.
+    Applied(PutResponse, Vec<TypedResult>),
 }
 
 /// A dot, which identifies a version: the actor id of the replica that coordinated the write, and that
@@ -233,6 +241,15 @@ pub struct GetResponse {
     pub waited: Option<Duration>,
     /// Whether the response is stale, if the request asked for that.
     pub staleness: Option<Staleness>,
+}
+
+/// The parts of a get's response that version 0.1 lacks.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct GetExtension {
+    /// The set or hash of a typed key. A string or a counter is returned as the only sibling instead.
+    pub collection: Option<TypedValue>,
+    /// The key's time to live. `None` if the key is missing or has a value that does not expire.
+    pub ttl: Option<Ttl>,
 }
 
 /// One of a key's concurrent values.
@@ -440,7 +457,8 @@ pub struct DumpEntry {
     pub partition: u16,
     /// The name of the node for which the record is stored, if it is a hint.
     pub hint_for: Option<String>,
-    /// The key's versions. A value of `None` is a tombstone or an expired value.
+    /// The key's versions. A value of `None` is a tombstone or an expired value. In a typed bucket, each
+    /// value is the description of one element.
     pub versions: Vec<(WireDot, Option<Bytes>)>,
 }
 

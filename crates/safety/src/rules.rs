@@ -52,6 +52,30 @@ pub enum SafetyRule {
     /// still include the records.
     ResetClearsHistory,
 
+    // Typed keys (`docs/concepts/data-types.md`).
+    /// Before a typed write, the coordinator merges the result of a quorum read into its own replica.
+    ReadBeforeTypedWrite,
+    /// Adding a member that is already present creates a new dot, which a concurrent removal does not cover.
+    AddAlwaysWrites,
+    /// A write that only removes entries still creates a dot, for which sessions can wait.
+    RemovalHasDot,
+    /// A counter's subtotal counts only while the entry that it incremented is live.
+    SubtotalNeedsBase,
+    /// An increment replaces only the subtotal of its own actor, and never that of another node or of an
+    /// earlier generation of the same node.
+    ReplaceOwnSubtotalOnly,
+    /// A change of a key's expiry does not write the key's value again.
+    ExpiryWritesNoValue,
+    /// Each entry stores the key's expiry time as its coordinator knew it.
+    EntryHasOwnExpiry,
+    /// A change of expiry does not apply to entries that were written after the new expiry time.
+    ExpirySparesLaterEntries,
+    /// A change of expiry does not apply to entries that had expired before the key was created again.
+    ExpirySparesExpiredEntries,
+    /// A key that has expired only through a change of its expiry is replaced by a tombstone before it is
+    /// purged.
+    TombstoneBeforePurge,
+
     // Paxos and registers (`docs/concepts/registers.md`).
     /// No ballot is promised twice.
     PromiseOnce,

@@ -75,6 +75,7 @@ pub use store::{
     inspect,
 };
 pub use version::{
-    Actor, Content, ContextKey, ContextTokenError, Dependencies, Dot, DotSet, HlcSource, HlcTimestamp,
-    KeyState, MergeReport, NewVersion, ReplicaClocks, SessionState, StateDelta, StoredSibling, WrittenAt,
+    Actor, Content, ContextKey, ContextTokenError, Dependencies, Dot, DotSet, Element, EntryName, HlcSource,
+    HlcTimestamp, KeyState, MergeReport, NewVersion, ReplicaClocks, SessionState, SingleDelta, StateDelta,
+    StoredSibling, TypedKey, WrittenAt,
 };

@@ -19,13 +19,15 @@ pub enum BucketKind {
     Lww,
     /// Each key is a linearizable register: a majority of its replicas agrees on the order of writes.
     Register,
+    /// Each key is a string, a counter, a set or a hash, and the nodes merge concurrent operations on it.
+    Typed,
 }
 
 // Code that depends on the kind either asks one of these methods or matches exhaustively, and never compares
 // with `==`. A new kind then fails to compile wherever it needs a decision.
 impl BucketKind {
     /// All kinds.
-    pub const ALL: [Self; 3] = [Self::Siblings, Self::Lww, Self::Register];
+    pub const ALL: [Self; 4] = [Self::Siblings, Self::Lww, Self::Register, Self::Typed];
 
     /// Returns the kind's name in flags, configuration files and JSON.
     pub const fn name(self) -> &'static str {
@@ -33,6 +35,7 @@ impl BucketKind {
             Self::Siblings => "siblings",
             Self::Lww => "lww",
             Self::Register => "register",
+            Self::Typed => "typed",
         }
     }
 
@@ -40,7 +43,7 @@ impl BucketKind {
     pub const fn has_siblings(self) -> bool {
         match self {
             Self::Siblings => true,
-            Self::Lww | Self::Register => false,
+            Self::Lww | Self::Register | Self::Typed => false,
         }
     }
 
@@ -48,7 +51,15 @@ impl BucketKind {
     pub const fn uses_timestamps(self) -> bool {
         match self {
             Self::Lww => true,
-            Self::Siblings | Self::Register => false,
+            Self::Siblings | Self::Register | Self::Typed => false,
+        }
+    }
+
+    /// Returns true if keys are CRDTs that clients change with operations.
+    pub const fn is_typed(self) -> bool {
+        match self {
+            Self::Typed => true,
+            Self::Siblings | Self::Lww | Self::Register => false,
         }
     }
 
@@ -56,7 +67,7 @@ impl BucketKind {
     pub const fn has_registers(self) -> bool {
         match self {
             Self::Register => true,
-            Self::Siblings | Self::Lww => false,
+            Self::Siblings | Self::Lww | Self::Typed => false,
         }
     }
 }
@@ -69,6 +80,7 @@ impl fmt::Display for BucketKind {
 
 /// The settings of one bucket.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(from = "EncodedBucket", into = "EncodedBucket")]
 pub struct Bucket {
     /// The bucket's name: 1 to 64 letters, digits, `.`, `_` or `-`.
     pub name: String,
@@ -80,8 +92,13 @@ pub struct Bucket {
     pub ttl: Option<Duration>,
     /// The maximum size of a value in bytes. `None` means the node's own limit.
     pub value_bytes_max: Option<usize>,
-    /// The maximum number of siblings that a key may have after a put. `None` means 100.
+    /// The maximum number of siblings that a key may have after a put. `None` means 100. In a typed bucket,
+    /// this limits the members of a set and the fields of a hash, and `None` means 1,024.
     pub siblings_max: Option<usize>,
+    /// The database number with which Redis clients select this bucket, if any.
+    pub db: Option<u32>,
+    /// Whether a typed bucket accepts conditional writes, although several concurrent ones may succeed.
+    pub loose_conditions: bool,
 }
 
 impl Bucket {
@@ -95,7 +112,14 @@ impl Bucket {
             ttl: None,
             value_bytes_max: None,
             siblings_max: None,
+            db: None,
+            loose_conditions: false,
         }
+    }
+
+    /// Returns true if the bucket has a kind or a setting that nodes before version 0.2.0 cannot decode.
+    pub fn is_extended(&self) -> bool {
+        matches!(EncodedKind::of(self), EncodedKind::Extended { .. })
     }
 
     /// Returns the bucket's replication factor, given the cluster's default `n`.
@@ -107,5 +131,59 @@ impl Bucket {
     /// them. `n` is the cluster's default replication factor.
     pub fn immutable_settings(&self, n: ReplicationFactor) -> (BucketKind, ReplicationFactor) {
         (self.kind, self.replication_factor(n))
+    }
+}
+
+/// The encoding of a [`Bucket`]. It is positional, so the settings that version 0.1 lacks are part of the kind,
+/// and a bucket without them keeps its bytes.
+#[derive(Serialize, Deserialize)]
+struct EncodedBucket {
+    name: String,
+    kind: EncodedKind,
+    n: Option<ReplicationFactor>,
+    ttl: Option<Duration>,
+    value_bytes_max: Option<usize>,
+    siblings_max: Option<usize>,
+}
+
+#[derive(Serialize, Deserialize)]
+enum EncodedKind {
+    Siblings,
+    Lww,
+    Register,
+    Extended { kind: BucketKind, db: Option<u32>, loose_conditions: bool },
+}
+
+impl EncodedKind {
+    fn of(&Bucket { kind, db, loose_conditions, .. }: &Bucket) -> Self {
+        let has_new_settings = db.is_some() || loose_conditions;
+        match kind {
+            BucketKind::Siblings if !has_new_settings => Self::Siblings,
+            BucketKind::Lww if !has_new_settings => Self::Lww,
+            BucketKind::Register if !has_new_settings => Self::Register,
+            _ => Self::Extended { kind, db, loose_conditions },
+        }
+    }
+}
+
+impl From<Bucket> for EncodedBucket {
+    fn from(bucket: Bucket) -> Self {
+        let kind = EncodedKind::of(&bucket);
+        let Bucket { name, n, ttl, value_bytes_max, siblings_max, .. } = bucket;
+        Self { name, kind, n, ttl, value_bytes_max, siblings_max }
+    }
+}
+
+impl From<EncodedBucket> for Bucket {
+    fn from(EncodedBucket { name, kind, n, ttl, value_bytes_max, siblings_max }: EncodedBucket) -> Self {
+        let bucket = Self { n, ttl, value_bytes_max, siblings_max, ..Self::new(name) };
+        match kind {
+            EncodedKind::Siblings => Self { kind: BucketKind::Siblings, ..bucket },
+            EncodedKind::Lww => Self { kind: BucketKind::Lww, ..bucket },
+            EncodedKind::Register => Self { kind: BucketKind::Register, ..bucket },
+            EncodedKind::Extended { kind, db, loose_conditions } => {
+                Self { kind, db, loose_conditions, ..bucket }
+            }
+        }
     }
 }

@@ -221,6 +221,8 @@ mod tests {
             siblings: (1..).zip(values).map(sibling).collect(),
             context: "Y29udGV4dA".parse().unwrap(),
             metadata: None,
+            collection: None,
+            ttl: None,
             waited: None,
             staleness: None,
         }

@@ -314,6 +314,9 @@ fn key_to_json(
         let mut object = Map::new();
         match &sibling.content {
             Content::Value(value) => text::insert_bytes(&mut object, "value", value),
+            Content::Typed(element) => {
+                object.insert("element".to_owned(), json!(element.to_string()));
+            }
             Content::Tombstone => {
                 object.insert("deleted".to_owned(), json!(true));
             }

@@ -5,6 +5,7 @@ use std::future::IntoFuture;
 use bytes::Bytes;
 use chinwag_protocol::listing::{Coverage, ListRequest, ListResponse, PAGE_KEYS_MAX};
 use chinwag_protocol::register::RegisterVersion;
+use chinwag_protocol::typed::TypedValue;
 use chinwag_protocol::wire::{Request, Response};
 use futures_util::{Stream, StreamExt, stream};
 
@@ -40,8 +41,10 @@ pub struct KeyPage {
 pub struct KeyEntry {
     /// The key.
     pub key: Bytes,
-    /// The values: none if the key is absent, several if it has siblings.
+    /// The values: none if the key is absent or holds a collection, several if it has siblings.
     pub values: Vec<Bytes>,
+    /// The set or hash, if the key is in a typed bucket and holds one.
+    pub collection: Option<TypedValue>,
     /// The causal context, in a siblings bucket. A put with this context replaces the values.
     pub context: Option<Context>,
     /// The version, if the key is a register that has a value.
@@ -136,7 +139,13 @@ impl Client {
             if are_registers {
                 let (value, version) =
                     self.read(key.clone()).await?.map(|register| (register.value, register.version)).unzip();
-                return Ok(KeyEntry { key, values: Vec::from_iter(value), context: None, version });
+                return Ok(KeyEntry {
+                    key,
+                    values: Vec::from_iter(value),
+                    collection: None,
+                    context: None,
+                    version,
+                });
             }
             Ok(KeyEntry::from_get(key.clone(), self.get(key).strict(true).await?))
         };
@@ -145,11 +154,17 @@ impl Client {
 }
 
 impl KeyEntry {
+    /// Returns true if the key has a value of any type.
+    pub fn exists(&self) -> bool {
+        !self.values.is_empty() || self.collection.is_some()
+    }
+
     /// Creates an entry from the result of a get of `key`.
-    pub fn from_get(key: Bytes, GetResult { siblings, context, .. }: GetResult) -> Self {
+    pub fn from_get(key: Bytes, GetResult { siblings, collection, context, .. }: GetResult) -> Self {
         Self {
             key,
             values: siblings.into_iter().map(|it| it.value).collect(),
+            collection,
             context: Some(context).filter(|it| !it.is_empty()),
             version: None,
         }
@@ -193,7 +208,7 @@ impl<'a> IntoFuture for List<'a> {
                 && let Some(entry) = entries.next().await
             {
                 match entry {
-                    Ok(entry) if entry.values.is_empty() => keys.retain(|(key, _)| *key != entry.key),
+                    Ok(entry) if !entry.exists() => keys.retain(|(key, _)| *key != entry.key),
                     Ok(_) => {}
                     Err(error) => incomplete = Some(error.to_string()),
                 }

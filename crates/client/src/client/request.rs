@@ -1,4 +1,4 @@
-//! The builders of gets and puts, and their results.
+//! The builders of gets, puts and typed operations, and their results.
 
 use std::future::IntoFuture;
 use std::pin::Pin;
@@ -7,8 +7,10 @@ use std::time::Duration;
 use bytes::Bytes;
 use chinwag_protocol::session::WireSessionToken;
 use chinwag_protocol::staleness::Staleness;
+use chinwag_protocol::typed::{Expiry, Ttl, TypedOp, TypedResult, TypedValue};
 use chinwag_protocol::wire::{
-    CausalMetadata, Consistency, GetResponse, PutResponse, Request, RequestOptions, Response, WireDot,
+    CausalMetadata, Consistency, GetExtension, GetResponse, Mutation, PutResponse, Request, RequestOptions,
+    Response, WireDot, WriteRequest,
 };
 
 use super::{Client, RequestError, to_timeout_ms, unexpected_response};
@@ -37,6 +39,18 @@ pub struct Put<'a> {
     key: Bytes,
     value: Option<Bytes>,
     context: Option<Context>,
+    expiry: Option<Expiry>,
+    options: RequestOptions,
+    session: Option<&'a mut WireSessionToken>,
+}
+
+/// A builder for operations on a typed key, from [`Client::apply`]. Await it to send the request.
+#[derive(Debug)]
+#[must_use = "a request is sent when it is awaited"]
+pub struct Apply<'a> {
+    client: &'a Client,
+    key: Bytes,
+    operations: Vec<TypedOp>,
     options: RequestOptions,
     session: Option<&'a mut WireSessionToken>,
 }
@@ -45,10 +59,16 @@ pub struct Put<'a> {
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct GetResult {
     /// The concurrent values, in a stable order. Empty if the key is absent, deleted or expired. If there are
-    /// several, the application should merge them.
+    /// several, the application should merge them. In a typed bucket, a string or a counter is the only
+    /// sibling, and a set or a hash has none.
     pub siblings: Vec<Sibling>,
+    /// The set or hash, if the key is in a typed bucket and holds one.
+    pub collection: Option<TypedValue>,
+    /// The key's time to live; with siblings, that of the last to expire. `None` if the key is absent or does
+    /// not expire, or if the node is older than version 0.2.0.
+    pub ttl: Option<Ttl>,
     /// The causal context, which covers every sibling: a put with it replaces them all. Empty in a
-    /// last-writer-wins bucket.
+    /// last-writer-wins or typed bucket.
     pub context: Context,
     /// The causal metadata, if the request [asked for it](Get::include_metadata).
     pub metadata: Option<CausalMetadata>,
@@ -56,6 +76,19 @@ pub struct GetResult {
     pub waited: Option<Duration>,
     /// Whether other replicas had newer versions, if [`Get::staleness`] was set.
     pub staleness: Option<Staleness>,
+}
+
+impl GetResult {
+    /// Returns true if the key has a value of any type.
+    pub fn exists(&self) -> bool {
+        !self.siblings.is_empty() || self.collection.is_some()
+    }
+
+    /// Returns the value of a key in a typed or last-writer-wins bucket, or `None` if the key is absent. Do not
+    /// use this method in a bucket with siblings, where it would discard all siblings but one.
+    pub fn into_value(mut self) -> Option<TypedValue> {
+        self.collection.or_else(|| Some(TypedValue::String(self.siblings.pop()?.value)))
+    }
 }
 
 /// One of a key's concurrent values.
@@ -77,9 +110,21 @@ impl AsRef<[u8]> for Sibling {
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct PutResult {
     /// A causal context that covers the request's context and this write, and nothing else. Empty in a
-    /// last-writer-wins bucket.
+    /// last-writer-wins or typed bucket.
     pub context: Context,
     /// The dot of the new version.
+    pub dot: WireDot,
+    /// The names of the replicas, including fallbacks, that had stored the write when the coordinator
+    /// responded.
+    pub replicas: Vec<String>,
+}
+
+/// The result of [`Client::apply`].
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct ApplyResult {
+    /// The result of each operation, in the order of the request.
+    pub replies: Vec<TypedResult>,
+    /// The first dot of the write.
     pub dot: WireDot,
     /// The names of the replicas, including fallbacks, that had stored the write when the coordinator
     /// responded.
@@ -137,6 +182,7 @@ macro_rules! request_options {
 }
 request_options!(Get);
 request_options!(Put);
+request_options!(Apply);
 
 impl<'a> Get<'a> {
     pub(super) fn new(client: &'a Client, key: Bytes) -> Self {
@@ -188,7 +234,7 @@ impl<'a> Put<'a> {
         value: Option<Bytes>,
         context: Option<Context>,
     ) -> Self {
-        Self { client, key, value, context, options: client.options(), session: None }
+        Self { client, key, value, context, expiry: None, options: client.options(), session: None }
     }
 
     /// Sets the causal context from an earlier get or put of this key. The write replaces the siblings that
@@ -196,6 +242,25 @@ impl<'a> Put<'a> {
     pub fn context(mut self, context: Context) -> Self {
         self.context = Some(context);
         self
+    }
+
+    /// Makes the value expire `ttl` after the write. This is short for [`expiry`](Self::expiry) with
+    /// [`Expiry::After`].
+    pub fn ttl(self, ttl: Duration) -> Self {
+        self.expiry(Expiry::After(ttl))
+    }
+
+    /// Sets the value's expiry. The default is the bucket's TTL, or no expiry if the bucket has none. The put
+    /// fails with [`RequestError::Invalid`] while any node is older than version 0.2.0.
+    pub fn expiry(mut self, expiry: Expiry) -> Self {
+        self.expiry = Some(expiry);
+        self
+    }
+}
+
+impl<'a> Apply<'a> {
+    pub(super) fn new(client: &'a Client, key: Bytes, operations: Vec<TypedOp>) -> Self {
+        Self { client, key, operations, options: client.options(), session: None }
     }
 }
 
@@ -223,23 +288,20 @@ impl<'a> IntoFuture for Get<'a> {
                 session: self.session.as_deref().cloned(),
                 accept_loss: self.accept_loss,
             };
-            match self.client.send_with_failover(replicas, request, timeout).await? {
-                Response::Get(GetResponse { siblings, context, metadata, session, waited, staleness }) => {
-                    update_session_token(self.session, session);
-                    let siblings = siblings
-                        .into_iter()
-                        .map(|sibling| Sibling { dot: sibling.dot, value: sibling.value })
-                        .collect();
-                    Ok(GetResult {
-                        siblings,
-                        context: Context::from_sealed(context),
-                        metadata,
-                        waited,
-                        staleness,
-                    })
-                }
-                other => Err(unexpected_response(other)),
-            }
+            let (response, GetExtension { collection, ttl }) =
+                match self.client.send_with_failover(replicas, request, timeout).await? {
+                    Response::Get(response) => (response, GetExtension::default()),
+                    Response::ExtendedGet(response, extension) => (response, extension),
+                    other => return Err(unexpected_response(other)),
+                };
+            let GetResponse { siblings, context, metadata, session, waited, staleness } = response;
+            update_session_token(self.session, session);
+            let siblings = siblings
+                .into_iter()
+                .map(|sibling| Sibling { dot: sibling.dot, value: sibling.value })
+                .collect();
+            let context = Context::from_sealed(context);
+            Ok(GetResult { siblings, collection, ttl, context, metadata, waited, staleness })
         })
     }
 }
@@ -254,18 +316,46 @@ impl<'a> IntoFuture for Put<'a> {
             let replicas = self.client.replicas(&self.key, &self.options);
             let context = self.context.as_ref().map(Context::sealed);
             let bucket = self.client.bucket.clone();
-            let request = Request::Put {
+            let request = WriteRequest {
                 bucket,
                 key: self.key,
-                value: self.value,
-                context,
+                mutation: Mutation::Put { value: self.value, context, expiry: self.expiry },
                 options: self.options,
                 session: self.session.as_deref().cloned(),
             };
-            match self.client.send_with_failover(replicas, request, timeout).await? {
+            match self.client.send_with_failover(replicas, request.into(), timeout).await? {
                 Response::Put(PutResponse { context, dot, replicas, session }) => {
                     update_session_token(self.session, session);
                     Ok(PutResult { context: Context::from_sealed(context), dot, replicas })
+                }
+                other => Err(unexpected_response(other)),
+            }
+        })
+    }
+}
+
+impl<'a> IntoFuture for Apply<'a> {
+    type Output = Result<ApplyResult, RequestError>;
+    type IntoFuture = ResponseFuture<'a, ApplyResult>;
+
+    fn into_future(self) -> Self::IntoFuture {
+        Box::pin(async move {
+            let timeout = self.coordinator_timeout();
+            let replicas = self.client.replicas(&self.key, &self.options);
+            let count = self.operations.len();
+            let request = WriteRequest {
+                bucket: self.client.bucket.clone(),
+                key: self.key,
+                mutation: Mutation::Apply(self.operations),
+                options: self.options,
+                session: self.session.as_deref().cloned(),
+            };
+            match self.client.send_with_failover(replicas, request.into(), timeout).await? {
+                Response::Applied(PutResponse { dot, replicas, session, .. }, replies)
+                    if replies.len() == count =>
+                {
+                    update_session_token(self.session, session);
+                    Ok(ApplyResult { replies, dot, replicas })
                 }
                 other => Err(unexpected_response(other)),
             }

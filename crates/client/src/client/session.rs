@@ -9,16 +9,17 @@ use base64::engine::general_purpose::URL_SAFE_NO_PAD;
 use bytes::Bytes;
 use chinwag_protocol::register::{Expectation, VersionedValue};
 use chinwag_protocol::session::{Guarantees, WireSessionToken};
+use chinwag_protocol::typed::TypedOp;
 
-use super::{Client, Get, MergeError, Put, RegisterChange, RequestError, UpdateError};
+use super::{Apply, Client, Get, MergeError, Put, RegisterChange, RequestError, UpdateError};
 use crate::context::Context;
 
 /// A sequence of requests with session guarantees (Terry et al., "Session Guarantees for Weakly Consistent
 /// Replicated Data", 1994), which hold whichever nodes serve the requests.
 ///
 /// A read either meets the session's [`Guarantees`] or fails. It waits for its dependencies no longer than
-/// its timeout. Writes never wait for dependencies. A failed request leaves the session unchanged, so a write
-/// with an unknown outcome is not part of it.
+/// its timeout. Writes wait for dependencies only in typed buckets. A failed request leaves the session
+/// unchanged, so a write with an unknown outcome is not part of it.
 ///
 /// A session runs one request at a time. Nodes keep no state for a session, so any number can be open.
 ///
@@ -112,6 +113,20 @@ impl Session {
     /// KiB, and [`RequestError::Invalid`] if the cluster rejects the token.
     pub fn delete(&mut self, key: impl Into<Bytes>, context: impl Into<Option<Context>>) -> Put<'_> {
         self.client.delete(key, context).in_session(Some(&mut self.token))
+    }
+
+    /// Applies `operations` to the typed key `key` in this session, with the options and defaults of
+    /// [`Client::apply`]. The request counts as a read and as a write. It waits for the session's dependencies,
+    /// so that a removal observes the session's earlier adds at any consistency level.
+    ///
+    /// # Errors
+    /// The errors of [`Client::apply`], and the session errors of [`Session::get`].
+    pub fn apply(
+        &mut self,
+        key: impl Into<Bytes>,
+        operations: impl IntoIterator<Item = TypedOp>,
+    ) -> Apply<'_> {
+        self.client.apply(key, operations).in_session(Some(&mut self.token))
     }
 
     /// Reads, merges and writes back `key` in this session, with the retries and defaults of

@@ -113,8 +113,8 @@ impl Client {
                 };
             let context = context.ok_or_else(|| {
                 RequestError::WrongKind(
-                    "a last-writer-wins bucket does not support `update`, because concurrent updates would \
-                     be lost\n\
+                    "a last-writer-wins or typed bucket does not support `update`, because concurrent \
+                     updates would be lost\n\
                      hint: use a bucket of kind siblings or register"
                         .to_owned(),
                 )

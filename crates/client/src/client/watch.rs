@@ -211,7 +211,7 @@ impl Watch {
         } else {
             listed.next
         };
-        reported.extend(entries.into_iter().filter(|it| !it.values.is_empty()));
+        reported.extend(entries.into_iter().filter(KeyEntry::exists));
         Ok(listing)
     }
 

@@ -69,6 +69,7 @@ impl ConnectionManager {
     pub(crate) fn must_stay_in_zone(&self, request: &Request) -> bool {
         let consistency = match request {
             Request::Get { options, local: false, .. } | Request::Put { options, .. } => options.consistency,
+            Request::Write(write) => write.options.consistency,
             Request::List(list) => list.coverage.consistency,
             Request::Changes(changes) => changes.coverage.consistency,
             _ => return false,

@@ -10,7 +10,7 @@ use chinwag_node::peer_protocol::{ExchangeFrame, PeerRequest, PeerResponse, deco
 use chinwag_node::storage::{KeyState, StoreKey};
 use chinwag_protocol::codec::decode;
 use chinwag_protocol::frame::Frame;
-use chinwag_protocol::wire::Response;
+use chinwag_protocol::wire::{GetExtension, Response};
 use quinn::Side;
 
 use super::MessageTopic::{self, AntiEntropy, Cluster, Data, Gossip};
@@ -62,6 +62,13 @@ fn peer_request(request: PeerRequest, names: &Names) -> (MessageTopic, String) {
         }
         PeerRequest::WriteDelta { key, .. } => {
             (Data, format!("write one more sibling of {}", store_key(&key, names)))
+        }
+        PeerRequest::WriteTypedDelta { key, .. } => {
+            (Data, format!("write the new elements of {}", store_key(&key, names)))
+        }
+        PeerRequest::CoordinateWrite(write, _) => {
+            let key = quote(&qualified(write.bucket.as_deref(), &utf8(&write.key)));
+            (Data, format!("forward: write {key}"))
         }
         PeerRequest::Coordinate(put, _) => {
             let key = quote(&qualified(put.bucket.as_deref(), &utf8(&put.key)));
@@ -120,7 +127,7 @@ fn peer_response(response: PeerResponse, names: &Names) -> String {
         }
         PeerResponse::Same | PeerResponse::StateWithClock(None, _) => "has the same version".to_owned(),
         PeerResponse::Stored => "stored".to_owned(),
-        PeerResponse::Coordinated(Ok(_)) => "ok".to_owned(),
+        PeerResponse::Coordinated(Ok(_)) | PeerResponse::Applied(..) => "ok".to_owned(),
         PeerResponse::Coordinated(Err(_)) => "error".to_owned(),
         PeerResponse::Failed(reason) | PeerResponse::NoSpace(reason) => {
             format!("error: {}", join(reason.lines().take(1), ""))
@@ -190,7 +197,7 @@ fn exchange_frame(frame: ExchangeFrame, names: &Names) -> String {
 /// Describes a coordinator's response to a client.
 pub(crate) fn client_response(response: &Response) -> String {
     match response {
-        Response::Get(found) => {
+        Response::Get(found) | Response::ExtendedGet(found, GetExtension { collection: None, .. }) => {
             or_else(join(found.siblings.iter().map(|it| value(&it.value)), " | "), "no value")
         }
         Response::Register(response) => match &response.outcome {

@@ -17,6 +17,8 @@ pub(crate) enum Feature {
     HighReplicationFactor,
     /// Forwarded puts with a zone-aware consistency level.
     ZoneLevels,
+    /// Typed buckets, the bucket settings for Redis clients, and puts with their own expiry.
+    TypedKeys,
 }
 
 impl Feature {
@@ -25,7 +27,9 @@ impl Feature {
         match self {
             Self::Scan => FeatureLevel::V0_1_0,
             Self::DeltaWrite => FeatureLevel::V0_1_1,
-            Self::SettingsReport | Self::HighReplicationFactor | Self::ZoneLevels => FeatureLevel::Current,
+            Self::SettingsReport | Self::HighReplicationFactor | Self::ZoneLevels | Self::TypedKeys => {
+                FeatureLevel::Current
+            }
         }
     }
 }

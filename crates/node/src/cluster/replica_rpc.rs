@@ -6,13 +6,13 @@ use std::sync::Arc;
 use bytes::Bytes;
 use chinwag_membership::NodeId;
 use chinwag_merkle::{Cutoff, ReplicaGroup, RootHashes};
-use chinwag_protocol::wire::{ErrorResponse, PutResponse};
+use chinwag_protocol::wire::WriteRequest;
 use chinwag_storage::{Actor, KeyState, StoreKey};
 use chinwag_topology::EpochTag;
 
 use super::wire::{
-    FetchRegistersResponse, ForwardedPut, PeerRequest, PeerResponse, ReplicaClocksResponse, ScanRequest,
-    ScanResponse,
+    FetchRegistersResponse, PeerRequest, PeerResponse, ReplicaClocksResponse, ScanRequest, ScanResponse,
+    WriteOutcome,
 };
 use super::{Feature, Peers, RpcError, Topology};
 
@@ -64,10 +64,11 @@ impl ReplicaRpc<'_> {
         self,
         node: NodeId,
         epoch_tag: EpochTag,
-        put: ForwardedPut,
-    ) -> Result<Result<PutResponse, ErrorResponse>, RpcError> {
-        match self.request_write(node, &PeerRequest::Coordinate(put, epoch_tag)).await? {
-            PeerResponse::Coordinated(outcome) => Ok(outcome),
+        put: WriteRequest,
+    ) -> Result<WriteOutcome, RpcError> {
+        match self.request_write(node, &PeerRequest::coordinate(put, epoch_tag)).await? {
+            PeerResponse::Coordinated(outcome) => Ok(outcome.map(|response| (response, None))),
+            PeerResponse::Applied(response, replies) => Ok(Ok((response, Some(replies)))),
             other => Err(RpcError::from_response(other)),
         }
     }

@@ -73,6 +73,7 @@ impl RpcError {
             | PeerResponse::Scanned(..)
             | PeerResponse::Stored
             | PeerResponse::Coordinated(_)
+            | PeerResponse::Applied(..)
             | PeerResponse::Membership(_)
             | PeerResponse::RootsCompared { .. }
             | PeerResponse::EarlierCutoff(_)

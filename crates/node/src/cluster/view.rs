@@ -272,15 +272,28 @@ impl ClusterView {
         self.members.get(&node).is_none_or(|member| member.feature_level.supports(feature))
     }
 
-    /// Returns a node that may be unable to decode a configuration with the replication factor `n`. Members
-    /// that are down count too, as do members whose version is unknown and nodes that wait to join.
+    /// Returns a node that may be unable to decode a configuration with the replication factor `n`.
     pub(crate) fn node_rejecting_replication_factor(&self, n: ReplicationFactor) -> Option<NodeId> {
         if n.get() <= N_MAX_IN_ALL_RELEASES {
             return None;
         }
-        let is_upgraded =
-            |node| self.members.contains_key(&node) && self.supports(node, Feature::HighReplicationFactor);
+        self.node_lacking(Feature::HighReplicationFactor)
+    }
+
+    /// Returns a node that may lack `feature`. Members that are down count too, as do members whose version is
+    /// unknown and nodes that wait to join.
+    pub(crate) fn node_lacking(&self, feature: Feature) -> Option<NodeId> {
+        let is_upgraded = |node| self.members.contains_key(&node) && self.supports(node, feature);
         self.configuration.current_members().chain(self.reachable()).find(|&node| !is_upgraded(node))
+    }
+
+    /// Returns the error for a request that uses `what`, which `node` does not support.
+    pub(crate) fn upgrade_error(&self, what: &str, node: NodeId) -> ErrorResponse {
+        ErrorResponse::invalid(format!(
+            "{what} requires chinwag 0.2.0 or later on all nodes, but {} runs an older or unknown version",
+            self.name(node)
+        ))
+        .with_hint("upgrade that node first")
     }
 
     /// Returns the address at which `node` accepts requests.

@@ -10,10 +10,11 @@ use chinwag_merkle::{Cutoff, EntryHash, MerkleMessage, RootHashes};
 use chinwag_protocol::listing::{ChangeLogSegment, KeySelector, WireChangeLogOffset};
 use chinwag_protocol::session::WireSessionToken;
 use chinwag_protocol::staleness::StaleReads;
-use chinwag_protocol::wire::{ErrorResponse, PutResponse, RequestOptions};
+use chinwag_protocol::typed::TypedResult;
+use chinwag_protocol::wire::{ErrorResponse, Mutation, PutResponse, RequestOptions, WriteRequest};
 use chinwag_storage::{
-    Actor, BucketId, DotSet, IndexPage, KeyState, RegisterKey, RegisterPage, ReplicaClocks, StateDelta,
-    StoreKey,
+    Actor, BucketId, DotSet, IndexPage, KeyState, RegisterKey, RegisterPage, ReplicaClocks, SingleDelta,
+    StateDelta, StoreKey,
 };
 use chinwag_topology::{
     AcceptorStatus, ClusterConfiguration, ConfigurationId, Epoch, EpochTag, NodeReport, ReplicaGroup,
@@ -92,12 +93,30 @@ pub enum PeerRequest {
     /// Announces that the sender's change log of this bucket has grown since the receiver read it.
     ChangeLogGrew(BucketId),
     /// A write to a primary that omits the siblings which the primary should already have.
-    WriteDelta { key: StoreKey, epoch_tag: EpochTag, delta: Box<StateDelta>, trace: Option<u64> },
+    WriteDelta { key: StoreKey, epoch_tag: EpochTag, delta: Box<SingleDelta>, trace: Option<u64> },
     /// Requests the node's [settings](NodeSettings). Since version 0.2.0.
     Settings,
+    /// Like `Coordinate`, for a put with its own expiry or for typed operations. Since version 0.2.0.
+    CoordinateWrite(WriteRequest, EpochTag),
+    /// Like `WriteDelta`, for a typed write, which can create several siblings. Since version 0.2.0.
+    WriteTypedDelta { key: StoreKey, epoch_tag: EpochTag, delta: Box<StateDelta>, trace: Option<u64> },
 }
 
 impl PeerRequest {
+    /// Returns the request that forwards `write`. A plain put uses the form that all releases understand.
+    pub(crate) fn coordinate(write: WriteRequest, epoch_tag: EpochTag) -> Self {
+        match write {
+            WriteRequest {
+                bucket,
+                key,
+                mutation: Mutation::Put { value, context, expiry: None },
+                options,
+                session,
+            } => Self::Coordinate(ForwardedPut { bucket, key, value, context, options, session }, epoch_tag),
+            write => Self::CoordinateWrite(write, epoch_tag),
+        }
+    }
+
     /// Returns true for foreground requests on a key or register, and false for background and administrative
     /// requests.
     pub(crate) const fn is_foreground(&self) -> bool {
@@ -106,7 +125,9 @@ impl PeerRequest {
             Self::Read { .. }
                 | Self::Write { .. }
                 | Self::WriteDelta { .. }
+                | Self::WriteTypedDelta { .. }
                 | Self::Coordinate(..)
+                | Self::CoordinateWrite(..)
                 | Self::Register { .. }
         )
     }
@@ -184,6 +205,15 @@ pub struct ForwardedPut {
     pub(crate) session: Option<WireSessionToken>,
 }
 
+impl From<ForwardedPut> for WriteRequest {
+    fn from(ForwardedPut { bucket, key, value, context, options, session }: ForwardedPut) -> Self {
+        Self { bucket, key, mutation: Mutation::Put { value, context, expiry: None }, options, session }
+    }
+}
+
+/// The outcome of a write: its acknowledgment and, for typed operations, their results.
+pub(crate) type WriteOutcome = Result<(PutResponse, Option<Vec<TypedResult>>), ErrorResponse>;
+
 /// The response to a [`PeerRequest`].
 #[derive(Debug, Clone, Serialize, Deserialize)]
 pub enum PeerResponse {
@@ -246,6 +276,8 @@ pub enum PeerResponse {
     NeedFullState,
     /// The node's settings.
     Settings(NodeSettings),
+    /// The acknowledgment and the results of forwarded typed operations.
+    Applied(PutResponse, Vec<TypedResult>),
 }
 
 /// The settings that should be equal on all nodes: the name of each flag, and its value as text.

@@ -6,8 +6,11 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use chinwag_protocol::session::WireSessionToken;
-use chinwag_protocol::wire::{CausalMetadata, ErrorResponse, GetResponse, RequestOptions, WireSibling};
-use chinwag_storage::{Dot, DotSet, KeyState};
+use chinwag_protocol::typed::{Ttl, TypedValue};
+use chinwag_protocol::wire::{
+    CausalMetadata, ErrorResponse, GetExtension, GetResponse, RequestOptions, WireDot, WireSibling,
+};
+use chinwag_storage::{Content, Dot, DotSet, KeyState, StoredSibling, TypedKey};
 use chinwag_topology::{Quorum, QuorumRequirement};
 use smallvec::smallvec;
 use tokio::time::Instant;
@@ -19,6 +22,7 @@ use super::session_tokens::check_token_size;
 use super::{Coordinator, deadline, names};
 use crate::cluster::view::{ClusterView, ReplicaTarget};
 use crate::key_location::KeyLocation;
+use crate::typed;
 
 /// A client's get. The fields are documented in `chinwag_protocol::wire::Request::Get`.
 #[derive(Debug)]
@@ -35,7 +39,7 @@ impl Coordinator {
     /// Coordinates a get.
     pub(crate) fn get(&self, get: &ClientGet, responder: Responder) {
         let view = self.peers.view();
-        let session = get.session.as_ref().map(|token| self.session_tokens.open(token)).transpose();
+        let session = self.open_session(get.session.as_ref());
         match (view.locate(get.bucket.as_deref(), &get.key).and_then(KeyLocation::reject_register), session) {
             (Err(error), _) | (_, Err(error)) => responder.reject(&self.outcomes, error),
             (Ok(location), Ok(None)) if get.local => self.get_local(&location, &view, responder),
@@ -45,13 +49,9 @@ impl Coordinator {
                 }
                 let read = session.map(|session| {
                     Box::new(SessionRead {
-                        session,
                         is_local: get.local,
                         accepts_loss: get.accept_loss,
-                        abandoned: self.session_tokens.abandoned(),
-                        attempts: 0,
-                        waiting: None,
-                        wait_permit: None,
+                        ..SessionRead::new(session, self.session_tokens.abandoned())
                     })
                 });
                 self.start_get(
@@ -99,13 +99,11 @@ impl Coordinator {
         match plan {
             Err(error) => responder.reject(&self.outcomes, error),
             Ok((requirement, targets)) => {
+                let precedes_write = matches!(responder, Responder::Write(_));
                 let client = WaitingClient::new(responder, options, allow_fallbacks);
-                let kind = RequestKind::Get(PendingGet::new(
-                    client,
-                    requirement,
-                    self.config.repair.read_repair,
-                    session,
-                ));
+                let mut get = PendingGet::new(client, requirement, self.config.repair.read_repair, session);
+                get.precedes_write = precedes_write;
+                let kind = RequestKind::Get(get);
                 self.begin(
                     CoordinatedRequest { location, view, trace: options.trace, deadline, kind },
                     &targets,
@@ -141,13 +139,18 @@ impl Coordinator {
         responder.respond_to_get(
             &self.outcomes,
             state.map(|state| {
-                self.build_response(location, &state, self.context.now_ms(), state.context(), me)
+                self.build_response(
+                    location,
+                    &state,
+                    self.context.expiry_clock_ms(&location.bucket),
+                    state.context(),
+                    me,
+                )
             }),
         );
     }
 
-    /// Seals the causal context for the client. The context is empty in last-writer-wins and register
-    /// buckets, which do not use one.
+    /// Seals the causal context for the client. The context is empty unless the bucket has siblings.
     pub(super) fn seal_context(&self, location: &KeyLocation, context: &DotSet) -> Bytes {
         if location.bucket.kind.has_siblings() {
             self.context_key.seal(context, &location.key)
@@ -165,17 +168,18 @@ impl Coordinator {
         state: &KeyState,
         mut seen: DotSet,
         replicas: Option<Vec<String>>,
-    ) -> Result<GetResponse, ErrorResponse> {
+    ) -> Result<(GetResponse, GetExtension), ErrorResponse> {
         let SessionRead { mut session, waiting, .. } = read;
         // A wall clock that is ahead of cluster time would expire values early for this session on all nodes.
-        let now_ms = self.context.now_ms().min(self.context.cluster_time.now_ms());
+        let now_ms = self.context.expiry_clock_ms(&location.bucket).min(self.context.cluster_time.now_ms());
         seen.union_with(&session.superseded(location.group, state, self.replica.max_timestamp()));
         let now_ms = session.record_read(location.group, state, now_ms, self.replica.max_timestamp());
         let session = self.session_tokens.seal(&mut session);
         check_token_size(session.len())?;
         let waited = waiting.map(|(since, _)| since.elapsed()).inspect(|_| self.outcomes.waited.increment());
         seen.union_with(state.context());
-        Ok(GetResponse { session, waited, ..self.build_response(location, state, now_ms, &seen, replicas) })
+        let (response, extension) = self.build_response(location, state, now_ms, &seen, replicas);
+        Ok((GetResponse { session, waited, ..response }, extension))
     }
 
     /// Builds the client's response from `state` at the wall clock time `now_ms`. If `replicas` is given, the
@@ -187,16 +191,12 @@ impl Coordinator {
         now_ms: u64,
         seen: &DotSet,
         replicas: Option<Vec<String>>,
-    ) -> GetResponse {
-        let mut siblings = Vec::with_capacity(state.siblings().len());
-        let mut tombstones = Vec::new();
-        for sibling in state.siblings() {
-            let dot = (sibling.dot.actor.0, sibling.dot.seq);
-            match sibling.content.value_at(now_ms) {
-                Some(value) => siblings.push(WireSibling { dot, value: value.clone() }),
-                None => tombstones.push(dot),
-            }
-        }
+    ) -> (GetResponse, GetExtension) {
+        let VisibleVersions { siblings, tombstones, extension } = if location.bucket.kind.is_typed() {
+            VisibleVersions::of_typed(state, now_ms)
+        } else {
+            VisibleVersions::of(state, now_ms)
+        };
         let context = self.seal_context(location, state.context());
         let metadata = replicas.map(|replicas| {
             let beyond = seen.runs().filter(|(first, _)| first.seq > 1);
@@ -209,6 +209,52 @@ impl Coordinator {
                 replicas,
             }
         });
-        GetResponse { siblings, context, metadata, session: Bytes::new(), waited: None, staleness: None }
+        let session = Bytes::new();
+        (GetResponse { siblings, context, metadata, session, waited: None, staleness: None }, extension)
     }
+}
+
+/// The versions of a key as a client sees them at one time.
+#[derive(Default)]
+struct VisibleVersions {
+    siblings: Vec<WireSibling>,
+    tombstones: Vec<WireDot>,
+    extension: GetExtension,
+}
+
+impl VisibleVersions {
+    fn of(state: &KeyState, now_ms: u64) -> Self {
+        let mut visible = Self::default();
+        for sibling in state.siblings() {
+            let dot = wire_dot(sibling);
+            match sibling.content.value_at(now_ms) {
+                Some(value) => visible.siblings.push(WireSibling { dot, value: value.clone() }),
+                None => visible.tombstones.push(dot),
+            }
+        }
+        visible.extension.ttl = state.dead_since_ms().and_then(|time_ms| Ttl::at(now_ms, time_ms));
+        visible
+    }
+
+    /// A string is shown as one sibling, with the dot of the key's latest element.
+    fn of_typed(state: &KeyState, now_ms: u64) -> Self {
+        let key = TypedKey::at(state, now_ms);
+        let mut visible = Self::default();
+        match typed::value(&key) {
+            None => visible.tombstones.extend(state.siblings().iter().map(wire_dot)),
+            Some(TypedValue::String(value)) => {
+                let elements =
+                    state.siblings().iter().filter(|sibling| sibling.content != Content::Tombstone);
+                let latest = elements.max_by_key(|sibling| sibling.written);
+                visible.siblings.extend(latest.map(|latest| WireSibling { dot: wire_dot(latest), value }));
+            }
+            collection => visible.extension.collection = collection,
+        }
+        visible.extension.ttl = typed::ttl(&key);
+        visible
+    }
+}
+
+const fn wire_dot(sibling: &StoredSibling) -> WireDot {
+    (sibling.dot.actor.0, sibling.dot.seq)
 }

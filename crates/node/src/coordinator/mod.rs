@@ -4,7 +4,7 @@
 //! `pending` is the sans-IO state machine that tracks all requests in flight. This module is its driver: it
 //! builds preference lists, sends requests to replicas, and executes read repair and the storing of hints.
 //! `get` and `put` start requests and build the responses. `quorum` counts responses towards the read quorum
-//! and the write quorum.
+//! and the write quorum. `typed` adds a read to the writes of typed buckets.
 //!
 //! Session guarantees are implemented in `session`, `session_wait` and `session_tokens`. Registers use
 //! CASPaxos instead of quorum reads and writes: see the `registers` module.
@@ -19,6 +19,7 @@ pub(crate) mod session;
 pub(crate) mod session_tokens;
 mod session_wait;
 mod staleness;
+mod typed;
 
 use std::cell::LazyCell;
 use std::sync::{Arc, Weak};
@@ -28,6 +29,7 @@ use bytes::Bytes;
 use chinwag_membership::{Name, NodeId};
 use chinwag_merkle::ReplicaGroup;
 use chinwag_protocol::codec;
+use chinwag_protocol::session::WireSessionToken;
 use chinwag_protocol::wire::{ErrorResponse, GetResponse, RequestOptions};
 use chinwag_storage::{ContextKey, KeyState};
 use chinwag_topology::{Quorum, QuorumRequirement, QuorumRule};
@@ -52,6 +54,7 @@ use pending::{
     CoordinatedRequest, CoordinatorAction, CoordinatorActions, CoordinatorContext, PendingGet, PendingPut,
     PendingRequests, ReplicaRequest, ReplicaResponse, RequestKind,
 };
+use session::ActiveSession;
 use session_tokens::SessionTokens;
 pub(crate) use staleness::StalenessCounts;
 
@@ -195,6 +198,13 @@ impl Coordinator {
                 CoordinatorAction::WaitForReplicas { id, since } => self.wait_for_replicas(id, since),
                 CoordinatorAction::RetryLater(request) => self.retry_later(*request),
                 CoordinatorAction::RespondToGet {
+                    responder: Responder::Write(write),
+                    location,
+                    state,
+                    records,
+                    ..
+                } => self.write_after_read(location, *write, &records, &state),
+                CoordinatorAction::RespondToGet {
                     responder,
                     location,
                     view,
@@ -202,6 +212,7 @@ impl Coordinator {
                     replicas,
                     session,
                     staleness,
+                    ..
                 } => {
                     let replicas = responder.replica_names(&view, replicas);
                     let response = match session {
@@ -211,14 +222,15 @@ impl Coordinator {
                         None => Ok(self.build_response(
                             &location,
                             &state,
-                            self.context.now_ms(),
+                            self.context.expiry_clock_ms(&location.bucket),
                             state.context(),
                             replicas,
                         )),
                     };
                     responder.respond_to_get(
                         &self.outcomes,
-                        response.map(|response| GetResponse { staleness, ..response }),
+                        response
+                            .map(|(response, extension)| (GetResponse { staleness, ..response }, extension)),
                     );
                 }
                 CoordinatorAction::RespondToPut { responder, view, version, replicas } => {
@@ -327,16 +339,24 @@ impl Coordinator {
                     .iter()
                     .all(|(_, target)| replica_request.view.supports(target.replica, Feature::DeltaWrite))
             };
-            codec::encode(&match replica_request
-                .new_dot
-                .and_then(|dot| state.delta(dot))
-                .filter(|_| supports_deltas())
-            {
-                Some(delta) => {
-                    PeerRequest::WriteDelta { key: key.clone(), epoch_tag, delta: Box::new(delta), trace }
-                }
-                None => full_write(None),
-            })
+            let delta_write = replica_request.new_dot.and_then(|dot| {
+                Some(if location.bucket.kind.is_typed() {
+                    PeerRequest::WriteTypedDelta {
+                        delta: Box::new(state.delta(dot)?),
+                        key: key.clone(),
+                        epoch_tag,
+                        trace,
+                    }
+                } else {
+                    PeerRequest::WriteDelta {
+                        delta: Box::new(state.delta(dot)?),
+                        key: key.clone(),
+                        epoch_tag,
+                        trace,
+                    }
+                })
+            });
+            codec::encode(&delta_write.filter(|_| supports_deltas()).unwrap_or_else(|| full_write(None)))
         });
         for &tagged_target @ (_, ReplicaTarget { hint_for, .. }) in &others {
             match hint_for {
@@ -425,6 +445,10 @@ impl Coordinator {
         view.own_zone(self.peers.me, &self.config)
     }
 
+    fn open_session(&self, token: Option<&WireSessionToken>) -> Result<Option<ActiveSession>, ErrorResponse> {
+        token.map(|token| self.session_tokens.open(token)).transpose()
+    }
+
     fn quorum_rule(
         &self,
         view: &ClusterView,
@@ -494,4 +518,9 @@ pub(crate) fn names(view: &ClusterView, nodes: impl IntoIterator<Item = NodeId>)
 /// Returns the deadline of a request that starts now.
 pub(crate) fn deadline(timeout_ms: u32) -> Instant {
     Instant::now() + Duration::from_millis(timeout_ms.into())
+}
+
+/// Returns the time until `deadline` as a request timeout, which is at least 1 ms.
+fn remaining_ms(deadline: Instant) -> u32 {
+    u32::try_from(deadline.saturating_duration_since(Instant::now()).as_millis()).unwrap_or(u32::MAX).max(1)
 }

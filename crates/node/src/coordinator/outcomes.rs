@@ -1,10 +1,11 @@
 //! The responder that receives a request's result, and the counters of request outcomes.
 
 use chinwag_protocol::metrics::Histogram;
-use chinwag_protocol::wire::{ErrorCode, ErrorResponse, GetResponse, PutResponse, Response};
+use chinwag_protocol::wire::{ErrorCode, ErrorResponse, GetExtension, GetResponse, Response};
 
+use super::typed::WaitingWrite;
 use crate::cluster::view::ClusterView;
-use crate::cluster::wire::PeerResponse;
+use crate::cluster::wire::{PeerResponse, WriteOutcome};
 use crate::counters::Counter;
 use crate::reply::{ClientReply, ReplyHandle};
 use chinwag_membership::NodeId;
@@ -44,6 +45,8 @@ pub(crate) enum Responder {
     Put { reply: ClientReply, is_delete: bool },
     /// A peer that forwarded a put.
     Peer { reply: ReplyHandle },
+    /// A typed write, which continues when the read that precedes it has succeeded.
+    Write(Box<WaitingWrite>),
 }
 
 impl Responder {
@@ -61,32 +64,32 @@ impl Responder {
         match self {
             Self::Get { reply, .. } | Self::Put { reply, .. } => reply.is_abandoned(),
             Self::Peer { reply } => reply.is_abandoned(),
+            Self::Write(write) => write.responder.is_disconnected(),
         }
     }
 
     pub(super) fn respond_to_get(
         self,
         outcomes: &RequestOutcomes,
-        respond_to_get: Result<GetResponse, ErrorResponse>,
+        outcome: Result<(GetResponse, GetExtension), ErrorResponse>,
     ) {
-        self.respond(outcomes, respond_to_get.map(Response::Get));
+        let response = outcome.map(|(response, extension)| match extension {
+            GetExtension { collection: None, ttl: None } => Response::Get(response),
+            extension => Response::ExtendedGet(response, extension),
+        });
+        self.respond(outcomes, response);
     }
 
-    pub(super) fn respond_to_put(
-        self,
-        outcomes: &RequestOutcomes,
-        respond_to_put: Result<PutResponse, ErrorResponse>,
-    ) {
-        match self {
-            Self::Peer { reply } => {
-                reply.send(&PeerResponse::Coordinated(respond_to_put), PeerResponse::failed);
-            }
-            Self::Get { .. } | Self::Put { .. } => self.respond(outcomes, respond_to_put.map(Response::Put)),
-        }
+    pub(super) fn respond_to_put(self, outcomes: &RequestOutcomes, outcome: WriteOutcome) {
+        let response = outcome.map(|(response, replies)| match replies {
+            None => Response::Put(response),
+            Some(replies) => Response::Applied(response, replies),
+        });
+        self.respond(outcomes, response);
     }
 
     pub(super) fn reject(self, outcomes: &RequestOutcomes, error: ErrorResponse) {
-        self.respond_to_put(outcomes, Err(error));
+        self.respond(outcomes, Err(error));
     }
 
     fn respond(self, outcomes: &RequestOutcomes, response: Result<Response, ErrorResponse>) {
@@ -94,10 +97,25 @@ impl Responder {
             Self::Get { reply, .. } => (reply, &outcomes.gets),
             Self::Put { reply, is_delete: false } => (reply, &outcomes.puts),
             Self::Put { reply, is_delete: true } => (reply, &outcomes.deletes),
-            Self::Peer { reply } => return reply.close_for_protocol_error(),
+            Self::Peer { reply } => return respond_to_peer(reply, response),
+            Self::Write(write) => {
+                let misrouted = || ErrorResponse::internal("the result of a read did not reach its write");
+                return write.reject(outcomes, response.err().unwrap_or_else(misrouted));
+            }
         };
         outcome.respond(reply, response);
     }
+}
+
+/// Sends the outcome of a forwarded write to the peer that forwarded it.
+fn respond_to_peer(reply: ReplyHandle, response: Result<Response, ErrorResponse>) {
+    let response = match response {
+        Ok(Response::Put(response)) => PeerResponse::Coordinated(Ok(response)),
+        Ok(Response::Applied(response, replies)) => PeerResponse::Applied(response, replies),
+        Ok(_) => return reply.close_for_protocol_error(),
+        Err(error) => PeerResponse::Coordinated(Err(error)),
+    };
+    reply.send(&response, PeerResponse::failed);
 }
 
 impl OutcomeCounters {

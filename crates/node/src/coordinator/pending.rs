@@ -22,6 +22,7 @@ use std::sync::Arc;
 use bytes::Bytes;
 use chinwag_membership::{N_MAX, NodeId};
 use chinwag_protocol::staleness::Staleness;
+use chinwag_protocol::typed::TypedResult;
 use chinwag_protocol::wire::{ErrorResponse, RequestOptions, WireDot};
 use chinwag_storage::{Dot, DotSet, HlcTimestamp, KeyState};
 use smallvec::{SmallVec, smallvec};
@@ -99,6 +100,8 @@ pub(super) struct WrittenVersion {
     pub(super) context: Bytes,
     /// The sealed session token to return to the client.
     pub(super) session: Bytes,
+    /// The results of typed operations.
+    pub(super) replies: Option<Vec<TypedResult>>,
 }
 
 /// A replica's successful response.
@@ -134,6 +137,8 @@ pub(super) enum CoordinatorAction<A> {
         location: KeyLocation,
         view: Arc<ClusterView>,
         state: Arc<KeyState>,
+        /// Like `state`, but without the clocks of the replicas that have no record of the key.
+        records: Arc<KeyState>,
         replicas: PerReplica<NodeId>,
         /// The session's read state, and the merged replica clock of the responding replicas.
         session: Option<(Box<SessionRead>, DotSet)>,

@@ -7,8 +7,9 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use chinwag_membership::NodeId;
-use chinwag_protocol::wire::{ErrorCode, ErrorResponse, PutResponse, RequestOptions};
-use chinwag_storage::{DotSet, KeyState};
+use chinwag_protocol::typed::TypedResult;
+use chinwag_protocol::wire::{ErrorCode, ErrorResponse, Mutation, PutResponse, RequestOptions, WriteRequest};
+use chinwag_storage::{DotSet, KeyState, NewVersion, StorePutResult};
 use chinwag_topology::QuorumRule;
 use tokio::time::{Instant, sleep, timeout_at};
 use tracing::Instrument;
@@ -16,13 +17,14 @@ use tracing::Instrument;
 use super::outcomes::Responder;
 use super::pending::{CoordinatedRequest, PendingPut, RequestKind, WaitingClient, WrittenVersion};
 use super::quorum::WriteQuorum;
+use super::session::ActiveSession;
 use super::session_tokens::check_token_size;
-use super::{Coordinator, deadline, names, quorum_unavailable};
-use crate::buckets::BucketKind;
-use crate::cluster::RpcError;
+use super::{Coordinator, deadline, names, quorum_unavailable, remaining_ms};
+use crate::buckets::{BucketKind, content};
 use crate::cluster::levels::{check_zone_has_replicas, in_zone};
 use crate::cluster::view::{ClusterView, PerReplica, ReplicaTarget};
-use crate::cluster::wire::ForwardedPut;
+use crate::cluster::wire::WriteOutcome;
+use crate::cluster::{Feature, RpcError};
 use crate::key_location::KeyLocation;
 use crate::replica::ReplicaWriteError;
 use crate::tracer::TraceEvent;
@@ -39,9 +41,16 @@ const CLUSTER_TIME_UNKNOWN: &str = "this node cannot timestamp a last-writer-win
     not yet synchronized its time with the cluster\n\
     hint: retry in a few seconds, or connect to another node";
 
+/// A write that the coordinator has applied to its own replica.
+pub(super) struct LocalWrite {
+    pub(super) stored: StorePutResult,
+    /// The results of typed operations.
+    pub(super) replies: Option<Vec<TypedResult>>,
+}
+
 impl Coordinator {
     /// Coordinates a put if this node is a primary of the key, and forwards it to a primary otherwise.
-    pub(crate) fn put(&self, mut put: ForwardedPut, responder: Responder) {
+    pub(crate) fn put(&self, mut put: WriteRequest, responder: Responder) {
         let view = self.peers.view();
         let (location, context) = match self.validate_put(&view, &put) {
             Ok(checked) => checked,
@@ -76,7 +85,7 @@ impl Coordinator {
     }
 
     /// Coordinates or rejects a put that a peer has forwarded. The put is never forwarded again.
-    pub(crate) fn put_forwarded(&self, put: ForwardedPut, responder: Responder) {
+    pub(crate) fn put_forwarded(&self, put: WriteRequest, responder: Responder) {
         let view = self.peers.view();
         let (location, context) = match self.validate_put(&view, &put) {
             Ok(checked) => checked,
@@ -99,32 +108,54 @@ impl Coordinator {
     fn validate_put(
         &self,
         view: &ClusterView,
-        put: &ForwardedPut,
+        put: &WriteRequest,
     ) -> Result<(KeyLocation, DotSet), ErrorResponse> {
         let location = view.locate(put.bucket.as_deref(), &put.key)?.reject_register()?;
         self.quorum_rule(view, &location, put.options)?;
-        location.check_value(put.value.as_ref(), self.config.limits.value_bytes)?;
-        let context = self.open_context(&location, put)?;
+        let context = match &put.mutation {
+            Mutation::Put { value, context, expiry } => {
+                location.check_value(value.as_ref(), self.config.limits.value_bytes)?;
+                let is_outdated = |&node: &NodeId| !view.supports(node, Feature::TypedKeys);
+                if expiry.is_some()
+                    && let Some(node) = view.configuration.current_members().find(is_outdated)
+                {
+                    return Err(view.upgrade_error("a put with its own expiry", node));
+                }
+                self.open_context(&location, context.as_ref(), value.is_none())?
+            }
+            Mutation::Apply(operations) => {
+                self.validate_operations(&location, operations)?;
+                DotSet::default()
+            }
+        };
         Ok((location, context))
     }
 
     /// Unseals a put's causal context. Fails if the bucket's kind forbids a context or requires one.
-    fn open_context(&self, location: &KeyLocation, put: &ForwardedPut) -> Result<DotSet, ErrorResponse> {
-        match (location.bucket.kind, &put.context) {
+    fn open_context(
+        &self,
+        location: &KeyLocation,
+        sealed: Option<&Bytes>,
+        is_delete: bool,
+    ) -> Result<DotSet, ErrorResponse> {
+        match (location.bucket.kind, sealed) {
             (BucketKind::Siblings, Some(sealed)) => {
                 let opened = self.context_key.open(sealed, &location.key);
                 opened.map_err(|error| ErrorResponse::invalid(error.to_string()))
             }
-            (BucketKind::Siblings, None) if put.value.is_none() => {
+            (BucketKind::Siblings, None) if is_delete => {
                 Err(ErrorResponse::wrong_kind("a delete in a siblings bucket requires a causal context")
                     .with_hint("get the key first, and pass the returned context with the delete"))
             }
-            (BucketKind::Siblings | BucketKind::Lww, None) => Ok(DotSet::default()),
-            (BucketKind::Lww, Some(_)) => Err(ErrorResponse::wrong_kind(format!(
-                "bucket {:?} is a last-writer-wins bucket, which does not accept a causal context",
-                location.bucket.name
-            ))
-            .with_hint("send the write without a context")),
+            (BucketKind::Siblings | BucketKind::Lww | BucketKind::Typed, None) => Ok(DotSet::default()),
+            (kind @ (BucketKind::Lww | BucketKind::Typed), Some(_)) => {
+                Err(ErrorResponse::wrong_kind(format!(
+                    "bucket {:?} is a {} bucket, which does not accept a causal context",
+                    location.bucket.name,
+                    if kind.is_typed() { "typed" } else { "last-writer-wins" }
+                ))
+                .with_hint("send the write without a context"))
+            }
             (BucketKind::Register, _) => Err(location.register_error()),
         }
     }
@@ -157,14 +188,11 @@ impl Coordinator {
     async fn forward(
         &self,
         location: &KeyLocation,
-        put: &mut ForwardedPut,
+        put: &mut WriteRequest,
         mut last_error: Option<ErrorResponse>,
-    ) -> Option<Result<PutResponse, ErrorResponse>> {
+    ) -> Option<WriteOutcome> {
         let Self { peers, topology, .. } = self;
         let deadline = deadline(put.options.timeout_ms);
-        let remaining_ms = || {
-            u32::try_from(deadline.saturating_duration_since(Instant::now()).as_millis()).unwrap_or(u32::MAX)
-        };
         let view = peers.view();
         let zone = self.zone(&view);
         let is_local = put.options.consistency.is_local() && view.configuration.uses_zones();
@@ -175,7 +203,7 @@ impl Coordinator {
             if !is_candidate || !peers.wait_for_connection(primary, deadline).await {
                 continue;
             }
-            put.options.timeout_ms = remaining_ms().max(1);
+            put.options.timeout_ms = remaining_ms(deadline);
             match timeout_at(
                 deadline,
                 topology.replica_rpc().forward_put(primary, view.epoch_tag(location.group), put.clone()),
@@ -187,7 +215,7 @@ impl Coordinator {
                 Ok(Err(RpcError::EpochMismatch))
                     if peers.view().epoch_tag(location.group) != view.epoch_tag(location.group) =>
                 {
-                    put.options.timeout_ms = remaining_ms().max(1);
+                    put.options.timeout_ms = remaining_ms(deadline);
                     return None;
                 }
                 Ok(Err(RpcError::NoSpace(_) | RpcError::EpochMismatch)) => {}
@@ -320,55 +348,106 @@ impl Coordinator {
         &self,
         location: &KeyLocation,
         context: &DotSet,
-        put: ForwardedPut,
-    ) -> Result<(chinwag_storage::StorePutResult, Bytes), ErrorResponse> {
-        let Some(token) = &put.session else {
-            return Ok((self.replica.put(location, context, put.value, Bytes::new())?, Bytes::new()));
+        put: WriteRequest,
+    ) -> Result<(LocalWrite, Bytes), ErrorResponse> {
+        let mut session = self.open_session(put.session.as_ref())?;
+        let written = match put.mutation {
+            Mutation::Put { value, expiry, .. } if !location.bucket.kind.is_typed() => {
+                let content = content(&location.bucket, value, expiry, self.context.now_ms());
+                let dependencies = match &mut session {
+                    Some(session) => self.prepare_session_put(location, session)?,
+                    None => Bytes::new(),
+                };
+                let stored = self.replica.put(location, context, NewVersion { content, dependencies })?;
+                LocalWrite { stored, replies: None }
+            }
+            mutation => self.write_typed(location, mutation, session.as_mut())?,
         };
-        let mut session = self.session_tokens.open(token)?;
-        // Check the token size first: once the version is written, the put can no longer be rejected.
-        check_token_size(self.session_tokens.seal(&mut session).len() + TOKEN_GROWTH_MAX)?;
-        if let Some(timestamp) = session.state.timestamp() {
-            self.replica.observe_timestamp(timestamp);
-        }
-        let dependencies = match location.bucket.kind {
-            BucketKind::Lww => session.lww_dependencies(location.group),
-            BucketKind::Siblings | BucketKind::Register => session.dependencies(),
-        };
-        let written = self.replica.put(location, context, put.value, dependencies)?;
-        for version in written.state.siblings().iter().filter(|sibling| sibling.dot == written.dot) {
+        let Some(mut session) = session else { return Ok((written, Bytes::new())) };
+        let StorePutResult { state, context, .. } = &written.stored;
+        for version in state.siblings().iter().filter(|sibling| context.contains(sibling.dot)) {
             session.record_write(location.group, version, self.replica.max_timestamp());
         }
         Ok((written, self.session_tokens.seal(&mut session)))
     }
 
-    /// Writes the version locally and replicates it to the other replicas.
+    /// Orders a put after the session's earlier requests. Returns the dependencies to store with the put.
+    fn prepare_session_put(
+        &self,
+        location: &KeyLocation,
+        session: &mut ActiveSession,
+    ) -> Result<Bytes, ErrorResponse> {
+        self.check_token_growth(session)?;
+        if let Some(timestamp) = session.state.timestamp() {
+            self.replica.observe_timestamp(timestamp);
+        }
+        Ok(if location.bucket.kind.uses_timestamps() {
+            session.lww_dependencies(location.group)
+        } else {
+            session.dependencies()
+        })
+    }
+
+    /// Fails if one more write could make the session's token too large. Once the version is written, the put
+    /// can no longer be rejected.
+    pub(super) fn check_token_growth(&self, session: &mut ActiveSession) -> Result<(), ErrorResponse> {
+        check_token_size(self.session_tokens.seal(session).len() + TOKEN_GROWTH_MAX)
+    }
+
+    /// Fails unless this node is a primary of the key. The configuration may have changed while the put waited
+    /// for cluster time or for its read.
+    pub(super) fn check_primary(
+        &self,
+        view: &ClusterView,
+        location: &KeyLocation,
+    ) -> Result<(), ErrorResponse> {
+        if view.is_primary(location.group, self.peers.me) {
+            return Ok(());
+        }
+        Err(ErrorResponse::unavailable("the key's partition has just moved to other nodes")
+            .with_hint("retry the request"))
+    }
+
+    /// Runs a validated put on this node.
     fn coordinate(
         &self,
         view: Arc<ClusterView>,
         location: KeyLocation,
         context: &DotSet,
-        put: ForwardedPut,
+        put: WriteRequest,
+        responder: Responder,
+    ) {
+        if self.needs_read(&view, &location, &put) {
+            self.read_before_write(view, location, put, responder);
+        } else {
+            self.write_and_replicate(view, location, context, put, responder);
+        }
+    }
+
+    /// Writes the version locally and replicates it to the other replicas.
+    pub(super) fn write_and_replicate(
+        &self,
+        view: Arc<ClusterView>,
+        location: KeyLocation,
+        context: &DotSet,
+        put: WriteRequest,
         responder: Responder,
     ) {
         let me = self.peers.me;
         let options = put.options;
         let started = self.plan_write(&view, &location, options).and_then(|(write_quorum, targets)| {
-            // The configuration may have changed while the put waited for cluster time.
-            if !view.is_primary(location.group, me) {
-                return Err(ErrorResponse::unavailable("the key's partition has just moved to other nodes")
-                    .with_hint("retry the request"));
-            }
+            self.check_primary(&view, &location)?;
             self.replica.trace_message(options.trace, me, TraceEvent::RequestSent);
             Ok((write_quorum, targets, self.write_local(&location, context, put)?))
         });
-        let (write_quorum, mut targets, (written, session)) = match started {
+        let (write_quorum, mut targets, (LocalWrite { stored: written, replies }, session)) = match started {
             Ok(started) => started,
             Err(error) => return self.reject_validated(responder, error, options),
         };
         self.replica.trace_message(options.trace, me, TraceEvent::Served);
         let context = self.seal_context(&location, &written.context);
-        let version = WrittenVersion { dot: (written.dot.actor.0, written.dot.seq), context, session };
+        let version =
+            WrittenVersion { dot: (written.dot.actor.0, written.dot.seq), context, session, replies };
         let client = WaitingClient::new(responder, options, self.is_sloppy(options));
         let kind = RequestKind::Put(PendingPut {
             client,
@@ -398,8 +477,8 @@ impl Coordinator {
 /// Builds the response to a put.
 pub(super) fn build_put_response(
     view: &ClusterView,
-    WrittenVersion { dot, context, session }: WrittenVersion,
+    WrittenVersion { dot, context, session, replies }: WrittenVersion,
     replicas: PerReplica<NodeId>,
-) -> PutResponse {
-    PutResponse { context, dot, replicas: names(view, replicas), session }
+) -> (PutResponse, Option<Vec<TypedResult>>) {
+    (PutResponse { context, dot, replicas: names(view, replicas), session }, replies)
 }

@@ -154,13 +154,27 @@ impl ActiveSession {
             .map(|(_, dependencies)| dependencies)
     }
 
-    fn has_dependencies(&self) -> bool {
+    /// Returns true if the session stores dependencies with its writes and inherits those of other writes.
+    pub(super) fn has_dependencies(&self) -> bool {
         self.guarantees.contains(Guarantees::MONOTONIC_WRITES)
             || self.guarantees.contains(Guarantees::WRITES_FOLLOW_READS)
     }
 }
 
 impl SessionRead {
+    /// Creates the state of a quorum read that does not accept the loss of its dependencies.
+    pub(super) const fn new(session: ActiveSession, abandoned: Arc<MissingDependencies>) -> Self {
+        Self {
+            session,
+            is_local: false,
+            accepts_loss: false,
+            abandoned,
+            attempts: 0,
+            waiting: None,
+            wait_permit: None,
+        }
+    }
+
     /// Checks whether the session may read `state`, which was merged from complete primaries under `epoch`
     /// whose merged replica clock is `seen`. If so, the session inherits the versions' dependencies and
     /// `None` is returned. Otherwise the missing dependencies are returned.

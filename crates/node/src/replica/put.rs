@@ -2,10 +2,10 @@
 
 use bytes::Bytes;
 use chinwag_protocol::wire::ErrorResponse;
-use chinwag_storage::{DotSet, KeyState, NewVersion, StorePutResult, WriteError};
+use chinwag_storage::{DotSet, KeyState, NewVersion, StorePutResult, TypedKey, WriteError};
 
 use super::Replica;
-use crate::buckets::{BucketKind, SIBLINGS_MAX, content};
+use crate::buckets::{BucketKind, SIBLINGS_MAX};
 use crate::config::VALUE_BYTES_LIMIT;
 use crate::key_location::KeyLocation;
 
@@ -20,12 +20,9 @@ impl Replica {
         &self,
         location: &KeyLocation,
         context: &DotSet,
-        value: Option<Bytes>,
-        dependencies: Bytes,
+        version: NewVersion,
     ) -> Result<StorePutResult, ErrorResponse> {
         let now_ms = self.context.cluster_time.now_ms();
-        let version =
-            NewVersion { content: content(&location.bucket, value, self.context.now_ms()), dependencies };
         match location.bucket.kind {
             BucketKind::Siblings => {
                 let value_bytes = version.content.value_bytes();
@@ -44,7 +41,30 @@ impl Replica {
                 Ok(written)
             }
             BucketKind::Register => Err(location.register_error()),
+            BucketKind::Typed => {
+                Err(ErrorResponse::internal("a plain version cannot be stored in a typed bucket"))
+            }
         }
+    }
+
+    /// Creates the new versions for a typed write; see `Store::put_typed`.
+    pub(crate) fn put_typed(
+        &self,
+        location: &KeyLocation,
+        now_ms: u64,
+        change: impl FnOnce(&mut TypedKey, &KeyState) -> Result<Bytes, ErrorResponse>,
+    ) -> Result<StorePutResult, ErrorResponse> {
+        self.store.put_typed(&location.key, now_ms, change).map_err(|error| cannot_write(&error))?
+    }
+
+    /// Merges the result of the read that precedes a typed write; see `Store::merge_read`.
+    pub(crate) fn merge_read(
+        &self,
+        location: &KeyLocation,
+        records: &KeyState,
+        visible: &KeyState,
+    ) -> Result<(), ErrorResponse> {
+        self.store.merge_read(&location.key, records, visible).map_err(|error| cannot_write(&error))
     }
 
     /// Records a key's sibling count, and warns the first time that any key reaches

@@ -5,7 +5,8 @@ use std::time::Duration;
 
 use chinwag_membership::NodeId;
 use chinwag_storage::{
-    AdmissionError, Commit, HlcTimestamp, KeyState, StateDelta, StoreHintError, StoreKey, WriteError,
+    AdmissionError, Commit, HlcTimestamp, KeyState, StateDelta, StoreHintError, StoreKey, StoredSibling,
+    WriteError,
 };
 use tracing::Instrument;
 
@@ -44,7 +45,11 @@ impl Replica {
     }
 
     /// Reconstructs the full state from `delta`. Returns `None` if this replica lacks the omitted siblings.
-    pub(super) fn expand_delta(&self, key: &StoreKey, delta: StateDelta) -> Option<KeyState> {
+    pub(super) fn expand_delta(
+        &self,
+        key: &StoreKey,
+        delta: StateDelta<impl IntoIterator<Item = StoredSibling>>,
+    ) -> Option<KeyState> {
         delta.reconstruct(&*self.store.get(key).ok()??).inspect(|_| self.deltas.increment())
     }
 

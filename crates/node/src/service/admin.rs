@@ -12,10 +12,10 @@ use futures_util::future::join_all;
 use tokio::time::timeout;
 
 use super::NodeService;
-use crate::buckets::{Bucket, Buckets, SIBLINGS_MAX};
-use crate::cluster::PEER_TIMEOUT;
+use crate::buckets::{Bucket, Buckets, siblings_limit};
 use crate::cluster::view::ClusterView;
 use crate::cluster::wire::StorageUsage;
+use crate::cluster::{Feature, PEER_TIMEOUT};
 
 /// The mean key size is estimated from this many keys in each of this many replica groups.
 const SAMPLE_SIZE: usize = 8;
@@ -87,7 +87,9 @@ impl NodeService {
             n: Some(bucket.replication_factor(self.config.parameters.n).get()),
             ttl: bucket.ttl,
             value_bytes_max: bucket.value_bytes_max.or(Some(self.config.limits.value_bytes)),
-            siblings_max: bucket.siblings_max.or(Some(SIBLINGS_MAX)).filter(|_| bucket.kind.has_siblings()),
+            siblings_max: siblings_limit(&bucket),
+            db: bucket.db,
+            loose_conditions: bucket.kind.is_typed().then_some(bucket.loose_conditions),
             name: bucket.name,
         };
         Ok(Response::Buckets(self.peers.view().buckets()?.to_vec().into_iter().map(settings).collect()))
@@ -206,6 +208,8 @@ fn with_settings(bucket: &Bucket, settings: &BucketSettings) -> Result<Bucket, E
         ttl: settings.ttl.or(bucket.ttl).filter(|it| !it.is_zero()),
         value_bytes_max: settings.value_bytes_max.or(bucket.value_bytes_max),
         siblings_max: settings.siblings_max.or(bucket.siblings_max),
+        db: settings.db.or(bucket.db),
+        loose_conditions: settings.loose_conditions.unwrap_or(bucket.loose_conditions),
     })
 }
 
@@ -214,16 +218,12 @@ fn check_replication_factor(view: &ClusterView, bucket: &Bucket) -> Result<(), E
     let Some(n) = bucket.n else { return Ok(()) };
     match view.node_rejecting_replication_factor(n) {
         None => Ok(()),
-        Some(node) => Err(ErrorResponse::invalid(format!(
-            "n = {n} requires chinwag 0.2.0 or later on all nodes, but {} runs an older or unknown version",
-            view.name(node)
-        ))
-        .with_hint("upgrade that node first")),
+        Some(node) => Err(view.upgrade_error(&format!("n = {n}"), node)),
     }
 }
 
 /// Returns the next configuration with `bucket` added or replaced. Fails if the resulting bucket table is
-/// invalid.
+/// invalid, or if some node could not decode it.
 fn with_bucket(
     view: &ClusterView,
     reports: &NodeReports,
@@ -231,6 +231,11 @@ fn with_bucket(
 ) -> Result<Option<ClusterConfiguration>, ErrorResponse> {
     let others = view.configuration.buckets().iter().filter(|it| it.name != bucket.name);
     Buckets::new(others.chain([&bucket]).cloned()).map_err(invalid)?;
+    let is_first_use = bucket.is_extended() && !view.configuration.buckets().iter().any(Bucket::is_extended);
+    if is_first_use && let Some(node) = view.node_lacking(Feature::TypedKeys) {
+        let what = if bucket.kind.is_typed() { "a typed bucket" } else { "the setting `db`" };
+        return Err(view.upgrade_error(what, node));
+    }
     view.configuration
         .next(&ConfigurationChange { bucket: Some(bucket), ..ConfigurationChange::default() }, reports)
         .map_err(invalid)

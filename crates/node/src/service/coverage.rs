@@ -184,7 +184,7 @@ impl NodeService {
         let bucket = view.buckets().and_then(|it| it.bucket(Some(bucket))).map_err(ScanError::Bucket)?;
         let is_complete = |group| match bucket.kind {
             BucketKind::Register => self.topology.has_all_votes(group, view.epoch_tag(group)),
-            BucketKind::Siblings | BucketKind::Lww => {
+            BucketKind::Siblings | BucketKind::Lww | BucketKind::Typed => {
                 view.is_primary(group, self.peers.me)
                     && self.topology.is_complete(view, group, true) == Ok(true)
             }
@@ -196,8 +196,13 @@ impl NodeService {
         let id = BucketId::of(&bucket.name);
         let scanned = match scan {
             ScanRequest::Index { prefix, after, limit } => {
-                let page =
-                    self.store.list(id, &prefix, &after, limit.min(PAGE_KEYS_MAX), self.context.now_ms());
+                let page = self.store.list(
+                    id,
+                    &prefix,
+                    &after,
+                    limit.min(PAGE_KEYS_MAX),
+                    self.context.expiry_clock_ms(bucket),
+                );
                 ScanResponse::Index(page?)
             }
             ScanRequest::ChangeLog { keys, after, reader } => {

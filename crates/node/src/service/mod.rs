@@ -27,7 +27,8 @@ use chinwag_protocol::Role;
 use chinwag_protocol::frame::{Frame, FrameReader, FrameSender};
 use chinwag_protocol::register::OperationId;
 use chinwag_protocol::wire::{
-    ErrorResponse, LocateResponse, MemberInfo, Request, RequestHandler, Response, RingInfo, ZoneInfo,
+    ErrorResponse, LocateResponse, MemberInfo, Mutation, Request, RequestHandler, Response, RingInfo,
+    WriteRequest, ZoneInfo,
 };
 use chinwag_storage::Store;
 use rand::RngExt;
@@ -36,7 +37,7 @@ use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
 use tracing::Instrument;
 
-use crate::cluster::wire::{ForwardedPut, PeerRequest, PeerResponse};
+use crate::cluster::wire::{PeerRequest, PeerResponse};
 use crate::cluster::{Peers, ResponseHandler, RpcError, Topology};
 use crate::config::Config;
 use crate::context::{NodeContext, TaskGroup};
@@ -188,11 +189,10 @@ impl NodeService {
                     .get(&ClientGet { bucket, key, options, local, session, accept_loss }, responder);
             }
             Request::Put { bucket, key, value, context, options, session } => {
-                self.context.foreground_load.record_request(reply.began);
-                let responder = Responder::Put { reply, is_delete: value.is_none() };
-                self.coordinator
-                    .put(ForwardedPut { bucket, key, value, context, options, session }, responder);
+                let mutation = Mutation::Put { value, context, expiry: None };
+                self.write(WriteRequest { bucket, key, mutation, options, session }, reply);
             }
+            Request::Write(request) => self.write(request, reply),
             Request::Register(request) => {
                 self.context.foreground_load.record_request(reply.began);
                 self.registers.handle_client_request(request, reply);
@@ -222,10 +222,20 @@ impl NodeService {
         }
     }
 
+    fn write(&self, request: WriteRequest, reply: ClientReply) {
+        self.context.foreground_load.record_request(reply.began);
+        let responder = Responder::Put { reply, is_delete: request.mutation.is_delete() };
+        self.coordinator.put(request, responder);
+    }
+
     /// Serves a client request that does not access a key's data.
     async fn handle_admin_request(&self, request: Request) -> Result<Response, ErrorResponse> {
         match request {
-            Request::Get { .. } | Request::Put { .. } | Request::Register(_) | Request::Changes(_) => {
+            Request::Get { .. }
+            | Request::Put { .. }
+            | Request::Write(_)
+            | Request::Register(_)
+            | Request::Changes(_) => {
                 Err(ErrorResponse::internal("a data request was dispatched to the administration handler"))
             }
             Request::Members => Ok(Response::Members(self.member_infos())),

@@ -6,7 +6,7 @@ use bytes::Bytes;
 use chinwag_membership::{NodeId, Position};
 use chinwag_protocol::codec;
 use chinwag_protocol::wire::{DumpEntry, DumpPage, ErrorResponse, Response, WireDot};
-use chinwag_storage::{KeyState, ReadError, StoreKey, StoredSibling};
+use chinwag_storage::{Content, KeyState, ReadError, StoreKey, StoredSibling};
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 use tokio::time::{Instant, sleep};
@@ -101,5 +101,9 @@ fn read_cursor<T: DeserializeOwned>(after: Option<Bytes>) -> Result<Option<T>, E
 }
 
 fn version(sibling: &StoredSibling, now_ms: u64) -> (WireDot, Option<Bytes>) {
-    ((sibling.dot.actor.0, sibling.dot.seq), sibling.content.value_at(now_ms).cloned())
+    let value = match &sibling.content {
+        Content::Typed(element) => Some(element.to_string().into()),
+        content => content.value_at(now_ms).cloned(),
+    };
+    ((sibling.dot.actor.0, sibling.dot.seq), value)
 }

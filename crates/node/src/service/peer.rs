@@ -4,13 +4,14 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use chinwag_membership::NodeId;
+use chinwag_protocol::wire::WriteRequest;
 use chinwag_topology::EpochTag;
 use tracing::Instrument;
 
 use super::NodeService;
 use crate::cluster::gossip::PushPullOutcome;
 use crate::cluster::time_sync;
-use crate::cluster::wire::{ForwardedPut, PeerRequest, PeerResponse};
+use crate::cluster::wire::{PeerRequest, PeerResponse};
 use crate::coordinator::StalenessCounts;
 use crate::coordinator::outcomes::Responder;
 use crate::registers::state_transfer;
@@ -34,19 +35,21 @@ impl NodeService {
                 stream.send(call, &response, PeerResponse::failed);
             }
             PeerRequest::Write { key, epoch_tag, state, hint_for, trace } => {
-                self.replica_handler.handle_write(
-                    &key,
-                    epoch_tag,
-                    &state,
-                    hint_for,
-                    trace,
-                    responder(reply()),
-                );
+                let respond = responder(reply());
+                self.replica_handler.handle_write(&key, epoch_tag, &state, hint_for, trace, respond);
             }
             PeerRequest::WriteDelta { key, epoch_tag, delta, trace } => {
                 self.replica_handler.handle_delta_write(&key, epoch_tag, *delta, trace, responder(reply()));
             }
-            PeerRequest::Coordinate(put, epoch_tag) => self.handle_forwarded_put(put, epoch_tag, reply()),
+            PeerRequest::WriteTypedDelta { key, epoch_tag, delta, trace } => {
+                self.replica_handler.handle_delta_write(&key, epoch_tag, *delta, trace, responder(reply()));
+            }
+            PeerRequest::Coordinate(put, epoch_tag) => {
+                self.handle_forwarded_put(put.into(), epoch_tag, reply())
+            }
+            PeerRequest::CoordinateWrite(put, epoch_tag) => {
+                self.handle_forwarded_put(put, epoch_tag, reply())
+            }
             PeerRequest::Register { key, epoch_tag, request } => {
                 self.registers.paxos.handle_request(&key, epoch_tag, request, responder(reply()));
             }
@@ -150,7 +153,7 @@ impl NodeService {
     }
 
     /// Coordinates a put on behalf of a peer that has the same configuration.
-    fn handle_forwarded_put(&self, put: ForwardedPut, epoch_tag: EpochTag, reply: ReplyHandle) {
+    fn handle_forwarded_put(&self, put: WriteRequest, epoch_tag: EpochTag, reply: ReplyHandle) {
         let view = self.peers.view();
         let location = view.locate(put.bucket.as_deref(), &put.key);
         let epoch_matches = location.is_ok_and(|location| view.epoch_tag(location.group) == epoch_tag);

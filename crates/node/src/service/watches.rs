@@ -168,7 +168,9 @@ impl NodeService {
     fn record_some_expiries(&self) -> Result<bool, WriteError> {
         let mut has_more =
             self.store.record_expiries(self.context.now_ms().saturating_sub(EXPIRY_DELAY_MS))?;
-        for bucket in self.peers.view().configuration.buckets().iter().filter(|bucket| bucket.ttl.is_some()) {
+        for bucket in
+            self.peers.view().configuration.buckets().iter().filter(|bucket| !bucket.kind.has_registers())
+        {
             has_more |= self.store.schedule_stored_expiries(BucketId::of(&bucket.name))?;
         }
         Ok(has_more)

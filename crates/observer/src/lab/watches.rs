@@ -148,7 +148,7 @@ impl Watchers {
                 BucketKind::Register => {
                     client.read(key.clone()).await.map(|found| found.map(|it| it.value).into_iter().collect())
                 }
-                BucketKind::Siblings | BucketKind::Lww => client
+                BucketKind::Siblings | BucketKind::Lww | BucketKind::Typed => client
                     .strict(true)
                     .get(key.clone())
                     .await

@@ -10,7 +10,7 @@ use super::{Store, WriteError};
 use crate::engine::{ColumnFamily, ReadError, WriteBatch};
 use crate::format;
 use crate::key::{BucketId, StoreKey};
-use crate::version::{Content, KeyState};
+use crate::version::KeyState;
 use bytes::Bytes;
 
 /// The most records that one call reads or writes.
@@ -36,10 +36,11 @@ impl ExpirySchedule {
 }
 
 fn expiry_times_ms(state: Option<&KeyState>) -> impl Iterator<Item = u64> {
-    state.into_iter().flat_map(KeyState::siblings).filter_map(|sibling| match sibling.content {
-        Content::Expiring { expires_at_ms, .. } => Some(expires_at_ms),
-        Content::Value(_) | Content::Tombstone => None,
-    })
+    state
+        .into_iter()
+        .flat_map(KeyState::lifetimes)
+        .filter_map(|(_, time_ms)| time_ms)
+        .filter(|&time_ms| time_ms > 0)
 }
 
 impl Store {

@@ -27,6 +27,7 @@ mod scan;
 mod scrub;
 mod stored_layout;
 mod tombstone_gc;
+mod typed;
 mod vote_losses;
 
 pub use change_log::{ChangeLogOffset, ChangeLogs};

@@ -144,8 +144,8 @@ impl StoreState {
     }
 
     /// Stores a version that this replica coordinated, in one batch with the replica clock from which the
-    /// next dot is derived.
-    fn store_coordinated(
+    /// next dot is derived. If the write took several dots, `dot` is the first.
+    pub(super) fn store_coordinated(
         &mut self,
         key: &StoreKey,
         old: &LoadedState,
@@ -156,11 +156,12 @@ impl StoreState {
         let mut batch = WriteBatch::default();
         let group = self.group_of(key);
         let state = Arc::new(state);
-        self.clocks.or_default(group).insert(dot);
+        let last_seq = context.highest(dot.actor).max(dot.seq);
+        self.clocks.or_default(group).insert_run(dot.actor, dot.seq, last_seq);
         self.put_clock(&mut batch, group, [dot.actor]);
         let (commit, entry_hash) = self.write(key, old, Some(&state), batch);
         let counts_from = self.forest.counts_from(key, entry_hash);
-        self.record_recent_dots(group, counts_from, [(dot, dot.seq)]);
+        self.record_recent_dots(group, counts_from, [(dot, last_seq)]);
         StorePutResult { dot, context, state, commit }
     }
 
@@ -259,7 +260,8 @@ impl StoreState {
             return KeyStateChange::ContextOnly;
         }
         let now_ms = self.forest.now_ms().unwrap_or(0);
-        let is_visible = |sibling: &StoredSibling| sibling.content.value_at(now_ms).is_some();
+        let is_visible =
+            |sibling: &StoredSibling| sibling.content.dead_since_ms().is_none_or(|time_ms| now_ms < time_ms);
         let has_new = state.siblings().iter().any(|sibling| !old.contains(sibling));
         if has_new || old.iter().any(|sibling| is_visible(sibling) && !state.has(sibling.dot)) {
             KeyStateChange::Versions

@@ -37,7 +37,7 @@ use super::replica::StoreState;
 use super::{Store, WriteError};
 use crate::engine::{Commit, ReadError, WriteBatch};
 use crate::key::StoreKey;
-use crate::version::{DotSet, KeyState};
+use crate::version::{Content, DotSet, KeyState};
 use chinwag_merkle::ReplicaGroup;
 use chinwag_safety::without_rule;
 use std::collections::{BTreeMap, BTreeSet};
@@ -143,6 +143,11 @@ impl StoreState {
             if state.dead_since_ms().is_none_or(|end| end > now_ms) {
                 // The index entry was for a record that has since been found corrupt and replaced.
                 self.tombstones.update(group, &key, None, Some(state));
+            } else if is_purgeable && needs_tombstone(state, now_ms) {
+                let mut deleted = state.clone();
+                let dot = self.next_dot(&key);
+                deleted.put(state.context(), dot, Content::Tombstone, self.forest.now_ms().unwrap_or(now_ms));
+                purged.commit = self.store_coordinated(&key, &old, dot, DotSet::EMPTY, deleted).commit;
             } else if is_purgeable {
                 (purged.commit, _) = self.write(&key, &old, None, WriteBatch::default());
                 purged.keys += 1;
@@ -150,6 +155,19 @@ impl StoreState {
         }
         Ok(purged)
     }
+}
+
+/// True for a typed key that has no value, although some of its siblings have not expired by their own times.
+///
+/// Such a record is replaced by a tombstone, which is purged later. After a direct purge, the rounded context
+/// of this replica's next write would supersede its own expiry change on the other replicas, but not the
+/// entries of other actors. Those entries would be visible again.
+fn needs_tombstone(state: &KeyState, now_ms: u64) -> bool {
+    without_rule!(TombstoneBeforePurge, return false);
+    state
+        .siblings()
+        .iter()
+        .any(|sibling| sibling.content.dead_since_ms().is_none_or(|time_ms| now_ms < time_ms))
 }
 
 /// An in-memory index of the deleted and expiring keys of each replica group. Each such key takes about a

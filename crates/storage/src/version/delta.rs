@@ -1,4 +1,4 @@
-//! Delta encoding of a key state, for a replica that already has all of its siblings but one.
+//! Delta encoding of a key state, for a replica that already has all siblings but those of one write.
 //!
 //! The receiver either reconstructs exactly the sender's state, or requests the full state.
 
@@ -13,29 +13,33 @@ const SAVED_BYTES_MIN: usize = 1200;
 /// The approximate encoded size of a sibling, excluding its value.
 const SIBLING_BYTES: usize = 20;
 
-/// A key state that carries one sibling in full, and only the dots of the others.
+/// A key state that carries the siblings of one write in full, and only the dots of the others.
 #[derive(Debug, Clone, Serialize, Deserialize)]
-pub struct StateDelta {
-    new: StoredSibling,
+pub struct StateDelta<New = Vec<StoredSibling>> {
+    new: New,
     others: DotSet,
     context: DotSet,
     /// The hash of the full state, against which the reconstruction is verified.
     digest: u128,
 }
 
+/// The delta of a write with one dot, which has the encoding of version 0.1.1.
+pub type SingleDelta = StateDelta<[StoredSibling; 1]>;
+
 impl KeyState {
-    /// Returns the delta for a replica that lacks only the version `new`. Returns `None` if that would save
-    /// less than 1,200 bytes, or if the state has no such version.
+    /// Returns the delta for a replica that lacks only the write whose first dot is `first`. Returns `None`
+    /// if that would save less than 1,200 bytes, or if `New` cannot hold the siblings of that write.
     #[must_use]
-    pub fn delta(&self, new: Dot) -> Option<StateDelta> {
-        let others = self.siblings.iter().filter(|it| it.dot != new);
+    pub fn delta<New: TryFrom<Vec<StoredSibling>>>(&self, first: Dot) -> Option<StateDelta<New>> {
+        let is_new = |sibling: &&StoredSibling| sibling.dot.actor == first.actor && sibling.dot >= first;
+        let others = self.siblings.iter().filter(|sibling| !is_new(sibling));
         if others.clone().map(|sibling| SIBLING_BYTES + sibling.content.value_bytes()).sum::<usize>()
             < SAVED_BYTES_MIN
         {
             return None;
         }
         Some(StateDelta {
-            new: self.siblings.iter().find(|it| it.dot == new)?.clone(),
+            new: Vec::from_iter(self.siblings.iter().filter(is_new).cloned()).try_into().ok()?,
             others: others.map(|it| it.dot).collect(),
             context: self.context.clone(),
             digest: digest(self),
@@ -43,14 +47,14 @@ impl KeyState {
     }
 }
 
-impl StateDelta {
+impl<New: IntoIterator<Item = StoredSibling>> StateDelta<New> {
     /// Reconstructs the full state with the siblings of the local state `local`. Returns `None` unless
     /// `local` has all the other siblings.
     #[must_use]
     pub fn reconstruct(self, local: &KeyState) -> Option<KeyState> {
         let others = local.siblings.iter().filter(|it| self.others.contains(it.dot));
-        let mut siblings: Vec<_> = others.cloned().collect();
-        siblings.insert(siblings.partition_point(|it| *it < self.new), self.new);
+        let mut siblings: Vec<_> = others.cloned().chain(self.new).collect();
+        siblings.sort();
         KeyState::checked(siblings, self.context).filter(|state| digest(state) == self.digest)
     }
 }
@@ -88,7 +92,7 @@ mod tests {
             held in prop::array::uniform5(prop::option::weighted(0.8, 0..2_u8)),
         ) {
             let sent = state([Some(0), None, Some(0), Some(1), None]);
-            let delta = sent.delta(NEW).unwrap();
+            let delta: SingleDelta = sent.delta(NEW).unwrap();
             prop_assert!(encode_padded(0, &delta, 0).len() < SAVED_BYTES_MIN + 64);
             prop_assert_eq!(delta.reconstruct(&state(held)), matches!(held, [Some(0), _, _, Some(1), _]).then_some(sent));
         }
@@ -96,6 +100,6 @@ mod tests {
 
     #[test]
     fn single_version_has_no_delta() {
-        assert!(state([None, None, Some(0), None, None]).delta(NEW).is_none());
+        assert!(state([None, None, Some(0), None, None]).delta::<Vec<_>>(NEW).is_none());
     }
 }

@@ -10,7 +10,7 @@
 
 use std::collections::BTreeMap;
 
-use super::{Actor, Content, Dot, DotSet, HlcTimestamp, StoredSibling};
+use super::{Actor, Dot, DotSet, HlcTimestamp, StoredSibling};
 use bytes::Bytes;
 use chinwag_merkle::ReplicaGroup;
 use serde::de::Error as _;
@@ -81,7 +81,7 @@ impl Dependencies {
                 .filter(|candidate| !candidate.is_ahead_of(max_plausible))
                 .map(HlcTimestamp::without_epoch),
         );
-        if let Content::Expiring { expires_at_ms: expires_at, .. } = version.content
+        if let Some(expires_at) = version.content.dead_since_ms()
             && expires_at <= now_ms
         {
             self.expired_ms = self.expired_ms.max(expires_at);

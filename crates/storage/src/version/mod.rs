@@ -12,9 +12,10 @@ mod lww;
 mod session;
 mod state;
 mod token;
+mod typed;
 mod wire;
 
-pub use delta::StateDelta;
+pub use delta::{SingleDelta, StateDelta};
 pub use dependencies::{Dependencies, ReplicaClocks};
 pub use dot_set::DotSet;
 pub use hlc::{HlcSource, HlcTimestamp};
@@ -22,6 +23,7 @@ pub(crate) use lww::DisplacedWrite;
 pub use session::SessionState;
 pub use state::{Content, KeyState, MergeReport, NewVersion, StoredSibling, WrittenAt};
 pub use token::{ContextKey, ContextTokenError};
+pub use typed::{Element, EntryName, TypedKey};
 
 use serde::{Deserialize, Serialize};
 use std::fmt;

@@ -5,12 +5,13 @@
 //! Gonçalves, *Dotted Version Vectors: Logical Clocks for Optimistic Replication*, 2010). The store issues
 //! the dots and keeps the replica clocks.
 
-use super::{Dot, DotSet, HlcTimestamp, wire};
+use super::{Dot, DotSet, Element, HlcTimestamp, wire};
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 use smallvec::{SmallVec, smallvec};
+use std::sync::Arc;
 
-/// The content of a version: a value or a tombstone.
+/// The content of a version: a value, a tombstone, or an element of a typed value.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 pub enum Content {
     /// The key has this value.
@@ -28,17 +29,19 @@ pub enum Content {
         /// The expiry time in milliseconds since 1970, set by the coordinator.
         expires_at_ms: u64,
     },
+    /// One element of a value in a typed bucket. [`TypedKey`](super::TypedKey) folds the elements into the value.
+    Typed(Arc<Element>),
 }
 
 impl Content {
     /// The value that a reader sees at the wall time `now_ms`, in milliseconds since 1970. `None` for a
-    /// tombstone or an expired value.
+    /// tombstone, an expired value or an element of a typed value.
     #[must_use]
     pub fn value_at(&self, now_ms: u64) -> Option<&Bytes> {
         match self {
             Self::Value(value) => Some(value),
             Self::Expiring { value, expires_at_ms } if now_ms < *expires_at_ms => Some(value),
-            Self::Expiring { .. } | Self::Tombstone => None,
+            Self::Expiring { .. } | Self::Tombstone | Self::Typed(_) => None,
         }
     }
 
@@ -48,15 +51,17 @@ impl Content {
         match self {
             Self::Value(value) | Self::Expiring { value, .. } => value.len(),
             Self::Tombstone => 0,
+            Self::Typed(element) => element.value_bytes(),
         }
     }
 
     /// The wall time from which this version has no value: 0 for a tombstone, and `None` if it never expires.
-    const fn dead_since_ms(&self) -> Option<u64> {
+    pub(crate) fn dead_since_ms(&self) -> Option<u64> {
         match self {
             Self::Value(_) => None,
             Self::Tombstone => Some(0),
             Self::Expiring { expires_at_ms, .. } => Some(*expires_at_ms),
+            Self::Typed(element) => element.dead_since_ms(),
         }
     }
 }
@@ -282,7 +287,7 @@ impl KeyState {
     /// versions.
     #[must_use]
     pub fn dead_since_ms(&self) -> Option<u64> {
-        let mut ends = self.siblings.iter().map(|sibling| sibling.content.dead_since_ms());
+        let mut ends = self.lifetimes().map(|(_, dead_since_ms)| dead_since_ms);
         ends.next()?.and_then(|first| ends.try_fold(first, |last, end| Some(last.max(end?))))
     }
 

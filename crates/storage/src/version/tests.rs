@@ -20,6 +20,7 @@ fn values(state: &KeyState) -> Vec<&str> {
         Content::Value(bytes) => std::str::from_utf8(bytes).unwrap().to_owned().leak() as &str,
         Content::Tombstone => "(deleted)",
         Content::Expiring { .. } => "(expiring)",
+        Content::Typed(_) => "(typed)",
     };
     state.siblings().iter().map(text).collect()
 }

@@ -11,6 +11,7 @@
 //! written   0, u64 (milliseconds)  or  1, u64 (HLC timestamp)
 //!           or  2 or 3: like 0 or 1, then n, n bytes (the version's dependencies)
 //! content   0, n, n bytes (a value)  or  1 (a tombstone)  or  2, n, n bytes, u64 (a value and its expiry)
+//!           or  3, an `Element` of a typed key
 //! KeyState  siblings: n, then n x StoredSibling, in strict order | context: DotSet
 //! ```
 

@@ -85,6 +85,8 @@ mod tests {
             siblings,
             context: context.parse().unwrap(),
             metadata: None,
+            collection: None,
+            ttl: None,
             waited: None,
             staleness: None,
         }

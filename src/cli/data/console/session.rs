@@ -315,7 +315,15 @@ mod tests {
             .zip(values)
             .map(|(seq, &value)| Sibling { dot: (0xab, seq), value: value.into() })
             .collect();
-        GetResult { siblings, context: "YQ".parse().unwrap(), metadata: None, waited: None, staleness: None }
+        GetResult {
+            siblings,
+            context: "YQ".parse().unwrap(),
+            metadata: None,
+            collection: None,
+            ttl: None,
+            waited: None,
+            staleness: None,
+        }
     }
 
     #[test]

@@ -72,12 +72,12 @@ impl BucketTable {
             })
         };
         Ok(Bucket {
-            name: name.to_owned(),
             kind: self.kind,
             n: self.n.map(replication_factor).transpose()?,
             ttl: self.ttl.as_ref().filter(|text| *text != "off").map(ttl).transpose()?,
             value_bytes_max: self.value_bytes_max,
             siblings_max: self.siblings_max,
+            ..Bucket::new(name)
         })
     }
 }

@@ -33,6 +33,9 @@ pub(in crate::coordinator) struct PendingGet<A> {
     pub(in crate::coordinator) read_quorum: ReadQuorum,
     /// The session's read state, until the client has its response.
     pub(in crate::coordinator) session: Option<Box<SessionRead>>,
+    /// True for the read before a typed write. Such a read does not count in the staleness statistics, and needs
+    /// no read repair, because the write sends its state to all replicas.
+    pub(in crate::coordinator) precedes_write: bool,
     /// Whether read repair is enabled.
     read_repair: bool,
     /// The response to a client that waits for the staleness verdict.
@@ -51,6 +54,7 @@ impl<A> PendingGet<A> {
             client,
             read_quorum: ReadQuorum::new(requirement),
             session,
+            precedes_write: false,
             read_repair,
             deferred_response: None,
         }
@@ -122,7 +126,7 @@ impl<A> PendingGet<A> {
         if self.client.is_waiting() {
             return self.try_fallbacks_or_reject(request, actions);
         }
-        if self.read_repair {
+        if self.read_repair && !self.precedes_write {
             actions.extend(read_repair::plan(request, &self.read_quorum, context));
         }
         NextStep::Finish
@@ -137,13 +141,14 @@ impl<A> PendingGet<A> {
         request: &RequestInfo<'_>,
         actions: &mut CoordinatorActions<A>,
     ) {
-        let state = self.read_quorum.visible(merged);
-        self.read_quorum.returned = Some(state.clone());
+        let state = self.read_quorum.visible(merged.clone());
+        self.read_quorum.returned = (!self.precedes_write).then(|| state.clone());
         let response = CoordinatorAction::RespondToGet {
             responder,
             location: request.location.clone(),
             view: request.view.clone(),
             state,
+            records: merged,
             replicas: self.read_quorum.replicas().collect(),
             session: self.session.take().map(|read| (read, mem::take(&mut self.read_quorum.clock))),
             staleness: None,

@@ -51,7 +51,7 @@ impl ClusterPlan {
     pub(in crate::lab) const fn data_model(&self) -> DataModel {
         match self.kind {
             BucketKind::Siblings => DataModel::Siblings,
-            BucketKind::Lww | BucketKind::Register => DataModel::Register,
+            BucketKind::Lww | BucketKind::Register | BucketKind::Typed => DataModel::Register,
         }
     }
 

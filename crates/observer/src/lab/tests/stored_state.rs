@@ -79,6 +79,7 @@ const fn bucket_of(kind: BucketKind) -> &'static str {
         BucketKind::Siblings => "default",
         BucketKind::Lww => "latest",
         BucketKind::Register => "registers",
+        BucketKind::Typed => "typed",
     }
 }
 
@@ -130,7 +131,7 @@ impl Fixture {
             let client = self.client(node, kind);
             match kind {
                 BucketKind::Register => drop(client.write(key(index), value).await.unwrap()),
-                BucketKind::Lww => drop(client.put(key(index), value).await.unwrap()),
+                BucketKind::Lww | BucketKind::Typed => drop(client.put(key(index), value).await.unwrap()),
                 BucketKind::Siblings => {
                     let seen = client.get(key(index)).await.unwrap().context;
                     client.put(key(index), value).context(seen).await.unwrap();

@@ -1,0 +1,159 @@
+//! Operations on the counters, sets and hashes of a typed bucket.
+
+use bytes::Bytes;
+use chinwag_protocol::typed::{Expiry, TypedError, TypedOp, TypedReply};
+use chinwag_protocol::wire::{ErrorCode, ErrorResponse};
+
+use super::{Apply, Client, RequestError};
+
+impl Client {
+    /// Applies 1 to 1,024 `operations` to `key` in a typed bucket, in order and as one write.
+    ///
+    /// Returns a builder with the options and defaults of [`Client::put`]. The coordinator first reads the key
+    /// at the request's consistency level. Each operation has its own result, and a failed operation does not
+    /// stop the others. The request is a write even if it leaves the value unchanged; use [`Client::get`] to
+    /// read a key.
+    ///
+    /// The client never resends a request that may have been applied.
+    ///
+    /// # Errors
+    /// - [`RequestError::Connect`] or [`RequestError::Unavailable`]: no node, or too few replicas, can be
+    ///   reached. Nothing was changed.
+    /// - [`RequestError::Invalid`]: the bucket does not exist, the key is invalid, a value is too large, or the
+    ///   number of operations is out of range. Nothing was changed.
+    /// - [`RequestError::WrongKind`]: the bucket is not typed, or an operation requires the bucket setting
+    ///   `loose-conditions`. Nothing was changed.
+    /// - [`RequestError::Unknown`] or [`RequestError::Internal`]: the write may have been applied. A retry may
+    ///   count an increment twice.
+    ///
+    /// # Examples
+    /// ```no_run
+    /// # use std::time::Duration;
+    /// # use chinwag_client::typed::{Expiry, TypedOp};
+    /// # async fn example(client: chinwag_client::Client) -> Result<(), chinwag_client::RequestError> {
+    /// let add_tea = TypedOp::Increment { field: Some("tea".into()), by: 1 };
+    /// let keep_for_an_hour = TypedOp::Expire(Expiry::After(Duration::from_secs(3600)), Vec::new());
+    /// let result = client.bucket("carts").apply("alice", [add_tea, keep_for_an_hour]).await?;
+    /// assert!(result.replies.iter().all(Result::is_ok));
+    /// # Ok(())
+    /// # }
+    /// ```
+    pub fn apply(&self, key: impl Into<Bytes>, operations: impl IntoIterator<Item = TypedOp>) -> Apply<'_> {
+        Apply::new(self, key.into(), operations.into_iter().collect())
+    }
+
+    /// Adds `by`, which may be negative, to the counter `key` in a typed bucket. A new counter starts at 0.
+    ///
+    /// Returns the new value as the coordinator knows it. Concurrent increments all count, but they may return
+    /// the same value, so the result is not a unique id.
+    ///
+    /// # Errors
+    /// The errors of [`Client::apply`]. If the operation itself fails, the value is unchanged, and the error is
+    /// [`RequestError::WrongKind`] for a key of another type or [`RequestError::Invalid`] for any other
+    /// [`TypedError`].
+    ///
+    /// # Examples
+    /// ```no_run
+    /// # async fn example(client: chinwag_client::Client) -> Result<(), chinwag_client::RequestError> {
+    /// let visits = client.bucket("stats").increment("visits", 1).await?;
+    /// println!("{visits} visits");
+    /// # Ok(())
+    /// # }
+    /// ```
+    pub async fn increment(&self, key: impl Into<Bytes>, by: i64) -> Result<i64, RequestError> {
+        self.apply_one(key.into(), TypedOp::Increment { field: None, by }).await
+    }
+
+    /// Adds `by` to a counter in the hash `key`, and returns its new value. A new field starts at 0.
+    ///
+    /// # Errors
+    /// The errors of [`Client::increment`].
+    pub async fn increment_field(
+        &self,
+        key: impl Into<Bytes>,
+        field: impl Into<Bytes>,
+        by: i64,
+    ) -> Result<i64, RequestError> {
+        self.apply_one(key.into(), TypedOp::Increment { field: Some(field.into()), by }).await
+    }
+
+    /// Adds `members` to the set `key`, and returns how many were new. An add wins over a concurrent removal.
+    ///
+    /// # Errors
+    /// The errors of [`Client::increment`].
+    pub async fn add_members(
+        &self,
+        key: impl Into<Bytes>,
+        members: impl IntoIterator<Item = impl Into<Bytes>>,
+    ) -> Result<i64, RequestError> {
+        self.apply_one(key.into(), TypedOp::AddMembers(members.into_iter().map(Into::into).collect())).await
+    }
+
+    /// Removes `members` from the set `key`, and returns how many were present.
+    ///
+    /// # Errors
+    /// The errors of [`Client::increment`].
+    pub async fn remove_members(
+        &self,
+        key: impl Into<Bytes>,
+        members: impl IntoIterator<Item = impl Into<Bytes>>,
+    ) -> Result<i64, RequestError> {
+        self.apply_one(key.into(), TypedOp::RemoveMembers(members.into_iter().map(Into::into).collect()))
+            .await
+    }
+
+    /// Sets fields of the hash `key` from pairs of name and value, and returns how many fields were new.
+    ///
+    /// # Errors
+    /// The errors of [`Client::increment`].
+    pub async fn set_fields(
+        &self,
+        key: impl Into<Bytes>,
+        fields: impl IntoIterator<Item = (impl Into<Bytes>, impl Into<Bytes>)>,
+    ) -> Result<i64, RequestError> {
+        let fields = fields.into_iter().map(|(name, value)| (name.into(), value.into())).collect();
+        self.apply_one(key.into(), TypedOp::SetFields(fields)).await
+    }
+
+    /// Removes `fields` from the hash `key`, and returns how many were present. Concurrent increments of those
+    /// fields are discarded.
+    ///
+    /// # Errors
+    /// The errors of [`Client::increment`].
+    pub async fn remove_fields(
+        &self,
+        key: impl Into<Bytes>,
+        fields: impl IntoIterator<Item = impl Into<Bytes>>,
+    ) -> Result<i64, RequestError> {
+        self.apply_one(key.into(), TypedOp::RemoveFields(fields.into_iter().map(Into::into).collect())).await
+    }
+
+    /// Changes the expiry of `key` in a typed bucket. Returns false if the key does not exist.
+    ///
+    /// # Errors
+    /// The errors of [`Client::apply`].
+    pub async fn expire(&self, key: impl Into<Bytes>, expiry: Expiry) -> Result<bool, RequestError> {
+        Ok(self.apply_one(key.into(), TypedOp::Expire(expiry, Vec::new())).await? == 1)
+    }
+
+    async fn apply_one(&self, key: Bytes, operation: TypedOp) -> Result<i64, RequestError> {
+        match self.apply(key, [operation]).await?.replies.pop().transpose()? {
+            Some(TypedReply::Integer(integer)) => Ok(integer),
+            _ => Err(RequestError::Protocol("the reply is not an integer".to_owned())),
+        }
+    }
+}
+
+impl From<TypedError> for RequestError {
+    fn from(error: TypedError) -> Self {
+        let code = match error {
+            TypedError::WrongType { .. } => ErrorCode::WrongKind,
+            _ => ErrorCode::Invalid,
+        };
+        let response = ErrorResponse::new(code, error.to_string());
+        match error.hint() {
+            Some(hint) => response.with_hint(hint).into(),
+            None => response.into(),
+        }
+    }
+}

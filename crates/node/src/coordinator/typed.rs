@@ -1,0 +1,186 @@
+//! Coordinates a write in a typed bucket. The client sends no causal context, so the coordinator first reads
+//! the key at the write's consistency level and merges the result into its own replica. It then applies the
+//! operations once, and replicates the resulting state like that of any put.
+
+use std::sync::Arc;
+
+use bytes::Bytes;
+use chinwag_protocol::typed::{OPERATIONS_MAX, SetOptions, TypedOp};
+use chinwag_protocol::wire::{Consistency, ErrorCode, ErrorResponse, Mutation, RequestOptions, WriteRequest};
+use chinwag_storage::{Dependencies, DotSet, KeyState};
+use tokio::time::Instant;
+
+use super::outcomes::{RequestOutcomes, Responder};
+use super::put::LocalWrite;
+use super::session::{ActiveSession, SessionRead};
+use super::{Coordinator, deadline, remaining_ms};
+use crate::cluster::view::ClusterView;
+use crate::key_location::KeyLocation;
+use crate::typed;
+
+/// A typed write that waits for its read.
+#[derive(Debug)]
+pub(crate) struct WaitingWrite {
+    request: WriteRequest,
+    deadline: Instant,
+    pub(super) responder: Responder,
+}
+
+impl WaitingWrite {
+    /// Rejects the write because its read failed. Nothing was written, so the outcome is never unknown.
+    pub(super) fn reject(self, outcomes: &RequestOutcomes, mut error: ErrorResponse) {
+        if matches!(error.code, ErrorCode::Unknown | ErrorCode::Internal) {
+            error.code = ErrorCode::Unavailable;
+            error.add_detail("the write was not applied");
+        }
+        self.responder.reject(outcomes, error);
+    }
+}
+
+impl Coordinator {
+    /// Checks `operations` against the bucket's kind, settings and value size limit.
+    pub(super) fn validate_operations(
+        &self,
+        location: &KeyLocation,
+        operations: &[TypedOp],
+    ) -> Result<(), ErrorResponse> {
+        let bucket = &location.bucket;
+        if !bucket.kind.is_typed() {
+            return Err(ErrorResponse::wrong_kind(format!(
+                "this operation requires a bucket of kind typed, but bucket {:?} is of kind {}",
+                bucket.name, bucket.kind
+            ))
+            .with_hint("create a typed bucket with `chinwag bucket create NAME --kind typed`"));
+        }
+        if !(1..=OPERATIONS_MAX).contains(&operations.len()) {
+            return Err(ErrorResponse::invalid(format!(
+                "a request must have from 1 to {OPERATIONS_MAX} operations, but has {}",
+                operations.len()
+            )));
+        }
+        if !bucket.loose_conditions && operations.iter().any(TypedOp::needs_loose_conditions) {
+            return Err(ErrorResponse::wrong_kind(format!(
+                "bucket {:?} does not allow conditional writes, because several concurrent clients could succeed",
+                bucket.name
+            ))
+            .with_hint("use a bucket of kind register, or enable the bucket setting `loose-conditions`"));
+        }
+        operations.iter().try_for_each(|operation| {
+            location.check_value(typed::longest_value(operation), self.config.limits.value_bytes)
+        })
+    }
+
+    /// Returns true if the write must observe more than the local replica.
+    pub(super) fn needs_read(
+        &self,
+        view: &ClusterView,
+        location: &KeyLocation,
+        request: &WriteRequest,
+    ) -> bool {
+        let RequestOptions { consistency, primaries, .. } = request.options;
+        location.bucket.kind.is_typed()
+            && (request.session.is_some()
+                || !matches!(consistency, Consistency::One | Consistency::LocalOne)
+                || self.topology.is_complete(view, location.group, primaries) != Ok(true))
+    }
+
+    /// Starts the read that precedes a typed write. The read may take half of the timeout, so that its failure
+    /// reaches the client as a definite error, and so that the write has time to reach its quorum.
+    pub(super) fn read_before_write(
+        &self,
+        view: Arc<ClusterView>,
+        location: KeyLocation,
+        request: WriteRequest,
+        responder: Responder,
+    ) {
+        let session = match self.open_session(request.session.as_ref()) {
+            Ok(session) => session,
+            Err(error) => return responder.reject(&self.outcomes, error),
+        };
+        let read = session.map(|mut session| {
+            // A write takes effect after another write of its key only if it observes that write.
+            session.state.read_dependencies.union_with(&session.state.write_dependencies);
+            Box::new(SessionRead::new(session, self.session_tokens.abandoned()))
+        });
+        let timeout_ms = request.options.timeout_ms;
+        let options = RequestOptions {
+            timeout_ms: timeout_ms.div_ceil(2),
+            trace: None,
+            staleness: false,
+            ..request.options
+        };
+        let write = Box::new(WaitingWrite { request, deadline: deadline(timeout_ms), responder });
+        self.start_get(location, view, options, deadline(options.timeout_ms), read, Responder::Write(write));
+    }
+
+    /// Continues a typed write with the result of its read; see `Store::merge_read`.
+    pub(super) fn write_after_read(
+        &self,
+        location: KeyLocation,
+        WaitingWrite { mut request, deadline, responder }: WaitingWrite,
+        records: &KeyState,
+        visible: &KeyState,
+    ) {
+        let view = self.peers.view();
+        let merged = self
+            .check_primary(&view, &location)
+            .and_then(|()| self.replica.merge_read(&location, records, visible));
+        if let Err(error) = merged {
+            return responder.reject(&self.outcomes, error);
+        }
+        request.options.timeout_ms = remaining_ms(deadline);
+        self.write_and_replicate(view, location, &DotSet::default(), request, responder);
+    }
+
+    /// Applies `mutation` to the local replica of a typed key.
+    pub(super) fn write_typed(
+        &self,
+        location: &KeyLocation,
+        mutation: Mutation,
+        mut session: Option<&mut ActiveSession>,
+    ) -> Result<LocalWrite, ErrorResponse> {
+        let wants_replies = matches!(mutation, Mutation::Apply(_));
+        let operations = match mutation {
+            Mutation::Apply(operations) => operations,
+            Mutation::Put { value: None, .. } => vec![TypedOp::Delete],
+            Mutation::Put { value: Some(value), expiry, .. } => {
+                vec![TypedOp::Set(value, SetOptions { expiry, ..SetOptions::default() })]
+            }
+        };
+        let now_ms = self.context.expiry_clock_ms(&location.bucket);
+        let now_ms = session.as_ref().map_or(now_ms, |session| session.state.read_time_ms(now_ms));
+        let mut replies = None;
+        let stored = self.replica.put_typed(location, now_ms, |key, state| {
+            let inherited = self.stored_dependencies(state);
+            if let Some(session) = &mut session {
+                // The replies reveal the state, so the write is also one of the session's reads.
+                session.record_read(location.group, state, now_ms, None);
+                if let Some(inherited) = inherited.as_ref().filter(|_| session.has_dependencies()) {
+                    session.inherit(inherited);
+                }
+                self.check_token_growth(session)?;
+            }
+            let results = typed::apply(key, &location.bucket, operations);
+            replies = wants_replies.then_some(results);
+            let mut dependencies = inherited;
+            if let Some(session) = session.filter(|session| session.has_dependencies()) {
+                dependencies.get_or_insert_default().union_with(&session.state.write_dependencies);
+            }
+            Ok(dependencies.as_ref().map_or_else(Bytes::new, Dependencies::encode))
+        })?;
+        Ok(LocalWrite { stored, replies })
+    }
+
+    /// Returns the dependencies of the earlier writes of a typed key, without the stable versions. The effects
+    /// of those writes stay visible after the next write, which must therefore store their dependencies again.
+    fn stored_dependencies(&self, state: &KeyState) -> Option<Dependencies> {
+        let encoded =
+            state.siblings().iter().map(|sibling| &sibling.dependencies).filter(|it| !it.is_empty());
+        let mut decoded = encoded.filter_map(|bytes| Dependencies::decode(bytes));
+        let mut dependencies = decoded.next()?;
+        decoded.for_each(|more| dependencies.union_with(&more));
+        self.replica.stable_versions.prune(&mut dependencies);
+        dependencies.epoch = dependencies.epoch.max(self.peers.view().configuration.id().epoch());
+        Some(dependencies)
+    }
+}

@@ -1,0 +1,235 @@
+//! The values and operations of buckets of kind `typed`, and the expiry of keys.
+//!
+//! Each operation behaves like the Redis command that its description names, on the state that the
+//! coordinator knows after it has read the key at the request's consistency level.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::fmt;
+use std::time::Duration;
+
+use bytes::Bytes;
+use serde::{Deserialize, Serialize};
+
+/// The maximum number of operations in one request.
+pub const OPERATIONS_MAX: usize = 1024;
+
+/// The value of a key in a typed bucket.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub enum TypedValue {
+    /// A string of bytes. A counter is a string that holds a decimal integer.
+    String(Bytes),
+    /// An add-wins set. It is never empty, because removing the last member deletes the key.
+    Set(BTreeSet<Bytes>),
+    /// A map from fields to strings or counters. It is never empty.
+    Hash(BTreeMap<Bytes, Bytes>),
+}
+
+impl TypedValue {
+    /// Returns the type of this value.
+    pub const fn value_type(&self) -> ValueType {
+        match self {
+            Self::String(_) => ValueType::String,
+            Self::Set(_) => ValueType::Set,
+            Self::Hash(_) => ValueType::Hash,
+        }
+    }
+}
+
+/// The type of a [`TypedValue`]. It is displayed as `string`, `set` or `hash`.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+pub enum ValueType {
+    /// A string or a counter.
+    String,
+    /// A set.
+    Set,
+    /// A hash.
+    Hash,
+}
+
+impl fmt::Display for ValueType {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.pad(match self {
+            Self::String => "string",
+            Self::Set => "set",
+            Self::Hash => "hash",
+        })
+    }
+}
+
+/// The time to live of a key that expires.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Ttl {
+    /// The time that remained when the coordinator read the key. It is at least 1 ms.
+    pub remaining: Duration,
+    /// The expiry time, in milliseconds since the Unix epoch.
+    pub expires_at_ms: u64,
+}
+
+impl Ttl {
+    /// Returns the time to live at `now_ms`, or `None` if `expires_at_ms` is not in the future.
+    pub fn at(now_ms: u64, expires_at_ms: u64) -> Option<Self> {
+        (now_ms < expires_at_ms)
+            .then(|| Self { remaining: Duration::from_millis(expires_at_ms - now_ms), expires_at_ms })
+    }
+}
+
+/// The time at which a key should expire. A time that is not in the future deletes the key.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+pub enum Expiry {
+    /// The key does not expire.
+    Never,
+    /// The key expires this long after the write, rounded down to milliseconds.
+    After(Duration),
+    /// The key expires at this time, in milliseconds since the Unix epoch.
+    AtMs(u64),
+}
+
+impl Expiry {
+    /// Returns the expiry time of a write at `now_ms`, or `None` for [`Expiry::Never`].
+    pub fn time_ms(self, now_ms: u64) -> Option<u64> {
+        match self {
+            Self::Never => None,
+            Self::After(ttl) => Some(now_ms.saturating_add(ttl.as_millis().try_into().unwrap_or(u64::MAX))),
+            Self::AtMs(time_ms) => Some(time_ms),
+        }
+    }
+}
+
+/// An operation on one key of a typed bucket. A failed operation does not change the key's value.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub enum TypedOp {
+    /// Returns [`TypedReply::Value`], as the earlier operations of the request have left it. To read a key
+    /// without changing it, send a get instead.
+    Read,
+    /// Replaces a value of any type with a string (`SET`). Returns [`TypedReply::Previous`] if
+    /// [`SetOptions::get`] is true. Otherwise returns 1, or 0 if the condition does not hold.
+    Set(Bytes, SetOptions),
+    /// Deletes the key (`DEL`). Returns 1, or 0 if the key did not exist.
+    Delete,
+    /// Deletes a string and returns it as [`TypedReply::Previous`] (`GETDEL`). Requires the bucket setting
+    /// `loose-conditions`.
+    GetDelete,
+    /// Adds to a counter (`INCRBY`, `HINCRBY`), which starts at 0. Returns the new value.
+    Increment {
+        /// The field of a hash that holds the counter. `None` if the key itself is the counter.
+        field: Option<Bytes>,
+        /// The amount, which may be negative.
+        by: i64,
+    },
+    /// Adds members to a set (`SADD`). Returns the number of members that were new.
+    AddMembers(Vec<Bytes>),
+    /// Removes members from a set (`SREM`). Returns the number of members that were present.
+    RemoveMembers(Vec<Bytes>),
+    /// Sets fields of a hash (`HSET`). Returns the number of fields that were new.
+    SetFields(Vec<(Bytes, Bytes)>),
+    /// Removes fields from a hash (`HDEL`). Returns the number of fields that were present.
+    RemoveFields(Vec<Bytes>),
+    /// Changes the key's expiry if all the conditions hold (`EXPIRE`, `PERSIST`). Returns 1, or 0 if the key
+    /// does not exist or a condition does not hold.
+    Expire(Expiry, Vec<ExpiryCondition>),
+    /// Changes the expiry of a string, and returns the string as [`TypedReply::Previous`] (`GETEX`).
+    GetExpire(Expiry),
+}
+
+impl TypedOp {
+    /// Returns true if the operation requires the bucket setting `loose-conditions`. Such an operation
+    /// suggests that only one of several concurrent clients succeeds, which a typed bucket cannot guarantee.
+    pub const fn needs_loose_conditions(&self) -> bool {
+        matches!(
+            self,
+            Self::GetDelete
+                | Self::Set(_, SetOptions { get: true, .. } | SetOptions { if_exists: Some(_), .. })
+        )
+    }
+}
+
+/// The options of [`TypedOp::Set`]. The default is an unconditional write with the bucket's TTL.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct SetOptions {
+    /// The key's new expiry. `None` means the bucket's TTL, or no expiry if the bucket has none.
+    pub expiry: Option<Expiry>,
+    /// If true, an existing key keeps its expiry, and `expiry` applies only to a new key (`KEEPTTL`).
+    pub keep_ttl: bool,
+    /// Writes only if the key exists (`Some(true)`, `XX`) or does not exist (`Some(false)`, `NX`). Requires
+    /// the bucket setting `loose-conditions`.
+    pub if_exists: Option<bool>,
+    /// If true, returns the previous string, and fails for another type (`GET`). Requires the bucket setting
+    /// `loose-conditions`.
+    pub get: bool,
+}
+
+/// A condition of [`TypedOp::Expire`]. In comparisons, no expiry is later than any time.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+pub enum ExpiryCondition {
+    /// The key has no expiry (`NX`).
+    Persistent,
+    /// The key has an expiry (`XX`).
+    Expiring,
+    /// The new expiry is later than the current one (`GT`).
+    Later,
+    /// The new expiry is earlier than the current one (`LT`).
+    Earlier,
+}
+
+/// The reply to a successful [`TypedOp`].
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub enum TypedReply {
+    /// A count, or the value of a counter.
+    Integer(i64),
+    /// The key's string before the operation, or `None` if the key did not exist.
+    Previous(Option<Bytes>),
+    /// The key's value if the key exists, and its time to live if it expires.
+    Value(Option<TypedValue>, Option<Ttl>),
+}
+
+/// The reason why one [`TypedOp`] failed. The other operations of the request are still applied.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize, thiserror::Error)]
+pub enum TypedError {
+    /// The key holds a value of another type.
+    #[error("the operation requires a {expected}, but the key holds a {found}")]
+    WrongType {
+        /// The type that the operation works on.
+        expected: ValueType,
+        /// The type of the key's value.
+        found: ValueType,
+    },
+    /// The value to increment is not a decimal 64-bit integer.
+    #[error("cannot increment a value that is not a 64-bit integer")]
+    NotAnInteger,
+    /// The result of an increment would not fit in an `i64`.
+    #[error("the increment would overflow a 64-bit integer")]
+    Overflow,
+    /// The set or hash would exceed the bucket's `siblings-max`.
+    #[error("the key would have {count} members or fields, and the limit is {limit}")]
+    TooManyElements {
+        /// The number of members or fields that the operation would leave.
+        count: usize,
+        /// The bucket's limit.
+        limit: usize,
+    },
+    /// The set or hash would be too large, or the replies of the request would be.
+    #[error("the key or the response would have {bytes} bytes, and the limit is {limit}")]
+    TooLarge {
+        /// The size that the operation would reach, in bytes.
+        bytes: usize,
+        /// The limit, in bytes.
+        limit: usize,
+    },
+}
+
+impl TypedError {
+    /// Returns a suggested remedy, if one is known.
+    pub const fn hint(&self) -> Option<&'static str> {
+        match self {
+            Self::WrongType { .. } => Some("use another key, or delete this key first"),
+            Self::TooManyElements { .. } => {
+                Some("store the elements as keys with a common prefix, or raise the bucket's `siblings-max`")
+            }
+            Self::TooLarge { .. } => Some("divide the data among several keys"),
+            Self::NotAnInteger | Self::Overflow => None,
+        }
+    }
+}
+
+/// The result of one [`TypedOp`].
+pub type TypedResult = Result<TypedReply, TypedError>;

@@ -1,0 +1,65 @@
+//! The general form of a write to a key that is not a register.
+
+use bytes::Bytes;
+use serde::{Deserialize, Serialize};
+
+use crate::session::WireSessionToken;
+use crate::typed::{Expiry, TypedOp};
+use crate::wire::{Request, RequestOptions};
+
+/// A write to one key.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct WriteRequest {
+    /// The key's bucket. `None` means `default`.
+    pub bucket: Option<String>,
+    /// The key, 1 byte to 4 KiB.
+    pub key: Bytes,
+    /// The change to make.
+    pub mutation: Mutation,
+    /// The consistency level, timeout and other options.
+    pub options: RequestOptions,
+    /// The session token, if the request belongs to a session.
+    pub session: Option<WireSessionToken>,
+}
+
+/// The change that a [`WriteRequest`] makes.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub enum Mutation {
+    /// Writes a value or deletes the key. In a typed bucket, the value is a string.
+    Put {
+        /// The value. `None` deletes the key.
+        value: Option<Bytes>,
+        /// The sealed causal context, which only a bucket with siblings accepts.
+        context: Option<Bytes>,
+        /// The value's expiry. `None` means the bucket's TTL, or no expiry if the bucket has none.
+        expiry: Option<Expiry>,
+    },
+    /// Applies operations to a typed key, in order and as one write.
+    Apply(Vec<TypedOp>),
+}
+
+impl Mutation {
+    /// Returns true if the mutation does nothing but delete the key.
+    pub fn is_delete(&self) -> bool {
+        match self {
+            Self::Put { value, .. } => value.is_none(),
+            Self::Apply(operations) => matches!(operations[..], [TypedOp::Delete | TypedOp::GetDelete]),
+        }
+    }
+}
+
+/// Uses [`Request::Put`] where possible, because all releases understand it.
+impl From<WriteRequest> for Request {
+    fn from(request: WriteRequest) -> Self {
+        match request {
+            WriteRequest {
+                bucket,
+                key,
+                mutation: Mutation::Put { value, context, expiry: None },
+                options,
+                session,
+            } => Self::Put { bucket, key, value, context, options, session },
+            request => Self::Write(request),
+        }
+    }
+}

@@ -1,0 +1,63 @@
+//! Writes in typed buckets, where the coordinator works out which siblings a write supersedes.
+
+use bytes::Bytes;
+use chinwag_safety::without_rule;
+
+use super::{Store, StorePutResult, WriteError};
+use crate::key::StoreKey;
+use crate::version::{KeyState, StoredSibling, TypedKey};
+
+impl Store {
+    /// Coordinates a write in a typed bucket at `now_ms`, in milliseconds since 1970.
+    ///
+    /// `change` receives the key's value and its stored state, under the store's lock. It changes the value,
+    /// and returns the [dependencies](StoredSibling::dependencies) that replace those in the stored state. The
+    /// write takes one or more consecutive dots, even if the value is unchanged. In the result, `dot` is the
+    /// first of them and `context` has them all.
+    ///
+    /// # Errors
+    /// See [`WriteError`]. The inner result carries the error of `change`, after which nothing is written.
+    pub fn put_typed<E>(
+        &self,
+        key: &StoreKey,
+        now_ms: u64,
+        change: impl FnOnce(&mut TypedKey, &KeyState) -> Result<Bytes, E>,
+    ) -> Result<Result<StorePutResult, E>, WriteError> {
+        self.engine.admit()?;
+        let mut inner = self.lock();
+        let old = inner.load(key)?;
+        let mut state = old.state.clone().unwrap_or_default();
+        let mut value = TypedKey::at(&state, now_ms);
+        Ok(change(&mut value, &state).map(|dependencies| {
+            let first = inner.next_dot(key);
+            let dots = value.write_to(&mut state, first, dependencies);
+            inner.store_coordinated(key, &old, first, dots, state)
+        }))
+    }
+
+    /// Merges the result of a quorum read, so that a following [`put_typed`](Self::put_typed) observes it.
+    ///
+    /// `records` is the merge of the replicas' records. `visible` is `records` merged with the
+    /// [responses](Self::read) of the replicas that have no record. Its context removes superseded siblings
+    /// here too, but is not stored.
+    ///
+    /// # Errors
+    /// See [`WriteError`].
+    pub fn merge_read(
+        &self,
+        key: &StoreKey,
+        records: &KeyState,
+        visible: &KeyState,
+    ) -> Result<(), WriteError> {
+        without_rule!(ReadBeforeTypedWrite, return Ok(()));
+        self.engine.admit()?;
+        let mut inner = self.lock();
+        let local = inner.load(key)?.state.unwrap_or_default();
+        let is_superseded = |sibling: &StoredSibling| visible.supersedes(sibling);
+        if !local.context().includes(records.context()) || local.siblings().iter().any(is_superseded) {
+            // Batches become durable in order, so the commit of the following write covers this one.
+            inner.merge(key, &records.filtered(|sibling| !is_superseded(sibling)), visible.context())?;
+        }
+        Ok(())
+    }
+}
