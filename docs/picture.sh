@@ -1,10 +1,20 @@
 #!/usr/bin/env bash
-# Makes docs/images/report.png, the picture on the front page: the top of the report of the demo's scenario, simulated, so that
-# it is the same every time. Needs Chromium.
+# Creates docs/images/report.png, the picture in the README, from a chart of the demo's report. Requires Chromium.
+#
+#     docs/picture.sh [BINARY]
 set -euo pipefail
 cd "$(dirname "$0")/.."
 out=$(mktemp -d)
 trap 'rm -rf "$out"' EXIT
-cargo run --release --locked -- demo --out "$out"
-chromium --headless --no-sandbox --disable-gpu --hide-scrollbars --window-size=1000,1680 --virtual-time-budget=5000 \
-  --screenshot=docs/images/report.png "file://$(echo "$out"/*/report.html)"
+"${1:-target/debug/chinwag}" demo --out "$out"
+report=$(echo "$out"/*/report.html)
+cat >>"$report" <<'HTML'
+<style>
+  .chart[aria-label="stale reads over time" i] { position: fixed; inset: 0; z-index: 1; margin: 0; background: white; }
+  .export { display: none; }
+</style>
+HTML
+flags=(--headless --disable-gpu --hide-scrollbars --window-size=900,340 --force-device-scale-factor=2 --virtual-time-budget=5000)
+# Chromium's sandbox does not start as root.
+if [ "$(id -u)" = 0 ]; then flags+=(--no-sandbox); fi
+chromium "${flags[@]}" --screenshot=docs/images/report.png "file://$report"
