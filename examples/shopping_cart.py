@@ -11,7 +11,6 @@ import chinwag
 KEY = "carts/bob"
 
 
-# ANCHOR: cart
 class Cart:
     """Counts how often each item was added or removed."""
 
@@ -33,12 +32,10 @@ class Cart:
 
     def save(self) -> None:
         self.client.put(KEY, json.dumps(self.changes), self.context)
-        # ANCHOR_END: cart
 
 
 url = sys.argv[1] if len(sys.argv) > 1 else "http://127.0.0.1:8001"
 
-# ANCHOR: devices
 with chinwag.Client(url) as client:
     cart = Cart(client)
     cart.set("milk", True)
@@ -58,4 +55,3 @@ with chinwag.Client(url) as client:
     print("merged cart:", ", ".join(merged.items()))
     merged.save()
     print("siblings after the merge:", len(client.get(KEY).values))
-    # ANCHOR_END: devices

@@ -20,6 +20,7 @@ mod server;
 mod signals;
 mod store;
 pub(crate) mod syntax;
+mod values;
 
 use self::data::{console, get, list, lock, register, watch, write};
 use self::failure::{CliError, Exit, RuntimeError};

@@ -67,6 +67,20 @@ fn tests_that_the_guarantees_name_exist() {
     assert!(checked > 20, "only {checked} tests were found");
 }
 
+#[test]
+fn shopping_cart_tutorial_shows_the_code_of_the_example() {
+    let tutorial = include_str!("../../docs/tutorials/shopping-cart.md");
+    let blocks: Vec<&str> =
+        tutorial.split("```").filter_map(|block| block.strip_prefix("python\n")).collect();
+    assert!(!blocks.is_empty());
+    for block in blocks {
+        assert!(
+            include_str!("../../examples/shopping_cart.py").contains(block),
+            "the example lacks:\n{block}"
+        );
+    }
+}
+
 /// Phrases of an earlier private vocabulary, with the standard terms that replace them.
 const PRIVATE_PHRASES: [(&str, &str); 10] = [
     ("stand-in", "fallback"),

@@ -61,3 +61,12 @@ fn lesson_is_printed_without_pauses_outside_a_terminal() {
         "{stdout}"
     );
 }
+
+#[test]
+fn report_does_not_overwrite_a_script() {
+    let directory = directory_with("");
+    for arguments in [&["test.lab", "--html", "test.lab"][..], &["--check", ".", "--junit", "test.lab"]] {
+        let (code, _, stderr) = lab(directory.path(), arguments);
+        assert!(code == 2 && stderr.contains("the file exists"), "{stderr}");
+    }
+}

@@ -11,6 +11,7 @@ use crate::cli::connection::{BucketArgs, ConnectionArgs, OutputArgs};
 use crate::cli::failure::{CliError, Exit};
 use crate::cli::output::{self, text};
 use crate::cli::request::read_failed;
+use crate::cli::values::positive_count;
 
 /// List keys in sorted order
 ///
@@ -36,7 +37,7 @@ pub(crate) struct ListCommand {
     after: Option<OsString>,
 
     /// Maximum number of keys to list
-    #[arg(long, value_name = "COUNT")]
+    #[arg(long, value_name = "COUNT", value_parser = positive_count)]
     limit: Option<NonZeroUsize>,
 
     /// Number of replicas of each partition that must respond: one, quorum, all, local_one, local_quorum,

@@ -10,6 +10,7 @@ use chinwag_observer::summary::RunSummary;
 use super::runs::read_summaries;
 use crate::cli::failure::{CliError, Diagnostic, Exit};
 use crate::cli::output;
+use crate::cli::values::report_path;
 
 /// Compare finished experiments
 ///
@@ -31,7 +32,7 @@ pub(crate) struct CompareCommand {
     json: bool,
 
     /// Also write the comparison to FILE, as an HTML page with charts
-    #[arg(long, value_name = "FILE")]
+    #[arg(long, value_name = "FILE", value_parser = report_path("html"))]
     html: Option<PathBuf>,
 }
 

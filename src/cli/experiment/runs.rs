@@ -46,7 +46,7 @@ impl Diagnostic for LocateRunError {
         match self {
             Self::Missing(_) => Some(format!(
                 "`chinwag demo` and `chinwag experiment run` save results in {DEFAULT_RUNS_DIRECTORY}; \
-                 pass the directory of one run"
+                 pass the directory of one run, not that of a sweep"
             )),
             Self::Read { .. } => None,
         }

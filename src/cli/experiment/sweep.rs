@@ -210,6 +210,11 @@ fn print_notes(grid: &SweepGrid) {
             "note: every cluster has {nodes} nodes, to fit the largest N; --nodes sets another size"
         ));
     }
+    if grid.axes.iter().any(|axis| axis == "replication.w")
+        && !grid.axes.iter().any(|axis| axis == "replication.r")
+    {
+        output::print_stderr("note: W is swept, so the consistency level applies only to reads");
+    }
     let reasons = [
         (grid.skipped_for_nodes, "N exceeds the number of nodes"),
         (grid.skipped_for_quorum, "R or W exceeds N"),

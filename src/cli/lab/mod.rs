@@ -12,6 +12,7 @@ use chinwag_lab::{CommandOutput, LESSONS, Lesson, Script, ScriptError, ScriptPro
 use self::prompt::LabPrompt;
 use crate::cli::failure::{CliError, Diagnostic, Exit};
 use crate::cli::output;
+use crate::cli::values::report_path;
 
 /// The path that stands for standard input.
 const STDIN: &str = "-";
@@ -68,7 +69,7 @@ pub(crate) struct LabCommand {
     port: Option<u16>,
 
     /// Save the script or lesson as a self-contained page that replays it
-    #[arg(long, value_name = "FILE", requires = "mode", conflicts_with_all = ["check", "lessons", "web"])]
+    #[arg(long, value_name = "FILE", requires = "mode", conflicts_with_all = ["check", "lessons", "web"], value_parser = report_path("html"))]
     html: Option<PathBuf>,
 
     /// Run these scripts, and the *.lab files below these directories, as tests
@@ -80,7 +81,7 @@ pub(crate) struct LabCommand {
     update: bool,
 
     /// With --check: write a JUnit XML report
-    #[arg(long, value_name = "FILE", requires = "check", conflicts_with_all = ["script", "lesson", "lessons"])]
+    #[arg(long, value_name = "FILE", requires = "check", conflicts_with_all = ["script", "lesson", "lessons"], value_parser = report_path("xml"))]
     junit: Option<PathBuf>,
 
     /// Do not read or write the prompt's history file ($XDG_STATE_HOME/chinwag/lab-history)

@@ -86,8 +86,8 @@ impl Comparison {
              p50 and p99 are percentiles of response time, and pp means percentage points.",
             self.comparisons
         );
-        let limits = "Each run has one seed, so the intervals cannot show how results vary with other random faults \
-             or\nkey placements. To measure that, run `chinwag experiment sweep` with several seeds.";
+        let limits = "Each run has one seed, and a single fault counts as about one observation, so even a large effect\n\
+             of that fault may not be significant. `chinwag experiment sweep` repeats a run with several seeds.";
         unpaired.into_iter().chain([method, limits.to_owned()])
     }
 }

@@ -148,7 +148,6 @@ fn bars(runs: &[ComparedRun], metric: ComparedMetric) -> String {
 
 fn timelines(runs: &[ComparedRun], series: &[Series<'_>]) -> String {
     let Some(baseline) = runs.first() else { return String::new() };
-    let timeline = Timeline::new(runs.iter().map(|run| &run.summary));
     let steps = |run: &ComparedRun| {
         let events = &run.summary.events;
         events
@@ -156,15 +155,18 @@ fn timelines(runs: &[ComparedRun], series: &[Series<'_>]) -> String {
             .map(|event| (event.at.saturating_sub(events[0].at), event.what.clone()))
             .collect::<Vec<_>>()
     };
-    let note = if runs.iter().all(|run| steps(run) == steps(baseline)) {
-        String::new()
-    } else {
-        format!(
-            "<p>The runs had different faults. This section shows the faults of {}.</p>\n",
-            escape(&baseline.label)
-        )
-    };
-    note + &timeline.figures(series) + &over_time::steps(&baseline.summary)
+    if runs.iter().all(|run| steps(run) == steps(baseline)) {
+        let timeline = Timeline::new(runs.iter().map(|run| &run.summary));
+        return timeline.figures(series) + &over_time::steps(&baseline.summary);
+    }
+    let separately = runs.iter().map(|run| {
+        let figures = Timeline::new([&run.summary].into_iter()).figures(&series_of(run));
+        format!("<h3>{}</h3>\n{figures}{}", escape(&run.label), over_time::steps(&run.summary))
+    });
+    format!(
+        "<p>The runs had different faults, so each run has its own charts.</p>\n{}",
+        separately.collect::<String>()
+    )
 }
 
 fn differences(group: &ComparisonGroup) -> String {

@@ -103,15 +103,15 @@ fn trade_off(summary: &SweepSummary<'_>) -> String {
 }
 
 fn pareto_chart(condition: &SweepCondition<'_>) -> String {
-    const STATUSES: [&str; 2] = ["Pareto-optimal", "dominated"];
+    const STATUSES: [&str; 2] = ["Pareto-optimal", "other"];
     let points = || {
-        condition.rows.iter().filter_map(|row| Some((row, row.round_ms?.mean, estimate(&row.point.stale)?)))
+        condition.rows.iter().filter_map(|row| Some((row, row.mean_ms?.mean, estimate(&row.point.stale)?)))
     };
     let rows = points().map(|(row, latency, [stale, low, high])| {
         let status = STATUSES[usize::from(!row.is_pareto_optimal)];
         json!([row.name, status, latency, stale, low, high, row.failed.rate.map(percentage)])
     });
-    let x = fitted("latency (ms)", "mean read + mean write (ms)", points().map(|(_, latency, _)| latency));
+    let x = fitted("latency (ms)", "mean latency per request (ms)", points().map(|(_, latency, _)| latency));
     // The axis reaches down to a single stale read, so that small rates are not drawn on top of zero.
     let resolutions = points().map(|(row, ..)| 100.0 / row.point.stale.n as f64);
     let y = fitted("stale (%)", "stale reads (%)", points().flat_map(|(.., stale)| stale).chain(resolutions));
@@ -246,13 +246,13 @@ fn curves(summary: &SweepSummary<'_>, axis: usize) -> String {
 fn results(condition: &SweepCondition<'_>) -> String {
     let rows = condition.rows.iter().map(|row| {
         let margin =
-            row.round_ms.and_then(|it| it.margin).map(|margin| format!(" ± {}", milliseconds(Some(margin))));
-        let round = milliseconds(row.round_ms.map(|it| it.mean)) + &margin.unwrap_or_default();
+            row.mean_ms.and_then(|it| it.margin).map(|margin| format!(" ± {}", milliseconds(Some(margin))));
+        let mean = milliseconds(row.mean_ms.map(|it| it.mean)) + &margin.unwrap_or_default();
         let increase = row.increase.map_or_else(|| "-".to_owned(), |it| it.to_string());
         let name = escape(&row.marked_name());
-        (name, row.cells().iter().chain([&round, &increase]).map(|cell| typeset(cell)).collect())
+        (name, row.cells().iter().chain([&mean, &increase]).map(|cell| typeset(cell)).collect())
     });
-    table("", &[&SweepRow::HEADINGS[..], &["mean read + write", "change in stale reads"]].concat(), rows)
+    table("", &[&SweepRow::HEADINGS[..], &["mean latency", "change in stale reads"]].concat(), rows)
 }
 
 fn definitions() -> String {

@@ -196,8 +196,7 @@ fn sweep_seeds<'de, D: Deserializer<'de>>(deserializer: D) -> Result<Option<Seed
     let seeds = text.parse().ok().filter(|seeds: &SeedRange| SEEDS.contains(&seeds.count()));
     seeds.map(Some).ok_or_else(|| {
         let (min, max) = SEEDS.into_inner();
-        let expected =
-            format!("a number of seeds from {min} to {max}, or a range of as many, such as 11..20");
+        let expected = format!("{min} to {max} seeds, as a count such as 10 or a range such as 11..20");
         D::Error::custom(ParseSettingError::new(text, expected))
     })
 }

@@ -258,7 +258,7 @@ fn mistakes_in_sweeps_name_their_line() {
             ("pattern = 'even'", 1, "`distributed` or `clustered`"),
             ("up = [1, 1.0]", 1, "1 is listed twice"),
             ("up = []", 1, "needs a list"),
-            ("seeds = [5, 6]", 1, "a number of seeds"),
+            ("seeds = [5, 6]", 1, "2 to 1000 seeds"),
             ("level = 'one'\nw = 1", 2, "cannot be combined"),
             ("n = 1\nn = 2", 2, "duplicate key"),
         ],

@@ -16,7 +16,7 @@ const VALUE_BYTES_MAX: u32 = 1 << 20;
 
 /// The text is not a valid value of its setting.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
-#[error("invalid value `{text}`, expected {expected}")]
+#[error("expected {expected}, but found `{text}`")]
 pub struct ParseSettingError {
     text: String,
     expected: String,

@@ -37,12 +37,12 @@ pub struct SweepRow<'a> {
     pub point: &'a PointResult,
     /// The fraction of requests that failed.
     pub failed: Rate,
-    /// The mean response time of reads plus that of writes, in milliseconds.
-    pub round_ms: Option<MeanEstimate>,
+    /// The mean response time of all reads and writes, in milliseconds.
+    pub mean_ms: Option<MeanEstimate>,
     /// The stale rate minus that of the previous row. `None` in the first row, and if either row has no reads.
     pub increase: Option<PairedDifference>,
-    /// True if staleness and latency were measured, and no other row is as good in both and better in one. A row
-    /// in which significantly more requests failed does not count as better.
+    /// True if most requests succeeded, and no other row is as good in staleness and latency and better in one.
+    /// A row in which significantly more requests failed does not count as better.
     pub is_pareto_optimal: bool,
 }
 
@@ -59,7 +59,7 @@ impl<'a> SweepSummary<'a> {
             name: if row_axes.is_empty() { point.treatment.clone() } else { results.label(point, &row_axes) },
             point,
             failed: point.measured.failed(),
-            round_ms: point.measured.round_ms(),
+            mean_ms: point.measured.mean_ms(),
             increase: None,
             is_pareto_optimal: false,
         });
@@ -89,7 +89,7 @@ impl<'a> SweepSummary<'a> {
 
 impl SweepRow<'_> {
     fn costs(&self) -> Option<(f64, f64)> {
-        Some((self.point.stale.rate?, self.round_ms?.mean))
+        self.point.measured.served_workload().then_some((self.point.stale.rate?, self.mean_ms?.mean))
     }
 
     fn dominates(&self, other: &Self) -> bool {

@@ -45,6 +45,8 @@ pub struct SweepRun {
     /// The mean response time of reads plus that of writes, in milliseconds. A kind of request that was never
     /// sent adds nothing. `None` if nothing was sent, or if all reads or all writes were rejected.
     pub round_ms: Option<f64>,
+    /// The mean response time of all reads and writes, in milliseconds. `None` if every request was rejected.
+    pub mean_ms: Option<f64>,
 }
 
 /// Latencies in milliseconds. Timeouts count as at least one second, and rejected requests are excluded. A
@@ -128,6 +130,8 @@ impl From<Trial> for RunSamples {
             .reduce(|read, write| Some(read? + write?))
             .flatten()
             .map(round_to_microseconds);
+        counts.mean_ms =
+            average(&[&reads.response_ms[..], &writes.response_ms].concat()).map(round_to_microseconds);
         let timeouts = |is_write| {
             let has_timed_out =
                 |operation: &&Operation| matches!(operation.outcome, OperationOutcome::Unknown { .. });
@@ -184,6 +188,27 @@ impl Measurements {
     #[must_use]
     pub fn round_ms(&self) -> Option<MeanEstimate> {
         MeanEstimate::of(&self.runs.iter().filter_map(|run| run.round_ms).collect::<Vec<_>>())
+    }
+
+    /// Returns the mean of [`SweepRun::mean_ms`] over the seeds that have one.
+    #[must_use]
+    pub fn mean_ms(&self) -> Option<MeanEstimate> {
+        MeanEstimate::of(&self.runs.iter().filter_map(|run| run.mean_ms).collect::<Vec<_>>())
+    }
+
+    /// Returns false if most reads or most writes failed, or if most operations were never sent. Staleness and
+    /// latency then describe a much lighter workload than the one that was requested.
+    pub(super) fn served_workload(&self) -> bool {
+        self.total(|run| run.unanswered) <= self.total(|run| run.reads)
+            && self.total(|run| run.failed_writes) <= self.total(|run| run.writes)
+            && self.total(|run| run.unsent) <= self.failed().n
+    }
+
+    /// Returns true if there are stale reads, and several seeds all gave the same counts.
+    pub(super) fn seeds_have_no_effect(&self) -> bool {
+        let [first, others @ ..] = &self.runs[..] else { return false };
+        let is_same = |run: &SweepRun| (run.stale, run.reads) == (first.stale, first.reads);
+        first.stale > 0 && !others.is_empty() && others.iter().all(is_same)
     }
 
     fn pooled(&self, rate: impl Fn(&SweepRun) -> Rate) -> Rate {

@@ -114,6 +114,7 @@ impl PointResult {
             ("write_p99_is_lower_bound", json!(measured.write.p99_is_lower_bound)),
             ("seeds", json!(measured.runs.len())),
             ("precision_reached", json!(self.precision_reached)),
+            ("mean_ms", json!(measured.mean_ms().map(|it| it.mean))),
         ];
         let cell = |(name, value): (&'a str, Value)| match value {
             _ if name == "delay" => (name, self.delay.clone()),

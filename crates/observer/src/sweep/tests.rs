@@ -1,7 +1,7 @@
 //! Tests of sweeps: cache keys, comparisons, confidence intervals, common random numbers and short simulations.
 
 use super::{
-    LatencyStats, MeanEstimate, Measurements, PairedDifference, RunSamples, SweepResults, SweepRun,
+    LatencyStats, MeanEstimate, Measurements, PairedDifference, RunSamples, SweepResults, SweepRow, SweepRun,
     SweepSummary, pool_over_seeds,
 };
 use crate::metrics::Rate;
@@ -15,8 +15,8 @@ fn grid(text: &str) -> SweepGrid {
 /// Returns results in which each seed has 100 successful reads. `figures` are the stale reads, the failed reads
 /// and the latency of each configuration.
 fn invented(grid: &SweepGrid, figures: &[(u64, u64, Option<f64>)]) -> SweepResults {
-    let measured = figures.iter().map(|&(stale, unanswered, round_ms)| {
-        let run = |seed| SweepRun { seed, reads: 100, stale, unanswered, round_ms, ..SweepRun::default() };
+    let measured = figures.iter().map(|&(stale, unanswered, mean_ms)| {
+        let run = |seed| SweepRun { seed, reads: 100, stale, unanswered, mean_ms, ..SweepRun::default() };
         Measurements { runs: grid.sampling.seeds.range().map(run).collect(), ..Measurements::default() }
     });
     SweepResults::new(grid, measured.enumerate())
@@ -137,6 +137,30 @@ fn choices_compete_only_within_a_condition_and_cannot_win_by_failing() {
     ] {
         assert!(page.contains(text), "{text}");
     }
+}
+
+#[test]
+fn choice_that_did_not_serve_its_workload_is_marked_and_never_optimal() {
+    let healthy = SweepRun { reads: 100, writes: 100, mean_ms: Some(1.0), ..SweepRun::default() };
+    let runs = [
+        SweepRun { stale: 9, mean_ms: Some(5.0), ..healthy },
+        SweepRun { writes: 0, failed_writes: 5, ..healthy },
+        SweepRun { unsent: 201, ..healthy },
+    ];
+    let measured = runs.map(|run| Measurements { runs: vec![run; 2], ..Measurements::default() });
+    let results = SweepResults::new(&grid("sweep.r = [1, 2, 3]"), measured.into_iter().enumerate());
+    let summary = SweepSummary::of(&results);
+    assert_eq!(Vec::from_iter(summary.rows().map(SweepRow::marked_name)), ["R=1 *", "R=2 ?", "R=3 ?"]);
+    assert!(summary.legend().concat().contains("gave the same counts"));
+}
+
+#[test]
+fn latency_is_weighted_by_the_numbers_of_reads_and_writes() {
+    let measured = &simulate(
+        "duration = '1s'\nmembers = 3\nlinks.latency = '20ms'\nreplication = { r = 1, w = 3 }\n\
+         workload = { reads = 0.9, rate = 50, records = 3 }",
+    )[0];
+    assert!(measured.mean_ms().unwrap().mean < measured.write.mean_ms.unwrap() / 3.0, "{measured:?}");
 }
 
 /// The only client sends each read at the simulated instant at which its previous write is acknowledged.

@@ -20,12 +20,13 @@ impl SweepRow<'_> {
         "write p99",
     ];
 
-    /// Returns the row's name, followed by `*` if it is Pareto-optimal and `!` if it did not reach the precision.
+    /// Returns the row's name, followed by the marks that [`SweepSummary::legend`] explains.
     #[must_use]
     pub fn marked_name(&self) -> String {
         let optimal = if self.is_pareto_optimal { " *" } else { "" };
         let imprecise = if self.point.precision_reached == Some(false) { " !" } else { "" };
-        format!("{}{optimal}{imprecise}", self.name)
+        let unreliable = if self.point.measured.served_workload() { "" } else { " ?" };
+        format!("{}{optimal}{unreliable}{imprecise}", self.name)
     }
 
     /// Formats the row's figures.
@@ -62,7 +63,15 @@ impl SweepSummary<'_> {
             (true, "Latencies are response time / service time in ms."),
             (
                 self.has_choices,
-                "* marks the choices that are Pareto-optimal in stale reads and mean latency.",
+                "* marks the choices that are Pareto-optimal in stale reads and mean latency per request.",
+            ),
+            (
+                self.rows().any(|row| !row.point.measured.served_workload()),
+                "? marks unreliable figures: most reads or most writes failed, or most operations were never sent.",
+            ),
+            (
+                self.rows().any(|row| row.point.measured.seeds_have_no_effect()),
+                "All seeds of a configuration gave the same counts, so its interval applies only to these exact requests.",
             ),
             (
                 self.results.imprecise_count() > 0,

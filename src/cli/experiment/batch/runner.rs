@@ -179,7 +179,7 @@ impl TrialRunner {
             if let Some(cache) = &mut self.cache
                 && let Err(error) = cache.insert(&state.key, seed, &run)
             {
-                progress.println(&format!("warning: no further results are cached: {error}"));
+                progress.println(&format!("warning: the simulations continue without a cache: {error}"));
             }
             state.runs.insert(seed, run);
             self.simulated += 1;

@@ -10,12 +10,13 @@ use tokio::sync::mpsc;
 
 use crate::cli::failure::{Diagnostic, SignalError};
 use crate::cli::signals::ShutdownSignals;
+use crate::cli::values::positive_count;
 
 // The flag that limits parallelism.
 #[derive(Debug, clap::Args)]
 pub(crate) struct WorkerArgs {
     /// Number of simulations to run at once [default: the number of available CPU cores]
-    #[arg(long, short, value_name = "COUNT", hide_short_help = true)]
+    #[arg(long, short, value_name = "COUNT", hide_short_help = true, value_parser = positive_count)]
     jobs: Option<NonZeroUsize>,
 }
 

@@ -1,0 +1,23 @@
+//! Parsers for flag values that several commands share.
+
+use std::num::NonZeroUsize;
+use std::path::PathBuf;
+
+use clap::builder::{PathBufValueParser, TypedValueParser};
+
+/// Parses a count of at least 1.
+pub(crate) fn positive_count(text: &str) -> Result<NonZeroUsize, &'static str> {
+    text.parse().map_err(|_| "expected a whole number of at least 1")
+}
+
+/// Returns a parser for the path of a report. An existing file must have `extension`, so that a misplaced argument
+/// cannot overwrite an input file.
+pub(crate) fn report_path(extension: &'static str) -> impl TypedValueParser<Value = PathBuf> {
+    PathBufValueParser::new().try_map(move |path| {
+        let has_contents = path.metadata().is_ok_and(|file| file.is_file() && file.len() > 0);
+        if has_contents && path.extension().is_none_or(|found| found != extension) {
+            return Err(format!("the file exists, and only a file that ends in .{extension} is overwritten"));
+        }
+        Ok(path)
+    })
+}
