@@ -7,7 +7,7 @@ use clap::builder::{PathBufValueParser, TypedValueParser};
 
 /// Parses a count of at least 1.
 pub(crate) fn positive_count(text: &str) -> Result<NonZeroUsize, &'static str> {
-    text.parse().map_err(|_| "expected a whole number of at least 1")
+    text.parse().ok().ok_or("expected a whole number of at least 1")
 }
 
 /// Returns a parser for the path of a report. An existing file must have `extension`, so that a misplaced argument
