@@ -32,6 +32,8 @@ pub(crate) struct TestCluster {
     // Fields are dropped in this order, so no process outlives its directory.
     nodes: BTreeMap<String, TestNode>,
     directory: TempDir,
+    /// Environment variables for all nodes.
+    pub(crate) environment: Vec<(&'static str, String)>,
 }
 
 /// One node, running or stopped.
@@ -54,7 +56,7 @@ impl TestCluster {
     /// Creates a cluster with a secret and no nodes.
     pub(crate) async fn empty() -> Self {
         let directory = tempfile::tempdir().expect("a temporary directory can be made");
-        let cluster = Self { nodes: BTreeMap::new(), directory };
+        let cluster = Self { nodes: BTreeMap::new(), directory, environment: Vec::new() };
         let output = CommandOutput::run(
             chinwag().args(["auth", "secret", "new", "--out"]).arg(cluster.secret_path()),
             b"",
@@ -165,6 +167,7 @@ impl TestCluster {
     pub(crate) fn node_command(&self, name: &str) -> Command {
         let mut command = chinwag();
         command.args(["node", "--name", name, "--secret"]).arg(self.secret_path());
+        command.envs(self.environment.iter().cloned());
         command
     }
 

@@ -21,6 +21,7 @@ mod http;
 mod joining;
 mod killed_replica;
 mod kills;
+mod kubernetes;
 mod lab;
 mod lab_web;
 mod layering;

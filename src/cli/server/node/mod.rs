@@ -4,6 +4,7 @@
 mod addresses;
 mod buckets;
 mod http;
+mod kubernetes;
 mod resolver;
 mod running;
 mod settings;
@@ -24,6 +25,7 @@ use chinwag_node::{Config, ConfigError, EndpointError, Node, NodeFailure, StartE
 use self::addresses::{AddressesError, PersistedAddresses};
 use self::buckets::BucketTableError;
 use self::http::NodeGateway;
+use self::kubernetes::KubernetesError;
 use self::running::NodeProcess;
 use self::settings::NodeSettings;
 use super::panics;
@@ -110,6 +112,8 @@ pub(crate) enum NodeCommandError {
     #[error(transparent)]
     Addresses(#[from] AddressesError),
     #[error(transparent)]
+    Kubernetes(#[from] KubernetesError),
+    #[error(transparent)]
     Open(#[from] EngineOpenError),
     #[error(transparent)]
     Config(#[from] ConfigError),
@@ -129,6 +133,7 @@ impl Diagnostic for NodeCommandError {
     fn hint(&self) -> Option<String> {
         let hint = match self {
             Self::Seed(error) => return error.hint(),
+            Self::Kubernetes(error) => return error.hint(),
             Self::Start(StartError::Endpoint(EndpointError::Bind { channel, source, .. })) => {
                 let flag = if *channel == "gossip" { "--gossip-listen" } else { "--listen" };
                 return bind_error_hint(flag, source);
@@ -207,6 +212,7 @@ impl NodeCommand {
             config = settings.config()?;
         }
         let resolver = settings.resolve_addresses(&mut config).await?;
+        let pod = settings.apply_kubernetes(&mut config).await?;
         // Validate before the data directory is created.
         config.validate().map_err(NodeCommandError::from)?;
         let listener = settings.listener().await?;
@@ -247,6 +253,8 @@ impl NodeCommand {
             node,
             gateway,
             memory,
+            pod,
+            directory,
         };
         Ok((process, signals, engine.appender()))
     }

@@ -1,11 +1,17 @@
 //! The run loop of a started node: handles signals, tracks DNS names and files, and reports the node's state
 //! to systemd.
 
+use std::path::PathBuf;
+
+use chinwag_client::Client;
 use chinwag_node::runtime::MemoryGovernor;
 use chinwag_node::{Node, NodeFailure};
+use futures_util::FutureExt;
+use futures_util::future::OptionFuture;
 use sd_notify::NotifyState;
 
 use super::http::NodeGateway;
+use super::kubernetes::{self, ScalingTask, StatefulPod};
 use super::resolver::AddressResolver;
 use super::settings::NodeSettings;
 use super::{NodeCommand, NodeCommandError};
@@ -26,6 +32,8 @@ pub(super) struct NodeProcess {
     pub(super) node: Node,
     pub(super) gateway: Option<NodeGateway>,
     pub(super) memory: MemoryGovernor,
+    pub(super) pod: Option<StatefulPod>,
+    pub(super) directory: PathBuf,
 }
 
 impl NodeProcess {
@@ -33,7 +41,10 @@ impl NodeProcess {
     /// shutdown.
     pub(super) async fn serve(mut self, mut signals: ServerSignals) -> Result<Exit, NodeCommandError> {
         notify(NotifyState::Ready);
-        let failure = self.run_until_stopped(&mut signals).await;
+        let scaling = self.pod.take().map(|pod| pod.spawn(Client::in_process(self.node.in_process())));
+        let is_pod = scaling.is_some();
+        let failure = self.run_until_stopped(&mut signals, scaling).await;
+        let is_retired = self.node.decommissioned().now_or_never().is_some();
         notify(NotifyState::Stopping);
         match &failure {
             None => tracing::info!("shutting down; send a second signal to exit immediately"),
@@ -48,20 +59,28 @@ impl NodeProcess {
             if let Some(gateway) = self.gateway {
                 gateway.stop().await;
             }
-            self.node.shutdown().await
+            self.node.shutdown().await?;
+            if is_pod && is_retired {
+                kubernetes::set_aside(&self.directory)?;
+            }
+            Ok(Exit::Success)
         };
         tokio::select! {
             biased;
             stopped = stopping => match failure {
                 Some(NodeFailure::Store(_) | NodeFailure::Panicked(_)) => Ok(Exit::Failed),
                 Some(failure @ NodeFailure::Rejected(_)) => Err(failure.into()),
-                None => stopped.map(|()| Exit::Success).map_err(NodeCommandError::from),
+                None => stopped,
             },
             () = signals.shutdown.recv() => Ok(Exit::Failed),
         }
     }
 
-    async fn run_until_stopped(&mut self, signals: &mut ServerSignals) -> Option<NodeFailure> {
+    async fn run_until_stopped(
+        &mut self,
+        signals: &mut ServerSignals,
+        mut scaling: Option<ScalingTask>,
+    ) -> Option<NodeFailure> {
         loop {
             let action = tokio::select! {
                 biased;
@@ -69,13 +88,18 @@ impl NodeProcess {
                 failure = self.node.failure() => return Some(failure),
                 () = self.node.decommissioned() => {
                     tracing::info!("this node was decommissioned or removed; its data directory can be deleted");
-                    ServerAction::Shutdown
+                    return None;
                 }
+                Some(()) = OptionFuture::from(scaling.as_mut().map(ScalingTask::drained)) => return None,
                 never = self.resolver.run(&self.node) => match never {},
                 never = self.memory.enforce(&self.node) => match never {},
             };
             match action {
-                ServerAction::Shutdown => return None,
+                ServerAction::Shutdown => {
+                    if !scaling.as_mut().is_some_and(ScalingTask::start_drain) {
+                        return None;
+                    }
+                }
                 ServerAction::Reload => self.reload(),
                 ServerAction::Refresh => self.refresh(),
             }

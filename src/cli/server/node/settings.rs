@@ -19,6 +19,7 @@ use serde::Deserialize;
 use super::NodeCommandError;
 use super::addresses::PersistedAddresses;
 use super::buckets;
+use super::kubernetes::{self, KubernetesError, StatefulPod};
 use super::resolver::AddressResolver;
 use crate::cli::connection::{DEFAULT_PORT, with_port, with_port_or};
 use crate::cli::failure::CliError;
@@ -156,6 +157,24 @@ pub(super) struct NodeSettings {
     #[arg(long, env = "CHINWAG_MEMORY", value_name = "SIZE")]
     #[arg(help_heading = "Storage", hide_short_help = true)]
     memory: Option<String>,
+    /// Follow the replica count of this StatefulSet; --name must be the pod's name
+    ///
+    /// On SIGTERM, the node decommissions itself if its pod was scaled away, and otherwise waits up to five
+    /// minutes until it is safe to stop. After a decommission or removal, the node renames its data directory
+    /// to DIR.retired, so that its next start joins as a new node.
+    #[arg(long, env = "CHINWAG_STATEFUL_SET", value_name = "NAME")]
+    #[arg(help_heading = "Kubernetes", hide_short_help = true)]
+    stateful_set: Option<String>,
+    /// Label of the pod's Kubernetes node that provides the default for --zone, such as
+    /// topology.kubernetes.io/zone
+    #[arg(long, env = "CHINWAG_ZONE_LABEL", value_name = "LABEL")]
+    #[arg(help_heading = "Kubernetes", hide_short_help = true)]
+    zone_label: Option<String>,
+    /// Directory with the pod's service account files
+    /// [default: /var/run/secrets/kubernetes.io/serviceaccount]
+    #[arg(long, env = "CHINWAG_SERVICE_ACCOUNT", value_name = "DIR")]
+    #[arg(help_heading = "Kubernetes", hide_short_help = true)]
+    service_account: Option<PathBuf>,
     /// Log filter: a level such as debug, or a comma-separated list of MODULE=LEVEL [default: info]
     #[arg(long, env = "CHINWAG_LOG", value_name = "FILTER")]
     #[arg(help_heading = "Logging", hide_short_help = true)]
@@ -237,6 +256,9 @@ impl NodeSettings {
             durability: self.durability.or(file.durability),
             value_bytes_max: self.value_bytes_max.or(file.value_bytes_max),
             memory: self.memory.or(file.memory),
+            stateful_set: self.stateful_set.or(file.stateful_set),
+            zone_label: self.zone_label.or(file.zone_label),
+            service_account: self.service_account.or(file.service_account),
             log: self.log.or(file.log),
             log_format: self.log_format.or(file.log_format),
             log_file: self.log_file.or(file.log_file),
@@ -354,6 +376,18 @@ impl NodeSettings {
             }
             _ => Err(NodeCommandError::HttpTls.into()),
         }
+    }
+
+    /// Stores the zone that `--zone-label` selects in `config`, and returns the pod of `--stateful-set`.
+    pub(super) async fn apply_kubernetes(
+        &self,
+        config: &mut Config,
+    ) -> Result<Option<StatefulPod>, KubernetesError> {
+        let account = self.service_account.as_deref();
+        if let (None, Some(label)) = (&self.zone, self.zone_label.clone()) {
+            config.placement.zone = Some(kubernetes::zone_from_label(&config.name, label, account).await?);
+        }
+        self.stateful_set.clone().map(|set| StatefulPod::new(&config.name, set, account)).transpose()
     }
 
     pub(super) fn durability(&self) -> Result<Durability, NodeCommandError> {
