@@ -162,6 +162,14 @@ impl Client {
         Self::with_transport(Transport::InProcess(node))
     }
 
+    /// Returns a client with this client's credential and settings that sends all requests to the node at
+    /// `address`, for example to read that node's [metrics](Self::metrics). The new client has its own
+    /// connection. Returns `None` for an [in-process](Self::in_process) client, which cannot reach other nodes.
+    pub fn pinned_to(&self, address: SocketAddr) -> Option<Self> {
+        let Transport::Quic(connections) = &self.transport else { return None };
+        Some(Self { transport: Transport::Quic(connections.pinned_to(address).ok()?.into()), ..self.clone() })
+    }
+
     fn with_transport(transport: Transport) -> Self {
         Self {
             transport,

@@ -106,6 +106,11 @@ impl ConnectionManager {
         })
     }
 
+    /// Creates a manager with this one's socket and credential that connects only to `address`.
+    pub(crate) fn pinned_to(&self, address: SocketAddr) -> Result<Self, SetupError> {
+        Self::new(self.endpoint.clone(), self.config(), &[address], false)
+    }
+
     /// Returns the number of possible contact nodes.
     pub(crate) fn address_count(&self) -> usize {
         self.addresses.lock().len()

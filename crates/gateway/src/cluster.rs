@@ -77,11 +77,17 @@ pub(crate) async fn ready(call: ApiCall) -> HandlerResult {
 
 /// The dashboard's files: path, media type and contents. They contain no cluster data; the page asks for a
 /// token if it needs one.
-pub(crate) const DASHBOARD: [(&str, &str, &str); 3] = [
+pub(crate) const DASHBOARD: &[(&str, &str, &str)] = &[
     ("/", "text/html; charset=utf-8", include_str!("dashboard/index.html")),
     ("/dashboard.css", "text/css; charset=utf-8", include_str!("dashboard/dashboard.css")),
-    ("/dashboard.js", "text/javascript; charset=utf-8", include_str!("dashboard/dashboard.js")),
+    ("/dashboard.js", JAVASCRIPT, include_str!("dashboard/dashboard.js")),
+    ("/activity.js", JAVASCRIPT, include_str!("dashboard/activity.js")),
+    ("/chart.js", JAVASCRIPT, include_str!("dashboard/chart.js")),
+    ("/common.js", JAVASCRIPT, include_str!("dashboard/common.js")),
+    ("/health.js", JAVASCRIPT, include_str!("dashboard/health.js")),
+    ("/keys.js", JAVASCRIPT, include_str!("dashboard/keys.js")),
 ];
+const JAVASCRIPT: &str = "text/javascript; charset=utf-8";
 
 pub(crate) fn dashboard_file(media_type: &'static str, text: &'static str) -> Response {
     let policy =

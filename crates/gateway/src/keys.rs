@@ -430,7 +430,7 @@ fn no_value() -> Response {
     Problem::new(Code::NoValue, "key not found").into_response()
 }
 
-fn format_dot((actor, seq): WireDot) -> impl Display {
+pub(crate) fn format_dot((actor, seq): WireDot) -> impl Display {
     fmt::from_fn(move |f| write!(f, "{actor:016x}:{seq}"))
 }
 

@@ -10,6 +10,7 @@
 mod call;
 mod cluster;
 mod connection;
+mod inspect;
 mod keys;
 mod limits;
 mod metrics;

@@ -17,7 +17,7 @@ use crate::call::{ApiCall, HandlerResult, json};
 use crate::limits::ClientIp;
 use crate::problem::{Code, Problem};
 use crate::server::GatewayState;
-use crate::{cluster, keys, multi_key, openapi};
+use crate::{cluster, inspect, keys, multi_key, openapi};
 
 /// One method on one path.
 pub(crate) struct Route {
@@ -522,6 +522,29 @@ pub(crate) static ROUTES: &[Route] = &[
         &[ResponseSpec(200, "The cluster's status and warnings", &[json_of::<ClusterStatus>()], &[])],
         |call| Box::pin(cluster::status(call)),
     ),
+    simple_get(
+        "activity",
+        "/v1/activity",
+        Access::Cluster,
+        &[ResponseSpec(200, "The request counters of all nodes", &[json_of::<inspect::Activity>()], &[])],
+        |call| Box::pin(inspect::activity(call)),
+    ),
+    Route {
+        parameters: &[BUCKET, KEY_IN_QUERY],
+        problems: &[Code::NoBucket, Code::Refused, Code::Unavailable],
+        ..simple_get(
+            "replicas",
+            "/v1/buckets/{bucket}/replicas",
+            Access::Read,
+            &[ResponseSpec(
+                200,
+                "The versions of a key on each replica",
+                &[json_of::<inspect::KeyReplicas>()],
+                &[],
+            )],
+            |call| Box::pin(inspect::replicas(call)),
+        )
+    },
     simple_get(
         "metrics",
         "/metrics",

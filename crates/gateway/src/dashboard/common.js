@@ -1,0 +1,46 @@
+// Helpers for the DOM, number formats and HTTP. Response data is inserted only as text, never as HTML.
+
+export const $ = (id) => document.getElementById(id);
+
+export function element(tag, properties, ...children) {
+  const created = Object.assign(document.createElement(tag), properties);
+  created.append(...children);
+  return created;
+}
+
+export function svgElement(tag, attributes, ...children) {
+  const created = document.createElementNS($("ring").namespaceURI, tag);
+  for (const [name, value] of Object.entries(attributes)) created.setAttribute(name, value);
+  created.append(...children);
+  return created;
+}
+
+/** Replaces the rows of the table body `id`. An empty table shows the text `placeholder`. */
+export function fillTable(id, rows, placeholder) {
+  const row = (cells) => element("tr", {}, ...cells.map((cell) => element("td", {}, cell)));
+  const empty = element("tr", {}, element("td", { colSpan: 5 }, placeholder));
+  $(id).replaceChildren(...(rows.length ? rows.map(row) : [empty]));
+}
+
+/** Returns `text` in the color of a severity: "good", "busy", "warning" or "bad". */
+export const colored = (severity, text) => element("span", { className: severity }, text);
+
+export const sum = (numbers) => numbers.reduce((total, number) => total + number, 0);
+export const count = (number) => number?.toLocaleString("en") ?? "?";
+export const rounded = new Intl.NumberFormat("en", { notation: "compact", maximumSignificantDigits: 3 }).format;
+export const percent = (fraction) => `${rounded(100 * fraction)}%`;
+export const duration = (ms) => (ms < 1000 ? `${rounded(ms.toFixed(2))} ms` : `${rounded(ms / 1000)} s`);
+
+/** Fetches `path` with the stored token. Throws on any error response except `no-value`. */
+export async function request(path, { headers = {}, ...options } = {}) {
+  if (sessionStorage.token) headers = { ...headers, Authorization: `Bearer ${sessionStorage.token}` };
+  const response = await fetch(path, { headers, signal: AbortSignal.timeout(10_000), ...options });
+  if (response.status < 400) return response;
+  if ([401, 403].includes(response.status)) $("login").hidden = false;
+  // The error page of a proxy is not JSON.
+  const problem = await response.json().catch(() => ({ detail: `HTTP status ${response.status}` }));
+  if (problem.code === "no-value") return response;
+  throw new Error(problem.hint ? `${problem.detail}. Hint: ${problem.hint}` : problem.detail);
+}
+
+export const getJson = async (path) => (await request(path)).json();

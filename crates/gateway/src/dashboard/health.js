@@ -1,0 +1,88 @@
+// The cluster's current state: the overall verdict, the nodes, the ring and the totals of stale reads.
+
+import { $, colored, count, duration, element, fillTable, percent, svgElement } from "./common.js";
+
+/** The cluster is degraded if more than this fraction of requests fail. The Prometheus alert has the same limit. */
+const FAILURES_MAX = 0.01;
+
+/** The colors of the ring identify nodes. They avoid red, yellow and green, which indicate health. */
+const ringColor = (index) => `hsl(${190 + (index * 68) % 110} 55% ${[42, 70, 56][index % 3]}%)`;
+
+export function showVerdict(severity, title, details) {
+  $("health").className = severity;
+  // A screen reader announces every assignment.
+  if ($("verdict").textContent !== title) $("verdict").textContent = title;
+  $("details").replaceChildren(...details.map((detail) => element("li", {}, detail)));
+  document.title = `${title} · chinwag`;
+}
+
+/** Returns the severity, title and details of the cluster's overall state. */
+export function assess(status, ring, { failed }) {
+  if (!status.cluster) return ["warning", "Starting", [...status.under_way, ...status.obstacles]];
+  const responding = new Set(status.members.filter(({ holds }) => holds).map(({ name }) => name));
+  const lacksQuorum = (owners) => owners.filter((owner) => responding.has(ring.members[owner])).length <= ring.n / 2;
+  const withoutQuorum = ring.owners.filter(lacksQuorum).length;
+  const problems = [
+    withoutQuorum > 0 && `${withoutQuorum} partitions have no quorum of primary replicas`,
+    ...status.members.map(({ name, holds }) => !holds && `${name} is not responding`),
+    status.under_replicated > 0 && `${status.under_replicated} partitions are under-replicated`,
+    failed > FAILURES_MAX && `${percent(failed)} of the requests are failing`,
+    ...status.obstacles,
+  ].filter(Boolean);
+  const details = [...problems, ...status.under_way];
+  if (withoutQuorum > 0) return ["bad", "Critical", details];
+  if (problems.length) return ["warning", "Degraded", details];
+  if (details.length) return ["busy", "Rebalancing", details];
+  return ["good", "Healthy", ["All nodes respond, and all partitions are fully replicated."]];
+}
+
+function showRing(ring, states) {
+  const partitions = ring.owners.length;
+  const width = 48 / ring.n;
+  const arcs = ring.members.map(() => "");
+  ring.owners.forEach((owners, partition) => owners.forEach((owner, rank) => {
+    const radius = 98 - (rank + 0.5) * width;
+    const point = (offset) => {
+      const angle = 2 * Math.PI * (partition + offset) / partitions;
+      return `${(radius * Math.sin(angle)).toFixed(2)},${(-radius * Math.cos(angle)).toFixed(2)}`;
+    };
+    // Draw each partition as two arcs, because a single SVG arc cannot form a full circle.
+    arcs[owner] += `M${point(0)}` + [0.5, 1].map((offset) => `A${radius},${radius} 0 0 1 ${point(offset)}`).join("");
+  }));
+  const paths = ring.members.map((name, index) => svgElement(
+    "path",
+    { d: arcs[index], stroke: ringColor(index), "stroke-width": width - 1.5, opacity: states.get(name) === "alive" ? 1 : 0.15 },
+    svgElement("title", {}, name),
+  ));
+  $("ring").replaceChildren(...paths, svgElement("text", { y: -2 }, `${partitions} partitions`), svgElement("text", { y: 13 }, `N = ${ring.n}`));
+}
+
+function nodeRow({ name, zone, standing, partitions, holds }, ring, states) {
+  const swatch = element("span", { className: "swatch" });
+  if (ring.members.includes(name)) swatch.style.background = ringColor(ring.members.indexOf(name));
+  const state = states.get(name) === "alive" && !holds ? "not responding" : states.get(name) ?? "unknown";
+  const severity = { alive: standing === "member" ? "good" : "busy", suspect: "warning" }[state] ?? "bad";
+  return [
+    element("span", {}, swatch, name, zone ? element("small", {}, ` ${zone}`) : ""),
+    colored(severity, standing === "member" ? state : `${state}, ${standing}`),
+    count(partitions),
+    count(holds?.keys),
+    count(holds?.hints),
+  ];
+}
+
+function stalenessRow({ bucket, level, verdicts: { fresh, stale, unverified, oldest_ms } }) {
+  const reads = fresh + stale + unverified;
+  return [`${bucket}, ${level}`, count(reads), percent(stale / reads), stale ? duration(oldest_ms) : "–", percent(unverified / reads)];
+}
+
+export function showCluster(status, ring, members) {
+  const states = new Map(members.map(({ name, state }) => [name, state]));
+  $("about").textContent = `cluster ${status.cluster ?? "not yet formed"}, epoch ${status.epoch}, reported by ${status.member}`;
+  $("rebalance").hidden = !status.moving;
+  $("streamed").textContent = `${count(status.moved)} of ${count(status.moving)} partitions streamed`;
+  Object.assign($("progress"), { max: status.moving || 1, value: status.moved });
+  fillTable("nodes", status.members.map((member) => nodeRow(member, ring, states)), "no nodes");
+  fillTable("staleness", status.staleness.map(stalenessRow), "no reads yet");
+  showRing(ring, states);
+}

@@ -1,0 +1,124 @@
+// The key browser: lists keys, shows a key's values and its versions on each replica, and resolves siblings.
+
+import { $, colored, element, fillTable, getJson, request } from "./common.js";
+
+const PAGE_KEYS = 20;
+const HEX_BYTES_MAX = 256;
+
+const bucketKinds = new Map();
+const bucketPath = (bucket) => `v1/buckets/${encodeURIComponent(bucket)}`;
+const hex = (byte) => byte.toString(16).padStart(2, "0");
+const percentEncode = (bytes) => Array.from(bytes, (byte) => `%${hex(byte)}`).join("");
+
+/** Returns the bytes of a string, or of an object with the field `base64`. */
+function bytesOf(data) {
+  if (typeof data === "string") return new TextEncoder().encode(data);
+  return Uint8Array.from(atob(data.base64), (character) => character.charCodeAt());
+}
+
+/** Decodes `bytes` as UTF-8. Returns null if they are not valid UTF-8. */
+function textOf(bytes) {
+  try {
+    return new TextDecoder("utf-8", { fatal: true, ignoreBOM: true }).decode(bytes);
+  } catch {
+    return null;
+  }
+}
+
+const display = (bytes) => textOf(bytes) ?? Array.from(bytes.slice(0, HEX_BYTES_MAX), hex).join(" ");
+
+/** Wraps the async function `action` in an event handler that shows any error on the page. */
+const handler = (action) => (event) => {
+  event.preventDefault();
+  action().catch((error) => $("found").replaceChildren(colored("bad", error.message)));
+};
+
+/** Returns the values in the response to a get, each with its bytes and a label for its dot or version. */
+async function valuesOf(response) {
+  if (response.status === 404) return [];
+  if (response.status === 300) {
+    const { siblings } = await response.json();
+    return siblings.map(({ dot, value, value_base64 }) => ({ label: `dot ${dot}`, bytes: bytesOf(value ?? { base64: value_base64 }) }));
+  }
+  const dot = response.headers.get("Chinwag-Dot");
+  const version = response.headers.get("ETag")?.match(/\d+/);
+  const label = (dot && `dot ${dot}`) ?? (version && `version ${version}`) ?? "value";
+  return [{ label, bytes: new Uint8Array(await response.arrayBuffer()) }];
+}
+
+/** Returns the headers that make a put replace only the values in `response`, and no later write. */
+function replacementHeaders({ headers }) {
+  if (headers.get("ETag")) return { "If-Match": headers.get("ETag") };
+  if (headers.get("Chinwag-Context")) return { "Chinwag-Context": headers.get("Chinwag-Context") };
+  // Only a register has no staleness verdict.
+  return headers.has("Chinwag-Staleness") ? {} : { "If-None-Match": "*" };
+}
+
+function showReplicas({ partition, replicas }, isRegister) {
+  const lines = (dots) => element("code", {}, dots.join("\n") || "none");
+  const row = ({ name, state }) => {
+    if (!state) return [name, isRegister ? "–" : colored("bad", "not responding"), "–"];
+    return [
+      name,
+      lines([...state.siblings, ...state.tombstones.map((dot) => `${dot} (deleted)`)]),
+      lines([...state.version_vector, ...state.extra_dots.map((dot) => `+ ${dot}`)]),
+    ];
+  };
+  const distinct = new Set(replicas.filter(({ state }) => state).map(({ state }) => state.siblings.join()));
+  $("partition").replaceChildren(`Partition ${partition}. `, distinct.size > 1 ? colored("warning", "The replicas have different values.") : "");
+  fillTable("replicas", replicas.map(row), "no replicas");
+  $("placement").hidden = false;
+}
+
+async function inspect(bucket, key) {
+  $("siblings").replaceChildren();
+  $("found").replaceChildren();
+  $("reconcile").hidden = $("placement").hidden = true;
+  // The replicas are read first, because the get may repair them.
+  const replicas = await getJson(`${bucketPath(bucket)}/replicas?key=${percentEncode(key)}`);
+  showReplicas(replicas, bucketKinds.get(bucket) === "register");
+
+  const path = `${bucketPath(bucket)}/key?key=${percentEncode(key)}`;
+  const response = await request(`${path}&staleness`);
+  const values = await valuesOf(response);
+  const put = async (body) => {
+    await request(path, { method: "PUT", headers: replacementHeaders(response), body });
+    await inspect(bucket, key);
+    $("found").focus();
+  };
+  const contents = ["no value", "one value"][values.length] ?? `${values.length} siblings`;
+  const staleness = response.headers.get("Chinwag-Staleness");
+  $("found").textContent = `${display(key)} has ${contents}${staleness ? ` (${staleness})` : ""}.`;
+  $("siblings").replaceChildren(...values.map(({ label, bytes }, index) => element(
+    "li",
+    {},
+    element("small", {}, `${label}, ${bytes.length} bytes`),
+    element("pre", {}, display(bytes)),
+    values.length > 1 ? element("button", { onclick: handler(() => put(bytes)) }, `Keep only sibling ${index + 1}`) : "",
+  )));
+  $("merged").value = values.flatMap(({ bytes }) => textOf(bytes) ?? []).join("\n");
+  // A put would turn a set or a hash into a string.
+  $("reconcile").hidden = bucketKinds.get(bucket) === "typed";
+  $("reconcile").onsubmit = handler(() => put($("merged").value));
+}
+
+async function list(bucket, prefix, after) {
+  const position = after ? `&after=${percentEncode(bytesOf(after))}` : "";
+  const page = await getJson(`${bucketPath(bucket)}/keys?limit=${PAGE_KEYS}&prefix=${encodeURIComponent(prefix)}${position}`);
+  const button = (className, label, action) => element("button", { className, onclick: handler(action) }, label);
+  $("keys").replaceChildren(...page.keys.map(bytesOf).map((key) => button("key", display(key), () => inspect(bucket, key))));
+  if (page.next) $("keys").append(button("", "Next page", () => list(bucket, prefix, page.next)));
+  if (!page.complete) $("keys").append(colored("warning", `The list is incomplete: ${page.detail}`));
+  if (!$("keys").hasChildNodes()) $("keys").append("No keys were found.");
+}
+
+export function showBuckets(buckets) {
+  // Replacing the options would close the list while the user chooses from it.
+  if (buckets.length === bucketKinds.size && buckets.every(({ name, kind }) => bucketKinds.get(name) === kind)) return;
+  bucketKinds.clear();
+  for (const { name, kind } of buckets) bucketKinds.set(name, kind);
+  $("buckets").replaceChildren(...buckets.map(({ name, kind }) => element("option", { value: name }, kind)));
+}
+
+$("inspect").onsubmit = handler(() => inspect($("bucket").value, bytesOf($("key").value)));
+$("list").onclick = handler(() => list($("bucket").value, $("key").value));
