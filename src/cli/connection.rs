@@ -4,13 +4,12 @@
 use std::collections::BTreeSet;
 use std::io;
 use std::net::{IpAddr, SocketAddr, ToSocketAddrs};
-use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use chinwag_client::wire::MemberState;
-use chinwag_client::{Client, Consistency, SetupError};
+use chinwag_client::{Client, Consistency};
 
-use super::auth::secret;
+use super::auth::identity::IdentityArgs;
 use super::failure::{CliError, Diagnostic};
 use super::output;
 use super::request::read_failed;
@@ -35,9 +34,8 @@ pub(crate) struct ConnectionArgs {
     )]
     connect: Vec<String>,
 
-    /// Path to the cluster secret file
-    #[arg(long, value_name = "FILE", env = "CHINWAG_SECRET", default_value = "cluster.secret")]
-    pub(crate) secret: PathBuf,
+    #[command(flatten)]
+    pub(crate) identity: IdentityArgs,
 
     /// Timeout for each request, e.g. 500ms, 5s or 2m
     #[arg(long, value_name = "TIME", env = "CHINWAG_TIMEOUT", default_value = "5s", value_parser = parse_timeout)]
@@ -156,7 +154,7 @@ impl ConnectionArgs {
     }
 
     fn client_at(&self, addresses: &[SocketAddr]) -> Result<Client, CliError> {
-        client_at(&self.secret, addresses, self.timeout).inspect(|client| self.apply_zone(client))
+        client_at(&self.identity, addresses, self.timeout).inspect(|client| self.apply_zone(client))
     }
 
     fn apply_zone(&self, client: &Client) {
@@ -174,7 +172,9 @@ impl ConnectionArgs {
         // Resolve the names only to report warnings and errors with hints; the client is given the names.
         resolve_all(names)?;
         let names: Vec<_> = names.iter().filter_map(|name| with_port(name).ok()).collect();
-        connect(&names, &self.secret, self.timeout).inspect(|client| self.apply_zone(client))
+        let client = self.identity.connect(&names)?.with_timeout(self.timeout);
+        self.apply_zone(&client);
+        Ok(client)
     }
 
     /// Whether the first `--connect` name resolves to more than one address of the same IP version.
@@ -190,23 +190,13 @@ impl ConnectionArgs {
     }
 }
 
-/// Returns a client of the nodes at `addresses`. `secret` is the path of the cluster secret file.
+/// Returns a client of the nodes at `addresses`.
 pub(crate) fn client_at(
-    secret: &Path,
+    identity: &IdentityArgs,
     addresses: &[SocketAddr],
     timeout: Duration,
 ) -> Result<Client, CliError> {
-    connect(&Vec::from_iter(addresses.iter().map(SocketAddr::to_string)), secret, timeout)
-}
-
-fn connect(nodes: &[String], secret: &Path, timeout: Duration) -> Result<Client, CliError> {
-    secret::warn_if_world_readable(secret);
-    match Client::connect(&nodes.join(","), secret) {
-        Err(SetupError::Secret(path, source)) => {
-            Err(secret::SecretFileError::Read { path: path.display().to_string(), source }.into())
-        }
-        client => Ok(client?.with_timeout(timeout)),
-    }
+    Ok(identity.connect(&Vec::from_iter(addresses.iter().map(SocketAddr::to_string)))?.with_timeout(timeout))
 }
 
 /// Resolves `names` in order. Skips names that do not resolve, warning about the first; fails only if none

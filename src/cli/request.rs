@@ -1,6 +1,6 @@
 //! The messages, hints and exit codes for failed client requests.
 
-use chinwag_client::{DialError, HandshakeMismatch, RequestError, SetupError};
+use chinwag_client::{DialError, HandshakeMismatch, RequestError, SetupError, split_hint};
 
 use super::failure::{CliError, Diagnostic, Exit};
 
@@ -80,12 +80,12 @@ fn describe(error: &RequestError) -> String {
 /// Returns a remedy for `error`, unless its message already contains one.
 pub(crate) fn hint(error: &RequestError) -> Option<String> {
     let hint = match error {
-        RequestError::Connect { reason: DialError::Failed(_), .. } => {
+        RequestError::Connect { reason: DialError::Failed(reason), .. } if split_hint(reason).1.is_none() => {
             "check that the node is running, and that --connect is its --listen address (UDP), not its \
              HTTP address"
         }
         RequestError::Connect { reason: DialError::Rejected(_, HandshakeMismatch::Secret), .. } => {
-            "pass the secret file of the node's cluster with --secret"
+            "pass the secret file of the node's cluster with --secret, or its current CA file with --tls-ca"
         }
         RequestError::Connect { reason: DialError::Rejected(_, HandshakeMismatch::Protocol), .. }
         | RequestError::Protocol(_) => "compare `chinwag --version` with the version of the node",

@@ -3,13 +3,16 @@
 // Makes the lints treat test helpers as test code.
 #![cfg(test)]
 
+mod access;
 mod backup;
 mod browser;
+mod certificates;
 mod checking;
 mod closed_output;
 mod cluster;
 mod console;
 mod corruption;
+mod credentials;
 mod dashboard;
 mod disaster;
 mod documentation;

@@ -145,7 +145,7 @@ def test_failures_raise_the_matching_exception(client: Client, urls: list[str]) 
         client.bucket("lww").update("absent", INCREMENT)
     with pytest.raises(Refused, match="exceeds the limit"):
         client.update("absent", lambda _: bytes(2**20 + 1))
-    with pytest.raises(Refused, match="bearer token"), Client(urls, token="wrong") as unauthorized:
+    with pytest.raises(Refused, match="token is malformed"), Client(urls, token="wrong") as unauthorized:
         unauthorized.get("absent")
     with pytest.raises(Unavailable), Client("http://127.0.0.1:1", timeout=0.01) as unreachable:
         unreachable.put("absent", "v")

@@ -1,5 +1,6 @@
 //! The [`Client`] and its basic requests.
 
+mod access;
 mod admin;
 mod error;
 mod lock;
@@ -17,6 +18,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
+use chinwag_protocol::auth::Principal;
 use chinwag_protocol::codec;
 use chinwag_protocol::credential::{Credential, CredentialError, DialError, certificate_rejection};
 use chinwag_protocol::frame::CallError;
@@ -32,7 +34,7 @@ use tokio::time::{Instant, timeout_at};
 use crate::connections::{ConnectionManager, NodeConnection};
 use crate::context::Context;
 use crate::ids::OperationIdGenerator;
-use crate::system::ConnectConfig;
+use crate::system::ClientIdentity;
 pub use error::{RequestError, SetupError, UnknownCause};
 pub use lock::{LEASE_DEFAULT, LEASE_RANGE, Lease, LeaseLost, LockError, LockRequest, LockWaitReason};
 pub use multi_key::{KeyEntry, KeyPage, List};
@@ -70,6 +72,8 @@ pub struct Client {
     strict: bool,
     /// The consistency level of requests that do not set their own.
     consistency: Consistency,
+    /// The principal whose permissions limit the requests; see [`Client::on_behalf_of`].
+    principal: Option<Principal>,
 }
 
 /// How a client reaches nodes.
@@ -81,7 +85,8 @@ enum Transport {
 
 impl Client {
     /// Creates a client for the cluster that `nodes` belong to: a comma-separated list of `HOST:PORT`, tried
-    /// in order. `secret` is the path of the file that contains the cluster secret.
+    /// in order. `secret` is the path of the file that contains the cluster secret. To connect with limited
+    /// access, use [`Client::connect_as`].
     ///
     /// This call blocks while it resolves the names and reads the file. The first request opens the
     /// connection. For each connection the client rereads `secret` and generates a new key and certificate,
@@ -110,11 +115,7 @@ impl Client {
     /// # }
     /// ```
     pub fn connect(nodes: &str, secret: impl Into<PathBuf>) -> Result<Self, SetupError> {
-        let connect_config = ConnectConfig { nodes: nodes.to_owned(), secret: secret.into() };
-        let mut connections =
-            bind_connections(&connect_config.resolve_blocking()?, &connect_config.credential()?)?;
-        connections.connect_config = Some(connect_config);
-        Ok(Self::with_transport(Transport::Quic(connections.into())))
+        Self::connect_as(nodes, ClientIdentity::Secret(secret.into()))
     }
 
     /// Creates a client for the cluster that the nodes at `addresses` belong to. The first request opens the
@@ -178,6 +179,7 @@ impl Client {
             bucket: None,
             strict: false,
             consistency: Consistency::Quorum,
+            principal: None,
         }
     }
 
@@ -518,6 +520,7 @@ impl Client {
         request: Request,
         timeout: Duration,
     ) -> Result<Response, RequestError> {
+        self.authorize(&request)?;
         match &self.transport {
             Transport::Quic(connections) => {
                 Self::send_over_quic(connections, replicas, &request, timeout).await
@@ -550,7 +553,7 @@ impl Client {
                         connections.zone_contact(deadline).await
                     } else {
                         let contact = connections.contact(deadline).await;
-                        contact.map_err(|(address, reason)| RequestError::Connect { address, reason })
+                        contact.map_err(|(address, reason)| RequestError::from_dial(address, reason))
                     };
                     contact.map_err(|error| replica_error.take().unwrap_or(error))?
                 }
@@ -591,7 +594,7 @@ impl Client {
             connections.rotate_contact(caller);
             if let Some(reason) = certificate_rejection(connection) {
                 if attempts_left == 0 {
-                    return Err(RequestError::Connect { address, reason });
+                    return Err(RequestError::from_dial(address, reason));
                 }
                 continue;
             }
@@ -682,11 +685,14 @@ async fn send_in_process(node: &Arc<dyn RequestHandler>, request: Request) -> Re
     into_result(response.map_err(|_dropped| ErrorResponse::unknown("the node stopped before it responded"))?)
 }
 
-/// Returns true if the node reached too few replicas for a listing or a watch. Another node may reach more.
+/// Returns true if the node reached too few peers for a listing, a watch or the access policy. Another node may
+/// reach more.
 fn lacks_coverage(request: &Request, response: &Result<Response, RequestError>) -> bool {
     match response {
         Ok(Response::List(listed)) => listed.incomplete.is_some(),
-        Err(RequestError::Unavailable(_)) => matches!(request, Request::List(_) | Request::Changes(_)),
+        Err(RequestError::Unavailable(_)) => {
+            matches!(request, Request::List(_) | Request::Changes(_) | Request::Access(_))
+        }
         Ok(_) | Err(_) => false,
     }
 }

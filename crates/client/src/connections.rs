@@ -194,14 +194,14 @@ impl ConnectionManager {
     }
 
     /// Returns the QUIC configuration, with a new certificate if one can be created and otherwise with the
-    /// previous one. Only a regular file is reread, because a pipe yields the secret only once.
+    /// previous one.
     fn config(&self) -> quinn::ClientConfig {
         let mut config = self.config.lock();
         if let Some(new) = self
             .connect_config
             .as_ref()
-            .filter(|it| it.secret.is_file())
-            .and_then(|source| quic_config(&source.credential().ok()?).ok())
+            .filter(|it| it.identity.can_be_reread())
+            .and_then(|source| quic_config(&source.identity.credential().ok()?).ok())
         {
             *config = new;
         }

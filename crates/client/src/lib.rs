@@ -40,13 +40,15 @@ pub mod merge;
 mod route;
 mod system;
 
+pub use chinwag_protocol::credential::TlsFiles;
 pub use chinwag_protocol::listing::{KeySelector, PAGE_KEYS_MAX};
 pub use chinwag_protocol::register::{
     Expectation, OperationId, OperationIdError, RegisterVersion, VersionedValue,
 };
 pub use chinwag_protocol::{
     ClusterSecret, Consistency, Credential, CredentialError, DialError, Guarantees, GuaranteesError,
-    HandshakeMismatch, Role, SecretError, TlsEnvironment, admin, metrics, split_hint, staleness, typed, wire,
+    HandshakeMismatch, Role, SecretError, TlsEnvironment, admin, auth, metrics, split_hint, staleness, typed,
+    wire,
 };
 pub use client::{
     Apply, ApplyResult, ChangeBatch, ChangeCursor, Client, CursorError, Get, GetResult, KeyEntry, KeyPage,
@@ -55,3 +57,4 @@ pub use client::{
     SetupError, Sibling, TIMEOUT_DEFAULT, UnknownCause, UpdateError, Watch,
 };
 pub use context::{Context, ContextError};
+pub use system::ClientIdentity;

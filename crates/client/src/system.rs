@@ -1,9 +1,10 @@
-//! The client's use of the operating system: name resolution, the secret file, the wall clock and randomness.
+//! The client's use of the operating system: name resolution, credential files, the wall clock and randomness.
 //! A simulated client is given these inputs, and never calls this module.
 
 use std::io;
 use std::net::{SocketAddr, ToSocketAddrs};
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
+use std::str::FromStr;
 use std::time::{Duration, SystemTime};
 
 use chinwag_protocol::{Credential, Role};
@@ -11,31 +12,74 @@ use futures_util::future::join_all;
 use tokio::net::lookup_host;
 use tokio::time::timeout;
 
-use crate::SetupError;
+use crate::{SetupError, TlsFiles};
 
 /// The timeout for resolving a name again.
 const RESOLVE_TIMEOUT: Duration = Duration::from_secs(2);
 
-/// The host names and the secret file of a cluster. The addresses and the secret may change while the client
+/// The files with which a client authenticates. See [`Client::connect_as`](crate::Client::connect_as).
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub enum ClientIdentity {
+    /// The cluster secret, which grants unlimited access.
+    Secret(PathBuf),
+    /// The token of a credential, which grants the access of the credential's roles.
+    Token {
+        /// The file with the output of `chinwag auth credential create`.
+        token: PathBuf,
+        /// The PEM file with the authorities that issue the nodes' certificates: the operator's own, or the output
+        /// of `chinwag auth secret ca`.
+        ca: PathBuf,
+    },
+    /// A certificate from the operator's authority, whose common name is the name of a credential.
+    Certificate(TlsFiles),
+}
+
+impl ClientIdentity {
+    /// Reads the files, and returns a credential for one or more handshakes.
+    ///
+    /// # Errors
+    /// [`SetupError::Secret`], [`SetupError::Token`] or [`SetupError::Credential`] if a file cannot be read or is
+    /// invalid.
+    #[expect(clippy::disallowed_methods, reason = "see the top of the file")]
+    pub fn credential(&self) -> Result<Credential, SetupError> {
+        Ok(match self {
+            Self::Secret(path) => {
+                let secret = parse_file(path).map_err(|error| SetupError::Secret(path.clone(), error))?;
+                let now = SystemTime::now().duration_since(SystemTime::UNIX_EPOCH).unwrap_or_default();
+                Credential::mint(&secret, Role::Client, random(), now)?
+            }
+            Self::Token { token: path, ca } => {
+                let token = parse_file(path).map_err(|error| SetupError::Token(path.clone(), error))?;
+                Credential::from_token(&token, ca)?
+            }
+            Self::Certificate(files) => Credential::from_certificates(files.read()?),
+        })
+    }
+
+    /// Returns true if all files are regular files. A pipe yields its contents only once.
+    pub(crate) fn can_be_reread(&self) -> bool {
+        match self {
+            Self::Secret(path) => path.is_file(),
+            Self::Token { token, ca } => token.is_file() && ca.is_file(),
+            Self::Certificate(TlsFiles { ca, cert, key }) => ca.is_file() && cert.is_file() && key.is_file(),
+        }
+    }
+}
+
+fn parse_file<T: FromStr<Err: std::error::Error + Send + Sync + 'static>>(path: &Path) -> io::Result<T> {
+    std::fs::read_to_string(path)?.parse().map_err(io::Error::other)
+}
+
+/// The host names of a cluster, and the client's files. The addresses and the files may change while the client
 /// runs.
 #[derive(Debug)]
 pub(crate) struct ConnectConfig {
     /// A comma-separated list of `HOST:PORT`.
     pub(crate) nodes: String,
-    pub(crate) secret: PathBuf,
+    pub(crate) identity: ClientIdentity,
 }
 
 impl ConnectConfig {
-    /// Reads the secret file, and creates a new key and certificate from it.
-    #[expect(clippy::disallowed_methods, reason = "see the top of the file")]
-    pub(crate) fn credential(&self) -> Result<Credential, SetupError> {
-        let secret =
-            std::fs::read_to_string(&self.secret).and_then(|text| text.parse().map_err(io::Error::other));
-        let secret = secret.map_err(|error| SetupError::Secret(self.secret.clone(), error))?;
-        let now = SystemTime::now().duration_since(SystemTime::UNIX_EPOCH).unwrap_or_default();
-        Ok(Credential::mint(&secret, Role::Client, random(), now)?)
-    }
-
     /// Resolves the names, skipping those that fail unless all do. Blocks.
     pub(crate) fn resolve_blocking(&self) -> Result<Vec<SocketAddr>, SetupError> {
         if let Some(url) = self.names().find(|name| name.contains("://")) {

@@ -10,6 +10,8 @@ use std::sync::Arc;
 use axum_core::body::Body;
 use axum_core::response::{IntoResponse, Response};
 use bytes::Bytes;
+use chinwag_client::Client;
+use chinwag_client::auth::Principal;
 use http_body_util::{BodyExt, LengthLimitError, Limited};
 use hyper::body::Body as HttpBody;
 use hyper::http::HeaderName;
@@ -25,12 +27,17 @@ use crate::problem::{Code, Problem};
 use crate::routes::{Access, ParameterLocation, Route};
 use crate::server::GatewayState;
 
+/// The length at which a host name is cut off in an error.
+const HOST_BYTES_MAX: usize = 255;
+
 pub(crate) type HandlerResult = Result<Response, Problem>;
 
 /// An authorized request.
 #[derive(Debug)]
 pub(crate) struct ApiCall {
     pub(crate) gateway: Arc<GatewayState>,
+    pub(crate) principal: Principal,
+    remote: IpAddr,
     head: Parts,
     /// Empty unless the route takes a body.
     pub(crate) body: Bytes,
@@ -40,70 +47,68 @@ pub(crate) struct ApiCall {
 impl ApiCall {
     /// Authorizes a request and validates its query, using only its head. The body is [read](Self::read_body)
     /// afterwards.
-    pub(crate) fn admit(gateway: Arc<GatewayState>, route: &Route, head: Parts) -> Result<Self, Problem> {
-        let call = Self { gateway, head, body: Bytes::new(), _memory: None };
-        if route.access != Access::Public {
-            call.authorize(route.access)?;
+    pub(crate) fn admit(
+        gateway: Arc<GatewayState>,
+        ClientIp(remote): ClientIp,
+        route: &Route,
+        head: Parts,
+    ) -> Result<Self, Problem> {
+        let principal = if route.access == Access::Public {
+            gateway.settings.authenticator.anonymous(remote)
+        } else {
+            Self::authenticate(&gateway, remote, &head)?
+        };
+        let call = Self { gateway, remote, principal, head, body: Bytes::new(), _memory: None };
+        if let Some(permission) = route.access.permission(&call.bucket()) {
+            call.principal.require(route.id, permission)?;
             call.check_query(route)?;
         }
         Ok(call)
     }
 
-    pub(crate) fn authorize(&self, access: Access) -> Result<(), Problem> {
-        let reject = |code, detail: &str| Err(Problem::new(code, detail));
-        let Some(header) = self.head.headers.get(AUTHORIZATION) else {
-            if self.gateway.needs_token {
-                return reject(Code::Unauthorized, "the request has no bearer token");
-            }
-            return self.check_host();
-        };
-        let token = header
-            .to_str()
-            .ok()
-            .and_then(|text| text.split_once(' '))
-            .filter(|(scheme, _)| scheme.eq_ignore_ascii_case("bearer"));
-        let Some(grant) = token.and_then(|(_, token)| self.gateway.tokens.lock().verify(token.trim())) else {
-            return reject(
-                Code::Unauthorized,
-                "the bearer token is malformed or was not issued for this cluster",
-            );
-        };
-        if (self.gateway.settings.now)().as_secs() >= grant.expires_secs {
-            reject(Code::Unauthorized, "the token has expired")
-        } else if grant.is_read_only && access == Access::Write {
-            reject(Code::Forbidden, "the token is read-only")
-        } else if grant.buckets.is_empty()
-            || access != Access::Cluster && grant.buckets.iter().any(|bucket| *bucket == self.bucket())
-        {
-            Ok(())
-        } else {
-            reject(
-                Code::Forbidden,
-                &format!(
-                    "the token grants access only to keys in these buckets: {}",
-                    grant.buckets.join(", ")
-                ),
-            )
+    /// Returns a client that sends only the requests that the caller may send.
+    pub(crate) fn client(&self) -> Client {
+        self.gateway.settings.client.on_behalf_of(self.principal.clone())
+    }
+
+    /// Verifies the token of a long-running request again, because the cluster secret may have been rotated.
+    pub(crate) fn reauthenticate(&self) -> Result<(), Problem> {
+        Self::authenticate(&self.gateway, self.remote, &self.head).map(drop)
+    }
+
+    fn authenticate(gateway: &GatewayState, remote: IpAddr, head: &Parts) -> Result<Principal, Problem> {
+        let authenticator = &gateway.settings.authenticator;
+        let header = head.headers.get(AUTHORIZATION);
+        if header.is_none() && !gateway.needs_token {
+            return Self::check_host(gateway, remote, head).map(|()| authenticator.anonymous(remote));
         }
+        let (_, token) = header
+            .and_then(|header| header.to_str().ok()?.split_once(' '))
+            .filter(|(scheme, _)| scheme.eq_ignore_ascii_case("bearer"))
+            .ok_or_else(|| {
+                authenticator.authorizer.reject_unidentified(remote, "the request has no bearer token")
+            })?;
+        authenticator.authenticate(token.trim(), remote).map_err(Problem::from_read_error)
     }
 
     /// Rejects a request that is addressed to an unknown name. A web page can make its own name resolve to
     /// this machine (DNS rebinding), but it cannot send another name.
-    fn check_host(&self) -> Result<(), Problem> {
+    fn check_host(gateway: &GatewayState, remote: IpAddr, head: &Parts) -> Result<(), Problem> {
         let is_allowed = |authority: Authority| {
-            let allowed = self.gateway.settings.allowed_hosts.iter();
+            let allowed = gateway.settings.allowed_hosts.iter();
             let mut allowed = allowed.filter_map(|name| name.parse::<Authority>().ok());
             is_loopback(&authority) || allowed.any(|name| name.host().eq_ignore_ascii_case(authority.host()))
         };
-        let in_target = self.head.uri.authority().map(|authority| authority.as_str().as_bytes());
-        let in_header = self.head.headers.get(HOST).map(|header| header.as_bytes());
+        let in_target = head.uri.authority().map(|authority| authority.as_str().as_bytes());
+        let in_header = head.headers.get(HOST).map(|header| header.as_bytes());
         let mut hosts = in_target.into_iter().chain(in_header);
         let Some(host) = hosts.find(|&host| !host.try_into().is_ok_and(is_allowed)) else { return Ok(()) };
         let detail = format!(
             "the host name {:?} is not allowed in a request without a token",
-            String::from_utf8_lossy(host)
+            String::from_utf8_lossy(host.get(..HOST_BYTES_MAX).unwrap_or(host))
         );
-        Err(Problem::new(Code::Unauthorized, detail).with_hint(
+        let denial = gateway.settings.authenticator.authorizer.reject_unidentified(remote, &detail);
+        Err(Problem::from(denial).with_hint(
             "use localhost or a loopback address, send a bearer token, or allow the name with \
              --http-allow-host",
         ))
@@ -175,7 +180,12 @@ impl ApiCall {
 
     /// Returns the bucket name in `/v1/buckets/BUCKET/…`.
     pub(crate) fn bucket(&self) -> Cow<'_, str> {
-        percent_decode(self.segments().nth(3).unwrap_or_default()).decode_utf8_lossy()
+        self.path_segment(3)
+    }
+
+    /// Returns the decoded segment of the path that follows the slash with the number `index`, from 1 to 4.
+    pub(crate) fn path_segment(&self, index: usize) -> Cow<'_, str> {
+        percent_decode(self.segments().nth(index).unwrap_or_default()).decode_utf8_lossy()
     }
 
     /// Returns the key in `/v1/buckets/BUCKET/keys/KEY` or `/v1/buckets/BUCKET/key?key=KEY`. It may contain

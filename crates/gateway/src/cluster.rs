@@ -33,13 +33,11 @@ struct Bucket {
 }
 
 pub(crate) async fn members(call: ApiCall) -> HandlerResult {
-    Ok(json(&Members {
-        members: call.gateway.settings.client.members().await.map_err(Problem::from_read_error)?,
-    }))
+    Ok(json(&Members { members: call.client().members().await.map_err(Problem::from_read_error)? }))
 }
 
 pub(crate) async fn buckets(call: ApiCall) -> HandlerResult {
-    let buckets = call.gateway.settings.client.buckets().await.map_err(Problem::from_read_error)?;
+    let buckets = call.client().buckets().await.map_err(Problem::from_read_error)?;
     let bucket =
         |settings: BucketSettings| Some(Bucket { name: settings.name, kind: settings.kind?, n: settings.n? });
     Ok(json(&Buckets { buckets: buckets.into_iter().filter_map(bucket).collect() }))
@@ -47,12 +45,12 @@ pub(crate) async fn buckets(call: ApiCall) -> HandlerResult {
 
 pub(crate) async fn ring(call: ApiCall) -> HandlerResult {
     let bucket = call.query("bucket")?.unwrap_or_else(|| "default".to_owned());
-    call.gateway.bucket_kind(&bucket, &call.gateway.settings.client).await?;
-    Ok(json(&call.gateway.settings.client.bucket(bucket).ring().await.map_err(Problem::from_read_error)?))
+    call.gateway.bucket_kind(&bucket, &call.client()).await?;
+    Ok(json(&call.client().bucket(bucket).ring().await.map_err(Problem::from_read_error)?))
 }
 
 pub(crate) async fn status(call: ApiCall) -> HandlerResult {
-    Ok(json(&call.gateway.settings.client.status().await.map_err(Problem::from_read_error)?))
+    Ok(json(&call.client().status().await.map_err(Problem::from_read_error)?))
 }
 
 pub(crate) async fn metrics(call: ApiCall) -> HandlerResult {
@@ -61,7 +59,7 @@ pub(crate) async fn metrics(call: ApiCall) -> HandlerResult {
         call.gateway.certificate.lock().as_ref().and_then(|it| it.expires_secs),
     );
     if call.gateway.settings.is_embedded {
-        metrics.extend(call.gateway.settings.client.metrics().await.map_err(Problem::from_read_error)?);
+        metrics.extend(call.client().metrics().await.map_err(Problem::from_read_error)?);
     }
     Ok(([(CONTENT_TYPE, "text/plain; version=0.0.4; charset=utf-8")], prometheus_text(&metrics))
         .into_response())
@@ -69,7 +67,7 @@ pub(crate) async fn metrics(call: ApiCall) -> HandlerResult {
 
 /// This endpoint needs no token, so it does not reveal why the node is not ready.
 pub(crate) async fn ready(call: ApiCall) -> HandlerResult {
-    Ok(match call.gateway.settings.client.ready().await {
+    Ok(match call.client().ready().await {
         Ok(()) => "ready\n".into_response(),
         Err(_error) => (StatusCode::SERVICE_UNAVAILABLE, "not ready\n").into_response(),
     })

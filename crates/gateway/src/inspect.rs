@@ -98,7 +98,7 @@ impl ReplicaVersions {
 }
 
 pub(crate) async fn activity(call: ApiCall) -> HandlerResult {
-    let members = call.gateway.settings.client.members().await.map_err(Problem::from_read_error)?;
+    let members = call.client().members().await.map_err(Problem::from_read_error)?;
     let call = &call;
     let requests = members.iter().map(|member| async move {
         let metrics = query_node(call, member, |node| async move { node.metrics().await }).await?;
@@ -135,7 +135,8 @@ async fn query_node<T, F: Future<Output = Result<T, RequestError>>>(
     if !matches!(member.state, MemberState::Alive | MemberState::Suspect) {
         return None;
     }
-    let node = call.gateway.settings.register_client.pinned_to(member.address)?.with_timeout(NODE_TIMEOUT);
+    let client = call.gateway.settings.register_client.on_behalf_of(call.principal.clone());
+    let node = client.pinned_to(member.address)?.with_timeout(NODE_TIMEOUT);
     let response = request(node.clone()).await;
     node.close().await;
     response.ok()

@@ -97,7 +97,9 @@ pub(crate) async fn client_for(call: &ApiCall) -> Result<(Client, BucketKind), P
     let consistency = call.query("consistency")?.unwrap_or_default();
     let strict = call.flag("strict")? | call.flag("primaries")?;
     let settings = &call.gateway.settings;
-    let for_bucket = |client: &Client| client.bucket(call.bucket()).with_timeout(timeout);
+    let for_bucket = |client: &Client| {
+        client.on_behalf_of(call.principal.clone()).bucket(call.bucket()).with_timeout(timeout)
+    };
     let client = for_bucket(&settings.client);
     let kind = call.gateway.bucket_kind(&call.bucket(), &client).await?;
     let client = match kind {
@@ -305,7 +307,13 @@ impl WriteRequest {
             RetryIdentity::None => return problem,
             RetryIdentity::Operation(id) => *id,
             RetryIdentity::Keyed { key, age } => {
-                let first_sent = (call.gateway.settings.now)().saturating_sub(age.unwrap_or_default());
+                let first_sent = call
+                    .gateway
+                    .settings
+                    .authenticator
+                    .authorizer
+                    .now()
+                    .saturating_sub(age.unwrap_or_default());
                 OperationId {
                     created_at_us: first_sent.as_micros().try_into().unwrap_or(0),
                     client: self.fingerprint(key),

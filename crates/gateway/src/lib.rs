@@ -4,12 +4,14 @@
 //! Start reading at `routes`, the table of endpoints with their access rules and responses, from which
 //! `openapi` generates the API document. `call` validates a request for the handlers in `keys`, `multi_key`
 //! and `cluster`, and `problem` defines their errors. `server` accepts connections, `connection` serves one,
-//! and `limits` bounds each client's resources. `tls` loads the certificate, and `token` implements bearer
-//! tokens.
+//! and `limits` bounds each client's resources. `tls` loads the certificate. `authenticator` identifies clients,
+//! `token` implements signed tokens, and `credentials` has the endpoints that manage roles and credentials.
 
+mod authenticator;
 mod call;
 mod cluster;
 mod connection;
+mod credentials;
 mod inspect;
 mod keys;
 mod limits;
@@ -24,6 +26,7 @@ mod tests;
 mod tls;
 mod token;
 
+pub use authenticator::{Authenticator, PolicyFollower};
 pub use metrics::METRICS;
 pub use problem::{ErrorDescription, error_codes};
 pub use server::{BindError, Gateway, GatewayListener, GatewaySettings};

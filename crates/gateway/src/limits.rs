@@ -33,7 +33,7 @@ pub(crate) const UNCHARGED_RESPONSE_BYTES: usize = 4 << 10;
 /// Identifies a client for quotas: an IPv4 address, or an IPv6 /64 network, because an IPv6 host has many
 /// addresses.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
-pub(crate) struct ClientIp(IpAddr);
+pub(crate) struct ClientIp(pub(crate) IpAddr);
 
 impl From<IpAddr> for ClientIp {
     fn from(address: IpAddr) -> Self {

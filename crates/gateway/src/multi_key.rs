@@ -18,7 +18,6 @@ use serde::{Deserialize, Serialize};
 use crate::call::{ApiCall, HandlerResult, json};
 use crate::keys::{DurationParameter, SESSION, client_for};
 use crate::problem::{Code, Problem};
-use crate::routes::Access;
 
 pub(crate) const EVENT_STREAM: &str = "text/event-stream";
 const LAST_EVENT_ID: HeaderName = HeaderName::from_static("last-event-id");
@@ -286,9 +285,12 @@ pub(crate) async fn watch(call: ApiCall) -> HandlerResult {
 }
 
 async fn poll(call: &ApiCall, watch: &mut Watch, wait: Duration) -> Result<Changes, Problem> {
-    let changes = call.gateway.stop.run_until_cancelled(Box::pin(watch.poll(wait))).await;
-    // The token may have expired meanwhile.
-    call.authorize(Access::Read)?;
+    let changes = tokio::select! {
+        biased;
+        denial = call.principal.invalidated() => return Err(denial.into()),
+        changes = call.gateway.stop.run_until_cancelled(Box::pin(watch.poll(wait))) => changes,
+    };
+    call.reauthenticate()?;
     changes
         .ok_or_else(|| Problem::new(Code::Unavailable, "this gateway is shutting down"))?
         .map(Changes::from)

@@ -29,7 +29,7 @@ pub(crate) static DOCUMENT: LazyLock<Json> = LazyLock::new(|| {
         "components": {
             "schemas": schemas.take_definitions(true),
             "securitySchemes": { "token": { "type": "http", "scheme": "bearer", "description": "A token \
-                from `chinwag auth token new`. Required if the server uses TLS." } },
+                from `chinwag auth credential create`. Required if the server uses TLS, and for administration." } },
         },
     })
 });
@@ -47,7 +47,11 @@ fn operation(route: &Route, schemas: &mut SchemaGenerator) -> Json {
     let mut problems = route.problems.to_vec();
     problems.push(Code::TooMuch);
     if route.access != Access::Public {
-        operation["security"] = json!([{ "token": [] }, {}]);
+        operation["security"] = if route.access == Access::Admin {
+            json!([{ "token": [] }])
+        } else {
+            json!([{ "token": [] }, {}])
+        };
         problems.extend([Code::Invalid, Code::Unauthorized, Code::Forbidden]);
     }
     if let Some(body) = &route.body {

@@ -3,6 +3,7 @@
 use std::borrow::Cow;
 
 use axum_core::response::{IntoResponse, Response};
+use chinwag_client::wire::ErrorResponse;
 use chinwag_client::{OperationId, RequestError, split_hint};
 use hyper::http::header::{CONTENT_TYPE, RETRY_AFTER, WWW_AUTHENTICATE};
 use hyper::http::{HeaderValue, StatusCode};
@@ -66,11 +67,11 @@ define_codes! {
         "A query parameter, a header or the body is malformed.",
         "Correct the request. The API is described at /v1/openapi.json.";
     Unauthorized("unauthorized", UNAUTHORIZED),
-        "The bearer token is missing, invalid or expired.",
-        "Send `Authorization: Bearer TOKEN` with a token from `chinwag auth token new`.";
+        "The bearer token is missing, invalid, expired or revoked.",
+        "Send `Authorization: Bearer TOKEN` with a token from `chinwag auth credential create`.";
     Forbidden("forbidden", FORBIDDEN),
-        "The token does not permit this operation or this bucket.",
-        "Create a token with the required access with `chinwag auth token new`.";
+        "The token does not permit this operation, bucket or key.",
+        "Create a token with the required access with `chinwag auth credential create`.";
     NoValue("no-value", NOT_FOUND),
         "The key does not exist, was deleted or has expired.",
         "To create the key, send a PUT. Include this response's Chinwag-Context header if there is one.";
@@ -192,11 +193,19 @@ impl Problem {
             RequestError::DependencyNotMet(detail) => Self::new(Code::DependencyNotMet, detail),
             RequestError::DependencyLost(detail) => Self::new(Code::DependencyLost, detail),
             RequestError::TokenTooLarge(detail) => Self::new(Code::SessionTooLarge, detail),
+            RequestError::Unauthenticated(detail) => Self::new(Code::Unauthorized, detail),
+            RequestError::Forbidden(detail) => Self::new(Code::Forbidden, detail),
             RequestError::Unknown(cause) => Self::new(Code::Unknown, cause.to_string()),
             RequestError::Internal(_) | RequestError::Protocol(_) => {
                 Self::new(Code::Unknown, error.to_string())
             }
         }
+    }
+}
+
+impl From<ErrorResponse> for Problem {
+    fn from(error: ErrorResponse) -> Self {
+        Self::from_write_error(error.into())
     }
 }
 

@@ -8,6 +8,7 @@ use std::sync::Arc;
 use axum_core::extract::Request;
 use axum_core::response::IntoResponse;
 use chinwag_client::admin::ClusterStatus;
+use chinwag_client::auth::{AccessLevel, Permission};
 use chinwag_client::wire::RingInfo;
 use hyper::http::Method;
 use hyper::http::header::ALLOW;
@@ -17,7 +18,7 @@ use crate::call::{ApiCall, HandlerResult, json};
 use crate::limits::ClientIp;
 use crate::problem::{Code, Problem};
 use crate::server::GatewayState;
-use crate::{cluster, inspect, keys, multi_key, openapi};
+use crate::{cluster, credentials, inspect, keys, multi_key, openapi};
 
 /// One method on one path.
 pub(crate) struct Route {
@@ -31,21 +32,34 @@ pub(crate) struct Route {
     pub(crate) responses: &'static [ResponseSpec],
     /// The route's error codes, other than those of authorization, validation and resource limits.
     pub(crate) problems: &'static [Code],
-    handler: Handler,
+    pub(crate) handler: Handler,
 }
 
 type Handler = fn(ApiCall) -> HandlerFuture;
 pub(crate) type HandlerFuture = Pin<Box<dyn Future<Output = HandlerResult> + Send>>;
 
-/// The permission that a route requires.
+/// The access that a route requires before its handler runs. The handler's client also checks each key.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Access {
     Public,
     /// Read access to the bucket in the path.
     Read,
     Write,
-    /// Read access to all buckets.
+    /// Access to the cluster's status.
     Cluster,
+    Admin,
+}
+
+impl Access {
+    pub(crate) const fn permission(self, bucket: &str) -> Option<Permission<'_>> {
+        match self {
+            Self::Public => None,
+            Self::Read => Some(Permission::SomeKeys(AccessLevel::Read, bucket)),
+            Self::Write => Some(Permission::SomeKeys(AccessLevel::Write, bucket)),
+            Self::Cluster => Some(Permission::Monitor),
+            Self::Admin => Some(Permission::Admin),
+        }
+    }
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, serde::Serialize)]
@@ -78,7 +92,7 @@ pub(crate) struct ResponseSpec(
     pub(crate) &'static [Parameter],
 );
 
-const fn parameter(
+pub(crate) const fn parameter(
     location: ParameterLocation,
     name: &'static str,
     schema: &'static str,
@@ -93,7 +107,7 @@ const fn parameter(
     }
 }
 
-const fn json_of<T: JsonSchema>() -> MediaType {
+pub(crate) const fn json_of<T: JsonSchema>() -> MediaType {
     MediaType("application/json", Some(SchemaGenerator::subschema_for::<T>))
 }
 
@@ -485,6 +499,12 @@ pub(crate) static ROUTES: &[Route] = &[
     WATCH,
     BATCH_GET,
     BATCH_PUT,
+    credentials::LIST_ROLES,
+    credentials::SET_ROLE,
+    credentials::DELETE_ROLE,
+    credentials::LIST,
+    credentials::CREATE,
+    credentials::REVOKE,
     simple_get(
         "buckets",
         "/v1/buckets",
@@ -595,7 +615,7 @@ pub(crate) fn dispatch(
     };
     let route = &ROUTES[index];
     let (head, body) = request.into_parts();
-    let handler_future: HandlerFuture = match ApiCall::admit(gateway.clone(), route, head) {
+    let handler_future: HandlerFuture = match ApiCall::admit(gateway.clone(), client_ip, route, head) {
         Err(problem) => Box::pin(ready(Err(problem))),
         Ok(call) if route.body.is_none() => (route.handler)(call),
         Ok(mut call) => Box::pin(async move {
@@ -624,19 +644,13 @@ fn handle_unrouted(method: &str, path: &str) -> HandlerResult {
     Ok(([(ALLOW, allowed.join(",").replace("GET", "GET,HEAD"))], problem).into_response())
 }
 
-/// Returns true if `path` matches the template `template`, in which `{bucket}` matches one segment and
-/// `{*key}` the rest of the path. Neither may be empty.
+/// Returns true if `path` matches `template`, in which `{name}` matches one segment and `{*name}` the rest of the
+/// path. Neither may be empty.
 fn path_matches(template: &str, path: &str) -> bool {
-    const BUCKETS: &str = "/v1/buckets/";
-    let Some(template) = template.strip_prefix(BUCKETS).and_then(|it| it.strip_prefix("{bucket}/")) else {
-        return template == path;
-    };
-    let Some((bucket, rest)) = path.strip_prefix(BUCKETS).and_then(|it| it.split_once('/')) else {
+    let Some((literal, parameter)) = template.split_once('{') else { return template == path };
+    let (Some(rest), Some((name, template))) = (path.strip_prefix(literal), parameter.split_once('}')) else {
         return false;
     };
-    !bucket.is_empty()
-        && match template.strip_suffix("{*key}") {
-            Some(before) => rest.len() > before.len() && rest.starts_with(before),
-            None => rest == template,
-        }
+    let end = rest.find('/').filter(|_| !name.starts_with('*')).unwrap_or(rest.len());
+    end > 0 && path_matches(template, &rest[end..])
 }

@@ -19,6 +19,7 @@ use tokio_rustls::TlsAcceptor;
 use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
 
+use crate::authenticator::Authenticator;
 use crate::connection::{self, ByteStream};
 use crate::limits::{BODIES_BYTES_MAX, CONNECTIONS_MAX, HEAD_TIMEOUT, QuotaPool};
 use crate::metrics::GatewayMetrics;
@@ -45,10 +46,8 @@ pub struct GatewaySettings {
     /// Whether the gateway runs inside a node, to which `client` is connected. It then serves that node's
     /// metrics with its own.
     pub is_embedded: bool,
-    /// The key that verifies bearer tokens, until [`Gateway::set_tokens`] replaces it.
-    pub tokens: BearerTokenKey,
-    /// Returns the wall-clock time since the Unix epoch, which is used to check token expiry.
-    pub now: fn() -> Duration,
+    /// Converts the tokens of clients to principals.
+    pub authenticator: Authenticator,
 }
 
 /// A bound port that is not yet being served.
@@ -88,7 +87,6 @@ pub struct Gateway(Arc<GatewayState>);
 pub(crate) struct GatewayState {
     pub(crate) settings: GatewaySettings,
     pub(crate) needs_token: bool,
-    pub(crate) tokens: Mutex<BearerTokenKey>,
     pub(crate) certificate: Mutex<Option<Certificate>>,
     pub(crate) connections: Arc<QuotaPool>,
     /// The memory quota for bodies, in bytes.
@@ -165,9 +163,9 @@ impl GatewayListener {
 }
 
 impl Gateway {
-    /// Replaces the key that verifies bearer tokens.
+    /// Replaces the key that verifies signed tokens, if the gateway accepts such tokens.
     pub fn set_tokens(&self, tokens: BearerTokenKey) {
-        *self.0.tokens.lock() = tokens;
+        self.0.settings.authenticator.rotate_signing_key(tokens);
     }
 
     /// Reloads the certificate and its key from their files, for new connections. Does nothing without TLS.
@@ -189,7 +187,6 @@ impl Gateway {
 impl GatewayState {
     pub(crate) fn new(settings: GatewaySettings, needs_token: bool) -> Arc<Self> {
         Arc::new(Self {
-            tokens: Mutex::new(settings.tokens.clone()),
             certificate: Mutex::default(),
             settings,
             needs_token,

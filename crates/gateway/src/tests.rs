@@ -6,6 +6,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use chinwag_client::admin::{BucketKind, BucketSettings};
+use chinwag_client::auth::Authorizer;
 use chinwag_client::wire::{ErrorResponse, GetResponse, Request, RequestHandler, Response, WireSibling};
 use chinwag_client::{Client, ClusterSecret, OperationId};
 use h2::client::{ResponseFuture, SendRequest};
@@ -22,7 +23,7 @@ use crate::limits::{
 };
 use crate::routes::ROUTES;
 use crate::server::GatewayState;
-use crate::{BearerTokenKey, GatewaySettings, TokenGrant};
+use crate::{Authenticator, BearerTokenKey, GatewaySettings, TokenGrant};
 
 /// A fake node with the buckets `b` and `r`. Its requests time out, with these exceptions: a get of `large`
 /// succeeds, a get of `never` gets no response, a strict get fails with a hint, and the register `down`
@@ -80,8 +81,10 @@ fn gateway(needs_token: bool) -> Arc<GatewayState> {
             client,
             allowed_hosts: vec!["kv.example".to_owned(), "with-port.example:8080".to_owned()],
             is_embedded: false,
-            tokens: token_key(1),
-            now: || Duration::from_secs(100),
+            authenticator: Authenticator::new(
+                Authorizer::new(|| Duration::from_secs(100)),
+                Some(token_key(1)),
+            ),
         },
         needs_token,
     )
@@ -152,7 +155,10 @@ async fn every_route_enforces_its_access_rule() {
                 "live" | "ready" | "openapi" => ALLOWED,
                 "get" | "list" | "watch" | "batch_get" => read,
                 "put" | "delete" | "batch_put" => write,
-                _ => cluster,
+                _ if !route.path.starts_with("/v1/admin/") => cluster,
+                // Neither a signed token nor a loopback port permits administration.
+                _ if cluster == 401 || header.starts_with("Host") => 401,
+                _ => 403,
             };
             for method in [route.method, &route.method.replace("GET", "HEAD")] {
                 let line =

@@ -1,10 +1,11 @@
-//! Bearer tokens: a set of permissions, signed with a key that is derived from the cluster secret. Tokens are
+//! Signed tokens: a set of permissions, signed with a key that is derived from the cluster secret. Tokens are
 //! not stored, so every gateway of the cluster accepts them, and they cannot be revoked individually before
 //! they expire.
 
 use base64::Engine as _;
 use base64::engine::general_purpose::URL_SAFE_NO_PAD;
 use chinwag_client::ClusterSecret;
+use chinwag_client::auth::{AccessLevel, Grant, Identity};
 use ring::hmac;
 use serde::{Deserialize, Serialize};
 
@@ -21,6 +22,19 @@ pub struct TokenGrant {
     /// The buckets that the token is restricted to. If empty, the token gives access to all buckets and to
     /// the cluster's status.
     pub buckets: Vec<String>,
+}
+
+impl TokenGrant {
+    /// Returns the identity of a client that has sent a valid token with this grant.
+    pub(crate) fn into_identity(self) -> Identity {
+        let level = if self.is_read_only { AccessLevel::Read } else { AccessLevel::Write };
+        let grants = if self.buckets.is_empty() {
+            vec![Grant::on_all_buckets(level)]
+        } else {
+            self.buckets.iter().filter_map(|bucket| Grant::on_bucket(level, bucket)).collect()
+        };
+        Identity::SignedToken { grants, expires_at_ms: self.expires_secs.saturating_mul(1000) }
+    }
 }
 
 /// Signs and verifies the bearer tokens of one cluster, with HMAC-SHA256.

@@ -94,9 +94,11 @@ impl From<RequestError> for Failure {
     fn from(error: RequestError) -> Self {
         let code = match error {
             RequestError::Connect { .. } => FailureCode::Unreachable,
-            RequestError::Invalid(_) | RequestError::WrongKind(_) | RequestError::TokenTooLarge(_) => {
-                FailureCode::Invalid
-            }
+            RequestError::Invalid(_)
+            | RequestError::WrongKind(_)
+            | RequestError::TokenTooLarge(_)
+            | RequestError::Unauthenticated(_)
+            | RequestError::Forbidden(_) => FailureCode::Invalid,
             RequestError::Unavailable(_) => FailureCode::Unavailable,
             RequestError::Unknown(_) => FailureCode::Unknown,
             RequestError::Internal(_) | RequestError::Protocol(_) => FailureCode::Internal,

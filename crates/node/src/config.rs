@@ -11,6 +11,7 @@ use chinwag_membership::{
     ClusterParameters, KeySpace, Name, Partitioner, Partitions, Preset, PresetError, ReplicationFactor,
     Tokens,
 };
+use chinwag_protocol::credential::NodeTls;
 use chinwag_topology::{ClusterConfiguration, StorageId};
 
 use crate::buckets::Buckets;
@@ -64,6 +65,9 @@ pub struct Config {
     pub repair: RepairConfig,
     /// The limits on value size, repair bandwidth and memory.
     pub limits: NodeLimits,
+    /// The node's initial certificates from the operator's authority. By default, certificates are derived from
+    /// the cluster secret.
+    pub tls: Option<NodeTls>,
 }
 
 /// The settings that determine which partitions a node owns.
@@ -181,6 +185,7 @@ impl Config {
             gossip_listen: None,
             seeds: Vec::new(),
             more_seeds: false,
+            tls: None,
             parameters: ClusterParameters {
                 partitions: Partitions::default(),
                 partitioner: Partitioner::Md5,

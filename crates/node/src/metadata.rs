@@ -24,6 +24,8 @@ pub(crate) const VOTE_WATERMARKS: &str = "own/marks";
 pub(crate) const SURVIVORS: &str = "own/survivors";
 /// The lost session dependencies that sessions no longer wait for.
 pub(crate) const ABANDONED_DEPENDENCIES: &str = "given-up";
+/// The roles and credentials.
+pub(crate) const ACCESS_POLICY: &str = "access-policy";
 
 /// Encodes a metadata record.
 pub(crate) fn encode(record: &impl serde::Serialize) -> Vec<u8> {

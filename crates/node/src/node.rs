@@ -12,8 +12,10 @@ use std::time::Duration;
 
 use chinwag_membership::ParameterMismatch;
 use chinwag_merkle::TreeKey;
+use chinwag_protocol::auth::Authorizer;
+use chinwag_protocol::credential::{NodeTls, RemoteParty};
 use chinwag_protocol::wire::{MemberInfo, RequestHandler};
-use chinwag_protocol::{ClusterSecret, CredentialError, Role};
+use chinwag_protocol::{ClusterSecret, CredentialError};
 use chinwag_storage::{
     AdmissionError, CloseError, CommitError, ContextKey, Engine, EngineHealth, ReadError, StoreOpenError,
     WriteError,
@@ -27,7 +29,7 @@ use tracing::Instrument;
 use crate::cluster::gossip::{self, GossipTask};
 use crate::cluster::topology::survivors;
 use crate::cluster::view::ClusterView;
-use crate::cluster::{Peers, Topology, time_sync, topology};
+use crate::cluster::{AccessControl, Peers, Topology, time_sync, topology};
 use crate::config::{Config, ConfigError};
 use crate::context::{NodeContext, NodeFailure, TaskGroup};
 use crate::coordinator::Coordinator;
@@ -40,7 +42,7 @@ use crate::replica::{Replica, ReplicaHandler};
 use crate::service::{Listeners, NodeService, WatchRegistry};
 use crate::transport::admission::MemoryLimiter;
 use crate::transport::data::ConnectionPool;
-use crate::transport::endpoint::{Endpoint, EndpointError};
+use crate::transport::endpoint::{CertificateSources, Endpoint, EndpointError};
 use crate::transport::gossip::GossipTransport;
 use crate::transport::serve::{ServerContext, accept_loop, serve_connection};
 use startup::{OpenedNode, StartupState};
@@ -146,8 +148,8 @@ impl Node {
         self.address
     }
 
-    /// Returns a request handler for a client in the same process. Such a client must limit its own requests
-    /// in flight.
+    /// Returns a request handler for a client in the same process. Such a client has unlimited access, and must
+    /// limit its own requests in flight.
     pub fn in_process(&self) -> Arc<dyn RequestHandler> {
         self.service.clone()
     }
@@ -203,7 +205,20 @@ impl Node {
     /// # Errors
     /// Returns [`CredentialError`] if no certificate can be issued.
     pub fn set_secret(&self, secret: &ClusterSecret) -> Result<(), CredentialError> {
-        renew_certificates(&self.service, Some(secret))
+        renew_certificates(&self.service, |sources| sources.secret = secret.clone())
+    }
+
+    /// Uses other certificates from the operator's authority for all future handshakes.
+    ///
+    /// # Errors
+    /// Returns [`CredentialError`] if the TLS library rejects the certificates. The node keeps its previous ones.
+    pub fn set_tls(&self, tls: &NodeTls) -> Result<(), CredentialError> {
+        renew_certificates(&self.service, |sources| sources.node_tls = Some(tls.clone()))
+    }
+
+    /// Returns the node's access policy, for a gateway in the same process.
+    pub fn authorizer(&self) -> Authorizer {
+        self.service.access.authorizer.clone()
     }
 
     /// Changes [`NodeLimits::repair_bandwidth`](crate::NodeLimits::repair_bandwidth).
@@ -373,6 +388,7 @@ fn run(opened: OpenedNode, secret: &ClusterSecret) -> Node {
         gossip.clone(),
     );
     let service = Arc::new(NodeService {
+        access: Arc::new(AccessControl::load(peers.clone(), store.clone(), environment.clock.clone())),
         watches: WatchRegistry::new(store.change_logs()),
         replica_handler: ReplicaHandler::new(peers.clone(), topology.clone(), replica.clone()),
         config,
@@ -424,12 +440,13 @@ fn start_tasks(
     );
     tasks.spawn(service.clone().notify_readers().instrument(span.clone()));
     tasks.spawn(service.clone().record_expiries().instrument(span.clone()));
+    tasks.spawn(service.access.clone().run().instrument(span.clone()));
     tasks.spawn(renew_certificates_periodically(service.clone()).instrument(span));
 }
 
 async fn renew_certificates_periodically(service: Arc<NodeService>) {
     while service.context.run_until_cancelled(sleep(CERTIFICATE_RENEWAL_INTERVAL)).await.is_some() {
-        if let Err(error) = renew_certificates(&service, None) {
+        if let Err(error) = renew_certificates(&service, |_unchanged| ()) {
             tracing::error!(%error, "failed to renew the certificates");
         }
     }
@@ -437,13 +454,13 @@ async fn renew_certificates_periodically(service: Arc<NodeService>) {
 
 fn renew_certificates(
     NodeService { listeners, context, .. }: &NodeService,
-    secret: Option<&ClusterSecret>,
+    change: impl Fn(&mut CertificateSources),
 ) -> Result<(), CredentialError> {
     let now = Duration::from_millis(context.now_ms());
     listeners
         .endpoints
         .iter()
-        .try_for_each(|endpoint| context.with_rng(|rng| endpoint.renew(secret, now, rng)))
+        .try_for_each(|endpoint| context.with_rng(|rng| endpoint.renew(&change, now, rng)))
 }
 
 async fn serve(service: Arc<NodeService>, endpoint: Endpoint) {
@@ -453,6 +470,7 @@ async fn serve(service: Arc<NodeService>, endpoint: Endpoint) {
         tasks: tasks.clone(),
         request_tasks: service.listeners.request_tasks.clone(),
         queues: service.context.queues.clone(),
+        authorizer: service.access.authorizer.clone(),
         memory_limiter: MemoryLimiter::new(service.config.limits.memory_budget().requests),
         closing: closing.clone(),
         stop: service.context.stop.clone(),
@@ -460,12 +478,12 @@ async fn serve(service: Arc<NodeService>, endpoint: Endpoint) {
         rejections: endpoint.rejections.clone(),
         message_tap: endpoint.message_tap.clone(),
     };
-    let handle = move |role, connection: quinn::Connection| {
-        if role == Role::Member {
+    let handle = move |party, connection: quinn::Connection| {
+        if party == RemoteParty::Member {
             service.peers.inbound_connections.increment();
             service.context.cluster_time.record_inbound_peer(connection.remote_address());
         }
-        serve_connection(service.clone(), role, connection, server_context.clone())
+        serve_connection(service.clone(), party, connection, server_context.clone())
     };
     accept_loop(endpoint, closing, tasks, handle).await;
 }

@@ -1,26 +1,48 @@
-//! Authentication: certificates derived from the cluster secret, and the TLS configurations that use them.
+//! Authentication: the certificates of nodes and clients, and the TLS configurations that use them.
 //!
-//! Every holder of the secret derives the same certificate authority and issues its own Ed25519 certificate.
-//! The DNS name in the certificate states the holder's role. A connection to a node verifies the name of
-//! [`Role::Member`], so a client credential gives access to the client protocol, but can neither impersonate
-//! a node nor use the peer protocol.
+//! By default, every holder of the cluster secret derives the same certificate authority and issues its own
+//! Ed25519 certificate. A certificate can also come from the operator's authority ([`TlsFiles`]) or, for a client,
+//! from an access token. A connection to a node verifies the DNS name of [`Role::Member`], so a client's
+//! certificate can neither impersonate a node nor use the peer protocol.
 
+mod files;
+mod rejection;
+mod remote;
+mod x509;
+
+use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
 
+use base64::Engine as _;
+use base64::engine::general_purpose::STANDARD;
 use rcgen::{BasicConstraints, CertificateParams, CertifiedIssuer, DnType, IsCa, KeyPair, SerialNumber};
 use rustls::crypto::CryptoProvider;
-use rustls::pki_types::{CertificateDer, PrivateKeyDer, PrivatePkcs8KeyDer, ServerName};
-use rustls::server::{ParsedCertificate, WebPkiClientVerifier};
+use rustls::pki_types::{CertificateDer, PrivateKeyDer, PrivatePkcs8KeyDer, pem};
+use rustls::server::WebPkiClientVerifier;
+use rustls::server::danger::ClientCertVerifier;
 use rustls::time_provider::TimeProvider;
 use rustls::{RootCertStore, version};
 
+pub use self::files::{NodeTls, TlsCertificates, TlsFiles, TlsMode};
+pub use self::rejection::{
+    CLOSE_INVALIDATED, DialError, HandshakeMismatch, certificate_rejection, reject_connection,
+};
+pub use self::remote::RemoteParty;
+pub use self::x509::certificate_expiry;
+use crate::auth::AccessToken;
 use crate::revision::Revision;
 use crate::secret::ClusterSecret;
 
 /// The ALPN protocol names for request streams and for gossip datagrams, without the version.
 const ALPN_REQUESTS: &str = "chinwag";
 const ALPN_GOSSIP: &str = "chinwag-gossip";
+/// The ALPN protocol name of clients that do not hold the cluster secret. It selects the client protocol even for
+/// the holder of a node's certificate. Nodes before version 0.2.0, which enforce no roles, do not accept it.
+const ALPN_CLIENT: &str = "chinwag-client";
+
+/// The common name of every authority that is derived from a cluster secret.
+const DERIVED_AUTHORITY_NAME: &str = "chinwag cluster";
 
 /// How long a certificate is valid after it is issued.
 pub const VALIDITY: Duration = Duration::from_secs(400 * 24 * 3600);
@@ -43,17 +65,6 @@ impl Role {
             Self::Member => "member.chinwag.internal",
             Self::Client => "client.chinwag.internal",
         }
-    }
-
-    /// Returns the role of an already verified certificate: `Member` if it has that role's DNS name, and
-    /// `Client` otherwise.
-    pub fn from_certificate(certificate: &CertificateDer<'_>) -> Self {
-        let names_member = || {
-            let parsed = ParsedCertificate::try_from(certificate).ok()?;
-            let name = ServerName::try_from(Self::Member.server_name()).ok()?;
-            rustls::client::verify_server_name(&parsed, &name).ok()
-        };
-        if names_member().is_some() { Self::Member } else { Self::Client }
     }
 }
 
@@ -91,9 +102,7 @@ pub struct Credential {
     tls: TlsEnvironment,
     role: Role,
     protocol: &'static str,
-    authorities: Vec<CertificateDer<'static>>,
-    certificate: CertificateDer<'static>,
-    key: PrivateKeyDer<'static>,
+    certificates: TlsCertificates,
 }
 
 /// A certificate could not be issued or used.
@@ -117,6 +126,33 @@ pub enum CredentialError {
     /// The crypto provider lacks TLS 1.3 with AES-128-GCM, which QUIC needs for its initial packets.
     #[error("the TLS library does not support QUIC's initial cipher suite")]
     InitialCipherSuite(#[from] quinn::crypto::rustls::NoInitialCipherSuite),
+    /// A PEM file cannot be read or decoded.
+    #[error("cannot read {}: {}", .0.display(), .1)]
+    Read(PathBuf, #[source] pem::Error),
+    /// A file contains no item of the expected kind.
+    #[error("{} contains no {} in PEM format", .0.display(), .1)]
+    Missing(PathBuf, &'static str),
+    /// The key in the first file does not belong to the certificate in the second file.
+    #[error("the private key {} does not belong to the certificate {}", .0.display(), .1.display())]
+    KeyMismatch(PathBuf, PathBuf),
+    /// A node's CA file contains an authority that is derived from a secret. That secret would continue to grant
+    /// access after a rotation, and in [`TlsMode::Require`].
+    #[error(
+        "{} contains an authority with the reserved name {DERIVED_AUTHORITY_NAME:?}\n\
+         hint: give the output of `chinwag auth secret ca` only to clients",
+        .0.display()
+    )]
+    DerivedAuthority(PathBuf),
+    /// Nodes would reject the certificate.
+    #[error("cannot use {}: {problem} ({detail})\nhint: {}", path.display(), problem.hint())]
+    Unacceptable {
+        /// The certificate's file.
+        path: PathBuf,
+        /// The reason for the rejection.
+        problem: HandshakeMismatch,
+        /// The TLS library's description.
+        detail: String,
+    },
 }
 
 impl Credential {
@@ -145,11 +181,55 @@ impl Credential {
         // The library's default serial number is a hash of the key, whose encoded length varies.
         params.serial_number = Some(SerialNumber::from(1u64));
         let key = ed25519(key_seed)?;
-        let certificate = params.signed_by(&key, &authorities[0])?.der().clone();
-        let key = PrivateKeyDer::Pkcs8(PrivatePkcs8KeyDer::from(key.serialize_der()));
-        let tls = TlsEnvironment::default();
-        let authorities = authorities.iter().map(|it| it.der().clone()).collect();
-        Ok(Self { tls, role, protocol: ALPN_REQUESTS, authorities, certificate, key })
+        let certificates = TlsCertificates {
+            chain: vec![params.signed_by(&key, &authorities[0])?.der().clone()],
+            key: private_key(&key),
+            authorities: authorities.iter().map(|it| it.der().clone()).collect(),
+        };
+        Ok(Self { tls: TlsEnvironment::default(), role, protocol: ALPN_REQUESTS, certificates })
+    }
+
+    /// Returns the credential of a client that has a certificate from the operator's authority.
+    pub fn from_certificates(certificates: TlsCertificates) -> Self {
+        Self { tls: TlsEnvironment::default(), role: Role::Client, protocol: ALPN_CLIENT, certificates }
+    }
+
+    /// Returns the credential of a client that has `token`, and trusts the authorities in the PEM file `ca`.
+    ///
+    /// # Errors
+    /// Returns a [`CredentialError`] if the file cannot be read or contains no certificate.
+    pub fn from_token(token: &AccessToken, ca: &Path) -> Result<Self, CredentialError> {
+        let mut params = CertificateParams::new([remote::TOKEN_NAME.to_owned()])?;
+        params.distinguished_name.push(DnType::CommonName, token.name());
+        let key = token.key_pair();
+        Ok(Self::from_certificates(TlsCertificates {
+            authorities: files::read_certificates(ca)?,
+            chain: vec![params.self_signed(&key)?.der().clone()],
+            key: private_key(&key),
+        }))
+    }
+
+    /// Combines a [minted](Self::mint) credential with a node's certificates from the operator's authority, as
+    /// their [`TlsMode`] prescribes. `None` changes nothing.
+    pub fn with_node_tls(mut self, node_tls: Option<&NodeTls>) -> Self {
+        let Some(NodeTls { certificates, mode }) = node_tls else { return self };
+        if *mode == TlsMode::Require {
+            self.certificates.authorities.clear();
+        }
+        self.certificates.authorities.extend_from_slice(&certificates.authorities);
+        if *mode != TlsMode::Accept {
+            self.certificates.chain.clone_from(&certificates.chain);
+            self.certificates.key.clone_from(&certificates.key);
+            if self.role == Role::Client {
+                self.protocol = ALPN_CLIENT;
+            }
+        }
+        self
+    }
+
+    /// Returns the certificate's expiry as the time since the Unix epoch, or `None` if it cannot be decoded.
+    pub fn expiry(&self) -> Option<Duration> {
+        certificate_expiry(self.certificates.chain.first()?)
     }
 
     /// Replaces the credential's cryptography, randomness and clock. Simulations use this to be
@@ -180,118 +260,76 @@ impl Credential {
         let mut config =
             rustls::ClientConfig::builder_with_details(self.tls.provider.clone(), self.tls.time.clone())
                 .with_protocol_versions(&[&version::TLS13])?
-                .with_root_certificates(self.roots()?)
-                .with_client_auth_cert(vec![self.certificate.clone()], self.key.clone_key())?;
+                .with_root_certificates(root_store(&self.certificates.authorities)?)
+                .with_client_auth_cert(self.certificates.chain.clone(), self.certificates.key.clone_key())?;
         config.alpn_protocols = Revision::alpn_names(self.protocol);
         config.resumption = rustls::client::Resumption::disabled();
         Ok(config.try_into()?)
     }
 
-    /// Returns a QUIC server configuration that accepts any certificate of this cluster, regardless of role.
+    /// Returns a QUIC server configuration that accepts any certificate of this cluster, regardless of role, and
+    /// the certificate of any token. The server must check the [`RemoteParty`] before it reads from a connection.
     ///
     /// # Errors
     /// Returns a [`CredentialError`] if the TLS library rejects the certificate.
     pub fn quic_server(&self) -> Result<quinn::crypto::rustls::QuicServerConfig, CredentialError> {
-        let roots = Arc::new(self.roots()?);
-        let verifier =
-            WebPkiClientVerifier::builder_with_provider(roots, self.tls.provider.clone()).build()?;
+        let mut verifier = self.client_verifier()?;
+        let mut protocols = Revision::alpn_names(self.protocol);
+        if self.protocol == ALPN_REQUESTS {
+            verifier = Arc::new(remote::TokenCertificateVerifier(verifier));
+            protocols.extend(Revision::alpn_names(ALPN_CLIENT));
+        }
         let mut config =
             rustls::ServerConfig::builder_with_details(self.tls.provider.clone(), self.tls.time.clone())
                 .with_protocol_versions(&[&version::TLS13])?
                 .with_client_cert_verifier(verifier)
-                .with_single_cert(vec![self.certificate.clone()], self.key.clone_key())?;
-        config.alpn_protocols = Revision::alpn_names(self.protocol);
+                .with_single_cert(self.certificates.chain.clone(), self.certificates.key.clone_key())?;
+        config.alpn_protocols = protocols;
         config.send_tls13_tickets = 0;
         Ok(config.try_into()?)
     }
 
-    fn roots(&self) -> Result<RootCertStore, CredentialError> {
-        let mut roots = RootCertStore::empty();
-        self.authorities.iter().try_for_each(|authority| roots.add(authority.clone()))?;
-        Ok(roots)
+    fn client_verifier(&self) -> Result<Arc<dyn ClientCertVerifier>, CredentialError> {
+        let roots = root_store(&self.certificates.authorities)?;
+        Ok(WebPkiClientVerifier::builder_with_provider(roots, self.tls.provider.clone()).build()?)
     }
+}
+
+fn root_store(authorities: &[CertificateDer<'static>]) -> Result<Arc<RootCertStore>, CredentialError> {
+    let mut roots = RootCertStore::empty();
+    authorities.iter().try_for_each(|authority| roots.add(authority.clone()))?;
+    Ok(Arc::new(roots))
+}
+
+fn private_key(key: &KeyPair) -> Arc<PrivateKeyDer<'static>> {
+    Arc::new(PrivatePkcs8KeyDer::from(key.serialize_der()).into())
 }
 
 /// Derives the certificate authority from the secret. All holders of the secret get the same one.
 fn authority(secret: &ClusterSecret) -> Result<CertifiedIssuer<'static, KeyPair>, CredentialError> {
     let mut params = CertificateParams::new(Vec::new())?;
-    params.distinguished_name.push(DnType::CommonName, "chinwag cluster");
+    params.distinguished_name.push(DnType::CommonName, DERIVED_AUTHORITY_NAME);
     params.is_ca = IsCa::Ca(BasicConstraints::Unconstrained);
     params.serial_number = Some(SerialNumber::from(0u64));
     Ok(CertifiedIssuer::self_signed(params, ed25519(secret.derive("certificate authority"))?)?)
 }
 
-/// The reason why one side rejected the other in a handshake. No request was processed, and retries fail
-/// until the cause is fixed.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
-pub enum HandshakeMismatch {
-    /// A certificate was issued under another cluster secret.
-    #[error("the two sides have different cluster secrets")]
-    Secret,
-    /// A certificate is expired or not yet valid, according to the verifier's clock.
-    #[error("a certificate is expired or not yet valid according to the other side's clock")]
-    Clock,
-    /// The other side uses another protocol or protocol version.
-    #[error("the address is a gossip port, or belongs to an incompatible program or version")]
-    Protocol,
-}
-
-impl HandshakeMismatch {
-    /// Classifies a handshake error. Returns `None` if neither side rejected the other.
-    #[must_use]
-    pub fn from_error(error: &quinn::ConnectionError) -> Option<Self> {
-        let code = match error {
-            quinn::ConnectionError::ConnectionClosed(close) => close.error_code,
-            quinn::ConnectionError::TransportError(transport) => transport.code,
-            quinn::ConnectionError::VersionMismatch => return Some(Self::Protocol),
-            _ => return None,
-        };
-        // TLS alerts arrive as QUIC errors 0x100 + alert (RFC 9001 section 4.8); RFC 8446 section 6 has their
-        // numbers.
-        match u64::from(code).checked_sub(0x100)? {
-            // certificate_expired is also sent for a certificate that is not valid yet.
-            45 => Some(Self::Clock),
-            // All other alerts about certificates and their issuers.
-            42..=44 | 46 | 48 | 49 | 51 | 116 => Some(Self::Secret),
-            0..=255 => Some(Self::Protocol),
-            _ => None,
-        }
-    }
-}
-
-/// A connection to a node could not be established. No request was processed.
-#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
-pub enum DialError {
-    /// The node did not respond or is unreachable. A retry may succeed.
-    #[error("{0}")]
-    Failed(String),
-    /// One side rejected the other. Retries fail until the cause is fixed.
-    #[error("TLS handshake failed: {1} ({0})")]
-    Rejected(String, HandshakeMismatch),
-}
-
-impl From<quinn::ConnectionError> for DialError {
-    fn from(error: quinn::ConnectionError) -> Self {
-        let reason = error.to_string();
-        match HandshakeMismatch::from_error(&error) {
-            Some(mismatch) => Self::Rejected(reason, mismatch),
-            None => Self::Failed(reason),
-        }
-    }
-}
-
-/// Returns the error if `connection` was closed because a certificate was rejected.
+/// Returns the certificates of the authorities that are derived from `secret`, in PEM format. They are not secret.
 ///
-/// In TLS 1.3 the client sees the connection as open before the server has verified the client's certificate.
-/// If the server then rejects it, the server has not read any data that was sent in the meantime.
-#[must_use]
-pub fn certificate_rejection(connection: &quinn::Connection) -> Option<DialError> {
-    let closed = DialError::from(connection.close_reason()?);
-    matches!(closed, DialError::Rejected(_, HandshakeMismatch::Secret | HandshakeMismatch::Clock))
-        .then_some(closed)
+/// # Errors
+/// Returns a [`CredentialError`] if a certificate cannot be generated.
+pub fn authorities_pem(secret: &ClusterSecret) -> Result<String, CredentialError> {
+    // RFC 7468 prescribes lines of 64 characters.
+    const BYTES_PER_LINE: usize = 48;
+    let encode = |secret| {
+        let lines: Vec<_> =
+            authority(&secret)?.der().chunks(BYTES_PER_LINE).map(|it| STANDARD.encode(it)).collect();
+        Ok(format!("-----BEGIN CERTIFICATE-----\n{}\n-----END CERTIFICATE-----\n", lines.join("\n")))
+    };
+    secret.accepted().map(encode).collect()
 }
 
-fn ed25519(seed: [u8; 32]) -> Result<KeyPair, CredentialError> {
+pub(crate) fn ed25519(seed: [u8; 32]) -> Result<KeyPair, CredentialError> {
     // RFC 8410 section 7: PKCS#8 version 1 around a raw Ed25519 private key.
     const PKCS8_PREFIX: [u8; 16] =
         [0x30, 0x2e, 0x02, 0x01, 0x00, 0x30, 0x05, 0x06, 0x03, 0x2b, 0x65, 0x70, 0x04, 0x22, 0x04, 0x20];
@@ -310,6 +348,7 @@ mod tests {
     use rustls::pki_types::UnixTime;
 
     use super::*;
+    use crate::auth::Identity;
 
     const NOW: Duration = Duration::from_secs(1_800_000_000);
     const DAY: Duration = Duration::from_secs(24 * 3600);
@@ -342,17 +381,35 @@ mod tests {
 
     #[test]
     fn role_is_read_from_certificate() {
-        for role in [Role::Member, Role::Client] {
-            assert_eq!(Role::from_certificate(&credential(1, role).certificate), role);
+        let party = |role| RemoteParty::from_certificate(&credential(1, role).certificates.chain[0]);
+        assert_eq!(party(Role::Member), Some(RemoteParty::Member));
+        assert_eq!(party(Role::Client), Some(RemoteParty::Client(Identity::Root)));
+        assert_eq!(RemoteParty::from_certificate(&CertificateDer::from(vec![1, 2, 3])), None);
+    }
+
+    #[test]
+    fn self_signed_certificate_proves_only_its_key_whatever_its_names() {
+        let verifier =
+            remote::TokenCertificateVerifier(credential(1, Role::Member).client_verifier().unwrap());
+        let party = |names: &[&str]| {
+            let params = CertificateParams::new(Vec::from_iter(names.iter().map(ToString::to_string)));
+            let certificate = params.unwrap().self_signed(&ed25519([4; 32]).unwrap()).unwrap();
+            verifier.verify_client_cert(certificate.der(), &[], UnixTime::since_unix_epoch(NOW)).ok()?;
+            RemoteParty::from_certificate(certificate.der())
+        };
+        for name in [Role::Member, Role::Client].map(Role::server_name) {
+            assert_eq!(party(&[name]), None);
+            for names in [[name, remote::TOKEN_NAME], [name, "*.chinwag.internal"]] {
+                assert!(matches!(party(&names), Some(RemoteParty::Client(Identity::TokenKey(..)))));
+            }
         }
-        assert_eq!(Role::from_certificate(&CertificateDer::from(vec![1, 2, 3])), Role::Client);
     }
 
     #[test]
     fn same_secret_gives_the_same_authority() {
         let member = credential(1, Role::Member);
-        assert_eq!(member.authorities, credential(1, Role::Client).authorities);
-        assert_ne!(member.authorities, credential(2, Role::Member).authorities);
+        assert_eq!(member.certificates.authorities, credential(1, Role::Client).certificates.authorities);
+        assert_ne!(member.certificates.authorities, credential(2, Role::Member).certificates.authorities);
         member.quic_client().unwrap();
         member.quic_server().unwrap();
     }
@@ -416,7 +473,7 @@ mod tests {
             .with_protocol_versions(&[&version::TLS13])
             .unwrap()
             .with_no_client_auth()
-            .with_single_cert(vec![member.certificate.clone()], member.key.clone_key());
+            .with_single_cert(member.certificates.chain.clone(), member.certificates.key.clone_key());
         let mut other = other.unwrap();
         other.alpn_protocols = vec![b"h3".to_vec()];
         let other = quinn::crypto::rustls::QuicServerConfig::try_from(other).unwrap();

@@ -97,4 +97,9 @@ pub enum ErrorCode {
     /// The session token would be too large. Nothing was changed. The token shrinks once all replicas are up
     /// to date.
     TokenTooLarge,
+    /// The client's credential is unknown, has expired or was revoked. Nothing was changed. Clients of version
+    /// 0.1.1 hold the cluster secret, and so never receive this code or the next.
+    Unauthenticated,
+    /// The client's roles do not permit the request. Nothing was changed.
+    Forbidden,
 }

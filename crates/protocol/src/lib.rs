@@ -5,13 +5,14 @@
 //!
 //! Suggested reading order:
 //!
-//! 1. Authentication: [`secret`] and [`credential`].
+//! 1. Authentication and access control: [`secret`], [`credential`] and [`auth`].
 //! 2. Messages: [`wire`], [`session`], [`typed`], [`register`], [`staleness`], [`listing`], [`admin`] and
 //!    [`metrics`].
 //! 3. Transport: [`codec`] (encoding), [`frame`] (multiplexing calls on one stream) and [`socket`] (UDP
 //!    sockets).
 
 pub mod admin;
+pub mod auth;
 pub mod codec;
 mod consistency;
 pub mod credential;

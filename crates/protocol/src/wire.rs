@@ -12,6 +12,7 @@ use serde::{Deserialize, Serialize};
 use tokio::sync::oneshot;
 
 use crate::admin::{BucketSettings, ClusterStatus, RebalancePlan, RingChange};
+use crate::auth::{AccessRequest, AccessResponse};
 pub use crate::consistency::{Consistency, ConsistencyError};
 pub use crate::error::{ErrorCode, ErrorResponse};
 use crate::listing::{ChangesRequest, ChangesResponse, ListRequest, ListResponse};
@@ -160,6 +161,8 @@ pub enum Request {
     Zones,
     /// Writes a value with its own expiry, or applies operations to a typed key. Since version 0.2.0.
     Write(WriteRequest),
+    /// Reads or changes roles and credentials. Since version 0.2.0.
+    Access(AccessRequest),
 }
 
 /// A coordinator's response.
@@ -219,6 +222,8 @@ pub enum Response {
     ExtendedGet(GetResponse, GetExtension),
     /// The response to [`Mutation::Apply`], with the result of each operation.
     Applied(PutResponse, Vec<TypedResult>),
+    /// The response to `Access`.
+    Access(AccessResponse),
 }
 
 /// A dot, which identifies a version: the actor id of the replica that coordinated the write, and that

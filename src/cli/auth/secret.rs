@@ -6,7 +6,8 @@ use std::io::{self, IsTerminal, Write};
 use std::os::unix::fs::{MetadataExt, fchown};
 use std::path::{Path, PathBuf};
 
-use chinwag_client::{ClusterSecret, SecretError};
+use chinwag_client::{ClusterSecret, SecretError, SetupError};
+use chinwag_protocol::credential::authorities_pem;
 use chinwag_protocol::secret::RotationPhase;
 
 use crate::cli::failure::{CliError, Diagnostic, Exit, RandomnessError};
@@ -17,7 +18,7 @@ use crate::cli::output;
 pub(crate) enum SecretCommand {
     /// Generate a cluster secret and print it
     ///
-    /// All nodes and clients of a cluster need the same secret to connect. Store it in a file that only its
+    /// All nodes of a cluster need the same secret, which grants unlimited access. Store it in a file that only its
     /// owner can read (mode 0600); --out creates such a file.
     #[command(after_long_help = "Examples:
   # Create the secret of a new cluster
@@ -32,6 +33,18 @@ pub(crate) enum SecretCommand {
   # Advance the rotation by one step
   chinwag auth secret rotate --secret cluster.secret")]
     Rotate {
+        /// Path to the cluster secret file
+        #[arg(long, value_name = "FILE", env = "CHINWAG_SECRET", default_value = "cluster.secret")]
+        secret: PathBuf,
+    },
+    /// Print the certificate authority that is derived from the secret, in PEM format
+    ///
+    /// Clients that use --token-file need the output as their --tls-ca, to verify the nodes. It is not secret.
+    /// During a rotation, it contains the authorities of both secrets.
+    #[command(after_long_help = "Examples:
+  # Write the file that clients pass as --tls-ca
+  chinwag auth secret ca > ca.pem")]
+    Ca {
         /// Path to the cluster secret file
         #[arg(long, value_name = "FILE", env = "CHINWAG_SECRET", default_value = "cluster.secret")]
         secret: PathBuf,
@@ -116,6 +129,9 @@ impl SecretCommand {
         getrandom::fill(&mut bytes).map_err(RandomnessError)?;
         let line = format!("{}\n", ClusterSecret::from_bytes(bytes).expose());
         match self {
+            Self::Ca { secret } => {
+                output::print(&authorities_pem(&read(&secret)?).map_err(SetupError::from)?)?
+            }
             Self::Rotate { secret } => rotate(&secret, bytes)?,
             Self::New(SecretNewCommand { out: Some(path) }) => {
                 write_new(&path, &line)?;
@@ -147,14 +163,15 @@ fn rotate(path: &Path, fresh: [u8; ClusterSecret::BYTES]) -> Result<(), CliError
     output::print(match secret.rotation() {
         Some(RotationPhase::Announced) => {
             "step 1 of 3: a new secret is accepted in addition to the old one.\nCopy the file to all \
-             nodes, gateways and clients, and then run this command again.\n"
+             nodes, gateways and clients, and then run this command again.\nClients with --token-file need \
+             the new output of `chinwag auth secret ca` instead.\n"
         }
         Some(RotationPhase::Switched) => {
             "step 2 of 3: the new secret is in use, and the old one is still accepted.\nCopy the file \
-             again, reissue all HTTP tokens, and then run this command again.\n"
+             again, reissue all signed tokens, and then run this command again.\n"
         }
         None => {
-            "step 3 of 3: the old secret and its tokens are no longer accepted.\nCopy the file again. If \
+            "step 3 of 3: the old secret and its signed tokens are no longer accepted.\nCopy the file again. If \
              the old secret was leaked, restart the nodes one at a time to close existing connections.\n"
         }
     })

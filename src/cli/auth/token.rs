@@ -11,13 +11,14 @@ use super::secret;
 use crate::cli::failure::{CliError, Exit};
 use crate::cli::output;
 
-/// Create bearer tokens for the HTTP API
+/// Sign bearer tokens offline, without a credential
 #[derive(Debug, clap::Subcommand)]
 pub(crate) enum TokenCommand {
-    /// Create a bearer token and print it
+    /// Sign a bearer token and print it
     ///
     /// The token is signed with the cluster secret, without contacting the cluster. All of the cluster's
-    /// gateways accept it until it expires. An individual token cannot be revoked.
+    /// gateways accept it until it expires. Such a token cannot be listed or revoked, and is not accepted with
+    /// `--tls-mode require`. Prefer `chinwag auth credential create`.
     #[command(after_long_help = "Examples:
   # Allow reads of one bucket for a week
   chinwag auth token new --read-only --bucket carts --expires 7d")]
@@ -42,9 +43,9 @@ pub(crate) enum TokenCommand {
 
 #[derive(Debug, thiserror::Error)]
 #[error("expected a duration from 1s to 100y, such as 30d")]
-struct ParseLifetimeError;
+pub(super) struct ParseLifetimeError;
 
-fn parse_lifetime(text: &str) -> Result<Duration, ParseLifetimeError> {
+pub(super) fn parse_lifetime(text: &str) -> Result<Duration, ParseLifetimeError> {
     let lifetime = humantime::parse_duration(text).ok();
     lifetime
         .filter(|duration| (1..=100 * 366 * 86_400).contains(&duration.as_secs()))

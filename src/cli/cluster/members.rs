@@ -84,6 +84,8 @@ async fn watch_changes(client: &Client, as_json: bool) -> Result<(), CliError> {
             Err(
                 error @ (RequestError::Invalid(_)
                 | RequestError::Protocol(_)
+                | RequestError::Unauthenticated(_)
+                | RequestError::Forbidden(_)
                 | RequestError::Connect { reason: DialError::Rejected(..), .. }),
             ) => return Err(read_failed(error)),
             Err(error) => {

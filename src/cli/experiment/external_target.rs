@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 use std::fmt;
-use std::path::{Path, PathBuf};
+use std::path::PathBuf;
 use std::str::FromStr;
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
@@ -11,6 +11,7 @@ use chinwag_observer::lab::{
     Experiment, ExternalStoreError, ParseStoreError, StoreSpec, SystemUnderTest, require_no_faults,
 };
 
+use crate::cli::auth::identity::IdentityArgs;
 use crate::cli::connection::{client_at, resolve_all};
 use crate::cli::failure::CliError;
 use crate::cli::output;
@@ -77,11 +78,11 @@ impl ExternalTarget {
         }
     }
 
-    /// Builds the system under test. A chinwag cluster is contacted with the secret in the file `secret`.
+    /// Builds the system under test. A chinwag cluster is contacted as `identity`.
     /// Nodes of another store that the experiment starts keep their data under `directory`.
     pub(crate) async fn system_under_test(
         &self,
-        secret: &Path,
+        identity: &IdentityArgs,
         directory: PathBuf,
     ) -> Result<SystemUnderTest, CliError> {
         let addresses = match self {
@@ -91,9 +92,9 @@ impl ExternalTarget {
             Self::Cluster(addresses) => resolve_all(addresses)?,
         };
         let mut clients = BTreeMap::new();
-        for member in client_at(secret, &addresses, TIMEOUT)?.members().await.map_err(read_failed)? {
+        for member in client_at(identity, &addresses, TIMEOUT)?.members().await.map_err(read_failed)? {
             if member.state == MemberState::Alive {
-                clients.insert(member.name, client_at(secret, &[member.address], TIMEOUT)?);
+                clients.insert(member.name, client_at(identity, &[member.address], TIMEOUT)?);
             } else {
                 output::print_stderr(&format!(
                     "warning: skipping node {}, which is {}",

@@ -20,6 +20,7 @@ use super::parallel::parallel_map;
 use super::run::{RunArgs, RunMode};
 use super::violation::{describe_seed, describe_violation, replay_command};
 use super::{ExperimentCommandError, describe_failure_detection, describe_repairs, file};
+use crate::cli::auth::identity::IdentityArgs;
 use crate::cli::failure::{CliError, Exit};
 use crate::cli::output;
 
@@ -69,10 +70,8 @@ pub(crate) struct ObserveCommand {
     #[arg(conflicts_with_all = ["sim", "live", "seeds", "live_view"], hide_short_help = true)]
     store: Option<ExternalTarget>,
 
-    /// Path to the cluster secret file, for `--store chinwag://HOST:PORT`
-    #[arg(long, value_name = "FILE", env = "CHINWAG_SECRET", default_value = "cluster.secret")]
-    #[arg(hide_short_help = true)]
-    secret: PathBuf,
+    #[command(flatten)]
+    identity: IdentityArgs,
 
     /// Simulate a count or an inclusive range of seeds, e.g. 200 or 101..200, and report the seeds that violate an
     /// invariant
@@ -96,7 +95,7 @@ impl ObserveCommand {
             return self.run_many(&spec, seeds);
         }
         let mode = match &self.store {
-            Some(target) => RunMode::External { target, secret: &self.secret },
+            Some(target) => RunMode::External { target, identity: &self.identity },
             None if self.live => RunMode::Live,
             None => RunMode::Simulated,
         };

@@ -26,6 +26,7 @@ use super::{
     ExperimentCommandError, data_directory, describe_details, exit_for_summaries, local_system, run_live,
     summarize,
 };
+use crate::cli::auth::identity::IdentityArgs;
 use crate::cli::failure::{CliError, Exit};
 use crate::cli::output;
 use crate::cli::signals::shutdown_signal;
@@ -35,10 +36,10 @@ use crate::cli::signals::shutdown_signal;
 pub(crate) enum RunMode<'a> {
     Simulated,
     Live,
-    /// Another store, or a running cluster whose secret is in the file `secret`.
+    /// Another store, or a running cluster that accepts `identity`.
     External {
         target: &'a ExternalTarget,
-        secret: &'a Path,
+        identity: &'a IdentityArgs,
     },
 }
 
@@ -221,9 +222,9 @@ impl RunMode<'_> {
                 let data = data_directory()?;
                 Ok(run_live(experiment, local_system(&data), storage, progress).await?)
             }
-            Self::External { target, secret } => {
+            Self::External { target, identity } => {
                 let data = data_directory()?;
-                let system = target.system_under_test(secret, data.path().to_owned()).await?;
+                let system = target.system_under_test(identity, data.path().to_owned()).await?;
                 Ok(run_live(experiment, system, storage, progress).await?)
             }
         }

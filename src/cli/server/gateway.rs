@@ -3,8 +3,11 @@
 use std::net::SocketAddr;
 use std::path::PathBuf;
 
-use chinwag_client::{Client, ClusterSecret};
-use chinwag_gateway::{BearerTokenKey, BindError, Gateway, GatewayListener, GatewaySettings};
+use chinwag_client::auth::Authorizer;
+use chinwag_client::{ClientIdentity, ClusterSecret};
+use chinwag_gateway::{
+    Authenticator, BearerTokenKey, BindError, Gateway, GatewayListener, GatewaySettings, PolicyFollower,
+};
 use chinwag_node::WallClock;
 use chinwag_node::runtime::SystemClock;
 
@@ -33,7 +36,7 @@ pub(crate) struct GatewayCommand {
     http: SocketAddr,
 
     /// PEM file with the TLS certificate chain. With TLS, every request needs a bearer token from
-    /// `chinwag auth token new`
+    /// `chinwag auth credential create`
     #[arg(long, env = "CHINWAG_HTTP_CERT", value_name = "FILE", requires = "http_key")]
     http_cert: Option<PathBuf>,
 
@@ -65,23 +68,6 @@ pub(crate) struct GatewayCommand {
 
 impl Diagnostic for BindError {}
 
-/// Returns the settings of a standalone gateway, which sends all requests through `client` and uses this
-/// machine's wall clock.
-pub(crate) fn settings(
-    client: Client,
-    secret: &ClusterSecret,
-    allowed_hosts: Vec<String>,
-) -> GatewaySettings {
-    GatewaySettings {
-        register_client: client.clone(),
-        client,
-        allowed_hosts,
-        is_embedded: false,
-        tokens: BearerTokenKey::new(secret),
-        now: || SystemClock.now(),
-    }
-}
-
 /// Reloads the gateway's TLS certificate from its files. If `secret` is given, also replaces the key that
 /// verifies tokens.
 pub(crate) fn refresh(gateway: &Gateway, secret: Option<&ClusterSecret>) {
@@ -101,13 +87,26 @@ impl GatewayCommand {
             self.log_format.unwrap_or_default(),
             self.log_file.as_deref(),
         )?;
-        let mut secret_file = secret::ReloadableSecret::read(&self.connection.secret)?;
+        let mut secret_file = match self.connection.identity.identity() {
+            ClientIdentity::Secret(path) => Some(secret::ReloadableSecret::read(&path)?),
+            ClientIdentity::Token { .. } | ClientIdentity::Certificate(_) => None,
+        };
         let listener =
             GatewayListener::bind(self.http, self.http_cert.as_deref().zip(self.http_key.as_deref())).await?;
         let client = self.connection.client()?;
         let url = listener.url();
         let mut signals = ServerSignals::new().map_err(SignalError)?;
-        let gateway = listener.serve(settings(client.clone(), &secret_file.secret, self.http_allow_host));
+        let authorizer = Authorizer::new(|| SystemClock.now());
+        let follower = PolicyFollower::start(self.connection.client()?, authorizer.clone()).await;
+        let follower = tokio::spawn(follower.run());
+        let signing_key = secret_file.as_ref().map(|file| BearerTokenKey::new(&file.secret));
+        let gateway = listener.serve(GatewaySettings {
+            client: client.clone(),
+            register_client: client.clone(),
+            allowed_hosts: self.http_allow_host,
+            is_embedded: false,
+            authenticator: Authenticator::new(authorizer, signing_key),
+        });
         output::print(&format!("gateway serves {url}\n"))?;
         if let Err(error) = client.ready().await {
             tracing::warn!(%error, "the cluster is not ready; each request will try to connect again");
@@ -118,9 +117,10 @@ impl GatewayCommand {
             {
                 tracing::warn!(%error, "cannot reopen the log file; keeping the previous destination");
             }
-            refresh(&gateway, secret_file.reload());
+            refresh(&gateway, secret_file.as_mut().and_then(secret::ReloadableSecret::reload));
         }
         gateway.stop().await;
+        follower.abort();
         client.close().await;
         Ok(Exit::Success)
     }

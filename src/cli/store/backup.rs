@@ -15,6 +15,7 @@ use chinwag_protocol::codec;
 use serde_json::json;
 
 use super::inspect::ScanProgress;
+use crate::cli::auth::identity::IdentityArgs;
 use crate::cli::connection::{OutputArgs, client_at};
 use crate::cli::failure::{CliError, Diagnostic, Exit};
 use crate::cli::output::{self, text};
@@ -48,9 +49,9 @@ pub(crate) struct BackupCommand {
     /// Backup file to create; must not exist
     #[arg(long, value_name = "FILE")]
     out: PathBuf,
-    /// Path to the cluster secret file; used only if the node is running
-    #[arg(long, value_name = "FILE", env = "CHINWAG_SECRET", default_value = "cluster.secret")]
-    secret: PathBuf,
+
+    #[command(flatten)]
+    identity: IdentityArgs,
 
     #[command(flatten)]
     output: OutputArgs,
@@ -188,7 +189,7 @@ impl BackupCommand {
         &self,
         mut add: impl FnMut(BackupPage) -> Result<(), BackupCommandError>,
     ) -> Result<(), CliError> {
-        let client = client_at(&self.secret, &[read_address(&self.data)?], PAGE_TIMEOUT)?;
+        let client = client_at(&self.identity, &[read_address(&self.data)?], PAGE_TIMEOUT)?;
         let bar = ScanProgress::new(0);
         let mut after = None;
         let mut records = 0;

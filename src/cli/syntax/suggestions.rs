@@ -8,13 +8,15 @@ use clap::error::{ContextKind, ContextValue, ErrorKind};
 
 use super::{aliases, descendants, documented};
 
-pub(super) const DESTRUCTIVE_COMMANDS: [&str; 6] = [
+pub(super) const DESTRUCTIVE_COMMANDS: [&str; 8] = [
     "delete",
     "cluster decommission",
     "cluster remove",
     "cluster replace",
     "cluster recover",
     "auth secret rotate",
+    "auth credential revoke",
+    "auth role delete",
 ];
 
 const DESTRUCTIVE_FLAGS: [&str; 4] = ["delete", "data-is-lost", "accept-loss", "yes"];

@@ -50,7 +50,7 @@ class Client(BaseClient):
     """A blocking client of the cluster behind `urls`.
 
     `urls` lists one or more gateways (by default http://127.0.0.1:8001); when one fails, the client tries the
-    next. `token` is a bearer token from `chinwag auth token new`. `timeout` (by default 5) is the number of
+    next. `token` comes from `chinwag auth credential create`. `timeout` (by default 5) is the number of
     seconds that the cluster may take for a request, and also for how long the client retries after the first
     failure. `verify` configures the verification of https certificates, as in httpx.
 

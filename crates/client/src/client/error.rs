@@ -4,7 +4,7 @@ use std::net::SocketAddr;
 use std::path::PathBuf;
 
 use chinwag_protocol::wire::{ErrorCode, ErrorResponse};
-use chinwag_protocol::{CredentialError, DialError, HandshakeMismatch, split_hint};
+use chinwag_protocol::{CredentialError, DialError, split_hint};
 
 /// An error in creating a [`Client`](crate::Client). Nothing was sent.
 #[derive(Debug, thiserror::Error)]
@@ -27,6 +27,9 @@ pub enum SetupError {
     /// The secret file cannot be read, or does not contain a cluster secret.
     #[error("cannot read the cluster secret {}: {}", .0.display(), .1)]
     Secret(PathBuf, #[source] std::io::Error),
+    /// The token file cannot be read, or does not contain a token.
+    #[error("cannot read the token {}: {}", .0.display(), .1)]
+    Token(PathBuf, #[source] std::io::Error),
     /// The local UDP socket could not be opened.
     #[error("cannot open a UDP socket: {0}")]
     Socket(#[from] std::io::Error),
@@ -37,7 +40,8 @@ pub enum SetupError {
 
 /// The error of a failed request.
 ///
-/// Any request can fail with `Connect`, `Unavailable`, `Unknown`, `Internal` or `Protocol`.
+/// Any request can fail with `Connect`, `Unavailable`, `Unknown`, `Internal` or `Protocol` and, if the client does
+/// not hold the cluster secret, with `Unauthenticated` or `Forbidden`.
 /// [`RequestError::nothing_changed`] tells whether a failed write is known to have had no effect, and
 /// [`RequestError::is_retryable`] whether a retry can succeed. The error displays what failed, and
 /// [`RequestError::hint`] returns the remedy.
@@ -86,9 +90,23 @@ pub enum RequestError {
     /// to date.
     #[error("{}", split_hint(.0).0)]
     TokenTooLarge(String),
+    /// The client's credential is unknown, has expired or was revoked. Nothing was changed.
+    #[error("authentication failed: {}", split_hint(.0).0)]
+    Unauthenticated(String),
+    /// The roles of the client's credential do not permit the request. Nothing was changed.
+    #[error("permission denied: {}", split_hint(.0).0)]
+    Forbidden(String),
 }
 
 impl RequestError {
+    /// Converts the failure to connect to the node at `address`.
+    pub(crate) fn from_dial(address: SocketAddr, reason: DialError) -> Self {
+        match reason {
+            DialError::Unauthenticated(message) => Self::Unauthenticated(message),
+            reason => Self::Connect { address, reason },
+        }
+    }
+
     /// Returns a suggested remedy, if one is known. Nodes older than 0.2.0 send no separate hints.
     pub fn hint(&self) -> Option<&str> {
         match self {
@@ -101,6 +119,8 @@ impl RequestError {
             | Self::Internal(message)
             | Self::DependencyNotMet(message)
             | Self::DependencyLost(message)
+            | Self::Unauthenticated(message)
+            | Self::Forbidden(message)
             | Self::TokenTooLarge(message) => split_hint(message).1,
             Self::Unknown(_) => None,
         }
@@ -125,6 +145,8 @@ impl RequestError {
             | Self::Unavailable(_)
             | Self::DependencyNotMet(_)
             | Self::DependencyLost(_)
+            | Self::Unauthenticated(_)
+            | Self::Forbidden(_)
             | Self::TokenTooLarge(_) => true,
             Self::Unknown(_) | Self::Internal(_) | Self::Protocol(_) => false,
         }
@@ -154,6 +176,8 @@ impl From<ErrorResponse> for RequestError {
             ErrorCode::DependencyNotMet => Self::DependencyNotMet(error.message),
             ErrorCode::DependencyLost => Self::DependencyLost(error.message),
             ErrorCode::TokenTooLarge => Self::TokenTooLarge(error.message),
+            ErrorCode::Unauthenticated => Self::Unauthenticated(error.message),
+            ErrorCode::Forbidden => Self::Forbidden(error.message),
         }
     }
 }
@@ -191,21 +215,13 @@ impl UnknownCause {
     }
 }
 
-fn connect_hint(error: &DialError) -> &'static str {
+fn connect_hint(error: &DialError) -> &str {
     match error {
-        DialError::Failed(_) => {
+        DialError::Failed(message) | DialError::Unauthenticated(message) => split_hint(message).1.unwrap_or(
             "check that the node is running, that UDP is not blocked, and that this is the node's QUIC \
-             address (its --listen), not its HTTP address"
-        }
-        DialError::Rejected(_, HandshakeMismatch::Secret) => "use the same secret file as the node",
-        DialError::Rejected(_, HandshakeMismatch::Clock) => {
-            "check the clocks of both machines; a certificate is valid from 1 day before its creation \
-             until 400 days after it"
-        }
-        DialError::Rejected(_, HandshakeMismatch::Protocol) => {
-            "use the node's --listen address, and check that the client and the node run compatible \
-             versions"
-        }
+             address (its --listen), not its HTTP address",
+        ),
+        DialError::Rejected(_, mismatch) => mismatch.hint(),
     }
 }
 

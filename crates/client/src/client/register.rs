@@ -405,6 +405,7 @@ impl<'a> RegisterAttempts<'a> {
         request: impl Fn(u32) -> Request,
     ) -> Result<Response, RequestError> {
         let client = self.client;
+        client.authorize(&request(to_timeout_ms(self.time_left())))?;
         let mut attempt = 0;
         let connections = match &client.transport {
             Transport::Quic(connections) => connections,
@@ -440,7 +441,7 @@ impl<'a> RegisterAttempts<'a> {
                         Err(error) => error,
                     }
                 }
-                Err((address, reason)) => RequestError::Connect { address: *address, reason: reason.clone() },
+                Err((address, reason)) => RequestError::from_dial(*address, reason.clone()),
             };
             self.may_be_applied |= !error.nothing_changed();
             let is_retryable = error.is_retryable();
@@ -473,7 +474,7 @@ async fn call_node(
         Err(_elapsed) => return Err(RequestError::Unknown(UnknownCause::TimedOut(address))),
     };
     Err(match (certificate_rejection(&node.connection), error) {
-        (Some(reason), _) => RequestError::Connect { address, reason },
+        (Some(reason), _) => RequestError::from_dial(address, reason),
         (None, CallError::Lost) => RequestError::Unknown(UnknownCause::ConnectionLost(address)),
         (None, CallError::TooLong) => RequestError::Invalid(error.to_string()),
         (None, CallError::NotSent | CallError::Busy) => {

@@ -10,6 +10,7 @@ use std::net::SocketAddr;
 use std::sync::Arc;
 
 use chinwag_protocol::codec;
+use chinwag_protocol::credential::certificate_rejection;
 use chinwag_protocol::frame::Caller;
 use chinwag_protocol::wire::{Request, Response, ZoneInfo};
 use tokio::time::{Instant, timeout_at};
@@ -108,7 +109,7 @@ impl ConnectionManager {
             return Ok(member);
         }
         let contact = self.contact(deadline).await;
-        let contact = contact.map_err(|(address, reason)| RequestError::Connect { address, reason })?;
+        let contact = contact.map_err(|(address, reason)| RequestError::from_dial(address, reason))?;
         let is_in_zone = self.refresh_zone(contact.address, deadline).await;
         if is_in_zone.inspect_err(|_| self.rotate_contact(&contact.caller))? {
             self.zone.lock().contact = Some(contact.clone());
@@ -143,9 +144,12 @@ impl ConnectionManager {
     ) -> Result<bool, RequestError> {
         let connected = self.clone().connect(address, deadline).await;
         let (node, driver) =
-            connected.map_err(|(address, reason)| RequestError::Connect { address, reason })?;
+            connected.map_err(|(address, reason)| RequestError::from_dial(address, reason))?;
         tokio::spawn(driver);
         let response = timeout_at(deadline, node.caller.request(&Request::Zones)).await;
+        if let Some(reason) = certificate_rejection(&node.connection) {
+            return Err(RequestError::from_dial(address, reason));
+        }
         node.connection.close(0u32.into(), b"done");
         match response.ok().and_then(|bytes| codec::decode(&bytes.ok()?).ok()) {
             Some(Response::Zones(zones)) => {

@@ -114,6 +114,7 @@ fn peer_request(request: PeerRequest, names: &Names) -> (MessageTopic, String) {
         | PeerRequest::StorageUsage
         | PeerRequest::Staleness
         | PeerRequest::Settings => (Cluster, "request the node's status".to_owned()),
+        PeerRequest::AccessPolicy { .. } => (Cluster, "exchange roles and credentials".to_owned()),
     }
 }
 
@@ -165,9 +166,10 @@ fn peer_response(response: PeerResponse, names: &Names) -> String {
         PeerResponse::RolledBack(true) => "the disk was rolled back".to_owned(),
         PeerResponse::RolledBack(false) => "no rollback".to_owned(),
         PeerResponse::Scanned(..) => "send the list of keys".to_owned(),
-        PeerResponse::StorageUsage(_) | PeerResponse::Staleness(_) | PeerResponse::Settings(_) => {
-            "report the node's status".to_owned()
-        }
+        PeerResponse::StorageUsage(_)
+        | PeerResponse::Staleness(_)
+        | PeerResponse::Settings(_)
+        | PeerResponse::AccessPolicy(_) => "report the node's status".to_owned(),
     }
 }
 

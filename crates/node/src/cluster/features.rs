@@ -19,6 +19,8 @@ pub(crate) enum Feature {
     ZoneLevels,
     /// Typed buckets, the bucket settings for Redis clients, and puts with their own expiry.
     TypedKeys,
+    /// Exchanges of roles and credentials.
+    AccessPolicy,
 }
 
 impl Feature {
@@ -27,9 +29,11 @@ impl Feature {
         match self {
             Self::Scan => FeatureLevel::V0_1_0,
             Self::DeltaWrite => FeatureLevel::V0_1_1,
-            Self::SettingsReport | Self::HighReplicationFactor | Self::ZoneLevels | Self::TypedKeys => {
-                FeatureLevel::Current
-            }
+            Self::SettingsReport
+            | Self::HighReplicationFactor
+            | Self::ZoneLevels
+            | Self::TypedKeys
+            | Self::AccessPolicy => FeatureLevel::Current,
         }
     }
 }

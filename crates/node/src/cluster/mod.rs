@@ -9,7 +9,9 @@
 //!   `replica_rpc` sends the requests that are valid under one configuration only.
 //!
 //! `time_sync` compares clocks with peers on behalf of [`ClusterTime`](crate::cluster_time::ClusterTime).
+//! [`AccessControl`] replicates the roles and credentials.
 
+mod access;
 mod changes;
 mod features;
 mod full_disks;
@@ -24,6 +26,7 @@ pub(crate) mod view;
 #[doc(hidden)]
 pub(crate) mod wire;
 
+pub(crate) use access::AccessControl;
 pub(crate) use features::Feature;
 pub(crate) use peers::Peers;
 pub(crate) use replica_rpc::RootComparison;

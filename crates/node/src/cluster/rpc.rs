@@ -64,6 +64,7 @@ impl RpcError {
             | PeerResponse::NeedFullState
             | PeerResponse::Settings(_)
             | PeerResponse::Same
+            | PeerResponse::AccessPolicy(_)
             | PeerResponse::StateWithClock(..)
             | PeerResponse::ReplicaClocks(_)
             | PeerResponse::Register { .. }

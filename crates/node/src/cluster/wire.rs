@@ -7,6 +7,7 @@ use bytes::Bytes;
 use chinwag_consensus::{PaxosRequest, PaxosResponse, register};
 use chinwag_membership::NodeId;
 use chinwag_merkle::{Cutoff, EntryHash, MerkleMessage, RootHashes};
+use chinwag_protocol::auth::{AccessPolicy, Fingerprint};
 use chinwag_protocol::listing::{ChangeLogSegment, KeySelector, WireChangeLogOffset};
 use chinwag_protocol::session::WireSessionToken;
 use chinwag_protocol::staleness::StaleReads;
@@ -100,6 +101,8 @@ pub enum PeerRequest {
     CoordinateWrite(WriteRequest, EpochTag),
     /// Like `WriteDelta`, for a typed write, which can create several siblings. Since version 0.2.0.
     WriteTypedDelta { key: StoreKey, epoch_tag: EpochTag, delta: Box<StateDelta>, trace: Option<u64> },
+    /// Exchanges access policies. The receiver checks that it is `member`. Since version 0.2.0.
+    AccessPolicy { member: NodeId, message: Box<PolicyExchange> },
 }
 
 impl PeerRequest {
@@ -131,6 +134,19 @@ impl PeerRequest {
                 | Self::Register { .. }
         )
     }
+}
+
+/// One node's message in an exchange of access policies.
+#[derive(Debug, Clone, Serialize, Deserialize)]
+pub struct PolicyExchange {
+    /// The id of the sender's cluster.
+    pub(crate) cluster: Option<u64>,
+    /// The fingerprint of the sender's policy.
+    pub(crate) fingerprint: Fingerprint,
+    /// The sender's policy, if the receiver is known to have a different one.
+    pub(crate) policy: Option<Arc<AccessPolicy>>,
+    /// Whether the sender has learned of the changes that were made before it started.
+    pub(crate) has_caught_up: bool,
 }
 
 /// A query over many keys of one replica's store.
@@ -278,6 +294,8 @@ pub enum PeerResponse {
     Settings(NodeSettings),
     /// The acknowledgment and the results of forwarded typed operations.
     Applied(PutResponse, Vec<TypedResult>),
+    /// The node's access policy, after it has merged the sender's.
+    AccessPolicy(Box<PolicyExchange>),
 }
 
 /// The settings that should be equal on all nodes: the name of each flag, and its value as text.

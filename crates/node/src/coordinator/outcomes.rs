@@ -129,7 +129,9 @@ impl OutcomeCounters {
     fn count(&self, error_code: Option<ErrorCode>) {
         let outcome = match error_code {
             None => &self.ok,
-            Some(ErrorCode::Invalid | ErrorCode::WrongKind) => &self.invalid,
+            Some(
+                ErrorCode::Invalid | ErrorCode::WrongKind | ErrorCode::Unauthenticated | ErrorCode::Forbidden,
+            ) => &self.invalid,
             Some(ErrorCode::Unavailable | ErrorCode::TokenTooLarge) => &self.unavailable,
             Some(ErrorCode::Unknown) => &self.unknown,
             Some(ErrorCode::Internal) => &self.internal,

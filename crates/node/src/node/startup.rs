@@ -22,7 +22,7 @@ use crate::environment::Environment;
 use crate::metadata;
 use crate::registers;
 use crate::replica::hlc::HybridLogicalClock;
-use crate::transport::endpoint::{Endpoint, EndpointKind};
+use crate::transport::endpoint::{CertificateSources, Endpoint, EndpointKind};
 
 /// A node whose endpoints and store are open, and whose tasks have not started.
 pub(super) struct OpenedNode {
@@ -46,7 +46,8 @@ impl OpenedNode {
         let mut rng = StdRng::from_seed(environment.seed);
         // Bind first, so that a port conflict is reported before the store is touched.
         let name = config.name.as_str();
-        let mut bind = |kind, address| Endpoint::open(kind, name, address, secret, &environment, &mut rng);
+        let sources = CertificateSources { secret: secret.clone(), node_tls: config.tls.clone() };
+        let mut bind = |kind, address| Endpoint::open(kind, name, address, &sources, &environment, &mut rng);
         let endpoints =
             [bind(EndpointKind::Data, config.listen)?, bind(EndpointKind::Gossip, config.gossip_bind())?];
         let addresses = advertised(&config, &endpoints);

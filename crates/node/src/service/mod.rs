@@ -1,5 +1,4 @@
-//! The request dispatcher for clients and peers. This is the only place that decides which role may send
-//! which request.
+//! The request dispatcher for clients and peers. The transport has already authorized each request.
 //!
 //! `peer` dispatches the requests of other nodes. `pages` serves dumps and backups. `metrics` reports on this
 //! node and `status` on the cluster. `admin` executes operators' changes. `listing` and `watches` cover many
@@ -23,7 +22,6 @@ use std::vec::Drain;
 
 use bytes::Bytes;
 use chinwag_membership::KeySpace;
-use chinwag_protocol::Role;
 use chinwag_protocol::frame::{Frame, FrameReader, FrameSender};
 use chinwag_protocol::register::OperationId;
 use chinwag_protocol::wire::{
@@ -38,7 +36,7 @@ use tokio_util::sync::CancellationToken;
 use tracing::Instrument;
 
 use crate::cluster::wire::{PeerRequest, PeerResponse};
-use crate::cluster::{Peers, ResponseHandler, RpcError, Topology};
+use crate::cluster::{AccessControl, Peers, ResponseHandler, RpcError, Topology};
 use crate::config::Config;
 use crate::context::{NodeContext, TaskGroup};
 use crate::coordinator::outcomes::Responder;
@@ -58,6 +56,7 @@ pub(crate) struct NodeService {
     pub(crate) store: Arc<Store>,
     pub(crate) peers: Arc<Peers>,
     pub(crate) topology: Arc<Topology>,
+    pub(crate) access: Arc<AccessControl>,
     pub(crate) replica: Arc<Replica>,
     pub(crate) replica_handler: ReplicaHandler,
     pub(crate) coordinator: Arc<Coordinator>,
@@ -131,17 +130,8 @@ impl StreamService for NodeService {
         ClientReply::from(reply).send(Err(error));
     }
 
-    async fn serve_exchange(
-        &self,
-        role: Role,
-        opening: Bytes,
-        reader: FrameReader,
-        writer: FrameSender,
-    ) -> Option<()> {
-        match role {
-            Role::Member => self.repair.respond(&opening, reader, writer).await,
-            Role::Client => None,
-        }
+    async fn serve_exchange(&self, opening: Bytes, reader: FrameReader, writer: FrameSender) -> Option<()> {
+        self.repair.respond(&opening, reader, writer).await
     }
 }
 
@@ -244,6 +234,7 @@ impl NodeService {
             Request::Zones => self.zone_info().map(Response::Zones),
             Request::Ready => self.check_ready().map(|()| Response::Ready),
             Request::List(request) => self.list(request).await.map(Response::List),
+            Request::Access(request) => self.access.handle_request(request).await.map(Response::Access),
             Request::Status => Ok(self.status().await),
             Request::ChangeRing(change) => self.change_ring(&change).await.map(Response::Plan),
             Request::Recover { dry_run } => {
@@ -282,7 +273,7 @@ impl NodeService {
         }
     }
 
-    /// Fails unless this node is a member, knows the newest configuration, and serves requests.
+    /// Fails unless this node is a member, knows the newest configuration and access policy, and serves requests.
     fn check_ready(&self) -> Result<(), ErrorResponse> {
         let view = self.peers.view();
         view.check_no_survivors()?;
@@ -294,7 +285,7 @@ impl NodeService {
                 "this node has not reached a majority of the voters since it started",
             ));
         }
-        Ok(())
+        self.access.authorizer.policy().map(drop)
     }
 
     /// Returns the ring position, the partition and the preference list of a key.

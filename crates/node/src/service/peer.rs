@@ -112,6 +112,11 @@ impl NodeService {
                     )
                 })
             }
+            PeerRequest::AccessPolicy { member, message } => {
+                self.spawn_handler_as(member, reply(), async move |node| {
+                    node.access.handle_exchange(&message).await
+                })
+            }
             PeerRequest::Staleness => self.spawn_handler(reply(), async |node| {
                 PeerResponse::Staleness(node.coordinator.staleness(StalenessCounts::reads))
             }),

@@ -5,7 +5,7 @@ use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
-use chinwag_protocol::credential::{DialError, VALIDITY};
+use chinwag_protocol::credential::{DialError, NodeTls};
 use chinwag_protocol::ids::{SeededIds, initial_id_provider, is_client_initial_id};
 use chinwag_protocol::socket::{accept_jumbo_datagrams, enable_jumbo_discovery, limit_receive_segments};
 use chinwag_protocol::{ClusterSecret, Credential, CredentialError, Role, TlsEnvironment};
@@ -38,15 +38,24 @@ pub(crate) enum EndpointKind {
     Data,
 }
 
+/// The sources of a node's certificates.
+#[derive(Debug, Clone)]
+pub(crate) struct CertificateSources {
+    pub(crate) secret: ClusterSecret,
+    pub(crate) node_tls: Option<NodeTls>,
+}
+
 impl EndpointKind {
     fn credential(
         self,
-        secret: &ClusterSecret,
+        sources: &CertificateSources,
         tls: &TlsEnvironment,
         now: Duration,
         rng: &mut StdRng,
     ) -> Result<Credential, CredentialError> {
-        let credential = Credential::mint(secret, Role::Member, rng.random(), now)?.with_tls(tls.clone());
+        let credential = Credential::mint(&sources.secret, Role::Member, rng.random(), now)?
+            .with_node_tls(sources.node_tls.as_ref())
+            .with_tls(tls.clone());
         Ok(match self {
             Self::Gossip => credential.for_gossip(),
             Self::Data => credential,
@@ -96,15 +105,15 @@ pub(crate) struct Endpoint {
 /// The TLS and QUIC settings for future handshakes.
 #[derive(Debug)]
 struct HandshakeConfig {
-    secret: ClusterSecret,
+    sources: CertificateSources,
     tls: TlsEnvironment,
     server: quinn::ServerConfig,
     client: quinn::ClientConfig,
     client_transport: Arc<quinn::TransportConfig>,
     /// The transport settings of `server`, but with QUIC's default ACK delay.
     delayed_ack_transport: Arc<quinn::TransportConfig>,
-    /// The time at which the certificate was issued, since the Unix epoch.
-    issued_at: Duration,
+    /// The time at which the certificate expires, since the Unix epoch.
+    expires_at: Duration,
 }
 
 impl HandshakeConfig {
@@ -121,12 +130,11 @@ impl Endpoint {
         channel: EndpointKind,
         name: &str,
         address: SocketAddr,
-        secret: &ClusterSecret,
+        sources: &CertificateSources,
         environment: &Environment,
         rng: &mut StdRng,
     ) -> Result<Self, EndpointError> {
-        let issued_at = environment.clock.now();
-        let credential = channel.credential(secret, &environment.tls, issued_at, rng)?;
+        let credential = channel.credential(sources, &environment.tls, environment.clock.now(), rng)?;
         let bind = |source| EndpointError::Bind { address, channel: channel.label(), source };
         let runtime = match channel {
             EndpointKind::Gossip => environment.gossip_runtime.clone(),
@@ -145,7 +153,7 @@ impl Endpoint {
         delayed_ack_transport.ack_frequency_config(None);
         let client_transport = Arc::new(transport(channel, Side::Client, has_jumbos));
         let client = client_config(&credential, &client_transport, rng)?;
-        let mut config = endpoint_config(channel, name, secret, rng);
+        let mut config = endpoint_config(channel, name, &sources.secret, rng);
         let socket = match channel {
             EndpointKind::Gossip => limit_receive_segments(socket, GOSSIP_SEGMENTS_MAX),
             EndpointKind::Data if has_jumbos => accept_jumbo_datagrams(&mut config, socket),
@@ -155,13 +163,13 @@ impl Endpoint {
             quinn::Endpoint::new_with_abstract_socket(config, Some(server.clone()), socket, runtime.clone())
                 .map_err(bind)?;
         let handshake_config = HandshakeConfig {
-            secret: secret.clone(),
+            sources: sources.clone(),
             tls: environment.tls.clone(),
             server,
             client,
             client_transport,
             delayed_ack_transport: Arc::new(delayed_ack_transport),
-            issued_at,
+            expires_at: credential.expiry().unwrap_or_default(),
         };
         Ok(Self {
             channel,
@@ -174,19 +182,21 @@ impl Endpoint {
         })
     }
 
-    /// Issues a new certificate, from `secret` if one is given. Open connections are not affected.
+    /// Applies `change` to the sources, and renews the certificate. Open connections are not affected.
     pub(crate) fn renew(
         &self,
-        secret: Option<&ClusterSecret>,
+        change: impl FnOnce(&mut CertificateSources),
         now: Duration,
         rng: &mut StdRng,
     ) -> Result<(), CredentialError> {
         let config = &mut *self.handshake_config.lock();
-        let secret = secret.unwrap_or(&config.secret).clone();
-        let credential = self.channel.credential(&secret, &config.tls, now, rng)?;
+        let mut sources = config.sources.clone();
+        change(&mut sources);
+        let credential = self.channel.credential(&sources, &config.tls, now, rng)?;
         (config.server.crypto, config.client) =
             (Arc::new(credential.quic_server()?), client_config(&credential, &config.client_transport, rng)?);
-        (config.secret, config.issued_at) = (secret, now);
+        config.sources = sources;
+        config.expires_at = credential.expiry().unwrap_or_default();
         self.quic.set_server_config(Some(config.server.clone()));
         Ok(())
     }
@@ -198,7 +208,7 @@ impl Endpoint {
 
     /// Returns the certificate's expiry time, since the Unix epoch.
     pub(crate) fn expires(&self) -> Duration {
-        self.handshake_config.lock().issued_at + VALIDITY
+        self.handshake_config.lock().expires_at
     }
 
     /// Starts the handshake of an inbound connection.

@@ -16,7 +16,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
-use chinwag_protocol::Role;
+use chinwag_protocol::credential::RemoteParty;
 use parking_lot::Mutex;
 use tokio::sync::mpsc;
 use tokio::time::{Instant, sleep, timeout};
@@ -26,7 +26,7 @@ use crate::context::{NodeContext, TaskGroup};
 use crate::counters::Counter;
 use crate::reply::close_for_protocol_error;
 use crate::transport::endpoint::{DATAGRAM_BUFFER_BYTES, Endpoint};
-use crate::transport::serve::{accept_loop, role_of};
+use crate::transport::serve::accept_loop;
 
 /// A replaced connection is still read for this long, because datagrams may be in flight on it.
 const DRAIN_PERIOD: Duration = Duration::from_millis(500);
@@ -92,10 +92,10 @@ impl GossipTransport {
             gossip.endpoint.clone(),
             gossip.context.stop.clone(),
             gossip.tasks(),
-            move |role, connection| {
+            move |party, connection| {
                 let gossip = accepting.clone();
                 async move {
-                    if role == Role::Member {
+                    if party == RemoteParty::Member {
                         gossip.adopt(connection.clone(), false);
                         gossip.receive(connection).await;
                     } else {
@@ -178,7 +178,7 @@ impl GossipTransport {
 
     async fn dial(&self, to: SocketAddr) {
         match timeout(self.dial_timeout, self.endpoint.dial(to)).await {
-            Ok(Ok(connection)) if role_of(&connection) == Role::Member => {
+            Ok(Ok(connection)) if RemoteParty::of(&connection) == RemoteParty::Member => {
                 self.adopt(connection.clone(), true);
                 self.receive(connection).await;
             }

@@ -1,6 +1,6 @@
 //! The server side of the data endpoint: accepts connections, distinguishes peers from clients, and passes
-//! their requests to a [`StreamService`]. It applies backpressure per stream, and admission control to
-//! clients.
+//! their requests to a [`StreamService`]. It applies backpressure per stream, and authorization and
+//! admission control to clients.
 
 use std::iter::{from_fn, once};
 use std::sync::Arc;
@@ -10,10 +10,10 @@ use std::vec::Drain;
 
 use bytes::Bytes;
 use chinwag_protocol::Revision;
-use chinwag_protocol::Role;
+use chinwag_protocol::auth::{Authorizer, Principal};
+use chinwag_protocol::credential::{CLOSE_INVALIDATED, RemoteParty, reject_connection};
 use chinwag_protocol::frame::{Frame, FrameError, FrameReader, FrameSender, GOODBYE, framed};
 use chinwag_protocol::wire::Request;
-use rustls::pki_types::CertificateDer;
 use tokio::sync::Semaphore;
 use tokio::time::{Instant, timeout};
 use tokio_util::sync::CancellationToken;
@@ -21,7 +21,7 @@ use tracing::Instrument;
 
 use crate::context::TaskGroup;
 use crate::counters::{QueueHighWaterMarks, RejectionCounters};
-use crate::reply::{ReplyBatch, ReplyHandle, ResponseStream};
+use crate::reply::{ClientReply, ReplyBatch, ReplyHandle, ResponseStream};
 use crate::tracer::MessageTap;
 use crate::transport::admission::{ADMISSION_TIMEOUT, MemoryLimiter};
 use crate::transport::endpoint::Endpoint;
@@ -56,33 +56,32 @@ pub(crate) trait StreamService: Send + Sync + 'static {
     fn dispatch_client_request(self: &Arc<Self>, request: Request, reply: ReplyHandle);
     /// Rejects a client request that admission control did not admit. The request had no effect.
     fn reject_overloaded(&self, reply: ReplyHandle);
-    /// Serves a stream that began with [`OPENING_CALL`] until it ends. Returns `None` on a protocol error,
+    /// Serves a peer's stream that began with [`OPENING_CALL`] until it ends. Returns `None` on a protocol error,
     /// which closes the connection.
     fn serve_exchange(
         &self,
-        role: Role,
         opening: Bytes,
         reader: FrameReader,
         writer: FrameSender,
     ) -> impl Future<Output = Option<()>> + Send;
 }
 
-/// Returns the role that the other side's certificate proves.
-pub(crate) fn role_of(connection: &quinn::Connection) -> Role {
-    let identity = connection.peer_identity();
-    let chain = identity.as_ref().and_then(|it| it.downcast_ref::<Vec<CertificateDer<'static>>>());
-    chain.and_then(|chain| chain.first()).map_or(Role::Client, Role::from_certificate)
+/// The authenticated sender of a connection's requests.
+#[derive(Debug, Clone)]
+enum Requester {
+    Peer,
+    Client(Principal),
 }
 
-/// Accepts connections on `endpoint` until it is closed, and passes each to `handle` with its role. Rejects
-/// new connections once `stop` is cancelled.
+/// Accepts connections on `endpoint` until it is closed, and passes each to `handle` with its remote party.
+/// Rejects new connections once `stop` is cancelled.
 pub(crate) async fn accept_loop<F, H>(
     endpoint: Endpoint,
     stop: CancellationToken,
     tasks: TaskGroup,
     handle: F,
 ) where
-    F: Fn(Role, quinn::Connection) -> H + Clone + Send + 'static,
+    F: Fn(RemoteParty, quinn::Connection) -> H + Clone + Send + 'static,
     H: Future<Output = ()> + Send + 'static,
 {
     loop {
@@ -108,7 +107,7 @@ pub(crate) async fn accept_loop<F, H>(
                     return;
                 }
             };
-            handle(role_of(&connection), connection).await;
+            handle(RemoteParty::of(&connection), connection).await;
         };
         tasks.spawn(task.in_current_span());
     }
@@ -123,6 +122,8 @@ pub(crate) struct ServerContext {
     pub(crate) request_tasks: TaskGroup,
     /// The high-water marks of the node's queues.
     pub(crate) queues: Arc<QueueHighWaterMarks>,
+    /// Authenticates clients.
+    pub(crate) authorizer: Authorizer,
     /// Admission control for client requests.
     pub(crate) memory_limiter: MemoryLimiter,
     /// Once cancelled, no more requests are read. Responses are still written.
@@ -137,22 +138,52 @@ pub(crate) struct ServerContext {
     pub(crate) message_tap: Option<Arc<dyn MessageTap>>,
 }
 
-/// Serves the streams of one connection until it closes.
+/// Authenticates the other side of a connection, and serves it until the connection closes or the client's
+/// credential is no longer valid.
 pub(crate) async fn serve_connection<S: StreamService>(
     service: Arc<S>,
-    role: Role,
+    party: RemoteParty,
     connection: quinn::Connection,
     context: ServerContext,
 ) {
-    let message_tap = context.message_tap.as_ref().filter(|_| role == Role::Member);
+    let remote = connection.remote_address().ip().to_canonical();
+    let principal = match party {
+        RemoteParty::Member => return serve_streams(&service, Requester::Peer, &connection, &context).await,
+        RemoteParty::Client(identity) => context.authorizer.authenticate(identity, remote),
+        RemoteParty::Unnamed => Err(context
+            .authorizer
+            .reject_unidentified(remote, "the certificate does not have exactly one common name")
+            .with_hint("issue a certificate whose common name is the name of a credential")),
+    };
+    match principal {
+        Ok(principal) => tokio::select! {
+            biased;
+            error = principal.invalidated() => connection.close(CLOSE_INVALIDATED, error.message.as_bytes()),
+            () = serve_streams(&service, Requester::Client(principal.clone()), &connection, &context) => {}
+        },
+        Err(error) => {
+            context.rejections.handshakes.increment();
+            reject_connection(&connection, &error);
+        }
+    }
+}
+
+/// Serves the streams of one connection until it closes.
+async fn serve_streams<S: StreamService>(
+    service: &Arc<S>,
+    requester: Requester,
+    connection: &quinn::Connection,
+    context: &ServerContext,
+) {
+    let message_tap = context.message_tap.as_ref().filter(|_| matches!(requester, Requester::Peer));
     while let Ok((send, recv)) = connection.accept_bi().await {
-        let tap = message_tap.map(|tap| tap.on_stream(&connection, send.id()));
+        let tap = message_tap.map(|tap| tap.on_stream(connection, send.id()));
         let (reader, writer, writing) = framed(send, recv, tap);
         let service = service.clone();
         let context = context.clone();
         let connection = connection.clone();
         let tasks = context.tasks.clone();
-        let stream = serve_stream(service, role, connection, reader, writer, context);
+        let stream = serve_stream(service, requester.clone(), connection, reader, writer, context);
         tasks.spawn(stream.in_current_span());
         tasks.spawn(writing.in_current_span());
     }
@@ -161,7 +192,7 @@ pub(crate) async fn serve_connection<S: StreamService>(
 /// Serves one stream until it ends or the node shuts down.
 async fn serve_stream<S: StreamService>(
     service: Arc<S>,
-    role: Role,
+    requester: Requester,
     connection: quinn::Connection,
     mut reader: FrameReader,
     writer: FrameSender,
@@ -183,12 +214,13 @@ async fn serve_stream<S: StreamService>(
     let outcome = tokio::select! {
         biased;
         () = context.closing.cancelled() => None,
-        outcome = read_requests(&service, role, &mut reader, &stream, &permits, &context) => Some(outcome),
+        outcome = read_requests(&service, &requester, &mut reader, &stream, &permits, &context) => Some(outcome),
     };
     match outcome {
+        Some(Some(_)) if matches!(requester, Requester::Client(_)) => stream.close_for_protocol_error(),
         Some(Some(opening)) => {
             // Boxed, so that the task of a request stream does not reserve the large state of an exchange.
-            let exchange = Box::pin(service.serve_exchange(role, opening, reader, stream.frames.clone()));
+            let exchange = Box::pin(service.serve_exchange(opening, reader, stream.frames.clone()));
             if context.closing.run_until_cancelled(exchange).await == Some(None) {
                 stream.close_for_protocol_error();
             }
@@ -218,7 +250,7 @@ async fn close_gracefully(
 /// if the stream is an exchange.
 async fn read_requests<S: StreamService>(
     service: &Arc<S>,
-    role: Role,
+    requester: &Requester,
     reader: &mut FrameReader,
     stream: &Arc<ResponseStream>,
     permits: &Arc<Semaphore>,
@@ -239,12 +271,13 @@ async fn read_requests<S: StreamService>(
         let acquired = permits.clone().acquire_many_owned(frames.len().try_into().ok()?).await.ok()?;
         stream.queues.requests.record(REQUESTS_PER_STREAM_MAX - permits.available_permits());
         let replies = ReplyBatch::new(stream, acquired, request_tasks);
-        match role {
+        match requester {
             // Peer requests bypass admission control. They are part of client requests that were already
             // admitted, so making them wait could deadlock.
-            Role::Member => service.dispatch_peer_batch(frames, replies).await?,
-            Role::Client => {
-                admit_client_requests(service, frames, replies, memory_limiter, &mut starved_since).await?
+            Requester::Peer => service.dispatch_peer_batch(frames, replies).await?,
+            Requester::Client(principal) => {
+                admit_client_requests(service, principal, frames, replies, memory_limiter, &mut starved_since)
+                    .await?
             }
         }
         next = next_frame(reader, stream).await?;
@@ -262,10 +295,11 @@ async fn next_frame(reader: &mut FrameReader, stream: &ResponseStream) -> Option
     reader.next().await.inspect_err(ended).ok()?
 }
 
-/// Dispatches a batch of client requests, each once admission control has reserved its memory. Returns `None`
-/// if a request is malformed.
+/// Dispatches the authorized requests of a batch, each once admission control has reserved its memory. Returns
+/// `None` if a request is malformed.
 async fn admit_client_requests<S: StreamService>(
     service: &Arc<S>,
+    principal: &Principal,
     frames: Drain<'_, Frame>,
     mut replies: ReplyBatch<'_>,
     memory_limiter: &MemoryLimiter,
@@ -275,6 +309,10 @@ async fn admit_client_requests<S: StreamService>(
         replies.wait_for_capacity().await;
         let bytes = VALUE_COPIES * body.len().max(replies.stream.last_response_bytes.load(Ordering::Relaxed));
         let request = replies.decode(body)?;
+        if let Err(denial) = principal.authorize(&request) {
+            ClientReply::from(replies.defer(call, None)).send(Err(denial));
+            continue;
+        }
         // Requests queued behind one that waited for memory have waited just as long.
         let remaining = || {
             admission_timeout(&request)

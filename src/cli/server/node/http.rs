@@ -3,9 +3,10 @@
 use std::net::{Ipv4Addr, Ipv6Addr, SocketAddr};
 
 use chinwag_client::{Client, ClusterSecret, Credential, Role, SetupError};
-use chinwag_gateway::{Gateway, GatewayListener, GatewaySettings};
+use chinwag_gateway::{Authenticator, BearerTokenKey, Gateway, GatewayListener, GatewaySettings};
 use chinwag_node::runtime::SystemClock;
 use chinwag_node::{Node, WallClock};
+use chinwag_protocol::credential::{NodeTls, TlsMode};
 
 use crate::cli::failure::{CliError, RandomnessError};
 use crate::cli::server::gateway;
@@ -24,6 +25,7 @@ impl NodeGateway {
         node: &Node,
         mut address: SocketAddr,
         secret: &ClusterSecret,
+        tls: Option<&NodeTls>,
         allowed_hosts: Vec<String>,
     ) -> Result<Self, CliError> {
         if address.ip().is_unspecified() {
@@ -33,21 +35,25 @@ impl NodeGateway {
                 Ipv6Addr::LOCALHOST.into()
             });
         }
-        let register_client = Client::new(&[address], &mint_client_credential(secret)?)?;
+        let register_client = Client::new(&[address], &mint_client_credential(secret, tls)?)?;
+        let secret_grants_access = tls.is_none_or(|tls| tls.mode != TlsMode::Require);
+        let signing_key = secret_grants_access.then(|| BearerTokenKey::new(secret));
         let gateway = listener.serve(GatewaySettings {
             client: Client::in_process(node.in_process()),
             is_embedded: true,
-            ..gateway::settings(register_client.clone(), secret, allowed_hosts)
+            register_client: register_client.clone(),
+            allowed_hosts,
+            authenticator: Authenticator::new(node.authorizer(), signing_key),
         });
         Ok(Self { gateway, register_client })
     }
 
-    /// Rereads the TLS certificate, and renews the client's credential from the current `secret`.
-    pub(super) fn refresh(&self, secret: &ClusterSecret) {
+    /// Rereads the TLS certificate, and renews the client's credential from the current `secret` and `tls`.
+    pub(super) fn refresh(&self, secret: &ClusterSecret, tls: Option<&NodeTls>) {
         gateway::refresh(&self.gateway, Some(secret));
         let renew =
             |credential| Ok(self.register_client.set_credential(&credential).map_err(SetupError::from)?);
-        if let Err(error) = mint_client_credential(secret).and_then(renew) {
+        if let Err(error) = mint_client_credential(secret, tls).and_then(renew) {
             tracing::warn!(%error, "cannot renew the gateway's client certificate; keeping the previous one");
         }
     }
@@ -59,8 +65,10 @@ impl NodeGateway {
     }
 }
 
-fn mint_client_credential(secret: &ClusterSecret) -> Result<Credential, CliError> {
+fn mint_client_credential(secret: &ClusterSecret, tls: Option<&NodeTls>) -> Result<Credential, CliError> {
     let mut key_seed = [0; 32];
     getrandom::fill(&mut key_seed).map_err(RandomnessError)?;
-    Ok(Credential::mint(secret, Role::Client, key_seed, SystemClock.now()).map_err(SetupError::from)?)
+    Ok(Credential::mint(secret, Role::Client, key_seed, SystemClock.now())
+        .map_err(SetupError::from)?
+        .with_node_tls(tls))
 }

@@ -8,6 +8,7 @@ mod kubernetes;
 mod resolver;
 mod running;
 mod settings;
+mod tls;
 
 use std::io::{self, Write};
 use std::net::SocketAddr;
@@ -28,6 +29,7 @@ use self::http::NodeGateway;
 use self::kubernetes::KubernetesError;
 use self::running::NodeProcess;
 use self::settings::NodeSettings;
+use self::tls::ReloadableTls;
 use super::panics;
 use crate::allocator;
 use crate::cli::auth::secret;
@@ -89,6 +91,10 @@ pub(crate) enum NodeCommandError {
     NameMissing,
     #[error("the TLS settings are incomplete")]
     HttpTls,
+    #[error("the settings for your own certificate authority are incomplete")]
+    NodeTls,
+    #[error(transparent)]
+    Certificate(#[from] chinwag_protocol::CredentialError),
     #[error(transparent)]
     Name(#[from] NameError),
     #[error(transparent)]
@@ -145,6 +151,7 @@ impl Diagnostic for NodeCommandError {
             Self::Addresses(_) => "pass --listen IP:PORT to replace the saved addresses",
             Self::NameMissing => "pass --name with a name that is unique in the cluster, such as --name a",
             Self::NotInReplicas { .. } => "set --name to a name from the file, or add a line for this node",
+            Self::NodeTls => "pass all three of --tls-ca, --tls-cert and --tls-key",
             Self::HttpTls => "pass all three of --http, --http-cert and --http-key",
             Self::FixedByPreset(_) | Self::Buckets(BucketTableError::LastWriteWins) => {
                 "remove one of the two settings"
@@ -211,6 +218,8 @@ impl NodeCommand {
             settings.reuse_addresses(PersistedAddresses::read(&directory).map_err(NodeCommandError::from)?);
             config = settings.config()?;
         }
+        let tls = ReloadableTls::read(&settings)?;
+        config.tls = tls.as_ref().map(|tls| tls.current.clone());
         let resolver = settings.resolve_addresses(&mut config).await?;
         let pod = settings.apply_kubernetes(&mut config).await?;
         // Validate before the data directory is created.
@@ -238,7 +247,14 @@ impl NodeCommand {
         announce(&startup_config.name, &node, listener.as_ref(), &directory, is_new);
         let address = listen_address(&startup_config, &node);
         let serve = |listener| {
-            NodeGateway::start(listener, &node, address, &secret_file.secret, settings.http_allow_host)
+            NodeGateway::start(
+                listener,
+                &node,
+                address,
+                &secret_file.secret,
+                startup_config.tls.as_ref(),
+                settings.http_allow_host,
+            )
         };
         let gateway = listener.map(serve).transpose()?;
         log_if_alone(&startup_config, &node);
@@ -249,6 +265,7 @@ impl NodeCommand {
             initial_settings,
             log,
             secret_file,
+            tls,
             resolver,
             node,
             gateway,

@@ -14,6 +14,7 @@ use super::http::NodeGateway;
 use super::kubernetes::{self, ScalingTask, StatefulPod};
 use super::resolver::AddressResolver;
 use super::settings::NodeSettings;
+use super::tls::ReloadableTls;
 use super::{NodeCommand, NodeCommandError};
 use crate::allocator;
 use crate::cli::auth::secret;
@@ -28,6 +29,7 @@ pub(super) struct NodeProcess {
     pub(super) initial_settings: NodeSettings,
     pub(super) log: Logger,
     pub(super) secret_file: secret::ReloadableSecret,
+    pub(super) tls: Option<ReloadableTls>,
     pub(super) resolver: AddressResolver,
     pub(super) node: Node,
     pub(super) gateway: Option<NodeGateway>,
@@ -114,7 +116,12 @@ impl NodeProcess {
         if let Some(Err(error)) = secret.map(|secret| self.node.set_secret(secret)) {
             tracing::error!(%error, "cannot apply the new cluster secret; keeping the previous one");
         }
-        self.gateway.as_ref().inspect(|gateway| gateway.refresh(&self.secret_file.secret));
+        if let Some(tls) = &mut self.tls {
+            tls.reload(&self.node);
+        }
+        if let Some(gateway) = &self.gateway {
+            gateway.refresh(&self.secret_file.secret, self.tls.as_ref().map(|tls| &tls.current));
+        }
     }
 
     fn reload(&mut self) {

@@ -21,6 +21,7 @@ use super::addresses::PersistedAddresses;
 use super::buckets;
 use super::kubernetes::{self, KubernetesError, StatefulPod};
 use super::resolver::AddressResolver;
+use super::tls::TlsModeArg;
 use crate::cli::connection::{DEFAULT_PORT, with_port, with_port_or};
 use crate::cli::failure::CliError;
 use crate::cli::log::LogFormat;
@@ -49,6 +50,25 @@ pub(super) struct NodeSettings {
     #[arg(long, env = "CHINWAG_ADVERTISE", value_name = "ADDR")]
     #[arg(help_heading = "Network", hide_short_help = true)]
     pub(super) advertise: Option<String>,
+    /// PEM file with your own certificate authorities, which issue the certificates of nodes and clients
+    ///
+    /// The node reloads this file, --tls-cert and --tls-key every 10 seconds. It still needs --secret.
+    #[arg(long, env = "CHINWAG_TLS_CA", value_name = "FILE")]
+    #[arg(help_heading = "Network", hide_short_help = true)]
+    pub(super) tls_ca: Option<PathBuf>,
+    /// PEM file with the node's certificate chain for QUIC; the certificate needs the DNS name
+    /// member.chinwag.internal
+    #[arg(long, env = "CHINWAG_TLS_CERT", value_name = "FILE")]
+    #[arg(help_heading = "Network", hide_short_help = true)]
+    pub(super) tls_cert: Option<PathBuf>,
+    /// PEM file with the private key of --tls-cert
+    #[arg(long, env = "CHINWAG_TLS_KEY", value_name = "FILE")]
+    #[arg(help_heading = "Network", hide_short_help = true)]
+    pub(super) tls_key: Option<PathBuf>,
+    /// Stage of the migration from the cluster secret to --tls-ca [default: require]
+    #[arg(long, env = "CHINWAG_TLS_MODE", value_name = "MODE")]
+    #[arg(help_heading = "Network", hide_short_help = true)]
+    pub(super) tls_mode: Option<TlsModeArg>,
     /// UDP address to listen on for gossip, as IP:PORT [default: the IP address of --listen, with a port
     /// chosen by the operating system]
     #[arg(long, env = "CHINWAG_GOSSIP_LISTEN", value_name = "ADDR", value_parser = parse_listen_address)]
@@ -60,7 +80,7 @@ pub(super) struct NodeSettings {
     #[arg(long, env = "CHINWAG_HTTP", value_name = "ADDR", value_parser = parse_listen_address)]
     http: Option<SocketAddr>,
     /// PEM file with the TLS certificate chain. With TLS, every request needs a bearer token from
-    /// `chinwag auth token new`
+    /// `chinwag auth credential create`
     #[arg(long, env = "CHINWAG_HTTP_CERT", value_name = "FILE")]
     #[arg(help_heading = "Network", hide_short_help = true)]
     http_cert: Option<PathBuf>,
@@ -226,6 +246,10 @@ impl NodeSettings {
         Self {
             name: self.name.or(file.name),
             secret: self.secret.or(file.secret),
+            tls_ca: self.tls_ca.or(file.tls_ca),
+            tls_cert: self.tls_cert.or(file.tls_cert),
+            tls_key: self.tls_key.or(file.tls_key),
+            tls_mode: self.tls_mode.or(file.tls_mode),
             data: self.data.or(file.data),
             listen: self.listen.or(file.listen),
             advertise: self.advertise.or(file.advertise),

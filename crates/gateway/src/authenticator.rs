@@ -1,0 +1,164 @@
+//! The authentication of a gateway's clients, and the copy of the access policy that a standalone gateway keeps.
+
+use std::convert::Infallible;
+use std::net::IpAddr;
+use std::sync::Arc;
+use std::time::Duration;
+
+use chinwag_client::auth::{AccessToken, Authorizer, Fingerprint, Identity, Principal};
+use chinwag_client::{Client, RequestError};
+use parking_lot::Mutex;
+use tokio::time::{Instant, sleep, timeout};
+
+use crate::token::{BearerTokenKey, TokenGrant};
+
+/// The pause between two polls of the policy, and the timeout of one poll.
+const POLL_INTERVAL: Duration = Duration::from_millis(500);
+const POLL_TIMEOUT: Duration = Duration::from_secs(1);
+/// The age at which a failed poll discards the policy. With the two values above, a gateway that cannot reach the
+/// cluster accepts credentials for at most 4.5 s.
+const POLICY_AGE_MAX: Duration = Duration::from_secs(3);
+/// The additional pause after the gateway itself was denied the policy, because each denial is logged.
+const DENIED_INTERVAL: Duration = Duration::from_secs(60);
+
+/// Converts the tokens of a gateway's clients to principals. Clones share their state.
+#[derive(Debug, Clone)]
+pub struct Authenticator {
+    pub(crate) authorizer: Authorizer,
+    signing_key: Arc<Mutex<Option<BearerTokenKey>>>,
+}
+
+impl Authenticator {
+    /// Creates an authenticator that accepts the credentials of `authorizer`, and the tokens that were signed with
+    /// `signing_key`.
+    pub fn new(authorizer: Authorizer, signing_key: Option<BearerTokenKey>) -> Self {
+        Self { authorizer, signing_key: Arc::new(signing_key.into()) }
+    }
+
+    /// Replaces the signing key. An authenticator that was created without a key continues to have none.
+    pub(crate) fn rotate_signing_key(&self, key: BearerTokenKey) {
+        if let Some(current) = &mut *self.signing_key.lock() {
+            *current = key;
+        }
+    }
+
+    /// Returns the principal of the client at `remote`, which has sent `token`. Logs a denial.
+    pub(crate) fn authenticate(&self, token: &str, remote: IpAddr) -> Result<Principal, RequestError> {
+        let signed = || self.signing_key.lock().as_ref()?.verify(token).map(TokenGrant::into_identity);
+        let identity =
+            token.parse().ok().map(AccessToken::into_identity).or_else(signed).ok_or_else(|| {
+                self.authorizer
+                    .reject_unidentified(remote, "the token is malformed or is not valid in this cluster")
+            })?;
+        Ok(self.authorizer.authenticate(identity, remote)?)
+    }
+
+    /// Returns the principal of a client without a token, on a port that requires none.
+    pub(crate) fn anonymous(&self, remote: IpAddr) -> Principal {
+        self.authorizer.principal(Identity::Anonymous, remote)
+    }
+}
+
+/// Copies a cluster's access policy to the authorizer of a standalone gateway.
+#[derive(Debug)]
+pub struct PolicyFollower {
+    client: Client,
+    authorizer: Authorizer,
+    /// The fingerprint of the authorizer's policy, if it has one.
+    known: Option<Fingerprint>,
+    /// The start of the last successful poll.
+    confirmed_at: Instant,
+    is_failing: bool,
+}
+
+impl PolicyFollower {
+    /// Tries to fetch the policy once, for at most 1 s. `client` needs the permission `admin:*`. It must not share
+    /// its connections, because the follower closes them when a node does not respond.
+    pub async fn start(client: Client, authorizer: Authorizer) -> Self {
+        let mut this =
+            Self { client, authorizer, known: None, confirmed_at: Instant::now(), is_failing: false };
+        this.poll().await.ok();
+        this
+    }
+
+    /// Polls the policy twice a second. While the polls fail, the authorizer accepts no credentials.
+    pub async fn run(mut self) -> Infallible {
+        loop {
+            sleep(POLL_INTERVAL).await;
+            match self.poll().await {
+                Ok(()) if std::mem::take(&mut self.is_failing) => {
+                    tracing::info!("accepting credentials again")
+                }
+                Err(error @ RequestError::Forbidden(_)) => {
+                    self.discard_policy(&error);
+                    sleep(DENIED_INTERVAL).await;
+                }
+                Err(error) if self.confirmed_at.elapsed() >= POLICY_AGE_MAX => self.discard_policy(&error),
+                Ok(()) | Err(_) => {}
+            }
+        }
+    }
+
+    async fn poll(&mut self) -> Result<(), RequestError> {
+        let started_at = Instant::now();
+        let Ok(response) = timeout(POLL_TIMEOUT, self.client.poll_access_policy(self.known)).await else {
+            // The next poll connects to the first node that responds.
+            self.client.close().await;
+            return Err(RequestError::Unavailable(format!("no node responded within {POLL_TIMEOUT:?}")));
+        };
+        if let Some(policy) = response? {
+            self.known = Some(policy.fingerprint());
+            self.authorizer.set_policy(Some(policy));
+        }
+        self.confirmed_at = started_at;
+        Ok(())
+    }
+
+    fn discard_policy(&mut self, error: &RequestError) {
+        self.known = None;
+        self.authorizer.set_policy(None);
+        if !std::mem::replace(&mut self.is_failing, true) {
+            tracing::warn!(%error, "cannot fetch the roles and credentials; rejecting all credentials");
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::sync::atomic::{AtomicBool, Ordering};
+
+    use chinwag_client::auth::AccessResponse;
+    use chinwag_client::wire::{Request, RequestHandler, Response};
+    use tokio::sync::oneshot;
+
+    use super::*;
+
+    #[derive(Debug, Default)]
+    struct FakeNode {
+        is_silent: AtomicBool,
+    }
+
+    impl RequestHandler for FakeNode {
+        fn handle_request(self: Arc<Self>, _: Request) -> oneshot::Receiver<Response> {
+            let (mut sender, receiver) = oneshot::channel();
+            if self.is_silent.load(Ordering::Relaxed) {
+                tokio::spawn(async move { sender.closed().await });
+            } else {
+                sender.send(Response::Access(AccessResponse::Policy(Arc::default()))).unwrap();
+            }
+            receiver
+        }
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn an_isolated_gateway_discards_its_policy_within_five_seconds() {
+        let node = Arc::new(FakeNode::default());
+        let authorizer = Authorizer::new(|| Duration::ZERO);
+        tokio::spawn(PolicyFollower::start(Client::in_process(node.clone()), authorizer.clone()).await.run());
+        for (is_silent, seconds, has_policy) in [(true, 2, true), (true, 3, false), (false, 2, true)] {
+            node.is_silent.store(is_silent, Ordering::Relaxed);
+            sleep(Duration::from_secs(seconds)).await;
+            assert_eq!(authorizer.policy().is_ok(), has_policy);
+        }
+    }
+}

@@ -1,0 +1,269 @@
+//! The permission that each request requires, and the grants that confer permissions.
+
+use std::fmt;
+use std::str::FromStr;
+
+use serde::{Deserialize, Serialize};
+
+use super::is_valid_name;
+use crate::listing::KeySelector;
+use crate::register::RegisterOperation;
+use crate::wire::Request;
+
+/// A degree of access to a bucket. Each level includes the lower levels.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub enum AccessLevel {
+    /// Reading, listing and watching keys.
+    Read,
+    /// Writing and deleting keys, and holding locks.
+    Write,
+    /// Managing the bucket itself.
+    Admin,
+}
+
+impl AccessLevel {
+    const ALL: [Self; 3] = [Self::Read, Self::Write, Self::Admin];
+
+    const fn name(self) -> &'static str {
+        match self {
+            Self::Read => "read",
+            Self::Write => "write",
+            Self::Admin => "admin",
+        }
+    }
+}
+
+/// The access that an operation requires.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Permission<'a> {
+    /// Any valid credential suffices. Clients need these operations to route their requests.
+    Authenticated,
+    /// Access to all keys of a bucket that begin with a prefix. A grant covers a single key exactly if it covers
+    /// that key as a prefix.
+    Keys {
+        /// The required level.
+        level: AccessLevel,
+        /// The bucket's name.
+        bucket: &'a str,
+        /// The key or the prefix.
+        prefix: &'a [u8],
+    },
+    /// Access at this level to at least one key of this bucket. A gateway requires it before it reads a request's
+    /// body, which may name the keys.
+    SomeKeys(AccessLevel, &'a str),
+    /// Reading the cluster's status and metrics.
+    Monitor,
+    /// Administration of the whole cluster.
+    Admin,
+}
+
+impl<'a> Permission<'a> {
+    fn keys(level: AccessLevel, bucket: &'a Option<String>, prefix: &'a [u8]) -> Self {
+        Self::Keys { level, bucket: bucket.as_deref().unwrap_or("default"), prefix }
+    }
+
+    const fn bucket_admin(bucket: &'a str) -> Self {
+        Self::Keys { level: AccessLevel::Admin, bucket, prefix: &[] }
+    }
+
+    pub(super) const fn is_administrative(self) -> bool {
+        matches!(self, Self::Admin | Self::Keys { level: AccessLevel::Admin, .. })
+    }
+}
+
+impl fmt::Display for Permission<'_> {
+    /// Writes the narrowest grant that confers the permission. The names come from a client and go to the log,
+    /// so they are escaped and shortened.
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        const BYTES_MAX: usize = 128;
+        let escaped = |bytes: &[u8]| bytes.get(..BYTES_MAX).unwrap_or(bytes).escape_ascii().to_string();
+        match *self {
+            Self::Authenticated => f.write_str("any"),
+            Self::Keys { level, bucket, prefix: [] } | Self::SomeKeys(level, bucket) => {
+                write!(f, "{}:{}", level.name(), escaped(bucket.as_bytes()))
+            }
+            Self::Keys { level, bucket, prefix } => {
+                write!(f, "{}:{}/{}", level.name(), escaped(bucket.as_bytes()), escaped(prefix))
+            }
+            Self::Monitor => f.write_str("monitor"),
+            Self::Admin => f.write_str("admin:*"),
+        }
+    }
+}
+
+impl Request {
+    /// Returns the name of this request's action in the audit log, and the permission that it requires.
+    #[deny(clippy::wildcard_enum_match_arm, reason = "a new request must not get a permission by default")]
+    pub fn permission(&self) -> (&'static str, Permission<'_>) {
+        use AccessLevel::{Read, Write};
+        use Permission::{Admin, Authenticated, Monitor};
+        match self {
+            // Accepting a loss weakens the guarantees of other clients' sessions.
+            Self::Get { accept_loss: true, .. } => ("accept-loss", Admin),
+            Self::Get { bucket, key, .. } => ("get", Permission::keys(Read, bucket, key)),
+            Self::Put { bucket, key, .. } => ("put", Permission::keys(Write, bucket, key)),
+            Self::Write(write) => ("write", Permission::keys(Write, &write.bucket, &write.key)),
+            Self::Locate { bucket, key } => ("locate", Permission::keys(Read, bucket, key)),
+            Self::Register(request) => {
+                let level = match request.operation {
+                    RegisterOperation::Read => Read,
+                    // Resolving a change cancels it if it was not applied.
+                    RegisterOperation::RegisterUpdate(_)
+                    | RegisterOperation::Resolve(_)
+                    | RegisterOperation::GarbageCollect => Write,
+                };
+                ("register", Permission::keys(level, &request.bucket, &request.key))
+            }
+            Self::List(list) => ("list", Permission::keys(Read, &list.coverage.bucket, &list.prefix)),
+            Self::Changes(changes) => {
+                let (KeySelector::One(prefix) | KeySelector::Prefix(prefix)) = &changes.keys;
+                ("watch", Permission::keys(Read, &changes.coverage.bucket, prefix))
+            }
+            Self::Members => ("members", Authenticated),
+            Self::Ring { .. } => ("ring", Authenticated),
+            Self::Zones => ("zones", Authenticated),
+            Self::Buckets => ("buckets", Authenticated),
+            Self::Ready => ("ready", Authenticated),
+            Self::FirstId => ("operation-id", Authenticated),
+            Self::Status => ("status", Monitor),
+            Self::Metrics => ("metrics", Monitor),
+            Self::AntiEntropy { .. } => ("anti-entropy-status", Monitor),
+            Self::Watch { .. } => ("watch-members", Monitor),
+            // A database number directs the writes of other Redis clients to the bucket.
+            Self::CreateBucket(settings) | Self::SetBucket(settings) if settings.db.is_some() => {
+                ("assign-db", Admin)
+            }
+            Self::CreateBucket(settings) => ("create-bucket", Permission::bucket_admin(&settings.name)),
+            Self::SetBucket(settings) => ("set-bucket", Permission::bucket_admin(&settings.name)),
+            Self::Dump { .. } => ("dump", Admin),
+            Self::Backup { .. } => ("backup", Admin),
+            Self::Repair(_) => ("repair", Admin),
+            Self::ChangeRing(_) => ("change-ring", Admin),
+            Self::Recover { .. } => ("recover", Admin),
+            Self::Salvage { .. } => ("salvage", Admin),
+            Self::Access(_) => ("access-policy", Admin),
+        }
+    }
+}
+
+/// One entry of a role. Its text form is `monitor`, `LEVEL:BUCKET` or `LEVEL:BUCKET/PREFIX`, where the bucket `*`
+/// stands for all buckets.
+///
+/// # Examples
+/// ```
+/// # use chinwag_protocol::auth::{AccessLevel, Grant, Permission};
+/// let grant: Grant = "write:carts/eu/".parse()?;
+/// assert!(grant.allows(Permission::Keys { level: AccessLevel::Read, bucket: "carts", prefix: b"eu/alice" }));
+/// # Ok::<(), chinwag_protocol::auth::GrantError>(())
+/// ```
+#[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+#[serde(try_from = "String", into = "String")]
+pub struct Grant(GrantScope);
+
+#[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
+enum GrantScope {
+    Monitor,
+    /// A `bucket` of `None` stands for all buckets.
+    Keys {
+        level: AccessLevel,
+        bucket: Option<String>,
+        prefix: String,
+    },
+}
+
+/// The text is not a valid [`Grant`].
+#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
+pub enum GrantError {
+    /// The text has no valid level or bucket name.
+    #[error(
+        "invalid grant {0:?}: expected `monitor`, or read, write or admin followed by :BUCKET or \
+         :BUCKET/PREFIX"
+    )]
+    Malformed(String),
+    /// The level `admin` is combined with a prefix.
+    #[error("invalid grant {0:?}: the level admin applies to a whole bucket, and takes no prefix")]
+    AdminWithPrefix(String),
+    /// The prefix ends in `*`, which its author probably meant as a wildcard.
+    #[error("invalid grant {0:?}: a prefix is not a pattern, and needs no final `*`")]
+    Wildcard(String),
+}
+
+impl Grant {
+    pub(super) const MONITOR: Self = Self(GrantScope::Monitor);
+
+    /// Returns the grant of `level` on all buckets.
+    pub const fn on_all_buckets(level: AccessLevel) -> Self {
+        Self(GrantScope::Keys { level, bucket: None, prefix: String::new() })
+    }
+
+    /// Returns the grant of `level` on all keys of one bucket, or `None` if no bucket can have that name.
+    pub fn on_bucket(level: AccessLevel, bucket: &str) -> Option<Self> {
+        let scope = GrantScope::Keys { level, bucket: Some(bucket.to_owned()), prefix: String::new() };
+        is_valid_name(bucket).then_some(Self(scope))
+    }
+
+    /// Returns true if this grant confers `permission`. Access to all keys of all buckets includes monitoring.
+    pub fn allows(&self, permission: Permission<'_>) -> bool {
+        let GrantScope::Keys { level: own_level, bucket: own_bucket, prefix: own_prefix } = &self.0 else {
+            return matches!(permission, Permission::Authenticated | Permission::Monitor);
+        };
+        let covers =
+            |level, bucket: &str| level <= *own_level && own_bucket.as_ref().is_none_or(|own| own == bucket);
+        let covers_all_keys = own_bucket.is_none() && own_prefix.is_empty();
+        match permission {
+            Permission::Authenticated => true,
+            Permission::Keys { level, bucket, prefix } => {
+                covers(level, bucket) && prefix.starts_with(own_prefix.as_bytes())
+            }
+            Permission::SomeKeys(level, bucket) => covers(level, bucket),
+            Permission::Monitor => covers_all_keys,
+            Permission::Admin => covers_all_keys && *own_level == AccessLevel::Admin,
+        }
+    }
+}
+
+impl FromStr for Grant {
+    type Err = GrantError;
+
+    fn from_str(text: &str) -> Result<Self, GrantError> {
+        if text == "monitor" {
+            return Ok(Self::MONITOR);
+        }
+        let malformed = || GrantError::Malformed(text.to_owned());
+        let (level, keys) = text.split_once(':').ok_or_else(malformed)?;
+        let level = AccessLevel::ALL.into_iter().find(|it| it.name() == level).ok_or_else(malformed)?;
+        let (bucket, prefix) = keys.split_once('/').unwrap_or((keys, ""));
+        let bucket = (bucket != "*").then(|| bucket.to_owned());
+        if !bucket.as_deref().is_none_or(is_valid_name) {
+            Err(malformed())
+        } else if level == AccessLevel::Admin && !prefix.is_empty() {
+            Err(GrantError::AdminWithPrefix(text.to_owned()))
+        } else if prefix.ends_with('*') {
+            Err(GrantError::Wildcard(text.to_owned()))
+        } else {
+            Ok(Self(GrantScope::Keys { level, bucket, prefix: prefix.to_owned() }))
+        }
+    }
+}
+
+impl fmt::Display for Grant {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let GrantScope::Keys { level, bucket, prefix } = &self.0 else { return f.write_str("monitor") };
+        let separator = if prefix.is_empty() { "" } else { "/" };
+        write!(f, "{}:{}{separator}{prefix}", level.name(), bucket.as_deref().unwrap_or("*"))
+    }
+}
+
+impl TryFrom<String> for Grant {
+    type Error = GrantError;
+
+    fn try_from(text: String) -> Result<Self, GrantError> {
+        text.parse()
+    }
+}
+
+impl From<Grant> for String {
+    fn from(grant: Grant) -> Self {
+        grant.to_string()
+    }
+}

@@ -1,0 +1,155 @@
+//! The reasons why one side of a connection rejects the other, during the handshake or right after it.
+
+use quinn::{ConnectionError, VarInt};
+use rustls::AlertDescription;
+
+use crate::split_hint;
+use crate::wire::{ErrorCode, ErrorResponse};
+
+/// The QUIC application error codes with which a node closes a connection before it has read any request.
+const CLOSE_UNAUTHENTICATED: VarInt = VarInt::from_u32(2);
+const CLOSE_UNAVAILABLE: VarInt = VarInt::from_u32(3);
+/// The code with which a node closes a connection whose credential is no longer valid. Requests that were in
+/// flight may have been executed.
+pub const CLOSE_INVALIDATED: VarInt = VarInt::from_u32(4);
+
+/// The reason why one side rejected the other in a handshake. No request was processed, and retries fail
+/// until the cause is fixed.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
+pub enum HandshakeMismatch {
+    /// A certificate's issuer has the name of a trusted authority, but another key. The authorities of all cluster
+    /// secrets have the same name.
+    #[error("the two sides have different cluster secrets or certificate authorities")]
+    Secret,
+    /// A certificate is expired or not yet valid, according to the verifier's clock.
+    #[error("the certificate is expired or not yet valid")]
+    Clock,
+    /// The other side uses another protocol or protocol version.
+    #[error("the address is a gossip port, or belongs to an incompatible program or version")]
+    Protocol,
+    /// A certificate's issuer is unknown.
+    #[error("the certificate was issued by an untrusted authority")]
+    Untrusted,
+    /// A node's certificate lacks the DNS name of nodes.
+    #[error("the certificate does not have the name of a node")]
+    Name,
+    /// A certificate has an unsuitable format or key usage.
+    #[error("the certificate has an unsuitable format or key usage")]
+    Unsuitable,
+}
+
+impl HandshakeMismatch {
+    /// Classifies a handshake error. Returns `None` if neither side rejected the other.
+    #[must_use]
+    pub fn from_error(error: &ConnectionError) -> Option<Self> {
+        let code = match error {
+            ConnectionError::ConnectionClosed(close) => close.error_code,
+            ConnectionError::TransportError(transport) => transport.code,
+            ConnectionError::VersionMismatch => return Some(Self::Protocol),
+            _ => return None,
+        };
+        // TLS alerts arrive as QUIC errors 0x100 + alert (RFC 9001 section 4.8).
+        let alert = u8::try_from(u64::from(code).checked_sub(0x100)?).ok()?;
+        Some(Self::from_alert(alert.into()))
+    }
+
+    pub(super) fn from_alert(alert: AlertDescription) -> Self {
+        match alert {
+            AlertDescription::DecryptError => Self::Secret,
+            AlertDescription::CertificateExpired => Self::Clock,
+            AlertDescription::BadCertificate => Self::Name,
+            AlertDescription::UnsupportedCertificate | AlertDescription::CertificateUnknown => {
+                Self::Unsuitable
+            }
+            AlertDescription::UnknownCA
+            | AlertDescription::CertificateRevoked
+            | AlertDescription::AccessDenied
+            | AlertDescription::CertificateRequired => Self::Untrusted,
+            _ => Self::Protocol,
+        }
+    }
+
+    /// Returns the remedy.
+    pub const fn hint(self) -> &'static str {
+        match self {
+            Self::Secret => "use the same secret file or CA file as the node",
+            Self::Clock => "renew the certificate if it comes from a file, and check the machines' clocks",
+            Self::Protocol => {
+                "use the node's --listen address, and check that the client and the node run compatible \
+                 versions"
+            }
+            Self::Untrusted => {
+                "check that --tls-ca names the issuing authority on all nodes and clients, and that the \
+                 certificate file includes any intermediate certificates"
+            }
+            Self::Name => "issue node certificates with the DNS name member.chinwag.internal",
+            Self::Unsuitable => {
+                "issue an X.509 version 3 certificate that is not a CA certificate, with the extended key \
+                 usage clientAuth and, for a node, also serverAuth"
+            }
+        }
+    }
+}
+
+/// A connection to a node could not be established. No request was processed.
+#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
+pub enum DialError {
+    /// The node did not respond, is unreachable or is not ready. A retry may succeed.
+    #[error("{}", split_hint(.0).0)]
+    Failed(String),
+    /// One side rejected the other. Retries fail until the cause is fixed.
+    #[error("TLS handshake failed: {1} ({0})")]
+    Rejected(String, HandshakeMismatch),
+    /// The client's credential is unknown, has expired or was revoked.
+    #[error("{}", split_hint(.0).0)]
+    Unauthenticated(String),
+}
+
+impl DialError {
+    /// Returns the error if `error` means that a certificate or a credential was rejected.
+    fn from_rejection(error: &ConnectionError) -> Option<Self> {
+        let mismatch = HandshakeMismatch::from_error(error).filter(|it| *it != HandshakeMismatch::Protocol);
+        let text = |reason: &[u8]| String::from_utf8_lossy(reason).into_owned();
+        Some(match error {
+            ConnectionError::ApplicationClosed(close) if close.error_code == CLOSE_UNAUTHENTICATED => {
+                Self::Unauthenticated(text(&close.reason))
+            }
+            ConnectionError::ApplicationClosed(close) if close.error_code == CLOSE_UNAVAILABLE => {
+                Self::Failed(text(&close.reason))
+            }
+            ConnectionError::ConnectionClosed(close) => {
+                let reason = text(&close.reason);
+                Self::Rejected(format!("the remote node rejected the local certificate: {reason}"), mismatch?)
+            }
+            ConnectionError::TransportError(local) => Self::Rejected(
+                format!("the remote node's certificate was rejected: {}", local.reason),
+                mismatch?,
+            ),
+            _ => return None,
+        })
+    }
+}
+
+impl From<ConnectionError> for DialError {
+    fn from(error: ConnectionError) -> Self {
+        Self::from_rejection(&error).unwrap_or_else(|| match HandshakeMismatch::from_error(&error) {
+            Some(mismatch) => Self::Rejected(error.to_string(), mismatch),
+            None => Self::Failed(error.to_string()),
+        })
+    }
+}
+
+/// Returns the error if `connection` was closed because a certificate or its credential was rejected.
+///
+/// In TLS 1.3 the client sees the connection as open before the server has verified the client's certificate.
+/// If the server then rejects it, the server has not read any data that was sent in the meantime.
+#[must_use]
+pub fn certificate_rejection(connection: &quinn::Connection) -> Option<DialError> {
+    DialError::from_rejection(&connection.close_reason()?)
+}
+
+/// Closes a connection whose client could not be authenticated. No request may have been read from it.
+pub fn reject_connection(connection: &quinn::Connection, error: &ErrorResponse) {
+    let code = if error.code == ErrorCode::Unavailable { CLOSE_UNAVAILABLE } else { CLOSE_UNAUTHENTICATED };
+    connection.close(code, error.message.as_bytes());
+}

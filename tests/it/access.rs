@@ -1,0 +1,239 @@
+//! Sends every type of request with every kind of role, over every protocol. The test fails if a protocol has a
+//! request for which this file states no expectation.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use bytes::Bytes;
+use chinwag_client::admin::{BucketSettings, RingChange};
+use chinwag_client::auth::{AccessRequest, PolicyChange};
+use chinwag_client::client::quic_config;
+use chinwag_client::wire::{
+    ErrorCode, Mutation, RepairScope, Request, RequestOptions, Response, WriteRequest,
+};
+use chinwag_client::{Consistency, KeySelector, OperationId, Role};
+use chinwag_protocol::codec;
+use chinwag_protocol::frame::Caller;
+use chinwag_protocol::listing::{ChangesRequest, Coverage, ListRequest};
+use chinwag_protocol::register::{RegisterOperation, RegisterRequest, RegisterUpdate};
+use serde_json::{Value, json};
+
+use self::Need::{Admin, ManageBucket, Monitor, Nothing, ReadBucket, ReadKey, WriteKey};
+use crate::cluster::TestCluster;
+use crate::credentials::{create_token, http_client, token_identity};
+use crate::http::{curl, single_node_with_http};
+
+/// The access that a sample request needs. All samples use the key `eu/k`.
+#[derive(Debug, Clone, Copy, PartialEq)]
+enum Need {
+    Nothing,
+    ReadKey,
+    WriteKey,
+    ReadBucket,
+    ManageBucket,
+    Monitor,
+    Admin,
+}
+
+/// The buckets that the samples use, which are named after their kinds.
+const BUCKETS: [&str; 3] = ["lww", "register", "typed"];
+
+/// Each role's name, its grant unless it is built in, and the needs that it meets. `B` stands for each of `BUCKETS`.
+const ROLES: [(&str, Option<&str>, &[Need]); 13] = [
+    ("admin", None, &[ReadKey, WriteKey, ReadBucket, ManageBucket, Monitor, Admin]),
+    ("read-write", None, &[ReadKey, WriteKey, ReadBucket, Monitor]),
+    ("read-only", None, &[ReadKey, ReadBucket, Monitor]),
+    ("monitor", None, &[Monitor]),
+    ("bucket-admin", Some("admin:B"), &[ReadKey, WriteKey, ReadBucket, ManageBucket]),
+    ("bucket-writer", Some("write:B"), &[ReadKey, WriteKey, ReadBucket]),
+    ("bucket-reader", Some("read:B"), &[ReadKey, ReadBucket]),
+    ("prefix-writer", Some("write:B/eu/"), &[ReadKey, WriteKey]),
+    ("prefix-reader", Some("read:B/eu/"), &[ReadKey]),
+    ("prefix-everywhere", Some("write:*/eu/"), &[ReadKey, WriteKey]),
+    ("other-prefix", Some("write:B/us/"), &[]),
+    ("longer-prefix", Some("write:B/eu/kk"), &[]),
+    ("other-bucket", Some("admin:B2"), &[]),
+];
+
+/// A credential that has one role, and the same name as that role.
+struct TestRole {
+    name: &'static str,
+    token: String,
+    meets: &'static [Need],
+}
+
+impl TestRole {
+    #[track_caller]
+    fn assert_outcome(&self, need: Need, is_denied: bool, exchange: impl std::fmt::Debug) {
+        let is_allowed = need == Nothing || self.meets.contains(&need);
+        assert_eq!(is_denied, !is_allowed, "role {}: {exchange:?}", self.name);
+    }
+}
+
+#[tokio::test]
+async fn every_request_is_checked_against_every_role_on_every_protocol() {
+    let cluster = single_node_with_http(&[]).await;
+    cluster.run("a", &["bucket", "create", "typed", "--kind", "typed"]).await.text();
+    let root = cluster.client(&["a"]);
+    let openapi = curl(&format!("{}/v1/openapi.json", cluster.url("a")), &[]).await.json();
+    for (name, grant, meets) in ROLES {
+        if let Some(grant) = grant {
+            let grants = BUCKETS.map(|bucket| grant.replace('B', bucket).parse().unwrap());
+            root.set_role(name, grants.into()).await.unwrap();
+        }
+        let role = TestRole { name, token: create_token(&cluster, name, name).await, meets };
+        check_quic(&cluster, &role).await;
+        check_http(&cluster, &role, &openapi).await;
+    }
+}
+
+fn quic_key_samples() -> Vec<(Need, Request)> {
+    let bucket = || Some("lww".to_owned());
+    let key = || Bytes::from("eu/k");
+    let consistency = Consistency::One;
+    let timeout_ms = 5000;
+    let options = RequestOptions { consistency, primaries: false, timeout_ms, trace: None, staleness: false };
+    let get = |accept_loss| Request::Get {
+        bucket: bucket(),
+        key: key(),
+        options,
+        local: false,
+        include_metadata: false,
+        session: None,
+        accept_loss,
+    };
+    let register = |operation| {
+        let bucket = Some("register".to_owned());
+        Request::Register(RegisterRequest { bucket, key: key(), operation, timeout_ms, session: None })
+    };
+    let id = OperationId { created_at_us: 1, client: 1 };
+    let update =
+        RegisterUpdate { id, acked_before_us: 0, expect: None, value: None, dependencies: Bytes::new() };
+    let mutation = Mutation::Put { value: None, context: None, expiry: None };
+    let coverage = || Coverage { bucket: bucket(), consistency, timeout_ms };
+    let list =
+        |prefix| Request::List(ListRequest { coverage: coverage(), prefix, after: Bytes::new(), limit: 1 });
+    let watch = |keys| {
+        Request::Changes(ChangesRequest { coverage: coverage(), keys, after: BTreeMap::new(), wait_ms: 0 })
+    };
+    vec![
+        (ReadKey, get(false)),
+        (Admin, get(true)),
+        (
+            WriteKey,
+            Request::Put { bucket: bucket(), key: key(), value: None, context: None, options, session: None },
+        ),
+        (
+            WriteKey,
+            Request::Write(WriteRequest { bucket: bucket(), key: key(), mutation, options, session: None }),
+        ),
+        (ReadKey, Request::Locate { bucket: bucket(), key: key() }),
+        (ReadKey, register(RegisterOperation::Read)),
+        (WriteKey, register(RegisterOperation::RegisterUpdate(update))),
+        (WriteKey, register(RegisterOperation::Resolve(id))),
+        (WriteKey, register(RegisterOperation::GarbageCollect)),
+        (ReadKey, list(key())),
+        (ReadBucket, list("eu".into())),
+        (ReadKey, watch(KeySelector::One(key()))),
+        (ReadKey, watch(KeySelector::Prefix(key()))),
+        (ReadBucket, watch(KeySelector::Prefix(Bytes::new()))),
+    ]
+}
+
+fn quic_samples() -> Vec<(Need, Request)> {
+    let settings = |db| BucketSettings { name: "lww".to_owned(), db, ..BucketSettings::default() };
+    let revoke = PolicyChange::RevokeCredential("missing".to_owned());
+    let mut samples = quic_key_samples();
+    samples.extend([
+        (Nothing, Request::Members),
+        (Nothing, Request::Ring { bucket: None }),
+        (Nothing, Request::Zones),
+        (Nothing, Request::Buckets),
+        (Nothing, Request::Ready),
+        (Nothing, Request::FirstId),
+        (Monitor, Request::Status),
+        (Monitor, Request::Metrics),
+        (Monitor, Request::AntiEntropy { partition: None }),
+        (Monitor, Request::Watch { after: None, wait_ms: 0 }),
+        (ManageBucket, Request::CreateBucket(settings(None))),
+        (ManageBucket, Request::SetBucket(settings(None))),
+        (Admin, Request::CreateBucket(settings(Some(9)))),
+        (Admin, Request::Dump { after: None }),
+        (Admin, Request::Backup { after: None }),
+        (Admin, Request::Repair(RepairScope::default())),
+        (Admin, Request::ChangeRing(RingChange { dry_run: true, ..RingChange::default() })),
+        (Admin, Request::Recover { dry_run: true }),
+        (Admin, Request::Salvage { dry_run: true }),
+        (Admin, Request::Access(AccessRequest::Read)),
+        (Admin, Request::Access(AccessRequest::Poll(None))),
+        (Admin, Request::Access(AccessRequest::Change(revoke))),
+    ]);
+    samples
+}
+
+#[test]
+fn every_type_of_quic_request_has_a_sample() {
+    // A message begins with the protocol version and the number of its variant.
+    let sampled: BTreeSet<u8> = quic_samples().iter().map(|(_, request)| codec::encode(request)[1]).collect();
+    let decode = |variant| codec::decode::<Request>(&[codec::PROTOCOL_VERSION, variant]);
+    let no_such_variant = decode(127);
+    assert_eq!(sampled, (0..127).filter(|&variant| decode(variant) != no_such_variant).collect());
+}
+
+async fn check_quic(cluster: &TestCluster, role: &TestRole) {
+    let config = quic_config(&token_identity(cluster, role.name).credential().unwrap()).unwrap();
+    let endpoint = quinn::Endpoint::client(([127, 0, 0, 1], 0).into()).unwrap();
+    let connecting = endpoint.connect_with(config, cluster.address("a"), Role::Member.server_name());
+    let connection = connecting.unwrap().await.unwrap();
+    let (send, recv) = connection.open_bi().await.unwrap();
+    let (caller, driver) = Caller::new(connection, send, recv, None);
+    tokio::spawn(driver);
+    for (need, request) in quic_samples() {
+        let response: Response = codec::decode(&caller.request(&request).await.unwrap()).unwrap();
+        let is_denied = matches!(&response, Response::Error(error) if error.code == ErrorCode::Forbidden);
+        role.assert_outcome(need, is_denied, (request, response));
+    }
+}
+
+/// Returns the need, the query and the body of each sample of an operation of the OpenAPI document.
+fn http_samples(operation: &str, path: &str) -> Vec<(Need, &'static str, Value)> {
+    let plain = |need, query| (need, query, json!({}));
+    match operation {
+        "live" | "ready" | "openapi" => vec![plain(Nothing, "")],
+        "buckets" | "members" | "ring" | "status" | "metrics" | "activity" => vec![plain(Monitor, "")],
+        "get" => vec![plain(ReadKey, "")],
+        "put" | "delete" => vec![plain(WriteKey, "")],
+        "get_by_query" | "replicas" => vec![plain(ReadKey, "key=eu/k")],
+        "put_by_query" | "delete_by_query" => vec![plain(WriteKey, "key=eu/k")],
+        "list" => vec![plain(ReadKey, "prefix=eu/k"), plain(ReadBucket, "after=eu/")],
+        "watch" => vec![plain(ReadKey, "wait=1ms&key=eu/k"), plain(ReadBucket, "wait=1ms&prefix=eu")],
+        "batch_get" => vec![(ReadKey, "", json!(["eu/k"])), (ReadBucket, "", json!(["eu/k", "other"]))],
+        "batch_put" => vec![(WriteKey, "", json!([{ "key": "eu/k", "value": "v" }]))],
+        _ if path.starts_with("/v1/admin/") => vec![plain(Admin, "")],
+        _ => panic!("add a sample of the operation {operation}"),
+    }
+}
+
+async fn check_http(cluster: &TestCluster, role: &TestRole, openapi: &Value) {
+    let http = http_client();
+    let base = cluster.url("a");
+    for (path, methods) in openapi["paths"].as_object().unwrap() {
+        let paths: BTreeSet<_> = BUCKETS
+            .map(|bucket| path.replace("/v1/buckets/{bucket}", &format!("/v1/buckets/{bucket}")))
+            .map(|path| path.replace("{key}", "eu/k").replace(['{', '}'], ""))
+            .into();
+        for (method, operation) in methods.as_object().unwrap() {
+            for (need, query, body) in http_samples(operation["operationId"].as_str().unwrap(), path) {
+                for path in &paths {
+                    let url = format!("{base}{path}?{query}");
+                    let mut request = http.request(method.to_uppercase().parse().unwrap(), &url);
+                    if operation.get("requestBody").is_some() {
+                        request = request.json(&body);
+                    }
+                    let response = request.bearer_auth(&role.token).send().await.unwrap();
+                    let text = response.text().await.unwrap();
+                    role.assert_outcome(need, text.contains(r#""code":"forbidden""#), (method, url, &text));
+                }
+            }
+        }
+    }
+}
