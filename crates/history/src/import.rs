@@ -51,7 +51,7 @@ pub enum ImportError {
     #[error(
         "line {line}: unsupported workload: {what}\n\
          hint: chinwag checks registers (read, write, cas), mutexes (acquire, release), sets (add, \
-         broadcast), lists (append) and transactions of reads with writes or appends"
+         broadcast), lists (append) and transactions (read, write, append)"
     )]
     Unsupported {
         /// The line number, starting at 1.

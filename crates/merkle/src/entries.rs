@@ -32,7 +32,7 @@ pub struct MerkleLeaf {
 #[derive(Clone, Copy, PartialEq, Eq, Debug, thiserror::Error)]
 pub enum InvalidScanError {
     /// An entry came after one with a higher position.
-    #[error("position {position:#034x} came after {previous:#034x}")]
+    #[error("the scanned keys are out of order: ring position {position:#034x} came after {previous:#034x}")]
     Unordered {
         /// The out-of-order position.
         position: u128,
@@ -40,7 +40,7 @@ pub enum InvalidScanError {
         previous: u128,
     },
     /// An entry lies outside the interval that was to be scanned.
-    #[error("position {position:#034x} is not in {interval:?}")]
+    #[error("the key at ring position {position:#034x} is outside the scanned range {interval:?}")]
     Outside {
         /// The position outside the interval.
         position: u128,

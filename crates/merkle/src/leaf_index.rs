@@ -66,7 +66,7 @@ pub enum RefineOutcome {
 pub enum RefineError {
     /// The interval is not a leaf, because it has since been split or joined. No action is needed: if a leaf
     /// still has too many keys, the next write to it requests another scan.
-    #[error("{0:?} is no longer a leaf")]
+    #[error("the key range {0:?} is no longer a leaf of the Merkle tree")]
     NotALeaf(PrefixInterval),
     /// The scan was invalid; scan again.
     #[error(transparent)]

@@ -50,7 +50,10 @@ pub enum TreeMismatchError {
     #[error("hash scheme mismatch: the peer uses {0}, but this node uses {SCHEME}")]
     Scheme(u8),
     /// The nodes hash their records with different secret keys, because their cluster secrets differ.
-    #[error("Merkle tree key mismatch: the peer uses {other}, but this node uses {own}")]
+    #[error(
+        "the cluster secrets differ: the peer hashes its Merkle trees with key {other}, but this \
+        node uses key {own}"
+    )]
     Key {
         /// The fingerprint of this node's secret hashing key.
         own: TreeKeyId,

@@ -104,7 +104,8 @@ pub enum BucketsError {
     IdCollision(String, String),
     /// Two buckets have the same database number.
     #[error(
-        "the buckets `{0}` and `{1}` both have db = {2}\nhint: choose another number for one of the buckets"
+        "the buckets `{0}` and `{1}` have the same Redis database number (db = {2})\nhint: choose \
+            another number for one of the buckets"
     )]
     DuplicateDb(String, String, u32),
     /// The table has more than [`BUCKETS_MAX`] buckets.

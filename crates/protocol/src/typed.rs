@@ -200,7 +200,7 @@ pub enum TypedError {
     #[error("the increment would overflow a 64-bit integer")]
     Overflow,
     /// The set or hash would exceed the bucket's `siblings-max`.
-    #[error("the key would have {count} members or fields, and the limit is {limit}")]
+    #[error("the key would have {count} members or fields, which exceeds the limit of {limit}")]
     TooManyElements {
         /// The number of members or fields that the operation would leave.
         count: usize,
@@ -208,7 +208,7 @@ pub enum TypedError {
         limit: usize,
     },
     /// The set or hash would be too large, or the replies of the request would be.
-    #[error("the key or the response would have {bytes} bytes, and the limit is {limit}")]
+    #[error("the key or the response would have {bytes} bytes, which exceeds the limit of {limit}")]
     TooLarge {
         /// The size that the operation would reach, in bytes.
         bytes: usize,

@@ -139,15 +139,17 @@ fn parse_choice(text: &str) -> Result<[u8; 3], ParseChoiceError> {
 /// The inputs allow no advice. No candidate was simulated.
 #[derive(Debug, thiserror::Error)]
 enum AdviseError {
-    #[error("--{0} does not apply to advise, which chooses strict quorums and sends its own probes")]
+    #[error(
+        "--{0} does not apply to advise, which chooses the quorum sizes and generates the workload itself"
+    )]
     UnsupportedFlag(&'static str),
     #[error("a replication factor of {n} needs {n} nodes, but the cluster has {nodes}")]
     TooFewNodes { n: u8, nodes: u8 },
     #[error("registers are always linearizable, and have no R or W to choose")]
     Registers,
-    #[error("--within is more than half of the experiment's duration of {0}")]
+    #[error("--within must not be more than half of the experiment's duration of {0}")]
     DelayTooLong(humantime::Duration),
-    #[error("the run has no message delays between nodes to predict from")]
+    #[error("cannot predict staleness, because the run recorded no message delays between nodes")]
     NoDelays,
     #[error("a precision of {precision} is too coarse to show that {target_percent}% of reads are fresh")]
     CoarsePrecision { precision: Precision, target_percent: f64 },

@@ -22,7 +22,7 @@ pub(crate) enum ResultsFormat {
 }
 
 #[derive(Debug, thiserror::Error)]
-#[error("--format hdr holds the latencies of one run, but this experiment has {0} runs")]
+#[error("--format hdr can report the latencies of only one run, but this experiment has {0} runs")]
 pub(crate) struct SeveralTreatmentsError(usize);
 
 impl Diagnostic for SeveralTreatmentsError {

@@ -19,7 +19,7 @@ pub(crate) struct ThresholdArgs {
     /// Exit with 5 if this condition on summary.json is true, e.g. 'stale.rate > 0.1%'; may be repeated
     ///
     /// A condition consists of a dotted field path, an operator (`>`, `>=`, `<` or `<=`), and a number with
-    /// an optional unit (%, us, ms or s). Entries of `levels` are selected by the name of their consistency
+    /// an optional unit (%, us, ms or s). To test the results of one consistency level, write `levels.` and the name of that
     /// level, as in 'levels.one.latency.all.p99_ms > 20ms'. A condition on a value that was not measured counts as true.
     ///
     /// The condition applies to the run of each level. A prefix such as `treatments.strict_quorum.` selects one.
@@ -100,7 +100,7 @@ const UNITS: [(&str, f64); 4] = [("%", 0.01), ("ms", 1.0), ("us", 0.001), ("s", 
 pub(crate) enum ThresholdError {
     /// The condition has no comparison operator or no path.
     #[error(
-        "invalid condition `{0}`: expected a path, one of >, >=, < and <=, and a number, such as \
+        "invalid condition `{0}`: expected a field path, an operator (>, >=, < or <=) and a number, such as \
          `stale.rate > 0.1%`"
     )]
     Comparison(String),

@@ -100,7 +100,7 @@ pub(crate) enum BackupCommandError {
     #[error("{} already exists", .0.display())]
     Exists(PathBuf),
     /// The output path ends in `.` or `..`, so the finished output cannot be renamed to it.
-    #[error("the path {} does not end in a name", .0.display())]
+    #[error("the path {} does not end in a file or directory name", .0.display())]
     Unnamed(PathBuf),
     /// A file cannot be read or written.
     #[error("{}: {source}", path.display())]

@@ -59,13 +59,13 @@ pub enum ScenarioProblem {
     },
     /// The nemesis names no kind of fault.
     #[error(
-        "the nemesis has no faults\n\
+        "[nemesis] does not enable any random faults\n\
          hint: set a rate for links, partition, block, crash, pause, ring, disk, clock_skew or clock_jump"
     )]
     IdleNemesis,
     /// The scenario has both steps and a nemesis, which could conflict.
     #[error(
-        "steps cannot be combined with the nemesis on line {nemesis_line}\n\
+        "steps cannot be combined with the random faults of [nemesis] on line {nemesis_line}\n\
          hint: remove either [nemesis] or all steps"
     )]
     NemesisAndSteps {

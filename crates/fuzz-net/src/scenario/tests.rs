@@ -159,7 +159,11 @@ fn errors_report_their_line() {
 #[test]
 fn nemesis_errors_report_their_line() {
     assert_errors(&[
-        ("\n[nemesis]", 4, "the nemesis has no faults\nhint: set a rate for links, partition"),
+        (
+            "\n[nemesis]",
+            4,
+            "[nemesis] does not enable any random faults\nhint: set a rate for links, partition",
+        ),
         (
             "[nemesis]\nquiet = '10s'\nlinks = { per_minute = 1, mean = '1s' }",
             3,
@@ -168,7 +172,7 @@ fn nemesis_errors_report_their_line() {
         (
             "[nemesis]\nquiet = '1s'\nlinks = { per_minute = 1, mean = '1s' }\n[[step]]\nat = '1s'\nheal = true",
             7,
-            "steps cannot be combined with the nemesis on line 3",
+            "steps cannot be combined with the random faults of [nemesis] on line 3",
         ),
         (
             "[nemesis]\nquiet = '1s'\nlinks = { per_minute = -1, mean = '1s' }",

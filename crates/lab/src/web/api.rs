@@ -36,7 +36,7 @@ enum ChangeError {
     Recording(#[from] RecordingError),
     #[error("there is no lesson `{0}`")]
     UnknownLesson(String),
-    #[error("nothing was done, because the lab has changed in another tab or has restarted")]
+    #[error("the command was not run, because the lab has changed in another tab or has restarted")]
     OutdatedPage,
 }
 

@@ -24,7 +24,7 @@ pub enum ExchangeError {
     },
     /// The two snapshots have different cutoffs. The responder must take its snapshot at the cutoff that
     /// [`MerkleMessage::cutoff`](crate::MerkleMessage::cutoff) returns.
-    #[error("the peer uses a different cutoff time")]
+    #[error("cannot compare Merkle trees, because the peer's snapshot has a different cutoff time")]
     Cutoff {
         /// The cutoff of the local snapshot.
         own: Cutoff,
@@ -32,10 +32,11 @@ pub enum ExchangeError {
         other: Cutoff,
     },
     /// The message is about another tree.
-    #[error("received a message for partition {} in the exchange of another replica group", .0.partition)]
+    #[error("received a message for partition {} during an anti-entropy exchange for a different \
+        partition or replication factor", .0.partition)]
     OtherTree(ReplicaGroup),
     /// The message belongs to another exchange over the same tree.
-    #[error("received a message that belongs to another exchange")]
+    #[error("received a message that belongs to another anti-entropy exchange")]
     OtherExchange,
     /// A message was lost, repeated or reordered.
     #[error("expected message {expected}, but received message {got}")]
@@ -52,15 +53,15 @@ pub enum ExchangeError {
     #[error("message {0} is malformed")]
     Malformed(u8),
     /// The exchange exceeded the maximum number of messages.
-    #[error("the exchange did not finish within {TURNS_MAX} messages")]
+    #[error("the anti-entropy exchange did not finish within {TURNS_MAX} messages")]
     TooManyTurns,
     /// The entries that the caller supplied for a scan were out of order or outside the requested interval.
-    #[error("invalid scan of {0:?}: {1}")]
+    #[error("the scan of key range {0:?} returned an invalid result: {1}")]
     Scan(PrefixInterval, #[source] InvalidScanError),
     /// The caller supplied the result of a scan that the exchange had not requested.
-    #[error("unexpected scan result for {0:?}")]
+    #[error("received a scan result for key range {0:?}, but no such scan was requested")]
     UnexpectedScan(PrefixInterval),
     /// The exchange has already finished or failed.
-    #[error("the exchange has already finished")]
+    #[error("the anti-entropy exchange has already finished")]
     Finished,
 }

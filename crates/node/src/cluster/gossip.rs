@@ -536,7 +536,8 @@ impl GossipTask {
         let partitions = self.config.parameters.partitions;
         if members > self.peak_members && !partitions.is_enough_for(members) {
             let advised = Partitions::recommended(members);
-            tracing::warn!(members, %partitions, %advised, "too few partitions for a balanced ring");
+            tracing::warn!(members, %partitions, %advised, "the cluster has too few partitions to spread \
+                data evenly over its nodes");
         }
         self.peak_members = self.peak_members.max(members);
     }

@@ -186,7 +186,7 @@ impl Peers {
     pub(crate) async fn abandon_versions(&self, node: NodeId, versions: ReplicaClocks, epoch: Epoch) {
         if let Err(error) = self.send_and_wait(node, &PeerRequest::AbandonVersions { versions, epoch }).await
         {
-            tracing::warn!(%error, "failed to notify a peer of the accepted data loss; the peer will keep \
+            tracing::warn!(%error, "failed to notify a peer that an operator accepted the data loss; the peer will keep \
                 reporting the loss");
         }
     }

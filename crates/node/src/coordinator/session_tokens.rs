@@ -246,7 +246,8 @@ impl SessionTokens {
         if let Err(error) =
             self.store.put_metadata(metadata::ABANDONED_DEPENDENCIES, &metadata::encode(abandoned))
         {
-            tracing::warn!(%error, "failed to persist the accepted data loss; the loss will be reported \
+            tracing::warn!(%error, "failed to record on disk that an operator accepted the data loss; \
+                the loss will be reported \
                 again after a restart");
         }
     }

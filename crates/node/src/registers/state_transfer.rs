@@ -40,7 +40,7 @@ const BACKOFF_MAX: Duration = Duration::from_secs(30);
 enum StateTransferError {
     #[error("state transfer from {0} failed: {1}")]
     Source(NodeId, String),
-    #[error("too few acceptors have intact votes in some key range")]
+    #[error("cannot copy some registers, because too few of their replicas have an intact copy")]
     TooFewCopies,
     #[error(transparent)]
     Store(#[from] WriteError),
@@ -100,13 +100,16 @@ pub(crate) async fn run(registers: Arc<RegisterService>) {
             if pause == PAUSE_FIRST && pending.iter().any(|it| it.needs_epoch) {
                 tracing::warn!(
                     partitions = pending.len(),
-                    "this node may have lost register state; it will not vote on these partitions until it \
+                    "this node may have lost register state; it will not take part in register \
+                        operations on these partitions until it \
                      has copied the state from its peers"
                 );
             }
             transfer_pending(&registers, pending, &mut failed).await;
             if topology.pending_acceptors().is_empty() {
-                tracing::info!("state transfer complete; this node votes on all of its registers");
+                tracing::info!(
+                    "state transfer complete; this node now takes part in consensus for all of its registers"
+                );
             }
             timeout(pause, topology.pending_acceptors_changed()).await.ok();
             pause = PAUSE_MAX.min(pause * 2);

@@ -23,7 +23,7 @@ pub(crate) enum ReplicaWriteError {
     #[error(transparent)]
     HintQuota(StoreHintError),
     /// The version's timestamp is too far in the future, by this much.
-    #[error("the version's timestamp is {0:?} ahead of cluster time, which indicates clock skew")]
+    #[error("the write's timestamp is {0:?} ahead of cluster time, which indicates clock skew")]
     TimestampAhead(Duration),
     /// The write was applied, but is not known to be durable.
     #[error(transparent)]

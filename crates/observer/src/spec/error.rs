@@ -96,11 +96,11 @@ pub enum SpecProblem {
     #[error("the four-node preset has only the keys 0 to 255\nhint: set `nodes` (--nodes) to use other keys")]
     PresetKeys,
     /// Only this many keys fit the key pattern.
-    #[error("only {0} keys fit this pattern\nhint: lower `records` (--records)")]
+    #[error("only {0} keys fit this pattern of key placement (--pattern)\nhint: lower `records` (--records)")]
     TooFewKeys(usize),
     /// The ramp and the warm-up cover the whole run.
     #[error(
-        "the ramp and the warm-up leave no time to measure\n\
+        "the ramp and the warm-up take up the whole run and leave no time to measure\n\
          hint: shorten them, or raise `duration` (--duration)"
     )]
     NothingMeasured,
@@ -120,7 +120,10 @@ pub enum SpecProblem {
     #[error("`{0}` needs a list of one or more values to sweep over, such as [1, 2]")]
     NoSweepValues(String),
     /// Every combination of a sweep's values is impossible.
-    #[error("no combination is possible: n must be at most nodes, and r and w at most n")]
+    #[error(
+        "the sweep has no valid combination of settings: `n` must not exceed `nodes`, and `r` and \
+        `w` must not exceed `n`"
+    )]
     NoValidCombination,
     /// A sweep has more combinations than this limit.
     #[error("the sweep has more than {0} combinations; remove some values")]

@@ -62,7 +62,8 @@ pub enum RegionProblem {
     #[error("a round-trip time must be above 0 and at most {RTT_MAX_MS} ms, not {0}")]
     RoundTrip(f64),
     /// The matrix has two different round-trip times for one pair of regions.
-    #[error("the round-trip time between {} and {} is both {} and {} ms\nhint: make `rtt_ms` symmetric", regions[0], regions[1], rtt_ms[0], rtt_ms[1])]
+    #[error("the round-trip time between {} and {} is {} ms in one direction but {} ms in the \
+        other\nhint: make `rtt_ms` symmetric", regions[0], regions[1], rtt_ms[0], rtt_ms[1])]
     Asymmetric {
         /// The names of the two regions.
         regions: [String; 2],
@@ -192,7 +193,7 @@ mod tests {
             ("[1, 50],", "", 5, "each of the 2 regions"),
             ("[50, 0.5]", "[50]", 6, "each of the 2 regions"),
             ("0.5", "nan", 6, "above 0"),
-            ("[50,", "[60,", 6, "between a and b is both 50 and 60 ms"),
+            ("[50,", "[60,", 6, "between a and b is 50 ms in one direction but 60 ms in the other"),
         ] {
             let error = resolve(&VALID.replace(valid, invalid)).unwrap_err();
             assert_eq!(error.location, format!("x.toml, line {line}"), "{error}");

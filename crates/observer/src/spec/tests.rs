@@ -250,7 +250,7 @@ fn mistakes_in_sweeps_name_their_line() {
             ("[sweep]\nprecision = 0.5", 2, "with the percent sign"),
             ("[sweep]\nmax_seeds = 50", 2, "requires `precision`"),
             ("[sweep]\nprecision = '1%'\nmax_seeds = 5", 3, "from 20 to 100000"),
-            ("[sweep]\nr = [4, 5]", 2, "no combination is possible"),
+            ("[sweep]\nr = [4, 5]", 2, "the sweep has no valid combination"),
             ("n = 3\nm = 4", 2, "`nodes`, `n`"),
             ("drop = '1%'", 1, "a number from 0 to 0.9"),
             ("gets = 100\ndelay = 5", 2, "a latency"),

@@ -16,13 +16,13 @@ pub enum WorkloadError {
     #[error("probes need at least two clients: a writer and a reader")]
     NoReader,
     /// Probes were requested in a closed loop, but they need planned send times.
-    #[error("probes cannot run in a closed loop\nhint: use poisson or fixed arrivals")]
+    #[error("the probe workload cannot run in a closed loop\nhint: use poisson or fixed arrivals")]
     ProbesInClosedLoop,
     /// Inserts were requested in a closed loop, which has no global order for new keys.
     #[error("a workload with inserts cannot run in a closed loop\nhint: use poisson or fixed arrivals")]
     InsertsInClosedLoop,
     /// Inserts were requested, but the key set cannot grow.
-    #[error("the workload inserts keys, but its key set is fixed")]
+    #[error("the workload inserts new keys, but is configured with a fixed set of keys")]
     FixedKeySet,
     /// The rate is not a positive, finite number.
     #[error("the rate must be above 0 operations per second, not {0}")]

@@ -53,7 +53,7 @@ pub enum WorkloadKeysError {
         chosen: usize,
     },
     /// The skew is negative or not finite.
-    #[error("theta must be 0 or more, not {0}")]
+    #[error("the Zipf exponent theta must be 0 or more, not {0}")]
     Theta(f64),
 }
 

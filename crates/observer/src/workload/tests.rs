@@ -300,12 +300,13 @@ fn invalid_workloads_are_rejected_with_specific_errors() {
         w.arrivals = ArrivalProcess::Closed { think: Duration::ZERO };
     }
     let closed_probe = |w: &mut Workload| (closed(w), w.probe = Some(Duration::ZERO..=Duration::ZERO)).1;
-    assert!(error_of(closed_probe).starts_with("probes cannot run in a closed loop"));
+    assert!(error_of(closed_probe).starts_with("the probe workload cannot run in a closed loop"));
     let closed_inserts = |w: &mut Workload| (closed(w), w.insert_share = 0.5).1;
     assert!(error_of(closed_inserts).starts_with("a workload with inserts cannot run in a closed loop"));
-    assert!(
-        error_of(|w| w.insert_share = 0.5).starts_with("the workload inserts keys, but its key set is fixed")
-    );
+    assert!(error_of(|w| w.insert_share = 0.5).starts_with(
+        "the workload inserts new keys, but is configured \
+            with a fixed set of keys"
+    ));
     let alone = |w: &mut Workload| (w.sessions, w.probe) = (1, Some(Duration::ZERO..=Duration::ZERO));
     assert_eq!(error_of(alone), "probes need at least two clients: a writer and a reader");
     assert_eq!(error_of(|w| w.rate = 0.0), "the rate must be above 0 operations per second, not 0");

@@ -333,7 +333,8 @@ impl Engine for DiskEngine {
         if let Ok(files) = self.files()
             && let Err(error) = files.sstables.forget_losses(handled)
         {
-            tracing::warn!(%error, "cannot remove the list of lost key ranges; the next start repeats their recovery");
+            tracing::warn!(%error, "cannot remove the list of lost key ranges; the node will recover \
+                these ranges again at its next start");
         }
     }
 
@@ -446,7 +447,7 @@ impl EngineFiles {
             .map_err(|source| unusable(path, source))?;
         if recovered.losses.is_tail_uncertain {
             tracing::warn!(
-                "the end of the write-ahead log is incomplete; it will be checked against the other replicas"
+                "the end of the write-ahead log is incomplete; this node will check the other replicas for missing writes"
             );
         }
         self.sstables.add_losses(recovered.losses.clone()).map_err(|source| unusable(path, source))?;

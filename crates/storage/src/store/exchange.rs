@@ -90,7 +90,10 @@ const RECEIVED_KEYS_MAX: usize = 1 << 15;
 pub enum StateExchangeError {
     /// A record of the replica group was found corrupt, or was dropped, since the exchange began. The next
     /// exchange starts from the remaining records.
-    #[error("a record was found corrupt or was dropped during the exchange")]
+    #[error(
+        "the anti-entropy exchange cannot finish, because a local record was found corrupt or was \
+        dropped after it began"
+    )]
     RecordLost,
     /// See [`ReadError`].
     #[error(transparent)]

@@ -147,8 +147,7 @@ pub enum WriteError {
     /// The version's HLC timestamp seems to be too far in the future. The node compares cluster time with its
     /// peers again before it concludes that; retry the write.
     #[error(
-        "the version's timestamp is in the future, and the node is resynchronizing cluster time to verify \
-         it"
+        "the write's timestamp appears to be in the future; this node is checking its own clock against its peers"
     )]
     TimeUnconfirmed,
 }

@@ -94,7 +94,7 @@ impl VoteLosses {
     pub(super) fn mark_corrupt(&self, group: ReplicaGroup, key: &[u8]) {
         let mut state = self.state.lock();
         if state.add(group, KeyRange::single(key)) {
-            tracing::error!(group.partition, "found a corrupt vote on a register");
+            tracing::error!(group.partition, "the stored consensus state of a register is corrupt");
             state.additions += 1;
             self.store(&state);
         }

@@ -26,7 +26,7 @@ pub(crate) struct Shard {
 
 #[derive(Debug, PartialEq, Eq, thiserror::Error)]
 pub(crate) enum ParseShardError {
-    #[error("expected an index and a count from 1 to {SHARDS_MAX}, such as 0/4")]
+    #[error("expected INDEX/COUNT, such as 0/4, where COUNT is from 1 to {SHARDS_MAX}")]
     Malformed,
     #[error("shards are numbered from 0, so the last one is {0}")]
     IndexTooHigh(Shard),

@@ -99,7 +99,7 @@ pub(crate) enum NodeCommandError {
     Name(#[from] NameError),
     #[error(transparent)]
     Preset(#[from] PresetError),
-    #[error("--{0} conflicts with --preset, which sets its value")]
+    #[error("--{0} conflicts with --preset, because the preset determines this setting")]
     FixedByPreset(&'static str),
     #[error(transparent)]
     Partitions(#[from] PartitionsError),

@@ -525,7 +525,10 @@ mod tests {
     #[test]
     fn a_preset_fixes_the_ring() {
         let error = settings("name = \"replica0\"\npreset = \"four-node\"\nn = 2").config().unwrap_err();
-        assert_eq!(error.to_string(), "--n conflicts with --preset, which sets its value");
+        assert_eq!(
+            error.to_string(),
+            "--n conflicts with --preset, because the preset determines this setting"
+        );
         let error = settings("name = \"a\"\npreset = \"four-node\"").config().unwrap_err();
         assert!(error.to_string().contains("replica0"), "{error}");
     }

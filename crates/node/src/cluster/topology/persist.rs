@@ -120,8 +120,8 @@ pub(crate) fn check_buckets(
             }
             Some(_) | None => tracing::warn!(
                 hint = "use `chinwag bucket create` or `chinwag bucket set`",
-                "ignoring [buckets.{}], which differs from the cluster's settings and applies only at \
-                 bootstrap",
+                "ignoring [buckets.{}] in the configuration file: it does not match the existing cluster, \
+                 and bucket settings in the file apply only when a cluster is created",
                 configured.name
             ),
         }

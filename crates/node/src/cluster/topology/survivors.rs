@@ -117,7 +117,10 @@ impl Topology {
             }
             Err(_) => {}
             Ok(()) => {
-                tracing::info!("no node holds an earlier cluster's data any more; serving requests again")
+                tracing::info!(
+                    "the conflict with the data of this node's previous cluster is resolved; \
+                    serving requests again"
+                )
             }
         }
     }

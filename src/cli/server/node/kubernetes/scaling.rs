@@ -152,7 +152,8 @@ impl StatefulPod {
         if !remove.is_empty() {
             let members = remove.join(", ");
             node.change_ring(RingChange { remove, ..RingChange::default() }).await?;
-            tracing::warn!(%members, "removed members whose pods were scaled away without a decommission");
+            tracing::warn!(%members, "removed members that had not been decommissioned before a \
+                scale-down deleted their pods");
         }
         Ok(())
     }
