@@ -1,12 +1,11 @@
 //! Tests of listings, batches, watches and updates, while nodes stop and restart.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::process::Command;
 use std::time::Duration;
 
 use bytes::Bytes;
-use chinwag_client::merge::{self, Counter, Merge};
-use chinwag_client::{Consistency, KeySelector, RequestError, UpdateError, Watch};
+use chinwag_client::{Consistency, KeySelector, MergeError, RequestError, UpdateError, Watch};
 use tokio::task::JoinSet;
 
 use crate::cluster::TestCluster;
@@ -162,22 +161,37 @@ async fn a_hundred_writers_lose_no_increment() {
     }
     cluster.wait_until_stable().await;
     let clients = ["a", "b", "c"].map(|name| cluster.client(&[name]).with_timeout(WAIT_TIMEOUT));
-    let adding = |amount| merge::with(move |counter: &mut Counter| counter.add(amount));
     for (bucket, each) in [("default", 3), ("few", 1), ("register", 1)] {
-        let writers = (0..100).map(|index| clients[index % 3].bucket(bucket)).map(|client| async move {
-            for _ in 0..each {
-                client.update("visits", adding(1)).await.unwrap();
-            }
-        });
+        let writers = (0..100).map(|index| (index, clients[index % 3].bucket(bucket))).map(
+            |(index, client)| async move {
+                for round in 0..each {
+                    client.update("visits", adding_word(format!("{index}.{round}"))).await.unwrap();
+                }
+            },
+        );
         JoinSet::from_iter(writers).join_all().await;
         let merged = clients[0]
             .bucket(bucket)
             .session(chinwag_client::Guarantees::CAUSAL)
-            .update("visits", adding(0))
+            .update("visits", adding_word("0.0".to_owned()))
             .await
             .unwrap();
-        assert_eq!(Counter::of(&[merged]).unwrap().value(), 100 * each, "{bucket}");
+        assert_eq!(words(&[merged]).len(), 100 * each, "{bucket}");
     }
-    let rejected = clients[0].bucket("lww").update("visits", adding(1)).await;
+    let rejected = clients[0].bucket("lww").update("visits", adding_word("0.0".to_owned())).await;
     assert!(matches!(rejected, Err(UpdateError::NotApplied(RequestError::WrongKind(_)))));
+}
+
+/// Merges siblings that each hold a grow-only set, as words that are separated by spaces.
+pub(crate) fn words(siblings: &[impl AsRef<[u8]>]) -> BTreeSet<&[u8]> {
+    siblings.iter().flat_map(|sibling| sibling.as_ref().split(|&byte| byte == b' ')).collect()
+}
+
+/// Returns a merge function that adds `word` to a set of [`words`].
+pub(crate) fn adding_word(word: String) -> impl Fn(&[Bytes]) -> Result<Bytes, MergeError> {
+    move |siblings| {
+        let mut words = words(siblings);
+        words.insert(word.as_bytes());
+        Ok(Vec::from_iter(words).join(&b' ').into())
+    }
 }

@@ -2,13 +2,12 @@
 
 use std::process::Command;
 
-use chinwag_client::merge::{self, Counter, Merge};
 use chinwag_client::{Client, Consistency, KeySelector};
 use tokio::task::JoinSet;
 
 use crate::cluster::TestCluster;
 use crate::http::HTTP;
-use crate::listing::WatchMirror;
+use crate::listing::{WatchMirror, adding_word, words};
 use crate::process::{CommandOutput, WAIT_TIMEOUT, satisfied, skipped, wait_until};
 
 const NODES: [&str; 4] = ["a", "b", "c", "d"];
@@ -21,7 +20,7 @@ async fn run_writer(client: Client, name: String) -> Vec<(String, usize)> {
     while client.get("stop").await.unwrap().siblings.is_empty() {
         client.put(format!("put/{name}/{rounds}"), "v").await.unwrap();
         client
-            .update(format!("counter{}", rounds / 50), merge::with(|counter: &mut Counter| counter.add(1)))
+            .update(format!("counter{}", rounds / 50), adding_word(format!("{name}.{rounds}")))
             .await
             .unwrap();
         registers
@@ -105,11 +104,8 @@ async fn no_operation_fails_and_no_write_is_lost() {
         .get_many((0..=total_rounds / 50).map(|index| format!("counter{index}")))
         .await;
     assert_eq!(
-        counters
-            .into_iter()
-            .map(|result| Counter::of(&result.unwrap().siblings).unwrap().value())
-            .sum::<i128>(),
-        total_rounds as i128
+        counters.into_iter().map(|result| words(&result.unwrap().siblings).len()).sum::<usize>(),
+        total_rounds
     );
     for (name, rounds) in written {
         assert_eq!(registers.read(name).await.unwrap().unwrap().value.len(), rounds);

@@ -6,16 +6,15 @@
 //!
 //! ```no_run
 //! use chinwag_client::Client;
-//! use chinwag_client::merge::{self, Merge, Set};
 //!
 //! # async fn example() -> Result<(), Box<dyn std::error::Error + Send + Sync>> {
 //! let client = Client::connect("127.0.0.1:7001,127.0.0.1:7002", "cluster.secret")?;
 //!
-//! // Reads the cart, merges its siblings, changes the result and writes it back.
-//! client.update("cart", merge::with(|cart: &mut Set| cart.insert("tea"))).await?;
+//! let cart = client.get("cart").await?;
+//! client.put("cart", "2 x tea").context(cart.context).await?;
 //!
-//! let cart = Set::of(&client.get("cart").await?.siblings)?;
-//! assert!(cart.iter().any(|it| it == "tea"));
+//! // In a bucket of kind `typed`, the nodes merge concurrent changes of counters, sets and hashes.
+//! client.bucket("carts").increment_field("alice", "tea", 1).await?;
 //! # Ok(())
 //! # }
 //! ```

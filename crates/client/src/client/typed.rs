@@ -4,7 +4,7 @@ use bytes::Bytes;
 use chinwag_protocol::typed::{Expiry, TypedError, TypedOp, TypedReply};
 use chinwag_protocol::wire::{ErrorCode, ErrorResponse};
 
-use super::{Apply, Client, RequestError};
+use super::{Apply, ApplyResult, Client, RequestError};
 
 impl Client {
     /// Applies 1 to 1,024 `operations` to `key` in a typed bucket, in order and as one write.
@@ -137,7 +137,18 @@ impl Client {
     }
 
     async fn apply_one(&self, key: Bytes, operation: TypedOp) -> Result<i64, RequestError> {
-        match self.apply(key, [operation]).await?.replies.pop().transpose()? {
+        self.apply(key, [operation]).await?.integer()
+    }
+}
+
+impl ApplyResult {
+    /// Returns the reply to the first operation, which must be a count or the value of a counter.
+    ///
+    /// # Errors
+    /// The operation's [`TypedError`] as described at [`Client::increment`], or [`RequestError::Protocol`] if
+    /// the reply is not an integer.
+    pub fn integer(&self) -> Result<i64, RequestError> {
+        match self.replies.first().cloned().transpose()? {
             Some(TypedReply::Integer(integer)) => Ok(integer),
             _ => Err(RequestError::Protocol("the reply is not an integer".to_owned())),
         }

@@ -60,7 +60,7 @@ impl Backoff {
 impl Client {
     /// Reads `key`, passes its siblings (none if the key is absent) to `merge`, and writes the result in
     /// their place. Returns the value that was written. [`merge::with`](crate::merge::with) builds such a
-    /// function for sets, maps and counters.
+    /// function for a type that is stored as JSON.
     ///
     /// No concurrent update is lost: it remains as a sibling, which the next update merges. A register is
     /// updated by compare-and-set instead. Requests use the client's consistency level (by default a quorum),
@@ -76,10 +76,10 @@ impl Client {
     ///
     /// # Examples
     /// ```no_run
-    /// # use chinwag_client::merge::{self, Counter};
     /// # use chinwag_client::{Client, UpdateError};
     /// # async fn example(client: Client) -> Result<(), UpdateError> {
-    /// client.update("likes", merge::with(|likes: &mut Counter| likes.add(1))).await?;
+    /// let today = bytes::Bytes::from("2026-12-27");
+    /// client.update("last-login", |dates| Ok(dates.iter().fold(&today, Ord::max).clone())).await?;
     /// # Ok(())
     /// # }
     /// ```
