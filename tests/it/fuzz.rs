@@ -9,7 +9,8 @@ use std::sync::Arc;
 use std::time::{Duration, SystemTime};
 
 use bytes::Bytes;
-use chinwag_client::wire::{Request, RequestOptions, Response};
+use chinwag_client::typed::{Expiry, TypedOp};
+use chinwag_client::wire::{Mutation, Request, RequestOptions, Response, WriteRequest};
 use chinwag_client::{Consistency, Credential, Expectation, Guarantees, OperationId, Role};
 use chinwag_node::membership::{NodeId, Partitioner};
 use chinwag_node::storage::{Actor, BucketId, Content, Dot, DotSet, KeyState, RegisterKey, StoreKey};
@@ -158,6 +159,18 @@ async fn client_seeds(connection: &mut FuzzConnection) -> Vec<Bytes> {
             timeout_ms: 9,
             session: None,
         }),
+        Request::Write(WriteRequest {
+            bucket: Some("typed".into()),
+            key: key.clone(),
+            mutation: Mutation::Apply(vec![
+                TypedOp::SetFields(vec![(key.clone(), "1".into())]),
+                TypedOp::Increment { field: Some(key.clone()), by: i64::MAX - 1 },
+                TypedOp::Expire(Expiry::AtMs(u64::MAX), Vec::new()),
+                TypedOp::Read,
+            ]),
+            options,
+            session: session(Bytes::new()),
+        }),
         Request::Locate { bucket: Some("lww".into()), key },
         Request::Dump { after: Some(vec![1; 24].into()) },
         Request::Backup { after: Some(vec![3, 1, 0].into()) },
@@ -296,6 +309,7 @@ async fn fuzzed_input_causes_no_panic_leak_or_failure_of_other_clients() {
         .map_or(Duration::ZERO, |text| humantime::parse_duration(&text).unwrap());
     let mut cluster =
         single_node_with_http(&["--memory", &format!("{MEMORY_MIB}MiB"), "--partitions", "4"]).await;
+    cluster.run("a", &["bucket", "create", "typed", "--kind", "typed"]).await.text();
     let data = cluster.address("a");
     let gossip = cluster.announced_after("a", "gossip on ").parse().unwrap();
     let secret = std::fs::read_to_string(cluster.secret_path()).unwrap().parse().unwrap();

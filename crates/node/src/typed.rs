@@ -59,6 +59,17 @@ pub(crate) fn longest_value(operation: &TypedOp) -> Option<&Bytes> {
     }
 }
 
+/// Returns the length of the list of members or fields in `operation`.
+pub(crate) const fn name_count(operation: &TypedOp) -> usize {
+    match operation {
+        TypedOp::AddMembers(names) | TypedOp::RemoveMembers(names) | TypedOp::RemoveFields(names) => {
+            names.len()
+        }
+        TypedOp::SetFields(fields) => fields.len(),
+        _ => 0,
+    }
+}
+
 fn value_type(key: &TypedKey) -> Option<ValueType> {
     key.iter().next().map(|(name, _)| type_of(name))
 }
@@ -259,3 +270,6 @@ impl OperationBatch<'_> {
         self.key.iter().map(|(name, value)| entry_bytes(name, &value)).sum()
     }
 }
+
+#[cfg(test)]
+mod tests;

@@ -74,3 +74,60 @@ impl Response {
         }
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use bytes::Bytes;
+    use chinwag_topology::Bucket;
+
+    use super::*;
+    use crate::codec::{decode, encode};
+    use crate::typed::{Ttl, TypedValue};
+    use crate::wire::{GetExtension, GetResponse};
+
+    fn settings(kind: BucketKind, db: Option<u32>) -> BucketSettings {
+        BucketSettings { name: "b".to_owned(), kind: Some(kind), db, ..BucketSettings::default() }
+    }
+
+    #[test]
+    fn buckets_without_new_settings_keep_the_encoding_of_version_0_1() {
+        assert_eq!(encode(&settings(BucketKind::Register, None))[1..], [1, b'b', 1, 2, 0, 0, 0, 0]);
+        assert_eq!(
+            encode(&Bucket { kind: BucketKind::Register, ..Bucket::new("b") })[1..],
+            [1, b'b', 2, 0, 0, 0, 0]
+        );
+        for (kind, db) in BucketKind::ALL.into_iter().flat_map(|kind| [(kind, None), (kind, Some(0))]) {
+            let is_new = kind.is_typed() || db.is_some();
+            let bucket = Bucket { kind, db, ..Bucket::new("b") };
+            let request = Request::CreateBucket(settings(kind, db));
+            assert_eq!((bucket.is_extended(), request.revision() == Revision::V0_2), (is_new, is_new));
+            assert_eq!(decode(&encode(&bucket)), Ok(bucket));
+            assert_eq!(decode(&encode(&request)), Ok(request));
+        }
+    }
+
+    #[test]
+    fn an_old_client_receives_only_responses_that_it_can_decode() {
+        let buckets =
+            Response::Buckets(vec![settings(BucketKind::Typed, None), settings(BucketKind::Lww, Some(1))]);
+        assert_eq!(
+            buckets.for_revision(Revision::V0_1),
+            Response::Buckets(vec![settings(BucketKind::Lww, None)])
+        );
+
+        let plain = GetResponse {
+            siblings: Vec::new(),
+            context: Bytes::new(),
+            metadata: None,
+            session: Bytes::new(),
+            waited: None,
+            staleness: None,
+        };
+        let convert = |collection| {
+            Response::ExtendedGet(plain.clone(), GetExtension { collection, ttl: Ttl::at(1, 2) })
+                .for_revision(Revision::V0_1)
+        };
+        assert_eq!(convert(None), Response::Get(plain.clone()));
+        assert!(matches!(convert(Some(TypedValue::Set(["a".into()].into()))), Response::Error(_)));
+    }
+}

@@ -12,6 +12,8 @@ use serde::{Deserialize, Serialize};
 
 /// The maximum number of operations in one request.
 pub const OPERATIONS_MAX: usize = 1024;
+/// The maximum number of members and fields that the operations of one request can name.
+pub const NAMES_MAX: usize = 1 << 16;
 
 /// The value of a key in a typed bucket.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]

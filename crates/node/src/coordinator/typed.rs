@@ -5,7 +5,7 @@
 use std::sync::Arc;
 
 use bytes::Bytes;
-use chinwag_protocol::typed::{OPERATIONS_MAX, SetOptions, TypedOp};
+use chinwag_protocol::typed::{NAMES_MAX, OPERATIONS_MAX, SetOptions, TypedOp};
 use chinwag_protocol::wire::{Consistency, ErrorCode, ErrorResponse, Mutation, RequestOptions, WriteRequest};
 use chinwag_storage::{Dependencies, DotSet, KeyState};
 use tokio::time::Instant;
@@ -56,6 +56,12 @@ impl Coordinator {
             return Err(ErrorResponse::invalid(format!(
                 "a request must have from 1 to {OPERATIONS_MAX} operations, but has {}",
                 operations.len()
+            )));
+        }
+        let names: usize = operations.iter().map(typed::name_count).sum();
+        if names > NAMES_MAX {
+            return Err(ErrorResponse::invalid(format!(
+                "the request names {names} members or fields, and the limit is {NAMES_MAX}"
             )));
         }
         if !bucket.loose_conditions && operations.iter().any(TypedOp::needs_loose_conditions) {

@@ -8,6 +8,7 @@ mod guarantees;
 mod registers;
 mod sessions;
 mod test_cluster;
+mod typed;
 
 use chinwag_client::Consistency::{All, One, Quorum};
 use chinwag_client::admin::BucketSettings;

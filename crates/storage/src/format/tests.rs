@@ -1,7 +1,7 @@
 //! Tests that pin the on-disk encoding, and check that corruption is detected.
 
 use super::*;
-use crate::version::{Actor, Content, Dot, DotSet, HlcTimestamp, KeyState};
+use crate::version::{Actor, Content, Dot, DotSet, Element, EntryName, HlcTimestamp, KeyState};
 use proptest::prelude::*;
 
 fn hex(bytes: &[u8]) -> String {
@@ -64,6 +64,20 @@ fn timestamp_and_expiry_encoding_is_stable() {
     state.put_lww(Dot::new(Actor(5), 3), HlcTimestamp::at(1), content);
     // 1 sibling: 5:3, HLC timestamp 65536, expiring value "v" at 300 | 1 run: 5 1 +2
     assert_eq!(hex(&postcard::to_stdvec(&state).unwrap()), "01050301808004020176ac0201050102");
+}
+
+#[test]
+fn typed_element_encoding_is_stable() {
+    let entry = |name, value| Element::Entry { name, value, expires_at_ms: Some(9) };
+    for (element, expected) in [
+        (entry(EntryName::String, None), "030000000109"),
+        (entry(EntryName::Member("m".into()), Some(Bytes::new())), "030001016d01000109"),
+        (entry(EntryName::Field("f".into()), Some("v".into())), "03000201660101760109"),
+        (Element::Subtotal { base: Dot::new(Actor(5), 3), sum: -1 }, "0301050301"),
+        (Element::Expiry { since_ms: 7, expires_at_ms: None }, "03020700"),
+    ] {
+        assert_eq!(hex(&postcard::to_stdvec(&Content::Typed(element.into())).unwrap()), expected);
+    }
 }
 
 #[test]

@@ -15,6 +15,7 @@ mod ownership;
 mod sessions;
 mod sstable_corruption;
 mod tombstone_gc;
+mod typed;
 mod wal_corruption;
 
 use super::*;

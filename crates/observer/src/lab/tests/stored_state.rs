@@ -32,7 +32,6 @@ const ABSENT: &str = "node2";
 /// The node that the checks send their requests to.
 const COORDINATOR: &str = "node0";
 const KEYS: usize = 24;
-const KINDS: [BucketKind; 3] = [BucketKind::Siblings, BucketKind::Lww, BucketKind::Register];
 /// The virtual time after which waiting for a condition fails.
 const DEADLINE: Duration = Duration::from_secs(120);
 
@@ -127,7 +126,9 @@ impl Fixture {
 
     /// Replaces the value of every key in every bucket.
     async fn write_all(&self, node: &str, value: &'static str) {
-        for (kind, index) in KINDS.into_iter().flat_map(|kind| (0..KEYS).map(move |index| (kind, index))) {
+        for (kind, index) in
+            BucketKind::ALL.into_iter().flat_map(|kind| (0..KEYS).map(move |index| (kind, index)))
+        {
             let client = self.client(node, kind);
             match kind {
                 BucketKind::Register => drop(client.write(key(index), value).await.unwrap()),
@@ -143,12 +144,12 @@ impl Fixture {
     /// Writes "old" to every key, stops the node [`ABSENT`], and then overwrites every key with "new". The
     /// stopped node misses the second write, and stays down.
     async fn fill(&mut self) {
-        for kind in [BucketKind::Lww, BucketKind::Register] {
+        for kind in [BucketKind::Lww, BucketKind::Register, BucketKind::Typed] {
             self.create_bucket(bucket_of(kind), kind, None).await;
         }
         self.settle().await;
         self.write_all(COORDINATOR, "old").await;
-        for kind in KINDS {
+        for kind in BucketKind::ALL {
             let mut watch = self.client(COORDINATOR, kind).watch(KeySelector::Prefix(Bytes::new()));
             let listed = watch.next().await.unwrap().entries;
             self.watches.push((watch, listed.into_iter().map(|entry| (entry.key, entry.values)).collect()));
@@ -371,10 +372,10 @@ impl Fixture {
                     self.start(node).await;
                 }
                 self.settle().await;
-                assert_eq!(self.admin().buckets().await.unwrap().len(), KINDS.len() + 1);
+                assert_eq!(self.admin().buckets().await.unwrap().len(), BucketKind::ALL.len() + 1);
             }
             StoredState::Index => {
-                for kind in KINDS {
+                for kind in BucketKind::ALL {
                     let page = self.client(COORDINATOR, kind).list("").await.unwrap();
                     assert_eq!(
                         (page.incomplete, page.keys),

@@ -1,0 +1,139 @@
+//! Tests of the replies, conditions and limits of typed operations.
+
+use std::time::Duration;
+
+use ExpiryCondition::{Earlier, Expiring, Later, Persistent};
+use TypedReply::{Integer, Previous};
+use chinwag_storage::KeyState;
+
+use super::*;
+use crate::buckets::BucketKind;
+
+const NOW_MS: u64 = 1000;
+
+fn bucket() -> Bucket {
+    Bucket { kind: BucketKind::Typed, ..Bucket::new("typed") }
+}
+
+fn missing_key() -> TypedKey {
+    TypedKey::at(&KeyState::default(), NOW_MS)
+}
+
+#[track_caller]
+fn assert_replies<const N: usize>(bucket: &Bucket, steps: [(TypedOp, TypedResult); N]) {
+    let (operations, expected): (_, Vec<_>) = steps.into_iter().unzip();
+    assert_eq!(apply(&mut missing_key(), bucket, operations), expected);
+}
+
+fn set(text: &'static str) -> TypedOp {
+    TypedOp::Set(text.into(), SetOptions::default())
+}
+
+fn increment(by: i64) -> TypedOp {
+    TypedOp::Increment { field: None, by }
+}
+
+fn add(members: &'static str) -> TypedOp {
+    TypedOp::AddMembers(members.split(' ').map(Bytes::from).collect())
+}
+
+fn string(text: &'static str, expires_at_ms: u64) -> TypedReply {
+    TypedReply::Value(Some(TypedValue::String(text.into())), Ttl::at(NOW_MS, expires_at_ms))
+}
+
+#[test]
+fn only_canonical_integers_can_be_incremented() {
+    for text in ["", "+1", "01", "-0", " 1", "1 ", "1.0", "9223372036854775808"] {
+        assert_replies(
+            &bucket(),
+            [(set(text), Ok(Integer(1))), (increment(1), Err(TypedError::NotAnInteger))],
+        );
+    }
+    assert_replies(
+        &bucket(),
+        [
+            (set("-9223372036854775808"), Ok(Integer(1))),
+            (increment(-1), Err(TypedError::Overflow)),
+            (increment(i64::MAX), Ok(Integer(-1))),
+        ],
+    );
+}
+
+#[test]
+fn a_failed_operation_changes_nothing_and_does_not_stop_the_others() {
+    let wrong_type = TypedError::WrongType { expected: ValueType::String, found: ValueType::Set };
+    assert_replies(
+        &Bucket { siblings_max: Some(2), ..bucket() },
+        [
+            (add("a a"), Ok(Integer(1))),
+            (add("b c"), Err(TypedError::TooManyElements { count: 3, limit: 2 })),
+            (increment(1), Err(wrong_type)),
+            (TypedOp::GetDelete, Err(wrong_type)),
+            (TypedOp::Set("v".into(), SetOptions { get: true, ..SetOptions::default() }), Err(wrong_type)),
+            (TypedOp::RemoveMembers(vec!["a".into(), "b".into()]), Ok(Integer(1))),
+            (increment(1), Ok(Integer(1))),
+        ],
+    );
+}
+
+#[test]
+fn a_key_above_its_limit_accepts_changes_that_do_not_grow_it() {
+    let mut key = missing_key();
+    apply(&mut key, &bucket(), vec![add("a b c")]);
+    let replies = apply(&mut key, &Bucket { siblings_max: Some(1), ..bucket() }, vec![add("a"), add("d")]);
+    assert_eq!(replies, [Ok(Integer(0)), Err(TypedError::TooManyElements { count: 4, limit: 1 })]);
+}
+
+#[test]
+fn keys_and_responses_are_bounded_in_bytes() {
+    let field = |name: &'static str| TypedOp::SetFields(vec![(name.into(), vec![0; 1 << 20].into())]);
+    let operations = [vec![field("a"), field("a"), field("b")], vec![TypedOp::Read; 8]].concat();
+    let replies = apply(&mut missing_key(), &bucket(), operations);
+    let too_large = |&index: &usize| matches!(replies[index], Err(TypedError::TooLarge { .. }));
+    assert_eq!(Vec::from_iter((0..replies.len()).filter(too_large)), [2, 10]);
+}
+
+#[test]
+fn conditions_decide_whether_a_write_is_applied() {
+    let set_if = |exists, get| {
+        TypedOp::Set("v".into(), SetOptions { if_exists: Some(exists), get, ..SetOptions::default() })
+    };
+    let expire = |time_ms, condition| TypedOp::Expire(Expiry::AtMs(time_ms), vec![condition]);
+    assert_replies(
+        &bucket(),
+        [
+            (expire(3000, Persistent), Ok(Integer(0))),
+            (set_if(true, false), Ok(Integer(0))),
+            (set_if(false, true), Ok(Previous(None))),
+            (set_if(false, false), Ok(Integer(0))),
+            (expire(3000, Expiring), Ok(Integer(0))),
+            (expire(3000, Later), Ok(Integer(0))),
+            (expire(3000, Earlier), Ok(Integer(1))),
+            (expire(4000, Persistent), Ok(Integer(0))),
+            (expire(4000, Later), Ok(Integer(1))),
+            (TypedOp::Read, Ok(string("v", 4000))),
+            (expire(NOW_MS, Expiring), Ok(Integer(1))),
+            (TypedOp::Delete, Ok(Integer(0))),
+        ],
+    );
+}
+
+#[test]
+fn the_buckets_ttl_applies_to_new_keys_and_to_assigned_strings() {
+    assert_replies(
+        &Bucket { ttl: Some(Duration::from_secs(1)), ..bucket() },
+        [
+            (increment(1), Ok(Integer(1))),
+            (TypedOp::Read, Ok(string("1", 2000))),
+            (TypedOp::GetExpire(Expiry::AtMs(5000)), Ok(Previous(Some("1".into())))),
+            (increment(1), Ok(Integer(2))),
+            (
+                TypedOp::Set("kept".into(), SetOptions { keep_ttl: true, ..SetOptions::default() }),
+                Ok(Integer(1)),
+            ),
+            (TypedOp::Read, Ok(string("kept", 5000))),
+            (set("reset"), Ok(Integer(1))),
+            (TypedOp::Read, Ok(string("reset", 2000))),
+        ],
+    );
+}
