@@ -168,3 +168,56 @@ impl From<TypedError> for RequestError {
         }
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use std::net::Ipv4Addr;
+    use std::sync::Arc;
+    use std::sync::atomic::{AtomicUsize, Ordering::Relaxed};
+
+    use tokio::task::JoinSet;
+
+    use super::*;
+    use crate::client::quic_config;
+    use crate::{ClusterSecret, Credential, Role, UnknownCause};
+
+    /// Counts each request, and closes its connection without a response.
+    async fn drop_requests(server: quinn::Endpoint, requests: Arc<AtomicUsize>) {
+        while let Some(incoming) = server.accept().await {
+            if let Ok(connection) = incoming.await
+                && let Ok(_stream) = connection.accept_bi().await
+            {
+                requests.fetch_add(1, Relaxed);
+                connection.close(0_u8.into(), b"");
+            }
+        }
+    }
+
+    #[tokio::test]
+    async fn an_increment_is_not_resent_after_a_lost_connection() {
+        let secret = ClusterSecret::from_bytes([1; 32]);
+        let now = std::time::UNIX_EPOCH.elapsed().unwrap();
+        let credential = |role| Credential::mint(&secret, role, [2; 32], now).unwrap();
+        let any_port = (Ipv4Addr::LOCALHOST, 0).into();
+        let requests = Arc::new(AtomicUsize::new(0));
+        let mut servers = JoinSet::new();
+        let addresses = [(); 2].map(|()| {
+            let tls = Arc::new(credential(Role::Member).quic_server().unwrap());
+            let server = quinn::Endpoint::server(quinn::ServerConfig::with_crypto(tls), any_port).unwrap();
+            servers.spawn(drop_requests(server.clone(), requests.clone()));
+            server.local_addr().unwrap()
+        });
+        let config = quic_config(&credential(Role::Client)).unwrap();
+        let client =
+            Client::with_quic(quinn::Endpoint::client(any_port).unwrap(), config, &addresses).unwrap();
+
+        let outcome = client.increment("key", 1).await;
+        assert!(
+            matches!(outcome, Err(RequestError::Unknown(UnknownCause::ConnectionLost(_)))),
+            "{outcome:?}"
+        );
+        assert_eq!(requests.swap(0, Relaxed), 1);
+        client.get("key").await.unwrap_err();
+        assert_eq!(requests.load(Relaxed), 2, "a get fails over to the other node");
+    }
+}
