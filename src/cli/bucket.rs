@@ -1,25 +1,28 @@
-//! `chinwag bucket`: creates, changes and lists the buckets of a running cluster.
+//! `chinwag bucket`: creates, changes, lists, copies and deletes the buckets of a running cluster.
+
+mod copy;
 
 use std::time::Duration;
 
 use chinwag_client::admin::{BucketKind, BucketSettings};
+use chinwag_client::{Client, RequestError};
 use clap::builder::{PossibleValuesParser, TypedValueParser};
 use serde_json::{Value as Json, json};
 
 use crate::cli::connection::{ConnectionArgs, OutputArgs};
-use crate::cli::failure::{CliError, Exit};
+use crate::cli::failure::{CliError, Diagnostic, Exit};
 use crate::cli::output;
 use crate::cli::output::table::{Align, table};
 use crate::cli::request::admin_failed;
 
-/// Create, configure and list buckets
+/// Create, configure, copy and delete buckets
 ///
 /// A bucket is a group of keys that share a kind, a replication factor and limits.
 #[derive(Debug, clap::Subcommand)]
 pub(crate) enum BucketCommand {
     /// Create a bucket
     ///
-    /// A bucket cannot be deleted, and its kind and replication factor cannot be changed.
+    /// A bucket's kind and replication factor cannot be changed later.
     #[command(after_long_help = "Examples:
   # Create a last-writer-wins bucket whose values expire after an hour
   chinwag bucket create cache --kind lww --ttl 1h
@@ -57,7 +60,30 @@ pub(crate) enum BucketCommand {
   chinwag bucket list")]
     #[command(alias = "ls")]
     List(BucketRequestArgs),
+    Copy(copy::CopyBucketCommand),
+    /// Delete a bucket and all its keys
+    ///
+    /// Each node removes the bucket's data in the background; a node that is down does so when it returns. The
+    /// name can be used for a new, empty bucket at once. The bucket `default` cannot be deleted.
+    #[command(after_long_help = "Examples:
+  # Delete a bucket permanently
+  chinwag bucket delete cache --yes")]
+    Delete {
+        /// Bucket name
+        name: String,
+        /// Confirm the deletion, which cannot be undone
+        #[arg(long)]
+        yes: bool,
+        #[command(flatten)]
+        request: BucketRequestArgs,
+    },
 }
+
+#[derive(Debug, thiserror::Error)]
+#[error("deleting bucket {0:?} would permanently delete all its keys\nhint: pass --yes to confirm")]
+struct UnconfirmedDeleteError(String);
+
+impl Diagnostic for UnconfirmedDeleteError {}
 
 #[derive(Debug, clap::Args)]
 pub(crate) struct BucketLimitArgs {
@@ -113,18 +139,31 @@ fn bucket_kind_parser() -> impl TypedValueParser<Value = BucketKind> {
 
 impl BucketCommand {
     pub(crate) async fn run(self) -> Result<Exit, CliError> {
-        let (Self::Create { request, .. } | Self::Set { request, .. } | Self::List(request)) = &self;
-        let client = request.connection.client()?;
-        let buckets = match &self {
-            Self::Create { kind, n, limits, .. } => {
-                client.create_bucket(BucketSettings { kind: *kind, n: *n, ..limits.settings() }).await
+        match self {
+            Self::Create { kind, n, limits, request } => {
+                let settings = BucketSettings { kind, n, ..limits.settings() };
+                request.send(async |client| client.create_bucket(settings).await).await
             }
-            Self::Set { limits, .. } => client.set_bucket(limits.settings()).await,
-            Self::List(_) => client.buckets().await,
-        };
+            Self::Set { limits, request } => request.send(async |client| client.set_bucket(limits.settings()).await).await,
+            Self::List(request) => request.send(Client::buckets).await,
+            Self::Copy(command) => command.run().await,
+            Self::Delete { name, yes: false, .. } => Err(UnconfirmedDeleteError(name).into()),
+            Self::Delete { name, yes: true, request } => request.send(async |client| client.delete_bucket(name).await).await,
+        }
+    }
+}
+
+impl BucketRequestArgs {
+    /// Sends a request, and prints the buckets in its response.
+    async fn send(
+        &self,
+        request: impl AsyncFnOnce(&Client) -> Result<Vec<BucketSettings>, RequestError>,
+    ) -> Result<Exit, CliError> {
+        let client = self.connection.client()?;
+        let buckets = request(&client).await;
         client.close().await;
         let buckets: Vec<Json> = buckets.map_err(admin_failed)?.iter().map(to_json).collect();
-        if request.output.json {
+        if self.output.json {
             output::print_json(&json!({ "buckets": buckets }))?;
         } else {
             output::print(&render(&buckets))?;

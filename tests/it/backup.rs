@@ -112,6 +112,7 @@ async fn node_restored_from_online_backup_catches_up() {
         run_with_secret(&cluster, &["store", "backup", "--data", path_str(&data), "--out", path_str(&file)])
             .await;
     assert!(created.text().contains(" records backed up to "), "{created:?}");
+    assert!(created.text().contains("only node a, which has a replica of 256 of the 256"), "{created:?}");
     let again =
         run_with_secret(&cluster, &["store", "backup", "--data", path_str(&data), "--out", path_str(&file)])
             .await;

@@ -10,6 +10,7 @@ mod certificates;
 mod checking;
 mod closed_output;
 mod cluster;
+mod cluster_backup;
 mod console;
 mod corruption;
 mod credentials;

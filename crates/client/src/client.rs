@@ -2,6 +2,7 @@
 
 mod access;
 mod admin;
+pub mod backup;
 mod error;
 mod lock;
 mod multi_key;

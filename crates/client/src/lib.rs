@@ -49,6 +49,7 @@ pub use chinwag_protocol::{
     HandshakeMismatch, Role, SecretError, TlsEnvironment, admin, auth, metrics, split_hint, staleness, typed,
     wire,
 };
+pub use client::backup;
 pub use client::{
     Apply, ApplyResult, ChangeBatch, ChangeCursor, Client, CursorError, Get, GetResult, KeyEntry, KeyPage,
     LEASE_DEFAULT, LEASE_RANGE, Lease, LeaseLost, List, LockError, LockRequest, LockWaitReason, MergeError,

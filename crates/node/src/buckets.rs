@@ -1,7 +1,7 @@
 //! The cluster's bucket table and the validation of bucket settings.
 //!
 //! The table is part of the cluster configuration. A bucket's kind and replication factor (N) never change,
-//! because its stored records depend on them. Buckets are never deleted.
+//! because its stored records depend on them. Deleted buckets are not in the table.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -48,6 +48,11 @@ pub(crate) fn content(bucket: &Bucket, value: Option<Bytes>, expiry: Option<Expi
         (Some(value), None) => Content::Value(value),
         (Some(value), Some(expires_at_ms)) => Content::Expiring { value, expires_at_ms },
     }
+}
+
+/// Returns the id under which the store keeps the records of `bucket`.
+pub(crate) fn bucket_id(bucket: &Bucket) -> BucketId {
+    BucketId::of_incarnation(&bucket.name, bucket.lifecycle.incarnation)
 }
 
 fn validate(bucket: &Bucket) -> Result<(), InvalidBucketReason> {
@@ -167,7 +172,7 @@ impl Buckets {
         let mut table: BTreeMap<_, Arc<Bucket>> = BTreeMap::new();
         for bucket in buckets {
             validate(&bucket).map_err(|reason| BucketsError::Bucket { name: bucket.name.clone(), reason })?;
-            if let Some(other) = table.get(&BucketId::of(&bucket.name)) {
+            if let Some(other) = table.get(&bucket_id(&bucket)) {
                 let same_id = BucketsError::IdCollision(other.name.clone(), bucket.name.clone());
                 let is_duplicate = other.name == bucket.name;
                 return Err(if is_duplicate { BucketsError::Duplicate(bucket.name) } else { same_id });
@@ -177,7 +182,7 @@ impl Buckets {
             {
                 return Err(BucketsError::DuplicateDb(other.name.clone(), bucket.name, db));
             }
-            table.insert(BucketId::of(&bucket.name), Arc::new(bucket));
+            table.insert(bucket_id(&bucket), Arc::new(bucket));
         }
         table.entry(BucketId::DEFAULT).or_insert_with(|| Arc::new(Bucket::new(DEFAULT)));
         if table.len() > BUCKETS_MAX { Err(BucketsError::TooMany(table.len())) } else { Ok(Self(table)) }
@@ -203,7 +208,8 @@ impl Buckets {
     }
 
     pub(crate) fn by_name(&self, name: &str) -> Option<&Arc<Bucket>> {
-        self.by_id(BucketId::of(name)).filter(|bucket| bucket.name == name)
+        // The name determines the id, unless it is the name of a deleted bucket too.
+        self.by_id(BucketId::of(name)).into_iter().chain(self.0.values()).find(|bucket| bucket.name == name)
     }
 
     pub(crate) fn by_id(&self, id: BucketId) -> Option<&Arc<Bucket>> {
@@ -220,11 +226,6 @@ impl Buckets {
     /// Returns the name of the bucket with this id, or the id in hexadecimal if the table has no such bucket.
     pub(crate) fn name_of(&self, id: BucketId) -> String {
         self.by_id(id).map_or_else(|| format!("{:08x}", id.0), |it| it.name.clone())
-    }
-
-    /// Returns the replication factor of each bucket that overrides the cluster's.
-    pub(crate) fn replication_overrides(&self) -> BTreeMap<BucketId, u8> {
-        self.0.iter().filter_map(|(&id, bucket)| Some((id, bucket.n?.get()))).collect()
     }
 }
 

@@ -6,10 +6,10 @@ use std::sync::Arc;
 use bytes::Bytes;
 use chinwag_membership::ClusterParameters;
 use chinwag_protocol::wire::ErrorResponse;
-use chinwag_storage::{BucketId, StoreKey};
+use chinwag_storage::StoreKey;
 use chinwag_topology::ReplicaGroup;
 
-use crate::buckets::{self, Bucket, Buckets};
+use crate::buckets::{self, Bucket, Buckets, bucket_id};
 
 /// A key with its bucket and replica group.
 #[derive(Debug, Clone)]
@@ -50,7 +50,7 @@ impl Buckets {
         let position = parameters.partitioner.position(&key);
         let partition = parameters.partitions.of(position).0;
         let group = ReplicaGroup { partition, n: bucket.replication_factor(parameters.n).get() };
-        Ok(KeyLocation { key: StoreKey::new(BucketId::of(&bucket.name), position.0, key), bucket, group })
+        Ok(KeyLocation { key: StoreKey::new(bucket_id(&bucket), position.0, key), bucket, group })
     }
 }
 

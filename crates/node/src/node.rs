@@ -37,7 +37,7 @@ use crate::coordinator::session_tokens::SessionTokens;
 use crate::counters::QueueLoad;
 use crate::environment::Environment;
 use crate::registers::{self, RegisterService, state_transfer};
-use crate::repair::{RepairService, anti_entropy, handoff, hints, on_demand, recovery, scrubber};
+use crate::repair::{RepairService, anti_entropy, deleted_buckets, handoff, hints, on_demand, recovery, scrubber};
 use crate::replica::{Replica, ReplicaHandler};
 use crate::service::{Listeners, NodeService, WatchRegistry};
 use crate::transport::admission::MemoryLimiter;
@@ -430,6 +430,7 @@ fn start_tasks(
     tasks.spawn(anti_entropy::run(service.repair.clone()).instrument(span.clone()));
     tasks.spawn(on_demand::run(service.repair.clone()).instrument(span.clone()));
     tasks.spawn(scrubber::run(service.repair.clone()).instrument(span.clone()));
+    tasks.spawn(deleted_buckets::run(service.repair.clone()).instrument(span.clone()));
     tasks.spawn(recovery::run(service.repair.clone()).instrument(span.clone()));
     tasks.spawn(service.registers.paxos.clone().run().instrument(span.clone()));
     tasks.spawn(registers::gc::run(service.registers.clone()).instrument(span.clone()));

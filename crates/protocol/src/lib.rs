@@ -13,6 +13,7 @@
 
 pub mod admin;
 pub mod auth;
+pub mod bulk;
 pub mod codec;
 mod consistency;
 pub mod credential;

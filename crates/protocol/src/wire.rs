@@ -13,6 +13,7 @@ use tokio::sync::oneshot;
 
 use crate::admin::{BucketSettings, ClusterStatus, RebalancePlan, RingChange};
 use crate::auth::{AccessRequest, AccessResponse};
+use crate::bulk::{BulkRequest, BulkResponse};
 pub use crate::consistency::{Consistency, ConsistencyError};
 pub use crate::error::{ErrorCode, ErrorResponse};
 use crate::listing::{ChangesRequest, ChangesResponse, ListRequest, ListResponse};
@@ -163,6 +164,10 @@ pub enum Request {
     Write(WriteRequest),
     /// Reads or changes roles and credentials. Since version 0.2.0.
     Access(AccessRequest),
+    /// Exports or imports the keys of a bucket. Since version 0.2.0.
+    Bulk(Box<BulkRequest>),
+    /// Deletes the bucket of this name, with all its keys. Since version 0.2.0.
+    DeleteBucket(String),
 }
 
 /// A coordinator's response.
@@ -224,6 +229,8 @@ pub enum Response {
     Applied(PutResponse, Vec<TypedResult>),
     /// The response to `Access`.
     Access(AccessResponse),
+    /// The response to `Bulk`.
+    Bulk(BulkResponse),
 }
 
 /// A dot, which identifies a version: the actor id of the replica that coordinated the write, and that

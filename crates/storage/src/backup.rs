@@ -35,6 +35,8 @@ use xxhash_rust::xxh3::Xxh3Default;
 const MAGIC: &[u8] = b"chinwag backup 1\n";
 /// The prefix that the backups of all format versions share.
 const MAGIC_PREFIX: &[u8] = b"chinwag backup ";
+/// The prefix of the backup of a whole cluster, which has another format.
+const CLUSTER_MAGIC_PREFIX: &[u8] = b"chinwag cluster ";
 /// A page ends once it holds this many bytes of records.
 const PAGE_BYTES: usize = 1 << 20;
 /// The number of records in one engine scan.
@@ -110,6 +112,18 @@ pub struct BackupPage {
     pub next: Option<BackupCursor>,
 }
 
+impl BackupPage {
+    /// The name and the value of each [metadata record](crate::Store::metadata) in the page.
+    pub fn metadata(&self) -> impl Iterator<Item = (String, Bytes)> {
+        let family = ColumnFamily::Meta;
+        let records = self.records.iter().filter(move |record| Some(record.family) == number_in_backup(family));
+        records.filter_map(move |BackupRecord { key, record, .. }| {
+            let name = key.strip_prefix(&format::metadata_key("")[..])?;
+            Some((String::from_utf8_lossy(name).into_owned(), format::decode_record(family, key, record).ok()?))
+        })
+    }
+}
+
 /// The record counts of a backup.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct BackupSummary {
@@ -135,6 +149,9 @@ pub enum BackupError {
     /// The file is not a chinwag backup.
     #[error("the file is not a chinwag backup")]
     NotABackup,
+    /// The file is the backup of a whole cluster.
+    #[error("the file is the backup of a cluster, not of one node\nhint: use `chinwag cluster restore`")]
+    ClusterBackup,
     /// Another version of chinwag wrote the backup. Restore it with that version.
     #[error("the backup was created by an incompatible version of chinwag")]
     Version,
@@ -307,6 +324,9 @@ impl<R: Read> BackupReader<R> {
     fn new(mut input: R) -> Result<Self, BackupError> {
         let mut magic = [0; MAGIC.len()];
         read_exact(&mut input, &mut magic)?;
+        if magic.starts_with(CLUSTER_MAGIC_PREFIX) {
+            return Err(BackupError::ClusterBackup);
+        }
         if magic != MAGIC {
             let is_other_version = magic.starts_with(MAGIC_PREFIX);
             return Err(if is_other_version { BackupError::Version } else { BackupError::NotABackup });

@@ -7,7 +7,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use bytes::Bytes;
 use chinwag_merkle::{PrefixInterval, ReplicaGroup};
 use serde::{Deserialize, Serialize};
-use xxhash_rust::xxh3::xxh3_64;
+use xxhash_rust::xxh3::xxh3_64_with_seed;
 
 /// The id of a bucket. Ids are never reused.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
@@ -17,12 +17,18 @@ impl BucketId {
     /// The default bucket, which always exists.
     pub const DEFAULT: Self = Self(0);
 
-    /// The id of the bucket called `name`: 0 for `default`, and otherwise the low 32 bits of the name's
+    /// The id of the first bucket called `name`: 0 for `default`, and otherwise the low 32 bits of the name's
     /// XXH3-64, but at least 1. Two names may have the same id, so the caller must reject such a collision
     /// when it creates a bucket.
     #[must_use]
     pub fn of(name: &str) -> Self {
-        let [.., a, b, c, d] = xxh3_64(name.as_bytes()).to_be_bytes();
+        Self::of_incarnation(name, 0)
+    }
+
+    /// The id of a bucket that reuses the name of a deleted one. `incarnation` is the seed of the hash.
+    #[must_use]
+    pub fn of_incarnation(name: &str, incarnation: u32) -> Self {
+        let [.., a, b, c, d] = xxh3_64_with_seed(name.as_bytes(), incarnation.into()).to_be_bytes();
         if name == "default" { Self::DEFAULT } else { Self(u32::from_be_bytes([a, b, c, d]).max(1)) }
     }
 }
@@ -57,7 +63,13 @@ impl RegisterKey {
     /// Creates the key of the register `key` in the replica group `group`.
     #[must_use]
     pub fn new(group: ReplicaGroup, key: &StoreKey) -> Self {
-        Self([&Self::prefix(group)[..], &key.bucket.0.to_be_bytes(), &key.key].concat().into())
+        Self::of(group, key.bucket, &key.key)
+    }
+
+    /// Creates the key of a register from its parts. An empty `key` sorts before all registers of the bucket.
+    #[must_use]
+    pub fn of(group: ReplicaGroup, bucket: BucketId, key: &[u8]) -> Self {
+        Self([&Self::prefix(group)[..], &bucket.0.to_be_bytes(), key].concat().into())
     }
 
     /// The prefix that all register keys of a replica group share.

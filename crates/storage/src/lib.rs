@@ -67,7 +67,7 @@ pub use engine::{
 pub use format::RecordError;
 pub use key::{BucketId, RegisterKey, StoreKey};
 pub use store::{
-    ChangeLogOffset, ChangeLogs, ColumnFamilySize, DroppedPage, ExchangeSnapshot, HintBacklog, IndexPage,
+    BucketPurge, PartitionPage, ChangeLogOffset, ChangeLogs, ColumnFamilySize, DroppedPage, ExchangeSnapshot, HintBacklog, IndexPage,
     InspectedRecord, Inspection, InspectionFault, KeyStateChange, LossRecovery, NodeGeneration,
     OfferResponse, PurgeResult, RegisterBatch, RegisterPage, RegisterStore, ScrubStats, StateExchange,
     StateExchangeError, StatePage, Store, StoreCounters, StoreHintError, StoreIdentity, StoreMergeResult,

@@ -160,7 +160,7 @@ impl AcceptorStatuses {
 impl ClusterConfiguration {
     /// Returns true if a register bucket has the replication factor of this replica group.
     pub fn has_registers(&self, group: ReplicaGroup) -> bool {
-        self.buckets.iter().any(|bucket| {
+        self.buckets().iter().any(|bucket| {
             bucket.kind.has_registers() && bucket.replication_factor(self.parameters.n).get() == group.n
         })
     }

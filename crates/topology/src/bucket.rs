@@ -99,6 +99,22 @@ pub struct Bucket {
     pub db: Option<u32>,
     /// Whether a typed bucket accepts conditional writes, although several concurrent ones may succeed.
     pub loose_conditions: bool,
+    /// The state that the cluster maintains for the bucket.
+    pub lifecycle: BucketLifecycle,
+}
+
+/// The state of a bucket that results from deletions and restores, and that operators do not set.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct BucketLifecycle {
+    /// Distinguishes the bucket from deleted buckets of the same name. The bucket's id in the store is derived
+    /// from its name and its incarnation.
+    pub incarnation: u32,
+    /// True if the bucket was deleted. Its entry stays in the configuration, so that a node removes the bucket's
+    /// records however long the node was down.
+    pub is_deleted: bool,
+    /// New registers start above this version, so that they repeat no version that clients saw before a restore
+    /// or before the deletion of an earlier incarnation.
+    pub version_floor: u64,
 }
 
 impl Bucket {
@@ -114,6 +130,7 @@ impl Bucket {
             siblings_max: None,
             db: None,
             loose_conditions: false,
+            lifecycle: BucketLifecycle::default(),
         }
     }
 
@@ -151,17 +168,17 @@ enum EncodedKind {
     Siblings,
     Lww,
     Register,
-    Extended { kind: BucketKind, db: Option<u32>, loose_conditions: bool },
+    Extended { kind: BucketKind, db: Option<u32>, loose_conditions: bool, lifecycle: BucketLifecycle },
 }
 
 impl EncodedKind {
-    fn of(&Bucket { kind, db, loose_conditions, .. }: &Bucket) -> Self {
-        let has_new_settings = db.is_some() || loose_conditions;
+    fn of(&Bucket { kind, db, loose_conditions, lifecycle, .. }: &Bucket) -> Self {
+        let has_new_settings = db.is_some() || loose_conditions || lifecycle != BucketLifecycle::default();
         match kind {
             BucketKind::Siblings if !has_new_settings => Self::Siblings,
             BucketKind::Lww if !has_new_settings => Self::Lww,
             BucketKind::Register if !has_new_settings => Self::Register,
-            _ => Self::Extended { kind, db, loose_conditions },
+            _ => Self::Extended { kind, db, loose_conditions, lifecycle },
         }
     }
 }
@@ -181,8 +198,8 @@ impl From<EncodedBucket> for Bucket {
             EncodedKind::Siblings => Self { kind: BucketKind::Siblings, ..bucket },
             EncodedKind::Lww => Self { kind: BucketKind::Lww, ..bucket },
             EncodedKind::Register => Self { kind: BucketKind::Register, ..bucket },
-            EncodedKind::Extended { kind, db, loose_conditions } => {
-                Self { kind, db, loose_conditions, ..bucket }
+            EncodedKind::Extended { kind, db, loose_conditions, lifecycle } => {
+                Self { kind, db, loose_conditions, lifecycle, ..bucket }
             }
         }
     }

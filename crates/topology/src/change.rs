@@ -66,6 +66,8 @@ pub struct ConfigurationChange {
     pub accept_data_loss: bool,
     /// A bucket to create, or new settings for the existing bucket of that name.
     pub bucket: Option<Bucket>,
+    /// The name of a bucket to delete.
+    pub delete_bucket: Option<String>,
     /// A member whose acceptor state for registers was destroyed, so that it has forgotten its promises. Its
     /// replica groups get a new epoch. Acceptors then reject all ballots of earlier epochs, so the member
     /// cannot break a forgotten promise.
@@ -166,6 +168,9 @@ impl ClusterConfiguration {
         if let Some(bucket) = &change.bucket {
             next.set_bucket(bucket)?;
         }
+        if let Some(name) = &change.delete_bucket {
+            next.delete_bucket(name);
+        }
         next.update_voters(&reports);
         if self.id.epoch() == 0 {
             next.id.begin_generation(digest(&next));
@@ -189,6 +194,7 @@ impl ClusterConfiguration {
                 .iter()
                 .filter(|&id| removing.contains(id) || !self.is_current_member(*id) || is_incomplete(id));
             read_replicas.iter().any(|id| removing.contains(id))
+                && self.uses_replication_factor(group.n)
                 && lost.count() >= read_replicas.len().min(usize::from(group.n / 2 + 1))
         };
         self.placements().filter(is_at_risk).map(|(group, _)| group.partition).collect()
@@ -294,7 +300,7 @@ impl ClusterConfiguration {
         before: &Self,
         change: &ConfigurationChange,
     ) -> Result<(), ChangeError> {
-        let n = self.placements.0.keys().copied().max().unwrap_or(1);
+        let n = self.placements.0.keys().copied().filter(|&n| self.uses_replication_factor(n)).max().unwrap_or(1);
         let remaining = self.active_members().count();
         let lacking = before.active_members().count().min(n.into()).saturating_sub(remaining);
         let leaving = self.members.values_mut().filter(|member| member.status == RingStatus::Leaving);
@@ -323,18 +329,41 @@ impl ClusterConfiguration {
         let n = self.parameters.n;
         let members = self.active_members().count();
         let bucket_n = bucket.replication_factor(n).get();
-        match self.buckets.iter_mut().find(|existing| existing.name == bucket.name) {
+        let count = self.buckets().len();
+        match self.buckets[..count].iter_mut().find(|existing| existing.name == bucket.name) {
             Some(known) if known.immutable_settings(n) != bucket.immutable_settings(n) => {
                 return Err(ChangeError::ImmutableBucketSettings(bucket.name.clone()));
             }
-            Some(known) => known.clone_from(bucket),
+            Some(known) => {
+                // No proposer may keep using an earlier version floor.
+                if std::mem::replace(known, bucket.clone()).lifecycle != bucket.lifecycle {
+                    self.bump_epochs_for(bucket);
+                }
+            }
             None if bucket_n > n.get() && usize::from(bucket_n) > members => {
                 return Err(ChangeError::TooFewMembers(members, bucket_n));
             }
-            None => self.buckets.push(bucket.clone()),
+            None => self.buckets.insert(count, bucket.clone()),
         }
         self.place_new_buckets();
         Ok(())
+    }
+
+    fn delete_bucket(&mut self, name: &str) {
+        let Some(index) = self.buckets().iter().position(|bucket| bucket.name == name) else { return };
+        let mut bucket = self.buckets.remove(index);
+        bucket.lifecycle.is_deleted = true;
+        self.bump_epochs_for(&bucket);
+        self.buckets.push(bucket);
+    }
+
+    /// Bumps the epoch of the replica groups of `bucket`, so that a coordinator must learn of this configuration
+    /// before the replicas serve it.
+    fn bump_epochs_for(&mut self, bucket: &Bucket) {
+        let n = bucket.replication_factor(self.parameters.n).get();
+        for placement in self.placements.0.get_mut(&n).into_iter().flatten() {
+            placement.bump_epoch(self.id.epoch());
+        }
     }
 
     /// Creates the placements for each replication factor that no bucket has used before.

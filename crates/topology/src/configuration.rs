@@ -25,6 +25,7 @@ pub struct ClusterConfiguration {
     /// The members that decide the next configuration, each with the data directory that may vote. The
     /// storage id is `None` only at epoch 0, before the first decision.
     pub(crate) voters: BTreeMap<NodeId, Option<StorageId>>,
+    /// The existing buckets, followed by the deleted ones.
     pub(crate) buckets: Vec<Bucket>,
     pub(crate) placements: Placements,
 }
@@ -234,7 +235,20 @@ impl ClusterConfiguration {
 
     /// Returns the buckets in order of creation.
     pub fn buckets(&self) -> &[Bucket] {
-        &self.buckets
+        &self.buckets[..self.buckets.partition_point(|bucket| !bucket.lifecycle.is_deleted)]
+    }
+
+    /// Returns all buckets that were ever deleted, in order of deletion.
+    pub fn deleted_buckets(&self) -> &[Bucket] {
+        &self.buckets[self.buckets().len()..]
+    }
+
+    /// Returns true if an existing bucket has the replication factor `n`.
+    ///
+    /// The replica groups of a replication factor outlive its last bucket, because sessions may depend on their
+    /// replica clocks. Such groups hold no keys, so they must not restrict what an operator may do.
+    pub fn uses_replication_factor(&self, n: u8) -> bool {
+        self.buckets().iter().filter_map(|it| it.n).chain([self.parameters.n]).any(|used| used.get() == n)
     }
 
     /// Returns the placement of a replica group. The placement is empty if the group does not exist.

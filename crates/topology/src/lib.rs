@@ -40,7 +40,7 @@ mod voters;
 mod zones;
 
 pub use acceptors::{AcceptorStatus, AcceptorStatuses, RangeCopy};
-pub use bucket::{Bucket, BucketKind};
+pub use bucket::{Bucket, BucketKind, BucketLifecycle};
 pub use change::{ChangeError, ConfigurationChange, NodeReport, NodeReports};
 pub use chinwag_merkle::ReplicaGroup;
 pub use configuration::{ClusterConfiguration, ConfiguredMember, RingStatus, StorageId};

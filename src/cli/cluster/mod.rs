@@ -1,6 +1,7 @@
 //! `chinwag cluster`: the commands that inspect and administer a running cluster.
 
 mod anti_entropy;
+pub(crate) mod backup;
 mod bench;
 mod change;
 mod dump;
@@ -14,7 +15,7 @@ mod status;
 use crate::cli::block_on;
 use crate::cli::failure::{CliError, Exit};
 
-/// Inspect a running cluster, and add, remove or repair nodes
+/// Inspect and back up a cluster, and add, remove or repair nodes
 #[derive(Debug, clap::Subcommand)]
 pub(crate) enum ClusterCommand {
     Status(status::StatusCommand),
@@ -25,6 +26,9 @@ pub(crate) enum ClusterCommand {
     Decommission(change::DecommissionCommand),
     Remove(change::RemoveCommand),
     Replace(change::ReplaceCommand),
+    Backup(backup::ClusterBackupCommand),
+    VerifyBackup(backup::VerifyBackupCommand),
+    Restore(backup::ClusterRestoreCommand),
     Recover(recover::RecoverCommand),
     Repair(repair::RepairCommand),
     #[command(subcommand)]
@@ -44,6 +48,9 @@ impl ClusterCommand {
             Self::Decommission(command) => block_on(command.run()),
             Self::Remove(command) => block_on(command.run()),
             Self::Replace(command) => block_on(command.run()),
+            Self::Backup(command) => block_on(command.run()),
+            Self::VerifyBackup(command) => command.run(),
+            Self::Restore(command) => block_on(command.run()),
             Self::Recover(command) => block_on(command.run()),
             Self::Repair(command) => block_on(command.run()),
             Self::AntiEntropy(command) => block_on(command.run()),

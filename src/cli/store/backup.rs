@@ -1,6 +1,7 @@
 //! `chinwag store backup` and `chinwag store restore`: write a node's store to one file, and create a data
 //! directory from such a file.
 
+use std::collections::BTreeMap;
 use std::fs::{self, File};
 use std::io::{self, BufReader, BufWriter};
 use std::net::SocketAddr;
@@ -11,8 +12,9 @@ use chinwag_node::storage::{
     BackupError, BackupPage, BackupSummary, BackupWriter, DiskEngine, Engine as _, EngineOpenError,
     ReadError, RestoreError, backup_page, is_backed_up, restore_backup, verify_backup,
 };
+use chinwag_node::{NodeMetadata, RingShare};
 use chinwag_protocol::codec;
-use serde_json::json;
+use serde_json::{Value as Json, json};
 
 use super::inspect::ScanProgress;
 use crate::cli::auth::identity::IdentityArgs;
@@ -31,7 +33,9 @@ const ADDRESS_FILE: &str = "address";
 /// The timeout for one backup page. A node normally reads a page in milliseconds, but its disk may be busy.
 const PAGE_TIMEOUT: Duration = Duration::from_secs(30);
 
-/// Back up a node's data to a file
+/// Back up one node's data to a file
+///
+/// The backup contains only the replicas on this node. To back up all data, use `chinwag cluster backup`.
 ///
 /// A running node sends its data over the network and keeps serving requests. If the node is stopped, its
 /// data directory is read directly. The output file gets its final name only when the backup is complete. Use
@@ -145,22 +149,38 @@ impl BackupCommand {
         let partial = partial_path(&self.out)?;
         let file_error = |source| BackupCommandError::File { path: partial.clone(), source };
         let out = File::create(&partial).map_err(file_error)?;
-        let written = self.write(BufWriter::new(out), &partial).await.and_then(|summary| {
+        let written = self.write(BufWriter::new(out), &partial).await.and_then(|written| {
             fs::rename(&partial, &self.out).map_err(file_error)?;
-            Ok(summary)
+            Ok(written)
         });
         if written.is_err() {
             // Remove the incomplete backup. If removal fails, the `.partial` suffix still marks the file as
             // incomplete.
             fs::remove_file(&partial).ok();
         }
-        let summary = written?;
+        let (summary, share) = written?;
         sync_parent_directory(&self.out)?;
-        self.report(summary)
+        self.report(summary, share.as_ref())
     }
 
-    fn report(&self, summary: BackupSummary) -> Result<Exit, CliError> {
-        print_summary(&self.output, &self.out, summary, "backed up to")?;
+    fn report(&self, summary: BackupSummary, share: Option<&RingShare>) -> Result<Exit, CliError> {
+        if self.output.json {
+            let mut document = summary_json(&self.out, summary);
+            document["node"] = json!(share.map(|it| &it.node));
+            document["partitions"] = json!(share.map(|it| it.partitions));
+            document["ring_partitions"] = json!(share.map(|it| it.ring_partitions));
+            output::print_json(&document)?;
+        } else {
+            let coverage = match share {
+                Some(RingShare { node, partitions, ring_partitions }) => {
+                    format!("node {node}, which has a replica of {partitions} of the {ring_partitions} partitions")
+                }
+                None => "one node, whose share of the partitions is unknown".to_owned(),
+            };
+            output::print(&summary_text(&self.out, summary, "backed up to"))?;
+            output::print(&format!("the backup covers only {coverage}\n"))?;
+            output::print_stderr("hint: to back up all data of the cluster, use `chinwag cluster backup`");
+        }
         if summary.corrupt == 0 {
             return Ok(Exit::Success);
         }
@@ -168,21 +188,26 @@ impl BackupCommand {
         Ok(Exit::Violation)
     }
 
-    async fn write(&self, out: BufWriter<File>, path: &Path) -> Result<BackupSummary, CliError> {
+    async fn write(&self, out: BufWriter<File>, path: &Path) -> Result<(BackupSummary, Option<RingShare>), CliError> {
         let file_error = |source| BackupCommandError::File { path: path.to_owned(), source };
         let mut writer = BackupWriter::new(out).map_err(file_error)?;
         let scratch = tempfile::tempdir().map_err(BackupCommandError::Scratch)?;
+        let mut metadata = BTreeMap::new();
+        let add = |page: BackupPage| {
+            metadata.extend(page.metadata());
+            writer.add(page).map_err(file_error)
+        };
         match DiskEngine::open_stopped(&self.data, scratch.path()) {
-            Ok(engine) => read_from_stopped_node(&engine, |page| writer.add(page).map_err(file_error))?,
+            Ok(engine) => read_from_stopped_node(&engine, add)?,
             Err(EngineOpenError::InUse { .. }) => {
-                self.read_from_running_node(|page| writer.add(page).map_err(file_error)).await?;
+                self.read_from_running_node(add).await?;
             }
             Err(error) => return Err(BackupCommandError::from(error).into()),
         }
         let (out, summary) = writer.finish().map_err(file_error)?;
         let out = out.into_inner().map_err(|error| file_error(error.into_error()))?;
         out.sync_all().map_err(file_error)?;
-        Ok(summary)
+        Ok((summary, NodeMetadata::read(&metadata).share))
     }
 
     async fn read_from_running_node(
@@ -267,7 +292,11 @@ impl RestoreCommand {
         }
         let summary = restored?;
         sync_parent_directory(data)?;
-        print_summary(&self.output, &self.data, summary, "restored to")?;
+        if self.output.json {
+            output::print_json(&summary_json(&self.data, summary))?;
+        } else {
+            output::print(&summary_text(&self.data, summary, "restored to"))?;
+        }
         output::print_stderr(RESTORE_HINT);
         Ok(Exit::Success)
     }
@@ -290,7 +319,7 @@ fn without_trailing_slash(path: &Path) -> &Path {
 }
 
 /// Fails if anything exists at `path`, including a dangling symbolic link.
-fn ensure_absent(path: &Path) -> Result<(), BackupCommandError> {
+pub(crate) fn ensure_absent(path: &Path) -> Result<(), BackupCommandError> {
     match path.symlink_metadata() {
         Ok(_) => Err(BackupCommandError::Exists(path.to_owned())),
         Err(_absent) => Ok(()),
@@ -298,24 +327,22 @@ fn ensure_absent(path: &Path) -> Result<(), BackupCommandError> {
 }
 
 /// Fsyncs the parent directory of `path`, so that the new directory entry survives a power loss.
-fn sync_parent_directory(path: &Path) -> Result<(), BackupCommandError> {
-    let parent =
-        path.parent().filter(|parent| !parent.as_os_str().is_empty()).unwrap_or_else(|| Path::new("."));
+pub(crate) fn sync_parent_directory(path: &Path) -> Result<(), BackupCommandError> {
+    let parent = parent_directory(path);
     let synced = File::open(parent).and_then(|directory| directory.sync_all());
     synced.map_err(|source| BackupCommandError::File { path: parent.to_owned(), source })
 }
 
-fn print_summary(
-    format: &OutputArgs,
-    path: &Path,
-    summary: BackupSummary,
-    relation: &str,
-) -> Result<(), CliError> {
-    let BackupSummary { records, corrupt } = summary;
-    if format.json {
-        let path = path.display().to_string();
-        return output::print_json(&json!({ "path": path, "records": records, "damaged": corrupt }));
-    }
+/// Returns the directory that contains `path`.
+pub(crate) fn parent_directory(path: &Path) -> &Path {
+    path.parent().filter(|parent| !parent.as_os_str().is_empty()).unwrap_or_else(|| Path::new("."))
+}
+
+fn summary_json(path: &Path, BackupSummary { records, corrupt }: BackupSummary) -> Json {
+    json!({ "path": path.display().to_string(), "records": records, "damaged": corrupt })
+}
+
+fn summary_text(path: &Path, BackupSummary { records, corrupt }: BackupSummary, relation: &str) -> String {
     let mut line = format!("{records} records {relation} {}\n", path.display());
     if corrupt > 0 {
         let corrupt = text::counted(
@@ -325,7 +352,7 @@ fn print_summary(
         );
         line.push_str(&format!("the backup omits {corrupt}\n"));
     }
-    output::print(&line)
+    line
 }
 
 #[cfg(test)]

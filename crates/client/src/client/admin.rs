@@ -103,6 +103,17 @@ impl Client {
         self.request_buckets(Request::SetBucket(bucket), RECONFIGURATION_TIMEOUT).await
     }
 
+    /// Deletes a bucket with all its keys, and returns the settings of the remaining buckets. Each node removes
+    /// its records in the background, or when it next starts. Succeeds if the bucket was already deleted. The
+    /// timeout is 30 s, whatever the client's timeout is.
+    ///
+    /// # Errors
+    /// [`RequestError::Invalid`] if the bucket is `default` or has never existed, or if a node runs a version
+    /// before 0.2.0. The other errors are those of [`change_ring`](Self::change_ring).
+    pub async fn delete_bucket(&self, name: impl Into<String>) -> Result<Vec<BucketSettings>, RequestError> {
+        self.request_buckets(Request::DeleteBucket(name.into()), RECONFIGURATION_TIMEOUT).await
+    }
+
     async fn request_status(
         &self,
         request: Request,

@@ -16,7 +16,7 @@ use chinwag_safety::without_rule;
 
 use super::prepared::{PreparedBallot, PreparedBallots};
 use super::{
-    AcceptorRequest, AcceptorResponse, GcWatermark, RegisterOperation, RegisterOutcome, RegisterState,
+    AcceptorRequest, AcceptorResponse, GcWatermark, RegisterOperation, RegisterOutcome, RegisterState, RegisterVersion,
 };
 use crate::{Ballot, Proposal, ProposalEvent};
 
@@ -64,6 +64,10 @@ pub trait ProposerDriver<K, A> {
     fn jitter(&mut self, max: Duration) -> Duration;
     /// Returns the current acceptors of a register.
     fn acceptors(&self, key: &K) -> AcceptorSet;
+    /// Returns the version above which the register starts when it is created. The default is 0.
+    fn version_floor(&self, _key: &K) -> RegisterVersion {
+        0
+    }
     /// Sends a request to all acceptors of a register. `call` is a unique number for this broadcast, and must
     /// be passed to [`Proposer::handle_response`] with each response.
     fn broadcast(&mut self, key: &K, call: u64, broadcast: AcceptorRequest);
@@ -279,7 +283,9 @@ impl<K: Ord + Clone + AsRef<[u8]>, A> Proposer<K, A> {
         let (proposal, request) = match self.prepared.take(&register.key) {
             Some(PreparedBallot { ballot, mut state }) if is_current(ballot) => {
                 self.last_ballot.round = self.last_ballot.round.max(ballot.next().round);
-                register.apply(Arc::make_mut(&mut state));
+                let next_state = Arc::make_mut(&mut state);
+                next_state.start_above(driver.version_floor(&register.key));
+                register.apply(next_state);
                 let mut proposal = Proposal::resume(acceptors, ballot);
                 let accept = proposal.propose(state);
                 (proposal, accept)

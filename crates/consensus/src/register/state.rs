@@ -64,6 +64,14 @@ impl RegisterState {
         (self.version < version).then(|| Self { version, ..self.clone() })
     }
 
+    /// Makes the next version of a register that has no value exceed `floor`. Clients cannot see the version of
+    /// such a register.
+    pub(super) fn start_above(&mut self, floor: RegisterVersion) {
+        if self.is_absent() {
+            self.version = self.version.max(floor);
+        }
+    }
+
     pub(super) const fn is_absent(&self) -> bool {
         self.value.is_none()
     }

@@ -21,6 +21,8 @@ pub(crate) enum Feature {
     TypedKeys,
     /// Exchanges of roles and credentials.
     AccessPolicy,
+    /// Configurations with deleted or restored buckets, and the scans of an export.
+    BucketLifecycle,
 }
 
 impl Feature {
@@ -33,7 +35,7 @@ impl Feature {
             | Self::HighReplicationFactor
             | Self::ZoneLevels
             | Self::TypedKeys
-            | Self::AccessPolicy => FeatureLevel::Current,
+            | Self::AccessPolicy | Self::BucketLifecycle => FeatureLevel::Current,
         }
     }
 }

@@ -14,14 +14,14 @@ use chinwag_membership::{MemberRecord, Membership, NodeId, PartitionId, Position
 use chinwag_merkle::ReplicaGroup;
 use chinwag_protocol::wire::{ErrorResponse, MemberInfo, MemberState};
 use chinwag_safety::without_rule;
-use chinwag_storage::StoreKey;
+use chinwag_storage::{BucketId, StoreKey};
 use chinwag_topology::{ClusterConfiguration, EpochTag, Placement, Quorum, QuorumRequirement};
 use smallvec::SmallVec;
 use tokio::time::Instant;
 
 use super::features::{Feature, FeatureLevel};
 use super::topology::survivors::{self, Survivors};
-use crate::buckets::Buckets;
+use crate::buckets::{Buckets, bucket_id};
 use crate::key_location::KeyLocation;
 
 /// For this long after its start, a node treats the members that it loaded from disk as reachable, although
@@ -211,6 +211,12 @@ impl ClusterView {
             survivor.name
         ))
         .with_hint("do not delete any data; run `chinwag cluster status` to compare the two clusters"))
+    }
+
+    /// Returns true if the bucket with this id was deleted.
+    pub(crate) fn is_deleted_bucket(&self, id: BucketId) -> bool {
+        self.buckets.by_id(id).is_none()
+            && self.configuration.deleted_buckets().iter().any(|bucket| bucket_id(bucket) == id)
     }
 
     /// The name of a key's bucket.

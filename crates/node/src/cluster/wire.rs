@@ -14,7 +14,7 @@ use chinwag_protocol::staleness::StaleReads;
 use chinwag_protocol::typed::TypedResult;
 use chinwag_protocol::wire::{ErrorResponse, Mutation, PutResponse, RequestOptions, WriteRequest};
 use chinwag_storage::{
-    Actor, BucketId, DotSet, IndexPage, KeyState, RegisterKey, RegisterPage, ReplicaClocks, SingleDelta,
+    Actor, BucketId, DotSet, IndexPage, KeyState, PartitionPage, RegisterKey, RegisterPage, ReplicaClocks, SingleDelta,
     StateDelta, StoreKey,
 };
 use chinwag_topology::{
@@ -156,6 +156,9 @@ pub enum ScanRequest {
     Index { prefix: Bytes, after: Bytes, limit: usize },
     /// Lists the keys that have changed, and registers `reader` to be notified of further changes.
     ChangeLog { keys: KeySelector, after: Option<WireChangeLogOffset>, reader: NodeId },
+    /// Reads a page of one partition for an export: the key states, or the keys of the registers. Since version
+    /// 0.2.0.
+    Partition { partition: u16, after: Option<Bytes> },
 }
 
 /// The response to a [`ScanRequest`].
@@ -163,6 +166,7 @@ pub enum ScanRequest {
 pub enum ScanResponse {
     Index(IndexPage),
     ChangeLog(ChangeLogSegment),
+    States(PartitionPage),
 }
 
 /// A measure of how far a data directory has progressed in voting. Peers use it to detect a rollback.

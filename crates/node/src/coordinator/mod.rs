@@ -256,6 +256,13 @@ impl Coordinator {
     /// Restarts a request under the newest configuration.
     fn restart(&self, CoordinatedRequest { location, deadline, kind, .. }: CoordinatedRequest<Responder>) {
         match kind {
+            RequestKind::Get(PendingGet { client, .. }) | RequestKind::Put(PendingPut { client, .. })
+                if self.peers.view().is_deleted_bucket(location.key.bucket) =>
+            {
+                let Some(responder) = client.responder else { return };
+                let description = format!("bucket {:?} was deleted during the request", location.bucket.name);
+                responder.reject(&self.outcomes, ErrorResponse::unavailable(description));
+            }
             RequestKind::Get(PendingGet { client, session, .. }) => {
                 let Some(responder) = client.responder else { return };
                 self.start_get(location, self.peers.view(), client.options, deadline, session, responder);

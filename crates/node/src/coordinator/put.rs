@@ -8,8 +8,8 @@ use std::time::Duration;
 use bytes::Bytes;
 use chinwag_membership::NodeId;
 use chinwag_protocol::typed::TypedResult;
-use chinwag_protocol::wire::{ErrorCode, ErrorResponse, Mutation, PutResponse, RequestOptions, WriteRequest};
-use chinwag_storage::{DotSet, KeyState, NewVersion, StorePutResult};
+use chinwag_protocol::wire::{Consistency, ErrorCode, ErrorResponse, Mutation, PutResponse, RequestOptions, WriteRequest};
+use chinwag_storage::{Dot, DotSet, KeyState, NewVersion, StorePutResult};
 use chinwag_topology::QuorumRule;
 use tokio::time::{Instant, sleep, timeout_at};
 use tracing::Instrument;
@@ -310,6 +310,22 @@ impl Coordinator {
         let write_quorum = WriteQuorum::new(requirement, &preference_list);
         preference_list.primaries.extend(preference_list.fallbacks);
         Ok((write_quorum, preference_list.primaries))
+    }
+
+    /// Writes an imported key state, whose first version has the dot `dot`, to a strict quorum. This node need
+    /// not be a primary, because it assigns no dot.
+    pub(crate) fn import(
+        &self,
+        location: KeyLocation,
+        state: Arc<KeyState>,
+        dot: Dot,
+        timeout_ms: u32,
+        responder: Responder,
+    ) {
+        let consistency = Consistency::Quorum;
+        let options = RequestOptions { consistency, primaries: true, timeout_ms, trace: None, staleness: false };
+        let written = WrittenVersion { dot: (dot.actor.0, dot.seq), context: Bytes::new(), session: Bytes::new(), replies: None };
+        self.restart_put(location, state, written, options, deadline(timeout_ms), responder);
     }
 
     /// Restarts a put whose version already has its dot: sends the state to the key's current primaries and

@@ -9,8 +9,10 @@
 //! - `acceptor` stores this node's votes.
 //! - `state_transfer` copies votes to a node that becomes an acceptor.
 //! - `gc` removes the records of deleted registers.
+//! - `bulk` exports and imports registers.
 
 mod acceptor;
+mod bulk;
 pub(crate) mod gc;
 mod paxos;
 mod requests;

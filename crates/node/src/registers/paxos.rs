@@ -7,7 +7,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use chinwag_consensus::register::{
-    AcceptorRequest, AcceptorSet, Proposer, ProposerDriver, ProposerResult, RegisterOperation,
+    AcceptorRequest, AcceptorSet, Proposer, ProposerDriver, ProposerResult, RegisterOperation, RegisterVersion,
 };
 use chinwag_protocol::codec;
 use chinwag_storage::{ReadError, RegisterKey, WriteError};
@@ -85,6 +85,11 @@ impl ProposerDriver<RegisterKey, Completion> for ProposerContext<'_> {
         let count =
             placement.read_replicas().len().try_into().expect("a replica group has at most `N_MAX` replicas");
         AcceptorSet { epoch: placement.epoch(), count }
+    }
+
+    fn version_floor(&self, key: &RegisterKey) -> RegisterVersion {
+        let bucket = self.view.buckets().ok().and_then(|buckets| buckets.by_id(key.bucket()));
+        bucket.map_or(0, |bucket| bucket.lifecycle.version_floor)
     }
 
     fn broadcast(&mut self, key: &RegisterKey, call: u64, request: AcceptorRequest) {
@@ -244,6 +249,10 @@ impl PaxosDriver {
         request: AcceptorRequest,
         on_response: impl FnOnce(PeerResponse) + Send + 'static,
     ) {
+        // The votes of a deleted bucket are being removed, so a vote could break an earlier promise.
+        if self.peers.view().is_deleted_bucket(key.bucket()) {
+            return on_response(PeerResponse::EpochMismatch);
+        }
         let vote = || self.acceptor.handle_request(key, request, self.context.now_ms());
         match self.topology.as_acceptor(key.group(), epoch_tag, vote) {
             Ok((acceptor, Ok((response, commit)))) => self.replica.on_durable(commit, move |durable| {

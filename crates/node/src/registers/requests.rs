@@ -22,7 +22,7 @@ use crate::reply::ClientReply;
 /// The maximum time by which an operation id may lie in the future: a thousand years, more than any wrong
 /// clock. The bound ensures that later ids can still exceed it.
 const ID_AHEAD_MAX_MS: u64 = 1000 * 365 * 86_400_000;
-const NO_MAJORITY: &str = "timed out waiting for a majority of the register's replicas to agree\n\
+pub(super) const NO_MAJORITY: &str = "timed out waiting for a majority of the register's replicas to agree\n\
     hint: check the nodes with `chinwag cluster status`";
 
 impl RegisterService {

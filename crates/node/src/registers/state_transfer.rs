@@ -212,9 +212,11 @@ async fn transfer_group(
         // Rewrite the local GC watermark even if there is no source, because it may be corrupt.
         let mut commit =
             acceptor.merge_records(group, Vec::new(), GcWatermark::default(), registers.context.now_ms())?;
-        for (_, FetchRegistersResponse { page, gc_watermark, .. }) in
+        for (_, FetchRegistersResponse { mut page, gc_watermark, .. }) in
             pages.into_iter().filter(|(id, _)| *id != me && merged.contains(id))
         {
+            let newest = registers.peers.view();
+            page.records.retain(|(key, _)| !newest.is_deleted_bucket(key.bucket()));
             commit = acceptor.merge_records(group, page.records, gc_watermark, registers.context.now_ms())?;
         }
         // After a failed commit the store rejects all writes, including the promotion to acceptor.

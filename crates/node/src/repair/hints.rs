@@ -182,11 +182,18 @@ impl HintDelivery<'_> {
     }
 
     /// Delivers one hint and deletes it. Returns `Some(true)` on success, `Some(false)` if the delivery
-    /// failed, and `None` if the hint must wait for its target to come back.
+    /// failed, and `None` if the hint must wait for its target to come back, or was discarded because its
+    /// bucket was deleted.
     async fn deliver(&self, key: &StoreKey, state: &Arc<KeyState>) -> Result<Option<bool>, DeliveryError> {
         let RepairService { peers, topology, .. } = self.repair;
         let group = self.repair.store.group_of(key);
         let view = peers.view();
+        if view.is_deleted_bucket(key.bucket) {
+            if let Some(commit) = self.repair.store.delete_hint(self.target.0, key, state)? {
+                commit.await?;
+            }
+            return Ok(None);
+        }
         let is_primary = view.is_primary(group, self.target);
         without_rule!(RerouteHints, let is_primary = true);
         let primaries = match is_primary {

@@ -8,11 +8,13 @@
 //! - `handoff` streams partitions during a rebalance.
 //! - `hints` implements hinted handoff.
 //! - `recovery` handles disk corruption, and `scrubber` verifies records and Merkle trees.
+//! - `deleted_buckets` removes the records of deleted buckets.
 //! - `on_demand` repairs the replica groups that sessions are waiting for.
 //! - `exchange_status`, `log` and `throttle` track and limit this work.
 
 pub(crate) mod anti_entropy;
 mod collisions;
+pub(crate) mod deleted_buckets;
 mod exchange;
 mod exchange_status;
 pub(crate) mod handoff;
@@ -34,6 +36,7 @@ use chinwag_protocol::frame::{FrameReader, FrameSender};
 use chinwag_safety::without_rule;
 use chinwag_storage::{DotSet, NodeGeneration, Store};
 use tokio::sync::Semaphore;
+use tokio::time::Instant;
 
 use crate::cluster::{Peers, Topology};
 use crate::config::Config;
@@ -118,6 +121,12 @@ impl RepairService {
 
     pub(crate) fn set_bandwidth(&self, bytes_per_second: u64) {
         self.exchanges.throttle.set_bandwidth(bytes_per_second);
+    }
+
+    /// Pauses after background work that has occupied the node's thread since `began`, if the node is serving
+    /// requests. All background work shares one budget.
+    pub(crate) async fn charge_work(&self, began: Instant) {
+        self.exchanges.throttle.charge_work(began).await;
     }
 
     /// Returns the log of exchanges that changed local data.

@@ -99,7 +99,7 @@ impl NodeService {
         let bucket = with_settings(&Bucket::new(&settings.name), settings)?;
         let mut proposal_fn =
             |view: &ClusterView, reports: &NodeReports| match view.buckets()?.by_name(&bucket.name) {
-                Some(known) if **known != bucket => Err(ErrorResponse::invalid(format!(
+                Some(known) if **known != (Bucket { lifecycle: known.lifecycle, ..bucket.clone() }) => Err(ErrorResponse::invalid(format!(
                     "bucket {:?} already exists with different settings",
                     bucket.name
                 ))
@@ -107,10 +107,10 @@ impl NodeService {
                     "show the settings with `chinwag bucket list`, or change the limits with `chinwag \
                      bucket set`",
                 )),
-                Some(_) => with_bucket(view, reports, bucket.clone()),
+                Some(known) => with_bucket(view, reports, Bucket::clone(known)),
                 None => {
                     check_replication_factor(view, &bucket)?;
-                    with_bucket(view, reports, bucket.clone())
+                    with_bucket(view, reports, self.new_incarnation(view, bucket.clone()))
                 }
             };
         self.topology.decide(&mut proposal_fn).await
@@ -128,7 +128,7 @@ impl NodeService {
     }
 }
 
-fn invalid(error: impl ToString) -> ErrorResponse {
+pub(super) fn invalid(error: impl ToString) -> ErrorResponse {
     ErrorResponse::invalid(error.to_string())
 }
 
@@ -203,6 +203,7 @@ fn plan_moves(next: &ClusterConfiguration, usage: impl Iterator<Item = StorageUs
 fn with_settings(bucket: &Bucket, settings: &BucketSettings) -> Result<Bucket, ErrorResponse> {
     Ok(Bucket {
         name: bucket.name.clone(),
+        lifecycle: bucket.lifecycle,
         kind: settings.kind.unwrap_or(bucket.kind),
         n: settings.n.map(ReplicationFactor::new).transpose().map_err(invalid)?.or(bucket.n),
         ttl: settings.ttl.or(bucket.ttl).filter(|it| !it.is_zero()),
@@ -224,7 +225,7 @@ fn check_replication_factor(view: &ClusterView, bucket: &Bucket) -> Result<(), E
 
 /// Returns the next configuration with `bucket` added or replaced. Fails if the resulting bucket table is
 /// invalid, or if some node could not decode it.
-fn with_bucket(
+pub(super) fn with_bucket(
     view: &ClusterView,
     reports: &NodeReports,
     bucket: Bucket,

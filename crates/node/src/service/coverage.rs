@@ -10,13 +10,13 @@ use chinwag_membership::{KeySpace, NodeId};
 use chinwag_merkle::ReplicaGroup;
 use chinwag_protocol::listing::{Coverage, PAGE_KEYS_MAX};
 use chinwag_protocol::wire::{Consistency, ErrorResponse};
-use chinwag_storage::{BucketId, ReadError};
+use chinwag_storage::ReadError;
 use chinwag_topology::{EpochTag, Placement, QuorumRule};
 use futures_util::future::join_all;
 use tokio::time::timeout;
 
 use super::NodeService;
-use crate::buckets::{Bucket, BucketKind};
+use crate::buckets::{Bucket, BucketKind, bucket_id};
 use crate::cluster::RpcError;
 use crate::cluster::levels::in_zone;
 use crate::cluster::view::ClusterView;
@@ -74,7 +74,7 @@ impl CoverageResult {
     /// `only` if that is set.
     pub(super) fn shortfall(&self, only: Option<u16>) -> Option<String> {
         let short = placements(&self.view, &self.bucket).filter(|&(group, placement)| {
-            only.is_none_or(|partition| partition == group.partition)
+            is_selected(group, only)
                 && self
                     .view
                     .configuration
@@ -99,12 +99,17 @@ impl CoverageResult {
                 }
                 QuorumRule::MajorityInEachZone => "a majority of the replicas in each zone".to_owned(),
             };
+            let scope = if only.is_some() { String::new() } else { format!(" for {count} of the partitions") };
             format!(
-                "quorum unavailable for {count} of the partitions: {required} must respond{}",
+                "quorum unavailable{scope}: {required} must respond{}",
                 String::from_iter(reasons)
             )
         })
     }
+}
+
+fn is_selected(group: ReplicaGroup, only: Option<u16>) -> bool {
+    only.is_none_or(|partition| partition == group.partition)
 }
 
 /// Returns the placement of each partition of a bucket, in ring order.
@@ -117,10 +122,12 @@ pub(super) fn placements<'a>(
 }
 
 impl NodeService {
-    /// Runs a scan on every read replica of the bucket that counts towards the consistency level.
+    /// Runs a scan on every read replica of the bucket that counts towards the consistency level, or on
+    /// the replicas of the partition `only` if that is set.
     pub(super) async fn coverage_query(
         &self,
         coverage: &Coverage,
+        only: Option<u16>,
         scan: impl Fn(NodeId) -> ScanRequest,
     ) -> Result<CoverageResult, ErrorResponse> {
         let view = self.peers.view();
@@ -129,7 +136,7 @@ impl NodeService {
             if bucket.kind.has_registers() { Consistency::Quorum } else { coverage.consistency };
         let rule = view.quorum_rule(consistency, &bucket, self.coordinator.zone(&view))?;
         let mut primaries = BTreeSet::<NodeId>::new();
-        for (group, _) in placements(&view, &bucket) {
+        for (group, _) in placements(&view, &bucket).filter(|(group, _)| is_selected(*group, only)) {
             let requirement = view.configuration.read_requirement(group, &rule);
             primaries.extend(requirement.quorums().iter().flat_map(|quorum| quorum.replicas.iter()));
         }
@@ -189,11 +196,16 @@ impl NodeService {
                     && self.topology.is_complete(view, group, true) == Ok(true)
             }
         };
+        let only = match scan {
+            ScanRequest::Partition { partition, .. } => Some(partition),
+            ScanRequest::Index { .. } | ScanRequest::ChangeLog { .. } => None,
+        };
         let incomplete = placements(view, bucket).filter(|(group, placement)| {
+            is_selected(*group, only) &&
             placement.read_replicas().contains(&self.peers.me) && !is_complete(*group)
         });
         let incomplete = incomplete.map(|(group, _)| group.partition).collect();
-        let id = BucketId::of(&bucket.name);
+        let id = bucket_id(bucket);
         let scanned = match scan {
             ScanRequest::Index { prefix, after, limit } => {
                 let page = self.store.list(
@@ -217,6 +229,7 @@ impl NodeService {
                 self.replica.until_durable(self.store.barrier()).await?;
                 ScanResponse::ChangeLog(excerpt)
             }
+            ScanRequest::Partition { partition, after } => self.scan_partition(bucket, partition, after).await?,
         };
         Ok((scanned, incomplete))
     }

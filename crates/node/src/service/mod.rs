@@ -2,9 +2,11 @@
 //!
 //! `peer` dispatches the requests of other nodes. `pages` serves dumps and backups. `metrics` reports on this
 //! node and `status` on the cluster. `admin` executes operators' changes. `listing` and `watches` cover many
-//! keys, and query all primaries through `coverage`.
+//! keys, and query all primaries through `coverage`. `bulk` exports and imports buckets.
 
 mod admin;
+mod bucket_lifecycle;
+mod bulk;
 mod coverage;
 mod listing;
 pub(crate) mod metrics;
@@ -251,6 +253,8 @@ impl NodeService {
                 self.create_bucket(&settings).await.and_then(|()| self.buckets())
             }
             Request::SetBucket(settings) => self.set_bucket(&settings).await.and_then(|()| self.buckets()),
+            Request::DeleteBucket(name) => self.delete_bucket(&name).await.and_then(|()| self.buckets()),
+            Request::Bulk(request) => self.handle_bulk(*request).await.map(Response::Bulk),
             Request::Dump { after } => self.dump(after).await.map(Response::Dump),
             Request::Backup { after } => self.backup(after).await,
             Request::Repair(scope) => anti_entropy::repair(&self.repair, &scope).await.map(Response::Repair),

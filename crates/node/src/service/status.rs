@@ -172,9 +172,9 @@ impl StatusSnapshot<'_> {
         self.view.reachable().filter(|&it| self.newest.ring_status(it).is_none())
     }
 
-    /// Returns the number of partitions that have a replica group for which `predicate` is true.
+    /// Returns the number of partitions that have a replica group in use for which `predicate` is true.
     fn partitions(&self, predicate: impl Fn(ReplicaGroup, &Placement) -> bool) -> u64 {
-        let matching = self.newest.placements().filter(|&(group, placement)| predicate(group, placement));
+        let matching = self.newest.placements().filter(|&(group, placement)| self.newest.uses_replication_factor(group.n) && predicate(group, placement));
         matching.map(|(group, _)| group.partition).collect::<BTreeSet<_>>().len() as u64
     }
 

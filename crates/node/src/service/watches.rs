@@ -18,6 +18,7 @@ use tokio::sync::{Notify, Semaphore};
 use tokio::time::{Instant, sleep, timeout_at};
 
 use super::NodeService;
+use crate::buckets::bucket_id;
 use crate::cluster::wire::{ScanRequest, ScanResponse};
 
 /// The maximum number of watch requests that wait at one node.
@@ -171,7 +172,7 @@ impl NodeService {
         for bucket in
             self.peers.view().configuration.buckets().iter().filter(|bucket| !bucket.kind.has_registers())
         {
-            has_more |= self.store.schedule_stored_expiries(BucketId::of(&bucket.name))?;
+            has_more |= self.store.schedule_stored_expiries(bucket_id(bucket))?;
         }
         Ok(has_more)
     }
@@ -190,7 +191,7 @@ impl NodeService {
         })?;
         let deadline = Instant::now() + WAIT_MAX.min(Duration::from_millis(request.wait_ms.into()));
         let bucket =
-            BucketId::of(&self.peers.view().buckets()?.bucket(request.coverage.bucket.as_deref())?.name);
+            bucket_id(self.peers.view().buckets()?.bucket(request.coverage.bucket.as_deref())?);
         let waiting = self.watches.waiting.lock().entry(bucket).or_default().clone();
         let mut linger = LINGER;
         loop {
@@ -245,7 +246,7 @@ impl NodeService {
             after: after.get(&primary.0).copied(),
             reader: self.peers.me,
         };
-        let result = self.coverage_query(coverage, scan).await?;
+        let result = self.coverage_query(coverage, None, scan).await?;
         if let Some(reason) = result.shortfall(only) {
             return Err(ErrorResponse::unavailable(reason));
         }

@@ -3,6 +3,8 @@
 #![expect(clippy::unwrap_used, reason = "helpers of tests fail by panicking, as tests do")]
 
 mod acks;
+mod backup;
+mod bucket_deletion;
 mod buckets;
 mod clients;
 mod deletes;
@@ -12,6 +14,7 @@ mod intruders;
 mod jumbos;
 mod outages;
 mod routing;
+mod small_cluster;
 mod support;
 mod zones;
 

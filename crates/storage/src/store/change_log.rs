@@ -100,6 +100,11 @@ impl ChangeLogs {
         Ok(entries.filter(|it| it[0].0 == offset).map(|mut it| it.split_off(1)))
     }
 
+    /// Stops appending to the change log of a deleted bucket.
+    pub(super) fn close(&self, bucket: BucketId) {
+        self.heads.lock().remove(&bucket);
+    }
+
     /// Skips one number in each change log, so that no reader continues across changes that may have been
     /// lost.
     pub(super) fn record_gap(&self) {

@@ -174,6 +174,7 @@ fn open_with(
         tombstones: TombstoneIndex::default(),
         expiries: ExpirySchedule::default(),
         backlogs: HintBacklogs::new(options.hint_bytes_max),
+        deleted_buckets: BTreeSet::new(),
         known_corrupt: BTreeSet::new(),
         counters: StoreCounters::default(),
         last_corruption: None,

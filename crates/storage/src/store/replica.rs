@@ -35,7 +35,7 @@ use super::vote_losses::VoteLosses;
 use super::{KeyStateChange, StoreCounters, StoreIdentity, StoreMergeResult, StorePutResult, WriteError};
 use crate::engine::{ColumnFamily, Commit, Engine, ReadError, WriteBatch};
 use crate::format;
-use crate::key::StoreKey;
+use crate::key::{BucketId, StoreKey};
 use crate::version::{Actor, Dot, DotSet, HlcSource, KeyState, NewVersion, StoredSibling};
 use bytes::Bytes;
 use chinwag_merkle::{Cutoff, EntryHash, ReplicaGroup};
@@ -74,6 +74,8 @@ pub(super) struct StoreState {
     pub(super) tombstones: TombstoneIndex,
     pub(super) expiries: ExpirySchedule,
     pub(super) backlogs: HintBacklogs,
+    /// The buckets whose versions are discarded instead of merged.
+    pub(super) deleted_buckets: BTreeSet<BucketId>,
     /// The records that are known to be corrupt, so that each is counted and reported once.
     pub(super) known_corrupt: BTreeSet<(ColumnFamily, Bytes)>,
     pub(super) counters: StoreCounters,
@@ -220,6 +222,9 @@ impl StoreState {
         if let Some(displaced) = displaced {
             seen.insert(self.rewrite_displaced(key, &mut state, displaced, &mut batch));
             changed = true;
+        }
+        if self.deleted_buckets.contains(&key.bucket) {
+            changed |= state.retain(|_| false);
         }
         if self.stale_clock_actors.contains_key(&group) {
             self.put_clock(&mut batch, group, new_runs.iter().map(|dot| dot.actor));

@@ -11,6 +11,7 @@ use chinwag_merkle::{
     Cutoff, Digest, EntryHash, LEAF_KEYS_MAX, LeafIndex, MerkleLeaf, PrefixInterval, ReplicaGroup, TreeEntry,
     TreeKey, entry_hash,
 };
+use serde::{Deserialize, Serialize};
 use std::cmp::Ordering;
 use std::sync::Arc;
 
@@ -39,7 +40,57 @@ impl StatePage {
     }
 }
 
+/// One replica's page of the keys that a bucket has in a partition.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct PartitionPage {
+    /// The keys and their states, in key order.
+    pub states: Vec<(StoreKey, Arc<KeyState>)>,
+    /// The last key of this page; `None` on the last page.
+    pub next: Option<StoreKey>,
+    /// The result of [`Store::read`] for every other key in the page's range.
+    pub absent: KeyState,
+}
+
+impl PartitionPage {
+    /// The state of `key`, if the page has a record of it.
+    #[must_use]
+    pub fn state_of(&self, key: &StoreKey) -> Option<&KeyState> {
+        let index = self.states.binary_search_by(|(stored, _)| stored.cmp(key)).ok()?;
+        Some(&self.states[index].1)
+    }
+}
+
 impl Store {
+    /// Returns up to `limit` keys of one bucket in a replica group, starting after the key `after`, or at the
+    /// first key.
+    ///
+    /// # Errors
+    /// See [`ReadError`]. Unlike the other scans, this one fails if it finds a corrupt record.
+    pub fn partition_page(
+        &self,
+        group: ReplicaGroup,
+        bucket: BucketId,
+        after: Option<&StoreKey>,
+        limit: usize,
+    ) -> Result<PartitionPage, ReadError> {
+        let family = ColumnFamily::Keys;
+        let mut inner = self.lock();
+        let loss_count = inner.loss_count(group);
+        let mut page = StatePageBuilder::new(limit);
+        if let Some(interval) = inner.forest.layout().interval_of(group)
+            && after.is_none_or(|key| key.position <= interval.last())
+        {
+            let resumed = after.map(|key| format::successor(&format::state_key(key)));
+            let from = format::position_bound(bucket, interval.first()).max(resumed.unwrap_or_default());
+            page.fill(&mut inner, family, from, format::after_position(bucket, interval.last()), read_state)?;
+        }
+        if inner.loss_count(group) != loss_count {
+            return Err(ReadError::Corrupt { family, reason: "a record of the partition was lost".to_owned() });
+        }
+        let StatePage { states, next } = page.finish();
+        Ok(PartitionPage { states, next, absent: KeyState::context_only(inner.clock(group).clone()) })
+    }
+
     /// Returns up to `limit` keys in order of bucket, ring position and key, starting after the key `after`,
     /// or at the first key.
     ///

@@ -9,6 +9,7 @@ mod dependencies;
 mod dot_set;
 mod hlc;
 mod lww;
+mod renumber;
 mod session;
 mod state;
 mod token;

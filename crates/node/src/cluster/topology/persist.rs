@@ -4,7 +4,7 @@ use chinwag_membership::NodeId;
 use chinwag_storage::{ReadError, Store, WriteError};
 use chinwag_topology::{ClusterConfiguration, VoterState};
 
-use crate::buckets::{Bucket, DEFAULT};
+use crate::buckets::{Bucket, DEFAULT, bucket_id};
 use crate::cluster::view::buckets_of;
 use crate::config::Config;
 use crate::metadata;
@@ -35,7 +35,10 @@ pub(crate) fn persist_configuration(
         )?;
     }
     if !after.members().is_empty() {
-        store.set_bucket_n(buckets_of(after).replication_overrides())?;
+        // The records of a deleted bucket stay in their replica groups until they are removed.
+        let buckets = after.buckets().iter().chain(after.deleted_buckets());
+        store.set_bucket_n(buckets.filter_map(|bucket| Some((bucket_id(bucket), bucket.n?.get()))).collect())?;
+        store.set_deleted_buckets(after.deleted_buckets().iter().map(bucket_id).collect());
     }
     // A replica group that had no registers had no votes to lose.
     store.registers().mark_repaired(|group| !before.has_registers(group));
@@ -102,7 +105,7 @@ pub(crate) fn check_buckets(
         with_keys.iter().filter_map(|&it| written.by_id(it)).filter(|_| !before.members().is_empty())
     {
         if buckets
-            .by_name(&stored.name)
+            .by_id(bucket_id(stored))
             .is_none_or(|current| current.immutable_settings(n) != stored.immutable_settings(n))
         {
             return Err(BucketCheckError::StoredKeys { name: stored.name.clone(), stored: describe(stored) });
@@ -110,8 +113,9 @@ pub(crate) fn check_buckets(
     }
     for configured in config.buckets.to_vec().iter().filter(|bucket| **bucket != Bucket::new(DEFAULT)) {
         match buckets.by_name(&configured.name) {
-            Some(current) if **current == *configured => {}
-            Some(current) if current.immutable_settings(n) != configured.immutable_settings(n) => {
+            Some(current) if **current == (Bucket { lifecycle: current.lifecycle, ..configured.clone() }) => {}
+            // The settings may describe a deleted bucket whose name was reused.
+            Some(current) if current.lifecycle.incarnation == 0 && current.immutable_settings(n) != configured.immutable_settings(n) => {
                 return Err(BucketCheckError::Settings {
                     name: configured.name.clone(),
                     cluster: describe(current),

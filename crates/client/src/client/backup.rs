@@ -1,0 +1,142 @@
+//! Backup and restore of a whole cluster, and copying a bucket.
+//!
+//! A backup holds one merged copy of each key, and nothing about the nodes that stored it. It can therefore be
+//! restored into a cluster with any number of nodes, partition count and secret.
+//!
+//! ```no_run
+//! use std::fs::File;
+//!
+//! use chinwag_client::Client;
+//! use chinwag_client::backup::{ClusterBackupReader, RestoreOptions};
+//!
+//! # async fn example(old: Client, new: Client) -> Result<(), Box<dyn std::error::Error>> {
+//! let manifest = old.backup_cluster(File::create("cluster.backup")?, |_progress| ()).await?;
+//! assert!(manifest.is_complete());
+//!
+//! let backup = ClusterBackupReader::new(File::open("cluster.backup")?)?;
+//! new.plan_restore(backup, RestoreOptions::default()).await?.run(|_progress| ()).await?;
+//! # Ok(())
+//! # }
+//! ```
+
+mod error;
+mod file;
+mod restore;
+mod transfer;
+
+use std::io::Write;
+use std::time::Duration;
+
+pub use chinwag_protocol::bulk::{Bucket, BucketCatalog};
+pub use error::{BackupFileError, TransferError};
+pub use file::{BackupHeader, BackupManifest, BucketContents, ClusterBackupReader};
+pub use restore::{RestoreId, RestoreIdError, RestoreOptions, RestorePlan};
+
+use super::{Client, RequestError};
+use file::{ClusterBackupWriter, KeyChunk};
+use transfer::{BucketImport, PartitionExport, check_target};
+
+/// The progress of a backup, restore or copy.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct TransferProgress<'a> {
+    /// The bucket that is being read.
+    pub bucket: &'a str,
+    /// The number of keys of that bucket that were transferred so far.
+    pub keys: u64,
+    /// The share of that bucket's partitions that were transferred so far, from 0 to 100.
+    pub percent: u32,
+}
+
+impl<'a> TransferProgress<'a> {
+    fn new(catalog: &BucketCatalog, bucket: &'a Bucket, partition: u16, keys: u64) -> Self {
+        let percent = 100 * u32::from(partition) / catalog.parameters.partitions.count();
+        Self { bucket: &bucket.name, keys, percent }
+    }
+}
+
+impl Client {
+    /// Writes a backup of the whole cluster to `out`, and returns a description of its contents. The writes to
+    /// `out` block the task. `on_progress` is called after each page of keys.
+    ///
+    /// Each partition is read from all its reachable replicas, which must meet the client's [consistency
+    /// level](Self::consistency) (a quorum by default). The backup is not a point-in-time snapshot.
+    ///
+    /// A partition with too few replicas does not end the backup. It is recorded as missing, so **check
+    /// [`BackupManifest::is_complete`]**.
+    ///
+    /// # Errors
+    /// [`TransferError::Request`] if a request keeps failing for the client's timeout, or
+    /// [`TransferError::Write`]. The output is then truncated, and readers reject it.
+    pub async fn backup_cluster(
+        &self,
+        out: impl Write,
+        mut on_progress: impl FnMut(TransferProgress<'_>),
+    ) -> Result<BackupManifest, TransferError> {
+        let header = BackupHeader {
+            version: env!("CARGO_PKG_VERSION").to_owned(),
+            consistency: self.consistency,
+            catalog: self.catalog().await?,
+        };
+        let mut writer = ClusterBackupWriter::new(out, &header)?;
+        let mut contents = Vec::new();
+        let mut retry_for = self.timeout;
+        for (index, bucket) in header.catalog.buckets.iter().enumerate() {
+            let mut found = BucketContents::default();
+            for partition in header.catalog.parameters.partitions.iter().map(|it| it.0) {
+                let mut export = PartitionExport::new(self, bucket, partition);
+                loop {
+                    let page = match export.next_page(retry_for).await {
+                        Ok(Some(page)) => page,
+                        Ok(None) => break,
+                        Err(error @ RequestError::Unavailable(_)) => {
+                            found.missing.insert(partition, error.to_string());
+                            // The backup is incomplete in any case, so do not wait for each partition.
+                            retry_for = Duration::ZERO;
+                            break;
+                        }
+                        Err(error) => return Err(error.into()),
+                    };
+                    found.record(partition, &page);
+                    writer.add(KeyChunk { bucket: index, partition, keys: page.keys })?;
+                    on_progress(TransferProgress::new(&header.catalog, bucket, partition, found.keys));
+                }
+            }
+            contents.push(found);
+        }
+        writer.finish(contents.clone())?;
+        Ok(BackupManifest { header, contents })
+    }
+
+    /// Copies all keys of the bucket `from` into the bucket `to`, with their siblings and expiry times. `to` must
+    /// be empty and of the same kind, and may have another replication factor. Registers get higher versions.
+    ///
+    /// The source is read as in [`backup_cluster`](Self::backup_cluster). Writes and deletes during the copy may
+    /// be missed.
+    ///
+    /// # Errors
+    /// After [`TransferError::Request`], `to` may hold some of the keys: delete it and start again. After any
+    /// other error, nothing was changed.
+    pub async fn copy_bucket(
+        &self,
+        from: &str,
+        to: &str,
+        mut on_progress: impl FnMut(TransferProgress<'_>),
+    ) -> Result<BucketContents, TransferError> {
+        let catalog = self.catalog().await?;
+        let find = |name: &str| catalog.bucket(name).ok_or_else(|| TransferError::NoBucket(name.to_owned()));
+        let source = find(from)?;
+        let target = find(to)?;
+        check_target(self, &catalog, source, target).await?;
+        let mut import = BucketImport::prepare(self, from, target.clone(), catalog.nonce).await?;
+        let mut copied = BucketContents::default();
+        for partition in catalog.parameters.partitions.iter().map(|it| it.0) {
+            let mut export = PartitionExport::new(self, source, partition);
+            while let Some(page) = export.next_page(self.timeout).await? {
+                copied.record(partition, &page);
+                import.write(page.keys).await?;
+                on_progress(TransferProgress::new(&catalog, source, partition, copied.keys));
+            }
+        }
+        Ok(copied)
+    }
+}

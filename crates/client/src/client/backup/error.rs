@@ -1,0 +1,72 @@
+//! The errors of backups, restores and bucket copies.
+
+use std::io;
+
+use chinwag_protocol::admin::BucketKind;
+
+use crate::RequestError;
+
+/// The reason why a cluster backup cannot be read.
+#[derive(Debug, thiserror::Error)]
+pub enum BackupFileError {
+    /// The operating system returned a read error.
+    #[error("cannot read the backup: {0}")]
+    Read(#[source] io::Error),
+    /// The input is not a backup.
+    #[error("the input is not a chinwag backup\nhint: if the backup is compressed or encrypted, decode it first")]
+    NotABackup,
+    /// The input is the backup of a single node.
+    #[error("the input is the backup of one node, not of a cluster\nhint: use `chinwag store restore`")]
+    NodeBackup,
+    /// The backup is intact as far as it was read, but uses a format that this version does not know.
+    #[error("the backup was created by a newer version of chinwag\nhint: use that version or a later one")]
+    Version,
+    /// The backup ends before its last chunk.
+    #[error("the backup is truncated\nhint: use another copy of the backup")]
+    Truncated,
+    /// The chunk that starts at this byte offset is corrupt.
+    #[error("the backup is corrupt in the chunk at byte {0}\nhint: use another copy of the backup")]
+    Corrupt(u64),
+}
+
+/// The reason why a backup, a restore or a bucket copy failed.
+#[derive(Debug, thiserror::Error)]
+pub enum TransferError {
+    /// A request failed, and retries did not help.
+    #[error(transparent)]
+    Request(#[from] RequestError),
+    /// The backup cannot be read.
+    #[error(transparent)]
+    File(#[from] BackupFileError),
+    /// The backup cannot be written.
+    #[error("cannot write the backup: {0}")]
+    Write(#[from] io::Error),
+    /// The cluster has no bucket of this name.
+    #[error("bucket {0:?} does not exist\nhint: check the name, or create it with `chinwag bucket create`")]
+    NoBucket(String),
+    /// The backup has no bucket of this name.
+    #[error("the backup has no bucket {0:?}\nhint: list its buckets with `chinwag cluster verify-backup`")]
+    NotInBackup(String),
+    /// The target bucket has another kind than the source.
+    #[error("bucket {name:?} is of kind {found}, but the data requires kind {required}")]
+    WrongKind {
+        /// The name of the target bucket.
+        name: String,
+        /// The kind of the target bucket.
+        found: BucketKind,
+        /// The kind of the source bucket.
+        required: BucketKind,
+    },
+    /// The target bucket has keys.
+    #[error("bucket {0:?} is not empty")]
+    NotEmpty(String),
+    /// The target is a last-writer-wins bucket with tombstones, which would supersede the imported values.
+    #[error(
+        "bucket {0:?} has recent deletes, which would override the older values\n\
+         hint: start all nodes, and retry once anti-entropy has purged the tombstones"
+    )]
+    HasTombstones(String),
+    /// The id of the restore to resume is mistyped, or belongs to another backup.
+    #[error("the restore id does not match this backup\nhint: pass the id that the interrupted restore printed")]
+    WrongRestoreId,
+}

@@ -1,0 +1,157 @@
+//! The two halves of a backup, restore or copy: reading a partition, and writing keys to a bucket.
+
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+use chinwag_membership::{ClusterParameters, PartitionId};
+use chinwag_protocol::bulk::{
+    Bucket, BucketCatalog, BucketRef, BulkRequest, BulkResponse, ExportPage, ExportRequest, ExportedData,
+    ExportedKey, ImportRequest,
+};
+use chinwag_protocol::wire::{Request, Response};
+use tokio::time::{Instant, sleep};
+use xxhash_rust::xxh3::xxh3_64_with_seed;
+
+use super::TransferError;
+use crate::client::{Client, RequestError, unexpected_response};
+
+/// The timeout of one request. It exceeds the time that a node waits for replicas or for the voters.
+const BULK_TIMEOUT: Duration = Duration::from_secs(30);
+const RETRY_PAUSE: Duration = Duration::from_millis(200);
+
+impl Client {
+    pub(super) async fn catalog(&self) -> Result<BucketCatalog, RequestError> {
+        self.request_catalog(BulkRequest::Catalog, Duration::ZERO).await
+    }
+
+    async fn request_catalog(
+        &self,
+        request: BulkRequest,
+        retry_for: Duration,
+    ) -> Result<BucketCatalog, RequestError> {
+        match self.send_bulk(request, retry_for).await? {
+            Response::Bulk(BulkResponse::Catalog(catalog)) => Ok(catalog),
+            other => Err(unexpected_response(other)),
+        }
+    }
+
+    /// Sends a request, and repeats it until `retry_for` has passed since its first transient failure.
+    async fn send_bulk(&self, request: BulkRequest, retry_for: Duration) -> Result<Response, RequestError> {
+        let mut first_failure = None;
+        loop {
+            match self.send(Request::Bulk(Box::new(request.clone())), BULK_TIMEOUT).await {
+                Err(error)
+                    if error.is_retryable()
+                        && first_failure.get_or_insert_with(Instant::now).elapsed() < retry_for =>
+                {
+                    sleep(RETRY_PAUSE).await;
+                }
+                result => return result,
+            }
+        }
+    }
+}
+
+/// Reads the keys that a bucket has in one partition.
+pub(super) struct PartitionExport<'a> {
+    client: &'a Client,
+    /// The request for the next page; `None` after the last page.
+    request: Option<ExportRequest>,
+}
+
+impl<'a> PartitionExport<'a> {
+    pub(super) fn new(client: &'a Client, bucket: &Bucket, partition: u16) -> Self {
+        let consistency = client.consistency;
+        Self { client, request: Some(ExportRequest { bucket: bucket.into(), partition, after: None, consistency }) }
+    }
+
+    pub(super) async fn next_page(&mut self, retry_for: Duration) -> Result<Option<ExportPage>, RequestError> {
+        let Some(request) = self.request.clone() else { return Ok(None) };
+        match self.client.send_bulk(BulkRequest::Export(request.clone()), retry_for).await? {
+            Response::Bulk(BulkResponse::Exported(page)) => {
+                self.request = page.next.clone().map(|next| ExportRequest { after: Some(next), ..request });
+                Ok(Some(page))
+            }
+            other => Err(unexpected_response(other)),
+        }
+    }
+}
+
+/// Fails unless `target`, a bucket of `catalog`, is empty and has the kind of `source`.
+pub(super) async fn check_target(
+    client: &Client,
+    catalog: &BucketCatalog,
+    source: &Bucket,
+    target: &Bucket,
+) -> Result<(), TransferError> {
+    let name = target.name.clone();
+    if target.kind != source.kind {
+        return Err(TransferError::WrongKind { name, found: target.kind, required: source.kind });
+    }
+    let mut has_tombstones = false;
+    for partition in catalog.parameters.partitions.iter() {
+        let mut export = PartitionExport::new(client, target, partition.0);
+        while let Some(page) = export.next_page(client.timeout).await? {
+            if !page.keys.is_empty() {
+                return Err(TransferError::NotEmpty(name));
+            }
+            has_tombstones |= page.has_tombstones;
+        }
+    }
+    if has_tombstones && target.kind.uses_timestamps() { Err(TransferError::HasTombstones(name)) } else { Ok(()) }
+}
+
+/// Writes exported keys to one bucket, and assigns their dots.
+///
+/// The dots depend only on the nonce, the buckets and the order of the keys. An import that is repeated with the
+/// same nonce and keys therefore writes the same versions. Replicas ignore versions that they have seen, so the
+/// repetition creates no siblings, and does not undo the writes and deletes that clients have made meanwhile.
+pub(super) struct BucketImport<'a> {
+    client: &'a Client,
+    parameters: ClusterParameters,
+    bucket: BucketRef,
+    actor: u64,
+    /// The number of dots that were assigned in each partition of the target.
+    assigned: BTreeMap<PartitionId, u64>,
+}
+
+impl<'a> BucketImport<'a> {
+    /// Creates or configures the bucket `target`, which receives the keys of the bucket called `source`.
+    pub(super) async fn prepare(
+        client: &'a Client,
+        source: &str,
+        target: Bucket,
+        nonce: u64,
+    ) -> Result<Self, TransferError> {
+        let name = target.name.clone();
+        let catalog = client.request_catalog(BulkRequest::Prepare(target), client.timeout).await?;
+        let bucket = BucketRef::from(catalog.bucket(&name).ok_or(TransferError::NoBucket(name))?);
+        let identity = format!("{source}/{}/{}", bucket.name, bucket.incarnation);
+        let actor = xxh3_64_with_seed(identity.as_bytes(), nonce);
+        Ok(Self { client, parameters: catalog.parameters, bucket, actor, assigned: BTreeMap::new() })
+    }
+
+    /// Writes one page of keys.
+    pub(super) async fn write(&mut self, keys: Vec<ExportedKey>) -> Result<(), RequestError> {
+        if keys.is_empty() {
+            return Ok(());
+        }
+        let keys = keys.into_iter().map(|key| self.assign_dots(key)).collect::<Result<_, _>>()?;
+        let request = ImportRequest { bucket: self.bucket.clone(), actor: self.actor, keys };
+        match self.client.send_bulk(BulkRequest::Import(request), self.client.timeout).await? {
+            Response::Bulk(BulkResponse::Imported) => Ok(()),
+            other => Err(unexpected_response(other)),
+        }
+    }
+
+    /// Reserves a dot for each sibling of a key. Returns the first sequence number and the key.
+    fn assign_dots(&mut self, exported: ExportedKey) -> Result<(u64, ExportedKey), RequestError> {
+        let ExportedData::Siblings { count, .. } = exported.data else { return Ok((0, exported)) };
+        let ClusterParameters { partitions, partitioner, key_space, .. } = &self.parameters;
+        let key = key_space.parse(&exported.key).map_err(|error| RequestError::Invalid(error.to_string()))?;
+        let assigned = self.assigned.entry(partitions.of(partitioner.position(&key))).or_default();
+        let first = *assigned + 1;
+        *assigned += u64::from(count);
+        Ok((first, exported))
+    }
+}

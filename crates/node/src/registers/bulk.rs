@@ -1,0 +1,102 @@
+//! The export and import of registers. Both run CASPaxos for each key, so an export never contains a value that
+//! was accepted but not chosen.
+
+use bytes::Bytes;
+use chinwag_consensus::register::{
+    Expectation, OperationId, ProposerResult, RegisterOperation, RegisterOutcome, RegisterRecord,
+    RegisterUpdate, VersionedValue,
+};
+use chinwag_merkle::ReplicaGroup;
+use chinwag_protocol::wire::ErrorResponse;
+use chinwag_storage::{BucketId, ColumnFamily, IndexPage, ReadError, RegisterKey};
+use rand::RngExt;
+use tokio::sync::oneshot;
+use tokio::time::Instant;
+
+use super::RegisterService;
+use super::requests::NO_MAJORITY;
+use crate::key_location::KeyLocation;
+
+impl RegisterService {
+    /// Returns a page of the keys after `after` for which this acceptor has a record, with or without a value.
+    pub(crate) fn stored_keys(
+        &self,
+        group: ReplicaGroup,
+        bucket: BucketId,
+        after: &[u8],
+    ) -> Result<IndexPage, ReadError> {
+        let after = Bytes::copy_from_slice(RegisterKey::of(group, bucket, after).as_ref());
+        let page = self.acceptor.tables.records::<RegisterRecord>(group, Some(after))?;
+        if page.is_damaged {
+            self.topology.notify_possible_corruption();
+            let reason = "a register's record is corrupt".to_owned();
+            return Err(ReadError::Corrupt { family: ColumnFamily::Registers, reason });
+        }
+        let in_bucket = page.records.iter().filter(|(key, _)| key.bucket() == bucket);
+        let keys: Vec<_> =
+            in_bucket.map(|(key, _)| (Bytes::copy_from_slice(key.key()), group.partition)).collect();
+        let has_more = page.next.is_some() && keys.len() == page.records.len();
+        let next = keys.last().filter(|_| has_more).map(|(key, _)| key.clone());
+        Ok(IndexPage { keys, next })
+    }
+
+    /// Reads a register linearizably.
+    pub(crate) async fn export(
+        &self,
+        key: RegisterKey,
+        deadline: Instant,
+    ) -> Result<Option<VersionedValue>, ErrorResponse> {
+        match self.decide(key, RegisterOperation::Read, deadline).await {
+            Some(RegisterOutcome::Found(found)) => Ok(found),
+            Some(_) | None => Err(ErrorResponse::unavailable(NO_MAJORITY)),
+        }
+    }
+
+    /// Writes an exported value to a register, unless the register has a value. The new version is above the
+    /// bucket's version floor.
+    pub(crate) async fn import(
+        &self,
+        location: &KeyLocation,
+        VersionedValue { value, version }: VersionedValue,
+        deadline: Instant,
+    ) -> Result<(), ErrorResponse> {
+        let floor = location.bucket.lifecycle.version_floor;
+        if version > floor {
+            return Err(ErrorResponse::invalid(format!(
+                "a register's version would go backwards, from {version} to {}",
+                floor + 1
+            ))
+            .with_hint("check that the clocks of this cluster are not behind those of the source"));
+        }
+        let id = OperationId {
+            created_at_us: self.context.cluster_time.now_us(),
+            client: self.context.with_rng(|rng| rng.random()),
+        };
+        let operation = RegisterOperation::RegisterUpdate(RegisterUpdate {
+            id,
+            acked_before_us: 0,
+            expect: Some(Expectation::Absent),
+            value: Some(value),
+            dependencies: Bytes::new(),
+        });
+        match self.decide(RegisterKey::new(location.group, &location.key), operation, deadline).await {
+            Some(RegisterOutcome::Applied(_) | RegisterOutcome::Mismatch(_)) => Ok(()),
+            Some(_) | None => Err(ErrorResponse::unknown(NO_MAJORITY)),
+        }
+    }
+
+    /// Runs an operation, and returns its outcome if a majority has accepted it by `deadline`.
+    async fn decide(
+        &self,
+        key: RegisterKey,
+        operation: RegisterOperation,
+        deadline: Instant,
+    ) -> Option<RegisterOutcome> {
+        let (sender, receiver) = oneshot::channel();
+        self.paxos.propose(key, operation, deadline, |result| drop(sender.send(result)));
+        match receiver.await.ok()? {
+            ProposerResult::Decided(outcome, _) => Some(outcome),
+            ProposerResult::NotApplied | ProposerResult::Unknown => None,
+        }
+    }
+}

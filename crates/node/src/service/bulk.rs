@@ -1,0 +1,270 @@
+//! The export and import of buckets, from which clients build backups, restores and copies.
+//!
+//! An export is a strict quorum read of a range of keys. An import replicates each key like a put whose
+//! versions already have their dots. The node keeps no state between requests, and holds one page at a time.
+
+use std::collections::BTreeSet;
+use std::sync::Arc;
+
+use bytes::Bytes;
+use chinwag_membership::PartitionId;
+use chinwag_merkle::ReplicaGroup;
+use chinwag_protocol::bulk::{
+    BULK_KEYS_MAX, BucketCatalog, BucketRef, BulkRequest, BulkResponse, ExportPage, ExportRequest,
+    ExportedData, ExportedKey, ImportRequest,
+};
+use chinwag_protocol::listing::Coverage;
+use chinwag_protocol::wire::{ErrorResponse, Response};
+use chinwag_storage::{
+    Actor, Dot, HlcTimestamp, IndexPage, KeyState, PartitionPage, ReadError, RegisterKey, StoreKey,
+};
+use futures_util::future::{join_all, try_join_all};
+use rand::RngExt;
+use tokio::sync::oneshot;
+use tokio::time::Instant;
+
+use super::NodeService;
+use crate::buckets::{Bucket, bucket_id};
+use crate::cluster::Feature;
+use crate::cluster::view::ClusterView;
+use crate::cluster::wire::{ScanRequest, ScanResponse};
+use crate::coordinator::deadline;
+use crate::coordinator::outcomes::Responder;
+use crate::key_location::KeyLocation;
+use crate::reply::ClientReply;
+
+/// How long replicas have to respond, in milliseconds. It exceeds the longest pause of the repair throttle.
+const REPLICA_TIMEOUT_MS: u32 = 8_000;
+/// An exported page ends once it has this many bytes.
+const PAGE_BYTES: usize = 4 << 20;
+/// The dot of the first sibling of an exported key. The source's dots would only take space.
+const FIRST_EXPORTED_DOT: Dot = Dot::new(Actor(0), 1);
+
+impl NodeService {
+    pub(super) async fn handle_bulk(&self, request: BulkRequest) -> Result<BulkResponse, ErrorResponse> {
+        // A member that is down does not prevent a backup, whatever its version is.
+        let view = self.peers.view();
+        if let Some(node) = view.reachable().find(|&node| !view.supports(node, Feature::BucketLifecycle)) {
+            return Err(view.upgrade_error("a cluster backup, restore or copy", node));
+        }
+        match request {
+            BulkRequest::Catalog => self.catalog().await.map(BulkResponse::Catalog),
+            BulkRequest::Export(request) => self.export(request).await.map(BulkResponse::Exported),
+            BulkRequest::Prepare(bucket) => {
+                self.prepare_bucket_for_import(&bucket).await?;
+                self.catalog().await.map(BulkResponse::Catalog)
+            }
+            BulkRequest::Import(request) => self.import(request).await.map(|()| BulkResponse::Imported),
+        }
+    }
+
+    async fn catalog(&self) -> Result<BucketCatalog, ErrorResponse> {
+        let (view, _) = self.topology.collect_all_reports().await;
+        Ok(BucketCatalog {
+            buckets: view.buckets()?.to_vec(),
+            cluster: view.configuration.id().cluster_id().unwrap_or_default(),
+            time_ms: self.context.cluster_time.now_ms(),
+            nonce: self.context.with_rng(|rng| rng.random()),
+            parameters: self.config.parameters.clone(),
+        })
+    }
+
+    async fn export(&self, request: ExportRequest) -> Result<ExportPage, ErrorResponse> {
+        let ExportRequest { bucket, partition, after, consistency } = request;
+        check_bucket(&self.peers.view(), &bucket)?;
+        if !self.config.parameters.partitions.contains(PartitionId(partition)) {
+            return Err(ErrorResponse::invalid(format!("partition {partition} does not exist")));
+        }
+        let coverage = Coverage { bucket: Some(bucket.name), consistency, timeout_ms: REPLICA_TIMEOUT_MS };
+        let scan = |_| ScanRequest::Partition { partition, after: after.clone() };
+        let result = self.coverage_query(&coverage, Some(partition), scan).await?;
+        if let Some(reason) = result.shortfall(Some(partition)) {
+            return Err(ErrorResponse::unavailable(reason));
+        }
+        let mut states = Vec::new();
+        let mut registers = Vec::new();
+        for (response, incomplete) in result.responses.values().flatten() {
+            match response {
+                _ if incomplete.contains(&partition) => {}
+                ScanResponse::States(page) => states.push(page),
+                ScanResponse::Index(page) => registers.push(page),
+                ScanResponse::ChangeLog(_) => {}
+            }
+        }
+        let group = self.group_of(&result.bucket, partition);
+        if result.bucket.kind.has_registers() {
+            return self.export_registers(group, &result.bucket, &registers).await;
+        }
+        let began = Instant::now();
+        let mut page = merge_pages(&states, self.context.now_ms(), self.replica.max_timestamp());
+        page.keys.iter_mut().for_each(|exported| exported.key = self.client_key(&exported.key));
+        page.is_degraded = states.len() < self.peers.view().placement(group).read_replicas().len();
+        drop(result);
+        if !page.keys.is_empty() {
+            self.repair.charge_work(began).await;
+        }
+        Ok(page)
+    }
+
+    /// Reads the registers of which any acceptor in `pages` has a record.
+    async fn export_registers(
+        &self,
+        group: ReplicaGroup,
+        bucket: &Bucket,
+        pages: &[&IndexPage],
+    ) -> Result<ExportPage, ErrorResponse> {
+        let all_keys = pages.iter().flat_map(|page| &page.keys).map(|(key, _)| key);
+        let (keys, next) = common_range(all_keys, pages.iter().filter_map(|page| page.next.as_ref()));
+        let reads = keys.iter().map(|key| {
+            self.registers.export(RegisterKey::of(group, bucket_id(bucket), key), deadline(REPLICA_TIMEOUT_MS))
+        });
+        let values = try_join_all(reads).await?;
+        let exported = keys.into_iter().zip(values).filter_map(|(key, value)| {
+            Some(ExportedKey { key: self.client_key(key), data: ExportedData::Register(value?) })
+        });
+        Ok(ExportPage { keys: exported.collect(), next: next.cloned(), ..ExportPage::default() })
+    }
+
+    /// Reads this replica's part of an exported page.
+    pub(super) async fn scan_partition(
+        &self,
+        bucket: &Bucket,
+        partition: u16,
+        after: Option<Bytes>,
+    ) -> Result<ScanResponse, ReadError> {
+        let group = self.group_of(bucket, partition);
+        let id = bucket_id(bucket);
+        if bucket.kind.has_registers() {
+            return self.registers.stored_keys(group, id, &after.unwrap_or_default()).map(ScanResponse::Index);
+        }
+        let began = Instant::now();
+        let after = after.map(|key| StoreKey::new(id, self.config.parameters.partitioner.position(&key).0, key));
+        let page = self.store.partition_page(group, id, after.as_ref(), BULK_KEYS_MAX)?;
+        if !page.states.is_empty() {
+            self.repair.charge_work(began).await;
+        }
+        Ok(ScanResponse::States(page))
+    }
+
+    fn group_of(&self, bucket: &Bucket, partition: u16) -> ReplicaGroup {
+        ReplicaGroup { partition, n: bucket.replication_factor(self.config.parameters.n).get() }
+    }
+
+    async fn import(&self, ImportRequest { bucket, actor, keys }: ImportRequest) -> Result<(), ErrorResponse> {
+        let view = &self.peers.view();
+        check_bucket(view, &bucket)?;
+        if keys.len() > BULK_KEYS_MAX {
+            return Err(ErrorResponse::invalid(format!(
+                "the import has too many keys: {} exceeds the limit of {BULK_KEYS_MAX}",
+                keys.len()
+            )));
+        }
+        let name = bucket.name.as_str();
+        let writes = keys.into_iter().map(|(seq, ExportedKey { key, data })| async move {
+            self.import_key(view.locate(Some(name), &key)?, Dot::new(Actor(actor), seq), data).await
+        });
+        join_all(writes).await.into_iter().collect()
+    }
+
+    async fn import_key(
+        &self,
+        location: KeyLocation,
+        first_dot: Dot,
+        data: ExportedData,
+    ) -> Result<(), ErrorResponse> {
+        let kind = location.bucket.kind;
+        let state = match data {
+            ExportedData::Register(value) if kind.has_registers() => {
+                return self.registers.import(&location, value, deadline(REPLICA_TIMEOUT_MS)).await;
+            }
+            ExportedData::Siblings { count, state } if !kind.has_registers() => {
+                let state = postcard::from_bytes::<KeyState>(&state).ok();
+                state.filter(|state| u32::try_from(state.siblings().len()) == Ok(count))
+            }
+            ExportedData::Register(_) | ExportedData::Siblings { .. } => None,
+        };
+        let state = state.and_then(|state| state.renumbered(first_dot)).ok_or_else(|| {
+            ErrorResponse::invalid(format!("the imported data is not valid for a bucket of kind {kind}"))
+                .with_hint("check that this cluster's version of chinwag is not older than the source's")
+        })?;
+        let (sender, receiver) = oneshot::channel();
+        let reply = ClientReply::in_process(sender, self.listeners.request_tasks.token());
+        let responder = Responder::Put { reply, is_delete: false };
+        self.coordinator.import(location, Arc::new(state), first_dot, REPLICA_TIMEOUT_MS, responder);
+        match receiver.await {
+            Ok(Response::Error(error)) => Err(error),
+            Ok(_) => Ok(()),
+            Err(_dropped) => Err(ErrorResponse::unknown("the node stopped before the import finished")),
+        }
+    }
+}
+
+/// Fails if the bucket was deleted, even if another bucket has its name now.
+fn check_bucket(view: &ClusterView, bucket: &BucketRef) -> Result<(), ErrorResponse> {
+    if view.buckets()?.bucket(Some(&bucket.name))?.lifecycle.incarnation == bucket.incarnation {
+        return Ok(());
+    }
+    Err(ErrorResponse::invalid(format!("bucket {:?} was deleted during the operation", bucket.name)))
+}
+
+/// Returns the distinct keys in the range that the pages of all replicas cover, and the last key of that range
+/// if more keys follow. `page_ends` has the last key of each page that is not its replica's last.
+fn common_range<K: Ord + Copy>(
+    keys: impl Iterator<Item = K>,
+    page_ends: impl Iterator<Item = K>,
+) -> (Vec<K>, Option<K>) {
+    let end = page_ends.min();
+    let distinct: BTreeSet<K> = keys.filter(|&key| end.is_none_or(|end| key <= end)).collect();
+    let keys: Vec<K> = distinct.iter().copied().take(BULK_KEYS_MAX).collect();
+    let next = if keys.len() < distinct.len() { keys.last().copied() } else { end };
+    (keys, next)
+}
+
+/// Merges the replicas' states of each key as a get does, and omits the keys that have no value at `now_ms`.
+fn merge_pages(pages: &[&PartitionPage], now_ms: u64, max_timestamp: Option<HlcTimestamp>) -> ExportPage {
+    let all_keys = pages.iter().flat_map(|page| &page.states).map(|(key, _)| key);
+    let (keys, next) = common_range(all_keys, pages.iter().filter_map(|page| page.next.as_ref()));
+    let mut merged = ExportPage { next: next.map(|key| key.key.clone()), ..ExportPage::default() };
+    let mut bytes = 0;
+    for key in keys {
+        let mut state = KeyState::default();
+        for stored in pages.iter().filter_map(|page| page.state_of(key)) {
+            state.merge_response(stored, max_timestamp);
+        }
+        for page in pages.iter().filter(|page| page.state_of(key).is_none()) {
+            state.merge(&page.absent);
+        }
+        if state.siblings().is_empty() || state.dead_since_ms().is_some_and(|end_ms| end_ms <= now_ms) {
+            merged.has_tombstones = true;
+            continue;
+        }
+        let exported = ExportedKey { key: key.key.clone(), data: encode_siblings(&state) };
+        bytes += exported.bytes();
+        merged.keys.push(exported);
+        if bytes >= PAGE_BYTES {
+            merged.next = Some(key.key.clone());
+            break;
+        }
+    }
+    merged
+}
+
+fn encode_siblings(state: &KeyState) -> ExportedData {
+    let state = state.renumbered(FIRST_EXPORTED_DOT).expect("sequence numbers from 1 do not overflow");
+    ExportedData::Siblings {
+        count: state.siblings().len().try_into().expect("a state fits into a message"),
+        state: postcard::to_stdvec(&state).expect("a key state always serializes").into(),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn common_range_ends_with_the_shortest_page_or_at_the_limit() {
+        assert_eq!(common_range([1, 3, 1, 2, 4].into_iter(), [3, 4].into_iter()), (vec![1, 2, 3], Some(3)));
+        assert_eq!(common_range(1..=BULK_KEYS_MAX, [].into_iter()).1, None);
+        assert_eq!(common_range(1..=BULK_KEYS_MAX + 1, [].into_iter()).1, Some(BULK_KEYS_MAX));
+    }
+}

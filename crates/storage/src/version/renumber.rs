@@ -1,0 +1,28 @@
+//! The renumbering of a key's versions, which moves a key state into another replica group or cluster.
+
+use super::{Dot, KeyState, StoredSibling};
+use bytes::Bytes;
+
+impl KeyState {
+    /// Returns a state with the same siblings in the same order, under consecutive dots that start at `first`.
+    /// Returns `None` if a sequence number would be 0 or would overflow.
+    ///
+    /// A dot is unique only within its replica group, so a state needs new dots before it is merged into
+    /// another group. The causal context and the session dependencies refer to the old dots, and are dropped.
+    /// Write times and expiry times are kept.
+    #[must_use]
+    pub fn renumbered(&self, first: Dot) -> Option<Self> {
+        let end = first.seq.checked_add(self.siblings.len() as u64)?;
+        let dots = (first.seq..end).map(|seq| Dot::new(first.actor, seq));
+        let renumber = |(sibling, dot): (&StoredSibling, Dot)| StoredSibling {
+            dot,
+            written: sibling.written,
+            content: sibling.content.clone(),
+            dependencies: Bytes::new(),
+        };
+        (first.seq > 0).then(|| Self {
+            siblings: self.siblings.iter().zip(dots.clone()).map(renumber).collect(),
+            context: dots.collect(),
+        })
+    }
+}

@@ -1,0 +1,111 @@
+//! The messages, hints and exit codes of failed backups, restores and bucket copies.
+
+use chinwag_client::backup::{BackupFileError, BackupManifest, RestoreId, TransferError};
+
+use crate::cli::failure::{CliError, Diagnostic, Exit};
+use crate::cli::request;
+
+/// A backup, restore or copy failed.
+#[derive(Debug, thiserror::Error)]
+pub(crate) enum TransferFailure {
+    /// A backup failed, or a restore failed before it began to write.
+    #[error(transparent)]
+    Unchanged(TransferError),
+    /// A restore failed, and may have written some keys.
+    #[error("the restore did not finish: {0}")]
+    Restore(TransferError, RestoreId),
+    /// A copy failed.
+    #[error(transparent)]
+    Copy(TransferError),
+}
+
+impl Diagnostic for TransferFailure {
+    fn exit(&self) -> Exit {
+        match self {
+            Self::Restore(TransferError::File(_), _) => Exit::Violation,
+            Self::Restore(..) | Self::Copy(TransferError::Request(_)) => Exit::Unknown,
+            Self::Unchanged(_) | Self::Copy(_) => Exit::Failed,
+        }
+    }
+
+    fn hint(&self) -> Option<String> {
+        use TransferError::{NotEmpty, Request, WrongKind};
+        let after_remedy = |error, step: &str| match request::hint(error) {
+            Some(remedy) => format!("{remedy}. Then {step}"),
+            None => step.to_owned(),
+        };
+        Some(match self {
+            Self::Unchanged(Request(error)) => request::hint(error)?,
+            Self::Unchanged(WrongKind { name, required, .. }) if name == "default" => format!(
+                "create the cluster with kind = \"{required}\" in [buckets.default], or restore each bucket with \
+                 --bucket and --into"
+            ),
+            Self::Unchanged(NotEmpty(_) | WrongKind { .. }) => {
+                "restore into a new cluster, or restore one bucket under a new name with --bucket and --into"
+                    .to_owned()
+            }
+            Self::Restore(Request(error), id) => after_remedy(error, &format!("repeat the command with --resume {id}")),
+            Self::Restore(_, id) => format!("repeat the command with an intact copy of the backup and --resume {id}"),
+            Self::Copy(Request(error)) => {
+                after_remedy(error, "delete the target bucket if it has keys, and copy into a new one")
+            }
+            Self::Copy(NotEmpty(_) | WrongKind { .. }) => {
+                "create a new bucket of the same kind with `chinwag bucket create`".to_owned()
+            }
+            Self::Unchanged(_) | Self::Copy(_) => return None,
+        })
+    }
+}
+
+impl Diagnostic for BackupFileError {
+    fn exit(&self) -> Exit {
+        match self {
+            Self::Truncated | Self::Corrupt(_) => Exit::Violation,
+            Self::Read(_) | Self::NotABackup | Self::NodeBackup | Self::Version => Exit::Failed,
+        }
+    }
+}
+
+/// The command cannot use its input or output.
+#[derive(Debug, thiserror::Error)]
+pub(super) enum BackupIoError {
+    #[error("a backup is binary data, but the stream is a terminal\nhint: name a file, or use a pipe")]
+    Terminal,
+    #[error("the backup was interrupted, and its partial file was removed")]
+    Interrupted,
+}
+
+impl Diagnostic for BackupIoError {}
+
+/// A backup lacks some partitions.
+#[derive(Debug, thiserror::Error)]
+#[error("the backup is incomplete{details}\nhint: {hint}")]
+struct IncompleteBackupError {
+    details: String,
+    hint: &'static str,
+}
+
+impl Diagnostic for IncompleteBackupError {
+    fn exit(&self) -> Exit {
+        Exit::Violation
+    }
+}
+
+/// Fails with an error that names the missing partitions of each bucket, and the reason for the first of them.
+pub(super) fn ensure_complete(manifest: &BackupManifest, hint: &'static str) -> Result<(), CliError> {
+    let lines = manifest.buckets().filter_map(|(bucket, contents)| {
+        let (first, reason) = contents.missing.first_key_value()?;
+        let partitions = ranges(&Vec::from_iter(contents.missing.keys().copied()));
+        Some(format!("\n  bucket {:?} lacks partitions {partitions}\n    partition {first}: {reason}", bucket.name))
+    });
+    if manifest.is_complete() { Ok(()) } else { Err(IncompleteBackupError { details: lines.collect(), hint }.into()) }
+}
+
+/// Formats ascending numbers as in `1-3, 7`.
+fn ranges(numbers: &[u16]) -> String {
+    let runs = numbers.chunk_by(|earlier, later| later - earlier == 1).map(|run| match run {
+        [first, .., last] => format!("{first}-{last}"),
+        single => single[0].to_string(),
+    });
+    Vec::from_iter(runs).join(", ")
+}

@@ -1,0 +1,204 @@
+//! `chinwag cluster backup`, `verify-backup` and `restore`: write all data of a cluster to one file or stream,
+//! check such a backup, and load it into a running cluster.
+
+mod error;
+mod report;
+
+pub(crate) use error::TransferFailure;
+pub(crate) use report::{progress_callback, warn_if_degraded};
+
+use std::fs::File;
+use std::io::{self, BufReader, BufWriter, IsTerminal as _, Read, Write};
+use std::path::{Path, PathBuf};
+
+use chinwag_client::Consistency;
+use chinwag_client::backup::{BackupManifest, ClusterBackupReader, RestoreId, RestoreOptions};
+
+use crate::cli::connection::{ConnectionArgs, OutputArgs};
+use crate::cli::failure::{CliError, Exit};
+use crate::cli::output;
+use crate::cli::signals::shutdown_signal;
+use crate::cli::store::backup::{BackupCommandError, ensure_absent, parent_directory, sync_parent_directory};
+use error::{BackupIoError, ensure_complete};
+use report::describe;
+
+/// The file name that stands for standard input or standard output.
+const STREAM: &str = "-";
+
+/// Back up all data of the cluster to one file
+///
+/// The backup contains all buckets with their settings, keys, siblings, expiry times and registers, and the roles
+/// and credentials. The cluster keeps serving requests. The backup is not a point-in-time snapshot.
+///
+/// If a partition has too few replicas, the command backs up the other partitions to FILE.incomplete, names the
+/// missing ones, and exits with 5.
+#[derive(Debug, clap::Args)]
+#[command(after_long_help = "Examples:
+  # Back up the cluster to a file
+  chinwag cluster backup cluster.backup
+
+  # Compress the backup as it is written
+  chinwag cluster backup - | gzip > cluster.backup.gz")]
+pub(crate) struct ClusterBackupCommand {
+    /// Backup file to create, or `-` for standard output; the summary then goes to standard error
+    file: PathBuf,
+    /// Number of replicas of each partition that must respond: one, quorum, all, or a number
+    ///
+    /// All reachable replicas are read in any case. Registers always require a majority.
+    #[arg(long, value_name = "LEVEL", default_value_t)]
+    consistency: Consistency,
+    #[command(flatten)]
+    output: OutputArgs,
+    #[command(flatten)]
+    connection: ConnectionArgs,
+}
+
+/// Check a cluster backup, and show what it contains
+///
+/// Reads the whole backup and verifies its checksums and key counts. The command needs no running cluster. Exits
+/// with 5 if the backup is corrupt, truncated or incomplete.
+#[derive(Debug, clap::Args)]
+#[command(after_long_help = "Examples:
+  # Check a backup
+  chinwag cluster verify-backup cluster.backup")]
+pub(crate) struct VerifyBackupCommand {
+    /// Backup file, or `-` for standard input
+    file: PathBuf,
+    #[command(flatten)]
+    output: OutputArgs,
+}
+
+/// Restore a cluster backup into a running cluster
+///
+/// The cluster may have any number of nodes and partitions, and another secret. Missing buckets are created, and
+/// existing ones must be empty. Registers get versions above all versions that they had before.
+///
+/// A file is verified before anything is written. A pipe is verified as it is read. Exits with 5 if the backup is
+/// corrupt or incomplete, and with 3 if the restore was interrupted by an error.
+#[derive(Debug, clap::Args)]
+#[command(after_long_help = "Examples:
+  # Restore everything into a new cluster
+  chinwag cluster restore cluster.backup
+
+  # Restore one bucket beside the current one
+  chinwag cluster restore cluster.backup --bucket carts --into carts-restored")]
+pub(crate) struct ClusterRestoreCommand {
+    /// Backup file, or `-` for standard input
+    file: PathBuf,
+    /// Restore only this bucket, and no roles or credentials
+    #[arg(long, value_name = "NAME")]
+    bucket: Option<String>,
+    /// Name under which the bucket is restored [default: its name in the backup]
+    #[arg(long, value_name = "NAME", requires = "bucket")]
+    into: Option<String>,
+    /// Repeat an interrupted restore, with the id that it printed
+    #[arg(long, value_name = "ID")]
+    resume: Option<RestoreId>,
+    /// Accept a backup that lacks some partitions
+    #[arg(long)]
+    allow_incomplete: bool,
+    #[command(flatten)]
+    output: OutputArgs,
+    #[command(flatten)]
+    connection: ConnectionArgs,
+}
+
+impl ClusterBackupCommand {
+    pub(crate) async fn run(self) -> Result<Exit, CliError> {
+        let manifest =
+            if self.file == Path::new(STREAM) { self.write_stream().await? } else { self.write_file().await? };
+        warn_if_degraded(manifest.buckets().map(|(_, contents)| contents));
+        ensure_complete(&manifest, "start the nodes that are down, and run the backup again")?;
+        Ok(Exit::Success)
+    }
+
+    async fn write_stream(&self) -> Result<BackupManifest, CliError> {
+        if io::stdout().is_terminal() {
+            return Err(BackupIoError::Terminal.into());
+        }
+        let manifest = self.write(io::stdout()).await?;
+        output::print_stderr(describe(&manifest, &self.file, &self.output).trim_end());
+        Ok(manifest)
+    }
+
+    /// Writes a private temporary file, which gets its name once it is complete and durable.
+    async fn write_file(&self) -> Result<BackupManifest, CliError> {
+        ensure_absent(&self.file)?;
+        let file_error = |source| BackupCommandError::File { path: self.file.clone(), source };
+        let partial = tempfile::Builder::new().prefix("chinwag-").suffix(".partial").tempfile_in(parent_directory(&self.file));
+        let partial = partial.map_err(file_error)?;
+        let manifest = tokio::select! {
+            manifest = self.write(partial.as_file()) => manifest?,
+            Ok(()) = shutdown_signal() => return Err(BackupIoError::Interrupted.into()),
+        };
+        partial.as_file().sync_all().map_err(file_error)?;
+        let path =
+            if manifest.is_complete() { self.file.clone() } else { self.file.with_added_extension("incomplete") };
+        partial.persist(&path).map_err(|failure| file_error(failure.error))?;
+        sync_parent_directory(&path)?;
+        output::print(&describe(&manifest, &path, &self.output))?;
+        Ok(manifest)
+    }
+
+    async fn write(&self, out: impl Write) -> Result<BackupManifest, CliError> {
+        let client = self.connection.client()?.consistency(self.consistency);
+        let manifest = client.backup_cluster(BufWriter::new(out), progress_callback()).await;
+        client.close().await;
+        Ok(manifest.map_err(TransferFailure::Unchanged)?)
+    }
+}
+
+impl VerifyBackupCommand {
+    pub(crate) fn run(self) -> Result<Exit, CliError> {
+        let manifest = open(&self.file)?.verify()?;
+        output::print(&describe(&manifest, &self.file, &self.output))?;
+        warn_if_degraded(manifest.buckets().map(|(_, contents)| contents));
+        ensure_complete(&manifest, "use another backup, or restore this one with --allow-incomplete")?;
+        Ok(Exit::Success)
+    }
+}
+
+impl ClusterRestoreCommand {
+    pub(crate) async fn run(self) -> Result<Exit, CliError> {
+        if self.file != Path::new(STREAM) && self.file.is_file() {
+            let mut manifest = open(&self.file)?.verify()?;
+            if let Some(bucket) = &self.bucket {
+                manifest = manifest.only(bucket);
+            }
+            self.check(&manifest, "nothing was restored; use another backup, or pass --allow-incomplete")?;
+        }
+        let backup = open(&self.file)?;
+        let client = self.connection.client()?;
+        let only = self.bucket.as_ref().map(|from| (from.clone(), self.into.as_ref().unwrap_or(from).clone()));
+        let restoring = async {
+            let plan = client.plan_restore(backup, RestoreOptions { only, resume: self.resume }).await;
+            let plan = plan.map_err(TransferFailure::Unchanged)?;
+            let id = plan.id();
+            output::print_stderr(&format!("restoring; if the command is interrupted, repeat it with --resume {id}"));
+            plan.run(progress_callback()).await.map_err(|error| TransferFailure::Restore(error, id))
+        };
+        let manifest = Box::pin(restoring).await;
+        client.close().await;
+        let manifest = manifest?;
+        output::print(&describe(&manifest, &self.file, &self.output))?;
+        self.check(&manifest, "all other partitions were restored")?;
+        Ok(Exit::Success)
+    }
+
+    fn check(&self, manifest: &BackupManifest, hint: &'static str) -> Result<(), CliError> {
+        if self.allow_incomplete { Ok(()) } else { ensure_complete(manifest, hint) }
+    }
+}
+
+/// Opens a backup file or standard input, and reads the header.
+fn open(path: &Path) -> Result<ClusterBackupReader<Box<dyn Read>>, CliError> {
+    let input: Box<dyn Read> = if path != Path::new(STREAM) {
+        let file = File::open(path).map_err(|source| BackupCommandError::File { path: path.to_owned(), source });
+        Box::new(BufReader::new(file?))
+    } else if io::stdin().is_terminal() {
+        return Err(BackupIoError::Terminal.into());
+    } else {
+        Box::new(io::stdin())
+    };
+    Ok(ClusterBackupReader::new(input)?)
+}

@@ -1,0 +1,98 @@
+//! The progress and the summary of a backup, restore or copy.
+
+use std::collections::BTreeSet;
+use std::path::Path;
+use std::time::{Duration, UNIX_EPOCH};
+
+use bytesize::ByteSize;
+use chinwag_client::backup::{BackupHeader, BackupManifest, BucketContents, TransferProgress};
+use serde_json::{Value as Json, json};
+
+use crate::cli::connection::OutputArgs;
+use crate::cli::output;
+use crate::cli::output::progress::ProgressReporter;
+use crate::cli::output::table::{Align, fields, table};
+
+/// The last second of the year 9999, after which RFC 3339 has no representation.
+const TIME_MAX: Duration = Duration::from_secs(253_402_300_799);
+
+/// Returns a callback that shows the progress of a transfer until it is dropped.
+pub(crate) fn progress_callback() -> impl FnMut(TransferProgress<'_>) {
+    let reporter = ProgressReporter::new(100);
+    move |TransferProgress { bucket, keys, percent }| {
+        reporter.show(percent.into(), &format!("bucket {bucket}: {percent}%, {keys} keys"));
+    }
+}
+
+/// Prints a warning if some partitions were not read from all their replicas.
+pub(crate) fn warn_if_degraded<'a>(buckets: impl IntoIterator<Item = &'a BucketContents>) {
+    let degraded: BTreeSet<_> = buckets.into_iter().flat_map(|contents| &contents.degraded).collect();
+    if !degraded.is_empty() {
+        output::print_stderr(&format!(
+            "warning: {} of the partitions were not read from all replicas; writes that only the other replicas \
+             had are missing",
+            degraded.len()
+        ));
+    }
+}
+
+/// Describes the backup at `path`, as text or as one line of JSON.
+pub(super) fn describe(manifest: &BackupManifest, path: &Path, format: &OutputArgs) -> String {
+    if format.json { format!("{}\n", to_json(manifest, path)) } else { to_text(manifest, path) }
+}
+
+fn started_at(header: &BackupHeader) -> String {
+    let since_epoch = Duration::from_millis(header.catalog.time_ms).min(TIME_MAX);
+    humantime::format_rfc3339_seconds(UNIX_EPOCH + since_epoch).to_string()
+}
+
+fn to_json(manifest: &BackupManifest, path: &Path) -> Json {
+    let header = &manifest.header;
+    let buckets = manifest.buckets().map(|(bucket, contents)| {
+        json!({
+            "name": bucket.name,
+            "kind": bucket.kind,
+            "n": bucket.replication_factor(header.catalog.parameters.n).get(),
+            "keys": contents.keys,
+            "bytes": contents.bytes,
+            "missing_partitions": Vec::from_iter(contents.missing.keys()),
+            "degraded_partitions": contents.degraded,
+        })
+    });
+    json!({
+        "path": path.display().to_string(),
+        "complete": manifest.is_complete(),
+        "cluster": format!("{:016x}", header.catalog.cluster),
+        "started_at": started_at(header),
+        "version": header.version,
+        "consistency": header.consistency.to_string(),
+        "partitions": header.catalog.parameters.partitions.count(),
+        "buckets": Json::from_iter(buckets),
+    })
+}
+
+fn to_text(manifest: &BackupManifest, path: &Path) -> String {
+    use Align::{Left, Right};
+    let header = &manifest.header;
+    let state = if manifest.is_complete() { "complete" } else { "incomplete" };
+    let origin = fields(&[
+        ("backup", format!("{} ({state})", path.display())),
+        ("cluster", format!("{:016x}", header.catalog.cluster)),
+        ("started", format!("{}, by chinwag {}", started_at(header), header.version)),
+        ("consistency", header.consistency.to_string()),
+    ]);
+    let partitions = header.catalog.parameters.partitions.count() as usize;
+    let rows = manifest.buckets().map(|(bucket, contents)| {
+        vec![
+            bucket.name.clone(),
+            bucket.kind.to_string(),
+            bucket.replication_factor(header.catalog.parameters.n).to_string(),
+            contents.keys.to_string(),
+            ByteSize(contents.bytes).to_string(),
+            format!("{} of {partitions}", partitions.saturating_sub(contents.missing.len())),
+        ]
+    });
+    let headings =
+        [("bucket", Left), ("kind", Left), ("n", Right), ("keys", Right), ("size", Right), ("partitions", Right)];
+    format!("{origin}\n{}", table(&headings, &Vec::from_iter(rows)))
+}

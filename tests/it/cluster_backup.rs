@@ -1,0 +1,96 @@
+//! Tests of the commands that back up and restore a cluster, and that copy and delete buckets.
+
+use std::os::unix::fs::PermissionsExt as _;
+use std::path::Path;
+
+use serde_json::json;
+
+use crate::cluster::TestCluster;
+use crate::documentation::files;
+use crate::process::{CommandOutput, chinwag, satisfied, wait_until};
+
+const FEW_PARTITIONS: [&str; 2] = ["--partitions", "8"];
+
+async fn single_node() -> TestCluster {
+    TestCluster::start(&["x"], &["--n", "1", "--partitions", "4"]).await
+}
+
+async fn verify(input: &[u8]) -> CommandOutput {
+    CommandOutput::run(chinwag().args(["cluster", "verify-backup", "-", "--json"]), input).await
+}
+
+#[tokio::test]
+async fn backup_streams_into_another_cluster_and_names_missing_partitions() {
+    let mut source = TestCluster::start(&["a", "b", "c"], &FEW_PARTITIONS).await;
+    source.run("a", &["put", "cart", "tea", "--consistency", "all"]).await.text();
+    source.interrupt("c").await;
+    let streamed = source.run("a", &["cluster", "backup", "-"]).await;
+    assert_eq!(streamed.code, Some(0), "{streamed:?}");
+    assert!(streamed.stderr.contains("8 of the partitions were not read from all replicas"), "{streamed:?}");
+    assert_eq!(verify(&streamed.stdout).await.json()["buckets"][0]["keys"], 1);
+    verify(&streamed.stdout[..streamed.stdout.len() - 1]).await.assert_failed(5, &["truncated"]);
+
+    source.interrupt("b").await;
+    let file = source.path("backup");
+    let path = file.to_str().unwrap();
+    let failed = source.run("a", &["cluster", "backup", path, "--timeout", "200ms", "--json"]).await;
+    assert_eq!((failed.code, &failed.json()["complete"]), (Some(5), &json!(false)));
+    assert!(failed.stderr.contains("bucket \"default\" lacks partitions 0-7"), "{failed:?}");
+    assert!(!file.exists());
+    source.run("a", &["cluster", "backup", path, "--consistency", "one"]).await.text();
+    assert_eq!(file.metadata().unwrap().permissions().mode() & 0o077, 0);
+    source.run("a", &["cluster", "backup", path]).await.assert_failed(2, &["already exists"]);
+
+    let target = single_node().await;
+    let incomplete = format!("{path}.incomplete");
+    target.run("x", &["cluster", "restore", &incomplete]).await.assert_failed(5, &["nothing was restored"]);
+    target.run("x", &["cluster", "restore", &incomplete, "--allow-incomplete"]).await.text();
+    target.run_with_input("x", &["cluster", "restore", "-"], &streamed.stdout).await.text();
+    assert!(target.run("x", &["get", "cart"]).await.text().contains("tea"));
+    target.run("x", &["cluster", "restore", path]).await.assert_failed(2, &["is not empty", "--into"]);
+    target.run("x", &["cluster", "restore", path, "--bucket", "default", "--into", "old"]).await.text();
+    assert!(target.run("x", &["get", "cart", "--bucket", "old"]).await.text().contains("tea"));
+}
+
+#[tokio::test]
+async fn guide_to_another_replication_factor_runs_as_written() {
+    let cluster = TestCluster::start(&["a", "b", "c"], &FEW_PARTITIONS).await;
+    let page = Path::new(env!("CARGO_MANIFEST_DIR")).join("docs/how-to/replication-factor.md");
+    let page = std::fs::read_to_string(page).unwrap();
+    for step in page.split("\n$ chinwag ").skip(1) {
+        let step = step.split("\n```").next().unwrap();
+        let (command, expected) = step.split_once('\n').unwrap_or((step, ""));
+        let quiet = command.strip_suffix(" > /dev/null");
+        let output = cluster.run("a", &Vec::from_iter(quiet.unwrap_or(command).split(' '))).await;
+        assert!(output.text().trim_end() == expected || quiet.is_some(), "{command}: {output:?}");
+    }
+    for node in cluster.names() {
+        wait_until("the node stores only the final bucket", async || {
+            let buckets = Vec::from_iter(cluster.dump(&node).await.into_iter().map(|entry| entry.bucket));
+            satisfied(buckets == ["carts", "carts"], buckets)
+        })
+        .await;
+    }
+}
+
+#[tokio::test]
+async fn deleting_a_bucket_reclaims_its_disk_space() {
+    const BYTES: u64 = 16 << 20;
+    let mut cluster = single_node().await;
+    cluster.run("x", &["bucket", "create", "blobs"]).await.text();
+    let client = cluster.client(&["x"]).bucket("blobs");
+    for number in 0..BYTES >> 16 {
+        let mut value = vec![0; 1 << 16];
+        getrandom::fill(&mut value).unwrap();
+        client.put(number.to_string(), value).await.unwrap();
+    }
+    cluster.interrupt("x").await;
+    cluster.restart(&["x"]).await;
+    let size = || files(&cluster.data_dir("x")).iter().flat_map(|it| it.metadata()).map(|it| it.len()).sum::<u64>();
+    let before = size();
+    cluster.run("x", &["bucket", "delete", "blobs"]).await.assert_failed(2, &["--yes"]);
+    cluster.run("x", &["bucket", "delete", "default", "--yes"]).await.assert_failed(2, &["cannot be deleted"]);
+    cluster.run("x", &["bucket", "delete", "blob", "--yes"]).await.assert_failed(2, &["does not exist"]);
+    cluster.run("x", &["bucket", "delete", "blobs", "--yes"]).await.text();
+    wait_until("the space is free", async || satisfied(size() < before - BYTES * 9 / 10, (before, size()))).await;
+}
