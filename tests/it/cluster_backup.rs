@@ -86,11 +86,16 @@ async fn deleting_a_bucket_reclaims_its_disk_space() {
     }
     cluster.interrupt("x").await;
     cluster.restart(&["x"]).await;
-    let size = || files(&cluster.data_dir("x")).iter().flat_map(|it| it.metadata()).map(|it| it.len()).sum::<u64>();
+    let size =
+        || files(&cluster.data_dir("x")).iter().flat_map(|it| it.metadata()).map(|it| it.len()).sum::<u64>();
     let before = size();
     cluster.run("x", &["bucket", "delete", "blobs"]).await.assert_failed(2, &["--yes"]);
-    cluster.run("x", &["bucket", "delete", "default", "--yes"]).await.assert_failed(2, &["cannot be deleted"]);
+    cluster
+        .run("x", &["bucket", "delete", "default", "--yes"])
+        .await
+        .assert_failed(2, &["cannot be deleted"]);
     cluster.run("x", &["bucket", "delete", "blob", "--yes"]).await.assert_failed(2, &["does not exist"]);
     cluster.run("x", &["bucket", "delete", "blobs", "--yes"]).await.text();
-    wait_until("the space is free", async || satisfied(size() < before - BYTES * 9 / 10, (before, size()))).await;
+    wait_until("the space is free", async || satisfied(size() < before - BYTES * 9 / 10, (before, size())))
+        .await;
 }

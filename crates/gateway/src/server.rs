@@ -14,7 +14,7 @@ use chinwag_client::admin::BucketKind;
 use parking_lot::Mutex;
 use rustls::pki_types::pem;
 use tokio::net::TcpListener;
-use tokio::time::{sleep, timeout};
+use tokio::time::{Instant, sleep, timeout};
 use tokio_rustls::TlsAcceptor;
 use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
@@ -29,6 +29,11 @@ use crate::token::BearerTokenKey;
 
 /// How long shutdown waits for requests in flight.
 const STOP_TIMEOUT: Duration = Duration::from_secs(3);
+/// How long a bucket's kind is cached. A bucket can be deleted, and its name reused for another kind.
+const KIND_LIFETIME: Duration = Duration::from_secs(1);
+/// How long a request waits for a refresh before it uses the cached kind. The key's replicas may be reachable
+/// although the contact node is not.
+const KIND_REFRESH_TIMEOUT: Duration = Duration::from_millis(100);
 /// The delay after `accept` fails, for example for lack of file descriptors.
 const ACCEPT_RETRY_DELAY: Duration = Duration::from_millis(100);
 
@@ -92,9 +97,8 @@ pub(crate) struct GatewayState {
     /// The memory quota for bodies, in bytes.
     pub(crate) memory: Arc<QuotaPool>,
     pub(crate) metrics: GatewayMetrics,
-    /// A cache of bucket kinds. It is never invalidated, because buckets are never deleted and never change
-    /// their kind.
-    kinds: Mutex<BTreeMap<String, BucketKind>>,
+    /// A cache of bucket kinds, each with the time at which it was fetched.
+    kinds: Mutex<BTreeMap<String, (BucketKind, Instant)>>,
     pub(crate) stop: CancellationToken,
     tasks: TaskTracker,
 }
@@ -199,16 +203,31 @@ impl GatewayState {
         })
     }
 
+    /// Returns a bucket's kind. The first request that finds an expired cache entry refreshes it.
     pub(crate) async fn bucket_kind(&self, bucket: &str, client: &Client) -> Result<BucketKind, Problem> {
-        if let Some(kind) = self.kinds.lock().get(bucket) {
-            return Ok(*kind);
-        }
-        let buckets = Box::pin(client.buckets()).await.map_err(Problem::from_read_error)?;
+        let expired = match self.kinds.lock().get_mut(bucket) {
+            Some((kind, fetched_at)) if fetched_at.elapsed() < KIND_LIFETIME => return Ok(*kind),
+            Some((kind, fetched_at)) => {
+                *fetched_at = Instant::now();
+                Some(*kind)
+            }
+            None => None,
+        };
+        let fetching = Box::pin(client.buckets());
+        let buckets = match expired {
+            None => fetching.await.map_err(Problem::from_read_error)?,
+            Some(kind) => match timeout(KIND_REFRESH_TIMEOUT, fetching).await {
+                Ok(Ok(buckets)) => buckets,
+                Ok(Err(_)) | Err(_) => return Ok(kind),
+            },
+        };
+        let now = Instant::now();
         let mut kinds = self.kinds.lock();
-        kinds.extend(buckets.into_iter().filter_map(|settings| Some((settings.name, settings.kind?))));
+        *kinds =
+            buckets.into_iter().filter_map(|settings| Some((settings.name, (settings.kind?, now)))).collect();
         kinds
             .get(bucket)
-            .copied()
+            .map(|(kind, _)| *kind)
             .ok_or_else(|| Problem::new(Code::NoBucket, format!("bucket {bucket:?} does not exist")))
     }
 }

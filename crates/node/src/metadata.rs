@@ -60,12 +60,17 @@ pub struct RingShare {
 
 impl RingShare {
     fn of(configuration: &ClusterConfiguration, storage_id: StorageId) -> Option<Self> {
-        let (id, member) = configuration.members().iter().find(|(_, member)| member.storage_id == Some(storage_id))?;
+        let (id, member) =
+            configuration.members().iter().find(|(_, member)| member.storage_id == Some(storage_id))?;
         let parameters = configuration.parameters();
         let owned = configuration.placements().filter(|(group, placement)| {
             group.n == parameters.n.get() && placement.read_replicas().contains(id)
         });
-        Some(Self { node: member.name.to_string(), partitions: owned.count(), ring_partitions: parameters.partitions.count() })
+        Some(Self {
+            node: member.name.to_string(),
+            partitions: owned.count(),
+            ring_partitions: parameters.partitions.count(),
+        })
     }
 }
 

@@ -37,7 +37,9 @@ use crate::coordinator::session_tokens::SessionTokens;
 use crate::counters::QueueLoad;
 use crate::environment::Environment;
 use crate::registers::{self, RegisterService, state_transfer};
-use crate::repair::{RepairService, anti_entropy, deleted_buckets, handoff, hints, on_demand, recovery, scrubber};
+use crate::repair::{
+    RepairService, anti_entropy, deleted_buckets, handoff, hints, on_demand, recovery, scrubber,
+};
 use crate::replica::{Replica, ReplicaHandler};
 use crate::service::{Listeners, NodeService, WatchRegistry};
 use crate::transport::admission::MemoryLimiter;

@@ -116,10 +116,14 @@ impl BackupPage {
     /// The name and the value of each [metadata record](crate::Store::metadata) in the page.
     pub fn metadata(&self) -> impl Iterator<Item = (String, Bytes)> {
         let family = ColumnFamily::Meta;
-        let records = self.records.iter().filter(move |record| Some(record.family) == number_in_backup(family));
+        let records =
+            self.records.iter().filter(move |record| Some(record.family) == number_in_backup(family));
         records.filter_map(move |BackupRecord { key, record, .. }| {
             let name = key.strip_prefix(&format::metadata_key("")[..])?;
-            Some((String::from_utf8_lossy(name).into_owned(), format::decode_record(family, key, record).ok()?))
+            Some((
+                String::from_utf8_lossy(name).into_owned(),
+                format::decode_record(family, key, record).ok()?,
+            ))
         })
     }
 }

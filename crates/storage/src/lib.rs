@@ -67,12 +67,12 @@ pub use engine::{
 pub use format::RecordError;
 pub use key::{BucketId, RegisterKey, StoreKey};
 pub use store::{
-    BucketPurge, PartitionPage, ChangeLogOffset, ChangeLogs, ColumnFamilySize, DroppedPage, ExchangeSnapshot, HintBacklog, IndexPage,
-    InspectedRecord, Inspection, InspectionFault, KeyStateChange, LossRecovery, NodeGeneration,
-    OfferResponse, PurgeResult, RegisterBatch, RegisterPage, RegisterStore, ScrubStats, StateExchange,
-    StateExchangeError, StatePage, Store, StoreCounters, StoreHintError, StoreIdentity, StoreMergeResult,
-    StoreOpenError, StoreOptions, StorePutResult, StoredHint, StoredLayout, VoteIntegrity, WriteError,
-    inspect,
+    BucketPurge, ChangeLogOffset, ChangeLogs, ColumnFamilySize, DroppedPage, ExchangeSnapshot, HintBacklog,
+    IndexPage, InspectedRecord, Inspection, InspectionFault, KeyStateChange, LossRecovery, NodeGeneration,
+    OfferResponse, PartitionPage, PurgeResult, RegisterBatch, RegisterPage, RegisterStore, ScrubStats,
+    StateExchange, StateExchangeError, StatePage, Store, StoreCounters, StoreHintError, StoreIdentity,
+    StoreMergeResult, StoreOpenError, StoreOptions, StorePutResult, StoredHint, StoredLayout, VoteIntegrity,
+    WriteError, inspect,
 };
 pub use version::{
     Actor, Content, ContextKey, ContextTokenError, Dependencies, Dot, DotSet, Element, EntryName, HlcSource,

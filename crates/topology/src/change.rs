@@ -300,7 +300,8 @@ impl ClusterConfiguration {
         before: &Self,
         change: &ConfigurationChange,
     ) -> Result<(), ChangeError> {
-        let n = self.placements.0.keys().copied().filter(|&n| self.uses_replication_factor(n)).max().unwrap_or(1);
+        let n =
+            self.placements.0.keys().copied().filter(|&n| self.uses_replication_factor(n)).max().unwrap_or(1);
         let remaining = self.active_members().count();
         let lacking = before.active_members().count().min(n.into()).saturating_sub(remaining);
         let leaving = self.members.values_mut().filter(|member| member.status == RingStatus::Leaving);

@@ -37,7 +37,9 @@ impl CopyBucketCommand {
         client.close().await;
         let copied = copied.map_err(TransferFailure::Copy)?;
         if request.output.json {
-            output::print_json(&json!({ "from": from, "to": to, "keys": copied.keys, "bytes": copied.bytes }))?;
+            output::print_json(
+                &json!({ "from": from, "to": to, "keys": copied.keys, "bytes": copied.bytes }),
+            )?;
         } else {
             let keys = text::counted(copied.keys.try_into().unwrap_or(usize::MAX), "key", "keys");
             output::print(&format!("copied {keys} from {from} to {to}\n"))?;

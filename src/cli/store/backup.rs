@@ -173,7 +173,9 @@ impl BackupCommand {
         } else {
             let coverage = match share {
                 Some(RingShare { node, partitions, ring_partitions }) => {
-                    format!("node {node}, which has a replica of {partitions} of the {ring_partitions} partitions")
+                    format!(
+                        "node {node}, which has a replica of {partitions} of the {ring_partitions} partitions"
+                    )
                 }
                 None => "one node, whose share of the partitions is unknown".to_owned(),
             };
@@ -188,7 +190,11 @@ impl BackupCommand {
         Ok(Exit::Violation)
     }
 
-    async fn write(&self, out: BufWriter<File>, path: &Path) -> Result<(BackupSummary, Option<RingShare>), CliError> {
+    async fn write(
+        &self,
+        out: BufWriter<File>,
+        path: &Path,
+    ) -> Result<(BackupSummary, Option<RingShare>), CliError> {
         let file_error = |source| BackupCommandError::File { path: path.to_owned(), source };
         let mut writer = BackupWriter::new(out).map_err(file_error)?;
         let scratch = tempfile::tempdir().map_err(BackupCommandError::Scratch)?;

@@ -16,7 +16,8 @@ use chinwag_safety::without_rule;
 
 use super::prepared::{PreparedBallot, PreparedBallots};
 use super::{
-    AcceptorRequest, AcceptorResponse, GcWatermark, RegisterOperation, RegisterOutcome, RegisterState, RegisterVersion,
+    AcceptorRequest, AcceptorResponse, GcWatermark, RegisterOperation, RegisterOutcome, RegisterState,
+    RegisterVersion,
 };
 use crate::{Ballot, Proposal, ProposalEvent};
 

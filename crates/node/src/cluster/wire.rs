@@ -14,8 +14,8 @@ use chinwag_protocol::staleness::StaleReads;
 use chinwag_protocol::typed::TypedResult;
 use chinwag_protocol::wire::{ErrorResponse, Mutation, PutResponse, RequestOptions, WriteRequest};
 use chinwag_storage::{
-    Actor, BucketId, DotSet, IndexPage, KeyState, PartitionPage, RegisterKey, RegisterPage, ReplicaClocks, SingleDelta,
-    StateDelta, StoreKey,
+    Actor, BucketId, DotSet, IndexPage, KeyState, PartitionPage, RegisterKey, RegisterPage, ReplicaClocks,
+    SingleDelta, StateDelta, StoreKey,
 };
 use chinwag_topology::{
     AcceptorStatus, ClusterConfiguration, ConfigurationId, Epoch, EpochTag, NodeReport, ReplicaGroup,
@@ -166,7 +166,7 @@ pub enum ScanRequest {
 pub enum ScanResponse {
     Index(IndexPage),
     ChangeLog(ChangeLogSegment),
-    States(PartitionPage),
+    States(Box<PartitionPage>),
 }
 
 /// A measure of how far a data directory has progressed in voting. Peers use it to detect a rollback.

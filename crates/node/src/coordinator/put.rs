@@ -8,7 +8,9 @@ use std::time::Duration;
 use bytes::Bytes;
 use chinwag_membership::NodeId;
 use chinwag_protocol::typed::TypedResult;
-use chinwag_protocol::wire::{Consistency, ErrorCode, ErrorResponse, Mutation, PutResponse, RequestOptions, WriteRequest};
+use chinwag_protocol::wire::{
+    Consistency, ErrorCode, ErrorResponse, Mutation, PutResponse, RequestOptions, WriteRequest,
+};
 use chinwag_storage::{Dot, DotSet, KeyState, NewVersion, StorePutResult};
 use chinwag_topology::QuorumRule;
 use tokio::time::{Instant, sleep, timeout_at};
@@ -323,8 +325,14 @@ impl Coordinator {
         responder: Responder,
     ) {
         let consistency = Consistency::Quorum;
-        let options = RequestOptions { consistency, primaries: true, timeout_ms, trace: None, staleness: false };
-        let written = WrittenVersion { dot: (dot.actor.0, dot.seq), context: Bytes::new(), session: Bytes::new(), replies: None };
+        let options =
+            RequestOptions { consistency, primaries: true, timeout_ms, trace: None, staleness: false };
+        let written = WrittenVersion {
+            dot: (dot.actor.0, dot.seq),
+            context: Bytes::new(),
+            session: Bytes::new(),
+            replies: None,
+        };
         self.restart_put(location, state, written, options, deadline(timeout_ms), responder);
     }
 

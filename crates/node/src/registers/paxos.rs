@@ -7,7 +7,8 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use chinwag_consensus::register::{
-    AcceptorRequest, AcceptorSet, Proposer, ProposerDriver, ProposerResult, RegisterOperation, RegisterVersion,
+    AcceptorRequest, AcceptorSet, Proposer, ProposerDriver, ProposerResult, RegisterOperation,
+    RegisterVersion,
 };
 use chinwag_protocol::codec;
 use chinwag_storage::{ReadError, RegisterKey, WriteError};

@@ -61,7 +61,11 @@ async fn purge(repair: &RepairService, bucket: &Bucket) -> Result<u64, WriteErro
         }
     }
     if purge.removed() > 0 {
-        tracing::info!(bucket = bucket.name, records = purge.removed(), "removed the records of a deleted bucket");
+        tracing::info!(
+            bucket = bucket.name,
+            records = purge.removed(),
+            "removed the records of a deleted bucket"
+        );
     }
     Ok(purge.removed())
 }

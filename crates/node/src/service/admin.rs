@@ -99,14 +99,16 @@ impl NodeService {
         let bucket = with_settings(&Bucket::new(&settings.name), settings)?;
         let mut proposal_fn =
             |view: &ClusterView, reports: &NodeReports| match view.buckets()?.by_name(&bucket.name) {
-                Some(known) if **known != (Bucket { lifecycle: known.lifecycle, ..bucket.clone() }) => Err(ErrorResponse::invalid(format!(
-                    "bucket {:?} already exists with different settings",
-                    bucket.name
-                ))
-                .with_hint(
-                    "show the settings with `chinwag bucket list`, or change the limits with `chinwag \
+                Some(known) if **known != (Bucket { lifecycle: known.lifecycle, ..bucket.clone() }) => {
+                    Err(ErrorResponse::invalid(format!(
+                        "bucket {:?} already exists with different settings",
+                        bucket.name
+                    ))
+                    .with_hint(
+                        "show the settings with `chinwag bucket list`, or change the limits with `chinwag \
                      bucket set`",
-                )),
+                    ))
+                }
                 Some(known) => with_bucket(view, reports, Bucket::clone(known)),
                 None => {
                     check_replication_factor(view, &bucket)?;

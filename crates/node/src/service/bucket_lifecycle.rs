@@ -17,7 +17,9 @@ impl NodeService {
         }
         let mut target = None;
         let mut proposal_fn = |view: &ClusterView, reports: &NodeReports| {
-            if let Some(node) = view.node_lacking(Feature::BucketLifecycle) { return Err(view.upgrade_error("deleting a bucket", node)); }
+            if let Some(node) = view.node_lacking(Feature::BucketLifecycle) {
+                return Err(view.upgrade_error("deleting a bucket", node));
+            }
             let was_deleted = view.configuration.deleted_buckets().iter().any(|bucket| bucket.name == name);
             let id = match view.buckets()?.bucket(Some(name)) {
                 Ok(bucket) => Some(bucket_id(bucket)),
@@ -36,7 +38,9 @@ impl NodeService {
     pub(super) async fn prepare_bucket_for_import(&self, source: &Bucket) -> Result<(), ErrorResponse> {
         let floor = self.version_floor_now(source).max(source.lifecycle.version_floor);
         let mut proposal_fn = |view: &ClusterView, reports: &NodeReports| {
-            if let Some(node) = view.node_lacking(Feature::BucketLifecycle) { return Err(view.upgrade_error("a restore or copy", node)); }
+            if let Some(node) = view.node_lacking(Feature::BucketLifecycle) {
+                return Err(view.upgrade_error("a restore or copy", node));
+            }
             let mut bucket = match view.buckets()?.by_name(&source.name) {
                 Some(known) => Bucket { n: known.n, lifecycle: known.lifecycle, ..source.clone() },
                 None => self.new_incarnation(view, source.clone()),

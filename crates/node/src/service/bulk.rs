@@ -86,7 +86,7 @@ impl NodeService {
         for (response, incomplete) in result.responses.values().flatten() {
             match response {
                 _ if incomplete.contains(&partition) => {}
-                ScanResponse::States(page) => states.push(page),
+                ScanResponse::States(page) => states.push(&**page),
                 ScanResponse::Index(page) => registers.push(page),
                 ScanResponse::ChangeLog(_) => {}
             }
@@ -116,7 +116,8 @@ impl NodeService {
         let all_keys = pages.iter().flat_map(|page| &page.keys).map(|(key, _)| key);
         let (keys, next) = common_range(all_keys, pages.iter().filter_map(|page| page.next.as_ref()));
         let reads = keys.iter().map(|key| {
-            self.registers.export(RegisterKey::of(group, bucket_id(bucket), key), deadline(REPLICA_TIMEOUT_MS))
+            self.registers
+                .export(RegisterKey::of(group, bucket_id(bucket), key), deadline(REPLICA_TIMEOUT_MS))
         });
         let values = try_join_all(reads).await?;
         let exported = keys.into_iter().zip(values).filter_map(|(key, value)| {
@@ -135,22 +136,29 @@ impl NodeService {
         let group = self.group_of(bucket, partition);
         let id = bucket_id(bucket);
         if bucket.kind.has_registers() {
-            return self.registers.stored_keys(group, id, &after.unwrap_or_default()).map(ScanResponse::Index);
+            return self
+                .registers
+                .stored_keys(group, id, &after.unwrap_or_default())
+                .map(ScanResponse::Index);
         }
         let began = Instant::now();
-        let after = after.map(|key| StoreKey::new(id, self.config.parameters.partitioner.position(&key).0, key));
+        let after =
+            after.map(|key| StoreKey::new(id, self.config.parameters.partitioner.position(&key).0, key));
         let page = self.store.partition_page(group, id, after.as_ref(), BULK_KEYS_MAX)?;
         if !page.states.is_empty() {
             self.repair.charge_work(began).await;
         }
-        Ok(ScanResponse::States(page))
+        Ok(ScanResponse::States(Box::new(page)))
     }
 
     fn group_of(&self, bucket: &Bucket, partition: u16) -> ReplicaGroup {
         ReplicaGroup { partition, n: bucket.replication_factor(self.config.parameters.n).get() }
     }
 
-    async fn import(&self, ImportRequest { bucket, actor, keys }: ImportRequest) -> Result<(), ErrorResponse> {
+    async fn import(
+        &self,
+        ImportRequest { bucket, actor, keys }: ImportRequest,
+    ) -> Result<(), ErrorResponse> {
         let view = &self.peers.view();
         check_bucket(view, &bucket)?;
         if keys.len() > BULK_KEYS_MAX {

@@ -99,11 +99,9 @@ impl CoverageResult {
                 }
                 QuorumRule::MajorityInEachZone => "a majority of the replicas in each zone".to_owned(),
             };
-            let scope = if only.is_some() { String::new() } else { format!(" for {count} of the partitions") };
-            format!(
-                "quorum unavailable{scope}: {required} must respond{}",
-                String::from_iter(reasons)
-            )
+            let scope =
+                if only.is_some() { String::new() } else { format!(" for {count} of the partitions") };
+            format!("quorum unavailable{scope}: {required} must respond{}", String::from_iter(reasons))
         })
     }
 }
@@ -201,8 +199,9 @@ impl NodeService {
             ScanRequest::Index { .. } | ScanRequest::ChangeLog { .. } => None,
         };
         let incomplete = placements(view, bucket).filter(|(group, placement)| {
-            is_selected(*group, only) &&
-            placement.read_replicas().contains(&self.peers.me) && !is_complete(*group)
+            is_selected(*group, only)
+                && placement.read_replicas().contains(&self.peers.me)
+                && !is_complete(*group)
         });
         let incomplete = incomplete.map(|(group, _)| group.partition).collect();
         let id = bucket_id(bucket);
@@ -229,7 +228,9 @@ impl NodeService {
                 self.replica.until_durable(self.store.barrier()).await?;
                 ScanResponse::ChangeLog(excerpt)
             }
-            ScanRequest::Partition { partition, after } => self.scan_partition(bucket, partition, after).await?,
+            ScanRequest::Partition { partition, after } => {
+                self.scan_partition(bucket, partition, after).await?
+            }
         };
         Ok((scanned, incomplete))
     }

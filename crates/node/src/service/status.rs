@@ -174,7 +174,9 @@ impl StatusSnapshot<'_> {
 
     /// Returns the number of partitions that have a replica group in use for which `predicate` is true.
     fn partitions(&self, predicate: impl Fn(ReplicaGroup, &Placement) -> bool) -> u64 {
-        let matching = self.newest.placements().filter(|&(group, placement)| self.newest.uses_replication_factor(group.n) && predicate(group, placement));
+        let matching = self.newest.placements().filter(|&(group, placement)| {
+            self.newest.uses_replication_factor(group.n) && predicate(group, placement)
+        });
         matching.map(|(group, _)| group.partition).collect::<BTreeSet<_>>().len() as u64
     }
 

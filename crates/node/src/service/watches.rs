@@ -190,8 +190,7 @@ impl NodeService {
             .with_hint("connect to another node")
         })?;
         let deadline = Instant::now() + WAIT_MAX.min(Duration::from_millis(request.wait_ms.into()));
-        let bucket =
-            bucket_id(self.peers.view().buckets()?.bucket(request.coverage.bucket.as_deref())?);
+        let bucket = bucket_id(self.peers.view().buckets()?.bucket(request.coverage.bucket.as_deref())?);
         let waiting = self.watches.waiting.lock().entry(bucket).or_default().clone();
         let mut linger = LINGER;
         loop {

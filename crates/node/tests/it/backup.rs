@@ -4,6 +4,7 @@ use std::time::Duration;
 
 use chinwag_client::admin::{BucketKind, BucketSettings};
 use chinwag_client::backup::{BackupManifest, ClusterBackupReader, RestoreOptions, TransferError};
+use chinwag_client::typed::Expiry;
 use chinwag_client::{Client, Consistency};
 
 use super::engine_with;
@@ -19,7 +20,11 @@ async fn back_up(client: &Client) -> (Vec<u8>, BackupManifest) {
     (file, manifest)
 }
 
-async fn restore(client: &Client, file: &[u8], options: RestoreOptions) -> Result<BackupManifest, TransferError> {
+async fn restore(
+    client: &Client,
+    file: &[u8],
+    options: RestoreOptions,
+) -> Result<BackupManifest, TransferError> {
     client.plan_restore(ClusterBackupReader::new(file)?, options).await?.run(|_| ()).await
 }
 
@@ -38,7 +43,9 @@ async fn restore_into_another_ring_keeps_siblings_settings_and_expiry() {
     delete(&old, "k1").await;
     let cache = source.create("cache", BucketKind::Lww, Some(1)).await;
     let ttl = Some(Duration::from_secs(60));
-    old.set_bucket(BucketSettings { name: "cache".to_owned(), ttl, ..BucketSettings::default() }).await.unwrap();
+    old.set_bucket(BucketSettings { name: "cache".to_owned(), ttl, ..BucketSettings::default() })
+        .await
+        .unwrap();
     until_converged(&Vec::from_iter(source.nodes.values())).await;
     cache.put("session", "open").await.unwrap();
     let (file, manifest) = back_up(&old).await;
@@ -52,10 +59,40 @@ async fn restore_into_another_ring_keeps_siblings_settings_and_expiry() {
         assert_eq!(values(&new, &key).await, values(&old, &key).await);
     }
     // A missing key's context is the replica clock, which must have no gaps.
-    assert_eq!(new.get("k1").include_metadata().await.unwrap().metadata.unwrap().dots, []);
+    assert_eq!(new.get("k1").include_metadata(true).await.unwrap().metadata.unwrap().dots, []);
     assert_eq!(values(&new.bucket("cache"), "session").await, ["open"]);
     target.clock.advance(Duration::from_secs(1));
     assert!(values(&new.bucket("cache"), "session").await.is_empty());
+}
+
+#[tokio::test]
+async fn restore_keeps_counters_sets_hashes_and_their_expiry() {
+    let source = SmallCluster::start("abc", 3, 2, 0).await;
+    let old = source.create("typed", BucketKind::Typed, None).await;
+    let settings = BucketSettings { name: "typed".to_owned(), db: Some(2), ..BucketSettings::default() };
+    old.set_bucket(settings).await.unwrap();
+    until_converged(&Vec::from_iter(source.nodes.values())).await;
+    for (name, node) in &source.nodes {
+        let coordinator = client(node).bucket("typed");
+        coordinator.increment("counter", 10).await.unwrap();
+        coordinator.increment_field("hash", "shared", 1).await.unwrap();
+        coordinator.increment_field("hash", name.to_string(), 5).await.unwrap();
+        coordinator.add_members("set", [name.to_string()]).await.unwrap();
+    }
+    old.remove_members("set", ["b"]).await.unwrap();
+    old.expire("set", Expiry::After(Duration::from_secs(60))).await.unwrap();
+    let (file, _) = back_up(&old).await;
+
+    let target = SmallCluster::start("x", 1, 1, 59_000).await;
+    let new = target.client().bucket("typed");
+    restore(&new, &file, RestoreOptions::default()).await.unwrap();
+    assert_eq!(new.buckets().await.unwrap()[1].db, Some(2));
+    for key in ["counter", "hash", "set"] {
+        assert_eq!(new.get(key).await.unwrap().into_value(), old.get(key).await.unwrap().into_value());
+    }
+    assert_eq!(new.increment("counter", 1).await.unwrap(), 31);
+    target.clock.advance(Duration::from_secs(1));
+    assert!(!new.get("set").await.unwrap().exists());
 }
 
 #[tokio::test]

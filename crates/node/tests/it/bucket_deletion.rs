@@ -30,7 +30,8 @@ async fn node_that_was_down_drops_a_deleted_bucket_whose_name_was_reused() {
         carts.delete_bucket(name).await.unwrap();
     }
     assert!(matches!(carts.get("k0").await, Err(RequestError::Invalid(_))));
-    let counts = |cluster: &SmallCluster, node| [Keys, Index, Hints, Registers].map(|it| records(cluster, node, it));
+    let counts =
+        |cluster: &SmallCluster, node| [Keys, Index, Hints, Registers].map(|it| records(cluster, node, it));
     until("a has removed the records", || counts(&cluster, 'a') == [1, 1, 0, 0]).await;
     cluster.create("carts", BucketKind::Siblings, None).await.put("k0", "new").await.unwrap();
     cluster.create("locks", BucketKind::Register, None).await;
@@ -41,7 +42,10 @@ async fn node_that_was_down_drops_a_deleted_bucket_whose_name_was_reused() {
     assert_eq!(values(&returned.bucket("carts"), "k0").await, ["new"]);
     assert!(values(&returned.bucket("carts"), "k1").await.is_empty());
     assert_eq!(values(&returned, "k0").await, ["other bucket"]);
-    until("all have removed the records", || "abc".chars().all(|node| counts(&cluster, node) == [2, 2, 0, 0])).await;
+    until("all have removed the records", || {
+        "abc".chars().all(|node| counts(&cluster, node) == [2, 2, 0, 0])
+    })
+    .await;
     assert_eq!(returned.repair().await.unwrap().partitions_differed, 0);
     assert_eq!(returned.bucket("locks").read("lock").await.unwrap(), None);
     assert!(returned.bucket("locks").write("lock", "new").await.unwrap() > version);

@@ -54,7 +54,8 @@ impl SmallCluster {
 
     /// Creates a bucket, and returns a client for it.
     pub(crate) async fn create(&self, name: &str, kind: BucketKind, n: Option<u8>) -> Client {
-        let settings = BucketSettings { name: name.to_owned(), kind: Some(kind), n, ..BucketSettings::default() };
+        let settings =
+            BucketSettings { name: name.to_owned(), kind: Some(kind), n, ..BucketSettings::default() };
         self.client().create_bucket(settings).await.unwrap();
         self.client().bucket(name)
     }
@@ -63,7 +64,8 @@ impl SmallCluster {
 /// Returns the sorted values of a key.
 pub(crate) async fn values(client: &Client, key: &str) -> Vec<String> {
     let siblings = client.get(key.to_owned()).await.unwrap().siblings;
-    let mut values: Vec<_> = siblings.iter().map(|it| String::from_utf8_lossy(&it.value).into_owned()).collect();
+    let mut values: Vec<_> =
+        siblings.iter().map(|it| String::from_utf8_lossy(&it.value).into_owned()).collect();
     values.sort();
     values
 }

@@ -46,7 +46,11 @@ impl Store {
         // The ranges are taken from the end. The index precedes the keys, whose removal would fill it with
         // deletion markers that one scan would have to skip.
         let mut ranges = vec![
-            (ColumnFamily::Keys, format::position_bound(bucket, 0), format::after_position(bucket, u128::MAX)),
+            (
+                ColumnFamily::Keys,
+                format::position_bound(bucket, 0),
+                format::after_position(bucket, u128::MAX),
+            ),
             with_prefix(ColumnFamily::Index, format::index_key(bucket, b"")),
             with_prefix(ColumnFamily::ChangeLog, format::index_key(bucket, b"")),
         ];

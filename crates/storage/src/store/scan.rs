@@ -85,7 +85,10 @@ impl Store {
             page.fill(&mut inner, family, from, format::after_position(bucket, interval.last()), read_state)?;
         }
         if inner.loss_count(group) != loss_count {
-            return Err(ReadError::Corrupt { family, reason: "a record of the partition was lost".to_owned() });
+            return Err(ReadError::Corrupt {
+                family,
+                reason: "a record of the partition was lost".to_owned(),
+            });
         }
         let StatePage { states, next } = page.finish();
         Ok(PartitionPage { states, next, absent: KeyState::context_only(inner.clock(group).clone()) })

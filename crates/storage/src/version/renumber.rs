@@ -1,6 +1,6 @@
 //! The renumbering of a key's versions, which moves a key state into another replica group or cluster.
 
-use super::{Dot, KeyState, StoredSibling};
+use super::{Content, Dot, Element, KeyState, StoredSibling};
 use bytes::Bytes;
 
 impl KeyState {
@@ -17,12 +17,28 @@ impl KeyState {
         let renumber = |(sibling, dot): (&StoredSibling, Dot)| StoredSibling {
             dot,
             written: sibling.written,
-            content: sibling.content.clone(),
+            content: self.renumbered_content(&sibling.content, first),
             dependencies: Bytes::new(),
         };
         (first.seq > 0).then(|| Self {
             siblings: self.siblings.iter().zip(dots.clone()).map(renumber).collect(),
             context: dots.collect(),
         })
+    }
+
+    /// Updates the references of a sibling's content to other siblings. A subtotal whose entry is gone counts for
+    /// nothing, and becomes a tombstone.
+    fn renumbered_content(&self, content: &Content, first: Dot) -> Content {
+        let Content::Typed(element) = content else { return content.clone() };
+        match **element {
+            Element::Entry { .. } | Element::Expiry { .. } => content.clone(),
+            Element::Subtotal { base, sum } => match self.siblings.binary_search_by_key(&base, |it| it.dot) {
+                Ok(index) => {
+                    let base = Dot::new(first.actor, first.seq + index as u64);
+                    Content::Typed(Element::Subtotal { base, sum }.into())
+                }
+                Err(_absent) => Content::Tombstone,
+            },
+        }
     }
 }

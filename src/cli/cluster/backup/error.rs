@@ -44,8 +44,12 @@ impl Diagnostic for TransferFailure {
                 "restore into a new cluster, or restore one bucket under a new name with --bucket and --into"
                     .to_owned()
             }
-            Self::Restore(Request(error), id) => after_remedy(error, &format!("repeat the command with --resume {id}")),
-            Self::Restore(_, id) => format!("repeat the command with an intact copy of the backup and --resume {id}"),
+            Self::Restore(Request(error), id) => {
+                after_remedy(error, &format!("repeat the command with --resume {id}"))
+            }
+            Self::Restore(_, id) => {
+                format!("repeat the command with an intact copy of the backup and --resume {id}")
+            }
             Self::Copy(Request(error)) => {
                 after_remedy(error, "delete the target bucket if it has keys, and copy into a new one")
             }
@@ -96,9 +100,16 @@ pub(super) fn ensure_complete(manifest: &BackupManifest, hint: &'static str) -> 
     let lines = manifest.buckets().filter_map(|(bucket, contents)| {
         let (first, reason) = contents.missing.first_key_value()?;
         let partitions = ranges(&Vec::from_iter(contents.missing.keys().copied()));
-        Some(format!("\n  bucket {:?} lacks partitions {partitions}\n    partition {first}: {reason}", bucket.name))
+        Some(format!(
+            "\n  bucket {:?} lacks partitions {partitions}\n    partition {first}: {reason}",
+            bucket.name
+        ))
     });
-    if manifest.is_complete() { Ok(()) } else { Err(IncompleteBackupError { details: lines.collect(), hint }.into()) }
+    if manifest.is_complete() {
+        Ok(())
+    } else {
+        Err(IncompleteBackupError { details: lines.collect(), hint }.into())
+    }
 }
 
 /// Formats ascending numbers as in `1-3, 7`.

@@ -105,8 +105,11 @@ pub(crate) struct ClusterRestoreCommand {
 
 impl ClusterBackupCommand {
     pub(crate) async fn run(self) -> Result<Exit, CliError> {
-        let manifest =
-            if self.file == Path::new(STREAM) { self.write_stream().await? } else { self.write_file().await? };
+        let manifest = if self.file == Path::new(STREAM) {
+            self.write_stream().await?
+        } else {
+            self.write_file().await?
+        };
         warn_if_degraded(manifest.buckets().map(|(_, contents)| contents));
         ensure_complete(&manifest, "start the nodes that are down, and run the backup again")?;
         Ok(Exit::Success)
@@ -125,15 +128,21 @@ impl ClusterBackupCommand {
     async fn write_file(&self) -> Result<BackupManifest, CliError> {
         ensure_absent(&self.file)?;
         let file_error = |source| BackupCommandError::File { path: self.file.clone(), source };
-        let partial = tempfile::Builder::new().prefix("chinwag-").suffix(".partial").tempfile_in(parent_directory(&self.file));
+        let partial = tempfile::Builder::new()
+            .prefix("chinwag-")
+            .suffix(".partial")
+            .tempfile_in(parent_directory(&self.file));
         let partial = partial.map_err(file_error)?;
         let manifest = tokio::select! {
             manifest = self.write(partial.as_file()) => manifest?,
             Ok(()) = shutdown_signal() => return Err(BackupIoError::Interrupted.into()),
         };
         partial.as_file().sync_all().map_err(file_error)?;
-        let path =
-            if manifest.is_complete() { self.file.clone() } else { self.file.with_added_extension("incomplete") };
+        let path = if manifest.is_complete() {
+            self.file.clone()
+        } else {
+            self.file.with_added_extension("incomplete")
+        };
         partial.persist(&path).map_err(|failure| file_error(failure.error))?;
         sync_parent_directory(&path)?;
         output::print(&describe(&manifest, &path, &self.output))?;
@@ -169,12 +178,15 @@ impl ClusterRestoreCommand {
         }
         let backup = open(&self.file)?;
         let client = self.connection.client()?;
-        let only = self.bucket.as_ref().map(|from| (from.clone(), self.into.as_ref().unwrap_or(from).clone()));
+        let only =
+            self.bucket.as_ref().map(|from| (from.clone(), self.into.as_ref().unwrap_or(from).clone()));
         let restoring = async {
             let plan = client.plan_restore(backup, RestoreOptions { only, resume: self.resume }).await;
             let plan = plan.map_err(TransferFailure::Unchanged)?;
             let id = plan.id();
-            output::print_stderr(&format!("restoring; if the command is interrupted, repeat it with --resume {id}"));
+            output::print_stderr(&format!(
+                "restoring; if the command is interrupted, repeat it with --resume {id}"
+            ));
             plan.run(progress_callback()).await.map_err(|error| TransferFailure::Restore(error, id))
         };
         let manifest = Box::pin(restoring).await;
@@ -193,7 +205,8 @@ impl ClusterRestoreCommand {
 /// Opens a backup file or standard input, and reads the header.
 fn open(path: &Path) -> Result<ClusterBackupReader<Box<dyn Read>>, CliError> {
     let input: Box<dyn Read> = if path != Path::new(STREAM) {
-        let file = File::open(path).map_err(|source| BackupCommandError::File { path: path.to_owned(), source });
+        let file =
+            File::open(path).map_err(|source| BackupCommandError::File { path: path.to_owned(), source });
         Box::new(BufReader::new(file?))
     } else if io::stdin().is_terminal() {
         return Err(BackupIoError::Terminal.into());

@@ -92,7 +92,13 @@ fn to_text(manifest: &BackupManifest, path: &Path) -> String {
             format!("{} of {partitions}", partitions.saturating_sub(contents.missing.len())),
         ]
     });
-    let headings =
-        [("bucket", Left), ("kind", Left), ("n", Right), ("keys", Right), ("size", Right), ("partitions", Right)];
+    let headings = [
+        ("bucket", Left),
+        ("kind", Left),
+        ("n", Right),
+        ("keys", Right),
+        ("size", Right),
+        ("partitions", Right),
+    ];
     format!("{origin}\n{}", table(&headings, &Vec::from_iter(rows)))
 }

@@ -13,7 +13,9 @@ pub enum BackupFileError {
     #[error("cannot read the backup: {0}")]
     Read(#[source] io::Error),
     /// The input is not a backup.
-    #[error("the input is not a chinwag backup\nhint: if the backup is compressed or encrypted, decode it first")]
+    #[error(
+        "the input is not a chinwag backup\nhint: if the backup is compressed or encrypted, decode it first"
+    )]
     NotABackup,
     /// The input is the backup of a single node.
     #[error("the input is the backup of one node, not of a cluster\nhint: use `chinwag store restore`")]
@@ -67,6 +69,8 @@ pub enum TransferError {
     )]
     HasTombstones(String),
     /// The id of the restore to resume is mistyped, or belongs to another backup.
-    #[error("the restore id does not match this backup\nhint: pass the id that the interrupted restore printed")]
+    #[error(
+        "the restore id does not match this backup\nhint: pass the id that the interrupted restore printed"
+    )]
     WrongRestoreId,
 }

@@ -169,7 +169,9 @@ impl<R: Read> ClusterBackupReader<R> {
         }
         let offset = MAGIC.len() as u64;
         let mut chunks = ChunkReader { input, checksum: 0, offset };
-        let BackupChunk::Header(header) = chunks.read()? else { return Err(BackupFileError::Corrupt(offset)) };
+        let BackupChunk::Header(header) = chunks.read()? else {
+            return Err(BackupFileError::Corrupt(offset));
+        };
         Ok(Self { chunks, keys: vec![0; header.catalog.buckets.len()], header })
     }
 

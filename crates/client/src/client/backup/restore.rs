@@ -94,7 +94,9 @@ impl Client {
             let mut target = match &only {
                 None => bucket.clone(),
                 // A Redis database number is unique, and stays with the original name.
-                Some((from, to)) if *from == bucket.name => Bucket { name: to.clone(), db: bucket.db.filter(|_| from == to), ..bucket.clone() },
+                Some((from, to)) if *from == bucket.name => {
+                    Bucket { name: to.clone(), db: bucket.db.filter(|_| from == to), ..bucket.clone() }
+                }
                 Some(_) => continue,
             };
             if target.kind.has_registers() {
@@ -142,7 +144,12 @@ impl<R: Read> RestorePlan<'_, R> {
             if let Some(import) = imports.get_mut(&chunk.bucket) {
                 import.write(chunk.keys).await?;
                 let keys = self.backup.keys_read(chunk.bucket);
-                on_progress(TransferProgress::new(&source, &source.buckets[chunk.bucket], chunk.partition, keys));
+                on_progress(TransferProgress::new(
+                    &source,
+                    &source.buckets[chunk.bucket],
+                    chunk.partition,
+                    keys,
+                ));
             }
         };
         if let Some(name) = &self.only {

@@ -62,10 +62,16 @@ pub(super) struct PartitionExport<'a> {
 impl<'a> PartitionExport<'a> {
     pub(super) fn new(client: &'a Client, bucket: &Bucket, partition: u16) -> Self {
         let consistency = client.consistency;
-        Self { client, request: Some(ExportRequest { bucket: bucket.into(), partition, after: None, consistency }) }
+        Self {
+            client,
+            request: Some(ExportRequest { bucket: bucket.into(), partition, after: None, consistency }),
+        }
     }
 
-    pub(super) async fn next_page(&mut self, retry_for: Duration) -> Result<Option<ExportPage>, RequestError> {
+    pub(super) async fn next_page(
+        &mut self,
+        retry_for: Duration,
+    ) -> Result<Option<ExportPage>, RequestError> {
         let Some(request) = self.request.clone() else { return Ok(None) };
         match self.client.send_bulk(BulkRequest::Export(request.clone()), retry_for).await? {
             Response::Bulk(BulkResponse::Exported(page)) => {
@@ -98,7 +104,11 @@ pub(super) async fn check_target(
             has_tombstones |= page.has_tombstones;
         }
     }
-    if has_tombstones && target.kind.uses_timestamps() { Err(TransferError::HasTombstones(name)) } else { Ok(()) }
+    if has_tombstones && target.kind.uses_timestamps() {
+        Err(TransferError::HasTombstones(name))
+    } else {
+        Ok(())
+    }
 }
 
 /// Writes exported keys to one bucket, and assigns their dots.

@@ -37,7 +37,9 @@ pub(crate) fn persist_configuration(
     if !after.members().is_empty() {
         // The records of a deleted bucket stay in their replica groups until they are removed.
         let buckets = after.buckets().iter().chain(after.deleted_buckets());
-        store.set_bucket_n(buckets.filter_map(|bucket| Some((bucket_id(bucket), bucket.n?.get()))).collect())?;
+        store.set_bucket_n(
+            buckets.filter_map(|bucket| Some((bucket_id(bucket), bucket.n?.get()))).collect(),
+        )?;
         store.set_deleted_buckets(after.deleted_buckets().iter().map(bucket_id).collect());
     }
     // A replica group that had no registers had no votes to lose.
@@ -113,9 +115,13 @@ pub(crate) fn check_buckets(
     }
     for configured in config.buckets.to_vec().iter().filter(|bucket| **bucket != Bucket::new(DEFAULT)) {
         match buckets.by_name(&configured.name) {
-            Some(current) if **current == (Bucket { lifecycle: current.lifecycle, ..configured.clone() }) => {}
+            Some(current) if **current == (Bucket { lifecycle: current.lifecycle, ..configured.clone() }) => {
+            }
             // The settings may describe a deleted bucket whose name was reused.
-            Some(current) if current.lifecycle.incarnation == 0 && current.immutable_settings(n) != configured.immutable_settings(n) => {
+            Some(current)
+                if current.lifecycle.incarnation == 0
+                    && current.immutable_settings(n) != configured.immutable_settings(n) =>
+            {
                 return Err(BucketCheckError::Settings {
                     name: configured.name.clone(),
                     cluster: describe(current),

@@ -1,0 +1,91 @@
+#!/usr/bin/env python3
+"""Measures what a cluster backup costs the nodes and their clients, and restores it into a smaller cluster.
+
+Three nodes store the keys. Clients send quorum gets and puts at a fixed rate before, during and after the backup.
+The script exits with 1 if a node exceeds its memory limit, if the backup more than doubles the 99th percentile
+latency, or if a request fails or a key is missing. It needs Linux and an otherwise idle machine.
+"""
+
+import argparse
+import json
+import signal
+import sys
+import time
+from collections.abc import Callable
+from pathlib import Path
+
+from real_nodes import MEMORY_LIMIT_MIB, MILLION, Cluster, start
+
+CLIENT_KEYS = 2000
+SLOWDOWN_MAX = 2
+
+
+def run_json(cluster: Cluster, command: str) -> dict:
+    return json.loads(cluster.run(f"{command} --connect {cluster.addresses[0]} --timeout 30s --json"))
+
+
+def p99_during(cluster: Cluster, rate: int, action: Callable[[], object]) -> dict[str, float]:
+    """Returns the 99th percentile latencies of gets and puts while `action` runs, in milliseconds."""
+    # The load generator first reads and writes each key once.
+    preloaded = cluster.operations() + 2 * CLIENT_KEYS
+    flags = f"--bucket clients --records {CLIENT_KEYS} --rate {rate} --duration 1h"
+    bench = cluster.spawn(f"cluster bench --connect {cluster.addresses[0]} --json {flags}")
+    while cluster.operations() <= preloaded and bench.poll() is None:
+        time.sleep(0.2)
+    action()
+    bench.send_signal(signal.SIGINT)
+    results = json.loads(cluster.finish(bench))
+    if failed := results["get"]["failed"] + results["put"]["failed"]:
+        cluster.fail(f"{failed} operations failed")
+    return {operation: results[operation]["p99_ms"] for operation in ("get", "put")}
+
+
+def transfer(cluster: Cluster, label: str, command: str, keys: int) -> None:
+    """Runs a backup or a restore, checks its key count, and prints its duration."""
+    began = time.monotonic()
+    found = next(bucket for bucket in run_json(cluster, command)["buckets"] if bucket["name"] == "default")
+    print(f"{label}: {found['keys']} keys, {found['bytes'] / 2**20:.0f} MiB, {time.monotonic() - began:.1f} s")
+    if found["keys"] != keys:
+        cluster.fail(f"expected {keys} keys")
+
+
+def main() -> None:
+    parser = argparse.ArgumentParser(description=__doc__)
+    parser.add_argument("binary", type=lambda path: Path(path).resolve(), help="a release build of chinwag")
+    parser.add_argument("--keys", type=int, default=MILLION, help="number of keys, with values of 100 bytes")
+    parser.add_argument("--rate", type=int, default=2000, help="client operations per second")
+    parser.add_argument("--seconds", type=int, default=20, help="duration of each measurement without a backup")
+    options = parser.parse_args()
+    keys, rate = options.keys, options.rate
+
+    def pause() -> None:
+        time.sleep(options.seconds)
+
+    with start(options.binary, size=3) as source:
+        run_json(source, "bucket create clients")
+        run_json(source, f"cluster bench --records {keys} --clients 256 --read-percent 100 --duration 100ms")
+        print(f"peak memory of a node after loading: {source.peak_mib():.0f} MiB")
+        # The compactions that follow the loading would raise the normal latency.
+        pause()
+        transfer(source, "backup of the idle cluster", "cluster backup idle", keys)
+        before = p99_during(source, rate, pause)
+        during = p99_during(source, rate, lambda: transfer(source, "backup under load", "cluster backup busy", keys))
+        after = p99_during(source, rate, pause)
+        peaks = {"backups": source.peak_mib()}
+        with start(options.binary, size=2) as target:
+            transfer(target, "restore into two nodes", f"cluster restore {source.directory}/busy", keys)
+            transfer(target, "backup of the restored cluster", "cluster backup restored", keys)
+            peaks["restore"] = target.peak_mib()
+
+    ratios = {operation: 2 * during[operation] / (before[operation] + after[operation]) for operation in during}
+    for operation, ratio in ratios.items():
+        latencies = ", ".join(f"{phase[operation]:.2f}" for phase in (before, during, after))
+        print(f"{operation} p99 before, during and after the backup: {latencies} ms ({ratio:.2f} times normal)")
+    for phase, peak in peaks.items():
+        print(f"peak memory of a node after the {phase}: {peak:.0f} MiB of {MEMORY_LIMIT_MIB} MiB")
+    if max(ratios.values()) > SLOWDOWN_MAX or max(peaks.values()) > MEMORY_LIMIT_MIB:
+        sys.exit("the latency or the memory exceeded its limit")
+
+
+if __name__ == "__main__":
+    main()
