@@ -72,8 +72,8 @@ def main() -> None:
         during = p99_during(source, rate, lambda: transfer(source, "backup under load", "cluster backup busy", keys))
         after = p99_during(source, rate, pause)
         peaks = {"backups": source.peak_mib()}
-        with start(options.binary, size=2) as target:
-            transfer(target, "restore into two nodes", f"cluster restore {source.directory}/busy", keys)
+        with start(options.binary, size=1) as target:
+            transfer(target, "restore into one node", f"cluster restore {source.directory}/busy", keys)
             transfer(target, "backup of the restored cluster", "cluster backup restored", keys)
             peaks["restore"] = target.peak_mib()
 

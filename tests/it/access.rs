@@ -4,13 +4,14 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use bytes::Bytes;
-use chinwag_client::admin::{BucketSettings, RingChange};
+use chinwag_client::admin::{BucketKind, BucketSettings, RingChange};
 use chinwag_client::auth::{AccessRequest, PolicyChange};
 use chinwag_client::client::quic_config;
 use chinwag_client::wire::{
     ErrorCode, Mutation, RepairScope, Request, RequestOptions, Response, WriteRequest,
 };
 use chinwag_client::{Consistency, KeySelector, OperationId, Role};
+use chinwag_protocol::bulk::{Bucket, BucketRef, BulkRequest, ExportRequest, ImportRequest};
 use chinwag_protocol::codec;
 use chinwag_protocol::frame::Caller;
 use chinwag_protocol::listing::{ChangesRequest, Coverage, ListRequest};
@@ -142,6 +143,9 @@ fn quic_key_samples() -> Vec<(Need, Request)> {
 fn quic_samples() -> Vec<(Need, Request)> {
     let settings = |db| BucketSettings { name: "lww".to_owned(), db, ..BucketSettings::default() };
     let revoke = PolicyChange::RevokeCredential("missing".to_owned());
+    let bulk = |request| Request::Bulk(Box::new(request));
+    let bucket = || BucketRef::from(&Bucket::new("lww"));
+    let export = ExportRequest { bucket: bucket(), partition: 0, after: None, consistency: Consistency::One };
     let mut samples = quic_key_samples();
     samples.extend([
         (Nothing, Request::Members),
@@ -157,6 +161,15 @@ fn quic_samples() -> Vec<(Need, Request)> {
         (ManageBucket, Request::CreateBucket(settings(None))),
         (ManageBucket, Request::SetBucket(settings(None))),
         (Admin, Request::CreateBucket(settings(Some(9)))),
+        (ManageBucket, Request::DeleteBucket("lww".to_owned())),
+        (
+            ManageBucket,
+            Request::CreateBucket(BucketSettings { kind: Some(BucketKind::Lww), ..settings(None) }),
+        ),
+        (Admin, bulk(BulkRequest::Catalog)),
+        (ReadBucket, bulk(BulkRequest::Export(export))),
+        (Admin, bulk(BulkRequest::Prepare(Bucket::new("lww")))),
+        (Admin, bulk(BulkRequest::Import(ImportRequest { bucket: bucket(), actor: 1, keys: Vec::new() }))),
         (Admin, Request::Dump { after: None }),
         (Admin, Request::Backup { after: None }),
         (Admin, Request::Repair(RepairScope::default())),

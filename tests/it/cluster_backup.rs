@@ -3,9 +3,11 @@
 use std::os::unix::fs::PermissionsExt as _;
 use std::path::Path;
 
+use chinwag_client::{Client, RequestError};
 use serde_json::json;
 
 use crate::cluster::TestCluster;
+use crate::credentials::{create_token, token_identity};
 use crate::documentation::files;
 use crate::process::{CommandOutput, chinwag, satisfied, wait_until};
 
@@ -23,6 +25,8 @@ async fn verify(input: &[u8]) -> CommandOutput {
 async fn backup_streams_into_another_cluster_and_names_missing_partitions() {
     let mut source = TestCluster::start(&["a", "b", "c"], &FEW_PARTITIONS).await;
     source.run("a", &["put", "cart", "tea", "--consistency", "all"]).await.text();
+    source.run("a", &["auth", "role", "set", "shop", "read:default"]).await.text();
+    let token = create_token(&source, "shop", "shop").await;
     source.interrupt("c").await;
     let streamed = source.run("a", &["cluster", "backup", "-"]).await;
     assert_eq!(streamed.code, Some(0), "{streamed:?}");
@@ -46,7 +50,10 @@ async fn backup_streams_into_another_cluster_and_names_missing_partitions() {
     target.run("x", &["cluster", "restore", &incomplete]).await.assert_failed(5, &["nothing was restored"]);
     target.run("x", &["cluster", "restore", &incomplete, "--allow-incomplete"]).await.text();
     target.run_with_input("x", &["cluster", "restore", "-"], &streamed.stdout).await.text();
-    assert!(target.run("x", &["get", "cart"]).await.text().contains("tea"));
+    std::fs::write(target.path("shop.token"), token).unwrap();
+    let shop = Client::connect_as(&target.address("x").to_string(), token_identity(&target, "shop")).unwrap();
+    assert_eq!(shop.get("cart").await.unwrap().siblings[0].value, "tea");
+    assert!(matches!(shop.put("cart", "milk").await, Err(RequestError::Forbidden(_))));
     target.run("x", &["cluster", "restore", path]).await.assert_failed(2, &["is not empty", "--into"]);
     target.run("x", &["cluster", "restore", path, "--bucket", "default", "--into", "old"]).await.text();
     assert!(target.run("x", &["get", "cart", "--bucket", "old"]).await.text().contains("tea"));

@@ -86,17 +86,19 @@ async fn the_walk_through_runs_through_haproxy() {
 }
 
 async fn walk_through(proxy: Option<&str>) {
-    let blocks = include_str!("../../docs/how-to/http.md")
-        .split("```console")
-        .skip(1)
-        .filter_map(|block| block.split("\n```").next());
+    let cluster =
+        TestCluster::start(&["a", "b", "c"], &[&HTTP[..], &["--http-allow-host", "chinwag"]].concat()).await;
+    run_console_blocks(include_str!("../../docs/how-to/http.md"), &cluster, proxy).await;
+}
+
+/// Runs the commands in the console blocks of a page in one shell, and compares their output with the page.
+pub(crate) async fn run_console_blocks(page: &str, cluster: &TestCluster, proxy: Option<&str>) {
+    let blocks = page.split("```console").skip(1).filter_map(|block| block.split("\n```").next());
     let steps: Vec<_> = blocks
         .flat_map(|block| block.split("\n$ ").skip(1))
         .map(|step| step.split_once('\n').unwrap_or((step, "")))
         .collect();
     let script: String = steps.iter().map(|(command, _)| format!("{command}\nprintf '\\0'\n")).collect();
-    let cluster =
-        TestCluster::start(&["a", "b", "c"], &[&HTTP[..], &["--http-allow-host", "chinwag"]].concat()).await;
     let mut shell = Command::new("sh");
     let binaries = Path::new(env!("CARGO_BIN_EXE_chinwag")).parent().unwrap();
     shell.args(["-ec", &format!("PATH=\"$0:$PATH\"\n{script}")]).arg(binaries).current_dir(cluster.path(""));
@@ -110,7 +112,9 @@ async fn walk_through(proxy: Option<&str>) {
         shell.env(name.to_uppercase(), url).env(&name, cluster.pid(&name).to_string());
     }
     let output = CommandOutput::run(&mut shell, b"").await;
-    assert!(steps.len() > 20 && output.text().matches('\0').count() == steps.len());
+    assert!(
+        steps.len() == page.matches("\n$ ").count() && output.text().matches('\0').count() == steps.len()
+    );
     for ((command, expected), printed) in steps.iter().zip(output.text().split('\0')) {
         assert!(matches_pattern(printed.trim_end(), expected), "$ {command}\n{printed}");
     }

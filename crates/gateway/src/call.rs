@@ -22,6 +22,7 @@ use percent_encoding::{percent_decode, percent_decode_str};
 use serde::Serialize;
 use tokio::time::timeout;
 
+use crate::admin::NAME_SEGMENT;
 use crate::limits::{BODY_BYTES_MAX, ClientIp, QuotaPermit, TRANSFER_TIMEOUT};
 use crate::problem::{Code, Problem};
 use crate::routes::{Access, ParameterLocation, Route};
@@ -59,7 +60,9 @@ impl ApiCall {
             Self::authenticate(&gateway, remote, &head)?
         };
         let call = Self { gateway, remote, principal, head, body: Bytes::new(), _memory: None };
-        if let Some(permission) = route.access.permission(&call.bucket()) {
+        let bucket =
+            if route.access == Access::BucketAdmin { call.path_segment(NAME_SEGMENT) } else { call.bucket() };
+        if let Some(permission) = route.access.permission(&bucket) {
             call.principal.require(route.id, permission)?;
             call.check_query(route)?;
         }

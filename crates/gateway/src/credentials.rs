@@ -12,12 +12,10 @@ use hyper::http::StatusCode;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
+use crate::admin::NAME_SEGMENT;
 use crate::call::{ApiCall, HandlerResult, json};
 use crate::problem::{Code, Problem};
 use crate::routes::{Access, ParameterLocation, ResponseSpec, Route, json_of, parameter};
-
-/// The position of `{name}` in the paths of this module.
-const NAME_SEGMENT: usize = 4;
 
 /// The built-in roles, followed by the other roles in the order of their names.
 #[derive(Debug, Serialize, JsonSchema)]

@@ -7,6 +7,7 @@
 //! and `limits` bounds each client's resources. `tls` loads the certificate. `authenticator` identifies clients,
 //! `token` implements signed tokens, and `credentials` has the endpoints that manage roles and credentials.
 
+mod admin;
 mod authenticator;
 mod call;
 mod cluster;

@@ -47,7 +47,7 @@ fn operation(route: &Route, schemas: &mut SchemaGenerator) -> Json {
     let mut problems = route.problems.to_vec();
     problems.push(Code::TooMuch);
     if route.access != Access::Public {
-        operation["security"] = if route.access == Access::Admin {
+        operation["security"] = if matches!(route.access, Access::BucketAdmin | Access::Admin) {
             json!([{ "token": [] }])
         } else {
             json!([{ "token": [] }, {}])

@@ -18,7 +18,7 @@ use crate::call::{ApiCall, HandlerResult, json};
 use crate::limits::ClientIp;
 use crate::problem::{Code, Problem};
 use crate::server::GatewayState;
-use crate::{cluster, credentials, inspect, keys, multi_key, openapi};
+use crate::{admin, cluster, credentials, inspect, keys, multi_key, openapi};
 
 /// One method on one path.
 pub(crate) struct Route {
@@ -47,6 +47,8 @@ pub(crate) enum Access {
     Write,
     /// Access to the cluster's status.
     Cluster,
+    /// Administration of the bucket that the path names.
+    BucketAdmin,
     Admin,
 }
 
@@ -57,6 +59,7 @@ impl Access {
             Self::Read => Some(Permission::SomeKeys(AccessLevel::Read, bucket)),
             Self::Write => Some(Permission::SomeKeys(AccessLevel::Write, bucket)),
             Self::Cluster => Some(Permission::Monitor),
+            Self::BucketAdmin => Some(Permission::Keys { level: AccessLevel::Admin, bucket, prefix: &[] }),
             Self::Admin => Some(Permission::Admin),
         }
     }
@@ -114,7 +117,7 @@ pub(crate) const fn json_of<T: JsonSchema>() -> MediaType {
 const RAW: MediaType = MediaType("application/octet-stream", None);
 const PLAIN: &[MediaType] = &[MediaType("text/plain", None)];
 const TEXT_SCHEMA: &str = r#"{"type": "string"}"#;
-const FLAG_SCHEMA: &str = r#"{"type": "boolean", "default": false}"#;
+pub(crate) const FLAG_SCHEMA: &str = r#"{"type": "boolean", "default": false}"#;
 const ETAG_SCHEMA: &str = r#"{"type": "string", "pattern": "^\"[0-9]{1,19}\"$"}"#;
 
 const BUCKET: Parameter = parameter(
@@ -499,6 +502,13 @@ pub(crate) static ROUTES: &[Route] = &[
     WATCH,
     BATCH_GET,
     BATCH_PUT,
+    admin::GET_BUCKET,
+    admin::CREATE_BUCKET,
+    admin::SET_BUCKET,
+    admin::DELETE_BUCKET,
+    admin::JOIN,
+    admin::DECOMMISSION,
+    admin::REMOVE,
     credentials::LIST_ROLES,
     credentials::SET_ROLE,
     credentials::DELETE_ROLE,

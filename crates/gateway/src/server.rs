@@ -203,6 +203,10 @@ impl GatewayState {
         })
     }
 
+    pub(crate) fn forget_bucket_kind(&self, bucket: &str) {
+        self.kinds.lock().remove(bucket);
+    }
+
     /// Returns a bucket's kind. The first request that finds an expired cache entry refreshes it.
     pub(crate) async fn bucket_kind(&self, bucket: &str, client: &Client) -> Result<BucketKind, Problem> {
         let expired = match self.kinds.lock().get_mut(bucket) {

@@ -117,8 +117,9 @@ pub struct RingChange {
     pub dry_run: bool,
 }
 
-/// The partition moves that a [`RingChange`] causes, including those that were already in progress.
+/// The partition moves that a ring change causes, including those that were already in progress.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
 pub struct RebalancePlan {
     /// The epoch in which the change takes effect, or would in a dry run.
     pub epoch: u64,
@@ -128,8 +129,9 @@ pub struct RebalancePlan {
     pub endangered: Vec<u16>,
 }
 
-/// One member's part of a [`RebalancePlan`].
+/// One member's part of a rebalance plan.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
 pub struct MemberMove {
     /// The member's name.
     pub member: String,

@@ -40,7 +40,9 @@ impl Request {
     /// Returns the first revision that can decode this request.
     pub fn revision(&self) -> Revision {
         match self {
-            Self::Write(_) | Self::Zones | Self::Access(_) | Self::Bulk(_) | Self::DeleteBucket(_) => Revision::V0_2,
+            Self::Write(_) | Self::Zones | Self::Access(_) | Self::Bulk(_) | Self::DeleteBucket(_) => {
+                Revision::V0_2
+            }
             Self::CreateBucket(settings) | Self::SetBucket(settings) if settings.is_extended() => {
                 Revision::V0_2
             }

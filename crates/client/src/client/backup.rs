@@ -25,8 +25,11 @@ mod restore;
 mod transfer;
 
 use std::io::Write;
+use std::sync::Arc;
 use std::time::Duration;
 
+use chinwag_protocol::Consistency;
+use chinwag_protocol::auth::AccessPolicy;
 pub use chinwag_protocol::bulk::{Bucket, BucketCatalog};
 pub use error::{BackupFileError, TransferError};
 pub use file::{BackupHeader, BackupManifest, BucketContents, ClusterBackupReader};
@@ -76,6 +79,10 @@ impl Client {
             version: env!("CARGO_PKG_VERSION").to_owned(),
             consistency: self.consistency,
             catalog: self.catalog().await?,
+            access_policy: match self.policy_for_backup().await {
+                Err(error @ RequestError::Unavailable(_)) => Err(error.to_string()),
+                policy => Ok(policy?),
+            },
         };
         let mut writer = ClusterBackupWriter::new(out, &header)?;
         let mut contents = Vec::new();
@@ -105,6 +112,16 @@ impl Client {
         }
         writer.finish(contents.clone())?;
         Ok(BackupManifest { header, contents })
+    }
+
+    /// Reads the roles and credentials. At consistency level `one`, the contact node's own copy suffices.
+    async fn policy_for_backup(&self) -> Result<AccessPolicy, RequestError> {
+        match self.access_policy().await {
+            Err(error @ RequestError::Unavailable(_)) if self.consistency == Consistency::One => {
+                self.poll_access_policy(None).await?.map(Arc::unwrap_or_clone).ok_or(error)
+            }
+            result => result,
+        }
     }
 
     /// Copies all keys of the bucket `from` into the bucket `to`, with their siblings and expiry times. `to` must

@@ -35,7 +35,8 @@ impl Feature {
             | Self::HighReplicationFactor
             | Self::ZoneLevels
             | Self::TypedKeys
-            | Self::AccessPolicy | Self::BucketLifecycle => FeatureLevel::Current,
+            | Self::AccessPolicy
+            | Self::BucketLifecycle => FeatureLevel::Current,
         }
     }
 }

@@ -96,7 +96,9 @@ impl NodeService {
             return self.export_registers(group, &result.bucket, &registers).await;
         }
         let began = Instant::now();
-        let mut page = merge_pages(&states, self.context.now_ms(), self.replica.max_timestamp());
+        // A wall clock that is ahead must not remove keys from a backup.
+        let now_ms = self.context.now_ms().min(self.context.cluster_time.now_ms());
+        let mut page = merge_pages(&states, now_ms, self.replica.max_timestamp());
         page.keys.iter_mut().for_each(|exported| exported.key = self.client_key(&exported.key));
         page.is_degraded = states.len() < self.peers.view().placement(group).read_replicas().len();
         drop(result);

@@ -13,6 +13,7 @@ use super::support::{client, start, two_node_config, until_converged};
 
 /// More keys than two pages hold.
 const KEYS: usize = 600;
+const HOUR_MS: i64 = 3_600_000;
 
 async fn back_up(client: &Client) -> (Vec<u8>, BackupManifest) {
     let mut file = Vec::new();
@@ -80,10 +81,10 @@ async fn restore_keeps_counters_sets_hashes_and_their_expiry() {
         coordinator.add_members("set", [name.to_string()]).await.unwrap();
     }
     old.remove_members("set", ["b"]).await.unwrap();
-    old.expire("set", Expiry::After(Duration::from_secs(60))).await.unwrap();
+    old.expire("set", Expiry::After(Duration::from_secs(3600))).await.unwrap();
     let (file, _) = back_up(&old).await;
 
-    let target = SmallCluster::start("x", 1, 1, 59_000).await;
+    let target = SmallCluster::start("x", 1, 1, 0).await;
     let new = target.client().bucket("typed");
     restore(&new, &file, RestoreOptions::default()).await.unwrap();
     assert_eq!(new.buckets().await.unwrap()[1].db, Some(2));
@@ -91,8 +92,12 @@ async fn restore_keeps_counters_sets_hashes_and_their_expiry() {
         assert_eq!(new.get(key).await.unwrap().into_value(), old.get(key).await.unwrap().into_value());
     }
     assert_eq!(new.increment("counter", 1).await.unwrap(), 31);
-    target.clock.advance(Duration::from_secs(1));
-    assert!(!new.get("set").await.unwrap().exists());
+
+    let later = SmallCluster::start("x", 1, 1, 2 * HOUR_MS).await;
+    let expired = later.client().bucket("typed");
+    restore(&expired, &file, RestoreOptions::default()).await.unwrap();
+    assert!(expired.get("hash").await.unwrap().exists());
+    assert!(!expired.get("set").await.unwrap().exists());
 }
 
 #[tokio::test]
@@ -113,7 +118,7 @@ async fn backup_merges_replicas_that_differ() {
 
 #[tokio::test]
 async fn register_versions_never_go_backwards_across_a_restore() {
-    let source = SmallCluster::start("abc", 3, 1, 0).await;
+    let source = SmallCluster::start("abc", 3, 1, HOUR_MS).await;
     let old = source.create("locks", BucketKind::Register, None).await;
     source.create("other", BucketKind::Register, None).await.write("k", "v").await.unwrap();
     for number in 0..KEYS {
@@ -132,7 +137,7 @@ async fn register_versions_never_go_backwards_across_a_restore() {
     assert!(restored.version > overwritten);
     assert!(new.write("late", "again").await.unwrap() > created);
 
-    // The clock has not advanced, so a second restore cannot exceed the versions of the first.
+    // The versions follow the source's clock, which is ahead. A restore by the target's clock cannot exceed them.
     let (file, _) = back_up(&new).await;
     let options = RestoreOptions { only: Some(("locks".to_owned(), "copy".to_owned())), resume: None };
     let error = restore(&new, &file, options).await.unwrap_err();

@@ -5,6 +5,7 @@ use std::net::IpAddr;
 use parking_lot::Mutex;
 
 use super::{AccessRequest, Permission};
+use crate::bulk::BulkRequest;
 use crate::wire::{ErrorResponse, Request};
 
 /// The number of denials that are logged in one second. Anyone who can reach a port can cause denials, and could
@@ -31,6 +32,12 @@ pub(super) fn log_administrative(principal: &str, remote: IpAddr, request: &Requ
         (Request::CreateBucket(bucket) | Request::SetBucket(bucket), _) => {
             Some(format!("bucket {}", bucket.name))
         }
+        (Request::Bulk(request), _) => match &**request {
+            BulkRequest::Prepare(bucket) => Some(format!("bucket {}", bucket.name)),
+            // Like other writes of keys, the pages of an import are too many to log.
+            BulkRequest::Import(_) => return,
+            BulkRequest::Catalog | BulkRequest::Export(_) => None,
+        },
         (_, Permission::Keys { bucket, .. }) => Some(format!("bucket {bucket}")),
         _ => None,
     };

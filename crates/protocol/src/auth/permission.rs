@@ -6,6 +6,7 @@ use std::str::FromStr;
 use serde::{Deserialize, Serialize};
 
 use super::is_valid_name;
+use crate::bulk::BulkRequest;
 use crate::listing::KeySelector;
 use crate::register::RegisterOperation;
 use crate::wire::Request;
@@ -135,6 +136,16 @@ impl Request {
             }
             Self::CreateBucket(settings) => ("create-bucket", Permission::bucket_admin(&settings.name)),
             Self::SetBucket(settings) => ("set-bucket", Permission::bucket_admin(&settings.name)),
+            Self::DeleteBucket(name) => ("delete-bucket", Permission::bucket_admin(name)),
+            Self::Bulk(request) => match &**request {
+                BulkRequest::Catalog => ("begin-transfer", Admin),
+                BulkRequest::Export(export) => {
+                    ("export", Permission::Keys { level: Read, bucket: &export.bucket.name, prefix: &[] })
+                }
+                BulkRequest::Prepare(_) => ("prepare-import", Admin),
+                // The importer chooses the dots, which other buckets share through their replica groups.
+                BulkRequest::Import(_) => ("import", Admin),
+            },
             Self::Dump { .. } => ("dump", Admin),
             Self::Backup { .. } => ("backup", Admin),
             Self::Repair(_) => ("repair", Admin),

@@ -105,6 +105,9 @@ pub(super) fn ensure_complete(manifest: &BackupManifest, hint: &'static str) -> 
             bucket.name
         ))
     });
+    let policy = manifest.header.access_policy.as_ref().err();
+    let lines =
+        lines.chain(policy.map(|reason| format!("\n  the roles and credentials are missing: {reason}")));
     if manifest.is_complete() {
         Ok(())
     } else {

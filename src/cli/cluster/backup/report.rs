@@ -12,6 +12,7 @@ use crate::cli::connection::OutputArgs;
 use crate::cli::output;
 use crate::cli::output::progress::ProgressReporter;
 use crate::cli::output::table::{Align, fields, table};
+use crate::cli::output::text::counted;
 
 /// The last second of the year 9999, after which RFC 3339 has no representation.
 const TIME_MAX: Duration = Duration::from_secs(253_402_300_799);
@@ -46,6 +47,15 @@ fn started_at(header: &BackupHeader) -> String {
     humantime::format_rfc3339_seconds(UNIX_EPOCH + since_epoch).to_string()
 }
 
+/// Returns the numbers of user-defined roles and of credentials, or `None` if the backup lacks them.
+fn policy_counts(header: &BackupHeader) -> Option<(usize, usize)> {
+    let policy = header.access_policy.as_ref().ok()?;
+    Some((
+        policy.roles().filter(|role| !role.built_in).count(),
+        policy.credentials(header.catalog.time_ms).count(),
+    ))
+}
+
 fn to_json(manifest: &BackupManifest, path: &Path) -> Json {
     let header = &manifest.header;
     let buckets = manifest.buckets().map(|(bucket, contents)| {
@@ -59,6 +69,7 @@ fn to_json(manifest: &BackupManifest, path: &Path) -> Json {
             "degraded_partitions": contents.degraded,
         })
     });
+    let (roles, credentials) = policy_counts(header).unzip();
     json!({
         "path": path.display().to_string(),
         "complete": manifest.is_complete(),
@@ -67,6 +78,8 @@ fn to_json(manifest: &BackupManifest, path: &Path) -> Json {
         "version": header.version,
         "consistency": header.consistency.to_string(),
         "partitions": header.catalog.parameters.partitions.count(),
+        "roles": roles,
+        "credentials": credentials,
         "buckets": Json::from_iter(buckets),
     })
 }
@@ -75,11 +88,20 @@ fn to_text(manifest: &BackupManifest, path: &Path) -> String {
     use Align::{Left, Right};
     let header = &manifest.header;
     let state = if manifest.is_complete() { "complete" } else { "incomplete" };
+    let access = match policy_counts(header) {
+        Some((roles, credentials)) => format!(
+            "{}, {}",
+            counted(roles, "role", "roles"),
+            counted(credentials, "credential", "credentials")
+        ),
+        None => "missing".to_owned(),
+    };
     let origin = fields(&[
         ("backup", format!("{} ({state})", path.display())),
         ("cluster", format!("{:016x}", header.catalog.cluster)),
         ("started", format!("{}, by chinwag {}", started_at(header), header.version)),
         ("consistency", header.consistency.to_string()),
+        ("access", access),
     ]);
     let partitions = header.catalog.parameters.partitions.count() as usize;
     let rows = manifest.buckets().map(|(bucket, contents)| {

@@ -14,6 +14,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::io::{self, Read, Write};
 
 use chinwag_protocol::Consistency;
+use chinwag_protocol::auth::AccessPolicy;
 use chinwag_protocol::bulk::{Bucket, BucketCatalog, ExportPage, ExportedKey};
 use chinwag_protocol::codec::MESSAGE_BYTES_MAX;
 use serde::{Deserialize, Serialize};
@@ -38,6 +39,8 @@ pub struct BackupHeader {
     pub consistency: Consistency,
     /// The cluster's buckets, and the time at which the backup began.
     pub catalog: BucketCatalog,
+    /// The roles and credentials, or the reason why the backup lacks them.
+    pub access_policy: Result<AccessPolicy, String>,
 }
 
 /// The amount of data that was read from one bucket.
@@ -76,17 +79,18 @@ impl BackupManifest {
         self.header.catalog.buckets.iter().zip(&self.contents)
     }
 
-    /// Returns true if no partition of any bucket is missing.
+    /// Returns true if the backup has the roles and credentials, and all partitions of all buckets.
     pub fn is_complete(&self) -> bool {
-        self.contents.iter().all(|contents| contents.missing.is_empty())
+        self.header.access_policy.is_ok() && self.contents.iter().all(|contents| contents.missing.is_empty())
     }
 
-    /// Returns the description of only the bucket `name`.
+    /// Returns the description of only the bucket `name`, without roles and credentials.
     #[must_use]
     pub fn only(mut self, name: &str) -> Self {
         let selected = self.buckets().filter(|(bucket, _)| bucket.name == name);
         (self.header.catalog.buckets, self.contents) =
             selected.map(|(bucket, contents)| (bucket.clone(), contents.clone())).unzip();
+        self.header.access_policy = Ok(AccessPolicy::default());
         self
     }
 }

@@ -122,7 +122,8 @@ impl<R: Read> RestorePlan<'_, R> {
     /// the restored part of the backup, which may be [incomplete](BackupManifest::is_complete). The reads of the
     /// backup block the task. `on_progress` is called after each page of keys.
     ///
-    /// A bucket that exists keeps its replication factor, and takes its other settings from the backup.
+    /// A bucket that exists keeps its replication factor, and takes its other settings from the backup. The
+    /// backup's roles and credentials are merged with the cluster's.
     ///
     /// # Errors
     /// See [`TransferError`]. Some keys may have been restored; resume the restore with its [`id`](Self::id).
@@ -154,6 +155,12 @@ impl<R: Read> RestorePlan<'_, R> {
         };
         if let Some(name) = &self.only {
             return Ok(manifest.only(name));
+        }
+        // The policy comes last, because it may revoke the credential that runs this restore.
+        if let Ok(policy) = &manifest.header.access_policy
+            && !policy.is_empty()
+        {
+            self.client.import_access_policy(policy.clone()).await?;
         }
         Ok(manifest)
     }
