@@ -27,22 +27,24 @@ Usage = tuple[float, float, int]
 class Cluster:
     """Node processes on the loopback interface, each of which replicates every key."""
 
-    def __init__(self, binary: Path, size: int, cleanup: ExitStack) -> None:
+    def __init__(self, binary: Path, size: int, cleanup: ExitStack, node_flags: str = "") -> None:
         self.binary = binary
         self.cleanup = cleanup
         self.directory = cleanup.enter_context(tempfile.TemporaryDirectory())
         self.pids: list[int] = []
         self.addresses: list[str] = []
+        self.announcements: list[str] = []
         self.run("secret new --out cluster.secret")
         for index in range(size):
-            self.start_node(f"--name n{index} --n {size}")
+            self.start_node(f"--name n{index} --n {size} {node_flags}")
         if size > 1:
             self.run(f"status --connect {self.addresses[-1]} --wait")
 
     def start_node(self, flags: str) -> None:
         seed = f"--seed {self.addresses[0]}" if self.addresses else ""
         node = self.spawn(f"node {flags} {seed} --listen 127.0.0.1:0 --memory {MEMORY_LIMIT_MIB}MiB")
-        address = re.search(r"127\.0\.0\.1:\d+", node.stdout.readline())
+        self.announcements.append(node.stdout.readline())
+        address = re.search(r"127\.0\.0\.1:\d+", self.announcements[-1])
         if address is None:
             self.fail("a node did not start")
         self.pids.append(node.pid)

@@ -18,10 +18,11 @@ use chinwag_protocol::listing::{ChangesRequest, Coverage, ListRequest};
 use chinwag_protocol::register::{RegisterOperation, RegisterRequest, RegisterUpdate};
 use serde_json::{Value, json};
 
-use self::Need::{Admin, ManageBucket, Monitor, Nothing, ReadBucket, ReadKey, WriteKey};
+use self::Need::{Admin, ManageBucket, Monitor, Nothing, ReadBucket, ReadKey, WriteBucket, WriteKey};
 use crate::cluster::TestCluster;
 use crate::credentials::{create_token, http_client, token_identity};
 use crate::http::{curl, single_node_with_http};
+use crate::redis::{RESP, connect};
 
 /// The access that a sample request needs. All samples use the key `eu/k`.
 #[derive(Debug, Clone, Copy, PartialEq)]
@@ -30,6 +31,7 @@ enum Need {
     ReadKey,
     WriteKey,
     ReadBucket,
+    WriteBucket,
     ManageBucket,
     Monitor,
     Admin,
@@ -40,12 +42,12 @@ const BUCKETS: [&str; 3] = ["lww", "register", "typed"];
 
 /// Each role's name, its grant unless it is built in, and the needs that it meets. `B` stands for each of `BUCKETS`.
 const ROLES: [(&str, Option<&str>, &[Need]); 13] = [
-    ("admin", None, &[ReadKey, WriteKey, ReadBucket, ManageBucket, Monitor, Admin]),
-    ("read-write", None, &[ReadKey, WriteKey, ReadBucket, Monitor]),
+    ("admin", None, &[ReadKey, WriteKey, ReadBucket, WriteBucket, ManageBucket, Monitor, Admin]),
+    ("read-write", None, &[ReadKey, WriteKey, ReadBucket, WriteBucket, Monitor]),
     ("read-only", None, &[ReadKey, ReadBucket, Monitor]),
     ("monitor", None, &[Monitor]),
-    ("bucket-admin", Some("admin:B"), &[ReadKey, WriteKey, ReadBucket, ManageBucket]),
-    ("bucket-writer", Some("write:B"), &[ReadKey, WriteKey, ReadBucket]),
+    ("bucket-admin", Some("admin:B"), &[ReadKey, WriteKey, ReadBucket, WriteBucket, ManageBucket]),
+    ("bucket-writer", Some("write:B"), &[ReadKey, WriteKey, ReadBucket, WriteBucket]),
     ("bucket-reader", Some("read:B"), &[ReadKey, ReadBucket]),
     ("prefix-writer", Some("write:B/eu/"), &[ReadKey, WriteKey]),
     ("prefix-reader", Some("read:B/eu/"), &[ReadKey]),
@@ -72,7 +74,7 @@ impl TestRole {
 
 #[tokio::test]
 async fn every_request_is_checked_against_every_role_on_every_protocol() {
-    let cluster = single_node_with_http(&[]).await;
+    let cluster = single_node_with_http(&RESP).await;
     cluster.run("a", &["bucket", "create", "typed", "--kind", "typed"]).await.text();
     let root = cluster.client(&["a"]);
     let openapi = curl(&format!("{}/v1/openapi.json", cluster.url("a")), &[]).await.json();
@@ -84,6 +86,17 @@ async fn every_request_is_checked_against_every_role_on_every_protocol() {
         let role = TestRole { name, token: create_token(&cluster, name, name).await, meets };
         check_quic(&cluster, &role).await;
         check_http(&cluster, &role, &openapi).await;
+        // The QUIC samples may have recreated a bucket without its number.
+        for (db, name) in (0..).zip(BUCKETS) {
+            root.set_bucket(BucketSettings {
+                name: name.to_owned(),
+                db: Some(db),
+                ..BucketSettings::default()
+            })
+            .await
+            .unwrap();
+        }
+        check_resp(&cluster, &role);
     }
 }
 
@@ -249,4 +262,58 @@ async fn check_http(cluster: &TestCluster, role: &TestRole, openapi: &Value) {
             }
         }
     }
+}
+
+/// Each sample's need, the Redis commands that it applies to, and its arguments.
+const RESP_SAMPLES: &[(Need, &str, &str)] = &[
+    (
+        Nothing,
+        "auth client command config discard echo exec function hello info multi ping quit reset select time",
+        "",
+    ),
+    (
+        ReadKey,
+        "exists expiretime get getex hgetall hkeys hlen hrandfield hvals keys mget pexpiretime pttl",
+        "eu/k",
+    ),
+    (ReadKey, "scard sdiff sinter smembers srandmember strlen sunion ttl type", "eu/k"),
+    (ReadKey, "hexists hget hmget hscan hstrlen sismember smismember sscan", "eu/k 0"),
+    (ReadKey, "getrange", "eu/k 0 1"),
+    (ReadKey, "memory", "usage eu/k"),
+    (ReadKey, "scan", "0 match eu/k*"),
+    (WriteKey, "decr del delex getdel incr persist unlink", "eu/k"),
+    (
+        WriteKey,
+        "append decrby delifeq expire expireat getset hdel incrby mset pexpire pexpireat sadd set setnx srem",
+        "eu/k 1",
+    ),
+    (WriteKey, "hincrby hmset hset psetex setex", "eu/k 1 1"),
+    (WriteKey, "getex", "eu/k persist"),
+    (ReadBucket, "dbsize", ""),
+    (ReadBucket, "keys scan", "0"),
+    (ReadBucket, "exists mget sunion", "eu/k other"),
+    (WriteBucket, "del mset", "eu/k 1 other 1"),
+    (WriteBucket, "flushall flushdb", ""),
+];
+
+fn check_resp(cluster: &TestCluster, role: &TestRole) {
+    let connect = |db: usize| connect(cluster, "a", &format!("default:{}", role.token), &db.to_string());
+    let mut unchecked: BTreeSet<String> = redis::cmd("COMMAND").arg("LIST").query(&mut connect(0)).unwrap();
+    for (db, bucket) in BUCKETS.iter().enumerate() {
+        for &(need, names, arguments) in RESP_SAMPLES {
+            for name in names.split(' ') {
+                let reply =
+                    redis::cmd(name).arg(Vec::from_iter(arguments.split_whitespace())).exec(&mut connect(db));
+                let code = reply.as_ref().err().and_then(redis::RedisError::code);
+                if code != Some("WRONGKIND") {
+                    role.assert_outcome(need, code == Some("NOPERM"), (bucket, name, arguments, &reply));
+                    unchecked.remove(name);
+                }
+            }
+        }
+        let mut transaction = redis::pipe();
+        let reply = transaction.atomic().get("eu/k").set("eu/k", 1).query::<redis::Value>(&mut connect(db));
+        role.assert_outcome(WriteKey, format!("{reply:?}").contains("does not have the permission"), reply);
+    }
+    assert!(unchecked.is_empty(), "add samples of the commands {unchecked:?}");
 }

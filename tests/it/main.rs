@@ -38,6 +38,7 @@ mod memory;
 mod monitoring;
 mod process;
 mod reconfiguration;
+mod redis;
 mod registers;
 mod repair;
 mod report;

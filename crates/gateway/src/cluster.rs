@@ -54,10 +54,8 @@ pub(crate) async fn status(call: ApiCall) -> HandlerResult {
 }
 
 pub(crate) async fn metrics(call: ApiCall) -> HandlerResult {
-    let mut metrics = call.gateway.metrics.collect(
-        call.gateway.connections.in_use(),
-        call.gateway.certificate.lock().as_ref().and_then(|it| it.expires_secs),
-    );
+    let mut metrics =
+        call.gateway.metrics.collect(call.gateway.certificate.lock().as_ref().and_then(|it| it.expires_secs));
     if call.gateway.settings.is_embedded {
         metrics.extend(call.client().metrics().await.map_err(Problem::from_read_error)?);
     }

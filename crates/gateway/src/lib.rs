@@ -6,6 +6,8 @@
 //! and `cluster`, and `problem` defines their errors. `server` accepts connections, `connection` serves one,
 //! and `limits` bounds each client's resources. `tls` loads the certificate. `authenticator` identifies clients,
 //! `token` implements signed tokens, and `credentials` has the endpoints that manage roles and credentials.
+//!
+//! `resp` serves the Redis protocol on a second port, with the same server, limits, certificate and tokens.
 
 mod admin;
 mod authenticator;
@@ -20,6 +22,7 @@ mod metrics;
 mod multi_key;
 mod openapi;
 mod problem;
+mod resp;
 mod routes;
 mod server;
 #[cfg(test)]
@@ -30,5 +33,5 @@ mod token;
 pub use authenticator::{Authenticator, PolicyFollower};
 pub use metrics::METRICS;
 pub use problem::{ErrorDescription, error_codes};
-pub use server::{BindError, Gateway, GatewayListener, GatewaySettings};
+pub use server::{BindError, Gateway, GatewayListener, GatewaySettings, Protocol};
 pub use token::{BearerTokenKey, TokenGrant};

@@ -1,4 +1,4 @@
-//! Resource limits and timeouts for HTTP clients.
+//! Resource limits and timeouts for HTTP and RESP clients.
 
 use std::collections::BTreeMap;
 use std::net::{IpAddr, Ipv6Addr};
@@ -29,6 +29,17 @@ pub(crate) const STREAMS_MAX: u32 = 100;
 pub(crate) const CANCELLED_MAX: usize = 1000;
 /// Responses up to this size are not charged to the memory quota.
 pub(crate) const UNCHARGED_RESPONSE_BYTES: usize = 4 << 10;
+
+/// The maximum size of a RESP command. It fits the largest value, or about 100,000 short arguments.
+pub(crate) const COMMAND_BYTES_MAX: usize = 2 * BODY_BYTES_MAX;
+/// The maximum size of a RESP command before authentication.
+pub(crate) const UNAUTHENTICATED_BYTES_MAX: usize = 4 << 10;
+/// The time within which a RESP command gets a reply. After 5 s, redis-py sends a command again.
+pub(crate) const COMMAND_TIMEOUT: Duration = Duration::from_secs(2);
+/// The maximum number of commands in flight on one RESP connection.
+pub(crate) const PIPELINE_MAX: usize = 128;
+/// A RESP connection starts no command while its unsent replies exceed this size.
+pub(crate) const UNSENT_BYTES_MAX: usize = 16 << 20;
 
 /// Identifies a client for quotas: an IPv4 address, or an IPv6 /64 network, because an IPv6 host has many
 /// addresses.
@@ -61,32 +72,102 @@ pub(crate) struct QuotaPool {
 #[derive(Debug)]
 pub(crate) struct QuotaPermit(Arc<QuotaPool>, ClientIp, usize);
 
+/// The memory of a buffer whose size changes. A buffer of up to [`UNCHARGED_RESPONSE_BYTES`] is not charged.
+#[derive(Debug)]
+pub(crate) struct MemoryCharge {
+    permit: QuotaPermit,
+    bytes: usize,
+}
+
 impl QuotaPool {
     pub(crate) fn new(size: usize) -> Arc<Self> {
         Arc::new(Self { capacity: size, usage: Mutex::default() })
     }
 
     pub(crate) fn try_acquire(self: &Arc<Self>, client_ip: ClientIp, amount: usize) -> Option<QuotaPermit> {
-        let (total, by_client) = &mut *self.usage.lock();
-        let client_total = by_client.get(&client_ip).copied().unwrap_or_default() + amount;
-        (client_total <= self.capacity - *total).then(|| {
-            *total += amount;
-            by_client.insert(client_ip, client_total);
-            QuotaPermit(self.clone(), client_ip, amount)
-        })
+        let mut permit = QuotaPermit(self.clone(), client_ip, 0);
+        permit.resize(amount, Overdraft::Rejected).then_some(permit)
     }
 
+    /// Charges memory that is already allocated, even if it exceeds the client's quota.
+    pub(crate) fn charge(self: &Arc<Self>, client_ip: ClientIp, bytes: usize) -> MemoryCharge {
+        let mut charge = MemoryCharge { permit: QuotaPermit(self.clone(), client_ip, 0), bytes: 0 };
+        charge.set(bytes);
+        charge
+    }
+
+    #[cfg(test)]
     pub(crate) fn in_use(&self) -> usize {
         self.usage.lock().0
     }
 }
 
+/// Whether a permit may grow beyond its client's quota.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+enum Overdraft {
+    Allowed,
+    Rejected,
+}
+
+impl QuotaPermit {
+    /// Changes the permit's amount, and returns true if the change was granted.
+    fn resize(&mut self, wanted: usize, overdraft: Overdraft) -> bool {
+        let Self(pool, client_ip, amount) = self;
+        if wanted == *amount {
+            return true;
+        }
+        let (total, by_client) = &mut *pool.usage.lock();
+        let client_total = by_client.get(client_ip).copied().unwrap_or_default() - *amount + wanted;
+        if overdraft == Overdraft::Rejected && wanted > *amount && client_total + *total > pool.capacity {
+            return false;
+        }
+        *total = *total - *amount + wanted;
+        *amount = wanted;
+        match client_total {
+            0 => by_client.remove(client_ip),
+            _ => by_client.insert(*client_ip, client_total),
+        };
+        true
+    }
+}
+
 impl Drop for QuotaPermit {
     fn drop(&mut self) {
-        let Self(pool, client_ip, amount) = self;
-        let (total, by_client) = &mut *pool.usage.lock();
-        *total -= *amount;
-        let remaining = by_client.remove(client_ip).unwrap_or_default() - *amount;
-        by_client.extend((remaining > 0).then_some((*client_ip, remaining)));
+        self.resize(0, Overdraft::Allowed);
+    }
+}
+
+impl MemoryCharge {
+    /// Records the buffer's size, even if it exceeds the client's quota.
+    pub(crate) fn set(&mut self, bytes: usize) {
+        self.resize(bytes, Overdraft::Allowed);
+    }
+
+    /// Records the buffer's size, or returns false if the client's quota does not allow that growth.
+    pub(crate) fn try_set(&mut self, bytes: usize) -> bool {
+        self.resize(bytes, Overdraft::Rejected)
+    }
+
+    pub(crate) fn try_add(&mut self, bytes: usize) -> bool {
+        self.try_set(self.bytes + bytes)
+    }
+
+    /// Releases the charge, and returns the buffer's size.
+    pub(crate) fn release(self) -> usize {
+        self.bytes
+    }
+
+    /// Returns true if the buffer is charged, and its client cannot acquire any more memory.
+    pub(crate) fn is_over_quota(&self) -> bool {
+        let QuotaPermit(pool, client_ip, amount) = &self.permit;
+        *amount > 0 && pool.try_acquire(*client_ip, 1).is_none()
+    }
+
+    fn resize(&mut self, bytes: usize, overdraft: Overdraft) -> bool {
+        let is_granted = self.permit.resize(bytes.saturating_sub(UNCHARGED_RESPONSE_BYTES), overdraft);
+        if is_granted {
+            self.bytes = bytes;
+        }
+        is_granted
     }
 }

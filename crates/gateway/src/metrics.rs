@@ -4,11 +4,12 @@ use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 use std::time::Duration;
 
-use chinwag_client::metrics::{Histogram, Metric, sample};
+use chinwag_client::metrics::{Histogram, Metric, MetricSample, sample};
 use hyper::http::StatusCode;
 use parking_lot::Mutex;
 
 use crate::routes::ROUTES;
+use crate::server::Protocol;
 
 chinwag_protocol::describe_metrics! {
     HTTP_REQUESTS = Counter("chinwag_http_requests_total", ["code"]),
@@ -21,22 +22,59 @@ chinwag_protocol::describe_metrics! {
         "HTTP connections rejected because the total or per-address connection limit was reached.";
     HTTP_CERTIFICATE_EXPIRY = Gauge("chinwag_http_certificate_expiry_timestamp_seconds", []),
         "Expiry time of the HTTP certificate, in seconds since the Unix epoch.";
+    RESP_COMMANDS = Counter("chinwag_resp_commands_total", ["command"]),
+        "Supported Redis commands received, by name.";
+    RESP_ERRORS = Counter("chinwag_resp_errors_total", ["code"]),
+        "Error replies to Redis commands, by their first word, such as TRYAGAIN or UNKNOWN.";
+    RESP_COMMAND_DURATION = Histogram("chinwag_resp_command_duration_seconds", []),
+        "Latency of the Redis commands that use keys, from entering the pipeline to producing the reply.";
+    RESP_CONNECTIONS = Gauge("chinwag_resp_connections", []),
+        "Open connections of Redis clients.";
+    RESP_CONNECTIONS_REFUSED = Counter("chinwag_resp_connections_refused_total", []),
+        "Connections of Redis clients rejected because the total or per-address connection limit was reached.";
 }
 
-#[derive(Debug)]
+#[derive(Debug, Default)]
+pub(crate) struct ConnectionCounts {
+    pub(crate) open: AtomicU64,
+    pub(crate) rejected: AtomicU64,
+}
+
+/// A counter for each value of one label.
+#[derive(Debug, Default)]
+pub(crate) struct LabeledCounter(Mutex<BTreeMap<&'static str, u64>>);
+
+impl LabeledCounter {
+    pub(crate) fn increment(&self, value: &'static str) {
+        *self.0.lock().entry(value).or_default() += 1;
+    }
+
+    fn samples(&self, label: &str) -> Vec<MetricSample> {
+        self.0.lock().iter().map(|(value, count)| sample(&[(label, value)], *count)).collect()
+    }
+}
+
+#[derive(Debug, Default)]
 pub(crate) struct GatewayMetrics {
     /// Request latencies, indexed like `ROUTES`.
     durations: Vec<Histogram>,
     statuses: Mutex<BTreeMap<StatusCode, u64>>,
-    pub(crate) rejected_connections: AtomicU64,
+    http_connections: ConnectionCounts,
+    resp_connections: ConnectionCounts,
+    pub(crate) resp_commands: LabeledCounter,
+    pub(crate) resp_errors: LabeledCounter,
+    pub(crate) resp_duration: Histogram,
 }
 
 impl GatewayMetrics {
     pub(crate) fn new() -> Self {
-        Self {
-            durations: ROUTES.iter().map(|_| Histogram::default()).collect(),
-            statuses: Mutex::default(),
-            rejected_connections: 0.into(),
+        Self { durations: ROUTES.iter().map(|_| Histogram::default()).collect(), ..Self::default() }
+    }
+
+    pub(crate) fn connections(&self, protocol: Protocol) -> &ConnectionCounts {
+        match protocol {
+            Protocol::Http => &self.http_connections,
+            Protocol::Resp => &self.resp_connections,
         }
     }
 
@@ -48,7 +86,7 @@ impl GatewayMetrics {
         *self.statuses.lock().entry(status).or_default() += 1;
     }
 
-    pub(crate) fn collect(&self, connections: usize, certificate_expires: Option<u64>) -> Vec<Metric> {
+    pub(crate) fn collect(&self, certificate_expires: Option<u64>) -> Vec<Metric> {
         let durations = ROUTES
             .iter()
             .zip(&self.durations)
@@ -62,10 +100,15 @@ impl GatewayMetrics {
         vec![
             HTTP_REQUESTS.with_samples(statuses),
             HTTP_REQUEST_DURATION.with_samples(durations.collect()),
-            HTTP_CONNECTIONS.with_value(connections as u64),
-            HTTP_CONNECTIONS_REFUSED.with_value(self.rejected_connections.load(Relaxed)),
+            HTTP_CONNECTIONS.with_value(self.http_connections.open.load(Relaxed)),
+            HTTP_CONNECTIONS_REFUSED.with_value(self.http_connections.rejected.load(Relaxed)),
             HTTP_CERTIFICATE_EXPIRY
                 .with_samples(Vec::from_iter(certificate_expires.map(|expires| sample(&[], expires)))),
+            RESP_COMMANDS.with_samples(self.resp_commands.samples("command")),
+            RESP_ERRORS.with_samples(self.resp_errors.samples("code")),
+            RESP_COMMAND_DURATION.with_samples(Vec::from_iter(self.resp_duration.samples(&[]))),
+            RESP_CONNECTIONS.with_value(self.resp_connections.open.load(Relaxed)),
+            RESP_CONNECTIONS_REFUSED.with_value(self.resp_connections.rejected.load(Relaxed)),
         ]
     }
 }

@@ -1,19 +1,20 @@
-//! The HTTP server: binds a port and accepts connections until it is stopped. TLS and tokens are required on
-//! every address except loopback.
+//! The server: binds the ports for HTTP and RESP, and accepts connections until it is stopped. TLS and tokens
+//! are required on every address except loopback.
 
 use std::collections::BTreeMap;
-use std::io;
-use std::net::SocketAddr;
+use std::net::{IpAddr, SocketAddr};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
 use std::time::Duration;
+use std::{fmt, io};
 
 use chinwag_client::Client;
 use chinwag_client::admin::BucketKind;
 use parking_lot::Mutex;
 use rustls::pki_types::pem;
-use tokio::net::TcpListener;
+use socket2::{SockRef, TcpKeepalive};
+use tokio::net::{TcpListener, TcpStream};
 use tokio::time::{Instant, sleep, timeout};
 use tokio_rustls::TlsAcceptor;
 use tokio_util::sync::CancellationToken;
@@ -24,6 +25,7 @@ use crate::connection::{self, ByteStream};
 use crate::limits::{BODIES_BYTES_MAX, CONNECTIONS_MAX, HEAD_TIMEOUT, QuotaPool};
 use crate::metrics::GatewayMetrics;
 use crate::problem::{Code, Problem};
+use crate::resp::{self, RespState};
 use crate::tls::Certificate;
 use crate::token::BearerTokenKey;
 
@@ -36,6 +38,8 @@ const KIND_LIFETIME: Duration = Duration::from_secs(1);
 const KIND_REFRESH_TIMEOUT: Duration = Duration::from_millis(100);
 /// The delay after `accept` fails, for example for lack of file descriptors.
 const ACCEPT_RETRY_DELAY: Duration = Duration::from_millis(100);
+/// Detects clients that have disappeared. RESP connections have no idle timeout.
+const KEEPALIVE: TcpKeepalive = TcpKeepalive::new().with_time(Duration::from_secs(60));
 
 /// The configuration of a gateway.
 #[derive(Debug)]
@@ -55,12 +59,36 @@ pub struct GatewaySettings {
     pub authenticator: Authenticator,
 }
 
-/// A bound port that is not yet being served.
+/// A protocol that a gateway serves.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Protocol {
+    /// The HTTP API, the metrics and the dashboard.
+    Http,
+    /// The Redis protocol, in versions 2 and 3.
+    Resp,
+}
+
+impl fmt::Display for Protocol {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str(match self {
+            Self::Http => "HTTP",
+            Self::Resp => "the Redis protocol",
+        })
+    }
+}
+
+/// The bound ports of a gateway, which are not yet being served.
 #[derive(Debug)]
 pub struct GatewayListener {
+    ports: Vec<Port>,
+    tls: Option<Certificate>,
+}
+
+#[derive(Debug)]
+struct Port {
+    protocol: Protocol,
     socket: TcpListener,
     address: SocketAddr,
-    tls: Option<Certificate>,
 }
 
 /// An error in binding the gateway's port or loading its certificate.
@@ -68,10 +96,10 @@ pub struct GatewayListener {
 pub enum BindError {
     /// The address is not loopback and TLS is off, so anyone who can reach it could read and write all keys.
     #[error(
-        "HTTP on {0} requires TLS, because the address is reachable from other machines\n\
+        "{0} on {1} requires TLS, because the address is reachable from other machines\n\
          hint: set --http-cert and --http-key, or listen on 127.0.0.1"
     )]
-    NeedsTls(SocketAddr),
+    NeedsTls(Protocol, SocketAddr),
     /// A PEM file cannot be read, or contains no certificate or key.
     #[error("cannot read {} as PEM: {}", .0.display(), .1)]
     Pem(PathBuf, #[source] pem::Error),
@@ -79,8 +107,8 @@ pub enum BindError {
     #[error("invalid TLS certificate or private key: {0}")]
     Tls(#[from] rustls::Error),
     /// The operating system cannot bind the address.
-    #[error("cannot listen on {0} for HTTP: {1}")]
-    Socket(SocketAddr, #[source] io::Error),
+    #[error("cannot listen on {1} for {0}: {2}")]
+    Socket(Protocol, SocketAddr, #[source] io::Error),
 }
 
 /// A handle to a running gateway. Dropping it does not stop the gateway.
@@ -94,75 +122,108 @@ pub(crate) struct GatewayState {
     pub(crate) needs_token: bool,
     pub(crate) certificate: Mutex<Option<Certificate>>,
     pub(crate) connections: Arc<QuotaPool>,
-    /// The memory quota for bodies, in bytes.
+    /// The memory quota for HTTP bodies and for RESP commands and replies, in bytes.
     pub(crate) memory: Arc<QuotaPool>,
     pub(crate) metrics: GatewayMetrics,
     /// A cache of bucket kinds, each with the time at which it was fetched.
     kinds: Mutex<BTreeMap<String, (BucketKind, Instant)>>,
+    pub(crate) resp: RespState,
     pub(crate) stop: CancellationToken,
     tasks: TaskTracker,
 }
 
 impl GatewayListener {
-    /// Binds `address`. `tls` gives the paths of the PEM files of a certificate chain and its key. With TLS,
-    /// requests need a bearer token.
+    /// Binds an address for each protocol. `tls` gives the paths of the PEM files of a certificate chain and its
+    /// key. With TLS, clients of every protocol need a token.
     ///
     /// # Errors
-    /// - [`BindError::NeedsTls`]: `tls` is `None` and `address` is not a loopback address.
+    /// - [`BindError::NeedsTls`]: `tls` is `None` and an address is not a loopback address.
     /// - [`BindError::Pem`] or [`BindError::Tls`]: the certificate or the key cannot be loaded.
-    /// - [`BindError::Socket`]: the address cannot be bound.
-    pub async fn bind(address: SocketAddr, tls: Option<(&Path, &Path)>) -> Result<Self, BindError> {
-        if tls.is_none() && !address.ip().is_loopback() {
-            return Err(BindError::NeedsTls(address));
-        }
+    /// - [`BindError::Socket`]: an address cannot be bound.
+    pub async fn bind(
+        addresses: &[(Protocol, SocketAddr)],
+        tls: Option<(&Path, &Path)>,
+    ) -> Result<Self, BindError> {
         let tls = tls.map(|(chain, key)| Certificate::load(chain, key)).transpose()?;
-        let socket = TcpListener::bind(address).await.map_err(|error| BindError::Socket(address, error))?;
-        Ok(Self { address: socket.local_addr().unwrap_or(address), socket, tls })
+        let mut ports = Vec::new();
+        for &(protocol, address) in addresses {
+            if tls.is_none() && !address.ip().is_loopback() {
+                return Err(BindError::NeedsTls(protocol, address));
+            }
+            let socket = TcpListener::bind(address)
+                .await
+                .map_err(|error| BindError::Socket(protocol, address, error))?;
+            ports.push(Port { protocol, address: socket.local_addr().unwrap_or(address), socket });
+        }
+        Ok(Self { ports, tls })
     }
 
-    /// Returns the gateway's base URL, with the port that was actually bound.
-    pub fn url(&self) -> String {
-        format!("{}://{}", if self.tls.is_some() { "https" } else { "http" }, self.address)
+    /// Returns the base URL of each protocol, with the port that was actually bound.
+    pub fn urls(&self) -> Vec<String> {
+        let scheme = |protocol| match (protocol, &self.tls) {
+            (Protocol::Http, None) => "http",
+            (Protocol::Http, Some(_)) => "https",
+            (Protocol::Resp, None) => "redis",
+            (Protocol::Resp, Some(_)) => "rediss",
+        };
+        self.ports.iter().map(|port| format!("{}://{}", scheme(port.protocol), port.address)).collect()
     }
 
     /// Starts serving on the current tokio runtime.
-    pub fn serve(mut self, settings: GatewaySettings) -> Gateway {
+    pub fn serve(self, settings: GatewaySettings) -> Gateway {
         let gateway = GatewayState::new(settings, self.tls.is_some());
-        *gateway.certificate.lock() = self.tls.take();
-        gateway.tasks.spawn(gateway.stop.clone().run_until_cancelled_owned(self.accept(gateway.clone())));
+        *gateway.certificate.lock() = self.tls;
+        for port in self.ports {
+            gateway.tasks.spawn(gateway.stop.clone().run_until_cancelled_owned(port.accept(gateway.clone())));
+        }
         Gateway(gateway)
     }
+}
 
+impl Port {
     async fn accept(self, gateway: Arc<GatewayState>) {
+        let Self { protocol, socket, address } = self;
         loop {
-            let Ok((stream, from)) = self
-                .socket
-                .accept()
-                .await
-                .inspect_err(|error| tracing::warn!(%error, "failed to accept an HTTP connection"))
+            let accepted = socket.accept().await;
+            let Ok((stream, from)) = accepted
+                .inspect_err(|error| tracing::warn!(%address, %error, "failed to accept a connection"))
             else {
                 sleep(ACCEPT_RETRY_DELAY).await;
                 continue;
             };
             let Some(permit) = gateway.connections.try_acquire(from.ip().into(), 1) else {
-                gateway.metrics.rejected_connections.fetch_add(1, Relaxed);
+                gateway.metrics.connections(protocol).rejected.fetch_add(1, Relaxed);
+                if protocol == Protocol::Resp && gateway.certificate.lock().is_none() {
+                    SockRef::from(&stream).send(resp::TOO_MANY_CLIENTS).ok();
+                }
                 continue;
             };
-            stream.set_nodelay(true).ok();
             let this = gateway.clone();
-            let tls = gateway.certificate.lock().as_ref().map(|it| it.config.clone());
             gateway.tasks.spawn(async move {
-                let stream: Box<dyn ByteStream> = match tls.map(TlsAcceptor::from) {
-                    None => Box::new(stream),
-                    Some(tls) => match timeout(HEAD_TIMEOUT, tls.accept(stream)).await {
-                        Ok(Ok(stream)) => Box::new(stream),
-                        Ok(Err(_)) | Err(_) => return,
-                    },
-                };
-                connection::serve(this, from.ip().into(), stream).await;
+                let open = &this.metrics.connections(protocol).open;
+                open.fetch_add(1, Relaxed);
+                serve_connection(this.clone(), protocol, from.ip(), stream).await;
+                open.fetch_sub(1, Relaxed);
                 drop(permit);
             });
         }
+    }
+}
+
+async fn serve_connection(gateway: Arc<GatewayState>, protocol: Protocol, remote: IpAddr, stream: TcpStream) {
+    stream.set_nodelay(true).ok();
+    SockRef::from(&stream).set_tcp_keepalive(&KEEPALIVE).ok();
+    let tls = gateway.certificate.lock().as_ref().map(|it| it.config.clone());
+    let stream: Box<dyn ByteStream> = match tls.map(TlsAcceptor::from) {
+        None => Box::new(stream),
+        Some(tls) => match timeout(HEAD_TIMEOUT, tls.accept(stream)).await {
+            Ok(Ok(stream)) => Box::new(stream),
+            Ok(Err(_)) | Err(_) => return,
+        },
+    };
+    match protocol {
+        Protocol::Http => connection::serve(gateway, remote.into(), stream).await,
+        Protocol::Resp => resp::serve(gateway, remote, stream).await,
     }
 }
 
@@ -198,6 +259,7 @@ impl GatewayState {
             memory: QuotaPool::new(BODIES_BYTES_MAX),
             metrics: GatewayMetrics::new(),
             kinds: Mutex::default(),
+            resp: RespState::default(),
             stop: CancellationToken::new(),
             tasks: TaskTracker::new(),
         })

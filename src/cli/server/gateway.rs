@@ -1,4 +1,4 @@
-//! `chinwag gateway`: an HTTP front end for a cluster.
+//! `chinwag gateway`: an HTTP and Redis-protocol front end for a cluster.
 
 use std::net::SocketAddr;
 use std::path::PathBuf;
@@ -7,6 +7,7 @@ use chinwag_client::auth::Authorizer;
 use chinwag_client::{ClientIdentity, ClusterSecret};
 use chinwag_gateway::{
     Authenticator, BearerTokenKey, BindError, Gateway, GatewayListener, GatewaySettings, PolicyFollower,
+    Protocol,
 };
 use chinwag_node::WallClock;
 use chinwag_node::runtime::SystemClock;
@@ -18,7 +19,7 @@ use crate::cli::log::{LogFormat, Logger};
 use crate::cli::output;
 use crate::cli::signals::{ServerAction, ServerSignals};
 
-/// Run a standalone HTTP gateway for a cluster
+/// Run a standalone gateway for HTTP and Redis clients
 ///
 /// The gateway serves keys, the cluster's status and the dashboard, like `chinwag node --http`, but is not a
 /// member of the cluster. It routes each request to the key's replicas, and keeps working when a node is
@@ -28,12 +29,22 @@ use crate::cli::signals::{ServerAction, ServerSignals};
   # Serve HTTP to the applications on this machine
   chinwag gateway --connect 10.0.0.1,10.0.0.2
 
+  # Also serve Redis clients
+  chinwag gateway --connect 10.0.0.1,10.0.0.2 --resp 127.0.0.1:6379
+
   # Serve HTTPS to other machines
   chinwag gateway --http 0.0.0.0:8443 --http-cert cert.pem --http-key key.pem")]
 pub(crate) struct GatewayCommand {
     /// Address to listen on for HTTP, as IP:PORT. A non-loopback address requires --http-cert and --http-key
     #[arg(long, env = "CHINWAG_HTTP", value_name = "ADDR", default_value = "127.0.0.1:8001")]
     http: SocketAddr,
+
+    /// Address on which to serve the Redis protocol, as IP:PORT [default: disabled]
+    ///
+    /// A non-loopback address requires --http-cert and --http-key, which apply to both protocols. See
+    /// docs/how-to/redis.md.
+    #[arg(long, env = "CHINWAG_RESP", value_name = "ADDR")]
+    resp: Option<SocketAddr>,
 
     /// PEM file with the TLS certificate chain. With TLS, every request needs a bearer token from
     /// `chinwag auth credential create`
@@ -68,6 +79,12 @@ pub(crate) struct GatewayCommand {
 
 impl Diagnostic for BindError {}
 
+/// Returns the protocols that are enabled, with their addresses.
+pub(crate) fn addresses(http: Option<SocketAddr>, resp: Option<SocketAddr>) -> Vec<(Protocol, SocketAddr)> {
+    let all = [(Protocol::Http, http), (Protocol::Resp, resp)];
+    all.into_iter().filter_map(|(protocol, address)| Some((protocol, address?))).collect()
+}
+
 /// Reloads the gateway's TLS certificate from its files. If `secret` is given, also replaces the key that
 /// verifies tokens.
 pub(crate) fn refresh(gateway: &Gateway, secret: Option<&ClusterSecret>) {
@@ -91,10 +108,12 @@ impl GatewayCommand {
             ClientIdentity::Secret(path) => Some(secret::ReloadableSecret::read(&path)?),
             ClientIdentity::Token { .. } | ClientIdentity::Certificate(_) => None,
         };
+        let addresses = addresses(Some(self.http), self.resp);
         let listener =
-            GatewayListener::bind(self.http, self.http_cert.as_deref().zip(self.http_key.as_deref())).await?;
+            GatewayListener::bind(&addresses, self.http_cert.as_deref().zip(self.http_key.as_deref()))
+                .await?;
         let client = self.connection.client()?;
-        let url = listener.url();
+        let urls = listener.urls().join(", ");
         let mut signals = ServerSignals::new().map_err(SignalError)?;
         let authorizer = Authorizer::new(|| SystemClock.now());
         let follower = PolicyFollower::start(self.connection.client()?, authorizer.clone()).await;
@@ -107,7 +126,7 @@ impl GatewayCommand {
             is_embedded: false,
             authenticator: Authenticator::new(authorizer, signing_key),
         });
-        output::print(&format!("gateway serves {url}\n"))?;
+        output::print(&format!("gateway serves {urls}\n"))?;
         if let Err(error) = client.ready().await {
             tracing::warn!(%error, "the cluster is not ready; each request will try to connect again");
         }

@@ -37,7 +37,7 @@ fn metrics() -> Page {
     page.heading(2, "Node metrics");
     list_metrics(&mut page, chinwag_node::METRICS);
     page.heading(2, "Gateway metrics");
-    page.paragraph("These metrics describe the HTTP server, and are available only at `/metrics`.");
+    page.paragraph("These metrics describe HTTP and Redis clients, and are available only at `/metrics`.");
     list_metrics(&mut page, chinwag_gateway::METRICS);
     page
 }

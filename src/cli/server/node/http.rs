@@ -1,4 +1,4 @@
-//! The HTTP gateway inside a node.
+//! The gateway inside a node, which serves HTTP and the Redis protocol.
 
 use std::net::{Ipv4Addr, Ipv6Addr, SocketAddr};
 
@@ -19,7 +19,7 @@ pub(super) struct NodeGateway {
 }
 
 impl NodeGateway {
-    /// Starts serving HTTP for `node`, which listens for clients at `address`.
+    /// Starts serving the listener's ports for `node`, which listens for clients at `address`.
     pub(super) fn start(
         listener: GatewayListener,
         node: &Node,

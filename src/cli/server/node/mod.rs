@@ -61,6 +61,9 @@ use crate::cli::store::inspect::START_EMPTY_HINT;
   # Add a node to that cluster
   chinwag node --name b --listen 127.0.0.1:7002 --seed-node 127.0.0.1:7001
 
+  # Start a single node for Redis clients
+  chinwag node --name a --n 1 --resp 127.0.0.1:6379
+
   # Read the settings from a file
   chinwag node --config /etc/chinwag/node.toml")]
 pub(crate) struct NodeCommand {
@@ -152,7 +155,7 @@ impl Diagnostic for NodeCommandError {
             Self::NameMissing => "pass --name with a name that is unique in the cluster, such as --name a",
             Self::NotInReplicas { .. } => "set --name to a name from the file, or add a line for this node",
             Self::NodeTls => "pass all three of --tls-ca, --tls-cert and --tls-key",
-            Self::HttpTls => "pass all three of --http, --http-cert and --http-key",
+            Self::HttpTls => "pass both --http-cert and --http-key, together with --http or --resp",
             Self::FixedByPreset(_) | Self::Buckets(BucketTableError::LastWriteWins) => {
                 "remove one of the two settings"
             }
@@ -309,12 +312,12 @@ fn log_if_alone(config: &Config, node: &Node) {
 
 /// Prints that the node accepts requests, for operators and for scripts that wait for it. The line marks a
 /// newly created data directory, which exposes a mistyped path.
-fn announce(name: &Name, node: &Node, http: Option<&GatewayListener>, directory: &Path, is_new: bool) {
+fn announce(name: &Name, node: &Node, gateway: Option<&GatewayListener>, directory: &Path, is_new: bool) {
     let line = format!(
         "node {name} listens on {} (gossip on {}){}, data in {}{}",
         node.address(),
         node.gossip_address(),
-        http.map(|listener| format!(", serves {}", listener.url())).unwrap_or_default(),
+        gateway.map(|listener| format!(", serves {}", listener.urls().join(", "))).unwrap_or_default(),
         directory.display(),
         if is_new { " (new)" } else { "" }
     );

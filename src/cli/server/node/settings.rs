@@ -25,6 +25,7 @@ use super::tls::TlsModeArg;
 use crate::cli::connection::{DEFAULT_PORT, with_port, with_port_or};
 use crate::cli::failure::CliError;
 use crate::cli::log::LogFormat;
+use crate::cli::server::gateway;
 use crate::cli::syntax::aliases::renamed_variable;
 
 /// The settings of a node, from flags, environment variables or the configuration file.
@@ -79,6 +80,12 @@ pub(super) struct NodeSettings {
     /// A non-loopback address requires --http-cert and --http-key.
     #[arg(long, env = "CHINWAG_HTTP", value_name = "ADDR", value_parser = parse_listen_address)]
     http: Option<SocketAddr>,
+    /// Address on which to serve the Redis protocol, as IP:PORT [default: disabled]
+    ///
+    /// A non-loopback address requires --http-cert and --http-key, which apply to both protocols. See
+    /// docs/how-to/redis.md.
+    #[arg(long, env = "CHINWAG_RESP", value_name = "ADDR", value_parser = parse_listen_address)]
+    resp: Option<SocketAddr>,
     /// PEM file with the TLS certificate chain. With TLS, every request needs a bearer token from
     /// `chinwag auth credential create`
     #[arg(long, env = "CHINWAG_HTTP_CERT", value_name = "FILE")]
@@ -255,6 +262,7 @@ impl NodeSettings {
             advertise: self.advertise.or(file.advertise),
             gossip_listen: self.gossip_listen.or(file.gossip_listen),
             http: self.http.or(file.http),
+            resp: self.resp.or(file.resp),
             http_cert: self.http_cert.or(file.http_cert),
             http_key: self.http_key.or(file.http_key),
             http_allow_host: if self.http_allow_host.is_empty() {
@@ -393,10 +401,11 @@ impl NodeSettings {
     }
 
     pub(super) async fn listener(&self) -> Result<Option<GatewayListener>, CliError> {
-        match (self.http, self.http_cert.as_deref(), self.http_key.as_deref()) {
-            (None, None, None) => Ok(None),
-            (Some(address), chain, key) if chain.is_some() == key.is_some() => {
-                Ok(Some(GatewayListener::bind(address, chain.zip(key)).await?))
+        let addresses = gateway::addresses(self.http, self.resp);
+        match (&addresses[..], self.http_cert.as_deref(), self.http_key.as_deref()) {
+            ([], None, None) => Ok(None),
+            ([_, ..], chain, key) if chain.is_some() == key.is_some() => {
+                Ok(Some(GatewayListener::bind(&addresses, chain.zip(key)).await?))
             }
             _ => Err(NodeCommandError::HttpTls.into()),
         }

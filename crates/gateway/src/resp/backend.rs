@@ -1,0 +1,171 @@
+//! Applies operations to one key, with the requests that the bucket's kind provides.
+//!
+//! A write whose outcome is unknown is never sent again.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use bytes::Bytes;
+use chinwag_client::admin::BucketKind;
+use chinwag_client::typed::{SetOptions, TypedOp, TypedReply};
+use chinwag_client::{Client, Expectation, GetResult, RegisterError, RequestError, UnknownCause};
+use tokio::time::{Instant, timeout_at};
+
+use super::databases::Database;
+use super::error::{CommandError, CommandResult, ErrorPrefix};
+use super::login::Login;
+use super::operation::{KeyOperation, RegisterDraft};
+use crate::limits::COMMAND_TIMEOUT;
+use crate::server::GatewayState;
+
+/// A request times out this long before its command, so that the coordinator's more precise error can arrive.
+const RESPONSE_MARGIN: Duration = Duration::from_millis(200);
+/// No request starts with a shorter timeout, because its outcome would probably be unknown.
+const REQUEST_TIMEOUT_MIN: Duration = Duration::from_millis(50);
+
+/// The result of one operation.
+pub(super) type OperationResult = CommandResult<TypedReply>;
+
+/// Sends a request before the backend's deadline. `$sender` is the connection's `Session` if there is one,
+/// and a `Client` otherwise. The two types have the same methods, but no common trait.
+macro_rules! send {
+    ($backend:expr, |$sender:ident| $request:expr) => {{
+        let client = $backend.client()?;
+        match &$backend.login.session {
+            None => {
+                let $sender = &client;
+                $backend.before_deadline($request).await
+            }
+            Some(token) => {
+                let $sender = &mut client.resume(token.lock().clone());
+                let result = $backend.before_deadline($request).await;
+                *token.lock() = $sender.token();
+                result
+            }
+        }
+    }};
+}
+
+/// One command's access to a database.
+#[derive(Clone)]
+pub(super) struct Backend {
+    pub(super) gateway: Arc<GatewayState>,
+    pub(super) login: Arc<Login>,
+    pub(super) database: Arc<Database>,
+    pub(super) deadline: Instant,
+}
+
+impl Backend {
+    /// Returns a client for the next request, or `TRYAGAIN` if no more requests may start.
+    pub(super) fn client(&self) -> CommandResult<Client> {
+        if self.gateway.stop.is_cancelled() {
+            return Err(CommandError::new(ErrorPrefix::TryAgain, "the server is shutting down"));
+        }
+        let timeout = self.deadline.saturating_duration_since(Instant::now() + RESPONSE_MARGIN);
+        if timeout < REQUEST_TIMEOUT_MIN {
+            let message = format!("the command could not be executed within {COMMAND_TIMEOUT:?}");
+            return Err(CommandError::new(ErrorPrefix::TryAgain, message));
+        }
+        Ok(self.login.client(self.database.kind).bucket(&self.database.bucket).with_timeout(timeout))
+    }
+
+    pub(super) async fn before_deadline<F: IntoFuture>(&self, request: F) -> Result<F::Output, RequestError> {
+        timeout_at(self.deadline, request).await.map_err(|_elapsed| {
+            let message = format!("the cluster did not respond within {COMMAND_TIMEOUT:?}");
+            RequestError::Unknown(UnknownCause::Reported(message))
+        })
+    }
+
+    pub(super) async fn apply(&self, key: Bytes, operation: KeyOperation) -> OperationResult {
+        if self.database.kind == BucketKind::Lww {
+            return self.apply_to_lww(key, operation).await;
+        }
+        let mut results = self.apply_atomically(key, vec![operation]).await?;
+        results.pop().ok_or_else(CommandError::unexpected_response)?
+    }
+
+    /// Applies `operations` as one write to a typed key or a register, and returns the result of each.
+    pub(super) async fn apply_atomically(
+        &self,
+        key: Bytes,
+        operations: Vec<KeyOperation>,
+    ) -> CommandResult<Vec<OperationResult>> {
+        if self.database.kind == BucketKind::Register {
+            // The future is large, and would otherwise be part of every command's future.
+            return Box::pin(self.apply_to_register(key, &operations)).await;
+        }
+        if matches!(&operations[..], [only] if only.is_read()) {
+            return Ok(vec![Ok(value_reply(self.get(key).await?))]);
+        }
+        let operations = operations.into_iter().map(|operation| match operation {
+            KeyOperation::Plain(operation) => Ok(operation),
+            KeyOperation::If(..) | KeyOperation::Append(_) => Err(KeyOperation::unsupported()),
+        });
+        let operations: Vec<_> = operations.collect::<CommandResult<_>>()?;
+        let applied = send!(self, |sender| sender.apply(key, operations))??;
+        Ok(applied.replies.into_iter().map(|reply| Ok(reply?)).collect())
+    }
+
+    async fn get(&self, key: Bytes) -> CommandResult<GetResult> {
+        send!(self, |sender| sender.get(key)).flatten().map_err(CommandError::from_read_error)
+    }
+
+    async fn apply_to_lww(&self, key: Bytes, operation: KeyOperation) -> OperationResult {
+        match operation {
+            KeyOperation::Plain(TypedOp::Read) => self.get(key).await.map(value_reply),
+            KeyOperation::Plain(TypedOp::Set(value, options)) => {
+                send!(self, |sender| match options.expiry {
+                    Some(expiry) => sender.put(key, value).expiry(expiry),
+                    None => sender.put(key, value),
+                })??;
+                Ok(TypedReply::Integer(1))
+            }
+            KeyOperation::Plain(TypedOp::Delete) => {
+                // The read only determines the reply. A replica that the read missed may have a value.
+                let existed = self.get(key.clone()).await?.exists();
+                send!(self, |sender| sender.delete(key, None))??;
+                Ok(TypedReply::Integer(existed.into()))
+            }
+            _ => Err(KeyOperation::unsupported()),
+        }
+    }
+
+    /// Repeats a compare-and-set until no other write intervenes, or until the deadline.
+    async fn apply_to_register(
+        &self,
+        key: Bytes,
+        operations: &[KeyOperation],
+    ) -> CommandResult<Vec<OperationResult>> {
+        if let [KeyOperation::Plain(TypedOp::Set(value, options))] = operations
+            && *options == SetOptions::default()
+        {
+            send!(self, |sender| sender.write(key, value.clone()))??;
+            return Ok(vec![Ok(TypedReply::Integer(1))]);
+        }
+        let mut latest = send!(self, |sender| sender.read(key.clone()))
+            .flatten()
+            .map_err(CommandError::from_read_error)?;
+        loop {
+            let expected = latest.as_ref().map_or(Expectation::Absent, |it| Expectation::Version(it.version));
+            let mut draft = RegisterDraft::new(latest.map(|it| it.value));
+            let results = operations.iter().map(|operation| draft.apply(operation)).collect();
+            if !draft.is_written {
+                return Ok(results);
+            }
+            let outcome = send!(self, |sender| match draft.value {
+                Some(value) => sender.cas(key.clone(), expected, value),
+                None => sender.delete_register(key.clone()).expecting(expected),
+            })?;
+            match outcome {
+                Ok(_version) => return Ok(results),
+                Err(RegisterError::Mismatch { current }) => latest = current,
+                Err(error) => return Err(error.into()),
+            }
+        }
+    }
+}
+
+fn value_reply(result: GetResult) -> TypedReply {
+    let ttl = result.ttl;
+    TypedReply::Value(result.into_value(), ttl)
+}

@@ -1,0 +1,198 @@
+//! The table of supported commands, and the reasons why other commands are rejected.
+
+use std::ops::RangeInclusive;
+
+use super::arguments::TimeFormat::{Millis, Seconds, UnixMillis, UnixSeconds};
+use super::{Arguments, ConnectionCommand, DataCommand, hashes, keys, server, sets, strings};
+use crate::resp::databases::Database;
+use crate::resp::error::{CommandError, CommandResult, excerpt};
+use crate::resp::keyspace::KeyspaceCommand;
+use crate::resp::operation::Capability::{
+    self, Collections, CompareAndSet, Conditions, Counters, ExpiringWrites, ExpiryChanges, MultiKeyWrites,
+};
+
+const ANY: usize = usize::MAX;
+
+/// The supported commands, sorted by name. A test compares this table with `docs/reference/redis.md`.
+pub(super) static COMMANDS: &[CommandSpec] = &[
+    data("append", 2..=2, strings::append).needs(CompareAndSet),
+    connection("auth", 1..=2, server::auth),
+    connection("client", 1..=ANY, server::client),
+    data("command", 0..=ANY, server::command),
+    data("config", 1..=ANY, server::config),
+    data("dbsize", 0..=0, |_| Ok(KeyspaceCommand::Size.into())),
+    data("decr", 1..=1, strings::decr).needs(Counters),
+    data("decrby", 2..=2, strings::decrby).needs(Counters),
+    data("del", 1..=ANY, keys::del),
+    data("delex", 1..=3, strings::delex).needs(CompareAndSet),
+    data("delifeq", 2..=2, strings::delifeq).needs(CompareAndSet),
+    connection("discard", 0..=0, |_| Ok(ConnectionCommand::Discard)),
+    data("echo", 1..=1, server::ping),
+    connection("exec", 0..=0, |_| Ok(ConnectionCommand::Exec)),
+    data("exists", 1..=ANY, keys::exists),
+    data("expire", 2..=ANY, |args| keys::expire(args, Seconds)).needs(ExpiryChanges),
+    data("expireat", 2..=ANY, |args| keys::expire(args, UnixSeconds)).needs(ExpiryChanges),
+    data("expiretime", 1..=1, |args| keys::ttl(args, UnixSeconds)),
+    data("flushall", 0..=ANY, |args| keys::flush(args, KeyspaceCommand::FlushAll)),
+    data("flushdb", 0..=ANY, |args| keys::flush(args, KeyspaceCommand::Flush)),
+    data("function", 1..=ANY, server::function),
+    data("get", 1..=1, strings::get),
+    data("getdel", 1..=1, strings::getdel).needs(Conditions),
+    data("getex", 1..=ANY, strings::getex).needs(ExpiryChanges),
+    data("getrange", 3..=3, strings::getrange),
+    data("getset", 2..=2, strings::getset).needs(Conditions),
+    data("hdel", 2..=ANY, hashes::hdel).needs(Collections),
+    connection("hello", 0..=ANY, server::hello),
+    data("hexists", 2..=2, hashes::hexists).needs(Collections),
+    data("hget", 2..=2, hashes::hget).needs(Collections),
+    data("hgetall", 1..=1, hashes::hgetall).needs(Collections),
+    data("hincrby", 3..=3, hashes::hincrby).needs(Collections),
+    data("hkeys", 1..=1, hashes::hkeys).needs(Collections),
+    data("hlen", 1..=1, hashes::hlen).needs(Collections),
+    data("hmget", 2..=ANY, hashes::hmget).needs(Collections),
+    data("hmset", 3..=ANY, hashes::hmset).needs(Collections),
+    data("hrandfield", 1..=ANY, hashes::hrandfield).needs(Collections),
+    data("hscan", 2..=ANY, hashes::hscan).needs(Collections),
+    data("hset", 3..=ANY, hashes::hset).needs(Collections),
+    data("hstrlen", 2..=2, hashes::hstrlen).needs(Collections),
+    data("hvals", 1..=1, hashes::hvals).needs(Collections),
+    data("incr", 1..=1, strings::incr).needs(Counters),
+    data("incrby", 2..=2, strings::incrby).needs(Counters),
+    connection("info", 0..=ANY, |args| Ok(ConnectionCommand::Info(args.rest()))),
+    data("keys", 1..=1, |args| Ok(KeyspaceCommand::Keys(args.pattern()?).into())),
+    data("memory", 1..=ANY, keys::memory),
+    data("mget", 1..=ANY, strings::mget),
+    data("mset", 2..=ANY, strings::mset).needs(MultiKeyWrites),
+    connection("multi", 0..=0, |_| Ok(ConnectionCommand::Multi)),
+    data("persist", 1..=1, keys::persist).needs(ExpiryChanges),
+    data("pexpire", 2..=ANY, |args| keys::expire(args, Millis)).needs(ExpiryChanges),
+    data("pexpireat", 2..=ANY, |args| keys::expire(args, UnixMillis)).needs(ExpiryChanges),
+    data("pexpiretime", 1..=1, |args| keys::ttl(args, UnixMillis)),
+    data("ping", 0..=1, server::ping),
+    data("psetex", 3..=3, |args| strings::setex(args, Millis)).needs(ExpiringWrites),
+    data("pttl", 1..=1, |args| keys::ttl(args, Millis)),
+    connection("quit", 0..=ANY, |_| Ok(ConnectionCommand::Quit)),
+    connection("reset", 0..=0, |_| Ok(ConnectionCommand::Reset)),
+    data("sadd", 2..=ANY, sets::sadd).needs(Collections),
+    data("scan", 1..=ANY, |args| Ok(KeyspaceCommand::Scan(args.scan_options()?).into())),
+    data("scard", 1..=1, sets::scard).needs(Collections),
+    data("sdiff", 1..=ANY, sets::sdiff).needs(Collections),
+    connection("select", 1..=1, server::select),
+    data("set", 2..=ANY, strings::set),
+    data("setex", 3..=3, |args| strings::setex(args, Seconds)).needs(ExpiringWrites),
+    data("setnx", 2..=2, strings::setnx).needs(Conditions),
+    data("sinter", 1..=ANY, sets::sinter).needs(Collections),
+    data("sismember", 2..=2, sets::sismember).needs(Collections),
+    data("smembers", 1..=1, sets::smembers).needs(Collections),
+    data("smismember", 2..=ANY, sets::smismember).needs(Collections),
+    data("srandmember", 1..=ANY, sets::srandmember).needs(Collections),
+    data("srem", 2..=ANY, sets::srem).needs(Collections),
+    data("sscan", 2..=ANY, sets::sscan).needs(Collections),
+    data("strlen", 1..=1, strings::strlen),
+    data("sunion", 1..=ANY, sets::sunion).needs(Collections),
+    connection("time", 0..=0, |_| Ok(ConnectionCommand::Time)),
+    data("ttl", 1..=1, |args| keys::ttl(args, Seconds)),
+    data("type", 1..=1, keys::key_type),
+    data("unlink", 1..=ANY, keys::del),
+];
+
+/// Groups of Redis commands that are rejected in every bucket, each with the reason.
+pub(super) const REJECTED: &[(&str, &str)] = &[
+    (
+        "blmove blmpop blpop brpop brpoplpush lindex linsert llen lmove lmpop lpop lpos lpush lpushx lrange \
+         lrem lset ltrim rpop rpoplpush rpush rpushx xack xadd xautoclaim xclaim xdel xgroup xinfo xlen \
+         xpending xrange xread xreadgroup xrevrange xtrim",
+        "lists and streams need a single order of writes, which a leaderless store does not have",
+    ),
+    (
+        "bzmpop bzpopmax bzpopmin zadd zcard zcount zdiff zdiffstore zincrby zinter zintercard zinterstore \
+         zlexcount zmpop zmscore zpopmax zpopmin zrandmember zrange zrangebylex zrangebyscore zrangestore \
+         zrank zrem zremrangebylex zremrangebyrank zremrangebyscore zrevrange zrevrangebylex \
+         zrevrangebyscore zrevrank zscan zscore zunion zunionstore",
+        "chinwag has no rule for merging concurrent changes of a sorted set",
+    ),
+    (
+        "psubscribe publish pubsub punsubscribe spublish ssubscribe subscribe sunsubscribe unsubscribe",
+        "nodes do not relay messages between clients",
+    ),
+    (
+        "eval eval_ro evalsha evalsha_ro fcall fcall_ro script unwatch watch",
+        "scripts and optimistic transactions must exclude concurrent writes, which other nodes may accept",
+    ),
+    (
+        "bitop copy move msetnx rename renamenx sdiffstore sinterstore smove sunionstore swapdb",
+        "keys are stored on different nodes, so a command cannot use several keys atomically",
+    ),
+    ("hsetnx spop", "two clients on different nodes could both succeed for the same field or member"),
+    ("bitfield setbit setrange", "concurrent changes of parts of a string cannot be merged"),
+    ("hincrbyfloat incrbyfloat", "a floating-point sum depends on the order of the increments"),
+    (
+        "hexpire hexpireat hexpiretime hgetex hpersist hpexpire hpexpireat hpexpiretime hpttl hsetex httl",
+        "only whole keys can expire",
+    ),
+    ("wait waitaof", "each write already waits for the replicas of the connection's consistency level"),
+    (
+        "asking cluster failover psync readonly readwrite replicaof sentinel slaveof sync",
+        "every node serves all keys, so clients must connect as to a standalone server",
+    ),
+];
+
+type Translate<T> = fn(&mut Arguments) -> CommandResult<T>;
+
+/// The function that interprets a command's arguments.
+#[derive(Debug, Clone, Copy)]
+pub(in crate::resp) enum Translator {
+    Data(Translate<DataCommand>),
+    Connection(Translate<ConnectionCommand>),
+}
+
+#[derive(Debug)]
+pub(in crate::resp) struct CommandSpec {
+    /// The name in lower case.
+    pub(in crate::resp) name: &'static str,
+    /// The allowed number of arguments after the name.
+    pub(super) arity: RangeInclusive<usize>,
+    capability: Option<Capability>,
+    pub(in crate::resp) translator: Translator,
+}
+
+const fn data(
+    name: &'static str,
+    arity: RangeInclusive<usize>,
+    translate: Translate<DataCommand>,
+) -> CommandSpec {
+    CommandSpec { name, arity, capability: None, translator: Translator::Data(translate) }
+}
+
+const fn connection(
+    name: &'static str,
+    arity: RangeInclusive<usize>,
+    translate: Translate<ConnectionCommand>,
+) -> CommandSpec {
+    CommandSpec { name, arity, capability: None, translator: Translator::Connection(translate) }
+}
+
+impl CommandSpec {
+    const fn needs(self, capability: Capability) -> Self {
+        Self { capability: Some(capability), ..self }
+    }
+
+    /// Finds a command by its name in any case.
+    pub(super) fn find(name: &[u8]) -> CommandResult<&'static Self> {
+        let found =
+            COMMANDS.binary_search_by(|spec| spec.name.bytes().cmp(name.iter().map(u8::to_ascii_lowercase)));
+        found.map(|index| &COMMANDS[index]).map_err(|_position| {
+            let is_name = |candidate: &str| name.eq_ignore_ascii_case(candidate.as_bytes());
+            let group = REJECTED.iter().find(|(names, _)| names.split(' ').any(is_name));
+            let reason = group.map_or("chinwag does not implement this command", |(_, reason)| reason);
+            CommandError::invalid(format!("unknown command '{}': {reason}", excerpt(name)))
+        })
+    }
+
+    /// Returns `WRONGKIND` unless `database` supports `command` with its options.
+    pub(in crate::resp) fn check(&self, command: &DataCommand, database: &Database) -> CommandResult<()> {
+        let of_options = command.operations().flat_map(|(_, operation)| operation.capabilities());
+        let mut capabilities = self.capability.into_iter().chain(of_options);
+        capabilities.try_for_each(|capability| capability.check(self.name, &database.bucket, database.kind))
+    }
+}

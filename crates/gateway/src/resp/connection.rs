@@ -1,0 +1,270 @@
+//! The state of one RESP connection, and the dispatch of its commands.
+
+use std::net::IpAddr;
+use std::sync::Arc;
+use std::sync::atomic::Ordering::Relaxed;
+
+use bytes::Bytes;
+use chinwag_client::admin::BucketKind;
+use futures_util::future::BoxFuture;
+use rand::{Rng, SeedableRng};
+use rand_xoshiro::Xoshiro256PlusPlus;
+use tokio::time::sleep;
+
+use super::backend::Backend;
+use super::commands::{self, Arguments, CommandSpec, ConnectionCommand, DataCommand, Translator};
+use super::databases::Database;
+use super::error::{CommandError, CommandResult, ErrorPrefix};
+use super::login::Login;
+use super::parser::RawCommand;
+use super::reply::{Reply, RespVersion};
+use super::transaction::{Transaction, TransactionPlan};
+use super::transport::RespTransport;
+use crate::connection::ByteStream;
+use crate::limits::{COMMAND_BYTES_MAX, HEAD_TIMEOUT, UNAUTHENTICATED_BYTES_MAX};
+use crate::server::{GatewayState, Protocol};
+
+struct RespConnection {
+    gateway: Arc<GatewayState>,
+    remote: IpAddr,
+    transport: RespTransport,
+    id: u64,
+    name: Option<Bytes>,
+    /// `None` until the client has authenticated, if the gateway requires a token.
+    login: Option<Arc<Login>>,
+    database_number: u32,
+    transaction: Option<Transaction>,
+    /// Resolves when the server should close the connection.
+    closing: BoxFuture<'static, ()>,
+    has_quit: bool,
+    rng: Xoshiro256PlusPlus,
+}
+
+/// Serves commands until the connection ends.
+pub(crate) async fn serve(gateway: Arc<GatewayState>, remote: IpAddr, stream: Box<dyn ByteStream>) {
+    let id = gateway.resp.accepted.fetch_add(1, Relaxed) + 1;
+    let login = Login::anonymous(&gateway, remote).map(Arc::new);
+    let seed = id.rotate_right(16) ^ gateway.settings.authenticator.authorizer.now_ms();
+    let connection = RespConnection {
+        transport: RespTransport::new(gateway.clone(), remote.into(), stream),
+        closing: closing(gateway.clone(), remote, login.clone()),
+        gateway,
+        remote,
+        id,
+        name: None,
+        login,
+        database_number: 0,
+        transaction: None,
+        has_quit: false,
+        rng: Xoshiro256PlusPlus::seed_from_u64(seed),
+    };
+    connection.run().await;
+}
+
+/// Returns a future that resolves when the gateway stops, the login becomes invalid, or the client has taken too
+/// long to authenticate. There is no idle timeout, because connection pools keep idle connections.
+fn closing(gateway: Arc<GatewayState>, remote: IpAddr, login: Option<Arc<Login>>) -> BoxFuture<'static, ()> {
+    Box::pin(async move {
+        match login {
+            Some(login) => gateway.stop.run_until_cancelled(login.invalidated(&gateway, remote)).await,
+            None => gateway.stop.run_until_cancelled(sleep(HEAD_TIMEOUT)).await,
+        };
+    })
+}
+
+impl RespConnection {
+    async fn run(mut self) {
+        while !self.has_quit {
+            let limit = if self.login.is_some() { COMMAND_BYTES_MAX } else { UNAUTHENTICATED_BYTES_MAX };
+            let result = match self.transport.next_command(limit, &mut self.closing).await {
+                Ok(Some(command)) => self.dispatch(command).await,
+                Ok(None) => break,
+                Err(error) => {
+                    self.has_quit = true;
+                    Err(error)
+                }
+            };
+            if let Err(error) = result {
+                if let Some(transaction) = &mut self.transaction {
+                    transaction.is_aborted = true;
+                }
+                self.transport.reply(Reply::Error(error)).await;
+            }
+            if self.login.is_none() {
+                // An unknown client must not occupy memory with unread replies.
+                self.transport.flush().await;
+            }
+        }
+        self.transport.close().await;
+    }
+
+    /// Starts, queues or replies to a command. The caller replies if the command is rejected.
+    async fn dispatch(&mut self, RawCommand { words, size }: RawCommand) -> CommandResult<()> {
+        let (spec, mut arguments) = Arguments::look_up(words, self.rng.next_u64())?;
+        self.gateway.metrics.resp_commands.increment(spec.name);
+        match spec.translator {
+            Translator::Connection(translate) => {
+                self.handle_connection_command(spec, translate(&mut arguments)?).await
+            }
+            Translator::Data(translate) => {
+                self.login()?;
+                // As in Redis, an invalid argument fails its own command, but does not abort a transaction.
+                let command = translate(&mut arguments).unwrap_or_else(|error| Reply::Error(error).into());
+                self.handle_data_command(spec, command, size + arguments.allocated).await
+            }
+        }
+    }
+
+    async fn handle_data_command(
+        &mut self,
+        spec: &'static CommandSpec,
+        command: DataCommand,
+        size: usize,
+    ) -> CommandResult<()> {
+        let command = match command {
+            DataCommand::Constant(reply) if self.transaction.is_none() => {
+                self.transport.reply(reply).await;
+                return Ok(());
+            }
+            command => command,
+        };
+        let backend = self.backend().await?;
+        spec.check(&command, &backend.database)?;
+        match &mut self.transaction {
+            Some(transaction) => {
+                transaction.push(spec, command, size)?;
+                self.transport.reply(Reply::Status("QUEUED")).await;
+            }
+            None => self.start(command, backend, size).await,
+        }
+        Ok(())
+    }
+
+    async fn start(&mut self, command: DataCommand, backend: Backend, size: usize) {
+        let runs_alone = backend.login.is_ordered
+            || backend.database.kind == BucketKind::Register
+            || matches!(command, DataCommand::Keyspace(_));
+        if runs_alone {
+            self.run_alone(command, backend, size).await;
+        } else {
+            self.transport.start(command, backend, size).await;
+        }
+    }
+
+    async fn run_alone(&mut self, command: DataCommand, backend: Backend, size: usize) {
+        self.transport.drain().await;
+        self.transport.start(command, Backend { deadline: self.transport.deadline(), ..backend }, size).await;
+        self.transport.drain().await;
+    }
+
+    async fn handle_connection_command(
+        &mut self,
+        spec: &CommandSpec,
+        command: ConnectionCommand,
+    ) -> CommandResult<()> {
+        use ConnectionCommand::{
+            Auth, Discard, Exec, GetName, Hello, Id, Info, Multi, Quit, Reset, Select, SetInfo, SetName, Time,
+        };
+        if !matches!(command, Auth(_) | Hello { credentials: Some(_), .. } | Quit) {
+            self.login()?;
+        }
+        if self.transaction.is_some() && !matches!(command, Exec | Discard | Reset | Quit) {
+            let name = spec.name.to_ascii_uppercase();
+            return Err(CommandError::invalid(format!("{name} is not allowed inside a transaction")));
+        }
+        if matches!(command, Auth(_) | Hello { .. } | Select(_) | Reset) {
+            self.transport.drain().await;
+        }
+        let mut reply = Reply::OK;
+        match command {
+            Auth(credentials) => self.set_login(Some(Login::new(&self.gateway, self.remote, &credentials)?)),
+            Hello { version, credentials, name } => {
+                if let Some(credentials) = credentials {
+                    self.set_login(Some(Login::new(&self.gateway, self.remote, &credentials)?));
+                }
+                self.name = name.or_else(|| self.name.take());
+                self.transport.version = version.unwrap_or(self.transport.version);
+                reply = commands::hello_reply(self.transport.version, self.id);
+            }
+            Select(number) => {
+                // A client that ignores a failed SELECT must not write to the previous database.
+                self.database_number = number;
+                self.database().await?;
+            }
+            Multi => self.transaction = Some(Transaction::new(self.transport.charge(0))),
+            Exec => return self.execute_transaction().await,
+            Discard => {
+                drop(self.transaction.take().ok_or_else(|| CommandError::invalid("DISCARD without MULTI"))?)
+            }
+            Id => reply = Reply::unsigned(self.id),
+            GetName => reply = self.name.clone().filter(|name| !name.is_empty()).into(),
+            SetName(name) => self.name = Some(name),
+            SetInfo => {}
+            Time => reply = commands::time_reply(self.gateway.settings.authenticator.authorizer.now_ms()),
+            Info(sections) => {
+                reply = commands::info_reply(
+                    &sections,
+                    self.gateway.metrics.connections(Protocol::Resp).open.load(Relaxed),
+                );
+            }
+            Reset => {
+                self.set_login(Login::anonymous(&self.gateway, self.remote));
+                self.transport.version = RespVersion::Two;
+                self.database_number = 0;
+                self.transaction = None;
+                self.name = None;
+                reply = Reply::Status("RESET");
+            }
+            Quit => self.has_quit = true,
+        }
+        self.transport.reply(reply).await;
+        Ok(())
+    }
+
+    async fn execute_transaction(&mut self) -> CommandResult<()> {
+        let mut transaction =
+            self.transaction.take().ok_or_else(|| CommandError::invalid("EXEC without MULTI"))?;
+        let backend = self.backend().await?;
+        match transaction.take_plan(&backend.database)? {
+            TransactionPlan::Atomic(command) => {
+                self.start(command, backend, transaction.memory.release()).await
+            }
+            TransactionPlan::Batch(commands) => {
+                // Each reply is sent when it is ready, so that a long batch does not exceed a client's read timeout.
+                self.transport.reply(Reply::ArrayHeader(commands.len())).await;
+                for command in commands {
+                    self.run_alone(command, backend.clone(), 0).await;
+                }
+            }
+        }
+        Ok(())
+    }
+
+    fn login(&self) -> CommandResult<&Arc<Login>> {
+        self.login.as_ref().ok_or_else(|| {
+            CommandError::new(ErrorPrefix::NoAuth, "Authentication required")
+                .with_hint("send a token as the password")
+        })
+    }
+
+    fn set_login(&mut self, login: Option<Login>) {
+        self.login = login.map(|login| Arc::new(login.continuing(self.login.as_deref())));
+        self.closing = closing(self.gateway.clone(), self.remote, self.login.clone());
+    }
+
+    async fn backend(&mut self) -> CommandResult<Backend> {
+        let login = self.login()?.clone();
+        let database = self.database().await?;
+        Ok(Backend { gateway: self.gateway.clone(), login, database, deadline: self.transport.deadline() })
+    }
+
+    async fn database(&mut self) -> CommandResult<Arc<Database>> {
+        let databases = &self.gateway.resp.databases;
+        if let Some(database) = databases.get(self.database_number) {
+            return Ok(database);
+        }
+        let fetch =
+            databases.fetch(&self.gateway.settings.client, self.database_number, self.transport.deadline());
+        self.transport.wait_for(Box::pin(fetch)).await
+    }
+}

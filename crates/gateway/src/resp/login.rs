@@ -1,0 +1,146 @@
+//! The result of `AUTH`. The password is a token, and the user name selects the consistency level.
+//!
+//! Connection pools repeat only the parts of a URL when they reconnect, so a setting in a separate command would
+//! be lost silently.
+
+use std::future::pending;
+use std::net::IpAddr;
+use std::time::Duration;
+
+use bytes::Bytes;
+use chinwag_client::admin::BucketKind;
+use chinwag_client::auth::{AccessLevel, Permission, Principal};
+use chinwag_client::{Client, Consistency, Guarantees, RequestError, SessionToken};
+use parking_lot::Mutex;
+use tokio::time::sleep;
+
+use super::databases::Database;
+use super::error::{CommandError, CommandResult, ErrorPrefix};
+use crate::server::GatewayState;
+
+/// The common prefix of all token formats.
+const TOKEN_PREFIX: &str = "chinwag-token-";
+/// The interval at which a connection's token is verified again. A secret rotation invalidates signed tokens.
+const VERIFY_INTERVAL: Duration = Duration::from_secs(3);
+
+pub(super) struct AuthArguments {
+    pub(super) user: Bytes,
+    pub(super) password: Bytes,
+}
+
+/// The settings in a user name such as `one+causal`.
+#[derive(Debug, Default)]
+struct UserOptions {
+    consistency: Consistency,
+    is_strict: bool,
+    is_causal: bool,
+    is_ordered: bool,
+}
+
+/// A client's identity and settings. The two clients check each request against the principal's permissions.
+pub(super) struct Login {
+    pub(super) principal: Principal,
+    token: Option<String>,
+    client: Client,
+    register_client: Client,
+    /// Whether requests must be sent one at a time.
+    pub(super) is_ordered: bool,
+    /// The connection's causal session, if it has one.
+    pub(super) session: Option<Mutex<SessionToken>>,
+}
+
+impl Login {
+    /// Returns the login of a new connection, or `None` if the gateway requires a token.
+    pub(super) fn anonymous(gateway: &GatewayState, remote: IpAddr) -> Option<Self> {
+        let principal = (!gateway.needs_token).then(|| gateway.settings.authenticator.anonymous(remote))?;
+        Some(Self::with_options(gateway, principal, &UserOptions::default()))
+    }
+
+    pub(super) fn new(
+        gateway: &GatewayState,
+        remote: IpAddr,
+        arguments: &AuthArguments,
+    ) -> CommandResult<Self> {
+        // The error does not quote the user name, which is the token if a URL lacks its colon.
+        let options = UserOptions::parse(&arguments.user).ok_or_else(|| {
+            CommandError::new(ErrorPrefix::WrongPass, "the user name is not a consistency level").with_hint(
+                "use default, one, quorum or all, optionally followed by +strict, +causal or +ordered",
+            )
+        })?;
+        let authenticator = &gateway.settings.authenticator;
+        let token = String::from_utf8_lossy(&arguments.password).trim().to_owned();
+        // Some clients send a user name only with a password, so a port without tokens accepts a placeholder.
+        if !gateway.needs_token && !token.starts_with(TOKEN_PREFIX) {
+            return Ok(Self::with_options(gateway, authenticator.anonymous(remote), &options));
+        }
+        let principal = authenticator.authenticate(&token, remote).map_err(|error| match error {
+            RequestError::Unauthenticated(_) => {
+                CommandError::new(ErrorPrefix::WrongPass, &error).with_hint(error.hint())
+            }
+            error => error.into(),
+        })?;
+        Ok(Self { token: Some(token), ..Self::with_options(gateway, principal, &options) })
+    }
+
+    fn with_options(gateway: &GatewayState, principal: Principal, options: &UserOptions) -> Self {
+        let [client, register_client] =
+            [&gateway.settings.client, &gateway.settings.register_client].map(|client| {
+                client
+                    .consistency(options.consistency)
+                    .strict(options.is_strict)
+                    .on_behalf_of(principal.clone())
+            });
+        let session = options.is_causal.then(|| client.session(Guarantees::CAUSAL).token().into());
+        let is_ordered = options.is_ordered || options.is_causal;
+        Self { principal, token: None, client, register_client, is_ordered, session }
+    }
+
+    /// Continues the session of the connection's `previous` login. A client may renew its token at any time.
+    pub(super) fn continuing(self, previous: Option<&Self>) -> Self {
+        if let Some((session, earlier)) =
+            self.session.as_ref().zip(previous.and_then(|it| it.session.as_ref()))
+        {
+            session.lock().clone_from(&earlier.lock());
+        }
+        self
+    }
+
+    pub(super) fn client(&self, kind: BucketKind) -> &Client {
+        if kind == BucketKind::Register { &self.register_client } else { &self.client }
+    }
+
+    /// Checks in advance that the client may write the keys with `prefix`, so that a denied command changes no key.
+    pub(super) fn require_write(&self, database: &Database, prefix: &[u8]) -> Result<(), RequestError> {
+        let permission = Permission::Keys { level: AccessLevel::Write, bucket: &database.bucket, prefix };
+        Ok(self.principal.require("write", permission)?)
+    }
+
+    /// Waits until the login's token is no longer accepted.
+    pub(super) async fn invalidated(&self, gateway: &GatewayState, remote: IpAddr) {
+        let Some(token) = &self.token else { return pending().await };
+        let rejected = async {
+            while gateway.settings.authenticator.authenticate(token, remote).is_ok() {
+                sleep(VERIFY_INTERVAL).await;
+            }
+        };
+        tokio::select! { biased; _reason = self.principal.invalidated() => {}, () = rejected => {} }
+    }
+}
+
+impl UserOptions {
+    fn parse(user: &[u8]) -> Option<Self> {
+        let mut options = Self::default();
+        // Some URL parsers decode `+` as a space.
+        for (index, part) in str::from_utf8(user).ok()?.split(['+', ' ']).enumerate() {
+            match (index, part) {
+                (0, "" | "default") => {}
+                (0, level) => options.consistency = level.parse().ok()?,
+                (_, "strict" | "primaries") => options.is_strict = true,
+                (_, "causal") => options.is_causal = true,
+                (_, "ordered") => options.is_ordered = true,
+                _ => return None,
+            }
+        }
+        Some(options)
+    }
+}

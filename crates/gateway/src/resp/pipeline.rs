@@ -1,0 +1,113 @@
+//! The commands in flight on one connection. Commands run concurrently, except that each waits for the earlier
+//! commands on its keys. Replies leave in the order of the commands.
+
+use std::collections::BTreeMap;
+use std::future::ready;
+use std::sync::Arc;
+
+use bytes::Bytes;
+use futures_util::StreamExt;
+use futures_util::future::BoxFuture;
+use futures_util::stream::FuturesOrdered;
+use parking_lot::Mutex;
+use tokio::time::Instant;
+use tokio_util::sync::CancellationToken;
+
+use super::backend::Backend;
+use super::commands::DataCommand;
+use super::error::ErrorPrefix;
+use super::execute::execute;
+use super::reply::Reply;
+use crate::limits::{COMMAND_TIMEOUT, MemoryCharge};
+
+pub(super) struct Pipeline {
+    commands: FuturesOrdered<BoxFuture<'static, FinishedCommand>>,
+    /// For each key, a token that is canceled when the latest command on that key has finished.
+    latest: BTreeMap<Bytes, CancellationToken>,
+    /// When the cluster last completed a command of this connection.
+    progress_at: Arc<Mutex<Instant>>,
+}
+
+struct FinishedCommand {
+    reply: Reply,
+    keys: Vec<Bytes>,
+    _memory: MemoryCharge,
+}
+
+impl Pipeline {
+    pub(super) fn new() -> Self {
+        Self {
+            commands: FuturesOrdered::new(),
+            latest: BTreeMap::new(),
+            progress_at: Arc::new(Instant::now().into()),
+        }
+    }
+
+    pub(super) fn len(&self) -> usize {
+        self.commands.len()
+    }
+
+    pub(super) fn is_empty(&self) -> bool {
+        self.commands.is_empty()
+    }
+
+    /// Appends a reply that needs no request to the cluster.
+    pub(super) fn push_reply(&mut self, reply: Reply, memory: MemoryCharge) {
+        self.commands.push_back(Box::pin(ready(FinishedCommand {
+            reply,
+            keys: Vec::new(),
+            _memory: memory,
+        })));
+    }
+
+    /// Appends a command.
+    ///
+    /// Time spent behind commands that complete extends the backend's deadline, so that a long pipeline does
+    /// not fail on a healthy cluster. During an outage, all waiting commands fail at their original deadlines.
+    pub(super) fn push_command(
+        &mut self,
+        command: DataCommand,
+        mut backend: Backend,
+        mut memory: MemoryCharge,
+    ) {
+        let keys = command.keys();
+        let finished = CancellationToken::new();
+        let predecessors =
+            Vec::from_iter(keys.iter().filter_map(|key| self.latest.insert(key.clone(), finished.clone())));
+        let progress_at = self.progress_at.clone();
+        let queued_at = Instant::now();
+        self.commands.push_back(Box::pin(async move {
+            for predecessor in predecessors {
+                predecessor.cancelled().await;
+            }
+            backend.deadline = backend.deadline.max(*progress_at.lock() + COMMAND_TIMEOUT);
+            let result = execute(&backend, command, &mut memory).await;
+            finished.cancel();
+            let now = Instant::now();
+            backend.gateway.metrics.resp_duration.observe(now - queued_at);
+            if !result
+                .as_ref()
+                .is_err_and(|error| matches!(error.prefix, ErrorPrefix::TryAgain | ErrorPrefix::Unknown))
+            {
+                *progress_at.lock() = now;
+            }
+            FinishedCommand { reply: result.unwrap_or_else(Reply::Error), keys, _memory: memory }
+        }));
+    }
+
+    /// Returns the deadline of a command that arrived at `arrived_at` and starts now.
+    pub(super) fn deadline(&self, arrived_at: Instant) -> Instant {
+        arrived_at.max(*self.progress_at.lock()) + COMMAND_TIMEOUT
+    }
+
+    /// Runs the commands until the oldest has a reply. Returns `None` if there is no command. Cancel safe.
+    pub(super) async fn next_reply(&mut self) -> Option<Reply> {
+        let FinishedCommand { reply, keys, .. } = self.commands.next().await?;
+        for key in keys {
+            if self.latest.get(&key).is_some_and(CancellationToken::is_cancelled) {
+                self.latest.remove(&key);
+            }
+        }
+        Some(reply)
+    }
+}

@@ -1,0 +1,216 @@
+//! Tests of ordering, deadlines, shutdown and limits, over in-memory connections and with a paused clock.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use bytes::Bytes;
+use chinwag_client::admin::{BucketKind, BucketSettings};
+use chinwag_client::auth::Authorizer;
+use chinwag_client::wire::{
+    ErrorResponse, GetResponse, PutResponse, Request, RequestHandler, Response, WireSibling,
+};
+use chinwag_client::{Client, ClusterSecret, Consistency};
+use parking_lot::Mutex;
+use tokio::io::{AsyncBufReadExt, AsyncWriteExt, BufReader, DuplexStream, duplex};
+use tokio::sync::oneshot;
+use tokio::time::{Instant, sleep};
+
+use crate::limits::{BODIES_BYTES_MAX, COMMAND_TIMEOUT, HEAD_TIMEOUT, PIPELINE_MAX, TRANSFER_TIMEOUT};
+use crate::server::GatewayState;
+use crate::{Authenticator, BearerTokenKey, GatewaySettings, TokenGrant};
+
+const LATENCY: Duration = Duration::from_millis(100);
+
+/// A node whose database 0 is an LWW bucket, and whose database 1 is typed. It responds after `LATENCY`, with
+/// 1 MiB for a get. The key `down` is unavailable, and the key `never` and typed writes get no response.
+#[derive(Debug, Default)]
+struct FakeNode {
+    requests: Mutex<Vec<Request>>,
+}
+
+impl RequestHandler for FakeNode {
+    fn handle_request(self: Arc<Self>, request: Request) -> oneshot::Receiver<Response> {
+        let (mut sender, receiver) = oneshot::channel();
+        let bucket =
+            |db, kind| BucketSettings { db: Some(db), kind: Some(kind), ..BucketSettings::default() };
+        let response = match &request {
+            Request::Buckets => {
+                sender
+                    .send(Response::Buckets(vec![bucket(0, BucketKind::Lww), bucket(1, BucketKind::Typed)]))
+                    .unwrap();
+                return receiver;
+            }
+            Request::Put { key, .. } if key == "down" => {
+                Some(Response::Error(ErrorResponse::unavailable("down")))
+            }
+            Request::Put { key, .. } if key != "never" => Some(Response::Put(PutResponse {
+                context: Bytes::new(),
+                dot: (1, 1),
+                replicas: Vec::new(),
+                session: key.clone(),
+            })),
+            Request::Get { key, .. } if key != "never" => Some(Response::Get(GetResponse {
+                siblings: vec![WireSibling { dot: (1, 1), value: Bytes::from_static(&[0; 1 << 20]) }],
+                context: Bytes::new(),
+                metadata: None,
+                session: Bytes::new(),
+                waited: None,
+                staleness: None,
+            })),
+            _ => None,
+        };
+        self.requests.lock().push(request);
+        tokio::spawn(async move {
+            let Some(response) = response else { return sender.closed().await };
+            sleep(LATENCY).await;
+            sender.send(response).ok();
+        });
+        receiver
+    }
+}
+
+fn token_key(secret: u8) -> BearerTokenKey {
+    BearerTokenKey::new(&ClusterSecret::from_bytes([secret; 32]))
+}
+
+struct TestConnection {
+    node: Arc<FakeNode>,
+    gateway: Arc<GatewayState>,
+    stream: BufReader<DuplexStream>,
+}
+
+impl TestConnection {
+    fn open(needs_token: bool) -> Self {
+        let node = Arc::new(FakeNode::default());
+        let started_at = Instant::now();
+        let settings = GatewaySettings {
+            client: Client::in_process(node.clone()),
+            register_client: Client::in_process(node.clone()),
+            allowed_hosts: Vec::new(),
+            is_embedded: false,
+            authenticator: Authenticator::new(
+                Authorizer::new(move || started_at.elapsed()),
+                Some(token_key(1)),
+            ),
+        };
+        let gateway = GatewayState::new(settings, needs_token);
+        let (client, server) = duplex(8192);
+        tokio::spawn(super::serve(gateway.clone(), [127, 0, 0, 1].into(), Box::new(server)));
+        Self { node, gateway, stream: BufReader::new(client) }
+    }
+
+    /// Sends inline commands, each of which ends with a semicolon.
+    async fn send(&mut self, commands: &str) {
+        self.stream.write_all(commands.replace(';', "\r\n").as_bytes()).await.unwrap();
+    }
+
+    /// Sends `commands`, checks the first word of each line of the replies, and returns the elapsed time.
+    async fn expect(&mut self, commands: &str, first_words: &str) -> Duration {
+        let started_at = Instant::now();
+        self.send(commands).await;
+        for expected in first_words.split_whitespace() {
+            let mut line = String::new();
+            self.stream.read_line(&mut line).await.unwrap();
+            assert_eq!(line.split_whitespace().next().unwrap_or("closed"), expected, "{line}");
+        }
+        started_at.elapsed()
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn commands_overlap_unless_they_share_a_key() {
+    let mut connection = TestConnection::open(false);
+    for (commands, replies, rounds) in [
+        ("SET a 1; PING; SET down 1; SET b 1;", "+OK +PONG -TRYAGAIN +OK", 1),
+        ("SET a 1; SET a 2; SET b 1; SET b 2;", "+OK +OK +OK +OK", 2),
+        ("SET a 1; MSET a 2 b 2 a 3; SET b 3;", "+OK +OK +OK", 3),
+        ("SET a 1; MULTI; SET b 1; SET c 1; EXEC;", "+OK +OK +QUEUED +QUEUED *2 +OK +OK", 3),
+        ("AUTH quorum+ordered x; SET a 1; MSET b 1 c 1;", "+OK +OK +OK", 3),
+    ] {
+        assert_eq!(connection.expect(commands, replies).await, rounds * LATENCY, "{commands}");
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn long_pipelines_are_throttled_but_do_not_time_out() {
+    let mut connection = TestConnection::open(false);
+    let distinct: String = (0..=PIPELINE_MAX).map(|key| format!("SET {key} 1;")).collect();
+    assert_eq!(connection.expect(&distinct, &"+OK ".repeat(PIPELINE_MAX + 1)).await, 2 * LATENCY);
+    assert_eq!(connection.expect(&"SET a 1;".repeat(200), &"+OK ".repeat(200)).await, 200 * LATENCY);
+    // The replies exceed the socket's buffer before the client begins to read.
+    connection.expect(&"PING;".repeat(10_000), &"+PONG ".repeat(10_000)).await;
+}
+
+#[tokio::test(start_paused = true)]
+async fn outage_gets_replies_by_the_deadline_and_no_write_is_repeated() {
+    let mut connection = TestConnection::open(false);
+    let elapsed =
+        connection.expect("SELECT 1; INCR a; INCR a; GET never;", "+OK -UNKNOWN -TRYAGAIN -TRYAGAIN").await;
+    assert_eq!(elapsed, COMMAND_TIMEOUT);
+    assert!(matches!(connection.node.requests.lock()[..], [Request::Write(_), Request::Get { .. }]));
+    connection.expect("SELECT 0; MSET down 1; MSET down 1 a 1;", "+OK -TRYAGAIN -UNKNOWN").await;
+}
+
+#[tokio::test(start_paused = true)]
+async fn transaction_on_one_typed_key_is_one_request() {
+    let mut connection = TestConnection::open(false);
+    connection.expect("SELECT 1; MULTI; INCR a; EXPIRE a 9; EXEC;", "+OK +OK +QUEUED +QUEUED -UNKNOWN").await;
+    connection.expect("MULTI; INCR a; APPEND a b; EXEC;", "+OK +QUEUED -WRONGKIND -EXECABORT").await;
+    connection.expect("SELECT 7; INCR a;", "-ERR -ERR").await;
+    assert_eq!(connection.node.requests.lock().len(), 1);
+}
+
+#[tokio::test(start_paused = true)]
+async fn connection_closes_only_after_its_writes_have_replies() {
+    TestConnection::open(false).expect("SET a 1;*x;SET b 1;", "+OK -ERR closed").await;
+    TestConnection::open(false).expect("SET a 1;QUIT;SET b 1;", "+OK +OK closed").await;
+    let mut connection = TestConnection::open(false);
+    connection.expect("PING; SET a 1; SET a 2;", "+PONG").await;
+    connection.gateway.stop.cancel();
+    connection.expect("", "+OK -TRYAGAIN closed").await;
+}
+
+#[tokio::test(start_paused = true)]
+async fn user_name_selects_the_level_and_the_session() {
+    let mut connection = TestConnection::open(false);
+    connection
+        .expect("AUTH alice x; AUTH one+fast x; AUTH chinwag-token-1.x;", &"-WRONGPASS ".repeat(3))
+        .await;
+    connection
+        .expect("AUTH all+causal x; SET a 1; AUTH one+strict+causal x; SET b 1;", &"+OK ".repeat(4))
+        .await;
+    let Some(Request::Put { options, session, .. }) = connection.node.requests.lock().pop() else { panic!() };
+    assert_eq!((options.consistency, options.primaries), (Consistency::One, true));
+    assert_eq!(session.unwrap().sealed, "a");
+}
+
+#[tokio::test(start_paused = true)]
+async fn client_without_a_token_gets_little_time_and_memory() {
+    let mut connection = TestConnection::open(true);
+    connection.expect("GET a; PING; INFO; HELLO 3; SELECT 0; MULTI; RESET;", &"-NOAUTH ".repeat(7)).await;
+    assert_eq!(connection.expect("AUTH x; GET a;", "-WRONGPASS -NOAUTH closed").await, HEAD_TIMEOUT);
+    assert!(TestConnection::open(true).expect("*1;$5000;", "-ERR closed").await.is_zero());
+}
+
+#[tokio::test(start_paused = true)]
+async fn connection_closes_when_its_token_expires_or_the_secret_changes() {
+    let token = token_key(1).sign(&TokenGrant { expires_secs: 100, is_read_only: true, buckets: Vec::new() });
+    for (secret, seconds) in [(1, 100), (2, 3)] {
+        let mut connection = TestConnection::open(true);
+        connection.expect(&format!("AUTH {token}; SET a 1;"), "+OK -NOPERM").await;
+        connection.gateway.settings.authenticator.rotate_signing_key(token_key(secret));
+        assert_eq!(connection.expect("", "closed").await.as_secs(), seconds);
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn slow_client_is_limited_and_disconnected() {
+    assert_eq!(TestConnection::open(false).expect("*1;$4;PI", "-ERR closed").await, TRANSFER_TIMEOUT);
+    let mut connection = TestConnection::open(false);
+    connection.expect(&format!("MGET{};", " a".repeat(100)), "-TRYAGAIN").await;
+    connection.send(&"GET a;".repeat(1000)).await;
+    sleep(TRANSFER_TIMEOUT / 2).await;
+    assert!((1..=BODIES_BYTES_MAX / 2).contains(&connection.gateway.memory.in_use()));
+    sleep(TRANSFER_TIMEOUT).await;
+    assert_eq!(connection.gateway.memory.in_use(), 0);
+}

@@ -1,0 +1,79 @@
+//! Tests of the Redis-protocol front end with redis-cli and redis-rs. `benches/resp/` covers the other clients.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::process::Command;
+
+use redis::{Commands, Connection};
+
+use crate::cluster::TestCluster;
+use crate::credentials::create_token;
+use crate::http::{HTTP, curl, write_certificate};
+use crate::process::{CommandOutput, Process, WAIT_TIMEOUT, chinwag, is_installed, satisfied, wait_until};
+
+pub(crate) const RESP: [&str; 2] = ["--resp", "127.0.0.1:0"];
+
+/// Connects to a node. `login` and `path` are the parts of the URL before and after the address.
+pub(crate) fn connect(cluster: &TestCluster, node: &str, login: &str, path: &str) -> Connection {
+    let url = format!("redis://{login}@{}/{path}", cluster.announced_after(node, "redis://"));
+    redis::Client::open(url).unwrap().get_connection_with_timeout(WAIT_TIMEOUT).unwrap()
+}
+
+async fn redis_cli(url: &str, arguments: &[&str]) -> String {
+    CommandOutput::run(Command::new("redis-cli").args(["-u", url]).args(arguments), b"")
+        .await
+        .text()
+        .to_owned()
+}
+
+#[tokio::test]
+async fn redis_cli_needs_no_setup_on_loopback_and_a_token_with_tls() {
+    if !is_installed("redis-cli") {
+        return;
+    }
+    let cluster = TestCluster::start(&["a"], &[RESP, ["--n", "1"]].concat()).await;
+    assert_eq!(redis_cli(&cluster.url("a"), &["incr", "visits"]).await, "1\n");
+
+    let exposed = cluster.run("a", &["gateway", "--http", "127.0.0.1:0", "--resp", "192.0.2.1:1"]).await;
+    exposed.assert_failed(2, &["Redis protocol", "requires TLS"]);
+    let token = create_token(&cluster, "web", "read-write").await;
+    let [certificate, key] = write_certificate(&cluster, 2100);
+    let mut command = chinwag();
+    command.arg("gateway").args(HTTP).args(RESP).args(["--http-cert", &certificate, "--http-key", &key]);
+    command.args(["--connect", &cluster.address("a").to_string(), "--secret"]).arg(cluster.secret_path());
+    let (_gateway, address) = Process::spawn_until_output(&mut command, "rediss://").await;
+    let increment = ["--cacert", &certificate, "incr", "visits"];
+    assert!(redis_cli(&format!("rediss://{address}"), &increment).await.starts_with("NOAUTH"));
+    assert_eq!(redis_cli(&format!("rediss://one:{token}@{address}"), &increment).await, "2\n");
+}
+
+#[tokio::test]
+async fn redis_rs_works_on_three_nodes_until_its_credential_is_revoked() {
+    let mut cluster = TestCluster::start(&["a", "b", "c"], &[HTTP, RESP].concat()).await;
+    cluster.run("a", &["bucket", "create", "shop", "--kind", "typed", "--db", "3"]).await.text();
+    cluster.wait_until_stable().await;
+    let token = create_token(&cluster, "web", "read-write").await;
+    let mut quorum = connect(&cluster, "a", &format!("default:{token}"), "3");
+    let mut all = connect(&cluster, "b", "all+strict:x", "3?protocol=resp3");
+
+    let mut batch = redis::pipe();
+    batch.atomic().incr("visits", 5).sadd("tags", &[1, 2]).hset("cart", 7, 3);
+    assert_eq!(batch.query(&mut quorum), Ok((5, 2, 1)));
+    assert_eq!(all.smembers("tags"), Ok(BTreeSet::from([1, 2])));
+    assert_eq!(all.hgetall("cart"), Ok(BTreeMap::from([(7, 3)])));
+    let scan = all.scan_options::<String>(redis::ScanOptions::default().with_count(1)).unwrap();
+    assert_eq!(Vec::from_iter(scan.map(Result::unwrap)), ["cart", "tags", "visits"]);
+
+    cluster.interrupt("c").await;
+    cluster.wait_until_seen_as("c", "left").await;
+    assert_eq!(all.incr::<_, _, i64>("visits", 1).unwrap_err().code(), Some("TRYAGAIN"));
+    assert_eq!(quorum.incr("visits", 1), Ok(6));
+    let metrics = curl(&format!("{}/metrics", cluster.url("b")), &[]).await;
+    assert!(metrics.text().contains("chinwag_resp_errors_total{code=\"TRYAGAIN\"} 1\n"));
+
+    cluster.run("a", &["auth", "credential", "revoke", "web"]).await;
+    wait_until("the server closes the connection", async || {
+        let reply = quorum.ping::<String>();
+        satisfied(reply.as_ref().is_err_and(redis::RedisError::is_connection_dropped), reply)
+    })
+    .await;
+}
