@@ -49,7 +49,8 @@ pub enum SwimInput<'a> {
         exchange: ExchangeId,
     },
     /// Joins the cluster through these seeds. A seed is retried indefinitely, and again whenever no live
-    /// member is known at its address. This input may be repeated. The node's own address is ignored.
+    /// member is known at its address. Repeating this input replaces the seeds. The node's own address is
+    /// ignored.
     Join {
         /// The addresses of the seeds' data endpoints. At most [`SEEDS_MAX`](super::SEEDS_MAX) are kept.
         seeds: Vec<SocketAddr>,

@@ -63,6 +63,7 @@ impl Contacts {
 
 impl Membership {
     pub(super) fn join(&mut self, now: MonotonicTime, seeds: Vec<SocketAddr>) {
+        self.contacts.seeds.retain(|address, _| seeds.contains(address));
         for seed in seeds {
             if seed != self.me.record.address && self.contacts.seeds.len() < SEEDS_MAX {
                 self.contacts.seeds.entry(seed).or_insert(None);

@@ -65,6 +65,22 @@ fn unreachable_seed_is_reported_and_retried_until_it_starts() {
 }
 
 #[test]
+fn replaced_seed_is_no_longer_retried() {
+    let mut cluster = SimCluster::new(3, 0.0, 3);
+    cluster.start(1, &[]);
+    cluster.start(2, &[0]);
+    cluster.run(SECOND * 5);
+    let seeds = vec![cluster.hosts[1].record.address];
+    cluster.with_node(2, |membership, now| {
+        membership.handle(now, crate::swim::SwimInput::Join { seeds }).unwrap()
+    });
+    cluster.events.clear();
+    cluster.run(SECOND * 30);
+    assert_eq!(cluster.state(2, 1), Some(MemberState::Alive));
+    assert_eq!(cluster.count_events(|event| matches!(event, MembershipEvent::SeedUnreachable { .. })), 0);
+}
+
+#[test]
 fn seed_restarted_with_empty_disk_is_found_again() {
     for seed in 0..10 {
         let mut cluster = SimCluster::converged(4, 0.05, seed);
