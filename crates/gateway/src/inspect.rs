@@ -62,7 +62,7 @@ struct KeyReplica {
 /// The versions of a key on one replica. Each dot has the form `ACTOR:COUNTER`.
 #[derive(Debug, Serialize, JsonSchema)]
 struct ReplicaVersions {
-    /// The dots of the values.
+    /// The dots of the values. The elements of a set or a hash are not listed.
     siblings: Vec<String>,
     /// The dots of the tombstones and expired values.
     tombstones: Vec<String>,

@@ -54,13 +54,13 @@ function replacementHeaders({ headers }) {
   return headers.has("Chinwag-Staleness") ? {} : { "If-None-Match": "*" };
 }
 
-function showReplicas({ partition, replicas }, isRegister) {
+function showReplicas({ partition, replicas }, kind) {
   const lines = (dots) => element("code", {}, dots.join("\n") || "none");
   const row = ({ name, state }) => {
-    if (!state) return [name, isRegister ? "–" : colored("bad", "not responding"), "–"];
+    if (!state) return [name, kind === "register" ? "–" : colored("bad", "not responding"), "–"];
     return [
       name,
-      lines([...state.siblings, ...state.tombstones.map((dot) => `${dot} (deleted)`)]),
+      kind === "typed" ? "–" : lines([...state.siblings, ...state.tombstones.map((dot) => `${dot} (deleted)`)]),
       lines([...state.version_vector, ...state.extra_dots.map((dot) => `+ ${dot}`)]),
     ];
   };
@@ -76,7 +76,7 @@ async function inspect(bucket, key) {
   $("reconcile").hidden = $("placement").hidden = true;
   // The replicas are read first, because the get may repair them.
   const replicas = await getJson(`${bucketPath(bucket)}/replicas?key=${percentEncode(key)}`);
-  showReplicas(replicas, bucketKinds.get(bucket) === "register");
+  showReplicas(replicas, bucketKinds.get(bucket));
 
   const path = `${bucketPath(bucket)}/key?key=${percentEncode(key)}`;
   const response = await request(`${path}&staleness`);
