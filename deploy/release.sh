@@ -1,0 +1,54 @@
+#!/usr/bin/env bash
+# Builds all release files in target/dist/: an archive with the static binary, the Debian package, the Helm chart, the
+# Python wheel, and SHA256SUMS. The script publishes nothing.
+#
+# Usage: deploy/release.sh [BINARY]
+#
+# Without BINARY, the script runs deploy/build.sh. Requires Linux, dpkg-dev, helm and pip.
+set -euo pipefail
+umask 022
+binary=${1:+$(realpath -e -- "$1")}
+cd "$(dirname "$0")/.."
+hash dpkg-deb dpkg-shlibdeps readelf helm python3
+work=$(mktemp -d)
+trap 'rm -rf "$work"' EXIT
+dist=$work/dist
+mkdir "$dist"
+export SOURCE_DATE_EPOCH=${SOURCE_DATE_EPOCH:-$(git log -1 --format=%ct)}
+
+version=$(sed -n 's/^version = "\(.*\)"/\1/p' Cargo.toml)
+expect_version() {
+  [ "$2" = "$version" ] || { echo "error: $1 has version $2, but Cargo.toml has $version" >&2 && exit 1; }
+}
+expect_version "the chart" "$(sed -n 's/^version: //p' deploy/helm/chinwag/Chart.yaml)"
+expect_version "the Python client" "$(sed -n 's/^version = "\(.*\)"/\1/p' clients/python/pyproject.toml)"
+
+# The quick steps come first, so that they cannot fail after the long build.
+helm package deploy/helm/chinwag --destination "$dist" >/dev/null
+python3 -m pip wheel --quiet --disable-pip-version-check --no-deps --wheel-dir "$dist" ./clients/python
+
+[ -n "$binary" ] || binary=$(deploy/build.sh -C target-feature=+crt-static -C strip=symbols)
+expect_version "$binary" "$("$binary" --version | cut -d' ' -f2)"
+name=chinwag-$version-$(uname -m)-linux
+if [[ $(readelf --dynamic "$binary") == *NEEDED* ]]; then
+  echo "warning: $binary is not statically linked" >&2
+  name+=-dynamic
+fi
+
+root=$work/$name
+install -D --strip "$binary" "$root/chinwag"
+install -m 644 README.md CHANGELOG.md LICENSE-* deploy/systemd/chinwag.service deploy/debian/node.toml "$root"
+install -m 644 crates/observer/vendor/LICENSES.txt "$root/LICENSE-VEGA"
+"$binary" generate man --out "$root/man/man1" >&2
+mkdir "$root/completions"
+for shell in bash zsh fish; do "$binary" generate completions "$shell" >"$root/completions/chinwag.$shell"; done
+tar --create --gzip --sort=name --owner=0 --group=0 --numeric-owner --mtime="@$SOURCE_DATE_EPOCH" \
+  --file "$dist/$name.tar.gz" --directory "$work" "$name"
+
+package=$(deploy/debian/build.sh "$binary")
+mv "$package" "$dist"
+
+(cd "$dist" && sha256sum chinwag* >SHA256SUMS)
+rm -rf target/dist
+mv "$dist" target/dist
+printf '%s\n' target/dist/*
