@@ -1,0 +1,34 @@
+#!/usr/bin/env bash
+# Checks the Helm chart without a cluster. Requires helm and kubernetes-validate.
+set -euo pipefail
+cd "$(dirname "$0")/chinwag"
+out=$(mktemp -d)
+trap 'rm -rf "$out"' EXIT
+
+fail() { echo "error: $*" >&2 && exit 1; }
+contains() { grep -qF -- "$2" "$1" || fail "$1 does not contain: $2"; }
+render() { helm template chinwag . --values ci/all-values.yaml "$@"; }
+rejects() {
+  if render --set "$1" >"$out/error" 2>&1; then fail "the chart accepts $1"; fi
+  contains "$out/error" "$2"
+}
+
+version=$(sed -n 's/^version = "\(.*\)"/\1/p' ../../../Cargo.toml)
+[ "$(grep -cxE "(version|appVersion): $version" Chart.yaml)" = 2 ] || fail "Chart.yaml does not have the version $version"
+
+helm lint . --strict --quiet --values ci/all-values.yaml
+helm template chinwag . >"$out/default.yaml"
+# The validator has no schema for the ServiceMonitor, which is a custom resource.
+render --set serviceMonitor.enabled=false >"$out/all.yaml"
+kubernetes-validate --strict --quiet "$out"/*.yaml
+
+contains "$out/all.yaml" 'CHINWAG_MEMORY, value: 1075MiB'
+contains "$out/all.yaml" 'read-repair = \"off\"\nrepair-bandwidth = 33554432\n'
+diff <(render --set replicas=3 | grep -v ' replicas:') <(render --set replicas=9 | grep -v ' replicas:') ||
+  fail "scaling changes more than the replica count, and would restart the pods"
+
+rejects replicas=2 'at least replicationFactor'
+rejects replicaCount=5 replicaCount
+rejects resources.limits.memory=1G memory
+rejects settings.n=5 'set replicationFactor'
+rejects serviceMonitor.tokenSecret= tokenSecret

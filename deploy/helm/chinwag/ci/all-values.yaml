@@ -1,0 +1,16 @@
+# Enables every optional part of the chart, for deploy/helm/check.sh.
+settings: { durability: fsync, repair-bandwidth: 33554432, read-repair: off, last-write-wins: true }
+resources: { limits: { memory: 1.5Gi } }
+persistence: { storageClass: fast }
+clusterSecret: { existingSecret: own-secret }
+tls: { existingSecret: own-node-certificate }
+http: { existingSecret: own-http-certificate, service: { annotations: { team: storage } } }
+resp: { enabled: true }
+zones: { enabled: true }
+serviceMonitor: { enabled: true, tokenSecret: own-token, labels: { release: prometheus } }
+imagePullSecrets: [{ name: registry }]
+podAnnotations: { team: storage }
+podLabels: { team: storage }
+nodeSelector: { disk: ssd }
+tolerations: [{ key: dedicated, operator: Exists }]
+priorityClassName: high

@@ -1,0 +1,231 @@
+#!/usr/bin/env python3
+"""Upgrades, scales, damages and restores a Helm release under continuous writes. Start it with run.sh.
+
+After each step, the cluster must become healthy by itself, every acknowledged put must be readable, every
+deleted key must be absent, and no container may have failed. E2E_RATE limits the writes per second.
+"""
+
+import base64
+import json
+import os
+import subprocess
+import sys
+import threading
+import time
+from contextlib import contextmanager
+from pathlib import Path
+
+from workload import Service, Workload
+
+CHART = Path(__file__).resolve().parents[2] / "helm/chinwag"
+STATE = Path(os.environ["KUBECONFIG"]).parent
+TIMEOUT_SECONDS = 280  # A node stops anyway after 300 s, which would hide a blocked shutdown.
+SMALL_PODS = "resources.requests.cpu=10m,resources.limits.memory=384Mi"
+
+
+def run(command, *arguments, stdin=None, check=True):
+    words = [*command.split(), *arguments]
+    result = subprocess.run(words, input=stdin, capture_output=True, timeout=TIMEOUT_SECONDS, cwd=STATE)
+    assert result.returncode == 0 or not check, f"`{command}` failed: {result.stderr.decode()}"
+    return result.stdout
+
+
+def get(resource):
+    return json.loads(run(f"kubectl get {resource} --output json"))
+
+
+def chinwag(command, stdin=b""):
+    return run(f"kubectl exec --stdin chinwag-0 -- chinwag {command}", stdin=stdin)
+
+
+def helm(values):
+    run(f"helm upgrade --install --reuse-values --set {values} chinwag", CHART)
+
+
+def watch(path, handle):
+    """Calls `handle` with every version of the objects at an API path, in a background thread."""
+
+    def follow():
+        while True:  # The API server ends a watch after about half an hour.
+            with subprocess.Popen(["kubectl", "get", "--raw", path], stdout=subprocess.PIPE) as kubectl:
+                for line in kubectl.stdout:
+                    if (event := json.loads(line))["type"] != "ERROR":
+                        handle(event["object"])
+
+    threading.Thread(target=follow, daemon=True).start()
+
+
+def eventually(check):
+    deadline = time.monotonic() + TIMEOUT_SECONDS
+    while True:
+        try:
+            return check()
+        except AssertionError:
+            if time.monotonic() > deadline:
+                raise
+            time.sleep(3)
+
+
+def connect(name, port, token):
+    authority = base64.b64decode(get("secret chinwag-http")["data"]["ca.crt"]).decode()
+    service = Service(name, port, authority, token)
+
+    def update(endpoint_slice):
+        ready = [
+            endpoint for endpoint in endpoint_slice["endpoints"] or [] if endpoint["conditions"]["ready"]
+        ]
+        service.addresses = [endpoint["addresses"][0] for endpoint in ready]
+
+    selector = f"kubernetes.io/service-name={name}"
+    update(get(f"endpointslices --selector {selector}")["items"][0])
+    watch(
+        f"/apis/discovery.k8s.io/v1/endpointslices?watch=1&resourceVersion=0&labelSelector={selector}", update
+    )
+    return service
+
+
+def check_healthy(replicas):
+    """Checks that Kubernetes and chinwag agree on `replicas` stable nodes, and returns the cluster's status."""
+    stateful_set, *pods = get("statefulsets,pods")["items"]
+    rollout = stateful_set["status"]
+    assert rollout.get("observedGeneration") == stateful_set["metadata"]["generation"], rollout
+    assert rollout.get("readyReplicas") == rollout.get("updatedReplicas") == len(pods) == replicas, rollout
+    assert not any("deletionTimestamp" in pod["metadata"] for pod in pods), "a pod is terminating"
+    status = json.loads(chinwag("status --json"))  # Version 0.1.1 has no `cluster status`.
+    assert len(status["members"]) == replicas, status
+    assert not (status["under_way"] or status["under_replicated"] or status["obstacles"]), status
+    assert all(member["holds"] and member["holds"]["hints"] == 0 for member in status["members"]), status
+    return status
+
+
+def create_node_certificate():
+    request = "openssl req -x509 -newkey rsa:2048 -nodes"
+    run(f"{request} -subj /CN=authority -keyout ca.key -out ca.crt")
+    run(
+        f"{request} -subj /CN=node -keyout tls.key -out tls.crt -CA ca.crt -CAkey ca.key"
+        " -addext subjectAltName=DNS:member.chinwag.internal -addext basicConstraints=CA:FALSE"
+        " -addext extendedKeyUsage=serverAuth,clientAuth"
+    )
+    run("kubectl create secret generic node-tls --from-file ca.crt --from-file tls.crt --from-file tls.key")
+
+
+class Scenario:
+    def __init__(self):
+        self.crashes = set()
+        watch("/api/v1/pods?watch=1&resourceVersion=0", self.record_crashes)
+        helm(f"{SMALL_PODS},image.tag=old")
+        eventually(lambda: check_healthy(4))
+        service = connect("chinwag-http", 8443, chinwag("token new --expires 1d").decode().strip())
+        self.workload = Workload(service, float(os.environ.get("E2E_RATE", 10)))
+        self.workload.start()
+
+    def record_crashes(self, pod):
+        for container in pod["status"].get("containerStatuses", []):
+            exit_code = container["lastState"].get("terminated", {}).get("exitCode")
+            # A removed node exits once, successfully, after it has handed off its data.
+            if container["restartCount"] > (0 if exit_code else 1):
+                self.crashes.add((pod["metadata"]["name"], exit_code))
+
+    @contextmanager
+    def step(self, title, replicas, keeps_members=False):
+        print(f"{title:<44}", end="", flush=True)
+        started = time.monotonic()
+        before = self.workload.outcomes.copy()
+        epoch = json.loads(chinwag("status --json"))["epoch"]
+        yield
+        status = eventually(lambda: check_healthy(replicas))
+        assert status["epoch"] == epoch or not keeps_members, f"a restart changed the configuration: {status}"
+
+        def check_writes():
+            assert (self.workload.outcomes - before)["acknowledged"] >= 50, "too few writes succeed"
+
+        eventually(check_writes)
+        self.workload.verify(self.workload.snapshot())
+        assert not self.crashes, f"containers failed: {self.crashes}"
+        writes = self.workload.outcomes - before
+        seconds = time.monotonic() - started
+        print(
+            f"{seconds:4.0f} s {writes['acknowledged']:5} acknowledged {writes['failed']:4} failed",
+            flush=True,
+        )
+
+    def upgrade(self):
+        with self.step("write to the old version", 4):
+            pass
+        with self.step("rolling upgrade", 4):
+            helm("image.tag=new")
+
+    def scale(self):
+        with self.step("scale to 6 with helm", 6):
+            helm("replicas=6")
+        with self.step("scale to 3 with helm", 3):
+            helm("replicas=3")
+        assert len(list(STATE.glob("volumes/*/member.retired"))) == 3, "a node was not decommissioned"
+        with self.step("scale to 5 with kubectl", 5):
+            run("kubectl scale statefulset chinwag --replicas 5")
+        with self.step("scale to 4 while the last pod hangs", 4):
+            container = get("pod chinwag-4")["status"]["containerStatuses"][0]["containerID"].split("/")[-1]
+            run(f"ctr tasks kill --signal SIGSTOP {container}")
+            run("kubectl scale statefulset chinwag --replicas 4")
+            run(f"ctr tasks kill --signal SIGKILL {container}")
+        with self.step("scale to 5 with the removed node's volume", 5):
+            run("kubectl scale statefulset chinwag --replicas 5")
+
+    def delete_pods(self):
+        with self.step("delete the first pod with its volume", 5):
+            run("kubectl delete persistentvolumeclaim/data-chinwag-0 pod/chinwag-0")
+        with self.step("rolling restart", 5, keeps_members=True):
+            run("kubectl rollout restart statefulset chinwag")
+        with self.step("delete all pods", 5, keeps_members=True):
+            run("kubectl delete pods --all")
+
+    def back_up_and_restore(self):
+        """Restores into a smaller cluster with a new secret, zones, its own CA and the Redis protocol."""
+        token = chinwag("auth credential create e2e --role admin").decode().strip()
+        expected = self.workload.snapshot()
+        backup = chinwag("cluster backup -")
+        self.workload.stopping.set()
+        self.workload.join()
+        run("helm uninstall chinwag")
+        run("kubectl delete persistentvolumeclaims,secrets --all")
+
+        create_node_certificate()
+        features = "zones.enabled=true,resp.enabled=true,tls.existingSecret=node-tls"
+        helm(f"{SMALL_PODS},image.tag=new,replicas=3,{features}")
+        status = eventually(lambda: check_healthy(3))
+        assert all(
+            member["zone"] == "east" and not member["holds"]["keys"] for member in status["members"]
+        ), status
+        chinwag("cluster restore -", stdin=backup)
+
+        self.workload.service = connect("chinwag-http", 8443, token)
+        self.workload.verify(expected)
+        with connect("chinwag-resp", 6379, token).connect() as redis:
+            redis.sendall(f"AUTH {token}\r\n".encode())
+            assert (reply := redis.recv(1024)) == b"+OK\r\n", reply
+        assert not self.crashes, f"containers failed: {self.crashes}"
+        print(f"back up, reinstall and restore: {len(expected)} keys verified")
+
+
+def abort(failure):
+    """Fails the test if a background thread fails, because its checks would no longer run."""
+    threading.__excepthook__(failure)
+    os._exit(1)
+
+
+def main():
+    threading.excepthook = abort
+    try:
+        scenario = Scenario()
+        scenario.upgrade()
+        scenario.scale()
+        scenario.delete_pods()
+        scenario.back_up_and_restore()
+    except Exception:
+        for command in ["get pods", "logs --selector app.kubernetes.io/name=chinwag --prefix --tail 10"]:
+            print(f"\n{run(f'kubectl {command}', check=False).decode()}", file=sys.stderr)
+        raise
+
+
+if __name__ == "__main__":
+    main()
