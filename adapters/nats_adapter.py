@@ -1,0 +1,150 @@
+#!/usr/bin/env python3
+"""A NATS key-value bucket. No read is pinned, because any replica may answer a direct get."""
+
+import asyncio
+from functools import partial
+
+from chinwag_adapter import (
+    Deployment,
+    Levels,
+    LocalNode,
+    ManagedAdapter,
+    NotApplied,
+    ReadLevel,
+    Request,
+    Server,
+    find_program,
+    requires,
+    retry,
+    serve,
+)
+
+with requires("nats-py"):
+    from nats.aio.client import Client
+    from nats.errors import NoRespondersError
+    from nats.js.errors import NoStreamResponseError, NotFoundError
+    from nats.js.kv import KV_DEL, KV_OP
+
+NO_MESSAGE_FOUND = 10037
+
+
+class Nats(ManagedAdapter):
+    name = "nats"
+    read_levels = [ReadLevel("direct"), ReadLevel("leader")]
+    write_levels = ["majority"]
+
+    def __init__(self) -> None:
+        self.clients: dict[str, Client] = {}
+        self.needs_cleanup = False
+
+    def configure(self, nodes: list[LocalNode], levels: Levels) -> list[Server]:
+        program = find_program("nats-server", "/usr/sbin/nats-server", install="the NATS server")
+        servers = []
+        for node in nodes:
+            command = [program, "-a", "127.0.0.1", "-p", node.client_port, "-n", node.name, "-js", "-sd", "."]
+            # Servers tell each other about their peers, so a server must advertise the address with faults.
+            if routes := [f"nats://127.0.0.1:{peer.advertised_port}" for peer in nodes if peer is not node]:
+                command += ["--cluster_name", "chinwag", "--cluster", f"nats://127.0.0.1:{node.port}"]
+                command += ["--cluster_advertise", f"127.0.0.1:{node.advertised_port}", "--no_advertise"]
+                command += ["--routes", ",".join(routes)]
+            servers.append(Server(command, node.client_port))
+        return servers
+
+    async def open(self, deployment: Deployment) -> str | None:
+        self.bucket = deployment.namespace
+        self.stream = f"KV_{self.bucket}"
+        for node in deployment.nodes:
+            self.clients[node] = await connect(node, deployment.node_url(node, "nats"))
+        first, client = next(iter(self.clients.items()))
+        self.jetstream = client.jetstream(timeout=2)
+        replicas = min(len(self.clients), 5)  # The limit of JetStream.
+        create = partial(self.jetstream.create_key_value, bucket=self.bucket, replicas=replicas, direct=True)
+        await retry("create the bucket", create, seconds=60 if deployment.managed else 5)
+        self.needs_cleanup = not deployment.managed
+        if deployment.managed and 1 < replicas == len(self.clients):
+            await retry(f"make {first} the leader", partial(self.require_leader, first))
+        for node in self.clients:
+            await retry(f"read through {node}", partial(self.get, Request(node, "ready", "direct", 1000)))
+        leader = await self.leader()
+        return leader if leader in self.clients else None
+
+    async def leader(self) -> str | None:
+        cluster = (await self.jetstream.stream_info(self.stream)).cluster
+        return cluster.leader if cluster else None
+
+    async def require_leader(self, node: str) -> None:
+        """Asks any other leader to step down, so that a scenario can aim its faults at a known role."""
+        if (leader := await self.leader()) != node:
+            if leader:
+                await self.clients[node].request(f"$JS.API.STREAM.LEADER.STEPDOWN.{self.stream}", timeout=2)
+                await asyncio.sleep(1)  # A second request during the election would depose the winner.
+            raise NotApplied(f"the leader is {leader}")
+
+    async def get(self, request: Request) -> str | None:
+        # KeyValue.get cannot choose between direct and leader reads.
+        jetstream = self.clients[request.node].jetstream()
+        try:
+            message = await jetstream.get_last_msg(
+                self.stream, self.subject(request), request.level == "direct"
+            )
+        except NoRespondersError as error:
+            raise NotApplied(error) from error
+        except NotFoundError as error:
+            if error.err_code in (None, NO_MESSAGE_FOUND):
+                return None
+            raise
+        return None if KV_OP in (message.headers or {}) else (message.data or b"").decode()
+
+    async def put(self, request: Request) -> None:
+        await self.publish(request, request.value.encode(), None)
+
+    async def delete(self, request: Request) -> None:
+        await self.publish(request, b"", {KV_OP: KV_DEL})
+
+    async def publish(self, request: Request, payload: bytes, headers: dict[str, str] | None) -> None:
+        # A disconnected client buffers the write, and sends it after the reconnect even if it has timed out.
+        try:
+            await (
+                self.clients[request.node]
+                .jetstream()
+                .publish(self.subject(request), payload, headers=headers)
+            )
+        except NoStreamResponseError as error:
+            raise NotApplied(error) from error
+
+    async def close(self) -> None:
+        if self.needs_cleanup:
+            await retry(
+                f"delete the bucket {self.bucket}", partial(self.jetstream.delete_key_value, self.bucket), 15
+            )
+        await asyncio.gather(*(client.close() for client in self.clients.values()), return_exceptions=True)
+
+    def subject(self, request: Request) -> str:
+        return f"$KV.{self.bucket}.{request.key}"
+
+
+async def connect(node: str, url: str) -> Client:
+    """Returns a client that reconnects indefinitely, and only to the server at `url`."""
+    reason = "the server did not respond"
+
+    async def record_error(error: Exception) -> None:
+        nonlocal reason
+        reason = str(error)
+
+    client = Client()
+    try:
+        async with asyncio.timeout(5):
+            await client.connect(
+                url,
+                error_cb=record_error,
+                max_reconnect_attempts=-1,
+                reconnect_time_wait=1,
+                ignore_discovered_servers=True,
+            )
+    except TimeoutError:
+        raise NotApplied(f"cannot connect to {node}: {reason}") from None
+    return client
+
+
+if __name__ == "__main__":
+    serve(Nats())
