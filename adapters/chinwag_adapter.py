@@ -124,6 +124,8 @@ class Adapter(ABC):
     model: Literal["register", "siblings"] = "register"
     read_levels: Sequence[ReadLevel]
     write_levels: Sequence[str]
+    version: str | None = None
+    """The version of the store, which `open` may set for the run's summary."""
 
     @abstractmethod
     async def open(self, deployment: Deployment) -> str | None:
@@ -259,7 +261,8 @@ class _Session:
                 message["nodes"] = {node["name"]: node["address"] for node in message["nodes"]}
                 message["url"] = urlsplit(message.get("url") or "")
                 self.needs_close = True
-                return {"leader": await adapter.open(Deployment(**_fields_of(Deployment, message)))}
+                leader = await adapter.open(Deployment(**_fields_of(Deployment, message)))
+                return {"leader": leader, "version": adapter.version}
             case "close":
                 await adapter.close()
                 self.needs_close = False

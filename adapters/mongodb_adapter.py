@@ -70,6 +70,7 @@ class MongoDB(ManagedAdapter):
         else:
             await self.collection(self.primary()).database.create_collection(self.namespace)
             self.needs_cleanup = True
+        self.version = (await self.clients[self.primary()].server_info())["version"]
         return self.primary()
 
     async def form_replica_set(self) -> None:

@@ -3,6 +3,7 @@
 
 import asyncio
 from functools import partial
+from urllib.parse import urlsplit
 
 from chinwag_adapter import (
     Deployment,
@@ -21,6 +22,7 @@ from chinwag_adapter import (
 
 with requires("nats-py"):
     from nats.aio.client import Client
+    from nats.aio.client import Server as KnownServer
     from nats.errors import NoRespondersError
     from nats.js.errors import NoStreamResponseError, NotFoundError
     from nats.js.kv import KV_DEL, KV_OP
@@ -56,6 +58,8 @@ class Nats(ManagedAdapter):
         for node in deployment.nodes:
             self.clients[node] = await connect(node, deployment.node_url(node, "nats"))
         first, client = next(iter(self.clients.items()))
+        version = client.connected_server_version
+        self.version = f"{version.major}.{version.minor}.{version.patch}"
         self.jetstream = client.jetstream(timeout=2)
         replicas = min(len(self.clients), 5)  # The limit of JetStream.
         create = partial(self.jetstream.create_key_value, bucket=self.bucket, replicas=replicas, direct=True)
@@ -131,6 +135,9 @@ async def connect(node: str, url: str) -> Client:
         nonlocal reason
         reason = str(error)
 
+    def select_server(servers: list[KnownServer], info: object) -> tuple[KnownServer, float]:
+        return next(server for server in servers if server.uri.netloc == urlsplit(url).netloc), 1
+
     client = Client()
     try:
         async with asyncio.timeout(5):
@@ -138,8 +145,7 @@ async def connect(node: str, url: str) -> Client:
                 url,
                 error_cb=record_error,
                 max_reconnect_attempts=-1,
-                reconnect_time_wait=1,
-                ignore_discovered_servers=True,
+                reconnect_to_server_handler=select_server,
             )
     except TimeoutError:
         raise NotApplied(f"cannot connect to {node}: {reason}") from None

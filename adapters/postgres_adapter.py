@@ -85,6 +85,7 @@ class Postgres(ManagedAdapter):
             for node in deployment.nodes:
                 await retry(f"connect to {node}", partial(self.query, node, "SELECT 1"))
         self.primary = await self.find_primary()
+        self.version = await self.query(self.primary, "SHOW server_version")
         await self.query(self.primary, "CREATE TABLE {table} (key text PRIMARY KEY, value text)")
         self.needs_cleanup = not deployment.managed
         for node in deployment.nodes:
@@ -131,11 +132,11 @@ class Postgres(ManagedAdapter):
         """
         idle = self.idle[node, commit]
         connection = idle.pop() if idle else await self.connect(node, commit)
-        warnings: list[str | None] = []
+        warnings: list[str] = []
 
         def record_warning(notice: errors.Diagnostic) -> None:
             if notice.severity_nonlocalized == "WARNING":
-                warnings.append(notice.message_primary)
+                warnings.append(str(notice.message_primary))
 
         connection.add_notice_handler(record_warning)
         try:

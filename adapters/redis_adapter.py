@@ -53,7 +53,7 @@ class RedisAdapter(ManagedAdapter):
         for client in self.clients.values():
             await retry("connect to every node", client.ping, seconds=5)
         if deployment.managed:
-            # The first write may reach a replica in its snapshot. The second shows that the stream has started.
+            # The first write may reach a replica in its snapshot. The second needs the replication stream.
             probe = Request(self.primary, "ready", "all", timeout_ms=1000)
             for _ in range(2):
                 await retry("synchronize the replicas", lambda: self.delete(probe))
