@@ -3,6 +3,7 @@
 //! Each command has its own module with its flags, help, logic and output, in the folder of its group.
 //! [`syntax`] parses the arguments, and the remaining modules are shared by all groups.
 
+mod adapter;
 mod auth;
 mod bucket;
 mod cluster;
@@ -23,6 +24,7 @@ pub(crate) mod syntax;
 mod values;
 
 use self::data::{console, get, list, lock, register, watch, write};
+use self::experiment::command::ExperimentCommand;
 use self::failure::{CliError, Exit, RuntimeError};
 use self::log::{LogFormat, Logger};
 
@@ -30,7 +32,7 @@ use self::log::{LogFormat, Logger};
 const HEADINGS: [(&str, &[&str]); 4] = [
     ("Read and write data", &["get", "put", "delete", "list", "watch", "register", "console"]),
     ("Run a cluster", &["node", "gateway", "cluster", "bucket", "auth", "store"]),
-    ("Study consistency", &["demo", "lab", "experiment"]),
+    ("Study consistency", &["demo", "lab", "experiment", "adapter"]),
     ("Other", &["generate"]),
 ];
 
@@ -67,7 +69,9 @@ pub(crate) enum Command {
     Demo(experiment::demo::DemoCommand),
     Lab(lab::LabCommand),
     #[command(subcommand)]
-    Experiment(experiment::command::ExperimentCommand),
+    Experiment(ExperimentCommand),
+    #[command(subcommand)]
+    Adapter(adapter::AdapterCommand),
     #[command(subcommand)]
     Generate(generate::GenerateCommand),
 }
@@ -91,6 +95,7 @@ impl Invocation {
     fn default_log_filter(&self) -> Option<&'static str> {
         match self {
             Self::Documented(Command::Node(_) | Command::Gateway(_)) => None,
+            Self::Documented(Command::Experiment(ExperimentCommand::Probe(_))) => Some("warn"),
             // These commands expect corruption, crashes and rejoins, and report them in their own output.
             Self::Documented(
                 Command::Store(_) | Command::Demo(_) | Command::Lab(_) | Command::Experiment(_),
@@ -119,6 +124,7 @@ impl Command {
             Self::Demo(command) => block_on(command.run()),
             Self::Lab(command) => command.run(),
             Self::Experiment(command) => command.run(),
+            Self::Adapter(command) => command.run(),
             Self::Generate(command) => command.run(),
         }
     }

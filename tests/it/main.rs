@@ -4,6 +4,7 @@
 #![cfg(test)]
 
 mod access;
+mod adapters;
 mod admin_api;
 mod backup;
 mod browser;

@@ -31,7 +31,7 @@ fn observe(directory: &Path, store: &str, links: &str, flags: &str) -> Command {
 }
 
 /// Returns the number of processes whose working directory is below `directory`.
-fn processes_in(directory: &Path) -> usize {
+pub(crate) fn processes_in(directory: &Path) -> usize {
     let processes = std::fs::read_dir("/proc").unwrap().filter_map(Result::ok);
     let working_directories =
         processes.filter_map(|process| std::fs::read_link(process.path().join("cwd")).ok());
@@ -63,6 +63,8 @@ async fn assert_delays_make_reads_at_one_stale(store: &str) {
             links,
             "--workload probe --probe-until 50ms --consistency one,quorum --json",
         );
+        // A follower that waits for a busy disk would be stale even without network delays.
+        command.env("ETCD_UNSAFE_NO_FSYNC", "true");
         let output = CommandOutput::run(&mut command, &[]).await;
         let summary = output.json();
         assert_eq!((output.code, &summary["violations"]), (Some(0), &Value::Array(Vec::new())), "{output:?}");
@@ -134,7 +136,7 @@ async fn redis_exits_when_its_experiment_is_killed() {
     let mut experiment = Process::spawn(&mut observe(directory.path(), "redis", "", "--consistency one"));
     let run = async |wanted: bool| {
         let running = processes_in(directory.path());
-        satisfied((running >= 6) == wanted && (wanted || running == 0), running)
+        satisfied((running >= 9) == wanted && (wanted || running == 0), running)
     };
     wait_until("three servers and their keepers run", async || run(true).await).await;
     experiment.kill();

@@ -3,8 +3,8 @@
 //! responding replicas, spans and error messages are dropped.
 
 use crate::history::{
-    DataModel, History, HistoryHeader, HistoryReadError, HistoryReader, HistoryRecord, Operation,
-    OperationOutcome, RecordedDot, RecordedVersion, Region,
+    ConsistencyLevel, DataModel, History, HistoryHeader, HistoryReadError, HistoryReader, HistoryRecord,
+    Operation, OperationOutcome, RecordedDot, RecordedVersion, Region,
 };
 use std::collections::BTreeMap;
 use std::io::BufRead;
@@ -17,6 +17,14 @@ pub(crate) use entry::{CompactOperation, NEVER};
 use entry::{DELAY_OVERFLOW, KindAndOutcome, NO_BASIS, OutcomeCode};
 use intern::{NONE, StringInterner};
 use packed::VarintReader;
+
+/// The node and the consistency level of a request. A history has few distinct combinations.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+struct RequestRoute {
+    /// The interned name of the node that the client contacted.
+    node: u32,
+    level: ConsistencyLevel,
+}
 
 /// All operations of one history, in compact form.
 #[derive(Debug, Default)]
@@ -34,8 +42,12 @@ pub struct CompactHistory {
     lists: StringInterner,
     contexts: StringInterner,
     nodes: StringInterner,
-    /// For each entry, the interned name of the node that the client contacted.
-    node_numbers: Vec<u32>,
+    /// The distinct routes of the operations.
+    routes: Vec<RequestRoute>,
+    /// The index of each route in `routes`.
+    route_indexes: BTreeMap<RequestRoute, u32>,
+    /// For each entry, an index into `routes`.
+    entry_routes: Vec<u32>,
     /// The original session id of each session number.
     sessions: Vec<u32>,
     /// The session number of each original session id.
@@ -211,7 +223,7 @@ impl CompactHistory {
                 OutcomeCode::Unknown => OperationOutcome::Unknown { reason: String::new() },
             },
             replicas: vec![String::new(); usize::from(entry.replicas)],
-            ..Operation::new(entry.id, 0, "", entry.kind(), entry.level, "")
+            ..Operation::new(entry.id, 0, "", entry.kind(), self.level(entry_index), "")
         };
         let first = entry.written_or_returned;
         let second = entry.dot_or_context;
@@ -237,7 +249,16 @@ impl CompactHistory {
 
     /// Returns the node that the client sent an operation to.
     pub(crate) fn node(&self, entry_index: u32) -> &str {
-        text(self.nodes.get(self.node_numbers[entry_index as usize]))
+        text(self.nodes.get(self.route(entry_index).node))
+    }
+
+    /// Returns an operation's consistency level.
+    pub(crate) fn level(&self, entry_index: u32) -> ConsistencyLevel {
+        self.route(entry_index).level
+    }
+
+    fn route(&self, entry_index: u32) -> &RequestRoute {
+        &self.routes[self.entry_routes[entry_index as usize] as usize]
     }
 
     /// Returns the number of sessions. They are numbered from 0.
@@ -289,12 +310,17 @@ impl CompactHistory {
             written_or_returned,
             dot_or_context: dot_or_seen,
             send_delay_ns: self.encode_send_delay(operation),
-            level: operation.level,
             kind_and_outcome: KindAndOutcome::new(operation.kind, outcome),
             replicas: u8::try_from(operation.replicas.len()).unwrap_or(u8::MAX),
         };
         self.entries.push(entry);
-        self.node_numbers.push(self.nodes.intern(operation.node.as_bytes()));
+        let route =
+            RequestRoute { node: self.nodes.intern(operation.node.as_bytes()), level: operation.level };
+        let route_index = self.route_indexes.entry(route).or_insert_with(|| {
+            self.routes.push(route);
+            to_u32(self.routes.len() - 1)
+        });
+        self.entry_routes.push(*route_index);
     }
 
     fn encode_send_delay(&mut self, operation: &Operation) -> u32 {
@@ -372,7 +398,7 @@ impl CompactHistory {
         }
         (self.written_on, self.session_numbers) = (Vec::new(), BTreeMap::new());
         self.entries.shrink_to_fit();
-        self.node_numbers.shrink_to_fit();
+        self.entry_routes.shrink_to_fit();
         let mut starts = vec![0u32; self.keys.len() + 1];
         for entry in &self.entries {
             starts[entry.key as usize + 1] += 1;

@@ -9,6 +9,7 @@ use std::str::FromStr;
 
 mod context;
 mod file;
+mod level_name;
 #[cfg(feature = "parquet")]
 mod parquet;
 mod region;
@@ -17,6 +18,7 @@ pub use context::{RecordedContext, RecordedDot};
 pub use file::{
     FORMAT_VERSION, HistoryReadError, HistoryReader, HistoryRecord, HistoryWriter, LINE_BYTES_MAX,
 };
+pub use level_name::LevelName;
 #[cfg(feature = "parquet")]
 pub use parquet::{ParquetExportError, export};
 pub use region::Region;
@@ -373,7 +375,7 @@ pub struct RecordedVersion {
 }
 
 /// The consistency level of a recorded operation: how many replicas must respond. Written as `one`, `quorum`,
-/// `all`, `local_one`, `local_quorum`, `each_quorum`, or a number from 1 to 255.
+/// `all`, `local_one`, `local_quorum`, `each_quorum`, a number from 1 to 255, or a [`LevelName`].
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 #[serde(try_from = "String", into = "String")]
 pub enum ConsistencyLevel {
@@ -391,26 +393,28 @@ pub enum ConsistencyLevel {
     LocalQuorum,
     /// A majority of the key's replicas in every zone that has any, as Cassandra's `EACH_QUORUM`.
     EachQuorum,
+    /// A level of another store, which chinwag itself does not support.
+    Named(LevelName),
 }
 
 /// The string is not a consistency level. The message lists the valid levels.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[error(
-    "invalid consistency level `{0}`: expected one, quorum, all, local_one, local_quorum, each_quorum, or \
-     a number from 1 to 255"
+    "invalid consistency level `{0}`: expected one, quorum, all, local_one, local_quorum, each_quorum, \
+     a number from 1 to 255, or another store's level of up to 22 lowercase characters"
 )]
 pub struct ParseLevelError(String);
 
 impl ConsistencyLevel {
     /// Returns the number of responses that this level requires from a key with `replicas` replicas.
-    /// Returns `None` for a [zone-aware](Self::is_zone_aware) level, which no single number describes.
+    /// Returns `None` for a [zone-aware](Self::is_zone_aware) or named level, which no single number describes.
     pub fn required_responses(self, replicas: usize) -> Option<usize> {
         match self {
             Self::One => Some(1),
             Self::Quorum => Some(replicas / 2 + 1),
             Self::All => Some(replicas),
             Self::Count(count) => Some(usize::from(count.get())),
-            Self::LocalOne | Self::LocalQuorum | Self::EachQuorum => None,
+            Self::LocalOne | Self::LocalQuorum | Self::EachQuorum | Self::Named(_) => None,
         }
     }
 
@@ -441,6 +445,7 @@ impl fmt::Display for ConsistencyLevel {
             Self::LocalQuorum => f.pad("local_quorum"),
             Self::EachQuorum => f.pad("each_quorum"),
             Self::Count(count) => fmt::Display::fmt(count, f),
+            Self::Named(name) => f.pad(name.as_str()),
         }
     }
 }
@@ -456,9 +461,10 @@ impl FromStr for ConsistencyLevel {
             "local_one" => Ok(Self::LocalOne),
             "local_quorum" => Ok(Self::LocalQuorum),
             "each_quorum" => Ok(Self::EachQuorum),
-            number => {
-                number.parse().map(Self::Count).map_err(|_not_a_number| ParseLevelError(number.to_owned()))
-            }
+            _ => LevelName::new(text)
+                .map(Self::Named)
+                .or_else(|| text.parse().ok().map(Self::Count))
+                .ok_or_else(|| ParseLevelError(text.to_owned())),
         }
     }
 }

@@ -228,11 +228,7 @@ pub fn measure(history: &CompactHistory, settings: &MetricsSettings) -> HistoryM
     let measured = (0..).zip(history.entries()).filter(|(_, entry)| entry.sent_ns >= from_ns);
     let entry_indexes: Vec<u32> = measured.map(|(entry_index, _)| entry_index).collect();
     for &entry_index in &entry_indexes {
-        accumulators
-            .entry(history.entries()[entry_index as usize].level)
-            .or_default()
-            .entry_indexes
-            .push(entry_index);
+        accumulators.entry(history.level(entry_index)).or_default().entry_indexes.push(entry_index);
     }
     let mut nodes = CoordinatorAccumulators::new(history, entry_indexes.iter().copied());
     for key in 0..history.key_count() {

@@ -18,6 +18,7 @@ mod experiment;
 mod in_process;
 mod live_stats;
 mod placement;
+mod probe;
 mod recorder;
 mod regions;
 mod registers;
@@ -38,15 +39,19 @@ mod watches;
 
 pub use cluster::{ClusterPlan, ClusterShape};
 pub use driver::{DriverConfig, PreloadedRecords, drive, preload};
-pub use error::{ClusterError, ExperimentError, ExternalStoreError};
+pub use error::{AdapterFault, ClusterError, ExperimentError, ExternalStoreError};
 pub use experiment::{Experiment, SystemUnderTest};
 pub use live_stats::LevelStats;
+pub use probe::{ContinuousProbe, ProbeMetrics};
 pub use recorder::{HistoryStorage, Recorder};
 pub use registers::RegisterClient;
 pub use results::{ExperimentProgress, ExperimentResults};
 pub use shrink::{ShrunkExperiment, shrink};
 pub use sim_cluster::SimCluster;
-pub use stores::{ParseStoreError, StoreSpec, require_no_faults};
+pub use stores::{
+    AdapterProgram, BuiltInDriver, ConformanceResult, ConformanceVerdict, ExternalStore, ParseStoreUrlError,
+    StoreContext, StoreUrl,
+};
 pub use target::{NodeClient, OperationFailure, ReplicaDump, SessionHandle, Target};
 pub use time::virtual_time_runtime;
 pub use trial::Trial;

@@ -207,15 +207,21 @@ impl PlannedOperation<PlannedKey> {
 }
 
 impl PlannedOperation {
-    /// Creates the preload put of record `number`, at level `all`.
-    pub(crate) fn preload_put(session: u32, number: u64, key: String, value_bytes: u32) -> Self {
+    /// Creates the preload put of record `number`.
+    pub(crate) fn preload_put(
+        session: u32,
+        number: u64,
+        key: String,
+        value_bytes: u32,
+        level: ConsistencyLevel,
+    ) -> Self {
         Self {
             intended: Duration::ZERO,
             session,
             kind: OperationKind::Put,
             key,
-            level: ConsistencyLevel::All,
-            write_level: ConsistencyLevel::All,
+            level,
+            write_level: level,
             basis: ContextSource::Blind,
             value: Some(format!("s{session}-{number}")),
             value_bytes,

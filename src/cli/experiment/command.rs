@@ -1,6 +1,6 @@
 //! `chinwag experiment`: the list of subcommands.
 
-use super::{advise, check, compare, explain, export, merge, observe, predict, report, soak, sweep};
+use super::{advise, check, compare, explain, export, merge, observe, predict, probe, report, soak, sweep};
 use crate::cli::block_on;
 use crate::cli::failure::{CliError, Exit};
 
@@ -11,6 +11,7 @@ pub(crate) enum ExperimentCommand {
     Sweep(sweep::SweepCommand),
     Advise(advise::AdviseCommand),
     Soak(soak::SoakCommand),
+    Probe(probe::ProbeCommand),
     Merge(merge::MergeCommand),
     Report(report::ReportCommand),
     Compare(compare::CompareCommand),
@@ -27,6 +28,7 @@ impl ExperimentCommand {
             Self::Sweep(command) => block_on(command.run()),
             Self::Advise(command) => block_on(command.run()),
             Self::Soak(command) => block_on(command.run()),
+            Self::Probe(command) => block_on(command.run()),
             Self::Merge(command) => command.run(),
             Self::Report(command) => command.run(),
             Self::Compare(command) => command.run(),

@@ -1,108 +1,213 @@
-//! The target of `observe --store`: another store, or a chinwag cluster that is already running.
+//! The value of `--store`: another store, or a chinwag cluster that is already running.
 
 use std::collections::BTreeMap;
 use std::fmt;
-use std::path::PathBuf;
+use std::fs::Permissions;
+use std::os::unix::fs::PermissionsExt as _;
+use std::path::Path;
 use std::str::FromStr;
-use std::time::{Duration, SystemTime, UNIX_EPOCH};
+use std::time::Duration;
 
 use chinwag_client::wire::MemberState;
 use chinwag_observer::lab::{
-    Experiment, ExternalStoreError, ParseStoreError, StoreSpec, SystemUnderTest, require_no_faults,
+    AdapterProgram, BuiltInDriver, ExternalStore, ExternalStoreError, ParseStoreUrlError, StoreContext,
+    StoreUrl,
 };
+use tempfile::TempDir;
+use tokio_util::sync::CancellationToken;
 
+use super::bundled_adapters::{BundledAdapter, python};
+use super::settings::quote;
+use super::{ExperimentCommandError, data_directory};
 use crate::cli::auth::identity::IdentityArgs;
 use crate::cli::connection::{client_at, resolve_all};
-use crate::cli::failure::CliError;
+use crate::cli::failure::{CliError, Diagnostic};
 use crate::cli::output;
 use crate::cli::request::read_failed;
+use crate::cli::signals::shutdown_signal;
 
-/// The URL scheme of a chinwag cluster.
-const CHINWAG_SCHEME: &str = "chinwag://";
+const CHINWAG_PREFIX: &str = "chinwag://";
+const EXEC_PREFIX: &str = "exec:";
 /// The request timeout of the clients of a running cluster.
 const TIMEOUT: Duration = Duration::from_secs(5);
 
 /// The system that an experiment runs against, if not chinwag nodes started for the experiment.
 #[derive(Debug, Clone)]
-pub(crate) enum ExternalTarget {
-    /// A store other than chinwag.
-    Store(StoreSpec),
-    /// A running chinwag cluster, given by the addresses of one or more of its nodes.
-    Cluster(Vec<String>),
+pub(crate) struct ExternalTarget {
+    kind: TargetKind,
+    url: Option<StoreUrl>,
+    /// The text that was parsed, without passwords.
+    label: String,
 }
 
-impl FromStr for ExternalTarget {
-    type Err = ParseStoreError;
+#[derive(Debug, Clone)]
+enum TargetKind {
+    /// A running chinwag cluster, given by the addresses of one or more of its nodes.
+    Cluster(Vec<String>),
+    BuiltIn(BuiltInDriver),
+    Bundled(BundledAdapter),
+    Exec {
+        program: String,
+        arguments: Vec<String>,
+    },
+}
 
-    fn from_str(text: &str) -> Result<Self, ParseStoreError> {
-        match text.strip_prefix(CHINWAG_SCHEME) {
-            Some(addresses) => Ok(Self::Cluster(addresses.split(',').map(str::to_owned).collect())),
-            None => text.parse().map(Self::Store),
+#[derive(Debug, thiserror::Error)]
+pub(crate) enum ParseTargetError {
+    #[error(
+        "expected redis, valkey, etcd, postgres, mongodb, nats, garage, exec:PROGRAM, or the URL of a running \
+         store, such as chinwag://HOST:PORT or redis://HOST:PORT,HOST:PORT"
+    )]
+    UnknownStore,
+    #[error("expected a program and its arguments, with balanced quotes")]
+    InvalidCommand,
+    #[error(transparent)]
+    Url(#[from] ParseStoreUrlError),
+}
+
+impl Diagnostic for ExternalStoreError {}
+
+impl FromStr for ExternalTarget {
+    type Err = ParseTargetError;
+
+    fn from_str(text: &str) -> Result<Self, ParseTargetError> {
+        if let Some(command) = text.strip_prefix(EXEC_PREFIX) {
+            return Self::from_command(command);
         }
+        if let Some(addresses) = text.strip_prefix(CHINWAG_PREFIX) {
+            let kind = TargetKind::Cluster(addresses.split(',').map(str::to_owned).collect());
+            return Ok(Self { kind, url: None, label: text.to_owned() });
+        }
+        let scheme = text.split_once("://").map(|(scheme, _)| scheme);
+        let kind = match scheme.unwrap_or(text) {
+            "redis" => TargetKind::BuiltIn(BuiltInDriver::Redis),
+            "rediss" | "valkeys" if scheme.is_some() => TargetKind::BuiltIn(BuiltInDriver::Redis),
+            "valkey" => TargetKind::BuiltIn(BuiltInDriver::Valkey),
+            "etcd" => TargetKind::BuiltIn(BuiltInDriver::Etcd),
+            name => TargetKind::Bundled(BundledAdapter::find(name).ok_or(ParseTargetError::UnknownStore)?),
+        };
+        let url = scheme.map(|_| text.parse()).transpose()?;
+        Ok(Self { kind, label: url.as_ref().map_or_else(|| text.to_owned(), StoreUrl::to_string), url })
     }
 }
 
 impl fmt::Display for ExternalTarget {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        match self {
-            Self::Store(store) => store.fmt(f),
-            Self::Cluster(addresses) => write!(f, "{CHINWAG_SCHEME}{}", addresses.join(",")),
-        }
+        f.write_str(&self.label)
     }
 }
 
 impl ExternalTarget {
+    /// Parses an adapter's command line, whose last word may be the URL of a running store.
+    pub(crate) fn from_command(command: &str) -> Result<Self, ParseTargetError> {
+        let mut words = shlex::split(command).ok_or(ParseTargetError::InvalidCommand)?;
+        let url = words.pop_if(|word| word.contains("://")).map(|word| word.parse()).transpose()?;
+        let (program, arguments) = words.split_first().ok_or(ParseTargetError::InvalidCommand)?;
+        let shown: Vec<_> =
+            words.iter().map(|word| quote(word)).chain(url.iter().map(StoreUrl::to_string)).collect();
+        let kind = TargetKind::Exec { program: program.clone(), arguments: arguments.to_vec() };
+        Ok(Self { kind, url, label: format!("{EXEC_PREFIX}{}", shown.join(" ")) })
+    }
+
     /// Whether the target is already running, in which case no faults can be injected.
     pub(crate) fn is_already_running(&self) -> bool {
-        match self {
-            Self::Store(store) => store.node_count().is_some(),
-            Self::Cluster(_) => true,
-        }
+        self.url.is_some() || matches!(self.kind, TargetKind::Cluster(_))
     }
 
     /// Returns the number of nodes, if the URL determines it.
     pub(crate) fn node_count(&self) -> Option<u16> {
-        match self {
-            Self::Store(store) => store.node_count(),
-            Self::Cluster(_) => None,
-        }
+        self.url.as_ref()?.addresses().len().try_into().ok()
     }
 
-    /// Returns an error if this target does not support the faults or the consistency levels of `experiment`.
-    pub(crate) fn check(&self, experiment: &Experiment) -> Result<(), ExternalStoreError> {
-        match self {
-            Self::Store(store) => {
-                store.check(&experiment.scenario, &experiment.workload, experiment.cluster.shape)
-            }
-            Self::Cluster(_) => require_no_faults(&experiment.scenario),
-        }
-    }
-
-    /// Builds the system under test. A chinwag cluster is contacted as `identity`.
-    /// Nodes of another store that the experiment starts keep their data under `directory`.
-    pub(crate) async fn system_under_test(
+    /// Loads the store's driver or adapter, and runs `work`. A chinwag cluster is contacted as `identity`,
+    /// which is `None` for a command that accepts only adapters.
+    ///
+    /// The first shutdown signal interrupts the run, which then deletes its data. A second signal ends `work`.
+    pub(crate) async fn with_store<T>(
         &self,
-        identity: &IdentityArgs,
-        directory: PathBuf,
-    ) -> Result<SystemUnderTest, CliError> {
-        let addresses = match self {
-            Self::Store(store) => {
-                return Ok(SystemUnderTest::ExternalStore { store: store.clone(), directory });
-            }
-            Self::Cluster(addresses) => resolve_all(addresses)?,
+        identity: Option<&IdentityArgs>,
+        work: impl AsyncFnOnce(&LoadedStore<'_>) -> Result<T, CliError>,
+    ) -> Result<T, CliError> {
+        let scripts = tempfile::Builder::new().permissions(Permissions::from_mode(0o700)).tempdir();
+        let scripts = scripts.map_err(ExperimentCommandError::Data)?;
+        let store = tokio::select! {
+            biased;
+            _ = shutdown_signal() => return Err(ExperimentCommandError::Interrupted.into()),
+            store = self.load(identity, scripts.path()) => store?,
         };
-        let mut clients = BTreeMap::new();
-        for member in client_at(identity, &addresses, TIMEOUT)?.members().await.map_err(read_failed)? {
-            if member.state == MemberState::Alive {
-                clients.insert(member.name, client_at(identity, &[member.address], TIMEOUT)?);
-            } else {
-                output::print_stderr(&format!(
-                    "warning: skipping node {}, which is {}",
-                    member.name, member.state
-                ));
-            }
+        let loaded = LoadedStore { target: self, store, interrupt: CancellationToken::new() };
+        let second_signal = async {
+            shutdown_signal().await?;
+            output::print_stderr("Cleaning up. Press Ctrl-C again to exit at once.");
+            loaded.interrupt.cancel();
+            shutdown_signal().await
+        };
+        tokio::select! {
+            biased;
+            _ = second_signal => Err(ExperimentCommandError::Interrupted.into()),
+            result = Box::pin(work(&loaded)) => result,
         }
-        let now = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
-        Ok(SystemUnderTest::RunningCluster { clients, key_prefix: format!("chinwag:{:x}:", now.as_millis()) })
+    }
+
+    async fn load(&self, identity: Option<&IdentityArgs>, scripts: &Path) -> Result<ExternalStore, CliError> {
+        let (program, arguments) = match &self.kind {
+            TargetKind::Cluster(addresses) => {
+                return discover_cluster(identity.ok_or(ExternalStoreError::NoAdapterProgram)?, addresses)
+                    .await;
+            }
+            TargetKind::BuiltIn(driver) => return Ok(ExternalStore::built_in(*driver, self.url.clone())?),
+            TargetKind::Bundled(adapter) => {
+                let write_error = |source| ExperimentCommandError::Write { path: scripts.to_owned(), source };
+                (python(), vec![adapter.extract(scripts).map_err(write_error)?.into()])
+            }
+            TargetKind::Exec { program, arguments } => {
+                (program.into(), arguments.iter().map(Into::into).collect())
+            }
+        };
+        Ok(ExternalStore::exec(AdapterProgram::load(program, arguments).await?, self.url.clone())?)
+    }
+}
+
+/// Creates a client for each live node of a running chinwag cluster.
+async fn discover_cluster(identity: &IdentityArgs, addresses: &[String]) -> Result<ExternalStore, CliError> {
+    let addresses = resolve_all(addresses)?;
+    let mut clients = BTreeMap::new();
+    for member in client_at(identity, &addresses, TIMEOUT)?.members().await.map_err(read_failed)? {
+        if member.state == MemberState::Alive {
+            clients.insert(member.name, client_at(identity, &[member.address], TIMEOUT)?);
+        } else {
+            warn(&format!("skipping node {}, which is {}", member.name, member.state));
+        }
+    }
+    if clients.is_empty() {
+        return Err(ExperimentCommandError::NoLiveNodes.into());
+    }
+    Ok(ExternalStore::running_cluster(clients))
+}
+
+fn warn(message: &str) {
+    output::print_stderr(&format!("warning: {message}"));
+}
+
+/// A target whose driver or adapter is ready for runs.
+#[derive(Debug)]
+pub(crate) struct LoadedStore<'a> {
+    pub(crate) target: &'a ExternalTarget,
+    pub(crate) store: ExternalStore,
+    interrupt: CancellationToken,
+}
+
+impl LoadedStore<'_> {
+    /// Creates the context of one run, and its data directory, which must outlive the run.
+    pub(crate) fn new_context(&self) -> Result<(StoreContext, TempDir), ExperimentCommandError> {
+        let data = data_directory()?;
+        let id = getrandom::u32().map_err(ExperimentCommandError::Random)?;
+        let context = StoreContext {
+            directory: data.path().to_owned(),
+            namespace: format!("chinwag_{id:08x}"),
+            interrupt: self.interrupt.clone(),
+            on_warning: warn,
+        };
+        Ok((context, data))
     }
 }

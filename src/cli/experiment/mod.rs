@@ -3,6 +3,7 @@
 
 pub(crate) mod advise;
 mod batch;
+pub(crate) mod bundled_adapters;
 pub(crate) mod check;
 pub(crate) mod command;
 pub(crate) mod compare;
@@ -10,7 +11,7 @@ pub(crate) mod demo;
 mod display;
 pub(crate) mod explain;
 pub(crate) mod export;
-mod external_target;
+pub(crate) mod external_target;
 mod file;
 mod format;
 mod live;
@@ -18,6 +19,7 @@ pub(crate) mod merge;
 pub(crate) mod observe;
 mod parallel;
 pub(crate) mod predict;
+mod probe;
 pub(crate) mod report;
 mod run;
 mod run_directory;
@@ -63,6 +65,10 @@ pub(crate) enum ExperimentCommandError {
          hint: remove --nodes; the URL of --store determines the nodes"
     )]
     StoreMembers,
+    #[error("the cluster reports no live node\nhint: check the nodes with `chinwag cluster members`")]
+    NoLiveNodes,
+    #[error("cannot generate a name for the run's data: {0}")]
+    Random(getrandom::Error),
     #[error(transparent)]
     Experiment(Box<ExperimentError>),
     #[error("cannot write {}: {source}", path.display())]
@@ -75,7 +81,11 @@ impl Diagnostic for ExperimentCommandError {}
 
 impl From<ExperimentError> for ExperimentCommandError {
     fn from(error: ExperimentError) -> Self {
-        Self::Experiment(Box::new(error))
+        match error {
+            ExperimentError::Store(error) => Self::Store(error),
+            ExperimentError::Interrupted => Self::Interrupted,
+            error => Self::Experiment(Box::new(error)),
+        }
     }
 }
 

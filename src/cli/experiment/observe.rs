@@ -15,7 +15,7 @@ use chinwag_observer::sweep::pool_over_seeds;
 use indicatif::ProgressBar;
 use serde::Serialize;
 
-use super::external_target::ExternalTarget;
+use super::external_target::{ExternalTarget, LoadedStore};
 use super::parallel::parallel_map;
 use super::run::{RunArgs, RunMode};
 use super::violation::{describe_seed, describe_violation, replay_command};
@@ -63,9 +63,13 @@ pub(crate) struct ObserveCommand {
 
     /// Run the scenario in real time against another store
     ///
-    /// `redis` or `etcd` starts a local cluster of that store. A URL selects a store that is already running,
-    /// and requires a scenario without faults: `chinwag://HOST:PORT`, `redis://HOST:PORT,HOST:PORT` (primary
-    /// first) or `etcd://HOST:PORT,HOST:PORT`.
+    /// `redis`, `valkey`, `etcd`, `postgres`, `mongodb`, `nats` or `garage` starts a local cluster of that store.
+    /// `exec:PROGRAM` runs your own adapter. An adapter has its own consistency levels, and all of them are
+    /// compared by default.
+    ///
+    /// A URL selects a store that is already running, and requires a scenario without faults. Examples are
+    /// `chinwag://HOST:PORT`, `redis://HOST:PORT,HOST:PORT` (primary first) and
+    /// `postgres://USER:PASSWORD@HOST:PORT,HOST:PORT/DATABASE`.
     #[arg(long, value_name = "STORE")]
     #[arg(conflicts_with_all = ["sim", "live", "seeds", "live_view"], hide_short_help = true)]
     store: Option<ExternalTarget>,
@@ -94,12 +98,23 @@ impl ObserveCommand {
         if let Some(seeds) = self.seeds {
             return self.run_many(&spec, seeds);
         }
-        let mode = match &self.store {
-            Some(target) => RunMode::External { target, identity: &self.identity },
-            None if self.live => RunMode::Live,
-            None => RunMode::Simulated,
-        };
-        self.run.run(&self.file, &spec, mode).await
+        if let Some(target) = &self.store {
+            return target
+                .with_store(Some(&self.identity), async |loaded| self.run_on_store(spec, loaded).await)
+                .await;
+        }
+        self.run.run(&self.file, &spec, if self.live { RunMode::Live } else { RunMode::Simulated }).await
+    }
+
+    async fn run_on_store(
+        &self,
+        mut spec: ExperimentSpec,
+        loaded: &LoadedStore<'_>,
+    ) -> Result<Exit, CliError> {
+        if spec.replication.levels.is_empty() && spec.replication.r.is_none() {
+            spec.replication.levels = loaded.store.default_levels().into_iter().map(Into::into).collect();
+        }
+        self.run.run(&self.file, &spec, RunMode::External(loaded)).await
     }
 
     fn resolve(&self, file: &ExperimentFile) -> Result<ExperimentSpec, CliError> {

@@ -7,26 +7,27 @@
 use std::fmt;
 use std::path::{Path, PathBuf};
 
-use chinwag_observer::lab::{Experiment, ExperimentResults, HistoryStorage};
+use chinwag_observer::lab::{
+    Experiment, ExperimentResults, ExternalStoreError, HistoryStorage, SystemUnderTest,
+};
 use chinwag_observer::overview::overview;
 use chinwag_observer::sessions::GuaranteeOutcome;
 use chinwag_observer::spec::ExperimentSpec;
 use serde_json::Value as Json;
 
 use super::display::{ExperimentDisplay, ProgressMode};
-use super::external_target::ExternalTarget;
+use super::external_target::{ExternalTarget, LoadedStore};
 use super::format::ResultsOutputArgs;
 use super::parallel::run_outside_runtime;
 use super::run_directory::RunDirectory;
 use super::runs::DEFAULT_RUNS_DIRECTORY;
-use super::settings::SettingsArgs;
+use super::settings::{SettingsArgs, quote};
 use super::threshold::ThresholdArgs;
 use super::violation::{describe_seed, describe_violation, replay_command, shrink_into};
 use super::{
     ExperimentCommandError, data_directory, describe_details, exit_for_summaries, local_system, run_live,
     summarize,
 };
-use crate::cli::auth::identity::IdentityArgs;
 use crate::cli::failure::{CliError, Exit};
 use crate::cli::output;
 use crate::cli::signals::shutdown_signal;
@@ -36,11 +37,8 @@ use crate::cli::signals::shutdown_signal;
 pub(crate) enum RunMode<'a> {
     Simulated,
     Live,
-    /// Another store, or a running cluster that accepts `identity`.
-    External {
-        target: &'a ExternalTarget,
-        identity: &'a IdentityArgs,
-    },
+    /// Another store, or a running cluster.
+    External(&'a LoadedStore<'a>),
 }
 
 /// Formats the flag of `observe` that selects the mode.
@@ -49,7 +47,7 @@ impl fmt::Display for RunMode<'_> {
         match self {
             Self::Simulated => f.write_str("--sim"),
             Self::Live => f.write_str("--live"),
-            Self::External { target, .. } => write!(f, "--store {target}"),
+            Self::External(loaded) => write!(f, "--store {}", quote(&loaded.target.to_string())),
         }
     }
 }
@@ -93,7 +91,8 @@ impl RunArgs {
     ) -> Result<Exit, CliError> {
         let running = Box::pin(self.run_treatments(file, spec, mode));
         // A simulation blocks this task and starts no processes, so signals keep their default action.
-        if matches!(mode, RunMode::Simulated) {
+        // An external store has its own signal handling.
+        if !matches!(mode, RunMode::Live) {
             return running.await;
         }
         tokio::select! {
@@ -126,7 +125,11 @@ impl RunArgs {
             if treatments.len() > 1 {
                 self.announce(&format!("run {} of {}: {name}", summaries.len() + 1, treatments.len()));
             }
-            let results = self.run_treatment(experiment, mode, directory.history(&name)).await?;
+            let results = self.run_treatment(experiment, mode, directory.history(&name)).await;
+            if let Err(ExperimentCommandError::Store(ExternalStoreError::AdapterFailed { .. })) = results {
+                directory.keep_history(&name);
+            }
+            let results = results?;
             let command = replay_command(mode, file, seed, &self.settings, treatment);
             let summary = summarize(&results, name, command.clone());
             if self.verbose {
@@ -162,7 +165,7 @@ impl RunArgs {
         mut experiment: Experiment,
         mode: RunMode<'_>,
         storage: HistoryStorage,
-    ) -> Result<ExperimentResults, CliError> {
+    ) -> Result<ExperimentResults, ExperimentCommandError> {
         let progress = self.output.progress_mode();
         let mut results = mode.run(experiment.clone(), storage, progress).await?;
         if let Some((sessions, guarantees)) =
@@ -199,8 +202,8 @@ impl RunMode<'_> {
     fn experiment(self, treatment: &ExperimentSpec, seed: u64) -> Result<Experiment, ExperimentCommandError> {
         let mut experiment = treatment.experiment(seed)?;
         experiment.configuration["simulated"] = matches!(self, Self::Simulated).into();
-        if let Self::External { target, .. } = self {
-            target.check(&experiment)?;
+        if let Self::External(LoadedStore { target, store, .. }) = self {
+            experiment.check_support(store)?;
             describe_store(target, &mut experiment.configuration);
         }
         Ok(experiment)
@@ -211,21 +214,21 @@ impl RunMode<'_> {
         experiment: Experiment,
         storage: HistoryStorage,
         progress: ProgressMode,
-    ) -> Result<ExperimentResults, CliError> {
+    ) -> Result<ExperimentResults, ExperimentCommandError> {
         match self {
             Self::Simulated => run_outside_runtime(|| {
                 let mut display = ExperimentDisplay::simulated(progress, &experiment.scenario.name);
                 let results = experiment.simulate_into(storage, &mut |progress| display.show(&progress));
-                Ok(results.map_err(ExperimentCommandError::from)?)
+                Ok(results?)
             }),
             Self::Live => {
                 let data = data_directory()?;
-                Ok(run_live(experiment, local_system(&data), storage, progress).await?)
+                run_live(experiment, local_system(&data), storage, progress).await
             }
-            Self::External { target, identity } => {
-                let data = data_directory()?;
-                let system = target.system_under_test(identity, data.path().to_owned()).await?;
-                Ok(run_live(experiment, system, storage, progress).await?)
+            Self::External(loaded) => {
+                let (context, _data) = loaded.new_context()?;
+                let system = SystemUnderTest::ExternalStore { store: loaded.store.clone(), context };
+                run_live(experiment, system, storage, progress).await
             }
         }
     }

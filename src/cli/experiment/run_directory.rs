@@ -56,6 +56,16 @@ impl RunDirectory {
         HistoryStorage::File(self.of_treatment(treatment).join(RunFile::History.name()))
     }
 
+    /// Keeps the history of a treatment that failed, if the treatment got far enough to have one.
+    pub(crate) fn keep_history(&mut self, treatment: &str) {
+        let path = self.of_treatment(treatment);
+        let history = path.join(RunFile::History.name());
+        if history.exists() {
+            self.unfinished.retain(|unfinished| *unfinished != path);
+            output::print_stderr(&format!("The history up to the failure is in {}.", history.display()));
+        }
+    }
+
     /// Writes a history that was recorded in memory.
     pub(crate) fn write_history(
         &self,
@@ -95,10 +105,7 @@ impl Drop for RunDirectory {
         }
         let has_results = fs::remove_dir(&self.path).is_err() && self.path.exists();
         if has_results && !self.unfinished.is_empty() {
-            output::print_stderr(&format!(
-                "The results of the finished runs are in {}.",
-                self.path.display()
-            ));
+            output::print_stderr(&format!("The results so far are in {}.", self.path.display()));
         }
     }
 }

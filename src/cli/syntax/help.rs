@@ -34,7 +34,7 @@ Environment:
 /// Adds the top-level help to `root`, and completes the help of its subcommands.
 pub(super) fn lay_out(root: Command) -> Command {
     let template =
-        format!("{{about}}\n\n{{usage-heading}} {{usage}}{}{{after-help}}", commands_by_heading(&root));
+        format!("{{about}}\n{{usage-heading}} {{usage}}{}{{after-help}}", commands_by_heading(&root));
     let exit_codes =
         Exit::DOCUMENTED.map(|(exit, meaning)| format!("  {}  {meaning}", exit.code())).join("\n");
     root.about(ABOUT)

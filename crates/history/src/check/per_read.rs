@@ -57,7 +57,7 @@ impl<'a> ReadTable<'a> {
             ReadRow {
                 id: entry.id,
                 sent_ms: (!missing.times).then(|| millis(entry.sent_ns)),
-                level: (!missing.levels).then(|| entry.level.to_string()),
+                level: (!missing.levels).then(|| self.history.level(entry_index).to_string()),
                 key: self.history.key(entry.key as usize),
                 stale: staleness.map(|it| it.missing > 0),
                 writes_missed: staleness.map(|it| it.missing),

@@ -329,7 +329,7 @@ impl<'a> CheckRun<'a> {
     fn record_guarantee_trial(&mut self, metric: CheckMetric, read: u32, violated: bool) {
         let entry = &self.history.entries()[read as usize];
         let block = BootstrapBlock::new(entry.key as usize, entry.sent_ns, self.end_ns);
-        self.levels.entry(entry.level).or_default().add_guarantee(metric, block, violated);
+        self.levels.entry(self.history.level(read)).or_default().add_guarantee(metric, block, violated);
     }
 
     fn record_violation(&mut self, flag: CheckMetric, read: u32, write: u32, through: Option<u32>) {

@@ -1,6 +1,6 @@
 //! The fixed-size record of one operation in a compact history.
 
-use crate::history::{ConsistencyLevel, OperationKind};
+use crate::history::OperationKind;
 
 /// The end time of an operation that never ended.
 pub(crate) const NEVER: u64 = u64::MAX;
@@ -39,7 +39,6 @@ pub(crate) struct CompactOperation {
     /// Nanoseconds from the scheduled to the actual send time, or [`DELAY_OVERFLOW`] if the delay is stored
     /// separately.
     pub(super) send_delay_ns: u32,
-    pub(crate) level: ConsistencyLevel,
     pub(super) kind_and_outcome: KindAndOutcome,
     /// The number of replicas that responded, saturating at 255.
     pub(super) replicas: u8,

@@ -138,6 +138,7 @@ fn operations() -> impl Strategy<Value = Operation> {
         Just(ConsistencyLevel::One),
         Just(ConsistencyLevel::Quorum),
         Just(ConsistencyLevel::All),
+        "[a-z][a-z0-9_-]{0,21}".prop_map(|name| name.parse().unwrap()),
         (1u8..).prop_map(|count| ConsistencyLevel::Count(count.try_into().unwrap())),
     ];
     let outcome = prop_oneof![
@@ -226,8 +227,8 @@ fn malformed_line_error_names_line() {
     let misspelt = line(get()).replace("returned", "retuned");
     let error = read_error(&[misspelt]).to_string();
     assert!(error.starts_with("line 2: unknown field `retuned`"), "{error}");
-    let error = read_error(&[line(get()).replace("\"one\"", "\"two\"")]).to_string();
-    assert!(error.starts_with("line 2: invalid consistency level `two`"), "{error}");
+    let error = read_error(&[line(get()).replace("\"one\"", "\"Two\"")]).to_string();
+    assert!(error.starts_with("line 2: invalid consistency level `Two`"), "{error}");
 }
 
 #[test]
@@ -288,10 +289,10 @@ fn the_reader_ends_after_an_error() {
 
 #[test]
 fn consistency_levels_parse_and_display() {
-    for text in ["one", "quorum", "all", "local_one", "local_quorum", "each_quorum", "1", "255"] {
+    for text in ["one", "quorum", "all", "local_one", "local_quorum", "each_quorum", "1", "255", "w1"] {
         assert_eq!(text.parse::<ConsistencyLevel>().unwrap().to_string(), text);
     }
-    for text in ["", "0", "256", "-1", "ONE", "most"] {
+    for text in ["", "0", "256", "-1", "ONE", "a/b", "a_name_of_23_characters"] {
         let error = text.parse::<ConsistencyLevel>().unwrap_err().to_string();
         assert!(error.contains(&format!("invalid consistency level `{text}`")), "{error}");
     }

@@ -11,13 +11,32 @@ use super::divergence::ClusterFingerprint;
 use super::target::Target;
 use crate::invariants::{FinalState, not_converged};
 
-/// How often the replicas are polled.
-const POLL_INTERVAL: Duration = Duration::from_millis(50);
 /// How often the replicas are read while they differ and their fingerprint is unchanged. A replica may have
 /// changed and changed back between two polls.
 const UNCHANGED_POLL_INTERVAL: Duration = Duration::from_secs(1);
 /// The number of replicas that are read at the same time.
 const CONCURRENT_READS: usize = 32;
+
+/// When and how often the replicas are compared.
+#[derive(Debug, Clone, Copy)]
+pub(super) struct ConvergencePolicy {
+    /// How long the replicas may take to converge after the scenario ends.
+    pub(super) timeout: Duration,
+    /// The pause between two comparisons.
+    pub(super) poll_interval: Duration,
+    /// True if a comparison would distort the workload's latency, and so must wait for the scenario's end.
+    pub(super) waits_for_workload: bool,
+}
+
+impl Default for ConvergencePolicy {
+    fn default() -> Self {
+        Self {
+            timeout: Duration::from_secs(60),
+            poll_interval: Duration::from_millis(50),
+            waits_for_workload: false,
+        }
+    }
+}
 
 /// Reads the local state of every replica concurrently. Nodes that do not respond are omitted.
 pub(super) async fn read_replicas<T: Target>(clients: &BTreeMap<String, T>, keys: &[String]) -> FinalState {
@@ -51,6 +70,7 @@ pub(super) async fn wait_for_convergence<T: Target>(
     owners: impl Fn() -> BTreeMap<String, Vec<String>>,
     fingerprint: impl Fn() -> Option<ClusterFingerprint>,
     is_finished: impl Fn() -> bool,
+    poll_interval: Duration,
     deadline: Instant,
 ) -> ConvergenceTimes {
     let all_keys: Vec<String> = owners().into_keys().collect();
@@ -90,6 +110,6 @@ pub(super) async fn wait_for_convergence<T: Target>(
                 keys: keys.into_values().collect(),
             };
         }
-        sleep(POLL_INTERVAL).await;
+        sleep(poll_interval).await;
     }
 }

@@ -6,6 +6,7 @@ use std::collections::BTreeMap;
 use chinwag_fuzz_net::{NodeSupervisor, Scenario};
 use tokio::time::Instant;
 
+use super::convergence::ConvergencePolicy;
 use super::divergence::ReplicaInspector;
 use super::error::ExperimentError;
 use super::placement::{Placements, owners};
@@ -59,6 +60,11 @@ pub(super) trait Deployment {
         None
     }
 
+    /// Returns when and how often the replicas are compared.
+    fn convergence_policy(&self) -> ConvergencePolicy {
+        ConvergencePolicy::default()
+    }
+
     /// Returns the supervisor that applies the scenario's steps to the nodes.
     fn supervisor(&mut self) -> &mut impl NodeSupervisor<Error: Send + Sync>;
 
@@ -66,7 +72,7 @@ pub(super) trait Deployment {
     async fn quiesce(&self, _deadline: Instant) {}
 
     /// Checks the system's invariants, adds the violations and the system's own measurements to `results`,
-    /// and shuts down or cleans up the system. `results` already holds the history.
+    /// and shuts down a system in this process. `results` already holds the history.
     async fn finish(self, run: FinishedRun<'_>, results: &mut ExperimentResults);
 }
 

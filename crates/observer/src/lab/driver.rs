@@ -16,7 +16,7 @@ use super::recorder::Recorder;
 use super::routing::{Router, SessionPlacement};
 use super::session::{ClientSession, ContextsByKey};
 use super::target::{NodeClient, SessionHandle, Target};
-use crate::history::OperationKind;
+use crate::history::{ConsistencyLevel, OperationKind};
 use crate::pacing::PacingStats;
 use crate::workload::{
     ArrivalProcess, ContextSource, PlannedKey, PlannedOperation, ProbeRead, RecordSet, SessionRouting,
@@ -110,18 +110,19 @@ fn are_near(round_trips: &[Duration]) -> Vec<bool> {
         .collect()
 }
 
-/// Writes the plan's initial records to all replicas. Does nothing if the plan has no preload.
+/// Writes the plan's initial records at [`Target::preload_level`]. Does nothing if the plan has no preload.
 pub async fn preload<T: Target>(
     plan: &mut WorkloadPlan,
     clients: &[NodeClient<T>],
     config: &DriverConfig,
 ) -> PreloadedRecords<T> {
     let keys = plan.preload();
+    let level = clients.first().map_or(ConsistencyLevel::All, |node| node.client.preload_level());
     let sessions = plan.workload().sessions;
     let mut by_loader: BTreeMap<u32, Vec<(u64, PlannedOperation)>> = BTreeMap::new();
     let mut records = 0;
     for ((id, loader), key) in (0..).zip((0..LOADERS).cycle()).zip(keys) {
-        let put = PlannedOperation::preload_put(sessions + loader, id, key, plan.value_bytes());
+        let put = PlannedOperation::preload_put(sessions + loader, id, key, plan.value_bytes(), level);
         by_loader.entry(loader).or_default().push((id, put));
         records += 1;
     }

@@ -1,23 +1,23 @@
 //! The definition of an experiment, and its entry points. Each entry point starts or connects to the system
 //! under test, and hands that deployment to the runner.
 
-use std::collections::BTreeMap;
 use std::convert::identity;
 use std::path::PathBuf;
 use std::sync::Arc;
 
-use chinwag_client::Client;
 use chinwag_fuzz_net::{FaultTable, Scenario};
 use chinwag_node::{BucketKind, WallClock};
 
 use super::cluster::{Cluster, ClusterPlan};
-use super::error::ExperimentError;
+use super::error::{ExperimentError, ExternalStoreError};
 use super::in_process::InProcessDeployment;
 use super::recorder::HistoryStorage;
 use super::registers::RegisterClient;
 use super::results::{ExperimentProgress, ExperimentResults};
 use super::runner::Runner;
-use super::stores::{DeployedStore, StoreSpec, require_no_faults, running_cluster};
+use super::stores::{
+    Adapter, ExternalDeployment, ExternalStore, RunLevels, StoreContext, StorePlan, StoreTask,
+};
 use super::testbed::Testbed;
 use super::time::virtual_time_runtime;
 use crate::history::HistoryHeader;
@@ -36,20 +36,13 @@ pub enum SystemUnderTest {
     /// An in-process cluster on a simulated network, with the disks that [`Scenario::disk`] specifies. The
     /// current tokio runtime's clock must be paused. See [`Experiment::simulate`].
     Simulated,
-    /// Another store, under the same workload. The cluster plan supplies only the number and names of the
-    /// nodes.
+    /// Another store, or a chinwag cluster that is already running. The cluster plan supplies only the names of
+    /// the servers that the experiment starts.
     ExternalStore {
         /// The store.
-        store: StoreSpec,
-        /// The parent of the data directories of the servers that the experiment starts.
-        directory: PathBuf,
-    },
-    /// A chinwag cluster that is already running. The cluster plan is ignored.
-    RunningCluster {
-        /// A client for each node, by node name.
-        clients: BTreeMap<String, Client>,
-        /// The prefix of all of the experiment's keys. No other key in the cluster may have this prefix.
-        key_prefix: String,
+        store: ExternalStore,
+        /// The resources of this run.
+        context: StoreContext,
     },
 }
 
@@ -77,7 +70,7 @@ impl Experiment {
     /// [`ExperimentError`] if the experiment could not be completed. Invariant violations are results, not
     /// errors.
     pub async fn run(
-        self,
+        mut self,
         system: SystemUnderTest,
         storage: HistoryStorage,
         on_progress: &mut dyn FnMut(ExperimentProgress),
@@ -99,21 +92,38 @@ impl Experiment {
                 let testbed = Testbed::for_scenario(&self.scenario, self.seed)?;
                 Box::pin(self.run_on_testbed(testbed, storage, on_progress)).await
             }
-            SystemUnderTest::ExternalStore { store, directory } => {
-                let names = store.node_names(self.cluster.shape);
-                store.check(&self.scenario, &self.workload, self.cluster.shape)?;
-                let runner = self.into_runner(table.clone(), storage, on_progress)?;
-                match store.deploy(&names, &directory, &table).await? {
-                    DeployedStore::Redis(redis) => runner.run(redis).await,
-                    DeployedStore::Etcd(etcd) => runner.run(etcd).await,
-                }
-            }
-            SystemUnderTest::RunningCluster { clients, key_prefix } => {
-                require_no_faults(&self.scenario)?;
-                let runner = self.into_runner(table, storage, on_progress)?;
-                runner.run(running_cluster(clients, &key_prefix)).await
+            SystemUnderTest::ExternalStore { store, context } => {
+                let levels = self.adapt_to(&store)?;
+                let plan = StorePlan {
+                    names: store.node_names(self.cluster.shape),
+                    levels,
+                    table: table.clone(),
+                    context,
+                };
+                Box::pin(store.run(&plan, self.into_runner(table, storage, on_progress)?)).await
             }
         }
+    }
+
+    /// Checks that `store` supports this experiment, without starting anything.
+    ///
+    /// # Errors
+    /// Describes the first unsupported fault or consistency level.
+    pub fn check_support(&self, store: &ExternalStore) -> Result<(), ExternalStoreError> {
+        self.clone().adapt_to(store).map(drop)
+    }
+
+    /// Checks the faults and levels, and applies the default write level of `store`.
+    fn adapt_to(&mut self, store: &ExternalStore) -> Result<RunLevels, ExternalStoreError> {
+        store.check_faults(&self.scenario)?;
+        let reads = self.workload.levels.iter().map(|&(level, _)| level).collect();
+        let node_count = store.node_names(self.cluster.shape).len();
+        let levels = store.select_levels(reads, self.workload.write_level, node_count)?;
+        self.workload.write_level = levels.write;
+        if let Some(recorded) = self.configuration.get_mut("write_level") {
+            *recorded = serde_json::json!(levels.write);
+        }
+        Ok(levels)
     }
 
     /// Starts a cluster on `testbed`, and runs the experiment on that cluster.
@@ -218,5 +228,19 @@ impl Experiment {
         on_progress: &mut dyn FnMut(ExperimentProgress),
     ) -> Result<ExperimentResults, ExperimentError> {
         virtual_time_runtime().block_on(self.run(SystemUnderTest::Simulated, storage, on_progress))
+    }
+}
+
+impl StoreTask for Runner<'_> {
+    type Output = ExperimentResults;
+
+    async fn run_on(
+        mut self,
+        store: &mut ExternalDeployment<impl Adapter>,
+    ) -> Result<ExperimentResults, ExperimentError> {
+        if let Some(configuration) = self.header.configuration.as_object_mut() {
+            configuration.extend(store.adapter.configuration());
+        }
+        self.run(store).await
     }
 }

@@ -29,8 +29,6 @@ use crate::workload::WorkloadPlan;
 
 /// The clients' request timeout.
 const CLIENT_TIMEOUT: Duration = Duration::from_secs(1);
-/// How long to wait for the replicas to converge after the scenario ends.
-const CONVERGENCE_TIMEOUT: Duration = Duration::from_secs(60);
 /// How often progress is reported.
 const PROGRESS_INTERVAL: Duration = Duration::from_millis(100);
 
@@ -76,7 +74,8 @@ impl Runner<'_> {
             .map(|inspector| DivergenceSampler::new(inspector, zero));
         let (loaded, config) = prepare(&mut plan, &clients, &recorder, zero, duration, writes_until).await;
         let start = config.start;
-        let deadline = start + duration + CONVERGENCE_TIMEOUT;
+        let policy = deployment.convergence_policy();
+        let deadline = start + duration + policy.timeout;
 
         let timeline = RefCell::new(FaultTimeline::new(&scenario));
         let is_load_done = Cell::new(false);
@@ -88,12 +87,13 @@ impl Runner<'_> {
             (pacing, bytes_between(&recorder.regions(), &links_before, &table.stats()))
         };
         let converging = async {
-            sleep_until(start + writes_until).await;
+            sleep_until(start + if policy.waits_for_workload { duration } else { writes_until }).await;
             let inspector = inspector.as_ref();
             let owners = || inspector.map_or_else(|| owners(&placements), |it| owners(&it.placements()));
             let fingerprint = || inspector.map(ReplicaInspector::fingerprint);
             let is_finished = || is_load_done.get() && inspector.is_none_or(|it| it.unsettled().is_empty());
-            wait_for_convergence(&nodes, owners, fingerprint, is_finished, deadline).await
+            wait_for_convergence(&nodes, owners, fingerprint, is_finished, policy.poll_interval, deadline)
+                .await
         };
         let reporting = every(PROGRESS_INTERVAL, || {
             if let Some(inspector) = &inspector {

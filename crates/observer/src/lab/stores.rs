@@ -1,286 +1,195 @@
-//! Experiments on external stores, with the same workloads, faults and measurements as on chinwag. This
-//! module defines the supported stores and their capabilities. `redis`, `etcd` and `chinwag` implement the
-//! clients, and `servers` manages the server processes.
+//! External stores, which get the same workloads, faults and measurements as a cluster in this process.
+//!
+//! [`ExternalStore`] knows what a store supports, and [`ExternalStore::run`] opens the store, runs a task and
+//! cleans up. `adapter` has the trait that `chinwag`, `redis`, `etcd` and `exec` implement. `servers` manages
+//! the server processes of a local cluster.
 
 use std::collections::BTreeMap;
-use std::fmt;
-use std::path::Path;
-use std::str::FromStr;
-use std::time::Duration;
 
 use chinwag_client::Client;
-use chinwag_fuzz_net::{FaultTable, LinkFaults, NodeSupervisor, Scenario, ScenarioAction, TcpRelay};
-use tokio::time::Instant;
+use chinwag_fuzz_net::{FaultTable, LinkFaults, Scenario, ScenarioAction};
 
 use super::cluster::ClusterShape;
-use super::convergence::wait_for_convergence;
-use super::deployment::{Deployment, FinishedRun};
-use super::driver::session_clients;
 use super::error::{ExperimentError, ExternalStoreError};
-use super::placement::{KeyPlacement, Placements, owners};
-use super::recorder::Recorder;
-use super::results::ExperimentResults;
-use super::target::{NodeClient, Target};
-use crate::history::{ConsistencyLevel, DataModel, Operation, OperationKind};
-use crate::invariants::{InvariantViolation, lost_acknowledged_writes, not_converged, unwritten_values};
-use crate::workload::Workload;
+use crate::history::{ConsistencyLevel, OperationKind};
 
+mod adapter;
 mod chinwag;
+#[cfg(feature = "store-etcd")]
 mod etcd;
+mod exec;
+mod plan;
+#[cfg(feature = "store-redis")]
 mod redis;
 mod servers;
+#[cfg(any(feature = "store-redis", feature = "store-etcd"))]
+mod support;
+mod url;
 
-use servers::ServerProcesses;
+use adapter::run_task;
+pub(super) use adapter::{Adapter, ExternalDeployment, StoreTask};
+pub use exec::{AdapterProgram, ConformanceResult, ConformanceVerdict};
+pub use plan::StoreContext;
+pub(super) use plan::{RunLevels, StorePlan};
+pub use url::{ParseStoreUrlError, StoreUrl};
 
-/// The prefix of all experiment keys, so that the existing data of a running store is left alone.
-const PREFIX: &str = "chinwag:";
-/// The timeout for requests that are not part of the workload.
-const CONTROL_TIMEOUT: Duration = Duration::from_secs(1);
-/// The time that a running store is given to delete a key, and that its nodes are given to converge
-/// afterwards.
-const CLEAR_TIMEOUT: Duration = Duration::from_secs(20);
+/// The local cluster of a conformance test or a probe, if the store has no URL.
+const DEFAULT_SHAPE: ClusterShape = ClusterShape::Nodes(3);
 
-/// Identifies an external store.
-///
-/// - `redis` or `etcd`: a store that is started for the experiment and stopped afterwards.
-/// - `redis://HOST:PORT,HOST:PORT` (primary first) or `etcd://HOST:PORT,HOST:PORT`: a store that is already
-///   running. Put `USER:PASSWORD@` before the first address if the store requires a login. Use `rediss` for
-///   Redis over TLS.
-///
-/// `valkey` and `valkeys` work like `redis` and `rediss`.
-#[derive(Clone, PartialEq, Eq)]
-pub struct StoreSpec {
-    kind: StoreKind,
-    /// The node addresses of a running store. Empty for a store that the experiment starts.
-    addresses: Vec<String>,
-    /// The text before the `@`, verbatim.
-    login: Option<String>,
-}
-
+/// A store that chinwag can measure without an adapter program.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-enum StoreKind {
+pub enum BuiltInDriver {
+    /// Redis, or Valkey if Redis is not installed. Needs the Cargo feature `store-redis`.
     Redis,
-    RedisOverTls,
+    /// Valkey. Needs the Cargo feature `store-redis`.
     Valkey,
-    ValkeyOverTls,
+    /// etcd. Needs the Cargo feature `store-etcd`.
     Etcd,
 }
 
-impl StoreKind {
-    const ALL: [Self; 5] = [Self::Redis, Self::RedisOverTls, Self::Valkey, Self::ValkeyOverTls, Self::Etcd];
-
-    fn uses_tls(self) -> bool {
-        matches!(self, Self::RedisOverTls | Self::ValkeyOverTls)
-    }
-
-    /// Returns the URL scheme.
-    fn scheme(self) -> &'static str {
-        match self {
-            Self::Redis => "redis",
-            Self::RedisOverTls => "rediss",
-            Self::Valkey => "valkey",
-            Self::ValkeyOverTls => "valkeys",
-            Self::Etcd => "etcd",
-        }
-    }
+/// A store outside this process. A store with a URL is already running. Without a URL, each run starts local
+/// servers and stops them afterward.
+///
+/// ```no_run
+/// # use chinwag_observer::lab::{BuiltInDriver, ExternalStore};
+/// let url = "redis://10.0.0.1:6379,10.0.0.2:6379".parse()?;
+/// let store = ExternalStore::built_in(BuiltInDriver::Redis, Some(url))?;
+/// # Ok::<(), Box<dyn std::error::Error>>(())
+/// ```
+#[derive(Debug, Clone)]
+pub struct ExternalStore {
+    driver: StoreDriver,
+    url: Option<StoreUrl>,
 }
 
-/// An error in parsing the name or URL of an external store.
-#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
-pub enum ParseStoreError {
-    /// The kind of store is not supported.
-    #[error(
-        "expected redis, valkey, etcd, or the URL of a running store: chinwag://HOST:PORT, \
-         redis://HOST:PORT,HOST:PORT (primary first) or etcd://HOST:PORT"
-    )]
-    UnknownKind,
-    /// A node's address is not of the form `HOST:PORT`.
-    #[error("invalid address `{0}`: expected HOST:PORT")]
-    InvalidAddress(String),
+#[derive(Debug, Clone)]
+enum StoreDriver {
+    Chinwag(BTreeMap<String, Client>),
+    /// Holds the names of the server programs, in order of preference.
+    #[cfg(feature = "store-redis")]
+    Redis(&'static [&'static str]),
+    #[cfg(feature = "store-etcd")]
+    Etcd,
+    Exec(Box<AdapterProgram>),
 }
 
-/// An external store that is ready for requests.
-#[derive(Debug)]
-pub(super) struct ExternalDeployment<T> {
-    nodes: BTreeMap<String, T>,
-    /// True if the store was running before the experiment. The experiment then deletes its own keys.
-    is_shared: bool,
-    /// The server processes, if the experiment started them.
-    servers: ServerProcesses,
-    /// The relays that carry the traffic between the nodes. Dropping them closes the relays.
-    _relays: Vec<TcpRelay>,
-    /// The leader when the workload began, if the store has one.
-    leader: Option<String>,
-}
-
-/// The deployment of the store that a [`StoreSpec`] names.
-#[derive(Debug)]
-pub(super) enum DeployedStore {
-    Redis(ExternalDeployment<redis::RedisClient>),
-    Etcd(ExternalDeployment<etcd::EtcdClient>),
-}
-
-impl<T> ExternalDeployment<T> {
-    /// Wraps a store that the experiment has started.
-    fn started(nodes: BTreeMap<String, T>, servers: ServerProcesses, relays: Vec<TcpRelay>) -> Self {
-        Self { nodes, is_shared: false, servers, _relays: relays, leader: None }
-    }
-
-    /// Wraps a store that was already running.
-    fn running(nodes: BTreeMap<String, T>) -> Self {
-        Self {
-            nodes,
-            is_shared: true,
-            servers: ServerProcesses::default(),
-            _relays: Vec::new(),
-            leader: None,
-        }
-    }
-}
-
-impl<T: StoreNode> Deployment for ExternalDeployment<T> {
-    type NodeClient = T;
-    type SessionClient = T;
-
-    async fn data_model(&self) -> Result<DataModel, ExperimentError> {
-        Ok(T::model(&self.nodes).await?)
-    }
-
-    async fn prepare_keys(&mut self, keys: &[String]) -> Result<Placements, ExperimentError> {
-        let placements = T::placements(&self.nodes, keys).await?;
-        if self.is_shared {
-            T::prepare(&self.nodes, &placements).await?;
-        }
-        Ok(placements)
-    }
-
-    async fn begin_history(
-        &mut self,
-        _: &Scenario,
-        workload: &Workload,
-        _: &Recorder,
-    ) -> (Vec<NodeClient<T>>, Instant) {
-        for (name, node) in &self.nodes {
-            if node.is_leader().await {
-                self.leader = Some(name.clone());
-            }
-        }
-        let clients = session_clients(&self.nodes, workload.sessions_at).await;
-        (clients, Instant::now())
-    }
-
-    fn nodes(&self) -> &BTreeMap<String, T> {
-        &self.nodes
-    }
-
-    fn supervisor(&mut self) -> &mut impl NodeSupervisor<Error: Send + Sync> {
-        &mut self.servers
-    }
-
-    async fn finish(self, run: FinishedRun<'_>, results: &mut ExperimentResults) {
-        if self.is_shared
-            && let Err(error) = T::clear(&self.nodes, run.placements).await
-        {
-            tracing::warn!(%error, "failed to delete the experiment's keys, which have the prefix {PREFIX}");
-        }
-        results.violations = T::violations(&run, results);
-        results.leader = self.leader;
-    }
-}
-
-/// The operations that an experiment needs from a store's nodes, in addition to the workload's requests.
-pub(super) trait StoreNode: Target {
-    /// Checks the history in `results` and the final state of `run`. The default suits a store in which every
-    /// write overwrites the previous value.
-    fn violations(run: &FinishedRun<'_>, results: &ExperimentResults) -> Vec<InvariantViolation> {
-        let mut violations = lost_acknowledged_writes(&results.compact_history, &run.state, run.disks_lost);
-        violations.extend(unwritten_values(&results.compact_history, &run.state));
-        violations.extend(not_converged(&run.state, &owners(run.placements)));
-        violations
-    }
-
-    /// Returns the store's data model.
-    async fn model(_nodes: &BTreeMap<String, Self>) -> Result<DataModel, ExternalStoreError> {
-        Ok(DataModel::Register)
-    }
-
-    /// Returns true if this node is currently the leader, which orders the writes of all nodes.
-    async fn is_leader(&self) -> bool {
-        false
-    }
-
-    /// Returns the placement of each key. By default, every node stores every key.
-    async fn placements(
-        nodes: &BTreeMap<String, Self>,
-        keys: &[String],
-    ) -> Result<Placements, ExternalStoreError> {
-        let placement = KeyPlacement { partition: 0, owners: nodes.keys().cloned().collect() };
-        Ok(keys.iter().map(|key| (key.clone(), placement.clone())).collect())
-    }
-
-    /// Prepares an already running store for the experiment's keys.
-    async fn prepare(
-        nodes: &BTreeMap<String, Self>,
-        placements: &Placements,
-    ) -> Result<(), ExternalStoreError> {
-        Self::clear(nodes, placements).await
-    }
-
-    /// Deletes the experiment's keys, and waits until all nodes have converged.
-    async fn clear(
-        nodes: &BTreeMap<String, Self>,
-        placements: &Placements,
-    ) -> Result<(), ExternalStoreError> {
-        let (name, client) = nodes.iter().next().expect("a store has members");
-        for key in placements.keys() {
-            let mut delete = Operation::new(0, 0, name, OperationKind::Delete, ConsistencyLevel::One, key);
-            let deleted = client.write(&mut delete, None, None, CLEAR_TIMEOUT, None).await;
-            deleted.map_err(|failure| {
-                node_error(name, format!("failed to delete a key: {}", failure.outcome.reason()))
-            })?;
-        }
-        let converged = wait_for_convergence(
-            nodes,
-            || owners(placements),
-            || None,
-            || true,
-            Instant::now() + CLEAR_TIMEOUT,
-        )
-        .await;
-        let what = "and the other nodes did not converge\n\
-             hint: list only nodes of one cluster; for Redis, list the primary first";
-        converged.all.map(drop).ok_or_else(|| node_error(name, what.to_owned()))
-    }
-}
-
-/// Creates the error for a node that failed as `what` describes.
-fn node_error(member: &str, what: String) -> ExternalStoreError {
-    ExternalStoreError::Node { member: member.to_owned(), what }
-}
-
-impl StoreSpec {
-    /// Returns the number of nodes, if the store is already running.
+impl ExternalStore {
+    /// Selects a running chinwag cluster. `clients` has a client for each node, by node name.
+    ///
+    /// # Panics
+    /// If `clients` is empty.
     #[must_use]
-    pub fn node_count(&self) -> Option<u16> {
-        u16::try_from(self.addresses.len()).ok().filter(|&count| count > 0)
+    pub fn running_cluster(clients: BTreeMap<String, Client>) -> Self {
+        assert!(!clients.is_empty(), "a cluster has at least one node");
+        Self { driver: StoreDriver::Chinwag(clients), url: None }
     }
 
-    /// Checks that this store supports the faults of `scenario` and the consistency levels of `workload`.
+    /// Selects a built-in driver. A Redis URL lists the primary first, and uses TLS if its scheme is `rediss`
+    /// or `valkeys`.
     ///
     /// # Errors
-    /// Describes the first unsupported fault or level.
-    pub fn check(
+    /// If the build lacks the driver, or if the URL has a path or a query.
+    pub fn built_in(driver: BuiltInDriver, url: Option<StoreUrl>) -> Result<Self, ExternalStoreError> {
+        if url.as_ref().is_some_and(StoreUrl::has_options) {
+            return Err(ExternalStoreError::UrlOptions);
+        }
+        let driver = match driver {
+            #[cfg(feature = "store-redis")]
+            BuiltInDriver::Redis => Ok(StoreDriver::Redis(&["redis-server", "valkey-server"])),
+            #[cfg(feature = "store-redis")]
+            BuiltInDriver::Valkey => Ok(StoreDriver::Redis(&["valkey-server"])),
+            #[cfg(not(feature = "store-redis"))]
+            BuiltInDriver::Redis | BuiltInDriver::Valkey => Err(ExternalStoreError::DriverNotBuilt("redis")),
+            #[cfg(feature = "store-etcd")]
+            BuiltInDriver::Etcd => Ok(StoreDriver::Etcd),
+            #[cfg(not(feature = "store-etcd"))]
+            BuiltInDriver::Etcd => Err(ExternalStoreError::DriverNotBuilt("etcd")),
+        };
+        driver.map(|driver| Self { driver, url })
+    }
+
+    /// Selects the store behind an adapter program.
+    ///
+    /// # Errors
+    /// If there is no URL and the adapter cannot start servers.
+    pub fn exec(program: AdapterProgram, url: Option<StoreUrl>) -> Result<Self, ExternalStoreError> {
+        if url.is_none() && !program.capabilities.managed {
+            return Err(ExternalStoreError::UrlRequired(program.capabilities.name));
+        }
+        Ok(Self { driver: StoreDriver::Exec(Box::new(program)), url })
+    }
+
+    /// Returns the read levels that are measured by default: all levels of an adapter program, and otherwise
+    /// `one` and `quorum`.
+    #[must_use]
+    pub fn default_levels(&self) -> Vec<ConsistencyLevel> {
+        self.program().map_or_else(
+            || vec![ConsistencyLevel::One, ConsistencyLevel::Quorum],
+            |program| program.capabilities.levels(OperationKind::Get),
+        )
+    }
+
+    /// Runs the conformance test of the store's adapter program at the level `read`, and passes the result of
+    /// each check to `on_result`. `write` replaces the adapter's default write level.
+    ///
+    /// # Errors
+    /// If the store has a built-in driver, lacks a level or cannot be opened, or if the adapter's process fails.
+    pub async fn test_adapter(
         &self,
-        scenario: &Scenario,
-        workload: &Workload,
-        shape: ClusterShape,
-    ) -> Result<(), ExternalStoreError> {
-        self.check_faults(scenario)?;
-        self.check_levels(workload, self.node_names(shape).len())
+        read: ConsistencyLevel,
+        write: Option<ConsistencyLevel>,
+        context: StoreContext,
+        on_result: &mut dyn FnMut(ConformanceResult),
+    ) -> Result<(), ExperimentError> {
+        let program = self.program().ok_or(ExternalStoreError::NoAdapterProgram)?;
+        let plan = self.plan_without_scenario(vec![read], write, context)?;
+        program
+            .supervise(async |connection| program.test(connection, self.url.as_ref(), &plan, on_result).await)
+            .await
+    }
+
+    /// Plans a run that is not an experiment.
+    pub(super) fn plan_without_scenario(
+        &self,
+        reads: Vec<ConsistencyLevel>,
+        write: Option<ConsistencyLevel>,
+        context: StoreContext,
+    ) -> Result<StorePlan, ExternalStoreError> {
+        let names = self.node_names(DEFAULT_SHAPE);
+        let levels = self.select_levels(reads, write, names.len())?;
+        Ok(StorePlan { names, levels, table: FaultTable::new(0), context })
+    }
+
+    fn program(&self) -> Option<&AdapterProgram> {
+        if let StoreDriver::Exec(program) = &self.driver { Some(program) } else { None }
+    }
+
+    /// Returns the names of the nodes if the store is already running.
+    fn running_nodes(&self) -> Option<Vec<String>> {
+        if let StoreDriver::Chinwag(clients) = &self.driver {
+            return Some(clients.keys().cloned().collect());
+        }
+        self.url.as_ref().map(|url| url.addresses().to_vec())
+    }
+
+    /// Returns the names of the running nodes, or else the names in `shape`.
+    pub(super) fn node_names(&self, shape: ClusterShape) -> Vec<String> {
+        self.running_nodes()
+            .unwrap_or_else(|| shape.names().iter().map(|name| name.as_str().to_owned()).collect())
     }
 
     /// Checks that all faults of `scenario` can be injected into this store.
-    fn check_faults(&self, scenario: &Scenario) -> Result<(), ExternalStoreError> {
+    pub(super) fn check_faults(&self, scenario: &Scenario) -> Result<(), ExternalStoreError> {
+        let has_faults = !scenario.steps().is_empty()
+            || scenario.nemesis().is_some()
+            || *scenario.links() != LinkFaults::default();
+        if has_faults && self.running_nodes().is_some() {
+            return Err(ExternalStoreError::UnsupportedFault(
+                "faults cannot be injected into a store that is already running\n\
+                 hint: use a scenario without faults, such as `quiet`, or omit the URL so that chinwag starts \
+                 the store",
+            ));
+        }
         let sets_clock = |action: &ScenarioAction| {
             matches!(action, ScenarioAction::ClockSkew { .. } | ScenarioAction::ClockJump { .. })
         };
@@ -298,177 +207,91 @@ impl StoreSpec {
         }
         let loses_disk =
             |action: &ScenarioAction| matches!(action, ScenarioAction::Crash { lose_disk: true, .. });
-        if self.kind == StoreKind::Etcd && scenario.steps().iter().any(|step| loses_disk(step.action())) {
+        if !self.can_lose_disk() && scenario.steps().iter().any(|step| loses_disk(step.action())) {
             return Err(ExternalStoreError::UnsupportedFault(
-                "an etcd member cannot rejoin after losing its disk\n\
+                "a node of this store cannot rejoin after losing its disk\n\
                  hint: remove lose_disk from the scenario",
             ));
-        }
-        if self.node_count().is_some() { require_no_faults(scenario) } else { Ok(()) }
-    }
-
-    /// Checks that this store supports all consistency levels of `workload`.
-    fn check_levels(&self, workload: &Workload, node_count: usize) -> Result<(), ExternalStoreError> {
-        let check = |kind, level| match self.kind {
-            StoreKind::Redis | StoreKind::RedisOverTls | StoreKind::Valkey | StoreKind::ValkeyOverTls => {
-                redis::check_level(kind, level, node_count)
-            }
-            StoreKind::Etcd => etcd::check_level(kind, level),
-        };
-        for &(level, _) in &workload.levels {
-            check(OperationKind::Get, level)?;
-            check(OperationKind::Put, workload.write_level.unwrap_or(level))?;
         }
         Ok(())
     }
 
-    /// Returns the names of the nodes: the addresses of a running store, and otherwise the names in `shape`.
-    pub(super) fn node_names(&self, shape: ClusterShape) -> Vec<String> {
-        match self.node_count() {
-            Some(_) => self.addresses.clone(),
-            None => shape.names().iter().map(|name| name.as_str().to_owned()).collect(),
+    fn can_lose_disk(&self) -> bool {
+        match &self.driver {
+            StoreDriver::Chinwag(_) => false,
+            #[cfg(feature = "store-redis")]
+            StoreDriver::Redis(_) => true,
+            #[cfg(feature = "store-etcd")]
+            StoreDriver::Etcd => false,
+            StoreDriver::Exec(program) => program.capabilities.lose_disk,
         }
     }
 
-    /// Connects to the nodes `names` if the store is already running. Otherwise starts them, with their data
-    /// below `directory` and with the faults of `table` on the links between them.
-    pub(super) async fn deploy(
+    /// Checks the levels of one run, and applies the store's default if `write` is `None`.
+    pub(super) fn select_levels(
         &self,
-        names: &[String],
-        directory: &Path,
-        table: &FaultTable,
-    ) -> Result<DeployedStore, ExternalStoreError> {
-        let is_running = self.node_count().is_some();
-        let login = self.login.as_deref();
-        match self.kind {
-            StoreKind::Redis | StoreKind::RedisOverTls | StoreKind::Valkey | StoreKind::ValkeyOverTls
-                if is_running =>
-            {
-                let scheme = if self.kind.uses_tls() { "rediss" } else { "redis" };
-                redis::attach(scheme, login, names).map(DeployedStore::Redis)
+        reads: Vec<ConsistencyLevel>,
+        write: Option<ConsistencyLevel>,
+        node_count: usize,
+    ) -> Result<RunLevels, ExternalStoreError> {
+        reads.iter().try_for_each(|&level| self.check_level(OperationKind::Get, level, node_count))?;
+        let write = match (write, self.program()) {
+            (None, Some(program)) => program.capabilities.common_write_level(&reads)?,
+            _ => write,
+        };
+        let levels = RunLevels { reads, write };
+        levels
+            .writes()
+            .iter()
+            .try_for_each(|&level| self.check_level(OperationKind::Put, level, node_count))?;
+        Ok(levels)
+    }
+
+    #[cfg_attr(not(feature = "store-redis"), expect(unused_variables, reason = "only Redis counts nodes"))]
+    fn check_level(
+        &self,
+        kind: OperationKind,
+        level: ConsistencyLevel,
+        node_count: usize,
+    ) -> Result<(), ExternalStoreError> {
+        match &self.driver {
+            StoreDriver::Chinwag(_) => chinwag::check_level(kind, level),
+            #[cfg(feature = "store-redis")]
+            StoreDriver::Redis(_) => redis::check_level(kind, level, node_count),
+            #[cfg(feature = "store-etcd")]
+            StoreDriver::Etcd => etcd::check_level(kind, level),
+            StoreDriver::Exec(program) => program.capabilities.check_level(kind, level),
+        }
+    }
+
+    /// Starts or connects to the store, runs `task`, and cleans up.
+    pub(super) async fn run<T: StoreTask>(
+        &self,
+        plan: &StorePlan,
+        task: T,
+    ) -> Result<T::Output, ExperimentError> {
+        let context = &plan.context;
+        match (&self.driver, self.url.as_ref()) {
+            (StoreDriver::Chinwag(clients), _) => {
+                run_task(chinwag::attach(clients, &context.namespace), task, context).await
             }
-            StoreKind::Redis | StoreKind::RedisOverTls => {
-                redis::start(&["redis-server", "valkey-server"], names, directory, table)
+            #[cfg(feature = "store-redis")]
+            (StoreDriver::Redis(_), Some(url)) => run_task(async { redis::attach(url) }, task, context).await,
+            #[cfg(feature = "store-redis")]
+            (StoreDriver::Redis(programs), None) => {
+                run_task(redis::start(programs, plan), task, context).await
+            }
+            #[cfg(feature = "store-etcd")]
+            (StoreDriver::Etcd, Some(url)) => run_task(etcd::attach(url), task, context).await,
+            #[cfg(feature = "store-etcd")]
+            (StoreDriver::Etcd, None) => run_task(etcd::start(plan), task, context).await,
+            (StoreDriver::Exec(program), url) => {
+                program
+                    .supervise(async |connection| {
+                        run_task(program.open(connection, url, plan), task, context).await
+                    })
                     .await
-                    .map(DeployedStore::Redis)
             }
-            StoreKind::Valkey | StoreKind::ValkeyOverTls => {
-                redis::start(&["valkey-server"], names, directory, table).await.map(DeployedStore::Redis)
-            }
-            StoreKind::Etcd if is_running => etcd::attach(login, names).await.map(DeployedStore::Etcd),
-            StoreKind::Etcd => etcd::start(names, directory, table).await.map(DeployedStore::Etcd),
         }
-    }
-}
-
-impl FromStr for StoreSpec {
-    type Err = ParseStoreError;
-
-    fn from_str(text: &str) -> Result<Self, ParseStoreError> {
-        let (name, nodes) = text.split_once("://").map_or((text, None), |(name, rest)| (name, Some(rest)));
-        let kind = StoreKind::ALL
-            .into_iter()
-            .find(|kind| kind.scheme() == name)
-            .ok_or(ParseStoreError::UnknownKind)?;
-        let Some(nodes) = nodes else {
-            let can_start = !kind.uses_tls();
-            return can_start
-                .then_some(Self { kind, addresses: Vec::new(), login: None })
-                .ok_or(ParseStoreError::UnknownKind);
-        };
-        // A password may contain any character except `@`, which must be written as %40.
-        let (login, addresses) =
-            nodes.split_once('@').map_or((None, nodes), |(login, rest)| (Some(login.to_owned()), rest));
-        let check = |address: &str| {
-            let parts = address.rsplit_once(':').filter(|(host, _)| !host.is_empty() && !host.contains('@'));
-            let port = parts.and_then(|(_, port)| port.parse::<u16>().ok());
-            port.map(|_| address.to_owned())
-                .ok_or_else(|| ParseStoreError::InvalidAddress(address.to_owned()))
-        };
-        let addresses = addresses.split(',').map(check).collect::<Result<_, _>>()?;
-        Ok(Self { kind, addresses, login })
-    }
-}
-
-/// Omits the password, because the output goes into summaries and logs.
-impl fmt::Display for StoreSpec {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str(self.kind.scheme())?;
-        if self.addresses.is_empty() {
-            return Ok(());
-        }
-        f.write_str("://")?;
-        if let Some(login) = &self.login {
-            // A login without a colon may be a password, as it is for `redis-cli`.
-            if let Some((user, _password)) = login.split_once(':') {
-                write!(f, "{user}:")?;
-            }
-            f.write_str("PASSWORD@")?;
-        }
-        f.write_str(&self.addresses.join(","))
-    }
-}
-
-impl fmt::Debug for StoreSpec {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "StoreSpec({self})")
-    }
-}
-
-/// Returns the deployment of a chinwag cluster that is already running. `clients` has a client for each node,
-/// by node name, and `key_prefix` is put before every key.
-pub(super) fn running_cluster(
-    clients: BTreeMap<String, Client>,
-    key_prefix: &str,
-) -> impl Deployment + use<> {
-    ExternalDeployment::running(chinwag::attach(clients, key_prefix))
-}
-
-/// Checks that `scenario` has no faults, because none can be injected into a store that is already running.
-///
-/// # Errors
-/// If the scenario has steps, a nemesis or link faults.
-pub fn require_no_faults(scenario: &Scenario) -> Result<(), ExternalStoreError> {
-    let has_steps = !scenario.steps().is_empty() || scenario.nemesis().is_some();
-    if has_steps || *scenario.links() != LinkFaults::default() {
-        return Err(ExternalStoreError::UnsupportedFault(
-            "faults cannot be injected into a store that is already running\n\
-             hint: use a scenario without faults, such as `quiet`, or let chinwag start the store with \
-             --store redis or --store etcd",
-        ));
-    }
-    Ok(())
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn login_without_a_colon_is_hidden() {
-        let store: StoreSpec = "redis://hunter2@a:1".parse().unwrap();
-        assert_eq!(store.to_string(), "redis://PASSWORD@a:1");
-    }
-
-    #[test]
-    fn store_urls_round_trip_and_hide_the_password() {
-        let shown = |text: &str| text.parse::<StoreSpec>().map(|store| store.to_string());
-        for same in [
-            "redis",
-            "etcd",
-            "redis://a:1,b:2",
-            "rediss://a:1",
-            "valkey",
-            "valkeys://a:1",
-            "etcd://[::1]:2379",
-        ] {
-            assert_eq!(shown(same).unwrap(), same);
-        }
-        assert_eq!(shown("redis://:hunter2@a:1,b:2").unwrap(), "redis://:PASSWORD@a:1,b:2");
-        let store: StoreSpec = "etcd://root:hunter2@a:1".parse().unwrap();
-        assert_eq!(format!("{store:?}"), "StoreSpec(etcd://root:PASSWORD@a:1)");
-        assert_eq!(shown("rediss"), Err(ParseStoreError::UnknownKind), "what is started here needs no TLS");
-        assert_eq!(shown("redis://:a@b@c:1"), Err(ParseStoreError::InvalidAddress("b@c:1".to_owned())));
-        assert_eq!(shown("redis://a"), Err(ParseStoreError::InvalidAddress("a".to_owned())));
     }
 }

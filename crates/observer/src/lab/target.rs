@@ -71,6 +71,11 @@ pub trait Target: Clone + Debug + Send + Sync + 'static {
         session: Option<&mut SessionHandle>,
     ) -> impl Future<Output = Result<Self::Context, OperationFailure>> + Send;
 
+    /// Returns the level at which the initial records are written. The default is `all`.
+    fn preload_level(&self) -> ConsistencyLevel {
+        ConsistencyLevel::All
+    }
+
     /// Returns true if this node responds. The check involves no other node.
     fn ping(&self) -> impl Future<Output = bool> + Send;
 
@@ -125,7 +130,7 @@ impl Target for Client {
             None => Self::get(self, key),
         };
         let request = request.include_metadata(true).trace(operation.id);
-        let result = request.consistency(to_consistency(operation.level)).timeout(timeout).await;
+        let result = request.consistency(to_consistency(operation.level)?).timeout(timeout).await;
         if let Some((session, resumed)) = session.zip(resumed) {
             let token = session.token.insert(resumed.token());
             session.recorder.session_counts(|counts| match &result {
@@ -164,7 +169,7 @@ impl Target for Client {
         timeout: Duration,
         session: Option<&mut SessionHandle>,
     ) -> Result<Context, OperationFailure> {
-        let client = self.clone().consistency(to_consistency(operation.level)).with_timeout(timeout);
+        let client = self.clone().consistency(to_consistency(operation.level)?).with_timeout(timeout);
         // A failed scan must not record the versions of its first key.
         let mut first = operation.clone();
         let (context, following) = tokio::join!(
@@ -199,7 +204,7 @@ impl Target for Client {
         if let Some(context) = context {
             request = request.context(context);
         }
-        let request = request.consistency(to_consistency(operation.level)).timeout(timeout);
+        let request = request.consistency(to_consistency(operation.level)?).timeout(timeout);
         let result = request.trace(operation.id).await?;
         if let Some(session) = session {
             session.token = resumed.map(|it| it.token());
@@ -249,8 +254,8 @@ async fn read_keys_after(client: &Client, key: String, count: u16) -> Result<(),
     client.get_many(page.keys).await.into_iter().try_for_each(|read| read.map(drop).map_err(Into::into))
 }
 
-fn to_consistency(level: ConsistencyLevel) -> Consistency {
-    match level {
+fn to_consistency(level: ConsistencyLevel) -> Result<Consistency, OperationFailure> {
+    Ok(match level {
         ConsistencyLevel::One => Consistency::One,
         ConsistencyLevel::Quorum => Consistency::Quorum,
         ConsistencyLevel::All => Consistency::All,
@@ -258,7 +263,14 @@ fn to_consistency(level: ConsistencyLevel) -> Consistency {
         ConsistencyLevel::LocalQuorum => Consistency::LocalQuorum,
         ConsistencyLevel::EachQuorum => Consistency::EachQuorum,
         ConsistencyLevel::Count(count) => Consistency::Count(count),
-    }
+        ConsistencyLevel::Named(_) => {
+            let reason = format!("chinwag has no consistency level `{level}`");
+            return Err(OperationFailure {
+                outcome: OperationOutcome::Refused { reason },
+                should_fail_over: false,
+            });
+        }
+    })
 }
 
 impl From<RequestError> for OperationFailure {

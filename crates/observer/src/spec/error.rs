@@ -3,6 +3,7 @@
 use chinwag_fuzz_net::ScenarioProblem;
 
 use super::RegionProblem;
+use crate::history::ConsistencyLevel;
 use crate::workload::{WorkloadError, WorkloadKeysError};
 
 /// A mistake in an experiment file or in an override, and its location. Nothing was run.
@@ -82,6 +83,12 @@ pub enum SpecProblem {
         /// The number of nodes.
         nodes: usize,
     },
+    /// A run on chinwag uses a consistency level that only another store can have.
+    #[error(
+        "invalid consistency level `{0}`: expected one, quorum, all, local_one, local_quorum, each_quorum, or \
+         a number from 1 to 255"
+    )]
+    UnknownLevel(ConsistencyLevel),
     /// R or W exceeds the replication factor.
     #[error(
         "a request cannot wait for {required} of {n} replicas\nhint: choose 1 to {n}, or raise `n` (--n)"

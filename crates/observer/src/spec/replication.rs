@@ -115,7 +115,7 @@ impl ReplicationSpec {
         self.levels.extract_if(.., |treatment| exceeds_n(treatment)).count()
     }
 
-    /// Checks that a given N is at most `nodes`, and that R and W are at most N.
+    /// Checks that a given N is at most `nodes`, and that R and W are chinwag's levels and at most N.
     pub(super) fn check_replicas(&self, nodes: usize) -> Result<(), InvalidSetting> {
         let n = self.replication_factor().get();
         if self.n.is_some() && usize::from(n) > nodes {
@@ -124,10 +124,14 @@ impl ReplicationSpec {
         let listed = self.levels.iter().flat_map(|treatment| &treatment.levels);
         let listed = listed.map(|&level| ("replication.consistency", Some(level)));
         for (path, level) in listed.chain([("replication.r", self.r), ("replication.w", self.w)]) {
-            if let Some(ConsistencyLevel::Count(required)) = level
-                && required.get() > n
-            {
-                return Err(SpecProblem::TooFewReplicas { required: required.get(), n }.at(path));
+            match level {
+                Some(ConsistencyLevel::Count(required)) if required.get() > n => {
+                    return Err(SpecProblem::TooFewReplicas { required: required.get(), n }.at(path));
+                }
+                Some(level @ ConsistencyLevel::Named(_)) => {
+                    return Err(SpecProblem::UnknownLevel(level).at(path));
+                }
+                _ => {}
             }
         }
         Ok(())

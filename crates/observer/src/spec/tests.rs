@@ -254,6 +254,7 @@ fn mistakes_in_sweeps_name_their_line() {
             ("n = 3\nm = 4", 2, "`nodes`, `n`"),
             ("drop = '1%'", 1, "a number from 0 to 0.9"),
             ("gets = 100\ndelay = 5", 2, "a latency"),
+            ("r = 'most'", 1, "invalid consistency level `most`"),
             ("r = 0", 1, "invalid consistency level"),
             ("pattern = 'even'", 1, "`distributed` or `clustered`"),
             ("up = [1, 1.0]", 1, "1 is listed twice"),

@@ -7,8 +7,8 @@ use std::time::Duration;
 use chinwag_client::{Client, Consistency, Context, RequestError};
 use futures_util::future::join_all;
 
-use super::{StoreNode, node_error};
-use crate::history::{DataModel, Operation, RecordedDot, RecordedVersion};
+use super::adapter::{Adapter, ExternalDeployment, node_error};
+use crate::history::{ConsistencyLevel, DataModel, Operation, OperationKind, RecordedDot, RecordedVersion};
 use crate::invariants::InvariantViolation;
 use crate::lab::deployment::{FinishedRun, data_violations};
 use crate::lab::error::ExternalStoreError;
@@ -27,13 +27,44 @@ pub(super) struct PrefixedClient {
     key_prefix: String,
 }
 
-/// Wraps the client of each node so that it prefixes all keys.
-pub(super) fn attach(
-    clients: BTreeMap<String, Client>,
-    key_prefix: &str,
-) -> BTreeMap<String, PrefixedClient> {
-    let wrap = |client| PrefixedClient { client, key_prefix: key_prefix.to_owned() };
-    clients.into_iter().map(|(name, client)| (name, wrap(client))).collect()
+/// The clients of all nodes, and the data model of their bucket.
+#[derive(Debug)]
+pub(super) struct ChinwagAdapter {
+    nodes: BTreeMap<String, PrefixedClient>,
+    model: DataModel,
+}
+
+/// Rejects the levels of other stores.
+pub(super) fn check_level(kind: OperationKind, level: ConsistencyLevel) -> Result<(), ExternalStoreError> {
+    if let ConsistencyLevel::Named(_) = level {
+        let instead = "use one, quorum, all, local_one, local_quorum, each_quorum or a number".to_owned();
+        return Err(ExternalStoreError::UnsupportedLevel {
+            store: "chinwag".to_owned(),
+            kind,
+            level,
+            instead,
+        });
+    }
+    Ok(())
+}
+
+/// Wraps the client of each node so that it prefixes all keys, and detects the data model.
+pub(super) async fn attach(
+    clients: &BTreeMap<String, Client>,
+    namespace: &str,
+) -> Result<ExternalDeployment<ChinwagAdapter>, ExternalStoreError> {
+    let wrap = |client: &Client| PrefixedClient {
+        client: client.clone(),
+        key_prefix: format!("chinwag:{namespace}:"),
+    };
+    let nodes: BTreeMap<_, _> = clients.iter().map(|(name, client)| (name.clone(), wrap(client))).collect();
+    let (name, node) = nodes.first_key_value().expect("a store has nodes");
+    let read = node.client.get(node.key("")).consistency(Consistency::One).await;
+    let read = read.map_err(|error| node_error(name, format!("failed to serve a read: {error}")))?;
+    // In a last-writer-wins bucket a read returns no context, while other buckets return one even for a key
+    // that was never written.
+    let model = if read.context.is_empty() { DataModel::Register } else { DataModel::Siblings };
+    Ok(ExternalDeployment::running(ChinwagAdapter { nodes, model }))
 }
 
 impl PrefixedClient {
@@ -54,8 +85,18 @@ impl PrefixedClient {
     }
 }
 
-impl StoreNode for PrefixedClient {
-    fn violations(run: &FinishedRun<'_>, results: &ExperimentResults) -> Vec<InvariantViolation> {
+impl Adapter for ChinwagAdapter {
+    type Client = PrefixedClient;
+
+    fn nodes(&self) -> &BTreeMap<String, PrefixedClient> {
+        &self.nodes
+    }
+
+    fn model(&self) -> DataModel {
+        self.model
+    }
+
+    fn violations(&self, run: &FinishedRun<'_>, results: &ExperimentResults) -> Vec<InvariantViolation> {
         data_violations(
             &results.history,
             &results.compact_history,
@@ -65,20 +106,8 @@ impl StoreNode for PrefixedClient {
         )
     }
 
-    /// In a last-writer-wins bucket a read returns no context, while other buckets return one even for a key
-    /// that was never written.
-    async fn model(nodes: &BTreeMap<String, Self>) -> Result<DataModel, ExternalStoreError> {
-        let (name, node) = nodes.iter().next().expect("a store has members");
-        let read = node.client.get(node.key("")).consistency(Consistency::One).await;
-        let read = read.map_err(|error| node_error(name, format!("failed to serve a read: {error}")))?;
-        Ok(if read.context.is_empty() { DataModel::Register } else { DataModel::Siblings })
-    }
-
-    async fn placements(
-        nodes: &BTreeMap<String, Self>,
-        keys: &[String],
-    ) -> Result<Placements, ExternalStoreError> {
-        let (name, node) = nodes.iter().next().expect("a store has members");
+    async fn placements(&self, keys: &[String]) -> Result<Placements, ExternalStoreError> {
+        let (name, node) = self.nodes.first_key_value().expect("a store has nodes");
         let prefixed_keys: Vec<String> = keys.iter().map(|key| node.key(key)).collect();
         let found = fetch_placements(&node.client, &prefixed_keys).await;
         let mut found = found.map_err(|error| {
@@ -87,22 +116,15 @@ impl StoreNode for PrefixedClient {
         let unprefixed = |(key, prefixed): (&String, &String)| {
             let mut placement = found.remove(prefixed)?;
             // A node that is down cannot report its data.
-            placement.owners.retain(|owner| nodes.contains_key(owner));
+            placement.owners.retain(|owner| self.nodes.contains_key(owner));
             Some((key.clone(), placement))
         };
         Ok(keys.iter().zip(&prefixed_keys).filter_map(unprefixed).collect())
     }
 
-    /// Nothing needs deleting, because every experiment has a unique key prefix.
-    async fn prepare(_: &BTreeMap<String, Self>, _: &Placements) -> Result<(), ExternalStoreError> {
-        Ok(())
-    }
-
-    async fn clear(
-        nodes: &BTreeMap<String, Self>,
-        placements: &Placements,
-    ) -> Result<(), ExternalStoreError> {
-        let (name, Self { client, .. }) = nodes.iter().next().expect("a store has members");
+    async fn close(&self, written: &Placements) -> Result<(), ExternalStoreError> {
+        let (name, node) = self.nodes.first_key_value().expect("a store has nodes");
+        let client = &node.client;
         let delete = async |key: String| {
             let value = client.get(key.clone()).await?;
             if !value.siblings.is_empty() {
@@ -110,8 +132,8 @@ impl StoreNode for PrefixedClient {
             }
             Ok::<_, RequestError>(())
         };
-        for keys in placements.keys().collect::<Vec<_>>().chunks(CONCURRENCY) {
-            let deleted = join_all(keys.iter().map(|key| delete(nodes[name].key(key)))).await;
+        for keys in written.keys().collect::<Vec<_>>().chunks(CONCURRENCY) {
+            let deleted = join_all(keys.iter().map(|key| delete(node.key(key)))).await;
             let deleted: Result<(), _> = deleted.into_iter().collect();
             deleted.map_err(|error| node_error(name, format!("failed to delete a key: {error}")))?;
         }

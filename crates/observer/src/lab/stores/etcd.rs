@@ -7,24 +7,27 @@
 
 use std::collections::BTreeMap;
 use std::net::{Ipv4Addr, SocketAddr};
-use std::path::Path;
 use std::time::Duration;
 
 use base64::Engine as _;
 use base64::prelude::BASE64_STANDARD;
-use chinwag_fuzz_net::{FaultTable, TcpRelay};
+use chinwag_fuzz_net::TcpRelay;
 use percent_encoding::percent_decode_str;
 use reqwest::Client;
 use reqwest::header::{AUTHORIZATION, HeaderMap, HeaderValue};
 use serde_json::{Value as Json, json};
 use tokio::time::{Instant, sleep};
 
-use super::servers::{POLL_INTERVAL, ReservedPort, START_TIMEOUT, ServerProcesses, find_program};
-use super::{CONTROL_TIMEOUT, ExternalDeployment, PREFIX, StoreNode, node_error};
+use super::adapter::{Adapter, ExternalDeployment, node_error};
+use super::plan::StorePlan;
+use super::servers::{POLL_INTERVAL, START_TIMEOUT, ServerProcesses};
+use super::support::{CONTROL_TIMEOUT, PREFIX, clear, find_program};
+use super::url::StoreUrl;
 use crate::history::{
     ConsistencyLevel, Operation, OperationKind, OperationOutcome, RecordedDot, RecordedVersion,
 };
 use crate::lab::error::ExternalStoreError;
+use crate::lab::placement::Placements;
 use crate::lab::target::{OperationFailure, ReplicaDump, SessionHandle, Target};
 use crate::workload::value_name;
 
@@ -32,9 +35,15 @@ use crate::workload::value_name;
 /// node connects through its own proxy, which therefore knows both ends of every connection.
 const PEER_PORT: u16 = 2380;
 
+/// The clients of all nodes.
+#[derive(Debug)]
+pub(super) struct EtcdAdapter {
+    nodes: BTreeMap<String, EtcdClient>,
+}
+
 /// A client for one etcd node.
 #[derive(Debug, Clone)]
-pub(in crate::lab) struct EtcdClient {
+pub(super) struct EtcdClient {
     address: String,
     client: Client,
 }
@@ -49,21 +58,23 @@ pub(super) fn check_level(kind: OperationKind, level: ConsistencyLevel) -> Resul
         ConsistencyLevel::One | ConsistencyLevel::Quorum => Ok(()),
         ConsistencyLevel::All
         | ConsistencyLevel::Count(_)
+        | ConsistencyLevel::Named(_)
         | ConsistencyLevel::LocalOne
         | ConsistencyLevel::LocalQuorum
-        | ConsistencyLevel::EachQuorum => {
-            Err(ExternalStoreError::UnsupportedLevel { store: "etcd", kind, level, instead })
-        }
+        | ConsistencyLevel::EachQuorum => Err(ExternalStoreError::UnsupportedLevel {
+            store: "etcd".to_owned(),
+            kind,
+            level,
+            instead: instead.to_owned(),
+        }),
     }
 }
 
-/// Connects to running nodes, and authenticates with `login`, which has the form `USER:PASSWORD`.
-pub(super) async fn attach(
-    login: Option<&str>,
-    addresses: &[String],
-) -> Result<ExternalDeployment<EtcdClient>, ExternalStoreError> {
+/// Connects to running nodes, and authenticates with the URL's login, which has the form `USER:PASSWORD`.
+pub(super) async fn attach(url: &StoreUrl) -> Result<ExternalDeployment<EtcdAdapter>, ExternalStoreError> {
     let mut client = client(HeaderMap::new());
-    if let Some(login) = login {
+    let addresses = url.addresses();
+    if let Some(login) = &url.login {
         let token = authenticate(&EtcdClient::new(&addresses[0], &client), login).await;
         let token = token.map_err(|reason| {
             node_error(&addresses[0], format!("did not authenticate the client: {reason}"))
@@ -73,7 +84,7 @@ pub(super) async fn attach(
     let nodes = addresses.iter().map(|address| (address.clone(), EtcdClient::new(address, &client)));
     let nodes = nodes.collect();
     wait_for_leader(&nodes, CONTROL_TIMEOUT).await?;
-    Ok(ExternalDeployment::running(nodes))
+    Ok(ExternalDeployment::running(EtcdAdapter { nodes }))
 }
 
 /// The login to a running cluster failed.
@@ -102,13 +113,10 @@ async fn authenticate(node: &EtcdClient, login: &str) -> Result<HeaderValue, Log
 
 /// Starts a cluster with the given node names, and waits until it accepts requests.
 pub(super) async fn start(
-    names: &[String],
-    directory: &Path,
-    table: &FaultTable,
-) -> Result<ExternalDeployment<EtcdClient>, ExternalStoreError> {
+    StorePlan { names, table, context, .. }: &StorePlan,
+) -> Result<ExternalDeployment<EtcdAdapter>, ExternalStoreError> {
     find_program(&[PROGRAM])?;
     let mut servers = ServerProcesses::default();
-    let mut relays = Vec::new();
     let mut nodes = BTreeMap::new();
     let mut endpoints = Vec::new();
     for (number, name) in (1..).zip(names) {
@@ -117,34 +125,30 @@ pub(super) async fn start(
         endpoints.push((
             name.clone(),
             advertised,
-            ReservedPort::reserve().map_err(setup_error)?,
-            ReservedPort::reserve().map_err(setup_error)?,
+            servers.reserve_port().map_err(setup_error)?,
+            servers.reserve_port().map_err(setup_error)?,
         ));
     }
-    let peers: Vec<_> =
-        endpoints.iter().map(|(name, at, peers, _)| (name.clone(), *at, peers.address)).collect();
+    let peers: Vec<_> = endpoints.iter().map(|(name, at, peers, _)| (name.clone(), *at, *peers)).collect();
     let cluster: Vec<String> = peers.iter().map(|(name, at, _)| format!("{name}=http://{at}")).collect();
     let client = client(HeaderMap::new());
     let cluster = cluster.join(",");
-    for (name, advertised, peer_port, port) in endpoints {
+    for (name, advertised, peer, own) in endpoints {
         let setup_error = |source| ExternalStoreError::Setup { member: name.clone(), source };
         let proxy = TcpRelay::proxy(table, &name, peers.clone()).await.map_err(setup_error)?;
-        let peer = peer_port.address;
-        let own = port.address;
         let command = format!(
             "env HTTP_PROXY=socks5://{} {PROGRAM} --name {name} --data-dir . --initial-cluster {cluster} \
              --initial-advertise-peer-urls http://{advertised} --listen-peer-urls http://{peer} \
              --advertise-client-urls http://{own} --listen-client-urls http://{own} --log-level error",
-            proxy.address()
+            servers.add_relay(proxy)
         );
-        relays.push(proxy);
         let command = command.split(' ').map(str::to_owned).collect();
         nodes.insert(name.clone(), EtcdClient::new(&own.to_string(), &client));
-        servers.start(&name, command, [port, peer_port].into(), directory)?;
+        servers.start(&name, command, own.to_string(), &context.directory)?;
     }
     servers.wait_until_ready().await?;
     wait_for_leader(&nodes, START_TIMEOUT).await?;
-    Ok(ExternalDeployment::started(nodes, servers, relays))
+    Ok(ExternalDeployment::new(EtcdAdapter { nodes }, servers))
 }
 
 /// Waits until every node serves a linearizable read, which shows that it has a leader.
@@ -195,10 +199,30 @@ impl EtcdClient {
     }
 }
 
-impl StoreNode for EtcdClient {
-    async fn is_leader(&self) -> bool {
-        let status = self.call("maintenance/status", json!({}), CONTROL_TIMEOUT).await.unwrap_or_default();
-        status["leader"].is_string() && status["leader"] == status["header"]["member_id"]
+impl Adapter for EtcdAdapter {
+    type Client = EtcdClient;
+
+    fn nodes(&self) -> &BTreeMap<String, EtcdClient> {
+        &self.nodes
+    }
+
+    async fn leader(&self) -> Option<String> {
+        for (name, node) in &self.nodes {
+            let status =
+                node.call("maintenance/status", json!({}), CONTROL_TIMEOUT).await.unwrap_or_default();
+            if status["leader"].is_string() && status["leader"] == status["header"]["member_id"] {
+                return Some(name.clone());
+            }
+        }
+        None
+    }
+
+    async fn prepare(&self, placements: &Placements) -> Result<(), ExternalStoreError> {
+        clear(&self.nodes, placements).await
+    }
+
+    async fn close(&self, written: &Placements) -> Result<(), ExternalStoreError> {
+        clear(&self.nodes, written).await
     }
 }
 
@@ -252,12 +276,14 @@ impl Target for EtcdClient {
         self.call("kv/range", json!({ "key": key("0"), "serializable": true }), CONTROL_TIMEOUT).await.is_ok()
     }
 
-    async fn dump(&self, _keys: &[String]) -> Option<ReplicaDump> {
+    async fn dump(&self, keys: &[String]) -> Option<ReplicaDump> {
         // A prefix scan: the range ends at the prefix with its last byte incremented.
         let end = PREFIX.replace(':', ";");
         let range = json!({ "key": key(""), "range_end": BASE64_STANDARD.encode(end), "serializable": true });
         let response = self.call("kv/range", range, CONTROL_TIMEOUT).await.ok()?;
-        Some(versions(&response).map(|(key, version)| (key, [version].into())).collect())
+        // The prefix may also hold the keys of a probe or of an earlier run.
+        let mut stored: BTreeMap<_, _> = versions(&response).collect();
+        Some(keys.iter().filter_map(|key| Some((key.clone(), [stored.remove(key)?].into()))).collect())
     }
 }
 

@@ -5,22 +5,25 @@
 
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
-use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
 
-use chinwag_fuzz_net::{FaultTable, TcpRelay};
+use chinwag_fuzz_net::TcpRelay;
 use parking_lot::{Mutex, MutexGuard};
 use redis::aio::{ConnectionLike as _, MultiplexedConnection};
 use redis::{AsyncConnectionConfig, Client, FromRedisValue, Pipeline, Value, pipe};
 use tokio::time::{Instant, sleep, timeout_at};
 
-use super::servers::{ReservedPort, ServerProcesses, find_program};
-use super::{CONTROL_TIMEOUT, ExternalDeployment, PREFIX, StoreNode, node_error};
+use super::adapter::{Adapter, ExternalDeployment, node_error};
+use super::plan::StorePlan;
+use super::servers::ServerProcesses;
+use super::support::{CONTROL_TIMEOUT, PREFIX, clear, find_program};
+use super::url::StoreUrl;
 use crate::history::{
     ConsistencyLevel, Operation, OperationKind, OperationOutcome, RecordedDot, RecordedVersion,
 };
 use crate::lab::error::ExternalStoreError;
+use crate::lab::placement::Placements;
 use crate::lab::target::{OperationFailure, ReplicaDump, SessionHandle, Target};
 use crate::workload::value_name;
 
@@ -46,9 +49,15 @@ const SYNC_TIMEOUT: Duration = Duration::from_secs(20);
 /// How often synchronization is polled.
 const POLL_INTERVAL: Duration = Duration::from_millis(20);
 
+/// The clients of all nodes.
+#[derive(Debug)]
+pub(super) struct RedisAdapter {
+    nodes: BTreeMap<String, RedisClient>,
+}
+
 /// A client for one Redis node.
 #[derive(Debug, Clone)]
-pub(in crate::lab) struct RedisClient {
+pub(super) struct RedisClient {
     local: Arc<RedisPool>,
     primary: Arc<RedisPool>,
     /// The number of nodes.
@@ -61,8 +70,14 @@ pub(super) fn check_level(
     level: ConsistencyLevel,
     node_count: usize,
 ) -> Result<(), ExternalStoreError> {
-    let unsupported =
-        |instead| Err(ExternalStoreError::UnsupportedLevel { store: "redis", kind, level, instead });
+    let unsupported = |instead: &str| {
+        Err(ExternalStoreError::UnsupportedLevel {
+            store: "redis".to_owned(),
+            kind,
+            level,
+            instead: instead.to_owned(),
+        })
+    };
     match (kind, level) {
         (_, ConsistencyLevel::One | ConsistencyLevel::Quorum) => Ok(()),
         _ if level.is_zone_aware() => unsupported("Redis has no zones; use `one` or `quorum`"),
@@ -70,6 +85,7 @@ pub(super) fn check_level(
             "use `one` to read from the client's node, or `quorum` to read from the primary; \
              --write-consistency sets the level of writes",
         ),
+        (_, ConsistencyLevel::Named(_)) => unsupported("use `one`, `quorum`, `all` or a number"),
         _ if level.required_responses(node_count) > Some(node_count) => {
             unsupported("use a level that does not exceed the number of nodes")
         }
@@ -77,17 +93,13 @@ pub(super) fn check_level(
     }
 }
 
-/// Connects to running nodes, the primary first, with URLs of `scheme`. `login` is the part of a Redis URL
-/// before the `@`.
-pub(super) fn attach(
-    scheme: &str,
-    login: Option<&str>,
-    addresses: &[String],
-) -> Result<ExternalDeployment<RedisClient>, ExternalStoreError> {
-    let login = login.map(|login| format!("{login}@")).unwrap_or_default();
+/// Connects to running nodes, the primary first.
+pub(super) fn attach(url: &StoreUrl) -> Result<ExternalDeployment<RedisAdapter>, ExternalStoreError> {
+    let scheme = if matches!(url.scheme(), "rediss" | "valkeys") { "rediss" } else { "redis" };
+    let login = url.login.as_ref().map(|login| format!("{login}@")).unwrap_or_default();
     let pool = |address: &String| RedisPool::new(address, format!("{scheme}://{login}{address}"));
-    let pools = addresses.iter().map(pool).collect::<Result<_, _>>()?;
-    Ok(ExternalDeployment::running(clients(pools)))
+    let pools = url.addresses().iter().map(pool).collect::<Result<_, _>>()?;
+    Ok(ExternalDeployment::running(RedisAdapter { nodes: clients(pools) }))
 }
 
 /// Starts a primary with the first name and replicas with the others, and waits until the replicas are
@@ -95,28 +107,23 @@ pub(super) fn attach(
 /// server is the first of `programs` that is installed.
 pub(super) async fn start(
     programs: &[&'static str],
-    names: &[String],
-    directory: &Path,
-    table: &FaultTable,
-) -> Result<ExternalDeployment<RedisClient>, ExternalStoreError> {
+    StorePlan { names, table, context, .. }: &StorePlan,
+) -> Result<ExternalDeployment<RedisAdapter>, ExternalStoreError> {
     let program = find_program(programs)?;
     let mut servers = ServerProcesses::default();
-    let mut relays = Vec::new();
     let mut pools = Vec::new();
     let mut primary: Option<(&String, SocketAddr)> = None;
     for name in names {
         let setup_error = |source| ExternalStoreError::Setup { member: name.clone(), source };
-        let port = ReservedPort::reserve().map_err(setup_error)?;
-        let address = port.address;
+        let address = servers.reserve_port().map_err(setup_error)?;
         let mut command = vec![program.to_owned(), "--port".to_owned(), address.port().to_string()];
         command.extend(SETTINGS.map(str::to_owned));
         if let Some((primary, at)) = primary {
             let relay = TcpRelay::start(table, name, primary, at).await.map_err(setup_error)?;
-            let port = relay.address().port().to_string();
+            let port = servers.add_relay(relay).port().to_string();
             command.extend(["--replicaof".to_owned(), "127.0.0.1".to_owned(), port]);
-            relays.push(relay);
         }
-        servers.start(name, command, [port].into(), directory)?;
+        servers.start(name, command, address.to_string(), &context.directory)?;
         servers.wait_until_ready().await?;
         pools.push(RedisPool::new(name, format!("redis://{address}"))?);
         primary = primary.or(Some((name, address)));
@@ -126,7 +133,7 @@ pub(super) async fn start(
     for _ in 0..2 {
         wait_for_replicas(&pools[0], names.len() - 1).await?;
     }
-    Ok(ExternalDeployment::started(clients(pools), servers, relays))
+    Ok(ExternalDeployment::new(RedisAdapter { nodes: clients(pools) }, servers))
 }
 
 /// Waits until `replicas` replicas have acknowledged a new write.
@@ -262,9 +269,23 @@ fn check_write(mut replies: Vec<Value>, replicas: usize) -> Result<(), Operation
     Ok(())
 }
 
-impl StoreNode for RedisClient {
-    async fn is_leader(&self) -> bool {
-        Arc::ptr_eq(&self.local, &self.primary)
+impl Adapter for RedisAdapter {
+    type Client = RedisClient;
+
+    fn nodes(&self) -> &BTreeMap<String, RedisClient> {
+        &self.nodes
+    }
+
+    async fn leader(&self) -> Option<String> {
+        self.nodes.values().next().map(|node| node.primary.name.clone())
+    }
+
+    async fn prepare(&self, placements: &Placements) -> Result<(), ExternalStoreError> {
+        clear(&self.nodes, placements).await
+    }
+
+    async fn close(&self, written: &Placements) -> Result<(), ExternalStoreError> {
+        clear(&self.nodes, written).await
     }
 }
 

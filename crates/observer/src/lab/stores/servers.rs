@@ -12,34 +12,37 @@ use std::process::{Child, ChildStdin, Command, Stdio};
 use std::sync::Arc;
 use std::time::Duration;
 
-use chinwag_fuzz_net::{ClockOffset, NodeSupervisor};
+use chinwag_fuzz_net::{ClockOffset, NodeSupervisor, TcpRelay};
 use parking_lot::{Mutex, MutexGuard};
 use tokio::net::{TcpSocket, TcpStream};
 use tokio::time::{Instant, sleep};
 
 use crate::lab::error::ExternalStoreError;
 
+mod listener;
+mod shared_port;
+
+pub(super) use listener::LocalListener;
+
 /// How long to wait for a process to accept connections.
-pub(super) const START_TIMEOUT: Duration = Duration::from_secs(20);
+pub(super) const START_TIMEOUT: Duration = Duration::from_secs(60);
 /// How often a condition is polled.
 pub(super) const POLL_INTERVAL: Duration = Duration::from_millis(20);
 /// The number of final log lines to include in an error.
 const LOG_LINES: usize = 5;
 
-/// A shell script that runs the given program and forwards to it the signal names that it reads from stdin.
-/// At end of input it kills the program, so the program cannot outlive the process that holds the other end
-/// of the pipe.
-const WRAPPER_SCRIPT: &str = r#"
-"$@" < /dev/null &
-while read -r signal; do kill -s "$signal" $!; done
-kill -s KILL $!
-wait
-"#;
+/// The shell script that runs a server, forwards signals, and kills the server when this process exits.
+const WRAPPER_SCRIPT: &str = include_str!("servers/supervise.sh");
 
-/// The server processes, by node name.
+/// The server processes by node name, and the network between them.
 #[derive(Debug, Default)]
 pub(super) struct ServerProcesses {
     servers: BTreeMap<String, Server>,
+    relays: Vec<TcpRelay>,
+    shared_ports: Vec<LocalListener>,
+    /// Bound but never listening: the operating system does not assign these ports to other sockets, but a
+    /// server can still listen on them.
+    reserved_ports: Vec<TcpSocket>,
 }
 
 #[derive(Debug)]
@@ -48,68 +51,66 @@ struct Server {
     directory: PathBuf,
     /// `None` while the server is crashed.
     running: Option<RunningServer>,
-    /// The server's ports. The first is the client port.
-    ports: Vec<ReservedPort>,
-}
-
-/// Returns the first of `programs` that can be run.
-pub(super) fn find_program(programs: &[&'static str]) -> Result<&'static str, ExternalStoreError> {
-    let mut reason = io::Error::from(io::ErrorKind::NotFound);
-    for program in programs {
-        match Command::new(program).arg("--version").output() {
-            Ok(_) => return Ok(program),
-            Err(error) => reason = error,
-        }
-    }
-    Err(ExternalStoreError::Program { program: programs.join(" or "), source: reason })
-}
-
-/// A port on 127.0.0.1 that stays reserved for a server, whether or not the server is running.
-#[derive(Debug)]
-pub(super) struct ReservedPort {
-    pub(super) address: SocketAddr,
-    /// Bound but never listening: the operating system does not assign the port to another socket, but the
-    /// server can still listen on it.
-    _socket: TcpSocket,
-}
-
-impl ReservedPort {
-    pub(super) fn reserve() -> io::Result<Self> {
-        let socket = TcpSocket::new_v4()?;
-        socket.set_reuseaddr(true)?;
-        socket.bind(SocketAddr::from((Ipv4Addr::LOCALHOST, 0)))?;
-        Ok(Self { address: socket.local_addr()?, _socket: socket })
-    }
+    /// The `HOST:PORT` on which the server accepts clients.
+    address: String,
 }
 
 impl ServerProcesses {
-    /// Starts a node with `command`, in a directory named after the node below `parent`. The first of `ports`
-    /// is its client port.
+    pub(super) fn is_empty(&self) -> bool {
+        self.servers.is_empty()
+    }
+
+    /// Keeps `relay` open for as long as the servers exist, and returns its address.
+    pub(super) fn add_relay(&mut self, relay: TcpRelay) -> SocketAddr {
+        self.relays.push_mut(relay).address()
+    }
+
+    /// Opens one port through which all nodes reach `target`, and returns its address. `relays` maps the
+    /// directory of each calling node to that node's relay.
+    pub(super) async fn add_shared_port(
+        &mut self,
+        target: SocketAddr,
+        relays: BTreeMap<PathBuf, SocketAddr>,
+    ) -> io::Result<SocketAddr> {
+        Ok(self.shared_ports.push_mut(shared_port::listen(target, relays).await?).address)
+    }
+
+    /// Reserves a port on 127.0.0.1, which stays reserved while its server is down.
+    pub(super) fn reserve_port(&mut self) -> io::Result<SocketAddr> {
+        let socket = TcpSocket::new_v4()?;
+        socket.set_reuseaddr(true)?;
+        socket.bind(SocketAddr::from((Ipv4Addr::LOCALHOST, 0)))?;
+        self.reserved_ports.push_mut(socket).local_addr()
+    }
+
+    /// Starts a node with `command`, in a directory named after the node below `parent`. The node will serve
+    /// clients on `address`.
     pub(super) fn start(
         &mut self,
         node: &str,
         command: Vec<String>,
-        ports: Vec<ReservedPort>,
+        address: String,
         parent: &Path,
     ) -> Result<(), ExternalStoreError> {
-        let server = Server { command, directory: parent.join(node), running: None, ports };
+        let server = Server { command, directory: parent.join(node), running: None, address };
         self.servers.entry(node.to_owned()).or_insert(server).run(node)
     }
 
     /// Waits until all servers accept client connections.
-    pub(super) async fn wait_until_ready(&self) -> Result<(), ExternalStoreError> {
+    pub(super) async fn wait_until_ready(&mut self) -> Result<(), ExternalStoreError> {
         let deadline = Instant::now() + START_TIMEOUT;
-        for (node, server) in &self.servers {
-            let address = server.ports[0].address;
-            while TcpStream::connect(address).await.is_err() {
-                if Instant::now() > deadline {
-                    let time = START_TIMEOUT.as_secs();
-                    let log = server.log_tail();
-                    let what =
-                        format!("did not accept connections within {time} s; its log ends with:\n{log}");
-                    return Err(ExternalStoreError::Node { member: node.clone(), what });
-                }
-                sleep(POLL_INTERVAL).await;
+        for (node, server) in &mut self.servers {
+            while TcpStream::connect(&server.address).await.is_err() {
+                let failure = if server.has_exited() {
+                    "exited during its startup".to_owned()
+                } else if Instant::now() > deadline {
+                    format!("did not accept connections within {} s", START_TIMEOUT.as_secs())
+                } else {
+                    sleep(POLL_INTERVAL).await;
+                    continue;
+                };
+                let what = format!("{failure}; its log ends with:\n{}", server.log_tail());
+                return Err(ExternalStoreError::Node { member: node.clone(), what });
             }
         }
         Ok(())
@@ -125,6 +126,10 @@ impl ServerProcesses {
 }
 
 impl Server {
+    fn has_exited(&mut self) -> bool {
+        self.running.as_mut().is_none_or(|running| matches!(running.process.try_wait(), Ok(Some(_))))
+    }
+
     fn log_path(&self) -> PathBuf {
         self.directory.join("log")
     }

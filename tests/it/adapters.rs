@@ -1,0 +1,183 @@
+//! Tests the adapter protocol, the conformance test and the probe with the toy store in the folder `adapters`.
+
+use std::fs::{self, File};
+use std::io::BufReader;
+use std::process::Command;
+
+use chinwag_observer::history::{History, OperationOutcome};
+use futures_util::future::join_all;
+use rustix::process::{Pid, Signal, kill_process};
+use serde_json::{Value, json};
+use tempfile::TempDir;
+
+use crate::process::{CommandOutput, Process, WAIT_TIMEOUT, chinwag, is_installed, satisfied, wait_until};
+use crate::stores::processes_in;
+
+const ROOT: &str = env!("CARGO_MANIFEST_DIR");
+const RUN: &str = "experiment run --nodes 3 --records 4 --rate 80 --reads 0.6 --json";
+
+/// Returns a command that runs in `directory`, and whose last argument is the toy adapter with `options`.
+fn with_toy(directory: &TempDir, arguments: &str, options: &str) -> Command {
+    let mut command = chinwag();
+    command
+        .args(arguments.split(' '))
+        .arg(format!("exec:python3 -BS '{ROOT}/tests/it/adapters/toy_adapter.py' {options}"));
+    command
+        .current_dir(directory)
+        .env("TMPDIR", directory.path())
+        .env("PYTHONPATH", format!("{ROOT}/adapters"));
+    command
+}
+
+/// Runs a command to its end, and checks that the command leaves no process behind.
+async fn run_toy(arguments: &str, options: &str) -> (CommandOutput, TempDir) {
+    let directory = TempDir::new().unwrap();
+    let output = CommandOutput::run(&mut with_toy(&directory, arguments, options), &[]).await;
+    wait_until("all processes have exited", async || satisfied(processes_in(directory.path()) == 0, &output))
+        .await;
+    (output, directory)
+}
+
+#[tokio::test]
+async fn only_delayed_replicas_are_stale_in_both_data_models() {
+    if !is_installed("python3") {
+        return;
+    }
+    let check = async |model| {
+        let arguments = format!("{RUN} --duration 3s --deletes 0.3 --set links.latency=300ms --store");
+        let (output, _directory) = run_toy(&arguments, model).await;
+        let summary: Value = serde_json::from_str(output.text()).unwrap();
+        assert_eq!(summary["model"], model);
+        assert_eq!(summary["configuration"]["store_version"], "1.2");
+        assert_eq!(summary["configuration"]["write_level"], "async");
+        let [replica, primary] = [0, 1].map(|index| &summary["treatments"][index]);
+        assert_eq!((&primary["treatment"], &primary["stale"]["rate"]), (&json!("primary"), &json!(0.0)));
+        // The primary reaches node1 through `peers`, and node2 through `advertised_port`.
+        let is_stale = |node: usize| replica["members"][node]["stale"]["rate"].as_f64().unwrap() > 0.2;
+        assert_eq!([0, 1, 2].map(is_stale), [false, true, true], "{}", replica["members"]);
+    };
+    join_all(["register", "siblings"].map(check)).await;
+}
+
+#[tokio::test]
+async fn failed_adapter_ends_the_run_and_keeps_the_history() {
+    if !is_installed("python3") {
+        return;
+    }
+    let check = async |(failure, message)| {
+        let (output, directory) = run_toy(&format!("{RUN} --duration 10m --store"), failure).await;
+        output.assert_failed(2, &[message]);
+        let after = |marker| output.stderr.lines().find_map(|line| line.strip_prefix(marker)).unwrap();
+        let path = directory.path().join(after("The history up to the failure is in ").trim_end_matches('.'));
+        let operations = History::read(BufReader::new(File::open(path).unwrap())).unwrap().operations;
+        let value = after("  | failing during the put of ");
+        let put = operations.iter().find(|operation| operation.value.as_deref() == Some(value)).unwrap();
+        assert!(matches!(put.outcome, OperationOutcome::Unknown { .. }), "{failure}: {put:?}");
+        assert!(operations.iter().any(|operation| operation.is_answered()), "{failure}");
+    };
+    let failures = [
+        ("exit", "exited unexpectedly (exit status: 3)"),
+        ("hang", "did not respond to `ping`"),
+        ("garbage", "not a response: \"connected!\""),
+        ("wrong-id", "the id 1, which belongs to no request"),
+    ];
+    join_all(failures.map(check)).await;
+}
+
+#[tokio::test]
+async fn conformance_test_finds_each_mistake_and_no_other() {
+    if !is_installed("python3") {
+        return;
+    }
+    let check = async |(options, level, expected): (&str, &str, &[(&str, &str)])| {
+        let (output, _directory) =
+            run_toy(&format!("adapter test --json --consistency {level}"), options).await;
+        assert_eq!(output.code, Some(if expected.is_empty() { 0 } else { 5 }), "{options}: {output:?}");
+        let report = output.json();
+        let found: Vec<_> =
+            report["checks"].as_array().unwrap().iter().filter(|it| it["verdict"] != "passed").collect();
+        assert_eq!(found.len(), expected.len(), "{options}: {found:?}");
+        for (result, (check, reason)) in found.iter().zip(expected) {
+            assert!(
+                result["check"] == *check && result["reason"].as_str().unwrap().contains(reason),
+                "{result}"
+            );
+        }
+    };
+    let cases: [(_, _, &[_]); _] = [
+        ("siblings", "replica", &[]),
+        ("retry unpinned", "primary", &[("lost-reply", "again"), ("pinned-reads", "node1 did not serve")]),
+        ("not-applied", "replica", &[("lost-reply", "store applied"), ("late-reply", "store applied")]),
+        ("reuse", "primary", &[("slow-read", "`next` returned the value of `slow`")]),
+    ];
+    join_all(cases.map(check)).await;
+}
+
+#[tokio::test]
+async fn setup_errors_name_their_remedy() {
+    if !is_installed("python3") {
+        return;
+    }
+    let (output, directory) = run_toy("experiment run --consistency one --store", "").await;
+    output.assert_failed(2, &["toy does not support", "one of: replica, primary"]);
+
+    fs::write(directory.path().join("pymongo.py"), "raise ImportError('not installed')").unwrap();
+    let newer = r#"exec:sh -c 'read -r _; echo "$0"; read -r _' '{"id":1,"status":"ok","protocol":2,"name":"x","read_levels":[],"write_levels":[]}'"#;
+    for (store, message) in [
+        ("mongodb", "pip install 'pymongo"),
+        ("exec:./absent", "cannot run `./absent`"),
+        ("exec:", "expected a program"),
+        (newer, "protocol version 2"),
+    ] {
+        let mut command = chinwag();
+        command
+            .args(["experiment", "run", "--store", store])
+            .current_dir(&directory)
+            .env("PYTHONPATH", directory.path());
+        CommandOutput::run(&mut command, &[]).await.assert_failed(2, &[message]);
+    }
+}
+
+#[tokio::test]
+async fn probe_reports_a_stuck_replica_and_cleans_up() {
+    if !is_installed("python3") {
+        return;
+    }
+    let start_server = async || {
+        let mut command = Command::new("python3");
+        command.args([&format!("{ROOT}/tests/it/adapters/toy_server.py"), "0"]);
+        let (server, port) = Process::spawn_until_output(&mut command, "listening on port ").await;
+        (server, format!("127.0.0.1:{}", port.trim()))
+    };
+    // The servers do not know each other, so the replica never receives a write.
+    let ((_primary_server, primary), (mut replica_server, replica)) =
+        tokio::join!(start_server(), start_server());
+    let directory = TempDir::new().unwrap();
+    let arguments = "experiment probe --listen 127.0.0.1:0 --interval 50ms --consistency replica --store";
+    let mut command = with_toy(&directory, arguments, &format!("toy://{primary},{replica}"));
+    let (mut probe, url) =
+        Process::spawn_until_output(command.env("CHINWAG_LOG", "off"), "metrics at ").await;
+    let client = reqwest::Client::builder().no_proxy().build().unwrap();
+    let metric = async |name: &str, node: &str| {
+        let text = client.get(url.trim()).send().await.unwrap().text().await.unwrap();
+        let series = format!("chinwag_probe_{name}{{node=\"{node}\",level=\"replica\"}} ");
+        text.lines().find_map(|line| line.strip_prefix(&series)?.parse::<f64>().ok())
+    };
+    let wait_for = async |name, node, condition: fn(Option<f64>) -> bool| {
+        wait_until(name, async || {
+            let value = metric(name, node).await;
+            satisfied(condition(value), value)
+        })
+        .await;
+    };
+    wait_for("staleness_seconds", &replica, |seconds| seconds > Some(0.3)).await;
+    wait_for("stale_reads_total", &replica, |reads| reads > Some(3.0)).await;
+    wait_for("visibility_seconds_count", &primary, |writes| writes > Some(3.0)).await;
+    assert_eq!(metric("stale_reads_total", &primary).await, Some(0.0));
+    replica_server.kill();
+    wait_for("staleness_seconds", &replica, |seconds| seconds.is_none()).await;
+
+    kill_process(Pid::from_raw(probe.id().cast_signed()).unwrap(), Signal::TERM).unwrap();
+    assert!(probe.wait(WAIT_TIMEOUT).await.success());
+    assert!(directory.path().join("closed").exists());
+}
