@@ -17,6 +17,7 @@ use serde::{Deserialize, Serialize};
 
 mod anomaly;
 mod collection;
+mod counter;
 mod elements;
 mod imported;
 mod key;
@@ -53,6 +54,8 @@ pub struct CheckSettings {
     pub model: DataModel,
     /// The metrics to compute; `None` for all that the model supports.
     pub only: Option<BTreeSet<CheckMetric>>,
+    /// Whether a stale read of a counter or a set is an anomaly, as it is at strict quorum. Default: false.
+    pub is_strict: bool,
     /// The maximum number of steps of the linearizability search, per key.
     pub step_budget: u64,
     /// The random seed for bootstrap confidence intervals.
@@ -91,6 +94,7 @@ impl CheckSettings {
         Self {
             model,
             only: None,
+            is_strict: false,
             step_budget: 10_000_000,
             seed: 1,
             listed_max: ANOMALIES_LISTED_MAX,
@@ -106,12 +110,25 @@ impl CheckSettings {
         self.can_compute(metric) && self.only.as_ref().map_or(by_default, |only| only.contains(&metric))
     }
 
+    /// Returns true if a violation of `metric` is an anomaly. Counters and sets are expected to be eventually
+    /// consistent, so a stronger guarantee is only measured unless it is requested explicitly.
+    fn reports(&self, metric: CheckMetric) -> bool {
+        let by_default = match metric {
+            _ if !self.model.is_mergeable() => true,
+            CheckMetric::UnwrittenValue | CheckMetric::LostUpdate => true,
+            CheckMetric::Stale => self.is_strict,
+            _ => false,
+        };
+        self.wants(metric) && (by_default || self.only.is_some())
+    }
+
     /// Returns true if the model supports `metric` and the history has the information that it needs.
     fn can_compute(&self, metric: CheckMetric) -> bool {
         let model_supports = match self.model {
             DataModel::Siblings => true,
             DataModel::Register => !metric.needs_siblings(),
             DataModel::Set | DataModel::List => metric.applies_to_collections(),
+            DataModel::Counter => metric.applies_to_counters(),
         };
         model_supports
             && !(self.missing.times && metric.needs_times())

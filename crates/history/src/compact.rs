@@ -85,7 +85,7 @@ impl CompactHistory {
                 HistoryRecord::Event(_) | HistoryRecord::Link(_) | HistoryRecord::Repair(_) => continue,
             };
             let line = reader.line();
-            operation.validate(line)?;
+            operation.validate(line, compact.model)?;
             compact.push(&operation);
             compact.record_written_value(&operation, line)?;
             lines.push(to_u32(line));
@@ -330,7 +330,7 @@ impl CompactHistory {
 
     /// Records the line on which a value was written. Returns an error if the value was written before.
     fn record_written_value(&mut self, operation: &Operation, line: usize) -> Result<(), HistoryReadError> {
-        let Some(value) = &operation.value else { return Ok(()) };
+        let Some(value) = operation.unique_value(self.model) else { return Ok(()) };
         let at = self.values.intern(value.as_bytes()) as usize;
         let id = operation.id;
         if self.written_on.len() <= at {

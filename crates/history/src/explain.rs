@@ -2,7 +2,7 @@
 //! responding replicas did not, and what would have made the read fresh. The analysis uses only the history,
 //! and reports when the history lacks the traces that it needs.
 
-use crate::history::{ConsistencyLevel, History, Operation, OperationKind, ReplicaSpan};
+use crate::history::{ConsistencyLevel, DataModel, History, Operation, OperationKind, ReplicaSpan};
 use crate::metrics::{StalenessChecker, VisibilityEvidence, WriteIndex, WriteOrder, for_each_missed_set};
 use serde::{Deserialize, Serialize};
 use std::cmp::Reverse;
@@ -82,7 +82,7 @@ pub struct ReplicaTimeline {
     pub cause: Option<StalenessCause>,
 }
 
-/// The operation is not a stale read, so there is nothing to explain.
+/// The operation is not a stale read with a known missed write, so there is nothing to explain.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum NotStaleError {
     /// No operation has the id.
@@ -97,6 +97,12 @@ pub enum NotStaleError {
     /// The read saw every write acknowledged before it was sent.
     #[error("get {0} was not stale: it reflected every previously acknowledged write of key {1}")]
     Fresh(u64, String),
+    /// The keys are counters.
+    #[error(
+        "the reads of counters cannot be explained, because a total does not identify the missed increments\n\
+         hint: run the experiment with `--workload sets`"
+    )]
+    Counter,
 }
 
 /// Explains why the read with the id `read` was stale.
@@ -104,6 +110,9 @@ pub enum NotStaleError {
 /// # Errors
 /// Returns [`NotStaleError`] if the id does not belong to a stale read.
 pub fn explain(history: &History, read: u64) -> Result<StaleReadExplanation, NotStaleError> {
+    if history.header.model == DataModel::Counter {
+        return Err(NotStaleError::Counter);
+    }
     let operation = history
         .operations
         .iter()

@@ -73,13 +73,22 @@ pub enum DataModel {
     Siblings,
     /// A put overwrites the current value.
     Register,
-    /// A put adds its value to an unordered set.
+    /// A put adds its value to an unordered set, and a delete removes its value. A delete that did not find
+    /// the element has the outcome [`NotFound`](OperationOutcome::NotFound).
     Set,
     /// A put appends its value to a list.
     List,
+    /// A put adds its value, a decimal integer, to a total that starts at 0. A get returns the total.
+    Counter,
 }
 
 impl DataModel {
+    /// Returns true for counters and sets, whose concurrent writes merge into one value.
+    #[must_use]
+    pub const fn is_mergeable(self) -> bool {
+        matches!(self, Self::Set | Self::Counter)
+    }
+
     #[expect(clippy::trivially_copy_pass_by_ref, reason = "serde asks so")]
     fn is_siblings(&self) -> bool {
         *self == Self::Siblings
@@ -113,7 +122,8 @@ pub struct Operation {
     /// For a write, the id of the earlier operation on this key whose causal context it supplied.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub basis: Option<u64>,
-    /// For a put, the value written. No other put in the history writes the same value.
+    /// For a put, the value written. No other put in the history writes the same value, except to a counter.
+    /// For a delete from a set, the element.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub value: Option<String>,
     /// For a write, the dot that it was assigned, if the client learned it.
@@ -314,6 +324,29 @@ impl Operation {
     #[must_use]
     pub fn is_answered(&self) -> bool {
         matches!(self.outcome, OperationOutcome::Ok | OperationOutcome::NotFound)
+    }
+
+    /// Returns the time at which the client received a result.
+    pub(crate) fn answered_at(&self) -> Option<u64> {
+        self.done.filter(|_| self.is_answered())
+    }
+
+    /// Returns true for a delete that removed an element from a set, or may have done so.
+    pub(crate) fn may_remove_element(&self) -> bool {
+        self.kind == OperationKind::Delete
+            && matches!(self.outcome, OperationOutcome::Ok | OperationOutcome::Unknown { .. })
+    }
+
+    /// Returns the amount that a put added to a counter, or the total that a get returned. Returns `None` if
+    /// the operation has no such integer.
+    pub(crate) fn counter_value(&self) -> Option<i64> {
+        let value = match (self.kind, &self.returned[..]) {
+            (OperationKind::Put, _) => &self.value,
+            (OperationKind::Get, []) => return Some(0),
+            (OperationKind::Get, [total]) => &total.value,
+            _ => return None,
+        };
+        value.as_ref()?.parse().ok()
     }
 }
 

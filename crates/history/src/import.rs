@@ -51,7 +51,8 @@ pub enum ImportError {
     #[error(
         "line {line}: unsupported workload: {what}\n\
          hint: chinwag checks registers (read, write, cas), mutexes (acquire, release), sets (add, \
-         broadcast), lists (append) and transactions of reads with writes or appends"
+         broadcast, remove), counters (add, increment, decrement), lists (append) and transactions of reads \
+         with writes or appends"
     )]
     Unsupported {
         /// The line number, starting at 1.
@@ -118,6 +119,8 @@ impl FileInterpretation {
 pub struct ImportedHistory {
     /// The client operations, in order of invocation.
     pub calls: Vec<ImportedCall>,
+    /// The ids of the reads that are marked `:final?`, as Maelstrom marks those after its recovery period.
+    pub final_reads: BTreeSet<u64>,
     /// The inferred data model.
     pub model: DataModel,
     /// The number of events in the file, including those of the nemesis.
@@ -180,8 +183,10 @@ pub enum CallAction {
     CompareAndSet(RegisterValue, RegisterValue),
     /// An append of this string to the current string.
     Append(EdnText),
-    /// An add of this element to a set or list.
+    /// An add of this element to a set or list, or of this integer to a counter.
     Add(EdnText),
+    /// A remove of this element from a set.
+    Remove(EdnText),
     /// A read of a set or list that returned these elements.
     ReadAll(Vec<EdnText>),
 }
@@ -291,22 +296,23 @@ impl ImportedHistory {
 }
 
 impl CallAction {
-    /// Returns the value written, or `None` for a read.
+    /// Returns the value written, or `None` for a read or a remove.
     fn written(&self) -> Option<Option<&EdnText>> {
         match self {
             Self::Write(value) | Self::CompareAndSet(_, value) => Some(value.as_ref()),
             Self::Append(text) | Self::Add(text) => Some(Some(text)),
-            Self::Read(_) | Self::ReadAll(_) => None,
+            Self::Read(_) | Self::ReadAll(_) | Self::Remove(_) => None,
         }
     }
 }
 
 impl ImportedCall {
     fn to_operation(&self) -> Operation {
-        let (kind, value) = match self.action.written() {
-            None => (OperationKind::Get, None),
-            Some(None) => (OperationKind::Delete, None),
-            Some(value) => (OperationKind::Put, value.cloned()),
+        let (kind, value) = match (&self.action, self.action.written()) {
+            (CallAction::Remove(element), _) => (OperationKind::Delete, Some(element.clone())),
+            (_, None) => (OperationKind::Get, None),
+            (_, Some(None)) => (OperationKind::Delete, None),
+            (_, Some(value)) => (OperationKind::Put, value.cloned()),
         };
         let returned = match &self.action {
             CallAction::Read(value) => value.as_slice(),

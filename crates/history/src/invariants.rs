@@ -10,11 +10,13 @@ use crate::metrics::{VisibilityEvidence, WriteOrder, WriteSet};
 use serde::{Deserialize, Serialize};
 
 mod causality;
+mod data_types;
 mod lww;
 mod quorums;
 
 use causality::resurrected_on;
 pub(crate) use causality::{false_concurrency_on, false_dominance_on};
+pub use data_types::check_data_type_invariants;
 pub use lww::lost_to_older_writes;
 pub use quorums::missed_by_quorums;
 
@@ -35,7 +37,8 @@ pub enum Invariant {
     AcknowledgedWriteKept,
     /// In a last-writer-wins bucket, no acknowledged write is replaced by an older one.
     LatestWriteKept,
-    /// Every value that is read or stored was put to that key by a write that was not rejected.
+    /// Every value that is read or stored was put to that key by a write that was not rejected. No read
+    /// of a counter exceeds the attempted increments.
     ValueWritten,
     /// All primaries of a key store the same versions.
     Converged,
@@ -45,7 +48,8 @@ pub enum Invariant {
     ViewComplete,
     /// No sibling that a read returns supersedes another.
     FalseConcurrency,
-    /// No primary stores a version that an acknowledged put or delete superseded.
+    /// No primary stores a version that an acknowledged put or delete superseded. No element that was
+    /// removed from a set returns.
     OverwrittenStaysGone,
     /// Every write that a read's causal context covers was returned or superseded.
     FalseDominance,
@@ -143,8 +147,8 @@ pub fn lost_acknowledged_writes(
     disks_lost: usize,
 ) -> Vec<InvariantViolation> {
     let evidence = match history.model() {
-        DataModel::Siblings | DataModel::Set | DataModel::List => VisibilityEvidence::Returned,
-        DataModel::Register => VisibilityEvidence::RealTime,
+        DataModel::Siblings => VisibilityEvidence::Returned,
+        model => VisibilityEvidence::for_model(model),
     };
     let lost = |(key, operations): (&str, Vec<Operation>)| {
         lost_on_key(key, &WriteOrder::new(operations.iter().collect(), evidence), state, disks_lost)

@@ -18,6 +18,8 @@
 //! certainly came after the returned version: `w ⊑ r` holds unless `w` began after the returned version's
 //! write had ended, or after a read that returned that version had ended.
 //!
+//! For counters and sets, the returned value decides which writes are visible: see [`VisibilityEvidence`].
+//!
 //! A causal context is assumed to be transitively closed, as in a correct store, so a history that records
 //! contexts must also record the dots of acknowledged writes. Unanswered gets are counted but not checked. A
 //! put is identified by its value and a delete by its dot. A delete whose dot the client never learned cannot
@@ -55,6 +57,7 @@ pub use interval::{Rate, score_interval, wilson};
 use interval::{isotonic, mean_interval};
 pub use latency::{LatencyDistribution, LatencyQuantile, LatencySamples, OperationLatencies, latencies};
 use latency::{response_time_ns, service_time_ns};
+pub(crate) use order::CounterBounds;
 pub use order::{VisibilityEvidence, WriteOrder};
 pub(crate) use quantile::quantile_ms;
 pub use quantile::{nearest_rank, supports_quantile};

@@ -80,6 +80,11 @@ pub fn milliseconds(value: Option<f64>) -> String {
     }
 }
 
+/// Formats a count with a noun whose plural ends in "s": `1 key`, `2 keys`.
+pub fn counted(count: u64, noun: &str) -> String {
+    format!("{count} {noun}{}", if count == 1 { "" } else { "s" })
+}
+
 /// Formats a number with `digits` decimals.
 pub fn decimal(value: Option<f64>, digits: usize) -> String {
     value.map_or_else(|| "-".to_owned(), |value| format!("{value:.digits$}"))

@@ -113,6 +113,10 @@ fn headline(summary: &RunSummary) -> String {
         DataModel::Siblings | DataModel::Set | DataModel::List => {
             "A read is stale if it missed any write that had been acknowledged before it was sent."
         }
+        DataModel::Counter => {
+            "A read of a counter is stale if it is below the sum of the increments that had been acknowledged before it was \
+             sent. Concurrent increments can hide a missed one, so the rates are lower bounds."
+        }
         DataModel::Register => {
             "The store keeps only the last value of each key (model: register). A read is stale if a newer write had been \
              acknowledged before the read was sent. A write is newer if it began after the returned write had ended."

@@ -56,6 +56,9 @@ pub(crate) struct CheckCommand {
     /// Compute only these metrics, named as in the report
     #[arg(long = "metrics", alias = "only", value_name = "METRIC", value_delimiter = ',')]
     only: Vec<CheckMetric>,
+    /// Report stale reads of counters and sets as anomalies, as for a store with strict quorums
+    #[arg(long, conflicts_with = "only")]
+    strict: bool,
     /// Maximum clock skew between clients, e.g. 5ms; each operation's time interval is extended by this
     /// amount at both ends
     #[arg(long, value_name = "TIME", value_parser = humantime::parse_duration, default_value = "0s")]
@@ -75,7 +78,7 @@ pub(crate) struct CheckCommand {
     json: bool,
     /// Test the checker itself, by comparing every metric with an independent implementation and with known
     /// results
-    #[arg(long, conflicts_with_all = ["history", "model", "initial", "only", "clock_bound", "budget", "reads"])]
+    #[arg(long, conflicts_with_all = ["history", "model", "initial", "only", "strict", "clock_bound", "budget", "reads"])]
     #[arg(hide_short_help = true)]
     self_test: bool,
 }
@@ -250,7 +253,13 @@ impl CheckCommand {
         };
         let only = (!self.only.is_empty()).then(|| self.only.iter().copied().collect());
         let listed_max = if self.json { usize::MAX } else { ANOMALIES_LISTED_MAX };
-        CheckSettings { only, step_budget: self.budget, listed_max, ..CheckSettings::new(model) }
+        CheckSettings {
+            only,
+            is_strict: self.strict,
+            step_budget: self.budget,
+            listed_max,
+            ..CheckSettings::new(model)
+        }
     }
 
     fn self_test(&self) -> Result<Exit, CliError> {

@@ -5,7 +5,7 @@ use std::path::PathBuf;
 use chinwag_observer::explain::{
     NotStaleError, StaleReadExplanation, explain, format_stale_reads, worst_stale_reads,
 };
-use chinwag_observer::history::{History, Operation};
+use chinwag_observer::history::{DataModel, History, Operation};
 use clap::Args;
 use serde_json::json;
 
@@ -48,6 +48,10 @@ impl ExplainCommand {
     pub(crate) fn run(self) -> Result<Exit, CliError> {
         let history = read_history(&self.run)?;
         match self.read {
+            _ if history.header.model == DataModel::Counter => {
+                output::print_stderr(&format!("error: {}", NotStaleError::Counter));
+                Ok(Exit::Failed)
+            }
             Some(read) => self.explain(&history, read),
             None if !history.operations.iter().any(Operation::is_answered_read) => {
                 output::print_stderr("undecided: the history has no successful read");

@@ -4,7 +4,7 @@
 
 use std::collections::BTreeMap;
 
-use crate::history::Operation;
+use crate::history::{Operation, OperationKind};
 use crate::metrics::{StalenessChecker, WriteOrder};
 
 /// The result for one key.
@@ -14,6 +14,7 @@ pub(crate) enum CollectionResult {
     /// Holds the ids of the operations that prove the violation.
     NotLinearizable(Vec<u64>),
     /// An element was appended to a list more than once, so the append that a read returned is ambiguous.
+    /// Or elements were removed from a set, so the returned elements do not order the reads.
     Unknown,
 }
 
@@ -28,7 +29,7 @@ struct RankedOperation {
 
 impl RankedOperation {
     fn new(rank: usize, operation: &Operation) -> Self {
-        let end_ns = operation.done.filter(|_| operation.is_answered()).unwrap_or(u64::MAX);
+        let end_ns = operation.answered_at().unwrap_or(u64::MAX);
         Self { rank, start_ns: operation.sent, end_ns, id: operation.id }
     }
 }
@@ -39,6 +40,9 @@ pub(crate) fn check_collection(
     check: &StalenessChecker<'_>,
     is_list: bool,
 ) -> CollectionResult {
+    if order.writes().any(|(_, write)| write.kind == OperationKind::Delete) {
+        return CollectionResult::Unknown;
+    }
     let reads = check.reads.iter().map(|&index| order.operations()[index]);
     let mut reads: Vec<(&Operation, Vec<&str>)> = reads.map(|read| (read, elements(read, is_list))).collect();
     reads.sort_by_cached_key(|(_, elements)| elements.len());

@@ -3,6 +3,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use crate::history::OperationKind;
 use crate::metrics::{StalenessChecker, WriteIndex, WriteOrder};
 use serde::{Deserialize, Serialize};
 
@@ -20,6 +21,19 @@ pub struct ElementCounts {
     pub lost: u64,
     /// Elements with no evidence either way: they were never known to exist, or no read was sent after that.
     pub never_read: u64,
+    /// Elements that a client removed, or may have removed.
+    #[serde(default)]
+    pub removed: u64,
+    /// Removed elements that a final read returned, although their removal was acknowledged.
+    #[serde(default)]
+    pub resurrected: u64,
+}
+
+impl ElementCounts {
+    /// Returns the number of elements whose final state was checked.
+    pub(crate) fn checked(self) -> u64 {
+        self.stable + self.lost + self.removed
+    }
 }
 
 impl std::ops::AddAssign for ElementCounts {
@@ -29,6 +43,8 @@ impl std::ops::AddAssign for ElementCounts {
         self.stale += other.stale;
         self.lost += other.lost;
         self.never_read += other.never_read;
+        self.removed += other.removed;
+        self.resurrected += other.resurrected;
     }
 }
 
@@ -36,7 +52,7 @@ impl std::ops::AddAssign for ElementCounts {
 #[derive(Debug, Default)]
 pub(crate) struct ElementOutcomes {
     pub(crate) elements: ElementCounts,
-    /// One write for each lost element.
+    /// One write for each lost or resurrected element.
     pub(crate) lost: BTreeSet<WriteIndex>,
 }
 
@@ -49,6 +65,10 @@ struct ElementObservations {
     last_present: Option<usize>,
     last_absent: Option<usize>,
     write: Option<WriteIndex>,
+    may_be_removed: bool,
+    /// An acknowledged add and an acknowledged remove that a final read missed.
+    lost_add: Option<WriteIndex>,
+    lost_remove: Option<WriteIndex>,
 }
 
 impl ElementObservations {
@@ -58,17 +78,26 @@ impl ElementObservations {
 }
 
 impl ElementOutcomes {
-    pub(crate) fn new(order: &WriteOrder<'_>, checker: &StalenessChecker<'_>) -> Self {
+    /// Classifies the elements of one key. `final_reads` holds operation indexes.
+    pub(crate) fn new(order: &WriteOrder<'_>, checker: &StalenessChecker<'_>, final_reads: &[usize]) -> Self {
+        let missed = BTreeSet::from_iter(final_reads.iter().flat_map(|&read| checker.missed_by(read)));
         let operations = order.operations();
-        let tried =
-            operations.iter().filter_map(|op| Some((op.value.as_deref()?, ElementObservations::default())));
+        let adds = operations.iter().filter(|it| it.kind == OperationKind::Put);
+        let tried = adds.filter_map(|op| Some((op.value.as_deref()?, ElementObservations::default())));
         let mut observations: BTreeMap<&str, ElementObservations> = tried.collect();
         for (write_index, write) in order.writes() {
             let Some(element) = write.value.as_deref().and_then(|value| observations.get_mut(value)) else {
                 continue;
             };
-            element.write = element.write.or(Some(write_index));
-            element.record_known(write.done.filter(|_| write.is_answered()));
+            let lost = missed.get(&write_index).copied();
+            if write.kind == OperationKind::Put {
+                element.write = element.write.or(Some(write_index));
+                element.lost_add = element.lost_add.or(lost);
+                element.record_known(write.answered_at());
+            } else {
+                element.may_be_removed |= write.may_remove_element();
+                element.lost_remove = element.lost_remove.or(lost);
+            }
         }
         for (read, &index) in checker.reads.iter().enumerate() {
             for value in operations[index].returned.iter().filter_map(|version| version.value.as_deref()) {
@@ -96,9 +125,17 @@ impl ElementOutcomes {
     }
 
     fn add(&mut self, element: &ElementObservations, is_missed: bool) {
-        let ElementCounts { tried, stable, stale, lost, never_read } = &mut self.elements;
+        let ElementCounts { tried, stable, stale, lost, never_read, removed, resurrected } =
+            &mut self.elements;
         *tried += 1;
-        if element.last_absent < element.last_present {
+        if let Some(add) = element.lost_add {
+            *lost += 1;
+            self.lost.insert(add);
+        } else if element.may_be_removed {
+            *removed += 1;
+            *resurrected += u64::from(element.lost_remove.is_some());
+            self.lost.extend(element.lost_remove);
+        } else if element.last_absent < element.last_present {
             *stable += 1;
             *stale += u64::from(is_missed);
         } else if is_missed {

@@ -8,7 +8,7 @@ use crate::atomicity::{ABSENT, AFTER_ALL, RegisterAction, RegisterCall, ValueId}
 use crate::compact::CompactHistory;
 use crate::history::DataModel;
 use crate::import::{CallAction, CallOutcome, ImportedCall, ImportedHistory};
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::rc::Rc;
 
 impl ImportedHistory {
@@ -19,7 +19,7 @@ impl ImportedHistory {
         let mut settings = settings.clone();
         settings.missing = MissingInformation {
             times: !self.is_timed,
-            writers: self.repeats_values(),
+            writers: self.model != DataModel::Counter && self.repeats_values(),
             levels: true,
             answers: !self.has_known_writers,
             clocks: self.has_unapplied_skew,
@@ -57,7 +57,10 @@ pub fn check_imported(
 
 /// The imported calls that did not fail, grouped by key.
 #[derive(Debug)]
-pub(crate) struct CallsByKey<'a>(BTreeMap<&'a str, Vec<&'a ImportedCall>>);
+pub(crate) struct CallsByKey<'a> {
+    keys: BTreeMap<&'a str, Vec<&'a ImportedCall>>,
+    final_reads: &'a BTreeSet<u64>,
+}
 
 impl<'a> CallsByKey<'a> {
     fn new(imported: &'a ImportedHistory) -> Self {
@@ -65,22 +68,30 @@ impl<'a> CallsByKey<'a> {
         for call in imported.calls.iter().filter(|call| call.outcome != CallOutcome::Failed) {
             keys.entry(&call.key).or_default().push(call);
         }
-        Self(keys)
+        Self { keys, final_reads: &imported.final_reads }
+    }
+
+    /// Returns true if the file marks the read with this id as final.
+    pub(crate) fn is_final(&self, id: u64) -> bool {
+        self.final_reads.contains(&id)
     }
 
     /// Returns true if any response reveals the store's state: that of a read or of a compare-and-set.
     pub(crate) fn has_observations(&self) -> bool {
         let reveals_state = |call: &&ImportedCall| {
             call.outcome == CallOutcome::Answered
-                && !matches!(call.action, CallAction::Write(_) | CallAction::Append(_) | CallAction::Add(_))
+                && matches!(
+                    call.action,
+                    CallAction::Read(_) | CallAction::ReadAll(_) | CallAction::CompareAndSet(..)
+                )
         };
-        self.0.values().flatten().any(reveals_state)
+        self.keys.values().flatten().any(reveals_state)
     }
 
     /// Returns one key's operations as register calls, and the table of their value ids.
     pub(crate) fn calls(&self, key: &str) -> (Vec<RegisterCall>, ValueTable) {
         let mut values = ValueTable::default();
-        let calls = self.0.get(key).into_iter().flatten().filter_map(|call| values.call(call)).collect();
+        let calls = self.keys.get(key).into_iter().flatten().filter_map(|call| values.call(call)).collect();
         (calls, values)
     }
 }
@@ -131,7 +142,7 @@ impl ValueTable {
             }
             CallAction::Write(value) => RegisterAction::Write(value_id(value)),
             CallAction::Append(text) => RegisterAction::Append(self.intern(text)),
-            CallAction::Add(_) | CallAction::ReadAll(_) => return None,
+            CallAction::Add(_) | CallAction::Remove(_) | CallAction::ReadAll(_) => return None,
         };
         let end = call
             .end

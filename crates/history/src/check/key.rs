@@ -19,7 +19,7 @@ pub(crate) struct KeyCheck<'a> {
     /// The acknowledged writes that were lost.
     pub(crate) lost: BTreeSet<WriteIndex>,
     /// Whether lost updates can be detected: the key was read after its last write ended, and the last two
-    /// such reads returned the same versions. For a set or list: some element is stable or lost.
+    /// such reads returned the same versions. For a set or list: some element is stable, lost or removed.
     pub(crate) is_quiescent: bool,
     /// The history index of the last read, which is the evidence for lost updates.
     pub(crate) last_read: Option<u32>,
@@ -37,6 +37,7 @@ impl<'a> KeyCheck<'a> {
         order: &'a WriteOrder<'a>,
         checker: &'a StalenessChecker<'a>,
         model: DataModel,
+        final_reads: &[usize],
     ) -> Self {
         let mut key = Self {
             number,
@@ -48,10 +49,11 @@ impl<'a> KeyCheck<'a> {
             last_read: None,
             elements: ElementCounts::default(),
         };
-        if matches!(model, DataModel::Set | DataModel::List) {
-            key.find_lost_elements()
-        } else {
-            key.find_lost_updates()
+        match model {
+            DataModel::Siblings | DataModel::Register => key.find_lost_updates(),
+            DataModel::Set | DataModel::List => key.find_lost_elements(final_reads),
+            // A total does not identify the lost increments.
+            DataModel::Counter => {}
         }
         key
     }
@@ -70,13 +72,14 @@ impl<'a> KeyCheck<'a> {
         versions.filter_map(|version| self.order.writer_of(version)).collect()
     }
 
-    /// Finds the lost elements of a set or list. Nothing is overwritten, so an element that existed and is
+    /// Finds the lost elements of a set or list. An element that existed, was not removed, and is
     /// absent from all reads from some read on is lost, even if writes continue.
-    fn find_lost_elements(&mut self) {
-        let outcomes = ElementOutcomes::new(self.order, self.checker);
+    fn find_lost_elements(&mut self, final_reads: &[usize]) {
+        let outcomes = ElementOutcomes::new(self.order, self.checker, final_reads);
         (self.lost, self.elements) = (outcomes.lost, outcomes.elements);
-        self.is_quiescent = outcomes.elements.stable + outcomes.elements.lost > 0;
-        self.last_read = self.checker.reads.last().map(|&at| self.entry_indexes[at]);
+        self.is_quiescent = outcomes.elements.checked() > 0;
+        let stale = final_reads.iter().find(|&&read| self.checker.missed_by(read).next().is_some());
+        self.last_read = stale.or_else(|| final_reads.last()).map(|&at| self.entry_indexes[at]);
     }
 
     /// Finds lost updates: acknowledged writes that are visible to no read sent after the last write ended,

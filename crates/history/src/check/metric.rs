@@ -112,6 +112,11 @@ impl CheckMetric {
         !matches!(self, FalseConcurrency | FalseDominance | Seed | Siblings | Gamma | Delta | TwoAtomicity)
     }
 
+    /// Returns true if the metric can be computed from the totals of a counter.
+    pub(crate) fn applies_to_counters(self) -> bool {
+        matches!(self, Self::UnwrittenValue | Self::LostUpdate | Self::Stale | Self::Age | Self::TVisibility)
+    }
+
     /// Returns the metric's name on the command line and in JSON.
     #[must_use]
     pub fn name(self) -> &'static str {

@@ -5,6 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use super::anomaly::Anomaly;
 use super::collection;
+use super::counter::check_counter;
 use super::elements::ElementCounts;
 use super::imported::CallsByKey;
 use super::key::KeyCheck;
@@ -14,7 +15,7 @@ use super::reads::{AckedAndObserved, K_MAX, ReadAccumulator, StalenessSample, TE
 use super::register::{NoAppends, RegisterAccumulator, register_calls};
 use super::sessions::{SessionPositions, SessionViolation, ViolationCandidate, find_session_violations};
 use super::windows::{InconsistencyWindows, WriteWindow, write_windows};
-use super::{CheckReport, CheckSettings, DataModel};
+use super::{CheckReport, CheckSettings, DataModel, UndecidedReason};
 use crate::compact::{CompactHistory, CompactOperation};
 use crate::history::{ConsistencyLevel, Operation, OperationKind};
 use crate::invariants::{InvariantViolation, false_concurrency_on, false_dominance_on};
@@ -49,6 +50,8 @@ struct CheckRun<'a> {
     lost_writes: BTreeSet<u32>,
     registers: RegisterAccumulator,
     elements: ElementCounts,
+    /// The number of counters that may or may not have lost increments.
+    undecided_counters: u64,
     /// Pairs of a read and a write that it returned, as history indexes.
     returned: Vec<(u32, u32)>,
     candidates: Vec<ViolationCandidate>,
@@ -74,6 +77,7 @@ impl<'a> CheckRun<'a> {
             lost_writes: BTreeSet::new(),
             registers: RegisterAccumulator::default(),
             elements: ElementCounts::default(),
+            undecided_counters: 0,
             returned: Vec::new(),
             candidates: Vec::new(),
             read_violations: Vec::new(),
@@ -85,12 +89,27 @@ impl<'a> CheckRun<'a> {
         let order =
             WriteOrder::new(operations.iter().collect(), VisibilityEvidence::for_model(self.settings.model));
         let checker = StalenessChecker::new(&order);
-        let key =
-            KeyCheck::new(number, self.history.entry_indexes(number), &order, &checker, self.settings.model);
+        let final_reads = self.final_reads(&operations, &checker.reads);
+        let entry_indexes = self.history.entry_indexes(number);
+        let key = KeyCheck::new(number, entry_indexes, &order, &checker, self.settings.model, &final_reads);
         self.elements += key.elements;
 
         let before = self.violation_count();
-        self.check_staleness(&key);
+        let stale_reads = self.measure_staleness(&key);
+        if self.settings.model == DataModel::Counter {
+            let name = self.history.key(number);
+            let is_decided = check_counter(
+                name,
+                &key,
+                &stale_reads,
+                &final_reads,
+                self.settings,
+                &mut self.report.anomalies,
+            );
+            self.undecided_counters += u64::from(!is_decided);
+            return;
+        }
+        self.report_stale_reads(&key, &stale_reads);
         self.check_key_sessions(&key);
         if self.settings.wants(CheckMetric::Window) {
             self.windows.extend(write_windows(&order, &checker).into_iter().map(|(_, window)| window));
@@ -113,13 +132,24 @@ impl<'a> CheckRun<'a> {
         self.check_register(&key, is_explained);
     }
 
+    /// Selects the reads that must reflect all earlier writes to a counter, set or list: the reads that the
+    /// file marks as final, or else the last read.
+    fn final_reads(&self, operations: &[Operation], reads: &[usize]) -> Vec<usize> {
+        let is_marked =
+            |read: &usize| self.imported.is_some_and(|calls| calls.is_final(operations[*read].id));
+        let marked = Vec::from_iter(reads.iter().copied().filter(is_marked));
+        if marked.is_empty() { Vec::from_iter(reads.last().copied()) } else { marked }
+    }
+
     /// Returns the number of anomalies and read violations found so far.
     fn violation_count(&self) -> u64 {
         self.read_violations.len() as u64 + self.report.anomalies.counts.values().sum::<u64>()
     }
 
-    /// Records each read's staleness against acknowledged and against observed writes.
-    fn check_staleness(&mut self, key: &KeyCheck<'_>) {
+    /// Records each read's staleness against acknowledged and against observed writes. Returns the operation
+    /// indexes of the stale reads.
+    fn measure_staleness(&mut self, key: &KeyCheck<'_>) -> BTreeSet<usize> {
+        let mut stale_reads = BTreeSet::new();
         let order = key.order;
         let verdicts = key.checker.verdicts();
         for (verdict, &index) in verdicts.iter().zip(&key.checker.reads) {
@@ -132,26 +162,25 @@ impl<'a> CheckRun<'a> {
             };
             let block = BootstrapBlock::new(key.number, read.sent, self.end_ns);
             let accumulator = self.levels.entry(read.level).or_default();
-            accumulator.add(block, verdict, &samples, is_stale_by_baseline(key, index));
+            let is_baseline_stale =
+                self.settings.wants(CheckMetric::Seed) && is_stale_by_baseline(key, index);
+            accumulator.add(block, verdict, &samples, is_baseline_stale);
             let tenth = u128::from(read.sent) * TENTHS as u128 / (u128::from(self.end_ns) + 1);
             let values = read.returned.iter().filter(|version| version.value.is_some()).count() as u64;
             accumulator.add_siblings(usize::try_from(tenth).unwrap_or(0).min(TENTHS - 1), values);
+            stale_reads.extend((verdict.acknowledged.missing > 0).then_some(index));
+        }
+        stale_reads
+    }
 
-            if verdict.acknowledged.missing > 0 && self.settings.wants(CheckMetric::Stale) {
-                let before = key.checker.acknowledged.iter().take_while(|(end, _)| *end < read.sent);
-                let missed: Vec<WriteIndex> = before.map(|&(_, write_index)| write_index).collect();
-                let missed: Vec<WriteIndex> = missed
-                    .into_iter()
-                    .filter(|&write_index| !order.visible_to(index).contains(write_index))
-                    .collect();
-                if let Some(write_index) = key.pick_write_to_report(&missed) {
-                    self.record_violation(
-                        CheckMetric::Stale,
-                        key.entry_index(index),
-                        key.entry_index_of_write(write_index),
-                        None,
-                    );
-                }
+    fn report_stale_reads(&mut self, key: &KeyCheck<'_>, stale_reads: &BTreeSet<usize>) {
+        if !self.settings.reports(CheckMetric::Stale) {
+            return;
+        }
+        for &read in stale_reads {
+            if let Some(write) = key.pick_write_to_report(&Vec::from_iter(key.checker.missed_by(read))) {
+                let write = key.entry_index_of_write(write);
+                self.record_violation(CheckMetric::Stale, key.entry_index(read), write, None);
             }
         }
     }
@@ -197,7 +226,7 @@ impl<'a> CheckRun<'a> {
         }
         self.lost_writes.extend(key.lost.iter().map(|&write_index| key.entry_index_of_write(write_index)));
         self.lost.0 += key.lost.len() as u64;
-        let elements = key.elements.stable + key.elements.lost;
+        let elements = key.elements.checked();
         self.lost.1 += if elements > 0 { elements } else { key.checker.acknowledged.len() as u64 };
         for &write_index in &key.lost {
             let write = key.order.write(write_index);
@@ -207,9 +236,11 @@ impl<'a> CheckRun<'a> {
                 name: CheckMetric::LostUpdate,
                 key: self.history.key(key.number).to_owned(),
                 operations: [write.id].into_iter().chain(read).collect(),
-                what: if elements > 0 {
+                what: if elements > 0 && write.kind == OperationKind::Delete {
+                    format!("the element that delete {} removed is present in a final read", write.id)
+                } else if elements > 0 {
                     format!(
-                        "the element that {} added is missing from the final reads",
+                        "the element that {} added is missing from a final read",
                         format_operation(write.kind, write.id)
                     )
                 } else {
@@ -229,7 +260,11 @@ impl<'a> CheckRun<'a> {
         }
         for (index, value) in key.unwritten_values() {
             let read = key.order.operations()[index];
-            let writer = key.order.operations().iter().find(|op| op.value.as_ref() == Some(&value));
+            let writer = key
+                .order
+                .operations()
+                .iter()
+                .find(|op| op.kind == OperationKind::Put && op.value.as_ref() == Some(&value));
             self.report.anomalies.add(CheckMetric::UnwrittenValue, || Anomaly {
                 name: CheckMetric::UnwrittenValue,
                 key: self.history.key(key.number).to_owned(),
@@ -290,7 +325,7 @@ impl<'a> CheckRun<'a> {
             },
         };
         let Some(evidence) = evidence else { return };
-        if !is_explained {
+        if !is_explained && self.settings.reports(CheckMetric::Linearizability) {
             self.report.anomalies.add(CheckMetric::Linearizability, || Anomaly {
                 name: CheckMetric::Linearizability,
                 key: self.history.key(key.number).to_owned(),
@@ -333,7 +368,7 @@ impl<'a> CheckRun<'a> {
     }
 
     fn record_violation(&mut self, flag: CheckMetric, read: u32, write: u32, through: Option<u32>) {
-        if self.settings.wants(flag) {
+        if self.settings.reports(flag) {
             self.read_violations.push(ReadViolation { read, name: flag, write, through });
         }
     }
@@ -354,14 +389,18 @@ impl<'a> CheckRun<'a> {
             levels.map(|(&level, accumulator)| accumulator.report(level, settings)).collect();
         self.report.windows =
             settings.wants(CheckMetric::Window).then(|| InconsistencyWindows::estimate(self.windows));
-        self.report.lost =
-            settings.wants(CheckMetric::LostUpdate).then(|| Rate::new(self.lost.0, self.lost.1));
+        let counts_lost_writes =
+            settings.wants(CheckMetric::LostUpdate) && settings.model != DataModel::Counter;
+        self.report.lost = counts_lost_writes.then(|| Rate::new(self.lost.0, self.lost.1));
         self.report.registers = self.registers.report(settings);
         if matches!(settings.model, DataModel::Set | DataModel::List) {
             self.report.elements = Some(self.elements);
         }
         let has_observations =
             self.report.reads > 0 || self.imported.is_some_and(CallsByKey::has_observations);
+        if self.undecided_counters > 0 {
+            self.report.undecided.push(UndecidedReason::NoFinalRead(self.undecided_counters));
+        }
         self.report.conclude(settings, has_observations);
         self.report
     }

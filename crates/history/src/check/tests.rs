@@ -13,6 +13,8 @@ use proptest::prelude::{any, prop, proptest};
 use std::fs::File;
 use std::io::BufReader;
 
+mod data_types;
+
 fn open(name: &str) -> BufReader<File> {
     BufReader::new(File::open(format!("{}/tests/histories/{name}", env!("CARGO_MANIFEST_DIR"))).unwrap())
 }
@@ -392,7 +394,8 @@ fn elements_are_stable_lost_or_never_read() {
     };
     // Element 0 is missed once, element 1 is lost, and no read follows the add of element 2.
     let report = checked(&[add(0), read("#{}"), add(1), read("#{0 1}"), read("#{0}"), add(2)]);
-    let expected = ElementCounts { tried: 3, stable: 1, stale: 1, lost: 1, never_read: 1 };
+    let expected =
+        ElementCounts { tried: 3, stable: 1, stale: 1, lost: 1, never_read: 1, ..ElementCounts::default() };
     assert_eq!(report.elements, Some(expected), "{}", render(&report));
     assert_eq!(report.anomalies.counts.get(&CheckMetric::LostUpdate), Some(&1));
     let report = checked(&[add(0), read("#{0}"), add(0), read("#{0}")]);
@@ -411,7 +414,9 @@ fn incomparable_set_reads_are_not_linearizable() {
         "0) add 1",
         "1) add 2",
     ];
-    let report = check_log(&register_log(&events), &CheckSettings::new(DataModel::Register));
+    let only = Some([CheckMetric::Linearizability].into());
+    let report =
+        check_log(&register_log(&events), &CheckSettings { only, ..CheckSettings::new(DataModel::Set) });
     assert_eq!(
         listed_anomalies(&report),
         [(CheckMetric::Linearizability, vec![4, 3])],

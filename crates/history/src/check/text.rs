@@ -7,7 +7,7 @@ use super::reads::{AckedAndObserved, LevelReport, StalenessAges};
 use super::register::AtomicityDistances;
 use super::{CheckReport, CheckVerdict, DataModel, ElementCounts, MissingInformation};
 use crate::metrics::{KStaleness, Rate, RateEstimate, VisibilityCurve};
-use crate::text::{decimal, interval, milliseconds, percent, threshold_time};
+use crate::text::{counted, decimal, interval, milliseconds, percent, threshold_time};
 use std::fmt::Write as _;
 
 /// The maximum number of anomalies printed per metric.
@@ -25,6 +25,7 @@ pub fn render(report: &CheckReport) -> String {
         DataModel::Register => "register",
         DataModel::Set => "set",
         DataModel::List => "list",
+        DataModel::Counter => "counter",
     };
     let MissingInformation { times, writers, operations, .. } = report.untold;
     let length = if times { String::new() } else { format!(", {:.1} s", report.duration_ms / 1e3) };
@@ -32,13 +33,12 @@ pub fn render(report: &CheckReport) -> String {
         &mut out,
         "history",
         &format!(
-            "{} operations on {} keys in {} sessions{length}; {} reads, {} writes, {} with unknown \
-             outcome, {} rejected",
-            report.operations,
-            report.keys,
-            report.sessions,
-            report.reads,
-            report.writes,
+            "{} on {} in {}{length}; {}, {}, {} with unknown outcome, {} rejected",
+            counted(report.operations, "operation"),
+            counted(report.keys, "key"),
+            counted(report.sessions, "session"),
+            counted(report.reads, "read"),
+            counted(report.writes, "write"),
             report.unknown,
             report.refused
         ),
@@ -49,7 +49,8 @@ pub fn render(report: &CheckReport) -> String {
         interpretation.not_judged.iter().for_each(|part| write_line(&mut out, "not checked", part));
     }
     if operations > 0 {
-        let text = format!("{operations} operations such as leases, compactions and reads of old revisions");
+        let text =
+            counted(operations, "operation") + " such as leases, compactions and reads of old revisions";
         write_line(&mut out, "not checked", &text);
     }
     if times {
@@ -58,6 +59,9 @@ pub fn render(report: &CheckReport) -> String {
     if writers {
         let least = "some values were written more than once, so the rates are lower bounds";
         write_line(&mut out, "values", least);
+    }
+    if report.model == DataModel::Counter {
+        write_line(&mut out, "values", "a total can hide a missed increment, so the rates are lower bounds");
     }
     for level in &report.levels {
         render_level(&mut out, level, report.untold);
@@ -162,7 +166,7 @@ fn missed(missed: &KStaleness) -> String {
 fn ages(ages: &StalenessAges) -> String {
     let StalenessAges { n, p50_ms, p99_ms, max_ms } = ages;
     let [p50, p99, max] = [p50_ms, p99_ms, max_ms].map(|age_ms| milliseconds(*age_ms));
-    format!("p50 {p50}, p99 {p99}, max {max} ({n} stale reads)")
+    format!("p50 {p50}, p99 {p99}, max {max} ({})", counted(*n, "stale read"))
 }
 
 fn curve(curve: &VisibilityCurve) -> String {
@@ -181,18 +185,23 @@ fn render_history_metrics(out: &mut String, report: &CheckReport) {
             format!("{} within {}", percent(Some(closed.share)), milliseconds(closed.after_ms))
         });
         let closed = closed.collect::<Vec<_>>().join(", ");
-        let of = format!("{} writes, {} of them censored", windows.writes, windows.censored);
+        let of = format!("{}, {} of them censored", counted(windows.writes, "write"), windows.censored);
         write_line(
             out,
             "inconsistency windows",
             &format!("{closed}; longest {} ({of})", milliseconds(Some(windows.longest_ms))),
         );
     }
-    if let Some(ElementCounts { tried, stable, stale, lost, never_read }) = report.elements {
-        let text = format!(
+    if let Some(ElementCounts { tried, stable, stale, lost, never_read, removed, resurrected }) =
+        report.elements
+    {
+        let mut text = format!(
             "{tried} attempted; {stable} stable ({stale} initially stale), {lost} lost, {never_read} never \
              read"
         );
+        if removed > 0 {
+            write!(text, ", {removed} removed ({resurrected} resurrected)").ok();
+        }
         write_line(out, "elements", &text);
     }
     if let (Some(lost), None) = (&report.lost, &report.elements) {
@@ -207,8 +216,10 @@ fn render_history_metrics(out: &mut String, report: &CheckReport) {
         return;
     }
     let of = format!(
-        "{} of {} keys, {} of them with unique values",
-        registers.registers, registers.keys, registers.zoned
+        "{} of {}, {} of them with unique values",
+        registers.registers,
+        counted(registers.keys, "key"),
+        registers.zoned
     );
     if report.elements.is_none() {
         write_line(out, "keys without siblings", &of);
@@ -219,10 +230,11 @@ fn render_history_metrics(out: &mut String, report: &CheckReport) {
         }
     }
     if let Some(two_atomic) = registers.two_atomic {
-        write_line(out, "  2-atomic", &format!("{two_atomic} of {} keys", registers.zoned));
+        write_line(out, "  2-atomic", &format!("{two_atomic} of {}", counted(registers.zoned, "key")));
     }
     if let Some(keys) = registers.linearizable {
-        let text = format!("{} keys; {} not linearizable, {} undecided", keys.yes, keys.no, keys.unknown);
+        let text =
+            format!("{}; {} not linearizable, {} undecided", counted(keys.yes, "key"), keys.no, keys.unknown);
         write_line(out, "  linearizable", &text);
     }
 }
@@ -230,8 +242,9 @@ fn render_history_metrics(out: &mut String, report: &CheckReport) {
 fn distances_text(distances: &AtomicityDistances) -> String {
     let [p50, max] = [distances.p50_ms, distances.max_ms].map(milliseconds);
     format!(
-        "zero for {} keys, infinite for {}; other keys: p50 {p50}, max {max}",
-        distances.none, distances.endless
+        "zero for {}, infinite for {}; other keys: p50 {p50}, max {max}",
+        counted(distances.none, "key"),
+        distances.endless
     )
 }
 
@@ -256,8 +269,18 @@ fn render_anomalies(out: &mut String, anomalies: &AnomalyReport) {
 fn render_verdict(out: &mut String, report: &CheckReport) {
     let reasons: Vec<String> = report.undecided.iter().map(ToString::to_string).collect();
     let reasons = reasons.join("; ");
+    let has_stale_reads =
+        |level: &LevelReport| level.stale.as_ref().is_some_and(|stale| stale.acknowledged.rate.count > 0);
     match report.verdict {
         CheckVerdict::Unasked => Ok(()),
+        CheckVerdict::NoAnomaly
+            if report.model.is_mergeable() && report.levels.iter().any(has_stale_reads) =>
+        {
+            writeln!(
+                out,
+                "\nno anomaly found; stale reads of counters and sets are anomalies only with --strict"
+            )
+        }
         CheckVerdict::NoAnomaly => writeln!(out, "\nno anomaly found"),
         CheckVerdict::Anomalies if reasons.is_empty() => Ok(()),
         CheckVerdict::Anomalies => writeln!(out, "\nsome checks were undecided: {reasons}"),

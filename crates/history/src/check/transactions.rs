@@ -5,6 +5,7 @@
 
 use super::CheckVerdict;
 use crate::import::{FileInterpretation, ImportedTransactions};
+use crate::text::counted;
 use adya::{Opts, Valid, Workload};
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
@@ -101,8 +102,8 @@ impl IsolationReport {
     #[must_use]
     pub fn render(&self) -> String {
         let mut out = format!(
-            "history      {} transactions on {}\nparsed as    {}\n",
-            self.transactions,
+            "history      {} on {}\nparsed as    {}\n",
+            counted(self.transactions, "transaction"),
             self.keys,
             self.interpretation.read_as.join("; ")
         );

@@ -4,6 +4,7 @@
 use super::metric::CheckMetric;
 use super::{CheckReport, CheckSettings};
 use crate::history::DataModel;
+use crate::text::counted;
 use serde::{Deserialize, Serialize};
 use std::fmt;
 
@@ -44,6 +45,10 @@ pub enum UndecidedReason {
     TooLong(u64),
     /// This many lists had an element appended more than once, so the order of their appends is unknown.
     Repeated(u64),
+    /// This many sets had elements removed, which the linearizability check does not support.
+    Removals(u64),
+    /// The last read of this many counters was stale, and was sent while increments were in progress.
+    NoFinalRead(u64),
     /// This many keys returned siblings, so linearizability does not apply to them.
     NoRegisters(u64),
     /// This many keys have unsupported operations.
@@ -61,7 +66,7 @@ pub enum UndecidedReason {
 
 impl fmt::Display for UndecidedReason {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let keys = |keys: u64| if keys == 1 { "1 key".to_owned() } else { format!("{keys} keys") };
+        let keys = |count| counted(count, "key");
         match *self {
             Self::NoReads => f.write_str("the history has no successful read"),
             Self::Budget(n) => {
@@ -81,6 +86,13 @@ impl fmt::Display for UndecidedReason {
                     keys(n)
                 )
             }
+            Self::Removals(n) => write!(f, "linearizability was not checked for {} with removals", keys(n)),
+            Self::NoFinalRead(n) => write!(
+                f,
+                "increments may have been lost on {}, where the last read was stale and no read followed the \
+                 last increment",
+                keys(n)
+            ),
             Self::NoRegisters(n) => write!(f, "linearizability does not apply to {} with siblings", keys(n)),
             Self::KeysLeftOut(n) => write!(f, "the check skipped {} with unsupported operations", keys(n)),
             Self::Causality => f.write_str(
@@ -115,11 +127,13 @@ impl CheckReport {
         if !has_observations {
             undecided.push(UndecidedReason::NoReads);
         }
-        if let Some(keys) = self.registers.linearizable {
-            let reason = if self.model == DataModel::List {
-                UndecidedReason::Repeated
-            } else {
-                UndecidedReason::Budget
+        if let Some(keys) =
+            self.registers.linearizable.filter(|_| settings.reports(CheckMetric::Linearizability))
+        {
+            let reason = match self.model {
+                DataModel::List => UndecidedReason::Repeated,
+                DataModel::Set => UndecidedReason::Removals,
+                DataModel::Siblings | DataModel::Register | DataModel::Counter => UndecidedReason::Budget,
             };
             let by_budget = keys.unknown - keys.too_long;
             undecided.extend((by_budget > 0).then(|| reason(by_budget)));
@@ -127,17 +141,19 @@ impl CheckReport {
             let others = self.registers.keys - self.registers.registers;
             undecided.extend((others > 0).then_some(UndecidedReason::NoRegisters(others)));
         }
-        if settings.wants(CheckMetric::Causal) && !self.causality_checked {
+        if settings.reports(CheckMetric::Causal) && !self.causality_checked {
             undecided.push(UndecidedReason::Causality);
         }
         // Most histories end while writes are still running, so mention this only if lost updates were
         // requested explicitly.
         if is_requested(CheckMetric::LostUpdate)
             && has_observations
+            && self.model != DataModel::Counter
             && self.lost.as_ref().is_none_or(|lost| lost.n == 0)
         {
             undecided.push(UndecidedReason::NothingAtRest);
         }
+        undecided.append(&mut self.undecided);
         self.verdict = CheckVerdict::new(!self.anomalies.is_empty(), !undecided.is_empty());
         self.undecided = undecided;
     }

@@ -3,7 +3,8 @@
 //! `docs/reference/history.md`.
 
 use super::{
-    History, HistoryHeader, LinkChange, Operation, OperationKind, RepairEvent, ReplicaSpan, ScenarioEvent,
+    DataModel, History, HistoryHeader, LinkChange, Operation, OperationKind, RepairEvent, ReplicaSpan,
+    ScenarioEvent,
 };
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
@@ -322,12 +323,12 @@ impl History {
                 HistoryRecord::MeasuredFrom(time_ns) => history.measured_from_ns = time_ns,
                 HistoryRecord::Operation(operation) => {
                     let id = operation.id;
-                    operation.validate(line)?;
+                    operation.validate(line, reader.header.model)?;
                     if let Some(first) = ids.insert(id, line) {
                         return Err(HistoryReadError::IdRepeated { line, id, first });
                     }
-                    let written = operation.value.clone().and_then(|value| values.insert(value, line));
-                    if let Some(first) = written {
+                    let written = operation.unique_value(reader.header.model);
+                    if let Some(first) = written.and_then(|value| values.insert(value.to_owned(), line)) {
                         return Err(HistoryReadError::ValueRepeated { line, id, first });
                     }
                     history.operations.push(operation);
@@ -390,8 +391,13 @@ impl ReplicaSpan {
 }
 
 impl Operation {
-    /// Returns an error if the operation's fields contradict each other.
-    pub(crate) fn validate(&self, line: usize) -> Result<(), HistoryReadError> {
+    /// Returns the written value if no other operation of a history file may write that value.
+    pub(crate) fn unique_value(&self, model: DataModel) -> Option<&str> {
+        self.value.as_deref().filter(|_| self.kind == OperationKind::Put && model != DataModel::Counter)
+    }
+
+    /// Returns an error if the operation's fields contradict each other or the data model.
+    pub(crate) fn validate(&self, line: usize, model: DataModel) -> Result<(), HistoryReadError> {
         let what = match self {
             Self { done: Some(done), sent, .. } if done < sent => "ended before it was sent",
             Self { done: None, .. } if self.is_answered() => "succeeded but has no `done` time",
@@ -400,7 +406,15 @@ impl Operation {
             }
             Self { kind: OperationKind::Put, value: None, .. } => "is a put without a value",
             Self { id: u64::MAX, .. } => "uses a reserved id",
-            Self { kind: OperationKind::Get | OperationKind::Delete, value: Some(_), .. } => {
+            _ if model == DataModel::Counter && self.is_write() && self.counter_value().is_none() => {
+                "writes a counter but is not a put of an integer"
+            }
+            Self { kind: OperationKind::Delete, value: None, .. } if model == DataModel::Set => {
+                "is a delete from a set without a value"
+            }
+            Self { kind: OperationKind::Get | OperationKind::Delete, value: Some(_), .. }
+                if !(model == DataModel::Set && self.is_write()) =>
+            {
                 "has a `value` but is not a put"
             }
             Self { kind: OperationKind::Get, dot: Some(_), .. } => "is a get but has a `dot`",

@@ -10,9 +10,10 @@ use super::{
     CallAction, CallOutcome, FileInterpretation, ImportError, ImportedCall, ImportedHistory, appends,
 };
 use crate::history::DataModel;
+use crate::text::counted;
 
 /// Unsupported workloads, each recognized by an operation name that only it uses.
-const UNSUPPORTED_WORKLOADS: [(&str, &str); 15] = [
+const UNSUPPORTED_WORKLOADS: [(&str, &str); 11] = [
     ("transfer", "bank accounts"),
     ("enqueue", "a queue"),
     ("dequeue", "a queue"),
@@ -23,12 +24,11 @@ const UNSUPPORTED_WORKLOADS: [(&str, &str); 15] = [
     ("subscribe", "a Kafka-style log"),
     ("send", "a Kafka-style log"),
     ("poll", "a Kafka-style log"),
-    ("remove", "a set with removals"),
     ("delete", "key deletions"),
-    ("increment", "a counter"),
-    ("inc", "a counter"),
-    ("decrement", "a counter"),
 ];
+
+/// The operations that only counters have. `:add` changes a counter if reads return numbers.
+const COUNTER_OPERATIONS: [&str; 4] = ["inc", "increment", "dec", "decrement"];
 
 /// The value of a locked mutex. A mutex is checked as a register on which `acquire` is a compare-and-set from
 /// nil to this value.
@@ -59,12 +59,14 @@ pub(super) fn import_calls(
     }
     drop_unsupported_keys(&mut pairs, &mut interpretation);
     let model = infer_model(&pairs)?;
+    let final_reads = pairs.iter().filter(|pair| pair.is_final).map(|pair| pair.id).collect();
     let calls: Result<Vec<ImportedCall>, ImportError> =
         pairs.into_iter().map(|pair| import_call(pair, model)).collect();
     let mut calls = calls?;
     let has_known_writers = appends::resolve(&mut calls);
     Ok(ImportedHistory {
         calls,
+        final_reads,
         model,
         events: event_count,
         skipped: 0,
@@ -121,7 +123,7 @@ impl KeyLayout {
             // This may be a compare-and-set on a single register whose old value is nil or a pair.
             Some("cas") if *first == Edn::Nil || is_pair(first) => None,
             Some("cas") => Some(Self::InValue),
-            Some("write" | "put" | "add" | "append" | "broadcast") => None,
+            Some("write" | "put" | "add" | "remove" | "append" | "broadcast") => None,
             _ => (*second == Edn::Nil).then_some(Self::InValue),
         }
     }
@@ -177,10 +179,9 @@ fn extract_key(pair: &mut EventPair) -> Result<(), ImportError> {
 }
 
 fn is_supported(f: &str) -> bool {
-    matches!(
-        f,
-        "read" | "get" | "write" | "put" | "cas" | "append" | "acquire" | "release" | "add" | "broadcast"
-    )
+    matches!(f, "read" | "get" | "write" | "put" | "cas" | "append" | "acquire" | "release")
+        || matches!(f, "add" | "broadcast" | "remove")
+        || COUNTER_OPERATIONS.contains(&f)
 }
 
 /// Drops every key that has an unsupported operation, because that operation may have changed the key. Does
@@ -193,8 +194,8 @@ fn drop_unsupported_keys(pairs: &mut Vec<EventPair>, interpretation: &mut FileIn
     };
     interpretation.keys_left_out = keys.len() as u64;
     interpretation.not_judged.push(format!(
-        "{} keys with operations such as `:{}` (line {})",
-        keys.len(),
+        "{} with operations such as `:{}` (line {})",
+        counted(interpretation.keys_left_out, "key"),
         first.f.as_deref().unwrap_or_default(),
         first.line
     ));
@@ -209,7 +210,8 @@ fn infer_model(pairs: &[EventPair]) -> Result<DataModel, ImportError> {
     for pair in pairs {
         let f = pair.f.as_deref().unwrap_or_default();
         match f {
-            "add" | "broadcast" => model = DataModel::Set,
+            _ if COUNTER_OPERATIONS.contains(&f) => return Ok(DataModel::Counter),
+            "add" | "broadcast" | "remove" => model = DataModel::Set,
             _ if is_supported(f) => {}
             _ => {
                 let known = UNSUPPORTED_WORKLOADS.iter().find(|(name, _)| *name == f);
@@ -221,10 +223,8 @@ fn infer_model(pairs: &[EventPair]) -> Result<DataModel, ImportError> {
     let mut reads = pairs.iter().filter(|pair| matches!(pair.f.as_deref(), Some("read" | "get")));
     let appends = pairs.iter().any(|pair| pair.f.as_deref() == Some("append"));
     if model == DataModel::Set {
-        return match reads.find(|read| matches!(read.output, Edn::Number(_))) {
-            Some(read) => Err(unsupported(read, "a counter (`:add`, and reads of a number)")),
-            None => Ok(model),
-        };
+        let reads_numbers = reads.any(|read| matches!(read.output, Edn::Number(_)));
+        return Ok(if reads_numbers { DataModel::Counter } else { model });
     }
     let Some(read) = reads.find(|read| read.output.items().is_some()) else { return Ok(model) };
     let written_values: Vec<&Edn> = pairs.iter().filter_map(written_value).collect();
@@ -261,13 +261,15 @@ fn import_call(pair: EventPair, model: DataModel) -> Result<ImportedCall, Import
         other => Some(other.to_string()),
     };
     let required_value = |form: &Edn| {
-        value(form).ok_or_else(|| ImportError::new(pair.line, "the element to add is missing or empty"))
+        value(form).ok_or_else(|| ImportError::new(pair.line, "the element is missing or empty"))
     };
     let action = match f {
+        _ if model == DataModel::Counter => counter_action(&pair)?,
         "read" | "get" if model == DataModel::Register => CallAction::Read(value(&pair.output)),
         "read" | "get" => CallAction::ReadAll(elements(&pair)?),
         "write" | "put" => CallAction::Write(value(&pair.input)),
         "add" | "broadcast" => CallAction::Add(required_value(&pair.input)?),
+        "remove" => CallAction::Remove(required_value(&pair.input)?),
         "append" if model == DataModel::List => CallAction::Add(required_value(&pair.input)?),
         "append" => CallAction::Append(required_value(&pair.input)?),
         "acquire" => CallAction::CompareAndSet(None, Some(LOCKED.to_owned())),
@@ -286,6 +288,26 @@ fn import_call(pair: EventPair, model: DataModel) -> Result<ImportedCall, Import
         outcome: pair.outcome,
         action,
     })
+}
+
+/// Interprets an operation on a counter. A read of nil counts as 0, and an amount of nil as 1.
+fn counter_action(pair: &EventPair) -> Result<CallAction, ImportError> {
+    let integer = |form: &Edn, default: i64, sign: i64| {
+        let number = if *form == Edn::Nil { Some(default) } else { form.to_string().parse().ok() };
+        number.and_then(|number| number.checked_mul(sign)).map(|number| number.to_string()).ok_or_else(|| {
+            ImportError::new(
+                pair.line,
+                format!("invalid value `{form}` for a counter: expected a 64-bit integer"),
+            )
+        })
+    };
+    match pair.f.as_deref().unwrap_or_default() {
+        "read" | "get" if pair.outcome != CallOutcome::Answered => Ok(CallAction::Read(None)),
+        "read" | "get" => integer(&pair.output, 0, 1).map(Some).map(CallAction::Read),
+        "add" | "inc" | "increment" => integer(&pair.input, 1, 1).map(CallAction::Add),
+        "dec" | "decrement" => integer(&pair.input, 1, -1).map(CallAction::Add),
+        f => Err(ImportError::Unsupported { line: pair.line, what: format!("a counter with `:{f}`") }),
+    }
 }
 
 /// Returns the elements of a read of a set or list. Nil counts as empty.

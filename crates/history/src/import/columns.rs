@@ -58,5 +58,6 @@ fn parse_event(line: usize, text: &str) -> Result<Option<JepsenEvent>, ImportErr
         value,
         time: None,
         index: None,
+        is_final: false,
     }))
 }

@@ -56,6 +56,7 @@ pub(super) fn read(bytes: &[u8]) -> Result<ImportedHistory, ImportError> {
         has_known_writers: true,
         has_unapplied_skew: false,
         initial_writes: 0,
+        final_reads: [].into(),
         interpretation: FileInterpretation {
             read_as: vec![FileFormat::Csv.description().to_owned()],
             ..FileInterpretation::default()

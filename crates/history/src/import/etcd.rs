@@ -242,6 +242,7 @@ impl EtcdImporter {
             has_known_writers: true,
             has_unapplied_skew: false,
             initial_writes: 0,
+            final_reads: [].into(),
             interpretation: FileInterpretation {
                 read_as: vec![FileFormat::Etcd.description().to_owned()],
                 ..FileInterpretation::default()

@@ -5,6 +5,7 @@ use std::collections::BTreeMap;
 
 use super::edn::Edn;
 use super::{CallOutcome, ImportError};
+use crate::text::counted;
 
 /// The largest accepted time since the first event, in nanoseconds (about 36 years).
 pub(super) const TIME_MAX_NS: u64 = 1 << 60;
@@ -23,6 +24,8 @@ pub(super) struct JepsenEvent {
     pub(super) time: Option<u64>,
     /// The event's `:index`, if present.
     pub(super) index: Option<u64>,
+    /// Whether the event has `:final? true`.
+    pub(super) is_final: bool,
 }
 
 /// An invocation and its completion.
@@ -43,6 +46,8 @@ pub(super) struct EventPair {
     /// The completion event, of any type.
     pub(super) completion: Option<CompletionEvent>,
     pub(super) outcome: CallOutcome,
+    /// Whether either event has `:final? true`.
+    pub(super) is_final: bool,
 }
 
 /// The event that completed an operation.
@@ -94,7 +99,8 @@ impl PairedEvents {
         let events: u64 = self.other_processes.values().sum();
         let mut names: Vec<_> = self.other_processes.keys().take(NAMED_MAX).map(Edn::to_string).collect();
         names.extend((self.other_processes.len() > NAMED_MAX).then(|| "and others".to_owned()));
-        (events > 0).then(|| format!("{events} events of non-client processes: {}", names.join(", ")))
+        (events > 0)
+            .then(|| format!("{} of non-client processes: {}", counted(events, "event"), names.join(", ")))
     }
 }
 
@@ -136,6 +142,7 @@ impl JepsenEvent {
             value: field("value").unwrap_or(Edn::Nil),
             time,
             index: field("index").and_then(|index| index.to_string().parse().ok()),
+            is_final: field("final?").is_some_and(|flag| flag.to_string() == "true"),
         })
     }
 
@@ -196,6 +203,7 @@ impl EventPairer {
             return Err(malformed("the response has a different :f than its invocation".to_owned()));
         }
         pair.outcome = outcome;
+        pair.is_final |= event.is_final;
         pair.completion = Some(CompletionEvent { line: event.line, id, time });
         if outcome != CallOutcome::Unknown {
             pair.end = Some(time);
@@ -241,6 +249,7 @@ impl EventPairer {
             end: None,
             completion: None,
             outcome: CallOutcome::Unknown,
+            is_final: event.is_final,
         });
         Ok(())
     }

@@ -246,11 +246,8 @@ fn unsupported_workload_is_named_in_error() {
     assert!(f("frobnicate").starts_with("line 1: unsupported workload: `:frobnicate`"));
     let counter = "{:process 0 :type :invoke :f :add :value 1}\n{:process 0 :type :ok :f :add :value 1}\n\
         {:process 0 :type :invoke :f :read}\n{:process 0 :type :ok :f :read :value 1}";
-    assert!(
-        import_error(counter).starts_with("line 3: unsupported workload: a counter"),
-        "{}",
-        import_error(counter)
-    );
+    let error = import_error(&format!("{counter}\n{{:process 0 :type :invoke :f :write :value 0}}"));
+    assert!(error.starts_with("line 5: unsupported workload: a counter with `:write`"), "{error}");
     for found in ["#{1}", "#{}"] {
         let comments =
             counter.replace(":add", ":write").replace(":read :value 1", &format!(":read :value {found}"));
@@ -378,7 +375,7 @@ fn skipped_events_are_reported_and_rest_is_checked() {
     assert_eq!((report.verdict, report.keys), (CheckVerdict::Undecided, 1));
     assert_eq!(
         report.interpretation.unwrap().not_judged,
-        ["1 events of non-client processes: \"1\"", "1 keys with operations such as `:delete` (line 3)"]
+        ["1 event of non-client processes: \"1\"", "1 key with operations such as `:delete` (line 3)"]
     );
     assert_eq!(
         import_and_check(&text.replace(":read :value [x 1]", ":read :value [x 2]"), None).verdict,

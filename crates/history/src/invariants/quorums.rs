@@ -1,11 +1,13 @@
 //! The quorum intersection invariant: a read sees every acknowledged write whose quorum overlaps its own.
 
+use std::borrow::Cow;
 use std::collections::{BTreeMap, BTreeSet};
 
+use super::data_types::discard_acknowledgment;
 use super::{Invariant, InvariantViolation};
 use crate::compact::CompactHistory;
 use crate::history::ConsistencyLevel::{All, EachQuorum, LocalQuorum, Quorum};
-use crate::history::OperationKind;
+use crate::history::{DataModel, Operation, OperationKind};
 use crate::metrics::{StalenessChecker, VisibilityEvidence, WriteOrder, for_each_missed_set};
 
 /// Finds reads that missed a write that was acknowledged before the read was sent, although their quorums
@@ -14,20 +16,20 @@ use crate::metrics::{StalenessChecker, VisibilityEvidence, WriteOrder, for_each_
 /// - a majority of all replicas: `quorum`, `each_quorum` and `all`; or
 /// - a majority of the replicas in one region: `local_quorum` in that region, `each_quorum` and `all`.
 ///
-/// Applies to runs with siblings and without fallbacks. Reads that ended after `until_ns`, in nanoseconds,
-/// are not checked.
+/// Applies to runs with siblings, counters or sets, and without fallbacks. Reads that ended after `until_ns`,
+/// in nanoseconds, are not checked.
 #[must_use]
 pub fn missed_by_quorums(history: &CompactHistory, until_ns: u64) -> Vec<InvariantViolation> {
     let mut violations = Vec::new();
     for (number, (key, operations)) in history.by_key().enumerate() {
-        let order = WriteOrder::new(operations.iter().collect(), VisibilityEvidence::ReturnedOrCovered);
         let level = |index: usize| operations[index].level;
-        let mut missed =
-            missed_among(&order, until_ns, |index| matches!(level(index), Quorum | EachQuorum | All));
+        let mut missed = missed_among(history.model(), &operations, until_ns, |index| {
+            matches!(level(index), Quorum | EachQuorum | All)
+        });
         let region_of = history.regions_of_operations(number);
         let local = (0..operations.len()).filter(|&index| level(index) == LocalQuorum);
         for region in local.map(|index| region_of[index]).collect::<BTreeSet<_>>() {
-            missed.extend(missed_among(&order, until_ns, |index| {
+            missed.extend(missed_among(history.model(), &operations, until_ns, |index| {
                 matches!(level(index), EachQuorum | All)
                     || (level(index) == LocalQuorum && region_of[index] == region)
             }));
@@ -46,18 +48,25 @@ pub fn missed_by_quorums(history: &CompactHistory, until_ns: u64) -> Vec<Invaria
 /// Checks the operations of one key whose indexes `is_included` accepts. Maps the id of each read that missed
 /// a write to the id of one such write.
 fn missed_among(
-    order: &WriteOrder<'_>,
+    model: DataModel,
+    operations: &[Operation],
     until_ns: u64,
     is_included: impl Fn(usize) -> bool,
 ) -> BTreeMap<u64, u64> {
-    let operations = order.operations();
+    let mut operations = Cow::Borrowed(operations);
+    if model == DataModel::Counter {
+        // The visible increments are inferred from the acknowledged ones.
+        let excluded = operations.to_mut().iter_mut().enumerate().filter(|(index, _)| !is_included(*index));
+        excluded.for_each(|(_, operation)| discard_acknowledgment(operation));
+    }
+    let order = &WriteOrder::new(operations.iter().collect(), VisibilityEvidence::for_model(model));
     let StalenessChecker { mut reads, mut acknowledged, .. } = StalenessChecker::new(order);
     acknowledged.retain(|&(_, write)| is_included(order.operation_index(write)));
     reads.retain(|&read| is_included(read) && operations[read].done <= Some(until_ns));
     let reads = reads.into_iter().map(|read| (operations[read].sent, read));
     let mut missed = BTreeMap::new();
     for_each_missed_set(order, reads, &acknowledged, |read, missing, _| {
-        let read = operations[read];
+        let read = &operations[read];
         // After a tombstone is purged, reads show no trace of the delete or of the versions that it deleted.
         let is_deleted = |write| {
             order.writes().any(|(index, delete)| {
@@ -72,7 +81,9 @@ fn missed_among(
                 .filter_map(|version| order.writer_of(version))
                 .any(|returned| order.visible_to_write(write).contains(returned))
         };
-        let write = missing.iter().find(|&&write| !is_deleted(write) || is_resurrected(write));
+        let write = missing
+            .iter()
+            .find(|&&write| model.is_mergeable() || !is_deleted(write) || is_resurrected(write));
         missed.extend(write.map(|&write| (read.id, order.write(write).id)));
     });
     missed
@@ -82,7 +93,7 @@ fn missed_among(
 mod tests {
     use super::*;
     use crate::history::ConsistencyLevel::LocalOne;
-    use crate::history::{History, Operation, OperationOutcome, Region};
+    use crate::history::{History, OperationOutcome, Region};
 
     #[test]
     fn only_overlapping_quorums_must_see_each_other() {

@@ -10,6 +10,11 @@ use crate::history::{
     DataModel, Operation, OperationKind, OperationOutcome, RecordedContext, RecordedDot, RecordedVersion,
 };
 
+mod counter;
+mod set;
+
+pub(crate) use counter::CounterBounds;
+
 /// The evidence that makes a write visible to an operation.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum VisibilityEvidence {
@@ -21,6 +26,11 @@ pub enum VisibilityEvidence {
     /// Real-time order, for registers. A write is visible unless it began after the returned version's write
     /// had ended or had been read.
     RealTime,
+    /// The returned elements of a set or list. An add is visible if its element was returned or may have been
+    /// removed. A remove is visible if its element is absent or may have survived through another add.
+    Elements,
+    /// The total of a counter. The earliest acknowledged increments are visible, as many as the total allows.
+    Total,
 }
 
 impl VisibilityEvidence {
@@ -29,9 +39,14 @@ impl VisibilityEvidence {
         match model {
             DataModel::Siblings => Self::ReturnedOrCovered,
             DataModel::Register => Self::RealTime,
-            // Nothing is overwritten, so only the returned elements are visible to a read.
-            DataModel::Set | DataModel::List => Self::Returned,
+            DataModel::Set | DataModel::List => Self::Elements,
+            DataModel::Counter => Self::Total,
         }
+    }
+
+    /// Returns true if versions are identified by their dots.
+    fn uses_dots(self) -> bool {
+        matches!(self, Self::Returned | Self::ReturnedOrCovered)
     }
 }
 
@@ -40,8 +55,8 @@ impl VisibilityEvidence {
 pub struct WriteOrder<'a> {
     operations: Vec<&'a Operation>,
     /// The operation indexes of all writes that were not rejected. Writes with a dot come first, in dot
-    /// order, so that a context covers contiguous ranges. Under real-time evidence, writes are sorted by
-    /// start time, so that every visible set is a prefix.
+    /// order, so that a context covers contiguous ranges. Under evidence without dots, writes are sorted by
+    /// time, so that every visible set of a register or a counter is a prefix.
     writes: Vec<usize>,
     /// The dots of the leading writes that have one.
     dots: Vec<RecordedDot>,
@@ -65,18 +80,26 @@ impl<'a> WriteOrder<'a> {
 
         let mut writes: Vec<usize> =
             (0..operations.len()).filter(|&index| applied(operations[index])).collect();
-        let real_time = evidence == VisibilityEvidence::RealTime;
-        if real_time {
-            writes.sort_by_key(|&index| (operations[index].sent, operations[index].id));
-        } else {
-            writes.sort_by_key(|&index| {
-                dot_of(operations[index]).map_or((true, None), |dot| (false, Some(dot)))
-            });
+        match evidence {
+            VisibilityEvidence::Returned | VisibilityEvidence::ReturnedOrCovered => {
+                writes.sort_by_key(|&index| {
+                    dot_of(operations[index]).map_or((true, None), |dot| (false, Some(dot)))
+                })
+            }
+            VisibilityEvidence::RealTime | VisibilityEvidence::Elements => {
+                writes.sort_by_key(|&index| (operations[index].sent, operations[index].id));
+            }
+            VisibilityEvidence::Total => {
+                writes.sort_by_key(|&index| operations[index].answered_at().unwrap_or(u64::MAX));
+            }
         }
-        let dotted = writes.iter().filter(|_| !real_time);
+        let dotted = writes.iter().filter(|_| evidence.uses_dots());
         let dots = dotted.map_while(|&index| dot_of(operations[index])).collect();
         let by_value = (0..)
             .zip(&writes)
+            .filter(|&(_, &index)| {
+                operations[index].kind == OperationKind::Put && evidence != VisibilityEvidence::Total
+            })
             .filter_map(|(write_index, &index)| Some((operations[index].value.as_deref()?, write_index)));
         let mut order = Self {
             dots,
@@ -89,10 +112,13 @@ impl<'a> WriteOrder<'a> {
             evidence,
         };
         order.completed_by_ns = order.completion_times();
-        if real_time {
-            order.compute_real_time_visibility()
-        } else {
-            order.compute_causal_visibility()
+        match evidence {
+            VisibilityEvidence::Returned | VisibilityEvidence::ReturnedOrCovered => {
+                order.compute_causal_visibility()
+            }
+            VisibilityEvidence::RealTime => order.compute_real_time_visibility(),
+            VisibilityEvidence::Elements => order.compute_element_visibility(),
+            VisibilityEvidence::Total => order.compute_counter_visibility(),
         }
         order
     }
@@ -144,10 +170,10 @@ impl<'a> WriteOrder<'a> {
         self.writer_of(version).into_iter().chain(begun)
     }
 
-    /// Returns true if a client can identify the write in a read's result. In a register, an absent value
-    /// identifies a delete.
+    /// Returns true if a client can identify the write in a read's result. In a register or a set, an absent
+    /// value identifies a delete.
     pub(crate) fn is_identifiable(&self, write_index: WriteIndex) -> bool {
-        self.is_real_time()
+        !self.evidence.uses_dots()
             || self.write(write_index).kind == OperationKind::Put
             || (write_index as usize) < self.dots.len()
     }

@@ -107,6 +107,13 @@ impl<'a> StalenessChecker<'a> {
         before.checked_sub(1).map(|last| self.acknowledged[last])
     }
 
+    /// Returns the acknowledged writes that the read with the operation index `read` missed, earliest first.
+    pub(crate) fn missed_by(&self, read: usize) -> impl Iterator<Item = WriteIndex> {
+        let sent = self.order.operations()[read].sent;
+        let before = self.acknowledged.iter().take_while(move |(end, _)| *end < sent);
+        before.map(|&(_, write)| write).filter(move |&write| !self.order.visible_to(read).contains(write))
+    }
+
     fn staleness_per_read(&self, writes: &TimedWrites) -> Vec<ReadStaleness> {
         let mut entered = vec![0; self.order.writes().count()];
         for &(time_ns, write_index) in writes {

@@ -45,6 +45,12 @@ impl WriteSet {
     }
 }
 
+impl FromIterator<WriteIndex> for WriteSet {
+    fn from_iter<I: IntoIterator<Item = WriteIndex>>(writes: I) -> Self {
+        Self::union(writes.into_iter().map(|write_index| (write_index, write_index + 1)).collect())
+    }
+}
+
 #[cfg(test)]
 mod tests {
     use std::collections::BTreeSet;

@@ -12,7 +12,9 @@ use crate::metrics::{KStaleness, Rate, ReadVerdict, TVisibility, millis, support
 pub(super) fn compare(history: &History, model: DataModel) -> BTreeMap<CheckMetric, bool> {
     let report = check(&CompactHistory::from_history(history), &CheckSettings::new(model));
     let evidence = match model {
-        DataModel::Siblings | DataModel::Set | DataModel::List => OracleEvidence::ReturnedOrCovered,
+        DataModel::Siblings | DataModel::Set | DataModel::List | DataModel::Counter => {
+            OracleEvidence::ReturnedOrCovered
+        }
         DataModel::Register => OracleEvidence::RealTime,
     };
     let reference = ReferenceChecker::new(&history.operations, evidence);

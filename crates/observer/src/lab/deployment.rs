@@ -109,7 +109,7 @@ pub(super) fn data_violations(
         }
         DataModel::Register => lost_to_older_writes(&history.operations, state, disks_lost),
         // No supported store uses these models.
-        DataModel::Set | DataModel::List => Vec::new(),
+        DataModel::Set | DataModel::List | DataModel::Counter => Vec::new(),
     };
     violations.extend(unwritten_values(compact_history, state));
     violations.extend(not_converged(state, &owners));

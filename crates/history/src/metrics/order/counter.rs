@@ -1,0 +1,117 @@
+//! Visibility for counters. A total does not identify the increments in it, so a read is assumed to include
+//! the earliest acknowledged increments, as many as its value allows. The read is then stale exactly if it is
+//! outside the bounds of Jepsen's `counter` checker, extended to negative increments.
+
+use std::ops::RangeInclusive;
+
+use super::{WriteIndex, WriteOrder, WriteSet};
+use crate::history::Operation;
+
+/// The bounds on the value of one counter over time.
+#[derive(Debug)]
+pub(crate) struct CounterBounds {
+    /// The increments that were not rejected, by send time.
+    attempted: RunningSums,
+    /// The acknowledged increments, by the time of the acknowledgment.
+    acknowledged: RunningSums,
+}
+
+/// The separate sums of positive and of negative increments.
+#[derive(Debug, Clone, Copy, Default)]
+struct SignedSums {
+    positive: i128,
+    negative: i128,
+}
+
+/// The time of each increment in nanoseconds, and the sums up to and including that increment.
+#[derive(Debug)]
+struct RunningSums(Vec<(u64, SignedSums)>);
+
+impl RunningSums {
+    fn new<'a>(increments: impl Iterator<Item = (u64, &'a Operation)>) -> Self {
+        let mut increments = Vec::from_iter(increments);
+        increments.sort_by_key(|&(time_ns, _)| time_ns);
+        let mut sums = SignedSums::default();
+        let add = |(time_ns, increment): (u64, &Operation)| {
+            let amount = i128::from(increment.counter_value().unwrap_or(0));
+            sums.positive += amount.max(0);
+            sums.negative += amount.min(0);
+            (time_ns, sums)
+        };
+        Self(increments.into_iter().map(add).collect())
+    }
+
+    fn before(&self, end_ns: u64) -> SignedSums {
+        let count = self.0.partition_point(|&(time_ns, _)| time_ns < end_ns);
+        self.0[..count].last().map(|&(_, sums)| sums).unwrap_or_default()
+    }
+}
+
+impl CounterBounds {
+    pub(crate) fn new(order: &WriteOrder<'_>) -> Self {
+        let writes = || order.writes().map(|(_, write)| write);
+        Self {
+            attempted: RunningSums::new(writes().map(|write| (write.sent, write))),
+            acknowledged: RunningSums::new(writes().filter_map(|write| Some((write.answered_at()?, write)))),
+        }
+    }
+
+    /// Describes `read` if its value is beyond the sum of the increments that had been attempted.
+    pub(crate) fn describe_impossible(&self, read: &Operation) -> Option<String> {
+        let possible = self.range(read, SignedSums::default());
+        (!is_within(read, &possible)).then(|| describe(read, "the attempted increments allow", &possible))
+    }
+
+    /// Describes a stale read: its value, and the values that would have been fresh.
+    pub(crate) fn describe_stale(&self, read: &Operation) -> String {
+        let fresh = self.range(read, self.acknowledged.before(read.sent));
+        describe(read, "the acknowledged increments require", &fresh)
+    }
+
+    /// Returns the range of totals that contain the increments `included`, and any other increments that were
+    /// sent before `read` ended.
+    fn range(&self, read: &Operation, included: SignedSums) -> RangeInclusive<i128> {
+        let attempted = self.attempted.before(read.done.map_or(u64::MAX, |done| done.saturating_add(1)));
+        included.positive + attempted.negative..=included.negative + attempted.positive
+    }
+
+    /// Returns how many of the earliest acknowledged increments `read` may include. An impossible value is an
+    /// anomaly of its own, and does not also count as stale.
+    fn visible_count(&self, read: &Operation) -> usize {
+        let may_include = |included| is_within(read, &self.range(read, included));
+        if !may_include(SignedSums::default()) {
+            return self.acknowledged.0.len();
+        }
+        self.acknowledged.0.partition_point(|&(_, sums)| may_include(sums))
+    }
+}
+
+fn is_within(read: &Operation, range: &RangeInclusive<i128>) -> bool {
+    read.counter_value().is_some_and(|value| range.contains(&value.into()))
+}
+
+fn describe(read: &Operation, rule: &str, range: &RangeInclusive<i128>) -> String {
+    let value = read.returned.first().and_then(|version| version.value.as_deref()).unwrap_or("0");
+    let expected = match range.clone().into_inner() {
+        (low, high) if low == high => low.to_string(),
+        (low, high) => format!("{low} to {high}"),
+    };
+    format!("get {} returned {value}, but {rule} {expected}", read.id)
+}
+
+impl WriteOrder<'_> {
+    /// Computes the visible sets of a counter, whose writes are sorted by the time of their acknowledgment.
+    pub(super) fn compute_counter_visibility(&mut self) {
+        let first = |count: usize| {
+            let end = WriteIndex::try_from(count).expect("a key has fewer than 2^32 writes");
+            Some(WriteSet::union(vec![(0, end)]))
+        };
+        let bounds = CounterBounds::new(self);
+        for (visible, operation) in self.visible.iter_mut().zip(&self.operations) {
+            *visible = first(if operation.is_answered_read() { bounds.visible_count(operation) } else { 0 });
+        }
+        for (earlier, &index) in self.writes.iter().enumerate() {
+            self.visible[index] = first(earlier + 1);
+        }
+    }
+}
