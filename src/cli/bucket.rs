@@ -28,7 +28,8 @@ pub(crate) enum BucketCommand {
   chinwag bucket create config --kind register")]
     Create {
         /// How concurrent writes are handled: `siblings` keeps all of them, `lww` keeps the last one
-        /// (last-writer-wins), and `register` makes each key linearizable [default: siblings]
+        /// (last-writer-wins), `typed` merges counters, sets and hashes, and `register` makes each key
+        /// linearizable [default: siblings]
         #[arg(long, value_parser = bucket_kind_parser())]
         kind: Option<BucketKind>,
         /// Replication factor, from 1 to 15 [default: the cluster's replication factor]
@@ -71,10 +72,18 @@ pub(crate) struct BucketLimitArgs {
     /// --value-bytes-max
     #[arg(long, value_name = "BYTES")]
     value_bytes_max: Option<usize>,
-    /// Maximum number of siblings per key; a put that would exceed it is rejected. A new bucket defaults to
-    /// 100
+    /// Maximum number of siblings per key, or of members or fields in a typed bucket. A new bucket defaults
+    /// to 100, or to 1024 if it is typed
     #[arg(long, value_name = "COUNT")]
     siblings_max: Option<usize>,
+    /// Database number with which Redis clients select the bucket; not for the kind `siblings`
+    #[arg(long, value_name = "NUMBER", hide_short_help = true)]
+    db: Option<u32>,
+    /// Let a typed bucket accept conditional Redis commands such as SET NX, although several concurrent ones
+    /// may succeed. Turn the setting off with --loose-conditions=false
+    #[arg(long, value_name = "BOOL", num_args = 0..=1, require_equals = true, default_missing_value = "true")]
+    #[arg(hide_short_help = true)]
+    loose_conditions: Option<bool>,
 }
 
 #[derive(Debug, clap::Args)]
@@ -99,8 +108,16 @@ fn parse_ttl(text: &str) -> Result<Duration, ParseTtlError> {
 
 impl BucketLimitArgs {
     fn settings(&self) -> BucketSettings {
-        let &Self { ref name, ttl, value_bytes_max, siblings_max } = self;
-        BucketSettings { name: name.clone(), ttl, value_bytes_max, siblings_max, ..BucketSettings::default() }
+        let &Self { ref name, ttl, value_bytes_max, siblings_max, db, loose_conditions } = self;
+        BucketSettings {
+            name: name.clone(),
+            ttl,
+            value_bytes_max,
+            siblings_max,
+            db,
+            loose_conditions,
+            ..BucketSettings::default()
+        }
     }
 }
 
@@ -141,12 +158,14 @@ fn to_json(settings: &BucketSettings) -> Json {
         "ttl": settings.ttl.map(|ttl| humantime::format_duration(ttl).to_string()),
         "value_bytes_max": settings.value_bytes_max,
         "siblings_max": settings.siblings_max,
+        "db": settings.db,
+        "loose_conditions": settings.loose_conditions.unwrap_or(false),
     })
 }
 
 fn render(buckets: &[Json]) -> String {
     use Align::{Left, Right};
-    let headings = [
+    let mut headings = vec![
         ("name", Left),
         ("kind", Left),
         ("n", Right),
@@ -154,6 +173,9 @@ fn render(buckets: &[Json]) -> String {
         ("value-bytes-max", Right),
         ("siblings-max", Right),
     ];
+    if buckets.iter().any(|bucket| bucket["db"].is_number() || bucket["loose_conditions"] == true) {
+        headings.extend([("db", Right), ("loose-conditions", Left)]);
+    }
     let cell = |value: &Json| match value {
         Json::Null => "-".to_owned(),
         Json::String(text) => text.clone(),

@@ -22,13 +22,13 @@ mod store;
 pub(crate) mod syntax;
 mod values;
 
-use self::data::{console, get, list, lock, register, watch, write};
+use self::data::{console, get, list, lock, register, typed, watch, write};
 use self::failure::{CliError, Exit, RuntimeError};
 use self::log::{LogFormat, Logger};
 
 /// The top-level commands, by their heading in the help.
 const HEADINGS: [(&str, &[&str]); 4] = [
-    ("Read and write data", &["get", "put", "delete", "list", "watch", "register", "console"]),
+    ("Read and write data", &["get", "put", "delete", "list", "watch", "typed", "register", "console"]),
     ("Run a cluster", &["node", "gateway", "cluster", "bucket", "auth", "store"]),
     ("Study consistency", &["demo", "lab", "experiment"]),
     ("Other", &["generate"]),
@@ -51,6 +51,8 @@ pub(crate) enum Command {
     Delete(write::DeleteCommand),
     List(list::ListCommand),
     Watch(watch::WatchCommand),
+    #[command(subcommand)]
+    Typed(typed::TypedCommand),
     #[command(subcommand)]
     Register(register::RegisterCommand),
     Console(console::ConsoleCommand),
@@ -108,6 +110,7 @@ impl Command {
             Self::Delete(command) => block_on(command.run()),
             Self::List(command) => block_on(command.run()),
             Self::Watch(command) => block_on(command.run()),
+            Self::Typed(command) => block_on(command.run()),
             Self::Register(command) => command.run(),
             Self::Console(command) => block_on(command.run()),
             Self::Node(command) => command.run(),

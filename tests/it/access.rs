@@ -204,6 +204,8 @@ fn http_samples(operation: &str, path: &str) -> Vec<(Need, &'static str, Value)>
         "put" | "delete" => vec![plain(WriteKey, "")],
         "get_by_query" | "replicas" => vec![plain(ReadKey, "key=eu/k")],
         "put_by_query" | "delete_by_query" => vec![plain(WriteKey, "key=eu/k")],
+        "apply" => vec![(WriteKey, "", json!({ "op": "increment" }))],
+        "apply_by_query" => vec![(WriteKey, "key=eu/k", json!({ "op": "increment" }))],
         "list" => vec![plain(ReadKey, "prefix=eu/k"), plain(ReadBucket, "after=eu/")],
         "watch" => vec![plain(ReadKey, "wait=1ms&key=eu/k"), plain(ReadBucket, "wait=1ms&prefix=eu")],
         "batch_get" => vec![(ReadKey, "", json!(["eu/k"])), (ReadBucket, "", json!(["eu/k", "other"]))],

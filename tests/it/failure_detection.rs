@@ -25,12 +25,8 @@ fn run_scenario(scenario: &str, seed: u64) -> ExperimentResults {
     };
     let experiment = Experiment {
         cluster: ClusterPlan {
-            shape: ClusterShape::Nodes(20),
             anti_entropy: Some(Duration::from_secs(2)),
-            read_repair: true,
-            hinted_handoff: true,
-            kind: chinwag_node::BucketKind::Siblings,
-            regions: Vec::new(),
+            ..ClusterPlan::new(ClusterShape::Nodes(20))
         },
         scenario: Scenario::parse(&std::fs::read_to_string(path).unwrap()).unwrap(),
         workload,

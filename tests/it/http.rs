@@ -38,7 +38,7 @@ pub(crate) fn write_certificate(cluster: &TestCluster, year: i32) -> [String; 2]
 }
 
 /// Returns true if `text` matches `pattern`, in which `…` matches any text.
-fn matches_pattern(text: &str, pattern: &str) -> bool {
+pub(crate) fn matches_pattern(text: &str, pattern: &str) -> bool {
     let Some((first, rest)) = pattern.split_once('…') else { return text == pattern };
     text.strip_prefix(first).is_some_and(|text| {
         (0..=text.len()).filter_map(|at| text.get(at..)).any(|suffix| matches_pattern(suffix, rest))

@@ -50,5 +50,6 @@ mod startup_errors;
 mod stores;
 mod sweep;
 mod turnover;
+mod typed_commands;
 mod violations;
 mod zones;

@@ -67,6 +67,7 @@ def nodes(route: str, tmp_path_factory: pytest.TempPathFactory) -> Iterator[list
         run("cluster status --until-safe")
         run("bucket create register --kind register")
         run("bucket create lww --kind lww")
+        run("bucket create typed --kind typed")
         run("bucket create few --siblings-max 2")
         run("cluster status --until-safe")
         yield urls

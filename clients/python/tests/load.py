@@ -6,7 +6,9 @@ One writer for each URL runs until the key `stop` has a value. Any error ends th
 import sys
 from concurrent.futures import ThreadPoolExecutor
 
-from chinwag import Client, Counter
+from word_sets import add_unique_word
+
+from chinwag import Client
 
 URLS = sys.argv[1:]
 
@@ -16,7 +18,7 @@ def write(writer: int) -> int:
         rounds = 0
         while not client.get("stop").values:
             client.put(f"put/python{writer}/{rounds}", "v")
-            client.update(f"counter{rounds // 50}", Counter.changing(Counter.add))
+            client.update(f"counter{rounds // 50}", add_unique_word)
             client.bucket("register").update(f"python{writer}", lambda values: b"".join(values) + b"|")
             rounds += 1
         return rounds

@@ -8,11 +8,11 @@ import httpx
 import nbclient
 import nbformat
 import pytest
+from word_sets import add_unique_word, count_words
 
 from chinwag import (
     AsyncClient,
     Client,
-    Counter,
     Entry,
     Mismatch,
     Receipt,
@@ -22,7 +22,6 @@ from chinwag import (
 )
 
 PROJECT_ROOT = Path(__file__).parents[1]
-INCREMENT = Counter.changing(Counter.add)
 
 
 def test_readme_examples_run(urls: list[str]) -> None:
@@ -62,12 +61,12 @@ def test_large_batches_return_a_result_for_each_key(client: Client) -> None:
 
 
 @pytest.mark.parametrize(("bucket", "writers"), [("default", 100), ("few", 10), ("register", 10)])
-def test_no_increment_is_lost(urls: list[str], bucket: str, writers: int) -> None:
+def test_no_update_is_lost(urls: list[str], bucket: str, writers: int) -> None:
     async def count() -> None:
         async with AsyncClient(urls, timeout=30).bucket(bucket) as client:
-            await asyncio.gather(*(client.update("visits", INCREMENT) for _ in range(writers)))
+            await asyncio.gather(*(client.update("visits", add_unique_word) for _ in range(writers)))
             assert [key async for key in client.keys("visits")] == [b"visits"]
-            assert Counter.of((await anext(client.watch("visits"))).entries[0].values).value == writers
+            assert count_words((await anext(client.watch("visits"))).entries[0].values) == writers
 
     asyncio.run(count())
 
@@ -82,9 +81,9 @@ def test_write_with_lost_response_is_retried_only_if_idempotent(client: Client) 
     client._pools.get().http.event_hooks["response"].append(drop_response)
     with pytest.raises(UnknownOutcome):
         client.put("lost/put", "v")
-    client.update("lost/update", INCREMENT)
+    client.update("lost/update", add_unique_word)
     siblings = client.get("lost/update").values
-    assert (client.get("lost/put").values, len(siblings), Counter.of(siblings).value) == ([b"v"], 2, 1)
+    assert (client.get("lost/put").values, len(siblings), count_words(siblings)) == ([b"v"], 2, 1)
 
 
 @pytest.mark.parametrize("bucket", ["default", "lww", "register"])
@@ -142,7 +141,7 @@ def test_failures_raise_the_matching_exception(client: Client, urls: list[str]) 
     with pytest.raises(Mismatch):
         client.bucket("register").cas("absent", 7, "v")
     with pytest.raises(Refused, match="does not support `update`"):
-        client.bucket("lww").update("absent", INCREMENT)
+        client.bucket("lww").update("absent", add_unique_word)
     with pytest.raises(Refused, match="exceeds the limit"):
         client.update("absent", lambda _: bytes(2**20 + 1))
     with pytest.raises(Refused, match="token is malformed"), Client(urls, token="wrong") as unauthorized:

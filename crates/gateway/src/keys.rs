@@ -10,6 +10,7 @@ use base64::Engine as _;
 use base64::engine::general_purpose::{STANDARD, URL_SAFE_NO_PAD};
 use bytes::Bytes;
 use chinwag_client::admin::BucketKind;
+use chinwag_client::typed::{Expiry, TypedValue, ValueType};
 use chinwag_client::wire::WireDot;
 use chinwag_client::{
     Client, Context, Expectation, GetResult, OperationId, RegisterError, RegisterVersion, Session,
@@ -23,6 +24,7 @@ use serde::Serialize;
 
 use crate::call::{ApiCall, HandlerResult, json};
 use crate::problem::{Code, Problem};
+use crate::typed::{Collection, TtlParameter, remaining_ms};
 
 const CONTEXT: HeaderName = HeaderName::from_static("chinwag-context");
 pub(crate) const SESSION: HeaderName = HeaderName::from_static("chinwag-session");
@@ -31,6 +33,8 @@ const IDEMPOTENCY_KEY: HeaderName = HeaderName::from_static("idempotency-key");
 const RETRY_AGE: HeaderName = HeaderName::from_static("chinwag-retry-age");
 const STALENESS: HeaderName = HeaderName::from_static("chinwag-staleness");
 const DOT: HeaderName = HeaderName::from_static("chinwag-dot");
+const TTL_MS: HeaderName = HeaderName::from_static("chinwag-ttl-ms");
+const TYPE: HeaderName = HeaderName::from_static("chinwag-type");
 /// Longer timeouts are clamped to this value.
 const TIMEOUT_MAX: Duration = Duration::from_secs(60);
 
@@ -56,9 +60,9 @@ struct Sibling {
 }
 
 /// The client and the optional session through which a request is sent.
-struct BucketClient {
-    client: Client,
-    session: Option<Box<Session>>,
+pub(crate) struct BucketClient {
+    pub(crate) client: Client,
+    pub(crate) session: Option<Box<Session>>,
     kind: BucketKind,
 }
 
@@ -110,7 +114,7 @@ pub(crate) async fn client_for(call: &ApiCall) -> Result<(Client, BucketKind), P
 }
 
 impl BucketClient {
-    async fn from_call(call: &ApiCall) -> Result<Self, Problem> {
+    pub(crate) async fn from_call(call: &ApiCall) -> Result<Self, Problem> {
         let (client, kind) = client_for(call).await?;
         let session = call.header::<String>(&SESSION)?.map(|text| {
             let new_session = text.parse().map(|guarantees| client.session(guarantees));
@@ -129,7 +133,7 @@ impl BucketClient {
         Ok(Self { session: session.transpose()?, client, kind })
     }
 
-    fn with_session(&self, mut response: Response) -> Response {
+    pub(crate) fn with_session(&self, mut response: Response) -> Response {
         if let Some(session) = &self.session {
             set_header(&mut response, SESSION, session.token());
         }
@@ -149,8 +153,10 @@ pub(crate) async fn get(call: &ApiCall) -> HandlerResult {
         None => bucket_client.client.get(call.key()?),
     };
     let mut result = get.local(local).staleness(staleness).await.map_err(Problem::from_read_error)?;
+    let value_type = (bucket_client.kind.is_typed() && result.exists())
+        .then(|| result.collection.as_ref().map_or(ValueType::String, TypedValue::value_type));
     let mut response = match &mut result.siblings[..] {
-        [] => no_value(),
+        [] => result.collection.take().map_or_else(no_value, |value| json(&Collection::from(value))),
         [only] => {
             let mut response = raw_response(std::mem::take(&mut only.value));
             set_header(&mut response, DOT, format_dot(only.dot));
@@ -159,6 +165,12 @@ pub(crate) async fn get(call: &ApiCall) -> HandlerResult {
         _ if prefers_multipart(call) => (StatusCode::MULTIPLE_CHOICES, multipart(&result)).into_response(),
         _ => (StatusCode::MULTIPLE_CHOICES, json(&Siblings::from_get(&result))).into_response(),
     };
+    if let Some(value_type) = value_type {
+        set_header(&mut response, TYPE, value_type);
+    }
+    if let Some(ttl) = result.ttl {
+        set_header(&mut response, TTL_MS, remaining_ms(ttl));
+    }
     if let Some(staleness) = result.staleness {
         set_header(&mut response, STALENESS, staleness);
     }
@@ -201,14 +213,16 @@ pub(crate) async fn write(call: ApiCall, is_delete: bool) -> HandlerResult {
     };
     let context = opaque_header::<Context>(&call, &CONTEXT)?;
     let value = (!is_delete).then(|| call.body.clone());
-    let write = WriteRequest { key: call.key()?, value, expect, retry: RetryIdentity::from_call(&call)? };
+    let expiry = call.query("ttl")?.map(|TtlParameter(expiry)| expiry);
+    let write =
+        WriteRequest { key: call.key()?, value, expiry, expect, retry: RetryIdentity::from_call(&call)? };
     let mut bucket_client = match BucketClient::from_call(&call).await {
         Err(problem) if write.register_header().is_some() => {
             return Err(write.unknown_if_retried(&call, problem));
         }
         bucket_client => bucket_client?,
     };
-    write.check_headers(&call.bucket(), bucket_client.kind, context.is_some())?;
+    write.check_options(&call.bucket(), bucket_client.kind, context.is_some())?;
     let response = if bucket_client.kind.has_registers() {
         write.change_register(&call, &mut bucket_client).await?
     } else {
@@ -220,6 +234,7 @@ pub(crate) async fn write(call: ApiCall, is_delete: bool) -> HandlerResult {
             (None, None) => bucket_client.client.delete(key, None),
         };
         let put = if let Some(context) = context { put.context(context) } else { put };
+        let put = if let Some(expiry) = expiry { put.expiry(expiry) } else { put };
         let result = put.await.map_err(Problem::from_write_error)?;
         with_context(StatusCode::NO_CONTENT.into_response(), &result.context)
     };
@@ -231,6 +246,7 @@ struct WriteRequest {
     key: Bytes,
     /// `None` for a delete.
     value: Option<Bytes>,
+    expiry: Option<Expiry>,
     expect: Option<Expectation>,
     retry: RetryIdentity,
 }
@@ -246,8 +262,8 @@ impl WriteRequest {
         }
     }
 
-    /// Fails if the request has a header that the bucket's kind does not support, or lacks a required one.
-    fn check_headers(&self, bucket: &str, kind: BucketKind, has_context: bool) -> Result<(), Problem> {
+    /// Fails if the request has an option that the bucket's kind does not support, or lacks a required one.
+    fn check_options(&self, bucket: &str, kind: BucketKind, has_context: bool) -> Result<(), Problem> {
         let unsupported = if kind.has_registers() {
             has_context.then_some("Chinwag-Context")
         } else {
@@ -256,6 +272,10 @@ impl WriteRequest {
         if let Some(header) = unsupported {
             let detail = format!("bucket {bucket:?} is of kind {kind}, which does not support {header}");
             return Err(Problem::new(Code::WrongKind, detail));
+        }
+        if kind.has_registers() && self.expiry.is_some() {
+            let detail = format!("bucket {bucket:?} holds registers, which cannot expire");
+            return Err(Problem::new(Code::WrongKind, detail).with_hint("remove the parameter `ttl`"));
         }
         if kind == BucketKind::Siblings && self.value.is_none() && !has_context {
             let detail = "a delete in a siblings bucket requires a causal context";

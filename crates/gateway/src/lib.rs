@@ -25,6 +25,7 @@ mod server;
 mod tests;
 mod tls;
 mod token;
+mod typed;
 
 pub use authenticator::{Authenticator, PolicyFollower};
 pub use metrics::METRICS;

@@ -18,6 +18,7 @@ use serde::{Deserialize, Serialize};
 use crate::call::{ApiCall, HandlerResult, json};
 use crate::keys::{DurationParameter, SESSION, client_for};
 use crate::problem::{Code, Problem};
+use crate::typed::{Collection, remaining_ms};
 
 pub(crate) const EVENT_STREAM: &str = "text/event-stream";
 const LAST_EVENT_ID: HeaderName = HeaderName::from_static("last-event-id");
@@ -48,7 +49,7 @@ impl From<Bytes> for Data {
 }
 
 impl Data {
-    fn into_bytes(self) -> Result<Bytes, Problem> {
+    pub(crate) fn into_bytes(self) -> Result<Bytes, Problem> {
         match self {
             Self::Text(text) => Ok(text.into()),
             Self::Binary { base64 } => STANDARD
@@ -76,8 +77,13 @@ pub(crate) struct Page {
 #[derive(Debug, Serialize, JsonSchema)]
 pub(crate) struct Entry {
     key: Data,
-    /// The values: none if the key is absent, several if it has siblings.
+    /// The values: none if the key is absent, a set or a hash, and several if it has siblings.
     values: Vec<Data>,
+    #[serde(flatten)]
+    collection: Collection,
+    /// The milliseconds until the key expires. Only a batch get reports this field.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    ttl_ms: Option<u64>,
     /// The causal context, as in the Chinwag-Context header.
     #[serde(skip_serializing_if = "Option::is_none")]
     context: Option<String>,
@@ -88,13 +94,15 @@ pub(crate) struct Entry {
 
 impl From<chinwag_client::KeyEntry> for Entry {
     fn from(
-        chinwag_client::KeyEntry { key, values, context, version, .. }: chinwag_client::KeyEntry,
+        chinwag_client::KeyEntry { key, values, context, version, collection }: chinwag_client::KeyEntry,
     ) -> Self {
         Self {
             key: key.into(),
             values: values.into_iter().map(Data::from).collect(),
             context: context.map(|it| it.to_string()),
             version,
+            collection: collection.map(Collection::from).unwrap_or_default(),
+            ttl_ms: None,
         }
     }
 }
@@ -213,8 +221,10 @@ pub(crate) async fn get(call: ApiCall) -> HandlerResult {
             items.push(match value {
                 _ if bytes >= BATCH_GET_BYTES => break,
                 Ok(value) => {
-                    bytes += value.siblings.iter().map(|sibling| sibling.value.len()).sum::<usize>();
-                    Item::Done(Entry::from(chinwag_client::KeyEntry::from_get(key.clone(), value)))
+                    let ttl_ms = value.ttl.map(remaining_ms);
+                    let entry = chinwag_client::KeyEntry::from_get(key.clone(), value);
+                    bytes += entry.value_bytes();
+                    Item::Done(Entry { ttl_ms, ..Entry::from(entry) })
                 }
                 Err(error) => Item::Failed { error: Problem::from_read_error(error) },
             });

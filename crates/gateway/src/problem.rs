@@ -89,8 +89,11 @@ define_codes! {
         "Check the network connection, and retry the request.";
     WrongKind("wrong-kind", CONFLICT),
         "The bucket's kind does not support the operation or one of its headers.",
-        "Use Chinwag-Context in a siblings bucket, If-Match in a register bucket, and neither in a \
-         last-writer-wins bucket.";
+        "Use Chinwag-Context in a siblings bucket, If-Match in a register bucket, and POST in a typed \
+         bucket.";
+    WrongType("wrong-type", CONFLICT),
+        "The operation does not apply to the type of the key's value.",
+        "Use another key, or delete this key first.";
     ContextRequired("context-required", CONFLICT),
         "A delete in a siblings bucket has no causal context.",
         "GET the key first, and send the Chinwag-Context header of that response with the DELETE.";

@@ -18,7 +18,9 @@ use crate::call::{ApiCall, HandlerResult, json};
 use crate::limits::ClientIp;
 use crate::problem::{Code, Problem};
 use crate::server::GatewayState;
-use crate::{cluster, credentials, inspect, keys, multi_key, openapi};
+use crate::{cluster, credentials, inspect, multi_key, openapi};
+
+mod single_key;
 
 /// One method on one path.
 pub(crate) struct Route {
@@ -180,169 +182,6 @@ pub(crate) const STALENESS: Parameter = parameter(
     TEXT_SCHEMA,
     "The result of the staleness check: `fresh`, `unverified`, or for example `stale;versions=1;age-ms=12`.",
 );
-const DOT: Parameter = parameter(
-    ParameterLocation::Header,
-    "Chinwag-Dot",
-    TEXT_SCHEMA,
-    "The dot (version identifier) of the value, which is the same on every replica.",
-);
-
-const fn write_parameters(key: Parameter) -> [Parameter; 13] {
-    [
-        BUCKET,
-        key,
-        CONSISTENCY,
-        TIMEOUT,
-        STRICT,
-        PRIMARIES,
-        CONTEXT,
-        SESSION,
-        parameter(
-            ParameterLocation::Header,
-            "If-Match",
-            TEXT_SCHEMA,
-            "Compare-and-set: change a register only if its current version matches this ETag.",
-        ),
-        parameter(
-            ParameterLocation::Header,
-            "If-None-Match",
-            r#"{"type": "string", "enum": ["*"]}"#,
-            "Change a register only if it has no value.",
-        ),
-        parameter(
-            ParameterLocation::Header,
-            "Chinwag-Operation",
-            TEXT_SCHEMA,
-            "Retries a register write that failed with status 504. Send the `operation` field of that \
-             error. The write is applied at most once.",
-        ),
-        parameter(
-            ParameterLocation::Header,
-            "Idempotency-Key",
-            TEXT_SCHEMA,
-            "A unique string, such as a UUID, to send with every attempt of a write. A register applies \
-             the write once and returns the original result to retries. Other bucket kinds ignore this \
-             header.",
-        ),
-        parameter(
-            ParameterLocation::Header,
-            "Chinwag-Retry-Age",
-            r#"{"type": "integer", "minimum": 0, "maximum": 4294967295}"#,
-            "Milliseconds since the first attempt with this Idempotency-Key. If the register's record of \
-             that attempt may have expired, the retry fails with status 504 and is not applied again.",
-        ),
-    ]
-}
-
-const fn read_parameters(key: Parameter) -> [Parameter; 10] {
-    [
-        BUCKET,
-        key,
-        CONSISTENCY,
-        TIMEOUT,
-        STRICT,
-        PRIMARIES,
-        SESSION,
-        parameter(
-            ParameterLocation::Query,
-            "local",
-            FLAG_SCHEMA,
-            "Read only the node's local replica, without contacting other nodes. Ignored for registers.",
-        ),
-        parameter(
-            ParameterLocation::Query,
-            "staleness",
-            FLAG_SCHEMA,
-            "Wait for all primary replicas, and report in Chinwag-Staleness whether the result is stale.",
-        ),
-        parameter(
-            ParameterLocation::Header,
-            "If-None-Match",
-            TEXT_SCHEMA,
-            "ETags that the client has cached. The status is 304 if one of them matches the register's \
-             version.",
-        ),
-    ]
-}
-
-const PUT: Route = Route {
-    id: "put",
-    summary: "Write a value",
-    method: "PUT",
-    path: "/v1/buckets/{bucket}/keys/{*key}",
-    access: Access::Write,
-    parameters: &write_parameters(KEY),
-    body: Some(RAW),
-    responses: &[ResponseSpec(204, "The write was applied.", &[], &[CONTEXT, SESSION, ETAG])],
-    problems: &[
-        Code::NoBucket,
-        Code::WrongKind,
-        Code::Refused,
-        Code::Mismatch,
-        Code::SessionTooLarge,
-        Code::Unavailable,
-        Code::Unknown,
-    ],
-    handler: |call| Box::pin(keys::write(call, false)),
-};
-
-const GET: Route = Route {
-    id: "get",
-    summary: "Read a key",
-    method: "GET",
-    path: PUT.path,
-    access: Access::Read,
-    parameters: &read_parameters(KEY),
-    body: None,
-    responses: &[
-        ResponseSpec(
-            200,
-            "The key has exactly one value.",
-            &[RAW],
-            &[CONTEXT, SESSION, ETAG, STALENESS, DOT],
-        ),
-        ResponseSpec(
-            300,
-            "The key has several concurrent values (siblings).",
-            &[json_of::<keys::Siblings>(), MediaType("multipart/mixed", None)],
-            &[CONTEXT, SESSION, STALENESS],
-        ),
-        ResponseSpec(304, "The register's version matches If-None-Match.", &[], &[SESSION, ETAG]),
-    ],
-    problems: &[
-        Code::NoValue,
-        Code::NoBucket,
-        Code::Refused,
-        Code::DependencyLost,
-        Code::SessionTooLarge,
-        Code::Unavailable,
-        Code::DependencyNotMet,
-    ],
-    handler: |call| Box::pin(async move { keys::get(&call).await }),
-};
-
-const DELETE: Route = Route {
-    id: "delete",
-    summary: "Delete a key",
-    method: "DELETE",
-    body: None,
-    problems: &[
-        Code::NoBucket,
-        Code::WrongKind,
-        Code::ContextRequired,
-        Code::Refused,
-        Code::Mismatch,
-        Code::SessionTooLarge,
-        Code::Unavailable,
-        Code::Unknown,
-    ],
-    handler: |call| Box::pin(keys::write(call, true)),
-    ..PUT
-};
-
-/// The path of the routes that take their key from the query.
-const BY_QUERY: &str = "/v1/buckets/{bucket}/key";
-
 const PREFIX: Parameter = parameter(
     ParameterLocation::Query,
     "prefix",
@@ -489,12 +328,14 @@ const fn simple_get(
 }
 
 pub(crate) static ROUTES: &[Route] = &[
-    GET,
-    PUT,
-    DELETE,
-    Route { id: "get_by_query", path: BY_QUERY, parameters: &read_parameters(KEY_IN_QUERY), ..GET },
-    Route { id: "put_by_query", path: BY_QUERY, parameters: &write_parameters(KEY_IN_QUERY), ..PUT },
-    Route { id: "delete_by_query", path: BY_QUERY, parameters: &write_parameters(KEY_IN_QUERY), ..DELETE },
+    single_key::GET,
+    single_key::PUT,
+    single_key::POST,
+    single_key::DELETE,
+    single_key::GET_BY_QUERY,
+    single_key::PUT_BY_QUERY,
+    single_key::POST_BY_QUERY,
+    single_key::DELETE_BY_QUERY,
     LIST,
     WATCH,
     BATCH_GET,

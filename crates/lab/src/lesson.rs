@@ -84,6 +84,7 @@ pub const LESSONS: &[Lesson] = &[
     lesson!(10, "causal", "consistency.md#sessions"),
     lesson!(11, "gossip", "membership.md"),
     lesson!(12, "registers", "registers.md"),
+    lesson!(13, "data-types", "data-types.md"),
 ];
 
 impl Lesson {

@@ -3,6 +3,8 @@
 use std::fmt::Display;
 use std::time::Duration;
 
+use chinwag_client::typed::TypedValue;
+use chinwag_node::storage::Content;
 use comfy_table::Table;
 use comfy_table::presets::NOTHING;
 
@@ -11,7 +13,7 @@ const PROSE_WIDTH: usize = 80;
 
 /// Returns `word` as it is written in a command: in double quotes if it has spaces or special characters.
 pub fn quote(word: &str) -> String {
-    if !word.is_empty() && word.chars().all(|c| c.is_alphanumeric() || "-_.,:/+@%!?".contains(c)) {
+    if !word.is_empty() && word.chars().all(|c| c.is_alphanumeric() || "-_.,:/+@%!?{}".contains(c)) {
         return word.to_owned();
     }
     format!("\"{}\"", word.replace('\\', "\\\\").replace('"', "\\\""))
@@ -55,6 +57,26 @@ pub(crate) fn key_values(key: &str, values: &[String]) -> String {
             format!("{key} = {} ({} siblings)", join(values.iter().map(|it| quote(it)), " | "), values.len())
         }
     }
+}
+
+/// Returns the value of a stored version at `now_ms`, or describes one element of a typed value.
+pub(crate) fn stored_value(content: &Content, now_ms: u64) -> Option<String> {
+    match content {
+        Content::Typed(element) => Some(element.to_string()),
+        _ => content.value_at(now_ms).map(|value| utf8(value)),
+    }
+}
+
+/// Formats a typed value as one word: `3`, `{kettle,teapot}` or `{milk:1,tea:3}`.
+pub(crate) fn typed_value(value: &TypedValue) -> String {
+    let elements = match value {
+        TypedValue::String(string) => return utf8(string),
+        TypedValue::Set(members) => join(members.iter().map(|member| utf8(member)), ","),
+        TypedValue::Hash(fields) => {
+            join(fields.iter().map(|(name, value)| format!("{}:{}", utf8(name), utf8(value))), ",")
+        }
+    };
+    format!("{{{elements}}}")
 }
 
 /// Aligns `rows` in columns. The result does not end with a newline.

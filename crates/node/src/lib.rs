@@ -55,6 +55,7 @@ pub use repair::log::RepairLogEntry;
 pub use service::metrics::catalog::METRICS;
 pub use tracer::{MergeSource, MessageTap, RequestTracer, TraceEvent};
 pub use transport::endpoint::{DATA_IDLE_TIMEOUT, EndpointError};
+pub use typed::value as typed_key_value;
 
 /// The messages between nodes, for a [`MessageTap`] that decodes them. These types are not a stable API.
 #[doc(hidden)]

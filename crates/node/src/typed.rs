@@ -26,7 +26,7 @@ pub(crate) fn apply(key: &mut TypedKey, bucket: &Bucket, operations: Vec<TypedOp
 }
 
 /// Returns the value of `key`, if it exists.
-pub(crate) fn value(key: &TypedKey) -> Option<TypedValue> {
+pub fn value(key: &TypedKey) -> Option<TypedValue> {
     let entries = key.iter().map(|(name, value)| (name.bytes().clone(), value));
     Some(match value_type(key)? {
         ValueType::String => TypedValue::String(key.get(&EntryName::String)?),

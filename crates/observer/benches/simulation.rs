@@ -13,7 +13,6 @@
 use std::time::Duration;
 
 use chinwag_fuzz_net::Scenario;
-use chinwag_node::BucketKind;
 use chinwag_observer::history::ConsistencyLevel;
 use chinwag_observer::lab::{ClusterPlan, ClusterShape, Experiment};
 use chinwag_observer::workload::{Workload, WorkloadKeys};
@@ -70,12 +69,8 @@ fn experiment(nodes: u16, load: f64) -> Experiment {
         ..Workload::new(WorkloadKeys::uniform(keys.clone()).unwrap(), 1)
     };
     let cluster = ClusterPlan {
-        shape: ClusterShape::Nodes(nodes),
         anti_entropy: Some(Duration::from_secs(10)),
-        read_repair: true,
-        hinted_handoff: true,
-        kind: BucketKind::Siblings,
-        regions: Vec::new(),
+        ..ClusterPlan::new(ClusterShape::Nodes(nodes))
     };
     let scenario = Scenario::parse(SCENARIO).unwrap();
     Experiment { cluster, scenario, workload, keys, seed: 1, configuration: serde_json::Value::Null }

@@ -15,6 +15,7 @@ mod driver;
 mod error;
 mod events;
 mod experiment;
+mod final_reads;
 mod in_process;
 mod live_stats;
 mod placement;
@@ -33,6 +34,7 @@ mod testbed;
 mod time;
 mod tracing;
 mod trial;
+mod typed;
 mod validation;
 mod watches;
 
@@ -50,6 +52,7 @@ pub use stores::{ParseStoreError, StoreSpec, require_no_faults};
 pub use target::{NodeClient, OperationFailure, ReplicaDump, SessionHandle, Target};
 pub use time::virtual_time_runtime;
 pub use trial::Trial;
+pub use typed::WorkloadDataType;
 pub use validation::{MAX_READ_DELAY_MS, ModelValidation, ReadSchedule};
 
 #[cfg(test)]

@@ -49,7 +49,7 @@ pub use values::{AntiEntropyInterval, ParseSettingError};
 pub use workload::{Arrivals, KeyChoice, KeyPattern, OperationMix, WorkloadSpec};
 
 use crate::history::ConsistencyLevel;
-use crate::lab::{ClusterPlan, ClusterShape, Experiment};
+use crate::lab::{ClusterPlan, ClusterShape, Experiment, WorkloadDataType};
 use crate::workload::Workload;
 
 /// All settings of an experiment. A spec serializes to an equivalent experiment file.
@@ -97,10 +97,10 @@ impl ExperimentSpec {
     /// Returns the kind of the bucket.
     #[must_use]
     pub fn kind(&self) -> BucketKind {
-        if self.workload.mix == OperationMix::Registers {
-            BucketKind::Register
-        } else {
-            self.replication.kind
+        match self.workload.mix {
+            OperationMix::Registers => BucketKind::Register,
+            OperationMix::Counters | OperationMix::Sets => BucketKind::Typed,
+            _ => self.replication.kind,
         }
     }
 
@@ -121,6 +121,7 @@ impl ExperimentSpec {
     /// [`InvalidSetting`] if the settings contradict each other. A spec that comes unchanged from an
     /// [`ExperimentFile`] has been checked already.
     pub fn experiment(&self, seed: u64) -> Result<Experiment, InvalidSetting> {
+        self.check_data_type()?;
         self.check_registers()?;
         let shape = self.shape();
         let names = shape.names();
@@ -141,6 +142,7 @@ impl ExperimentSpec {
             read_repair: self.replication.read_repair,
             hinted_handoff: self.replication.hinted_handoff,
             kind: self.kind(),
+            data_type: self.workload.mix.data_type().unwrap_or(WorkloadDataType::Counter),
             regions,
             ..ClusterPlan::new(shape)
         };
@@ -152,6 +154,16 @@ impl ExperimentSpec {
     #[must_use]
     pub fn to_toml(&self) -> String {
         toml::to_string(self).expect("every setting has a TOML representation")
+    }
+
+    /// Rejects a typed bucket without counters or sets, and these types in another kind of bucket.
+    fn check_data_type(&self) -> Result<(), InvalidSetting> {
+        let required = match (self.replication.kind, self.workload.mix.data_type()) {
+            (BucketKind::Typed, None) => "the mix `counters` or `sets` (--workload)",
+            (BucketKind::Lww | BucketKind::Register, Some(_)) => "a mix other than `counters` and `sets`",
+            _ => return Ok(()),
+        };
+        Err(SpecProblem::Requires(required).at("replication.kind"))
     }
 
     /// Rejects the settings that have no meaning for registers.

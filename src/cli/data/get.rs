@@ -3,12 +3,13 @@
 use std::ffi::OsString;
 
 use bytes::Bytes;
+use chinwag_client::typed::ValueType;
 use chinwag_client::wire::{CausalMetadata, WireDot};
 use chinwag_client::{GetResult, RequestError, Sibling};
 use serde_json::{Value as Json, json};
 
-use super::register;
 use super::session::SessionArgs;
+use super::{register, typed};
 use crate::cli::connection::{BucketArgs, ConnectionArgs, ConsistencyArgs, OutputArgs};
 use crate::cli::failure::{CliError, Diagnostic, Exit};
 use crate::cli::output::table::fields;
@@ -22,7 +23,8 @@ use crate::cli::request::read_failed;
 ///
 /// In an `lww` bucket, a key has one value and no context. In a `register` bucket, the command prints the
 /// value and its version; the read is linearizable and needs a majority of the replicas at any consistency
-/// level.
+/// level. In a `typed` bucket, the command prints a string or counter, the members of a set, or the fields of
+/// a hash. For a key that expires, it also prints the remaining time to live.
 #[derive(Debug, clap::Args)]
 #[command(after_long_help = "Examples:
   # Read a key from a quorum of its replicas
@@ -62,7 +64,7 @@ pub(crate) struct GetCommand {
     #[arg(long, alias = "evidence", hide_short_help = true)]
     metadata: bool,
 
-    /// Print only the value's bytes; fails if the key has more than one sibling
+    /// Print only the value's bytes; fails if the key has several siblings, or is a set or a hash
     #[arg(long, conflicts_with_all = ["json", "metadata"])]
     raw: bool,
 
@@ -78,6 +80,8 @@ pub(crate) struct GetCommand {
 enum GetCommandError {
     #[error("--raw prints exactly one value, but the key has {0} siblings")]
     RawSiblings(usize),
+    #[error("--raw prints exactly one value, but the key is a {0}")]
+    RawCollection(ValueType),
     #[error("--local cannot read a register, because a single replica does not determine its value")]
     LocalRegister,
 }
@@ -86,6 +90,7 @@ impl Diagnostic for GetCommandError {
     fn hint(&self) -> Option<String> {
         let hint = match self {
             Self::RawSiblings(_) => "omit --raw, or use --json, to print all siblings",
+            Self::RawCollection(_) => "omit --raw, or use --json",
             Self::LocalRegister => "omit --local to read from a majority of the replicas",
         };
         Some(hint.to_owned())
@@ -119,9 +124,12 @@ impl GetCommand {
         let value = result.map_err(read_failed)?;
         session_file.save(&requester)?;
 
+        if let Some(collection) = value.collection.as_ref().filter(|_| self.raw) {
+            return Err(GetCommandError::RawCollection(collection.value_type()).into());
+        }
         match value.siblings.as_slice() {
             _ if self.output.json => output::print_json(&to_json(&key, &value))?,
-            [] => {
+            _ if !value.exists() => {
                 output::print_stderr(&format!("{} has no value", text::readable(&key)));
                 if self.metadata {
                     output::print(&render(&value))?;
@@ -131,7 +139,7 @@ impl GetCommand {
             several if self.raw => return Err(GetCommandError::RawSiblings(several.len()).into()),
             _ => output::print(&render(&value))?,
         }
-        Ok(if value.siblings.is_empty() { Exit::NotFound } else { Exit::Success })
+        Ok(if value.exists() { Exit::Success } else { Exit::NotFound })
     }
 }
 
@@ -141,6 +149,8 @@ fn render(value: &GetResult) -> String {
         [only] => vec![("value".to_owned(), text::readable(&only.value).into_owned())],
         siblings => numbered_siblings(siblings),
     };
+    rows.extend(value.collection.iter().flat_map(typed::value_rows));
+    rows.extend(value.ttl.map(|ttl| ("ttl".to_owned(), typed::format_ttl(ttl))));
     if !value.context.is_empty() {
         rows.push(("context".to_owned(), value.context.to_string()));
     }
@@ -184,6 +194,11 @@ fn format_covered(metadata: &CausalMetadata) -> String {
 fn to_json(key: &[u8], value: &GetResult) -> Json {
     let mut object = text::object_with_key(key);
     object.insert("siblings".to_owned(), value.siblings.iter().map(sibling_to_json).collect());
+    typed::insert_collection(&mut object, value.collection.as_ref());
+    if let Some(ttl) = value.ttl {
+        object
+            .insert("ttl_ms".to_owned(), json!(u64::try_from(ttl.remaining.as_millis()).unwrap_or(u64::MAX)));
+    }
     object.insert("context".to_owned(), json!(value.context.to_string()));
     if let Some(metadata) = &value.metadata {
         object.insert("evidence".to_owned(), metadata_to_json(metadata));

@@ -6,5 +6,6 @@ pub(crate) mod list;
 pub(crate) mod lock;
 pub(crate) mod register;
 mod session;
+pub(crate) mod typed;
 pub(crate) mod watch;
 pub(crate) mod write;

@@ -5,8 +5,9 @@ use std::io::{self, Read, Seek, Write};
 use std::path::PathBuf;
 
 use bytes::Bytes;
+use chinwag_client::typed::TypedOp;
 use chinwag_client::{
-    Client, Context, Get, Guarantees, Put, RegisterChange, RequestError, Session, SessionTokenError,
+    Apply, Client, Context, Get, Guarantees, Put, RegisterChange, RequestError, Session, SessionTokenError,
     VersionedValue,
 };
 use chinwag_protocol::session::TOKEN_BYTES_MAX;
@@ -132,6 +133,13 @@ impl Requester {
         match &mut self.session {
             Some(session) => session.read(key).await,
             None => self.client.read(key).await,
+        }
+    }
+
+    pub(crate) fn apply(&mut self, key: Bytes, operation: TypedOp) -> Apply<'_> {
+        match &mut self.session {
+            Some(session) => session.apply(key, [operation]),
+            None => self.client.apply(key, [operation]),
         }
     }
 

@@ -6,6 +6,7 @@ use bytes::Bytes;
 use chinwag_client::{ChangeBatch, ChangeCursor, Consistency, KeyEntry, KeySelector, Watch};
 use serde_json::{Value as Json, json};
 
+use super::typed;
 use crate::cli::connection::{BucketArgs, ConnectionArgs, OutputArgs};
 use crate::cli::failure::{CliError, Exit, SignalError};
 use crate::cli::output::{self, text};
@@ -14,8 +15,9 @@ use crate::cli::signals::shutdown_signal;
 
 /// Print the current values of keys, and then each change
 ///
-/// Each line contains a key and its values, separated by tabs; a deleted key has no values. With --json, each
-/// line is an object with the fields `reset`, `listing`, `entries` and `cursor`.
+/// Each line contains a key and its values, separated by tabs; a deleted key has no values. The values of a
+/// set are its members, and those of a hash have the form FIELD=VALUE. With --json, each line is an object
+/// with the fields `reset`, `listing`, `entries` and `cursor`.
 ///
 /// The watch continues across node restarts and reports every key that changes. Rapid writes to one key may
 /// be reported as only the last value, and a value may be reported twice.
@@ -104,8 +106,10 @@ async fn print_all(
     }
 }
 
-fn render_entry(KeyEntry { key, values, .. }: &KeyEntry) -> String {
-    Vec::from_iter([key].into_iter().chain(values).map(|it| text::readable(it))).join("\t") + "\n"
+fn render_entry(KeyEntry { key, values, collection, .. }: &KeyEntry) -> String {
+    let elements = collection.iter().flat_map(typed::value_rows).map(|(_label, element)| element.into());
+    Vec::from_iter([key].into_iter().chain(values).map(|it| text::readable(it)).chain(elements)).join("\t")
+        + "\n"
 }
 
 fn to_json(ChangeBatch { is_reset, entries, cursor }: &ChangeBatch) -> Json {
@@ -115,6 +119,7 @@ fn to_json(ChangeBatch { is_reset, entries, cursor }: &ChangeBatch) -> Json {
             "siblings".to_owned(),
             entry.values.iter().map(|value| text::object_with_value(value)).collect(),
         );
+        typed::insert_collection(&mut object, entry.collection.as_ref());
         object.extend(entry.context.as_ref().map(|it| ("context".to_owned(), json!(it.to_string()))));
         object.extend(entry.version.map(|it| ("version".to_owned(), json!(it))));
         object

@@ -4,12 +4,14 @@ use std::ffi::OsString;
 use std::io::{self, Read};
 
 use bytes::Bytes;
+use chinwag_client::typed::Expiry;
 use chinwag_client::{Context, OperationId, PutResult, RegisterError, RequestError};
 use chinwag_protocol::codec::MESSAGE_BYTES_MAX;
 use serde_json::{Value as Json, json};
 
 use super::register;
 use super::session::{Requester, SessionArgs, SessionFile};
+use super::typed::parse_expiry;
 use crate::cli::connection::{BucketArgs, ConnectionArgs, ConsistencyArgs, OutputArgs};
 use crate::cli::failure::{CliError, Diagnostic, Exit};
 use crate::cli::output::table::fields;
@@ -19,7 +21,7 @@ use crate::cli::request::write_failed;
 /// Write a value to a key
 ///
 /// With --context, the new value replaces the siblings that were read with that context. Without it, the new
-/// value is added as a sibling of any existing values. In an `lww` or `register` bucket, the new value
+/// value is added as a sibling of any existing values. In the other kinds of bucket, the new value
 /// replaces the existing one, and no context is used. A register needs a majority of its replicas at any
 /// consistency level.
 #[derive(Debug, clap::Args)]
@@ -29,6 +31,9 @@ use crate::cli::request::write_failed;
 
   # Replace the value, with the context that `chinwag get cart` printed
   chinwag put cart 'tea, milk' --context $CONTEXT
+
+  # Write a value that expires after 30 minutes
+  chinwag put coupon TEA10 --ttl 30m
 
   # Store the contents of a file
   chinwag put logo - --bucket images < logo.png")]
@@ -45,6 +50,10 @@ pub(crate) struct PutCommand {
     #[arg(long, value_name = "TOKEN")]
     context: Option<Context>,
 
+    /// Time to live, e.g. 30m, or `off` [default: the bucket's]
+    #[arg(long, value_name = "TIME", value_parser = parse_expiry, conflicts_with = "operation")]
+    ttl: Option<Expiry>,
+
     #[command(flatten)]
     common: WriteArgs,
 }
@@ -52,20 +61,20 @@ pub(crate) struct PutCommand {
 /// Delete a key
 ///
 /// Deletes the values that were read with the given --context. Values written later or concurrently are kept.
-/// In an `lww` or `register` bucket, the current value is deleted, and no context is used.
+/// In the other kinds of bucket, the current value is deleted, and no context is used.
 #[derive(Debug, clap::Args)]
 #[command(after_long_help = "Examples:
   # Delete a key, with the context that `chinwag get cart` printed
   chinwag delete cart --context $CONTEXT
 
-  # Delete a key in an lww or register bucket
+  # Delete a key in an lww, typed or register bucket
   chinwag delete alice --bucket profiles")]
 pub(crate) struct DeleteCommand {
     /// Key to delete
     #[arg(allow_negative_numbers = true)]
     key: OsString,
 
-    /// Causal context printed by an earlier get or put; required except in `lww` and `register` buckets
+    /// Causal context printed by an earlier get or put; required in a `siblings` bucket
     #[arg(long, value_name = "TOKEN")]
     context: Option<Context>,
 
@@ -97,7 +106,7 @@ struct WriteArgs {
 
 /// A write was not sent, or its result could not be printed.
 #[derive(Debug, thiserror::Error)]
-enum WriteCommandError {
+pub(super) enum WriteCommandError {
     /// A delete was given no context. Nothing was changed.
     #[error("deleting a key in a siblings bucket requires a causal context")]
     ContextMissing {
@@ -107,6 +116,9 @@ enum WriteCommandError {
     /// A context was given in an `lww` or `register` bucket. Nothing was changed.
     #[error("the bucket does not keep siblings, so it accepts no causal context")]
     ContextUnsupported,
+    /// A time to live was given in a `register` bucket. Nothing was changed.
+    #[error("registers cannot expire")]
+    RegisterExpiry,
     /// The value could not be read. Nothing was sent.
     #[error("cannot read the value from standard input: {0}")]
     Input(#[source] io::Error),
@@ -129,6 +141,7 @@ impl Diagnostic for WriteCommandError {
                 "run `chinwag get {key}` in the same bucket, and pass the printed context with --context"
             )),
             Self::ContextUnsupported => Some("omit --context".to_owned()),
+            Self::RegisterExpiry => Some("omit --ttl, or use another kind of bucket".to_owned()),
             Self::Input(_) | Self::InputTooLong(_) | Self::PrintFailed(_) => None,
         }
     }
@@ -137,13 +150,13 @@ impl Diagnostic for WriteCommandError {
 impl PutCommand {
     pub(crate) async fn run(self) -> Result<Exit, CliError> {
         let key = Bytes::from(self.key.into_encoded_bytes());
-        self.common.write(key, Some(value_of(self.value)?), self.context).await
+        self.common.write(key, Some(value_of(self.value)?), self.context, self.ttl).await
     }
 }
 
 impl DeleteCommand {
     pub(crate) async fn run(self) -> Result<Exit, CliError> {
-        self.common.write(Bytes::from(self.key.into_encoded_bytes()), None, self.context).await
+        self.common.write(Bytes::from(self.key.into_encoded_bytes()), None, self.context, None).await
     }
 }
 
@@ -154,6 +167,7 @@ impl WriteArgs {
         key: Bytes,
         value: Option<Bytes>,
         context: Option<Context>,
+        expiry: Option<Expiry>,
     ) -> Result<Exit, CliError> {
         let (mut requester, session_file) =
             self.session.open(self.bucket.apply_to(self.connection.client()?))?;
@@ -162,10 +176,14 @@ impl WriteArgs {
         }
         let has_context = context.is_some();
         let put = requester.put_or_delete(key.clone(), value.clone(), context);
+        let put = if let Some(expiry) = expiry { put.expiry(expiry) } else { put };
         let response = put.consistency(self.level.consistency).strict(self.level.strict).await;
         if let Err(RequestError::WrongKind(_)) = response {
             if has_context {
                 return Err(WriteCommandError::ContextUnsupported.into());
+            }
+            if expiry.is_some() {
+                return Err(WriteCommandError::RegisterExpiry.into());
             }
             return self.write_register(requester, session_file, key, value).await;
         }

@@ -9,9 +9,10 @@ use chinwag_observer::spec::ExperimentFile;
 use crate::cli::failure::{CliError, Diagnostic};
 
 /// Every scenario in `scenarios/`, by file stem.
-const BUILT_IN: [(&str, &str); 17] = [
+const BUILT_IN: [(&str, &str); 18] = [
     ("calm", include_str!("../../../scenarios/calm.toml")),
     ("churn", include_str!("../../../scenarios/churn.toml")),
+    ("data-types", include_str!("../../../scenarios/data-types.toml")),
     ("demo", include_str!("../../../scenarios/demo.toml")),
     ("disk-faults", include_str!("../../../scenarios/disk-faults.toml")),
     ("disk-outage", include_str!("../../../scenarios/disk-outage.toml")),

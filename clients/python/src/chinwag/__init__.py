@@ -1,28 +1,24 @@
 """The Python client for chinwag. It talks to the cluster's HTTP gateways.
 
-`_operations` builds requests and interprets responses, without doing any I/O. `_clients` runs these
-operations, blocking or with asyncio, on the connection pools in `_pools`.
+`_operations` and `_typed` build requests and interpret responses, without doing any I/O. `_clients` runs
+these operations, blocking or with asyncio, on the connection pools in `_pools`.
 """
 
 from ._clients import AsyncClient, Client
 from ._errors import Error, Incomplete, Mismatch, Refused, Unavailable, UnknownOutcome
-from ._merge import Counter, Map, Set
 from ._operations import Changes, Entry, Page, Receipt
 
 __all__ = [
     "AsyncClient",
     "Changes",
     "Client",
-    "Counter",
     "Entry",
     "Error",
     "Incomplete",
-    "Map",
     "Mismatch",
     "Page",
     "Receipt",
     "Refused",
-    "Set",
     "Unavailable",
     "UnknownOutcome",
 ]

@@ -10,7 +10,9 @@ from typing import Any, Concatenate, ParamSpec, Self, cast
 import httpx
 
 from . import _operations as operations
-from ._operations import BaseClient, Changes, Data, LongPoll, Operation, T
+from . import _typed as typed
+from ._encoding import Data
+from ._operations import BaseClient, Changes, LongPoll, Operation, T
 from ._pools import AsyncPool, BlockingPool, PoolRegistry
 
 P = ParamSpec("P")
@@ -79,6 +81,12 @@ class Client(BaseClient):
     delete = _blocking(operations.delete)
     cas = _blocking(operations.cas)
     update = _blocking(operations.update)
+    increment = _blocking(typed.increment)
+    add_members = _blocking(typed.add_members)
+    remove_members = _blocking(typed.remove_members)
+    set_fields = _blocking(typed.set_fields)
+    remove_fields = _blocking(typed.remove_fields)
+    expire = _blocking(typed.expire)
     get_many = _blocking(operations.get_many)
     put_many = _blocking(operations.put_many)
     page = _blocking(operations.page)
@@ -170,6 +178,12 @@ class AsyncClient(BaseClient):
     delete = _awaitable(operations.delete)
     cas = _awaitable(operations.cas)
     update = _awaitable(operations.update)
+    increment = _awaitable(typed.increment)
+    add_members = _awaitable(typed.add_members)
+    remove_members = _awaitable(typed.remove_members)
+    set_fields = _awaitable(typed.set_fields)
+    remove_fields = _awaitable(typed.remove_fields)
+    expire = _awaitable(typed.expire)
     get_many = _awaitable(operations.get_many)
     put_many = _awaitable(operations.put_many)
     page = _awaitable(operations.page)

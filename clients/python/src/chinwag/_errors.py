@@ -51,7 +51,10 @@ _HINTS = {
     "context-required": "Call `get` first, and pass the `context` of its result to `delete`.",
     "mismatch": "Call `get` again, and retry with the `version` of its result.",
     "unknown": "Read the key before you repeat the write.",
-    "wrong-kind": "Use `context` only in a siblings bucket, and `cas` only in a register bucket.",
+    "wrong-kind": (
+        "Use `context` only in a siblings bucket, `cas` only in a register bucket, and counters, sets, "
+        "hashes and `expire` only in a typed bucket. Registers do not accept `ttl`."
+    ),
 }
 
 

@@ -11,16 +11,16 @@ import random
 import time
 import uuid
 from collections.abc import Callable, Generator, Iterable, Iterator, Mapping, Sequence
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 from typing import Any, Literal, Self, TypeVar
 from urllib.parse import quote, urlencode
 
 import httpx
 
+from ._encoding import Data, Ttl, decode, encode, format_ttl, to_bytes
 from ._errors import Error, Incomplete, Mismatch, Refused, Unavailable, UnknownOutcome, error_from_problem
 
 T = TypeVar("T")
-Data = str | bytes
 Consistency = Literal["one", "quorum", "all", "local_one", "local_quorum", "each_quorum"] | int
 
 # A gateway's limits on one batch.
@@ -53,15 +53,29 @@ class Entry:
 
     key: bytes
     values: Sequence[bytes]
-    """The values: none if the key is absent, several if it has siblings."""
+    """The values: none if the key is absent, a set or a hash, and several if it has siblings."""
     context: str | None = None
     """The causal context, in a siblings bucket. A put or delete with this context replaces the values."""
     version: int | None = None
     """The version, if the key is a register that has a value."""
+    members: frozenset[bytes] = frozenset()
+    """The members, if the key is a set in a typed bucket."""
+    fields: Mapping[bytes, bytes] = field(default_factory=dict)
+    """The fields and their values, if the key is a hash in a typed bucket."""
+    ttl: float | None = None
+    """The seconds until the key expires. None if the key does not expire, and in the entries of a watch."""
+
+    @property
+    def exists(self) -> bool:
+        """Whether the key has a value of any type."""
+        return bool(self.values or self.members or self.fields)
 
     @property
     def value(self) -> bytes | None:
-        """The only value, or None if the key is absent. Raises ValueError if there are siblings."""
+        """The only value, or None if the key is absent. Raises ValueError for siblings, a set or a hash."""
+        if self.members or self.fields:
+            kind, attribute = ("set", "members") if self.members else ("hash", "fields")
+            raise ValueError(f"the key is a {kind}; use `{attribute}` instead of `value`")
         if len(self.values) > 1:
             raise ValueError(f"the key has {len(self.values)} siblings; use `values` instead of `value`")
         return next(iter(self.values), None)
@@ -186,7 +200,7 @@ class _Backoff:
         return random.uniform(0, self._max_delay)
 
 
-def _send(
+def send(
     client: BaseClient,
     method: str,
     path: str,
@@ -283,8 +297,12 @@ def _error_from_response(response: httpx.Response) -> Error | None:
 
 def get(self: BaseClient, key: Data) -> Operation[Entry]:
     """Reads a key of any kind of bucket. An absent key yields an entry without values."""
-    key = _to_bytes(key, "key")
-    response = yield from _send(self, "GET", "key", query={"key": key})
+    key = to_bytes(key, "key")
+    response = yield from send(self, "GET", "key", query={"key": key})
+    ttl = _parse_ttl(response.headers.get("Chinwag-TTL-Ms"))
+    if response.headers.get("Chinwag-Type") in ("set", "hash"):
+        members, fields = _parse_collection(response.json())
+        return Entry(key, [], members=members, fields=fields, ttl=ttl)
     values = [response.content] if response.status_code == 200 else []
     if response.status_code == 300:
         values = [
@@ -292,16 +310,21 @@ def get(self: BaseClient, key: Data) -> Operation[Entry]:
             for sibling in response.json()["siblings"]
         ]
     receipt = _parse_receipt(response)
-    return Entry(key, values, receipt.context, receipt.version)
+    return Entry(key, values, receipt.context, receipt.version, ttl=ttl)
 
 
-def put(self: BaseClient, key: Data, value: Data, context: str | None = None) -> Operation[Receipt]:
+def put(
+    self: BaseClient, key: Data, value: Data, context: str | None = None, *, ttl: Ttl | None = None
+) -> Operation[Receipt]:
     """Writes a key of any kind of bucket.
 
     In a siblings bucket, the value replaces only the siblings that `context` covers. Raises `UnknownOutcome`
     if the write may or may not have been applied, and TypeError unless `key` and `value` are bytes or str.
+
+    The value expires after `ttl` seconds, or never if `ttl` is `math.inf`. The default is the bucket's time
+    to live. Registers do not expire.
     """
-    return _write(self, key, _to_bytes(value, "value"), {"Chinwag-Context": context})
+    return _write(self, key, to_bytes(value, "value"), {"Chinwag-Context": context}, ttl=ttl)
 
 
 def delete(self: BaseClient, key: Data, context: str | None = None) -> Operation[Receipt]:
@@ -319,19 +342,24 @@ def cas(self: BaseClient, key: Data, version: int | None, value: Data | None) ->
     A `value` of None deletes the register. Raises `Mismatch` if the condition does not hold.
     """
     condition = {"If-None-Match": "*"} if version is None else {"If-Match": f'"{version}"'}
-    return _write(self, key, None if value is None else _to_bytes(value, "value"), condition)
+    return _write(self, key, None if value is None else to_bytes(value, "value"), condition)
 
 
 def _write(
-    client: BaseClient, key: Data, value: bytes | None, headers: Mapping[str, str | None], resends: int = 0
+    client: BaseClient,
+    key: Data,
+    value: bytes | None,
+    headers: Mapping[str, str | None],
+    resends: int = 0,
+    ttl: Ttl | None = None,
 ) -> Operation[Receipt]:
-    key = _to_bytes(key, "key")
+    query = {"key": to_bytes(key, "key"), "ttl": None if ttl is None else format_ttl(ttl)}
     method = "DELETE" if value is None else "PUT"
     # Every write gets an idempotency key, even one that this client never retries, because a proxy may send
     # the request twice.
     headers = {**headers, "Idempotency-Key": f'"{uuid.uuid4()}"'}
-    response = yield from _send(
-        client, method, "key", query={"key": key}, headers=headers, body=value, resends=resends
+    response = yield from send(
+        client, method, "key", query=query, headers=headers, body=value, resends=resends
     )
     return _parse_receipt(response)
 
@@ -341,12 +369,12 @@ def update(self: BaseClient, key: Data, merge: Callable[[Sequence[bytes]], Data]
 
     No concurrent update is lost: it remains as a sibling, which the next update merges. `merge` may be called
     more than once, but only one of its results is ever written. Retries may store that result as a few equal
-    siblings. A register is updated by compare-and-set. In a last-writer-wins bucket, raises `Refused`.
+    siblings. A register is updated by compare-and-set. In other kinds of bucket, raises `Refused`.
     """
     backoff = _Backoff(self)
     current = yield from get(self, key)
     while True:
-        value = _to_bytes(merge(current.values), "result of `merge`")
+        value = to_bytes(merge(current.values), "result of `merge`")
         try:
             if current.context:
                 yield from _write(self, key, value, {"Chinwag-Context": current.context}, resends=2)
@@ -355,7 +383,7 @@ def update(self: BaseClient, key: Data, merge: Callable[[Sequence[bytes]], Data]
             return value
         except (Mismatch, Refused) as error:
             if error.code == "wrong-kind":
-                message = "a last-writer-wins bucket does not support `update`"
+                message = "a last-writer-wins or typed bucket does not support `update`"
                 raise Refused(message, code=error.code, hint="Use a siblings or register bucket.") from None
             yield backoff.next_delay(error)
             previous, current = current, (yield from get(self, key))
@@ -366,7 +394,7 @@ def update(self: BaseClient, key: Data, merge: Callable[[Sequence[bytes]], Data]
 
 def get_many(self: BaseClient, keys: Iterable[Data]) -> Operation[list[Entry | Error]]:
     """Reads keys concurrently. Returns an `Entry` or an `Error` for each, in the order of `keys`."""
-    return _batch(self, "batch/get", [_encode(key, "key") for key in keys], _parse_entry)
+    return _batch(self, "batch/get", [encode(key, "key") for key in keys], _parse_entry)
 
 
 def put_many(
@@ -379,8 +407,8 @@ def put_many(
     items = [
         _without_none(
             {
-                "key": _encode(item[0], "key"),
-                "value": _encode(item[1], "value"),
+                "key": encode(item[0], "key"),
+                "value": encode(item[1], "value"),
                 "context": item[2] if len(item) == 3 else None,
             }
         )
@@ -397,7 +425,7 @@ def _batch(
     while batch := list(_next_batch(pending)):
         body = b"[%s]" % b",".join(pending[index] for index in batch)
         try:
-            response = yield from _send(
+            response = yield from send(
                 client,
                 "POST",
                 path,
@@ -434,13 +462,13 @@ def page(self: BaseClient, prefix: Data = "", *, after: Data = "", limit: int = 
 
     If too few replicas respond, the page is still returned, with `incomplete` set.
     """
-    prefix = _to_bytes(prefix, "prefix")
+    prefix = to_bytes(prefix, "prefix")
     payload = (
-        yield from _send(self, "GET", "keys", query={"prefix": prefix, "after": after, "limit": limit})
+        yield from send(self, "GET", "keys", query={"prefix": prefix, "after": after, "limit": limit})
     ).json()
     return Page(
-        [_decode(key) for key in payload["keys"]],
-        payload["next"] and _decode(payload["next"]),
+        [decode(key) for key in payload["keys"]],
+        payload["next"] and decode(payload["next"]),
         payload.get("detail"),
     )
 
@@ -465,8 +493,8 @@ def poll(
 
     Returns an empty batch if nothing changes within `wait` seconds, which is capped at 60.
     """
-    key = None if key is None else _to_bytes(key, "key")
-    prefix = None if prefix is None else _to_bytes(prefix, "prefix")
+    key = None if key is None else to_bytes(key, "key")
+    prefix = None if prefix is None else to_bytes(prefix, "prefix")
     deadline = time.monotonic() + min(wait, 60)
     while True:
         try:
@@ -483,7 +511,7 @@ def _poll_once(
     client: BaseClient, key: Data | None, prefix: Data | None, cursor: str | None, wait: float
 ) -> Operation[Changes]:
     query = {"key": key, "prefix": prefix, "cursor": cursor, "wait": _format_duration(wait)}
-    response = yield from _send(
+    response = yield from send(
         client, "GET", "watch", query=query, wait=wait + client._timeout, is_long_poll=wait > 0
     )
     payload = response.json()
@@ -503,36 +531,32 @@ def _format_duration(seconds: float) -> str:
     return f"{max(1, round(1000 * min(seconds, 60)))}ms"
 
 
-def _to_bytes(data: Data, name: str) -> bytes:
-    """Encodes a str as UTF-8, or copies a bytes-like object. `name` describes `data` in the error."""
-    try:
-        return data.encode() if isinstance(data, str) else bytes(memoryview(data))
-    except TypeError:
-        error = TypeError(f"the {name} must be bytes or str, not {type(data).__name__}")
-        error.add_note("hint: Serialize the object first, for example with `json.dumps`.")
-        raise error from None
-
-
 def _path_segment(data: Data) -> str:
     # Escape dots, because URL normalization would remove the segments `.` and `..`.
     return quote(data, safe="").replace(".", "%2E")
 
 
-def _encode(data: Data, name: str) -> object:
-    return {"base64": base64.b64encode(_to_bytes(data, name)).decode()}
-
-
-def _decode(data: str | dict[str, str]) -> bytes:
-    return data.encode() if isinstance(data, str) else base64.b64decode(data["base64"])
-
-
-def _parse_entry(fields: dict[str, Any]) -> Entry:
+def _parse_entry(item: dict[str, Any]) -> Entry:
     return Entry(
-        _decode(fields["key"]),
-        [_decode(value) for value in fields["values"]],
-        fields.get("context"),
-        fields.get("version"),
+        decode(item["key"]),
+        [decode(value) for value in item["values"]],
+        item.get("context"),
+        item.get("version"),
+        *_parse_collection(item),
+        _parse_ttl(item.get("ttl_ms")),
     )
+
+
+def _parse_collection(item: dict[str, Any]) -> tuple[frozenset[bytes], dict[bytes, bytes]]:
+    """Returns the members of a set and the fields of a hash. At least one of the two is empty."""
+    fields = item.get("fields", {})
+    pairs = fields.items() if isinstance(fields, dict) else fields
+    members = frozenset(map(decode, item.get("members", [])))
+    return members, {decode(name): decode(value) for name, value in pairs}
+
+
+def _parse_ttl(milliseconds: str | int | None) -> float | None:
+    return None if milliseconds is None else int(milliseconds) / 1000
 
 
 def _parse_receipt(response: httpx.Response) -> Receipt:

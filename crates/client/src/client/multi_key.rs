@@ -159,6 +159,17 @@ impl KeyEntry {
         !self.values.is_empty() || self.collection.is_some()
     }
 
+    /// Returns the total size of the key's values, members or fields, in bytes.
+    pub fn value_bytes(&self) -> usize {
+        match &self.collection {
+            Some(TypedValue::Set(members)) => members.iter().map(Bytes::len).sum(),
+            Some(TypedValue::Hash(fields)) => {
+                fields.iter().map(|(name, value)| name.len() + value.len()).sum()
+            }
+            Some(TypedValue::String(_)) | None => self.values.iter().map(Bytes::len).sum(),
+        }
+    }
+
     /// Creates an entry from the result of a get of `key`.
     pub fn from_get(key: Bytes, GetResult { siblings, collection, context, .. }: GetResult) -> Self {
         Self {

@@ -4,7 +4,7 @@ use bytes::Bytes;
 use chinwag_protocol::typed::{Expiry, TypedError, TypedOp, TypedReply};
 use chinwag_protocol::wire::{ErrorCode, ErrorResponse};
 
-use super::{Apply, Client, RequestError};
+use super::{Apply, ApplyResult, Client, RequestError};
 
 impl Client {
     /// Applies 1 to 1,024 `operations` to `key` in a typed bucket, in order and as one write.
@@ -137,7 +137,18 @@ impl Client {
     }
 
     async fn apply_one(&self, key: Bytes, operation: TypedOp) -> Result<i64, RequestError> {
-        match self.apply(key, [operation]).await?.replies.pop().transpose()? {
+        self.apply(key, [operation]).await?.integer()
+    }
+}
+
+impl ApplyResult {
+    /// Returns the reply to the first operation, which must be a count or the value of a counter.
+    ///
+    /// # Errors
+    /// The operation's [`TypedError`] as described at [`Client::increment`], or [`RequestError::Protocol`] if
+    /// the reply is not an integer.
+    pub fn integer(&self) -> Result<i64, RequestError> {
+        match self.replies.first().cloned().transpose()? {
             Some(TypedReply::Integer(integer)) => Ok(integer),
             _ => Err(RequestError::Protocol("the reply is not an integer".to_owned())),
         }
@@ -155,5 +166,58 @@ impl From<TypedError> for RequestError {
             Some(hint) => response.with_hint(hint).into(),
             None => response.into(),
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::net::Ipv4Addr;
+    use std::sync::Arc;
+    use std::sync::atomic::{AtomicUsize, Ordering::Relaxed};
+
+    use tokio::task::JoinSet;
+
+    use super::*;
+    use crate::client::quic_config;
+    use crate::{ClusterSecret, Credential, Role, UnknownCause};
+
+    /// Counts each request, and closes its connection without a response.
+    async fn drop_requests(server: quinn::Endpoint, requests: Arc<AtomicUsize>) {
+        while let Some(incoming) = server.accept().await {
+            if let Ok(connection) = incoming.await
+                && let Ok(_stream) = connection.accept_bi().await
+            {
+                requests.fetch_add(1, Relaxed);
+                connection.close(0_u8.into(), b"");
+            }
+        }
+    }
+
+    #[tokio::test]
+    async fn an_increment_is_not_resent_after_a_lost_connection() {
+        let secret = ClusterSecret::from_bytes([1; 32]);
+        let now = std::time::UNIX_EPOCH.elapsed().unwrap();
+        let credential = |role| Credential::mint(&secret, role, [2; 32], now).unwrap();
+        let any_port = (Ipv4Addr::LOCALHOST, 0).into();
+        let requests = Arc::new(AtomicUsize::new(0));
+        let mut servers = JoinSet::new();
+        let addresses = [(); 2].map(|()| {
+            let tls = Arc::new(credential(Role::Member).quic_server().unwrap());
+            let server = quinn::Endpoint::server(quinn::ServerConfig::with_crypto(tls), any_port).unwrap();
+            servers.spawn(drop_requests(server.clone(), requests.clone()));
+            server.local_addr().unwrap()
+        });
+        let config = quic_config(&credential(Role::Client)).unwrap();
+        let client =
+            Client::with_quic(quinn::Endpoint::client(any_port).unwrap(), config, &addresses).unwrap();
+
+        let outcome = client.increment("key", 1).await;
+        assert!(
+            matches!(outcome, Err(RequestError::Unknown(UnknownCause::ConnectionLost(_)))),
+            "{outcome:?}"
+        );
+        assert_eq!(requests.swap(0, Relaxed), 1);
+        client.get("key").await.unwrap_err();
+        assert_eq!(requests.load(Relaxed), 2, "a get fails over to the other node");
     }
 }

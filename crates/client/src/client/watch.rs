@@ -223,7 +223,7 @@ impl Watch {
         while bytes < BATCH_BYTES
             && let Some(entry) = reads.next().await.transpose()?
         {
-            bytes += entry.key.len() + entry.values.iter().map(Bytes::len).sum::<usize>();
+            bytes += entry.key.len() + entry.value_bytes();
             entries.push(entry);
         }
         Ok(entries)

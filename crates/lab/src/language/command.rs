@@ -3,6 +3,7 @@
 use std::time::Duration;
 
 use chinwag_client::admin::BucketSettings;
+use chinwag_client::typed::TypedOp;
 use chinwag_client::wire::MemberState;
 use chinwag_client::{Consistency, Guarantees};
 use chinwag_fuzz_net::ClockOffset;
@@ -109,8 +110,10 @@ pub(crate) enum KeyOperation {
     Put {
         value: String,
         is_blind: bool,
+        ttl: Option<Duration>,
     },
     Delete,
+    Typed(TypedOp),
     Cas {
         expected: Option<String>,
         value: String,

@@ -47,9 +47,9 @@ pub(super) const REQUEST_OPTIONS: &[OptionHelp] = &[
 
 pub(super) const KIND: &[OptionHelp] = &[OptionHelp {
     name: "kind",
-    values: "siblings|lww|register",
+    values: "siblings|lww|register|typed",
     meaning: "How concurrent writes are resolved: all are kept as siblings (the default), the last \
-              writer wins, or each key is a linearizable register.",
+              writer wins, each key is a linearizable register, or counters, sets and hashes are merged.",
 }];
 
 pub(super) const CLUSTER: &[OptionHelp] = &[
@@ -143,6 +143,24 @@ pub(super) const CONTEXT: &[OptionHelp] = &[OptionHelp {
     values: "last|none",
     meaning: "With `none`, the put carries no causal context and replaces no sibling. The default is \
               `last`.",
+}];
+
+pub(super) const FIELD: &[OptionHelp] = &[OptionHelp {
+    name: "field",
+    values: "NAME",
+    meaning: "Changes only this field of a hash, in a typed bucket.",
+}];
+
+pub(super) const BY: &[OptionHelp] = &[OptionHelp {
+    name: "by",
+    values: "NUMBER",
+    meaning: "The amount, which may be negative. The default is 1.",
+}];
+
+pub(super) const TTL: &[OptionHelp] = &[OptionHelp {
+    name: "ttl",
+    values: "DURATION",
+    meaning: "The value's time to live. The default is the bucket's.",
 }];
 
 pub(super) const LIMIT: &[OptionHelp] =

@@ -4,7 +4,9 @@
 use std::collections::{BTreeSet, VecDeque};
 use std::time::Duration;
 
+use bytes::Bytes;
 use chinwag_client::admin::BucketSettings;
+use chinwag_client::typed::{Expiry, TypedOp};
 use chinwag_client::wire::MemberState;
 use chinwag_node::membership::{N_MAX, Name, Partitions, Preset, ReplicationFactor};
 use chinwag_node::{BucketKind, RepairConfig};
@@ -264,11 +266,19 @@ impl Parser {
         };
         let operation = match arguments.command.name {
             "get" => KeyOperation::Get,
-            "put" => KeyOperation::Put {
-                value: arguments.required("a value")?,
-                is_blind: arguments.option("context", either("none", "last"))?.unwrap_or(false),
-            },
-            "delete" => KeyOperation::Delete,
+            "put" => put(arguments)?,
+            "delete" => field(arguments)?.map_or(KeyOperation::Delete, |field| {
+                KeyOperation::Typed(TypedOp::RemoveFields(vec![field]))
+            }),
+            "increment" => KeyOperation::Typed(TypedOp::Increment {
+                field: field(arguments)?,
+                by: arguments.option("by", from_str)?.unwrap_or(1),
+            }),
+            "add" => KeyOperation::Typed(TypedOp::AddMembers(members(arguments)?)),
+            "discard" => KeyOperation::Typed(TypedOp::RemoveMembers(members(arguments)?)),
+            "expire" => {
+                KeyOperation::Typed(TypedOp::Expire(Expiry::After(arguments.duration()?), Vec::new()))
+            }
             "cas" => KeyOperation::Cas {
                 expected: Some(arguments.required("the old value")?).filter(|value| value != "-"),
                 value: arguments.required("the new value")?,
@@ -276,7 +286,7 @@ impl Parser {
             "list" => KeyOperation::List,
             name => unreachable!("the table's command `{name}` has no parser"),
         };
-        if matches!(operation, KeyOperation::Put { .. } | KeyOperation::Cas { .. }) {
+        if matches!(operation, KeyOperation::Put { .. } | KeyOperation::Cas { .. } | KeyOperation::Typed(_)) {
             self.keys.insert(key.clone());
         }
         let settings = request_settings(arguments)?;
@@ -426,6 +436,27 @@ impl Parser {
 fn choice<T, const N: usize>(what: &str, word: &str, all: [T; N], name: fn(&T) -> String) -> Parsed<T> {
     let hint = format!("choose one of {}", join(all.iter().map(name), ", "));
     all.into_iter().find(|candidate| name(candidate) == word).ok_or_else(|| invalid(what, word, &hint))
+}
+
+fn put(arguments: &mut Arguments) -> Parsed<KeyOperation> {
+    let value = arguments.required("a value")?;
+    let is_blind = arguments.option("context", either("none", "last"))?.unwrap_or(false);
+    match (field(arguments)?, arguments.option("ttl", duration)?) {
+        (None, ttl) => Ok(KeyOperation::Put { value, is_blind, ttl }),
+        (Some(field), None) => Ok(KeyOperation::Typed(TypedOp::SetFields(vec![(field, value.into())]))),
+        (Some(_), Some(_)) => {
+            Err(SyntaxError::new("a field cannot expire").or_hint("use `expire` on the whole key"))
+        }
+    }
+}
+
+fn field(arguments: &mut Arguments) -> Parsed<Option<Bytes>> {
+    arguments.option("field", |name| Some(name.to_owned().into()))
+}
+
+fn members(arguments: &mut Arguments) -> Parsed<Vec<Bytes>> {
+    let first = arguments.required("a member")?;
+    Ok([first].into_iter().chain(arguments.list()).map(Bytes::from).collect())
 }
 
 fn request_settings(arguments: &mut Arguments) -> Parsed<RequestSettings> {

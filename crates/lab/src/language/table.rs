@@ -1,7 +1,8 @@
 //! The table of all commands, with their documentation.
 
 use super::options::{
-    BUCKET, CLUSTER, CONTEXT, DISK, KIND, LAST, LIMIT, OptionHelp, REQUEST_OPTIONS, SESSION, SHOW, SVG, ZONE,
+    BUCKET, BY, CLUSTER, CONTEXT, DISK, FIELD, KIND, LAST, LIMIT, OptionHelp, REQUEST_OPTIONS, SESSION, SHOW,
+    SVG, TTL, ZONE,
 };
 
 /// The documentation of one command.
@@ -247,7 +248,8 @@ const CLIENTS: &[CommandHelp] = &[
         name: "get",
         usage: "CLIENT get KEY",
         summary: "Read a key",
-        details: "Prints the value, or all siblings in alphabetical order.",
+        details: "Prints the value, or all siblings in alphabetical order. A set is printed as `{a,b}`, \
+                  and a hash as `{a:1,b:2}`.",
         option_sets: &[REQUEST_OPTIONS],
         example: "x get cart r=all",
     },
@@ -258,7 +260,7 @@ const CLIENTS: &[CommandHelp] = &[
         details: "In a bucket of siblings, the value replaces the versions that this client last read or \
                   wrote, and any other version becomes a sibling. Time stops at the response, so \
                   replicas beyond W may not have the value yet.",
-        option_sets: &[CONTEXT, REQUEST_OPTIONS],
+        option_sets: &[CONTEXT, TTL, FIELD, REQUEST_OPTIONS],
         example: "x put cart \"green tea\" w=1",
     },
     CommandHelp {
@@ -266,8 +268,40 @@ const CLIENTS: &[CommandHelp] = &[
         usage: "CLIENT delete KEY",
         summary: "Delete a key",
         details: "In a bucket of siblings, deletes the versions that this client last read or wrote.",
-        option_sets: &[REQUEST_OPTIONS],
+        option_sets: &[FIELD, REQUEST_OPTIONS],
         example: "x get cart\nx delete cart",
+    },
+    CommandHelp {
+        name: "increment",
+        usage: "CLIENT increment KEY",
+        summary: "Add to a counter",
+        details: "Needs a typed bucket. Prints the new value as the coordinator knows it.",
+        option_sets: &[BY, FIELD, REQUEST_OPTIONS],
+        example: "bucket shop kind=typed\nx increment shop/visits by=2",
+    },
+    CommandHelp {
+        name: "add",
+        usage: "CLIENT add KEY MEMBER...",
+        summary: "Add members to a set",
+        details: "Needs a typed bucket. An add wins over a concurrent `discard`.",
+        option_sets: &[REQUEST_OPTIONS],
+        example: "bucket shop kind=typed\nx add shop/tags green loose",
+    },
+    CommandHelp {
+        name: "discard",
+        usage: "CLIENT discard KEY MEMBER...",
+        summary: "Remove members from a set",
+        details: "Needs a typed bucket. Cancels only the adds that the coordinator has seen.",
+        option_sets: &[REQUEST_OPTIONS],
+        example: "bucket shop kind=typed\nx add shop/tags green\nx discard shop/tags green",
+    },
+    CommandHelp {
+        name: "expire",
+        usage: "CLIENT expire KEY DURATION",
+        summary: "Change a key's time to live",
+        details: "Needs a typed bucket. The key may have any type.",
+        option_sets: &[REQUEST_OPTIONS],
+        example: "bucket shop kind=typed\nx add shop/tags green\nx expire shop/tags 5s",
     },
     CommandHelp {
         name: "cas",

@@ -10,12 +10,13 @@ use chinwag_node::peer_protocol::{ExchangeFrame, PeerRequest, PeerResponse, deco
 use chinwag_node::storage::{KeyState, StoreKey};
 use chinwag_protocol::codec::decode;
 use chinwag_protocol::frame::Frame;
+use chinwag_protocol::typed::TypedOp;
 use chinwag_protocol::wire::{GetExtension, Response};
 use quinn::Side;
 
 use super::MessageTopic::{self, AntiEntropy, Cluster, Data, Gossip};
 use crate::names::{Names, qualified};
-use crate::text::{join, or_else, quote, utf8};
+use crate::text::{join, or_else, quote, stored_value, typed_value, utf8};
 
 /// The trace id of all gets. A replica write that carries this id is a read repair.
 pub(crate) const GET_TRACE: u64 = 1;
@@ -196,11 +197,36 @@ fn exchange_frame(frame: ExchangeFrame, names: &Names) -> String {
     }
 }
 
+/// Describes an operation on `key`, which is already quoted, in the words of the lab's commands.
+pub(crate) fn typed_request(key: &str, operation: &TypedOp) -> String {
+    let words = |items: &[Bytes]| join(items.iter().map(value), " ");
+    match operation {
+        TypedOp::Increment { field: None, by } => format!("increment {key} by={by}"),
+        TypedOp::Increment { field: Some(field), by } => {
+            format!("increment {key} field={} by={by}", value(field))
+        }
+        TypedOp::AddMembers(members) => format!("add {key} {}", words(members)),
+        TypedOp::RemoveMembers(members) => format!("discard {key} {}", words(members)),
+        TypedOp::SetFields(fields) => join(
+            fields.iter().map(|(field, new)| format!("put {key} {} field={}", value(new), value(field))),
+            "; ",
+        ),
+        TypedOp::RemoveFields(fields) => format!("delete {key} field={}", words(fields)),
+        TypedOp::Expire(..) | TypedOp::GetExpire(_) => format!("expire {key}"),
+        TypedOp::Set(new, _) => format!("put {key} {}", value(new)),
+        TypedOp::Delete | TypedOp::GetDelete => format!("delete {key}"),
+        TypedOp::Read => format!("get {key}"),
+    }
+}
+
 /// Describes a coordinator's response to a client.
 pub(crate) fn client_response(response: &Response) -> String {
     match response {
         Response::Get(found) | Response::ExtendedGet(found, GetExtension { collection: None, .. }) => {
             or_else(join(found.siblings.iter().map(|it| value(&it.value)), " | "), "no value")
+        }
+        Response::ExtendedGet(_, GetExtension { collection: Some(collection), .. }) => {
+            typed_value(collection)
         }
         Response::Register(response) => match &response.outcome {
             RegisterOutcome::Found(Some(found)) => value(&found.value),
@@ -249,7 +275,8 @@ fn register(state: &RegisterState) -> String {
 
 fn versions(state: &KeyState, names: &Names) -> String {
     let siblings = state.siblings().iter().map(|sibling| {
-        let content = sibling.content.value_at(0).map_or_else(|| "tombstone".to_owned(), value);
+        let content =
+            stored_value(&sibling.content, 0).map_or_else(|| "tombstone".to_owned(), |text| quote(&text));
         format!("{content} ({})", names.dot(sibling.dot))
     });
     or_else(join(BTreeSet::from_iter(siblings), " | "), "no value")

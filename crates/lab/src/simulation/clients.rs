@@ -3,8 +3,10 @@
 use std::collections::BTreeMap;
 use std::num::NonZeroU8;
 use std::sync::Arc;
+use std::time::Duration;
 
 use bytes::Bytes;
+use chinwag_client::typed::TypedOp;
 use chinwag_client::{
     Client, Consistency, Context, Expectation, Guarantees, Session, SessionToken, TIMEOUT_DEFAULT,
 };
@@ -17,8 +19,8 @@ use super::connection::ClientConnection;
 use super::{Reply, Simulation, TICK};
 use crate::failure::{Failure, FailureCode};
 use crate::language::command::{ClientCommand, KeyOperation, RequestSettings};
-use crate::messages::describe::{GET_TRACE, PUT_TRACE};
-use crate::text::{join, or_else, quote, utf8};
+use crate::messages::describe::{GET_TRACE, PUT_TRACE, typed_request};
+use crate::text::{join, or_else, quote, typed_value, utf8};
 
 /// A named client.
 #[derive(Debug)]
@@ -210,6 +212,7 @@ fn describe_request(key: &str, operation: &KeyOperation) -> String {
         KeyOperation::Cas { expected, value } => {
             format!("cas {key} {} {}", quote(expected.as_deref().unwrap_or("-")), quote(value))
         }
+        KeyOperation::Typed(operation) => typed_request(&key, operation),
         KeyOperation::List => format!("list {key}"),
     }
 }
@@ -219,11 +222,14 @@ impl KeyRequest {
         let result = match (operation, self.kind.has_registers()) {
             (KeyOperation::Get, false) => self.get().await,
             (KeyOperation::Get, true) => self.read_register().await,
-            (KeyOperation::Put { value, is_blind }, false) => {
-                self.write(Some(value), self.context.clone().filter(|_| !is_blind)).await
+            (KeyOperation::Put { value, is_blind, ttl }, false) => {
+                self.write(Some(value), self.context.clone().filter(|_| !is_blind), ttl).await
+            }
+            (KeyOperation::Put { ttl: Some(_), .. }, true) => {
+                Err(FailureCode::Invalid.because("registers cannot expire"))
             }
             (KeyOperation::Put { value, .. }, true) => self.change_register(Some(value), None).await,
-            (KeyOperation::Delete, false) => self.write(None, self.context.clone()).await,
+            (KeyOperation::Delete, false) => self.write(None, self.context.clone(), None).await,
             (KeyOperation::Delete, true) => self.change_register(None, None).await,
             (KeyOperation::Cas { .. }, false) => Err(FailureCode::Invalid
                 .because(format!("`cas` needs a register, but the bucket's kind is {}", self.kind))
@@ -232,6 +238,7 @@ impl KeyRequest {
                 let expectation = expected.map_or(Expectation::Absent, |old| Expectation::Value(old.into()));
                 self.change_register(Some(value), Some(expectation)).await
             }
+            (KeyOperation::Typed(operation), _) => self.apply(operation).await,
             (KeyOperation::List, _) => self.list().await,
         };
         (self, result)
@@ -245,12 +252,18 @@ impl KeyRequest {
         let found = get.trace(GET_TRACE).await?;
         self.context = self.kind.has_siblings().then_some(found.context);
         let mut values = Vec::from_iter(found.siblings.iter().map(|sibling| utf8(&sibling.value)));
+        values.extend(found.collection.as_ref().map(typed_value));
         values.sort();
         Ok(Reply::Values { key: self.name.clone(), values })
     }
 
     /// Puts `value`, or deletes the key if there is no value.
-    async fn write(&mut self, value: Option<String>, context: Option<Context>) -> Result<Reply, Failure> {
+    async fn write(
+        &mut self,
+        value: Option<String>,
+        context: Option<Context>,
+        ttl: Option<Duration>,
+    ) -> Result<Reply, Failure> {
         if value.is_none() && context.is_none() && self.kind.has_siblings() {
             let message =
                 format!("the client has seen no version of {} that it could delete", quote(&self.name));
@@ -266,9 +279,35 @@ impl KeyRequest {
         if let Some(context) = context {
             put = put.context(context);
         }
+        if let Some(ttl) = ttl {
+            put = put.ttl(ttl);
+        }
         let written = put.trace(PUT_TRACE).await?;
         self.context = self.kind.has_siblings().then_some(written.context);
         Ok(Reply::Done("ok".to_owned()))
+    }
+
+    async fn apply(&mut self, operation: TypedOp) -> Result<Reply, Failure> {
+        if !self.kind.is_typed() {
+            return Err(FailureCode::Invalid
+                .because(format!("this command needs a typed bucket, but the bucket's kind is {}", self.kind))
+                .with_hint("create the cluster or a bucket with `kind=typed`"));
+        }
+        let request = match &mut self.session {
+            Some(session) => session.apply(self.key.clone(), [operation.clone()]),
+            None => self.client.apply(self.key.clone(), [operation.clone()]),
+        };
+        Ok(match (operation, request.trace(PUT_TRACE).await?.integer()?) {
+            (TypedOp::Increment { field, .. }, value) => Reply::Values {
+                key: field
+                    .map_or_else(|| self.name.clone(), |field| format!("{}.{}", self.name, utf8(&field))),
+                values: vec![value.to_string()],
+            },
+            (TypedOp::RemoveMembers(_) | TypedOp::RemoveFields(_) | TypedOp::Expire(..), 0) => {
+                Reply::Done("ok, but the coordinator found nothing to change".to_owned())
+            }
+            _ => Reply::Done("ok".to_owned()),
+        })
     }
 
     async fn read_register(&mut self) -> Result<Reply, Failure> {

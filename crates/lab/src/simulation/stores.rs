@@ -4,14 +4,15 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use chinwag_consensus::register::{RegisterRecord, accepted_value};
 use chinwag_node::membership::NodeId;
-use chinwag_node::storage::{KeyState, ReadError, ReplicaGroup, StatePage, Store, StoreKey};
+use chinwag_node::storage::{KeyState, ReadError, ReplicaGroup, StatePage, Store, StoreKey, TypedKey};
+use chinwag_node::typed_key_value;
 use serde::Serialize;
 
 use super::Simulation;
 use super::nodes::Lifecycle;
 use crate::failure::Failure;
 use crate::names::Names;
-use crate::text::{join, millis, or_else, quote, utf8};
+use crate::text::{join, millis, or_else, quote, stored_value, typed_value, utf8};
 
 /// The number of keys that are read at once.
 const PAGE_KEYS: usize = 256;
@@ -27,6 +28,9 @@ pub struct KeySnapshot {
     pub versions: Vec<VersionSnapshot>,
     /// The writes that the replica has seen, such as `a:2 c:1`. Empty for a register.
     pub version_vector: String,
+    /// The value that the versions of a typed key add up to.
+    #[serde(skip)]
+    typed_value: Option<String>,
     #[serde(skip)]
     pub(super) is_register: bool,
     #[serde(skip)]
@@ -47,7 +51,10 @@ pub struct VersionSnapshot {
 
 impl KeySnapshot {
     pub(super) fn values(&self) -> Vec<String> {
-        self.versions.iter().filter_map(|version| version.value.clone()).collect()
+        match &self.typed_value {
+            Some(value) => vec![value.clone()],
+            None => self.versions.iter().filter_map(|version| version.value.clone()).collect(),
+        }
     }
 }
 
@@ -107,8 +114,9 @@ impl StoreReader<'_> {
     }
 
     fn key(&self, key: &StoreKey, state: &KeyState) -> KeySnapshot {
+        let is_live = state.dead_since_ms().is_none_or(|since_ms| self.now_ms < since_ms);
         let mut versions = Vec::from_iter(state.siblings().iter().map(|sibling| VersionSnapshot {
-            value: sibling.content.value_at(self.now_ms).map(|value| utf8(value)),
+            value: stored_value(&sibling.content, self.now_ms).filter(|_| is_live),
             version: self.names.dot(sibling.dot),
         }));
         versions.sort();
@@ -118,6 +126,7 @@ impl StoreReader<'_> {
             partition: group.partition,
             versions,
             version_vector: self.names.version_vector(state.context()),
+            typed_value: typed_key_value(&TypedKey::at(state, self.now_ms)).as_ref().map(typed_value),
             is_register: false,
             group,
             hash: Some(self.store.entry_hash(key, state).0),
@@ -139,6 +148,7 @@ impl StoreReader<'_> {
                         version: format!("version {}", accepted.version),
                     }],
                     version_vector: String::new(),
+                    typed_value: None,
                     is_register: true,
                     group,
                     hash: None,

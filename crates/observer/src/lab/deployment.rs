@@ -13,7 +13,7 @@ use super::recorder::Recorder;
 use super::results::ExperimentResults;
 use super::target::{NodeClient, Target};
 use crate::compact::CompactHistory;
-use crate::history::{DataModel, History};
+use crate::history::{DataModel, History, Operation};
 use crate::invariants::{
     FinalState, InvariantViolation, check_sibling_invariants, lost_to_older_writes, not_converged,
     reused_dots, unwritten_values,
@@ -87,6 +87,8 @@ pub(super) struct FinishedRun<'a> {
     pub(super) disks_lost: usize,
     /// The versions on each replica at the end.
     pub(super) state: FinalState,
+    /// The reads of counters or sets after the replicas had converged. Empty for other data models.
+    pub(super) final_reads: Vec<Operation>,
     pub(super) session_counts: SessionCounters,
 }
 
@@ -108,8 +110,8 @@ pub(super) fn data_violations(
             check_sibling_invariants(compact_history, state, &state.restricted_to(&owners), disks_lost)
         }
         DataModel::Register => lost_to_older_writes(&history.operations, state, disks_lost),
-        // No supported store uses these models.
-        DataModel::Set | DataModel::List | DataModel::Counter => Vec::new(),
+        // The stored versions are parts of a value, so the other invariants are checked on the final reads.
+        DataModel::Set | DataModel::List | DataModel::Counter => return not_converged(state, &owners),
     };
     violations.extend(unwritten_values(compact_history, state));
     violations.extend(not_converged(state, &owners));

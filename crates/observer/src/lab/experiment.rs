@@ -131,6 +131,9 @@ impl Experiment {
         let cluster = Cluster::start(plan, testbed, seed).await?;
         if cluster.plan().has_registers() {
             runner.run(InProcessDeployment::new(cluster, RegisterClient)).await
+        } else if cluster.plan().kind.is_typed() {
+            let session_client = cluster.plan().data_type.session_client();
+            runner.run(InProcessDeployment::new(cluster, session_client)).await
         } else {
             runner.run(InProcessDeployment::new(cluster, identity)).await
         }

@@ -23,7 +23,7 @@ use super::time::nanos;
 use super::watches::Watchers;
 use crate::failure_detection::FailureDetectorStats;
 use crate::history::{ConsistencyLevel, DataModel};
-use crate::invariants::{Invariant, InvariantViolation, missed_by_quorums};
+use crate::invariants::{Invariant, InvariantViolation, check_data_type_invariants, missed_by_quorums};
 use crate::registers::LinearizabilityResult;
 use crate::sessions::SessionResults;
 use crate::summary::QueuePeak;
@@ -111,6 +111,9 @@ impl<C: Target> Deployment for InProcessDeployment<C> {
             &placements,
             run.disks_lost,
         ));
+        if compact_history.model().is_mergeable() {
+            violations.extend(check_data_type_invariants(compact_history, &run.final_reads, run.disks_lost));
+        }
         results.linearizability =
             has_registers.then(|| LinearizabilityResult::evaluate(compact_history, violations));
         results.sessions = run.workload.guarantees.map(|guarantees| {
@@ -121,7 +124,7 @@ impl<C: Target> Deployment for InProcessDeployment<C> {
 
         let intact_until_ns = quorums_intact_until(run.scenario, cluster.plan(), run.workload)
             .map_or(u64::MAX, |at| nanos(run.start - run.zero + at));
-        if run.workload.primaries && compact_history.model() == DataModel::Siblings {
+        if run.workload.primaries && compact_history.model() != DataModel::Register {
             violations.extend(missed_by_quorums(compact_history, intact_until_ns));
         }
         if let Some(watchers) = watchers {

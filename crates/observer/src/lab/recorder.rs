@@ -198,6 +198,11 @@ impl Recorder {
         recording.flush_waiting(|waited| waited >= wait);
     }
 
+    /// Adds an operation to the history, but not to the compact form from which metrics are computed.
+    pub(super) fn unmeasured_operation(&self, operation: Operation) {
+        self.0.lock().waiting.push_back((Instant::now(), operation));
+    }
+
     /// Calls `with` on the counters of session guarantee outcomes.
     pub(super) fn session_counts<T>(&self, with: impl FnOnce(&mut SessionCounters) -> T) -> T {
         with(&mut self.0.lock().session_counts)

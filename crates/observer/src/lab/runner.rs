@@ -15,6 +15,7 @@ use super::divergence::{DivergenceSampler, ReplicaInspector};
 use super::driver::{DriverConfig, PreloadedRecords, drive, preload};
 use super::error::ExperimentError;
 use super::events::FaultTimeline;
+use super::final_reads::read_final_values;
 use super::placement::owners;
 use super::recorder::{HistoryStorage, Recorder};
 use super::regions::bytes_between;
@@ -117,6 +118,8 @@ impl Runner<'_> {
         let divergence = sampler.map(DivergenceSampler::finish).unwrap_or_default();
         let compared: Vec<String> = placements.keys().cloned().collect();
         let state = read_replicas(&nodes, &compared).await;
+        let final_keys = if recorder.data_model().is_mergeable() { &keys[..] } else { &[] };
+        let final_reads = read_final_values(&clients, final_keys, &config).await;
         // A client that outlived the deployment would keep its tasks alive, and they would count as leaked.
         drop((nodes, clients));
         let session_counts = recorder.session_counts(std::mem::take);
@@ -147,6 +150,7 @@ impl Runner<'_> {
             start,
             disks_lost: timeline.into_inner().disks_lost(),
             state,
+            final_reads,
             session_counts,
         };
         deployment.finish(run, &mut results).await;

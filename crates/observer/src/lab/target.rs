@@ -6,7 +6,10 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::fmt::Debug;
 use std::time::Duration;
 
-use chinwag_client::{Client, Consistency, Context, Guarantees, RequestError, Session, SessionToken};
+use chinwag_client::typed::TypedOp;
+use chinwag_client::{
+    Client, Consistency, Context, GetResult, Guarantees, RequestError, Session, SessionToken,
+};
 
 use super::recorder::Recorder;
 use crate::history::{
@@ -118,26 +121,7 @@ impl Target for Client {
         timeout: Duration,
         session: Option<&mut SessionHandle>,
     ) -> Result<Context, OperationFailure> {
-        let key = operation.key.clone();
-        let mut resumed = session.as_ref().map(|handle| handle.resume_on(self));
-        let request = match &mut resumed {
-            Some(resumed) => resumed.get(key),
-            None => Self::get(self, key),
-        };
-        let request = request.include_metadata(true).trace(operation.id);
-        let result = request.consistency(to_consistency(operation.level)).timeout(timeout).await;
-        if let Some((session, resumed)) = session.zip(resumed) {
-            let token = session.token.insert(resumed.token());
-            session.recorder.session_counts(|counts| match &result {
-                Ok(value) => counts.record_read(value.waited, token.size()),
-                Err(RequestError::DependencyNotMet(_)) => counts.not_met += 1,
-                Err(RequestError::DependencyLost(_)) => counts.lost += 1,
-                Err(_) => {}
-            });
-        }
-        let value = result?;
-        operation.outcome =
-            if value.siblings.is_empty() { OperationOutcome::NotFound } else { OperationOutcome::Ok };
+        let value = traced_get(self, operation, timeout, session).await?;
         let siblings = value.siblings.iter();
         operation.returned = siblings
             .map(|sibling| RecordedVersion {
@@ -145,15 +129,10 @@ impl Target for Client {
                 dot: RecordedDot::from(sibling.dot),
             })
             .collect();
-        if let Some(evidence) = value.metadata {
-            let deleted = evidence.tombstones.into_iter();
-            operation
-                .returned
-                .extend(deleted.map(|dot| RecordedVersion { value: None, dot: RecordedDot::from(dot) }));
-            let dots = evidence.dots.into_iter().map(RecordedDot::from).collect();
-            operation.seen = Some(RecordedContext { vv: evidence.vv, dots });
-            operation.replicas = evidence.replicas;
-        }
+        let deleted = value.metadata.into_iter().flat_map(|metadata| metadata.tombstones);
+        operation
+            .returned
+            .extend(deleted.map(|dot| RecordedVersion { value: None, dot: RecordedDot::from(dot) }));
         Ok(value.context)
     }
 
@@ -235,6 +214,65 @@ impl Target for Client {
             }
         }
     }
+}
+
+/// Sends the get of `operation`, and records its outcome, its causal context and the replicas that responded.
+pub(super) async fn traced_get(
+    client: &Client,
+    operation: &mut Operation,
+    timeout: Duration,
+    session: Option<&mut SessionHandle>,
+) -> Result<GetResult, OperationFailure> {
+    let key = operation.key.clone();
+    let mut resumed = session.as_ref().map(|handle| handle.resume_on(client));
+    let request = match &mut resumed {
+        Some(resumed) => resumed.get(key),
+        None => client.get(key),
+    };
+    let request = request.include_metadata(true).trace(operation.id);
+    let result = request.consistency(to_consistency(operation.level)).timeout(timeout).await;
+    if let Some((session, resumed)) = session.zip(resumed) {
+        let token = session.token.insert(resumed.token());
+        session.recorder.session_counts(|counts| match &result {
+            Ok(value) => counts.record_read(value.waited, token.size()),
+            Err(RequestError::DependencyNotMet(_)) => counts.not_met += 1,
+            Err(RequestError::DependencyLost(_)) => counts.lost += 1,
+            Err(_) => {}
+        });
+    }
+    let value = result?;
+    operation.outcome = if value.exists() { OperationOutcome::Ok } else { OperationOutcome::NotFound };
+    if let Some(metadata) = &value.metadata {
+        let dots = metadata.dots.iter().copied().map(RecordedDot::from).collect();
+        operation.seen = Some(RecordedContext { vv: metadata.vv.clone(), dots });
+        operation.replicas.clone_from(&metadata.replicas);
+    }
+    Ok(value)
+}
+
+/// Applies `change` to the key of `operation`, and records the write's dot and replicas. Returns the reply.
+pub(super) async fn traced_apply(
+    client: &Client,
+    operation: &mut Operation,
+    change: TypedOp,
+    timeout: Duration,
+    session: Option<&mut SessionHandle>,
+) -> Result<i64, OperationFailure> {
+    let key = operation.key.clone();
+    let mut resumed = session.as_ref().map(|handle| handle.resume_on(client));
+    let request = match &mut resumed {
+        Some(resumed) => resumed.apply(key, [change]),
+        None => client.apply(key, [change]),
+    };
+    let result =
+        request.consistency(to_consistency(operation.level)).timeout(timeout).trace(operation.id).await?;
+    if let Some(session) = session {
+        session.token = resumed.map(|it| it.token());
+    }
+    let reply = result.integer()?;
+    operation.dot = Some(RecordedDot::from(result.dot));
+    operation.replicas = result.replicas;
+    Ok(reply)
 }
 
 /// Lists up to `count` keys after `key`, and reads their values.

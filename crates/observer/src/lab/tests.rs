@@ -1,6 +1,7 @@
 //! Tests of the experiment runner: an experiment with a broken mechanism reports violations, and the same
 //! experiment without the defect reports none.
 
+mod data_types;
 mod delays;
 mod disk_faults;
 mod doubles;
@@ -93,12 +94,10 @@ fn stuck_ring_change_and_disjoint_quorums_are_detected() {
 
 fn run(scenario: &str, repairs: bool) -> ExperimentResults {
     let cluster = ClusterPlan {
-        shape: ClusterShape::Nodes(4),
         anti_entropy: repairs.then_some(Duration::from_secs(2)),
         read_repair: repairs,
         hinted_handoff: repairs,
-        kind: BucketKind::Siblings,
-        regions: Vec::new(),
+        ..ClusterPlan::new(ClusterShape::Nodes(4))
     };
     run_on(cluster, scenario)
 }
@@ -186,12 +185,10 @@ fn a_healed_cluster_keeps_no_tombstone() {
 #[test]
 fn divergence_is_seen_for_as_long_as_it_lasts() {
     let cluster = ClusterPlan {
-        shape: ClusterShape::Nodes(4),
         anti_entropy: Some(Duration::from_secs(1)),
         read_repair: false,
         hinted_handoff: false,
-        kind: BucketKind::Siblings,
-        regions: Vec::new(),
+        ..ClusterPlan::new(ClusterShape::Nodes(4))
     };
     let ExperimentResults { divergence, exchanges, activity, violations, .. } = run_on(cluster, SPLIT_IN_TWO);
     assert_eq!(violations, []);
@@ -255,12 +252,10 @@ fn lost_disk_shows_as_divergence_immediately() {
     let loses_disk = CRASH.replace("'node0'", "{ node = 'node0', lose_disk = true }");
     let after_crash = |scenario: &str| {
         let plan = ClusterPlan {
-            shape: ClusterShape::Nodes(3),
             anti_entropy: None,
             read_repair: false,
             hinted_handoff: false,
-            kind: BucketKind::Siblings,
-            regions: Vec::new(),
+            ..ClusterPlan::new(ClusterShape::Nodes(3))
         };
         let ExperimentResults { divergence, .. } = run_on(plan, scenario);
         divergence.samples.iter().find(|it| it.at_ms > 4_500.0).map_or(0, |it| it.differing)
@@ -290,12 +285,10 @@ fn probes_read_from_another_node_after_the_planned_delay() {
         .map(|operation| operation.then_read.unwrap().after)
         .collect();
     let cluster = ClusterPlan {
-        shape: ClusterShape::Nodes(3),
         anti_entropy: None,
         read_repair: false,
         hinted_handoff: false,
-        kind: BucketKind::Siblings,
-        regions: Vec::new(),
+        ..ClusterPlan::new(ClusterShape::Nodes(3))
     };
     let scenario = "name = 'calm'\nduration = '6s'\n[links]\nlatency = '4ms'";
     let scenario = Scenario::parse(scenario).unwrap();
@@ -324,14 +317,7 @@ fn probes_read_from_another_node_after_the_planned_delay() {
 
 /// Runs `workload` for five seconds on three nodes without faults.
 fn run_without_faults(workload: Workload) -> ExperimentResults {
-    let cluster = ClusterPlan {
-        shape: ClusterShape::Nodes(3),
-        anti_entropy: None,
-        read_repair: true,
-        hinted_handoff: true,
-        kind: BucketKind::Siblings,
-        regions: Vec::new(),
-    };
+    let cluster = ClusterPlan { anti_entropy: None, ..ClusterPlan::new(ClusterShape::Nodes(3)) };
     let scenario = "name = 'calm'\nduration = '5s'\n[links]\nlatency = '4ms'";
     let scenario = Scenario::parse(scenario).unwrap();
     let keys = (0..16).map(|key| format!("key{key}")).collect();
@@ -423,14 +409,7 @@ fn run_with_restart_at(time: Duration) -> History {
         ..YcsbWorkload::C.apply_to(workload)
     };
     let shape = ClusterShape::Preset(Preset::FourNode, Preset::FourNode.n());
-    let cluster = ClusterPlan {
-        shape,
-        anti_entropy: None,
-        read_repair: false,
-        hinted_handoff: true,
-        kind: BucketKind::Siblings,
-        regions: Vec::new(),
-    };
+    let cluster = ClusterPlan { anti_entropy: None, read_repair: false, ..ClusterPlan::new(shape) };
     let configuration = serde_json::Value::Null;
     let scenario = Scenario::parse(&scenario).unwrap();
     Experiment { cluster, scenario, workload, keys, seed: 7, configuration }

@@ -66,6 +66,9 @@ impl Experiment {
             let cluster = Cluster::start(self.cluster.clone(), testbed, self.seed).await?;
             if self.cluster.has_registers() {
                 Box::pin(self.run_trial(InProcessDeployment::new(cluster, RegisterClient), &table)).await
+            } else if self.cluster.kind.is_typed() {
+                let deployment = InProcessDeployment::new(cluster, self.cluster.data_type.session_client());
+                Box::pin(self.run_trial(deployment, &table)).await
             } else {
                 Box::pin(self.run_trial(InProcessDeployment::new(cluster, identity), &table)).await
             }

@@ -17,7 +17,6 @@ use std::time::Duration;
 
 use chinwag_client::{Client, RequestError};
 use chinwag_fuzz_net::{FaultTable, Latency, LinkFaults, NodeSelector};
-use chinwag_node::BucketKind;
 use rand::rngs::StdRng;
 use rand::{RngExt as _, SeedableRng as _};
 use tokio::task::JoinSet;
@@ -96,12 +95,10 @@ impl ModelValidation {
         let table = FaultTable::new(self.seed);
         let shape = ClusterShape::Nodes(NODES);
         let plan = ClusterPlan {
-            shape,
             anti_entropy: None,
             read_repair: false,
             hinted_handoff: false,
-            kind: BucketKind::Siblings,
-            regions: Vec::new(),
+            ..ClusterPlan::new(shape)
         };
         let cluster = Cluster::start(plan, Testbed::simulated(table.clone()), self.seed).await?;
         let roles = NodeRoles::assign(&cluster).await.map_err(ExperimentError::Ring)?;

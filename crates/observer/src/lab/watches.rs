@@ -13,6 +13,7 @@ use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep};
 
 use super::time::nanos;
+use super::typed::flatten;
 use crate::compact::CompactHistory;
 use crate::history::{ConsistencyLevel, Operation, OperationKind, OperationOutcome};
 use crate::invariants::{Invariant, InvariantViolation};
@@ -148,11 +149,16 @@ impl Watchers {
                 BucketKind::Register => {
                     client.read(key.clone()).await.map(|found| found.map(|it| it.value).into_iter().collect())
                 }
-                BucketKind::Siblings | BucketKind::Lww | BucketKind::Typed => client
+                BucketKind::Siblings | BucketKind::Lww => client
                     .strict(true)
                     .get(key.clone())
                     .await
                     .map(|found| found.siblings.into_iter().map(|sibling| sibling.value).collect()),
+                BucketKind::Typed => client
+                    .strict(true)
+                    .get(key.clone())
+                    .await
+                    .map(|found| found.into_value().into_iter().flat_map(flatten).collect()),
             };
             let values = values?;
             contents.extend((!values.is_empty()).then(|| (Bytes::from(key.clone()), values)));
@@ -222,9 +228,10 @@ async fn watch(clients: Vec<Client>, observed: Arc<Mutex<WatchObservations>>) {
             }
             for entry in changes.entries {
                 mirror.remove(&entry.key);
-                mirror.extend(
-                    (!entry.values.is_empty()).then(|| (entry.key, entry.values.into_iter().collect())),
-                );
+                if entry.exists() {
+                    let elements = entry.collection.into_iter().flat_map(flatten);
+                    mirror.insert(entry.key, entry.values.into_iter().chain(elements).collect());
+                }
             }
             cursor = changes.cursor;
         }

@@ -170,7 +170,7 @@ pub(super) fn distributions(summary: &RunSummary) -> String {
             &missed,
         ),
         figure(
-            "<b>Reads by the number of values returned.</b> Two or more values are siblings.",
+            "<b>Reads by the number of values returned.</b> Two or more values are siblings, or the members of a set.",
             "",
             &siblings,
         ),

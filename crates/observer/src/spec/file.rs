@@ -120,7 +120,10 @@ impl ExperimentFile {
         let unsupported = IN_PROCESS_ONLY.map(|path| (path, document.is_set(path))).into_iter().chain([
             ("replication.strict", spec.replication.strict),
             ("replication.consistency", spec.replication.levels.iter().any(|treatment| treatment.is_strict)),
-            ("workload.mix", spec.kind().has_registers() || spec.workload.mix == OperationMix::E),
+            (
+                "workload.mix",
+                spec.kind().has_registers() || spec.kind().is_typed() || spec.workload.mix == OperationMix::E,
+            ),
         ]);
         for (path, is_used) in unsupported {
             if is_used {

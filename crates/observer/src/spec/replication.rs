@@ -47,7 +47,7 @@ pub struct ReplicationSpec {
     pub w: Option<ConsistencyLevel>,
     /// Use strict quorums at every level: only primaries count, and fallbacks do not. Default: sloppy quorums.
     pub strict: bool,
-    /// Bucket kind: siblings, lww or register. Default: siblings.
+    /// Bucket kind: siblings, lww, register or typed. Default: siblings.
     ///
     /// With `register`, a write that is based on an earlier read is a compare-and-set, and the history must be
     /// linearizable.

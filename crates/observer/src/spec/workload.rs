@@ -14,7 +14,7 @@ use super::values::{
     some_parsed,
 };
 use crate::history::Region;
-use crate::lab::ClusterShape;
+use crate::lab::{ClusterShape, WorkloadDataType};
 use crate::workload::{
     ArrivalProcess, KeyDistribution, SessionRouting, TraceReplay, ValueSize, Workload, WorkloadError,
     WorkloadKeys, WritesUntil, YcsbWorkload,
@@ -33,13 +33,15 @@ const ZIPF_THETA: f64 = 0.99;
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields, default)]
 pub struct WorkloadSpec {
-    /// Mix of operations: mixed, probe, registers, or a YCSB core workload (a to f). Default: mixed.
+    /// Mix of operations: mixed, probe, registers, counters, sets, or a YCSB workload (a to f). Default: mixed.
     ///
     /// `mixed`: 60% reads and 40% writes, most of which read their key first.
     ///
     /// `probe`: a write, followed after a varying delay by a read from another session on another node.
     ///
     /// `registers`: 50% reads; the rest are compare-and-sets, writes and deletes. Implies the kind `register`.
+    ///
+    /// `counters` and `sets`: 50% reads; the rest are increments, or adds and removes. Implies the kind `typed`.
     ///
     /// The YCSB workloads run on preloaded keys. `a`: 50% reads and 50% updates. `b`: 95% reads and 5%
     /// updates. `c`: only reads. `d`: 95% reads of recent keys and 5% inserts. `e`: 95% scans of up to 100 keys
@@ -51,7 +53,8 @@ pub struct WorkloadSpec {
     #[serde(deserialize_with = "some_fraction")]
     #[schemars(range(min = 0, max = 1))]
     pub reads: Option<f64>,
-    /// Fraction of writes that are deletes, from 0 to 1; only for `mixed` and `registers`. Default: 0.03.
+    /// Fraction of writes that are deletes, from 0 to 1; only for `mixed`, `registers` and `sets`. Default:
+    /// 0.03, or 0.4 for `sets`.
     #[serde(deserialize_with = "some_fraction")]
     #[schemars(range(min = 0, max = 1))]
     pub deletes: Option<f64>,
@@ -187,6 +190,10 @@ pub enum OperationMix {
     Probe,
     /// Reads, compare-and-sets, writes and deletes of linearizable registers.
     Registers,
+    /// Reads and increments of counters.
+    Counters,
+    /// Reads of sets, and adds and removes of their members.
+    Sets,
     /// YCSB workload A: 50% reads and 50% updates.
     A,
     /// YCSB workload B: 95% reads and 5% updates.
@@ -202,6 +209,15 @@ pub enum OperationMix {
 }
 
 impl OperationMix {
+    /// Returns the type of the keys, if the mix needs a typed bucket.
+    pub(super) const fn data_type(self) -> Option<WorkloadDataType> {
+        match self {
+            Self::Counters => Some(WorkloadDataType::Counter),
+            Self::Sets => Some(WorkloadDataType::Set),
+            _ => None,
+        }
+    }
+
     /// Returns true if the mix inserts new keys.
     pub(super) const fn has_inserts(self) -> bool {
         matches!(self, Self::D | Self::E)
@@ -292,6 +308,12 @@ impl WorkloadSpec {
         let mut workload = match self.mix {
             OperationMix::Mixed => common,
             OperationMix::Registers => Workload { read_share: 0.5, context_share: 0.7, ..common },
+            OperationMix::Counters => {
+                Workload { read_share: 0.5, delete_share: 0.0, context_share: 0.0, ..common }
+            }
+            OperationMix::Sets => {
+                Workload { read_share: 0.5, delete_share: 0.4, context_share: 0.0, ..common }
+            }
             OperationMix::Probe => {
                 let probe = Some(Duration::ZERO..=self.probe_until);
                 Workload { probe, read_share: 0.5, delete_share: 0.0, ..common }
@@ -325,8 +347,21 @@ impl WorkloadSpec {
             return Err(SpecProblem::Requires("a mix other than `d` and `e`, which insert keys")
                 .at("workload.pattern"));
         }
-        if self.deletes.is_some() && !matches!(self.mix, OperationMix::Mixed | OperationMix::Registers) {
-            return Err(SpecProblem::Requires("the mix `mixed` or `registers`").at("workload.deletes"));
+        if self.deletes.is_some()
+            && !matches!(self.mix, OperationMix::Mixed | OperationMix::Registers | OperationMix::Sets)
+        {
+            return Err(
+                SpecProblem::Requires("the mix `mixed`, `registers` or `sets`").at("workload.deletes")
+            );
+        }
+        if self.mix == OperationMix::Counters {
+            let not_counters = SpecProblem::Requires("a mix other than `counters`");
+            if self.sessions_guarantee.is_some() {
+                return Err(not_counters.at("workload.guarantee"));
+            }
+            if self.value_bytes.is_some() {
+                return Err(not_counters.at("workload.value_bytes"));
+            }
         }
         if self.reads.is_some() && self.mix == OperationMix::Probe {
             return Err(SpecProblem::Requires("a mix other than `probe`").at("workload.reads"));

@@ -1,17 +1,20 @@
 //! The console's commands: parsing, help texts and tab completion. Performs no I/O.
 
 use bytes::Bytes;
+use chinwag_client::typed::{Expiry, TypedOp};
 use chinwag_client::wire::ConsistencyError;
 use chinwag_client::{Consistency, Expectation, Guarantees, GuaranteesError};
 
 use super::words::{self, Word, WordError};
+use crate::cli::data::typed::{TypedArgumentError, parse_expiry, parse_field};
 use crate::cli::output::table::fields;
 
 /// A parsed console line.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(super) enum PromptCommand {
     Get { key: Bytes, local: bool },
-    Put { key: Bytes, value: Bytes, blind: bool },
+    Put { key: Bytes, value: Bytes, blind: bool, expiry: Option<Expiry> },
+    Apply { key: Bytes, operation: TypedOp },
     Delete { key: Bytes },
     Siblings { key: Bytes },
     Resolve { key: Bytes, choice: Resolution },
@@ -30,7 +33,11 @@ impl PromptCommand {
     /// Whether the command writes, so that interrupting it leaves its outcome unknown.
     pub(super) fn is_write(&self) -> bool {
         match self {
-            Self::Put { .. } | Self::Delete { .. } | Self::Resolve { .. } | Self::Write { .. } => true,
+            Self::Put { .. }
+            | Self::Apply { .. }
+            | Self::Delete { .. }
+            | Self::Resolve { .. }
+            | Self::Write { .. } => true,
             Self::Get { .. }
             | Self::Read { .. }
             | Self::Siblings { .. }
@@ -75,6 +82,9 @@ pub(super) enum CommandParseError {
     /// The argument is not a session guarantee.
     #[error(transparent)]
     Guarantee(#[from] GuaranteesError),
+    /// The argument is not a time to live, or not a field with its value.
+    #[error(transparent)]
+    Typed(#[from] TypedArgumentError),
 }
 
 /// The help text of one command.
@@ -100,12 +110,12 @@ pub(super) const HELP_ENTRIES: &[HelpEntry] = &[
     },
     HelpEntry {
         name: "put",
-        usage: "put [--blind] KEY VALUE",
+        usage: "put [--blind] [--ttl TIME] KEY VALUE",
         summary: "write a value",
         detail: "Replaces the values that this console last read or wrote for the key. Concurrent\n\
                  values remain as siblings. With --blind, or if the console has not used the key\n\
                  yet, the value is added as a sibling. Quote a VALUE that contains spaces:\n\
-                 'literal text' or \"text with escapes\\n\".",
+                 'literal text' or \"text with escapes\\n\". With --ttl, the value expires.",
     },
     HelpEntry {
         name: "delete",
@@ -126,6 +136,43 @@ pub(super) const HELP_ENTRIES: &[HelpEntry] = &[
         summary: "replace the siblings with one value",
         detail: "N selects a sibling by the number that `get` or `siblings` printed. To write a\n\
                  number as the VALUE, quote it.",
+    },
+    HelpEntry {
+        name: "increment",
+        usage: "increment [--field F] KEY [AMOUNT]",
+        summary: "add to a counter",
+        detail: "Prints the new value. AMOUNT defaults to 1. With --field, changes a field of a hash.\n\
+                 The console's --bucket must be of kind typed.",
+    },
+    HelpEntry {
+        name: "add-members",
+        usage: "add-members KEY MEMBER...",
+        summary: "add members to a set",
+        detail: "Prints the number of new members. The console's --bucket must be of kind typed.",
+    },
+    HelpEntry {
+        name: "remove-members",
+        usage: "remove-members KEY MEMBER...",
+        summary: "remove members from a set",
+        detail: "Prints the number of removed members. The console's --bucket must be of kind typed.",
+    },
+    HelpEntry {
+        name: "set-fields",
+        usage: "set-fields KEY FIELD=VALUE...",
+        summary: "set fields of a hash",
+        detail: "Prints the number of new fields. The console's --bucket must be of kind typed.",
+    },
+    HelpEntry {
+        name: "remove-fields",
+        usage: "remove-fields KEY FIELD...",
+        summary: "remove fields from a hash",
+        detail: "Prints the number of removed fields. The console's --bucket must be of kind typed.",
+    },
+    HelpEntry {
+        name: "expire",
+        usage: "expire KEY TIME|off",
+        summary: "change a key's time to live",
+        detail: "TIME is a duration such as 30m. The console's --bucket must be of kind typed.",
     },
     HelpEntry {
         name: "read",
@@ -190,31 +237,49 @@ pub(super) fn parse(line: &str) -> Result<Option<PromptCommand>, CommandParseErr
         "exit" => "quit",
         "set" => "put",
         "rm" | "del" => "delete",
+        "incr" => "increment",
         name => name,
     };
     let entry = find_entry(name).ok_or_else(|| CommandParseError::NoSuchCommand(name.to_owned()))?;
+    let mut rest = Vec::from_iter(rest);
+    let option_value = match entry.name {
+        "put" => take_option(&mut rest, "--ttl"),
+        "increment" => take_option(&mut rest, "--field"),
+        _ => None,
+    };
     let (options, arguments): (Vec<&Word>, Vec<&Word>) =
         rest.iter().partition(|word| word.bare().is_some_and(|text| text.starts_with("--")));
     let options: Vec<&str> = options.iter().filter_map(|word| word.bare()).collect();
-    build_command(entry, &options, &arguments).map(Some)
+    build_command(entry, &options, option_value, &arguments).map(Some)
+}
+
+/// Removes the option `name` and its value from `words`, and returns the value.
+fn take_option<'a>(words: &mut Vec<&'a Word>, name: &str) -> Option<&'a Word> {
+    let index = words.windows(2).position(|pair| pair[0].bare() == Some(name))?;
+    words.drain(index..index + 2).next_back()
 }
 
 fn build_command(
     entry: &'static HelpEntry,
     options: &[&str],
+    option_value: Option<&Word>,
     arguments: &[&Word],
 ) -> Result<PromptCommand, CommandParseError> {
     let bytes = |word: &Word| Bytes::copy_from_slice(&word.bytes);
     let write = |key, expect, value| PromptCommand::Write { key: bytes(key), expect, value: bytes(value) };
+    let all = |words: &[&Word]| Vec::from_iter(words.iter().map(|word| bytes(word)));
+    let expiry = |word: &Word| parse_expiry(&String::from_utf8_lossy(&word.bytes));
+    let apply = |key, operation| PromptCommand::Apply { key: bytes(key), operation };
+    let increment = |key, by| apply(key, TypedOp::Increment { field: option_value.map(bytes), by });
     Ok(match (entry.name, options, arguments) {
         ("get", [], [key]) => PromptCommand::Get { key: bytes(key), local: false },
         ("get", ["--local"], [key]) => PromptCommand::Get { key: bytes(key), local: true },
-        ("put", [], [key, value]) => {
-            PromptCommand::Put { key: bytes(key), value: bytes(value), blind: false }
-        }
-        ("put", ["--blind"], [key, value]) => {
-            PromptCommand::Put { key: bytes(key), value: bytes(value), blind: true }
-        }
+        ("put", [] | ["--blind"], [key, value]) => PromptCommand::Put {
+            key: bytes(key),
+            value: bytes(value),
+            blind: !options.is_empty(),
+            expiry: option_value.map(expiry).transpose()?,
+        },
         ("put", [] | ["--blind"], [_, _, _, ..]) => return Err(CommandParseError::Quotes(entry)),
         ("delete", [], [key]) => PromptCommand::Delete { key: bytes(key) },
         ("siblings", [], [key]) => PromptCommand::Siblings { key: bytes(key) },
@@ -226,6 +291,19 @@ fn build_command(
             },
         },
         ("resolve" | "write", [], [_, _, _, ..]) => return Err(CommandParseError::Quotes(entry)),
+        ("increment", [], [key]) => increment(key, 1),
+        ("increment", [], [key, amount]) => increment(
+            key,
+            amount.bare().and_then(|text| text.parse().ok()).ok_or(CommandParseError::Usage(entry))?,
+        ),
+        ("add-members", [], [key, _, ..]) => apply(key, TypedOp::AddMembers(all(&arguments[1..]))),
+        ("remove-members", [], [key, _, ..]) => apply(key, TypedOp::RemoveMembers(all(&arguments[1..]))),
+        ("set-fields", [], [key, _, ..]) => {
+            let pairs = all(&arguments[1..]).into_iter().map(parse_field);
+            apply(key, TypedOp::SetFields(pairs.collect::<Result<_, _>>()?))
+        }
+        ("remove-fields", [], [key, _, ..]) => apply(key, TypedOp::RemoveFields(all(&arguments[1..]))),
+        ("expire", [], [key, ttl]) => apply(key, TypedOp::Expire(expiry(ttl)?, Vec::new())),
         ("read", [], [key]) => PromptCommand::Read { key: bytes(key) },
         ("write", [], [key, value]) => write(key, None, value),
         ("cas", [], [key, old, new]) => write(key, Some(Expectation::Value(bytes(old))), new),
@@ -290,7 +368,8 @@ pub(super) fn completions(before_cursor: &str) -> (usize, Vec<&'static str>) {
         "" | "help" => names(),
         "consistency" => vec!["one", "quorum", "all", "local_one", "local_quorum", "each_quorum"],
         "get" => vec!["--local"],
-        "put" => vec!["--blind"],
+        "put" => vec!["--blind", "--ttl"],
+        "increment" => vec!["--field"],
         _ => Vec::new(),
     };
     let is_match =
@@ -318,7 +397,12 @@ mod tests {
     fn commands_are_parsed() {
         assert_eq!(parsed("get cart"), PromptCommand::Get { key: key(), local: false });
         assert_eq!(parsed("get cart --local"), PromptCommand::Get { key: key(), local: true });
-        let put = |value: &'static str, blind| PromptCommand::Put { key: key(), value: value.into(), blind };
+        let put = |value: &'static str, blind| PromptCommand::Put {
+            key: key(),
+            value: value.into(),
+            blind,
+            expiry: None,
+        };
         assert_eq!(parsed("put cart '2 x tea'"), put("2 x tea", false));
         assert_eq!(parsed("put --blind cart tea"), put("tea", true));
         assert_eq!(parsed("put cart -1"), put("-1", false));
@@ -355,7 +439,10 @@ mod tests {
         assert_eq!(error("got cart"), "unknown command `got`");
         assert_eq!(error("get"), "usage: get [--local] KEY");
         assert_eq!(error("get --blind cart"), "usage: get [--local] KEY");
-        assert_eq!(error("put cart 2 x tea"), "too many arguments; usage: put [--blind] KEY VALUE");
+        assert_eq!(
+            error("put cart 2 x tea"),
+            "too many arguments; usage: put [--blind] [--ttl TIME] KEY VALUE"
+        );
         assert!(error("consistency most").contains("invalid consistency level `most`"));
         assert_eq!(error("help me"), "unknown command `me`");
     }
@@ -374,10 +461,10 @@ mod tests {
     #[test]
     fn completion_depends_on_position() {
         assert_eq!(completions(""), (0, HELP_ENTRIES.iter().map(|entry| entry.name).collect()));
-        assert_eq!(completions("re"), (0, vec!["resolve", "read"]));
+        assert_eq!(completions("re"), (0, vec!["resolve", "remove-members", "remove-fields", "read"]));
         assert_eq!(completions("consistency q"), (12, vec!["quorum"]));
         assert_eq!(completions("help m"), (5, vec!["members"]));
-        assert_eq!(completions("put -"), (4, vec!["--blind"]));
+        assert_eq!(completions("put -"), (4, vec!["--blind", "--ttl"]));
         assert_eq!(completions("put "), (4, vec![]));
         assert_eq!(completions("get\u{3000}x"), (6, vec![]));
     }

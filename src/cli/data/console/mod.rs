@@ -18,8 +18,8 @@ use crate::cli::request::read_failed;
 
 /// Open an interactive prompt
 ///
-/// The commands are get, put, delete, siblings, resolve, consistency, session, members and ring, and cas
-/// for registers. Type `help` for details.
+/// The commands are get, put, delete, siblings, resolve, consistency, session, members and ring; cas for
+/// registers; and the commands of `chinwag typed`. Type `help` for details.
 ///
 /// The console remembers each key's latest causal context, so a put replaces the values that you have seen.
 /// All commands except `get --local` run in one causal session: a read never returns data older than what the

@@ -3,7 +3,10 @@
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
-use chinwag_client::{Client, Consistency, Expectation, GetResult, Guarantees, PutResult, Sibling};
+use chinwag_client::typed::{Expiry, TypedOp};
+use chinwag_client::{
+    Client, Consistency, Expectation, GetResult, Guarantees, PutResult, RequestError, Sibling,
+};
 
 use super::command::{self, CommandParseError, PromptCommand, Resolution};
 use super::context_cache::{CachedResponse, ContextCache, ResponseSource};
@@ -11,6 +14,8 @@ use crate::cli::cluster::{members, ring};
 use crate::cli::data::get::numbered_siblings;
 use crate::cli::data::register;
 use crate::cli::data::session::Requester;
+use crate::cli::data::typed::{TypedRequestError, format_ttl, value_rows};
+use crate::cli::data::write::WriteCommandError;
 use crate::cli::failure::{CliError, Diagnostic, Exit};
 use crate::cli::output::table::{Align, fields, table};
 use crate::cli::output::text::{self, readable};
@@ -35,7 +40,7 @@ pub(super) enum ConsoleError {
     /// The request failed.
     #[error(transparent)]
     Request(#[from] CliError),
-    /// `delete` or `resolve` was used on a key with no cached context. Nothing was sent.
+    /// `delete` or `resolve` was used on a key with no cached context. Nothing was changed.
     #[error("the console has no causal context for {0}")]
     NoContext(String),
     /// A sibling number was used after the key was written, so the siblings last read are obsolete. Nothing
@@ -109,6 +114,9 @@ impl ConsoleSession {
     pub(super) async fn run(&mut self, command: PromptCommand) -> Result<String, ConsoleError> {
         match command {
             PromptCommand::Get { key, local: false } if self.has_registers => self.read_register(key).await,
+            PromptCommand::Put { expiry: Some(_), .. } if self.has_registers => {
+                Err(CliError::from(WriteCommandError::RegisterExpiry).into())
+            }
             PromptCommand::Put { key, value, .. } if self.has_registers => {
                 self.write_register(key, None, Some(value)).await
             }
@@ -120,26 +128,24 @@ impl ConsoleSession {
                 let value = self.read(&key, false).await?;
                 Ok(render_siblings(&key, &value))
             }
-            PromptCommand::Put { key, value, blind } => {
+            PromptCommand::Put { key, value, blind, expiry } => {
                 let cached = if blind { None } else { self.contexts.get(&key).cloned() };
-                self.put(key, value, cached).await
+                self.put(key, value, cached, expiry).await
+            }
+            PromptCommand::Apply { key, operation } => {
+                Ok(self.apply(key, operation).await.map_err(CliError::from)?)
             }
             PromptCommand::Resolve { key, choice } => {
                 let cached = self.cached_response(&key)?;
                 let value = resolve_choice(&key, &cached, choice)?;
-                self.put(key, value, Some(cached)).await
+                self.put(key, value, Some(cached), None).await
             }
             PromptCommand::Read { key } => self.read_register(key).await,
             PromptCommand::Write { key, expect, value } => {
                 self.write_register(key, expect, Some(value)).await
             }
             PromptCommand::Delete { key } if self.has_registers => self.write_register(key, None, None).await,
-            PromptCommand::Delete { key } => {
-                let cached = self.cached_response(&key)?;
-                let delete = self.requester.put_or_delete(key.clone(), None, cached.context());
-                let put_result = delete.consistency(self.consistency).await.map_err(write_failed)?;
-                Ok(self.record_write("deleted", key, &put_result, Some(&cached)))
-            }
+            PromptCommand::Delete { key } => self.delete(key).await,
             PromptCommand::Consistency(level) => {
                 self.consistency = level.unwrap_or(self.consistency);
                 Ok(format!("consistency is {}\n", self.consistency))
@@ -195,14 +201,41 @@ impl ConsoleSession {
         key: Bytes,
         value: Bytes,
         cached: Option<CachedResponse>,
+        expiry: Option<Expiry>,
     ) -> Result<String, ConsoleError> {
         let put = self.requester.put_or_delete(
             key.clone(),
             Some(value),
             cached.as_ref().and_then(CachedResponse::context),
         );
+        let put = if let Some(expiry) = expiry { put.expiry(expiry) } else { put };
         let put_result = put.consistency(self.consistency).await.map_err(write_failed)?;
         Ok(self.record_write("replaced", key, &put_result, cached.as_ref()))
+    }
+
+    async fn delete(&mut self, key: Bytes) -> Result<String, ConsoleError> {
+        let cached = self.contexts.get(&key).cloned();
+        let delete = self.requester.put_or_delete(
+            key.clone(),
+            None,
+            cached.as_ref().and_then(CachedResponse::context),
+        );
+        match delete.consistency(self.consistency).await {
+            Ok(put_result) => Ok(self.record_write("deleted", key, &put_result, cached.as_ref())),
+            // Only a siblings bucket requires a context.
+            Err(RequestError::WrongKind(_)) => Err(ConsoleError::NoContext(readable(&key).into_owned())),
+            Err(error) => Err(write_failed(error).into()),
+        }
+    }
+
+    async fn apply(&mut self, key: Bytes, operation: TypedOp) -> Result<String, TypedRequestError> {
+        let is_expire = matches!(operation, TypedOp::Expire(..));
+        let applied = self.requester.apply(key.clone(), operation).consistency(self.consistency).await?;
+        Ok(match applied.integer()? {
+            0 if is_expire => format!("{} has no value\n", readable(&key)),
+            _ if is_expire => "ok\n".to_owned(),
+            result => format!("{result}\n"),
+        })
     }
 
     async fn read_register(&mut self, key: Bytes) -> Result<String, ConsoleError> {
@@ -262,19 +295,22 @@ fn resolve_choice(key: &[u8], cached: &CachedResponse, choice: Resolution) -> Re
 
 fn render_value(key: &[u8], value: &GetResult) -> String {
     let key = readable(key);
-    match value.siblings.as_slice() {
-        [] => format!("{key} has no value\n"),
-        [only] => format!("{}\n", readable(&only.value)),
-        several => format!(
+    let ttl = value.ttl.map(|ttl| format!("expires in {}\n", format_ttl(ttl)));
+    let contents = match (&value.collection, value.siblings.as_slice()) {
+        (Some(collection), _) => fields(&value_rows(collection)),
+        (None, []) => format!("{key} has no value\n"),
+        (None, [only]) => format!("{}\n", readable(&only.value)),
+        (None, several) => format!(
             "{}use `resolve {key} N|VALUE` to replace the siblings\n",
             fields(&numbered_siblings(several))
         ),
-    }
+    };
+    contents + &ttl.unwrap_or_default()
 }
 
 fn render_siblings(key: &[u8], value: &GetResult) -> String {
     if value.siblings.is_empty() {
-        return format!("{} has no value\n", readable(key));
+        return render_value(key, value);
     }
     let row = |(number, sibling): (usize, &Sibling)| {
         vec![number.to_string(), text::dot(sibling.dot), readable(&sibling.value).into_owned()]

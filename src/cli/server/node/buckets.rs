@@ -16,6 +16,8 @@ struct BucketTable {
     ttl: Option<String>,
     value_bytes_max: Option<usize>,
     siblings_max: Option<usize>,
+    db: Option<u32>,
+    loose_conditions: bool,
 }
 
 /// A `[buckets.NAME]` table is invalid. The node was not started.
@@ -77,6 +79,8 @@ impl BucketTable {
             ttl: self.ttl.as_ref().filter(|text| *text != "off").map(ttl).transpose()?,
             value_bytes_max: self.value_bytes_max,
             siblings_max: self.siblings_max,
+            db: self.db,
+            loose_conditions: self.loose_conditions,
             ..Bucket::new(name)
         })
     }

@@ -140,6 +140,7 @@ function connectMenus(player) {
       { label: "Three nodes and two clients", action: () => player.change("sandbox") },
       item("Five nodes", "cluster a b c d e"),
       item("Last writer wins", "cluster a b c kind=lww"),
+      item("Counters and sets", "cluster a b c kind=typed"),
       item("Registers", "cluster a b c kind=register"),
     ],
     export: () => [

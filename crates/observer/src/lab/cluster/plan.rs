@@ -9,6 +9,7 @@ use chinwag_node::topology::{ClusterConfiguration, ReplicaGroup};
 use chinwag_node::{Bucket, BucketKind, Buckets, Config, buckets};
 
 use crate::history::{DataModel, Region};
+use crate::lab::typed::WorkloadDataType;
 
 /// The configuration of the cluster to start.
 #[derive(Debug, Clone)]
@@ -23,6 +24,8 @@ pub struct ClusterPlan {
     pub hinted_handoff: bool,
     /// The kind of the default bucket, which determines how concurrent writes are resolved.
     pub kind: BucketKind,
+    /// The type of the keys if the bucket is typed. The default is a counter.
+    pub data_type: WorkloadDataType,
     /// The regions, each of which becomes the zone of its nodes. Either every node is in one region, or the
     /// list is empty, which is the default.
     pub regions: Vec<Region>,
@@ -43,15 +46,18 @@ impl ClusterPlan {
             read_repair: true,
             hinted_handoff: true,
             kind: BucketKind::Siblings,
+            data_type: WorkloadDataType::Counter,
             regions: Vec::new(),
         }
     }
 
     /// Returns the data model of the default bucket.
     pub(in crate::lab) const fn data_model(&self) -> DataModel {
-        match self.kind {
-            BucketKind::Siblings => DataModel::Siblings,
-            BucketKind::Lww | BucketKind::Register | BucketKind::Typed => DataModel::Register,
+        match (self.kind, self.data_type) {
+            (BucketKind::Siblings, _) => DataModel::Siblings,
+            (BucketKind::Lww | BucketKind::Register, _) => DataModel::Register,
+            (BucketKind::Typed, WorkloadDataType::Counter) => DataModel::Counter,
+            (BucketKind::Typed, WorkloadDataType::Set) => DataModel::Set,
         }
     }
 

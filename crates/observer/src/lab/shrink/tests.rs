@@ -4,7 +4,6 @@
 use std::collections::BTreeSet;
 
 use chinwag_fuzz_net::{Scenario, ScenarioAction};
-use chinwag_node::BucketKind;
 use chinwag_node::membership::Preset;
 use proptest::collection::{btree_set, vec};
 use proptest::prelude::{any, proptest};
@@ -123,12 +122,8 @@ fn busy() -> Experiment {
     let keys: Vec<String> = (0..16).map(|key| key.to_string()).collect();
     Experiment {
         cluster: ClusterPlan {
-            shape: ClusterShape::Preset(Preset::FourNode, Preset::FourNode.n()),
             anti_entropy: None,
-            read_repair: true,
-            hinted_handoff: true,
-            kind: BucketKind::Siblings,
-            regions: Vec::new(),
+            ..ClusterPlan::new(ClusterShape::Preset(Preset::FourNode, Preset::FourNode.n()))
         },
         scenario: Scenario::parse(BUSY).unwrap(),
         workload: Workload {

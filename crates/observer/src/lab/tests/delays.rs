@@ -7,7 +7,6 @@ use super::{ClusterShape, run_on};
 use crate::history::{ConsistencyLevel, Operation};
 use crate::lab::{ClusterPlan, MAX_READ_DELAY_MS, ModelValidation, ReadSchedule};
 use crate::predict::{ComparisonSettings, MeasuredDelays, TimeBinning};
-use chinwag_node::BucketKind;
 
 const MS: u64 = 1_000_000;
 
@@ -21,14 +20,7 @@ latency = "5ms"
 "#;
 
 fn quiet(read_repair: bool) -> Vec<Operation> {
-    let cluster = ClusterPlan {
-        shape: ClusterShape::Nodes(4),
-        anti_entropy: None,
-        read_repair,
-        hinted_handoff: true,
-        kind: BucketKind::Siblings,
-        regions: Vec::new(),
-    };
+    let cluster = ClusterPlan { anti_entropy: None, read_repair, ..ClusterPlan::new(ClusterShape::Nodes(4)) };
     run_on(cluster, QUIET).history.operations
 }
 

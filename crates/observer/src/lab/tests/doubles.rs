@@ -11,7 +11,6 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use chinwag_fuzz_net::{FaultTable, Scenario};
-use chinwag_node::BucketKind;
 use chinwag_node::{Environment, WallClock};
 
 use super::super::cluster::{ClusterPlan, ClusterShape};
@@ -47,12 +46,8 @@ fn experiment(nodes: u16, scenario: &str) -> Experiment {
     let keys: Vec<String> = (0..8).map(|key| format!("key{key}")).collect();
     Experiment {
         cluster: ClusterPlan {
-            shape: ClusterShape::Nodes(nodes),
             anti_entropy: Some(Duration::from_secs(1)),
-            read_repair: true,
-            hinted_handoff: true,
-            kind: BucketKind::Siblings,
-            regions: Vec::new(),
+            ..ClusterPlan::new(ClusterShape::Nodes(nodes))
         },
         scenario: Scenario::parse(scenario).unwrap(),
         workload: Workload {

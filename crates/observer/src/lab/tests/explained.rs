@@ -9,19 +9,14 @@ use crate::explain::{CauseKind, StaleReadExplanation, WritePropagation, explain}
 use crate::history::{History, RepairMechanism};
 use crate::lab::{ClusterPlan, ClusterShape};
 use crate::metrics::{StalenessChecker, VisibilityEvidence, WriteOrder};
-use chinwag_node::BucketKind;
 
 fn simulate(step: &str) -> History {
     let scenario = format!(
         "name = 'planted'\nduration = '20s'\n[links]\nlatency = '2ms'\n[[step]]\nat = '2s'\nphase = 'planted'\n{step}"
     );
     let cluster = ClusterPlan {
-        shape: ClusterShape::Nodes(3),
         anti_entropy: Some(Duration::from_secs(2)),
-        read_repair: true,
-        hinted_handoff: true,
-        kind: BucketKind::Siblings,
-        regions: Vec::new(),
+        ..ClusterPlan::new(ClusterShape::Nodes(3))
     };
     let results = run_on(cluster, &scenario);
     assert_eq!(results.violations, []);

@@ -1,0 +1,94 @@
+"""Tests of counters, sets, hashes and expiry against real nodes."""
+
+import asyncio
+import math
+from collections.abc import Callable
+from datetime import timedelta
+
+import httpx
+import pytest
+
+from chinwag import AsyncClient, Client, Refused, UnknownOutcome
+
+
+@pytest.fixture
+def typed(client: Client) -> Client:
+    return client.bucket("typed")
+
+
+def test_concurrent_increments_on_all_nodes_add_up(typed: Client, urls: list[str]) -> None:
+    async def count(url: str) -> None:
+        async with AsyncClient(url, timeout=30).bucket("typed") as client:
+            await asyncio.gather(*(client.increment("total", 2) for _ in range(10)))
+
+    async def count_everywhere() -> None:
+        await asyncio.gather(*map(count, urls))
+
+    asyncio.run(count_everywhere())
+    assert typed.session().increment("total", -1) == 59
+
+
+def test_increment_with_lost_response_is_not_repeated(typed: Client) -> None:
+    def drop_response(response: httpx.Response) -> None:
+        if response.request.method == "POST":
+            raise httpx.ReadError("lost")
+
+    typed._pools.get().http.event_hooks["response"].append(drop_response)
+    with pytest.raises(UnknownOutcome, match="count twice"):
+        typed.increment("lost")
+    assert typed.get("lost").value == b"1"
+
+
+@pytest.mark.parametrize("name", [b"base64", b"\xff\x00"])
+def test_collections_can_be_read_listed_and_watched(typed: Client, name: bytes) -> None:
+    hash_key, set_key = keys = [name + b"/hash", name + b"/set"]
+    assert typed.set_fields(hash_key, {name: name}) == 1
+    assert typed.add_members(set_key, name, "tea") == 2
+    entries = [typed.get(key) for key in keys]
+    assert [(it.fields, set(it.members)) for it in entries] == [({name: name}, set()), ({}, {name, b"tea"})]
+    first = typed.poll(prefix=name)
+    assert entries == typed.get_many(keys) == first.entries and all(it.exists for it in entries)
+    assert list(typed.keys(name)) == keys
+    with pytest.raises(ValueError, match="`members`"):
+        _ = entries[1].value
+
+    assert typed.remove_fields(hash_key, name, "absent") == 1
+    assert typed.remove_members(set_key, name) == 1
+    changed = typed.poll(prefix=name, cursor=first.cursor).entries
+    assert {it.key: (it.exists, set(it.members)) for it in changed} == {
+        hash_key: (False, set()),
+        set_key: (True, {b"tea"}),
+    }
+
+
+@pytest.mark.parametrize("bucket", ["default", "lww", "typed"])
+def test_get_reports_the_time_to_live_of_a_put(client: Client, bucket: str) -> None:
+    client = client.bucket(bucket)
+    client.put("expiring", "v", ttl=timedelta(days=1))
+    for entry in [client.get("expiring"), *client.get_many(["expiring"])]:
+        assert getattr(entry, "ttl", None) == pytest.approx(86_400, rel=0.01)
+
+
+def test_expiry_can_be_changed(typed: Client) -> None:
+    assert not typed.expire("login", 60)
+    typed.add_members("login", "alice")
+    assert typed.expire("login", 3600) and typed.get("login").ttl
+    assert typed.expire("login", math.inf) and typed.get("login").ttl is None
+    with pytest.raises(ValueError, match="positive"):
+        typed.expire("login", 0)
+
+
+def test_mismatched_operations_are_rejected(client: Client, typed: Client) -> None:
+    typed.put("word", "tea")
+    attempts: list[tuple[str, Callable[[], object]]] = [
+        ("wrong-type", lambda: typed.add_members("word", "a")),
+        ("wrong-type", lambda: typed.increment("word")),
+        ("wrong-kind", lambda: typed.update("word", lambda _: "milk")),
+        ("wrong-kind", lambda: client.increment("word")),
+        ("wrong-kind", lambda: client.bucket("register").put("word", "v", ttl=1)),
+    ]
+    for code, attempt in attempts:
+        with pytest.raises(Refused) as rejected:
+            attempt()
+        assert rejected.value.code == code
+    assert typed.get("word").value == b"tea"

@@ -1,0 +1,242 @@
+//! The routes that read or change one key.
+
+use super::{
+    Access, BUCKET, CONSISTENCY, CONTEXT, ETAG, FLAG_SCHEMA, KEY, KEY_IN_QUERY, MediaType, PRIMARIES,
+    Parameter, ParameterLocation, RAW, ResponseSpec, Route, SESSION, STALENESS, STRICT, TEXT_SCHEMA, TIMEOUT,
+    json_of, parameter,
+};
+use crate::problem::Code;
+use crate::{keys, typed};
+
+const TTL: Parameter = parameter(
+    ParameterLocation::Query,
+    "ttl",
+    r#"{"type": "string", "pattern": "^(off|[1-9][0-9]{0,12}(ms|s|m|h|d))$"}"#,
+    "The value's time to live, such as `30m`, or `off` for no expiry. The default is the bucket's. Registers \
+     cannot expire.",
+);
+const TTL_MS: Parameter = parameter(
+    ParameterLocation::Header,
+    "Chinwag-TTL-Ms",
+    r#"{"type": "integer", "minimum": 1}"#,
+    "The milliseconds until the key expires. Absent if the key does not expire.",
+);
+const TYPE: Parameter = parameter(
+    ParameterLocation::Header,
+    "Chinwag-Type",
+    r#"{"type": "string", "enum": ["string", "set", "hash"]}"#,
+    "The type of a key in a typed bucket. A counter is a string.",
+);
+const DOT: Parameter = parameter(
+    ParameterLocation::Header,
+    "Chinwag-Dot",
+    TEXT_SCHEMA,
+    "The dot (version identifier) of the value, which is the same on every replica.",
+);
+
+const fn put_parameters(key: Parameter) -> [Parameter; 14] {
+    [
+        BUCKET,
+        key,
+        CONSISTENCY,
+        TIMEOUT,
+        STRICT,
+        PRIMARIES,
+        CONTEXT,
+        SESSION,
+        parameter(
+            ParameterLocation::Header,
+            "If-Match",
+            TEXT_SCHEMA,
+            "Compare-and-set: change a register only if its current version matches this ETag.",
+        ),
+        parameter(
+            ParameterLocation::Header,
+            "If-None-Match",
+            r#"{"type": "string", "enum": ["*"]}"#,
+            "Change a register only if it has no value.",
+        ),
+        parameter(
+            ParameterLocation::Header,
+            "Chinwag-Operation",
+            TEXT_SCHEMA,
+            "Retries a register write that failed with status 504. Send the `operation` field of that \
+             error. The write is applied at most once.",
+        ),
+        parameter(
+            ParameterLocation::Header,
+            "Idempotency-Key",
+            TEXT_SCHEMA,
+            "A unique string, such as a UUID, to send with every attempt of a write. A register applies \
+             the write once and returns the original result to retries. Other bucket kinds ignore this \
+             header.",
+        ),
+        parameter(
+            ParameterLocation::Header,
+            "Chinwag-Retry-Age",
+            r#"{"type": "integer", "minimum": 0, "maximum": 4294967295}"#,
+            "Milliseconds since the first attempt with this Idempotency-Key. If the register's record of \
+             that attempt may have expired, the retry fails with status 504 and is not applied again.",
+        ),
+        TTL,
+    ]
+}
+
+const fn delete_parameters(key: Parameter) -> [Parameter; 13] {
+    let [parameters @ .., _ttl] = put_parameters(key);
+    parameters
+}
+
+const fn apply_parameters(key: Parameter) -> [Parameter; 7] {
+    [BUCKET, key, CONSISTENCY, TIMEOUT, STRICT, PRIMARIES, SESSION]
+}
+
+const fn read_parameters(key: Parameter) -> [Parameter; 10] {
+    [
+        BUCKET,
+        key,
+        CONSISTENCY,
+        TIMEOUT,
+        STRICT,
+        PRIMARIES,
+        SESSION,
+        parameter(
+            ParameterLocation::Query,
+            "local",
+            FLAG_SCHEMA,
+            "Read only the node's local replica, without contacting other nodes. Ignored for registers.",
+        ),
+        parameter(
+            ParameterLocation::Query,
+            "staleness",
+            FLAG_SCHEMA,
+            "Wait for all primary replicas, and report in Chinwag-Staleness whether the result is stale.",
+        ),
+        parameter(
+            ParameterLocation::Header,
+            "If-None-Match",
+            TEXT_SCHEMA,
+            "ETags that the client has cached. The status is 304 if one of them matches the register's \
+             version.",
+        ),
+    ]
+}
+
+pub(super) const PUT: Route = Route {
+    id: "put",
+    summary: "Write a value",
+    method: "PUT",
+    path: "/v1/buckets/{bucket}/keys/{*key}",
+    access: Access::Write,
+    parameters: &put_parameters(KEY),
+    body: Some(RAW),
+    responses: &[ResponseSpec(204, "The write was applied.", &[], &[CONTEXT, SESSION, ETAG])],
+    problems: &[
+        Code::NoBucket,
+        Code::WrongKind,
+        Code::Refused,
+        Code::Mismatch,
+        Code::DependencyLost,
+        Code::SessionTooLarge,
+        Code::Unavailable,
+        Code::DependencyNotMet,
+        Code::Unknown,
+    ],
+    handler: |call| Box::pin(keys::write(call, false)),
+};
+
+pub(super) const GET: Route = Route {
+    id: "get",
+    summary: "Read a key",
+    method: "GET",
+    path: PUT.path,
+    access: Access::Read,
+    parameters: &read_parameters(KEY),
+    body: None,
+    responses: &[
+        ResponseSpec(
+            200,
+            "The key has exactly one value. A set or a hash is returned as JSON.",
+            &[RAW, json_of::<typed::Collection>()],
+            &[CONTEXT, SESSION, ETAG, STALENESS, DOT, TYPE, TTL_MS],
+        ),
+        ResponseSpec(
+            300,
+            "The key has several concurrent values (siblings).",
+            &[json_of::<keys::Siblings>(), MediaType("multipart/mixed", None)],
+            &[CONTEXT, SESSION, STALENESS, TTL_MS],
+        ),
+        ResponseSpec(304, "The register's version matches If-None-Match.", &[], &[SESSION, ETAG]),
+    ],
+    problems: &[
+        Code::NoValue,
+        Code::NoBucket,
+        Code::Refused,
+        Code::DependencyLost,
+        Code::SessionTooLarge,
+        Code::Unavailable,
+        Code::DependencyNotMet,
+    ],
+    handler: |call| Box::pin(async move { keys::get(&call).await }),
+};
+
+pub(super) const POST: Route = Route {
+    id: "apply",
+    summary: "Change a counter, a set, a hash or an expiry time in a typed bucket (not idempotent)",
+    method: "POST",
+    parameters: &apply_parameters(KEY),
+    body: Some(json_of::<typed::TypedOperation>()),
+    responses: &[ResponseSpec(
+        200,
+        "The operation was applied.",
+        &[json_of::<typed::OperationResult>()],
+        &[SESSION],
+    )],
+    problems: &[
+        Code::NoBucket,
+        Code::WrongKind,
+        Code::WrongType,
+        Code::Refused,
+        Code::DependencyLost,
+        Code::SessionTooLarge,
+        Code::Unavailable,
+        Code::DependencyNotMet,
+        Code::Unknown,
+    ],
+    handler: |call| Box::pin(typed::apply(call)),
+    ..PUT
+};
+
+pub(super) const DELETE: Route = Route {
+    id: "delete",
+    summary: "Delete a key",
+    method: "DELETE",
+    parameters: &delete_parameters(KEY),
+    body: None,
+    problems: &[
+        Code::NoBucket,
+        Code::WrongKind,
+        Code::ContextRequired,
+        Code::Refused,
+        Code::Mismatch,
+        Code::DependencyLost,
+        Code::SessionTooLarge,
+        Code::Unavailable,
+        Code::DependencyNotMet,
+        Code::Unknown,
+    ],
+    handler: |call| Box::pin(keys::write(call, true)),
+    ..PUT
+};
+
+/// The path of the routes that take their key from the query.
+const BY_QUERY: &str = "/v1/buckets/{bucket}/key";
+
+pub(super) const GET_BY_QUERY: Route =
+    Route { id: "get_by_query", path: BY_QUERY, parameters: &read_parameters(KEY_IN_QUERY), ..GET };
+pub(super) const PUT_BY_QUERY: Route =
+    Route { id: "put_by_query", path: BY_QUERY, parameters: &put_parameters(KEY_IN_QUERY), ..PUT };
+pub(super) const POST_BY_QUERY: Route =
+    Route { id: "apply_by_query", path: BY_QUERY, parameters: &apply_parameters(KEY_IN_QUERY), ..POST };
+pub(super) const DELETE_BY_QUERY: Route =
+    Route { id: "delete_by_query", path: BY_QUERY, parameters: &delete_parameters(KEY_IN_QUERY), ..DELETE };

@@ -1,0 +1,183 @@
+//! The handler for `POST` to a key of a typed bucket, and the JSON forms of sets, hashes and expiry times.
+
+use std::collections::BTreeMap;
+use std::str::FromStr;
+use std::time::Duration;
+
+use bytes::Bytes;
+use chinwag_client::typed::{Expiry, Ttl, TypedError, TypedOp, TypedValue};
+use schemars::JsonSchema;
+use serde::{Deserialize, Serialize};
+
+use crate::call::{ApiCall, HandlerResult, json};
+use crate::keys::BucketClient;
+use crate::multi_key::Data;
+use crate::problem::{Code, Problem};
+
+/// An operation on a counter, a set or a hash.
+#[derive(Debug, Deserialize, JsonSchema)]
+#[serde(tag = "op", rename_all = "snake_case", deny_unknown_fields)]
+pub(crate) enum TypedOperation {
+    /// Adds to a counter, which starts at 0. The result is the new value, as the coordinator knows it.
+    Increment {
+        /// The amount, which may be negative. The default is 1.
+        #[serde(default, skip_serializing_if = "Option::is_none")]
+        #[schemars(range(min = i64::MIN, max = i64::MAX))]
+        by: Option<i64>,
+        /// The field of a hash that holds the counter. By default, the key itself is the counter.
+        #[serde(default, skip_serializing_if = "Option::is_none")]
+        field: Option<Data>,
+    },
+    /// Adds members to a set. The result is the number of members that were new.
+    AddMembers { members: Vec<Data> },
+    /// Removes members from a set. The result is the number of members that were present.
+    RemoveMembers { members: Vec<Data> },
+    /// Sets fields of a hash. The result is the number of fields that were new.
+    SetFields { fields: HashFields },
+    /// Removes fields from a hash. The result is the number of fields that were present.
+    RemoveFields { fields: Vec<Data> },
+    /// Changes the key's expiry. The result is 1, or 0 if the key does not exist.
+    Expire {
+        /// The time to live, such as `30m`, or `off` for no expiry.
+        #[schemars(with = "String", regex(pattern = "^(off|[1-9][0-9]{0,12}(ms|s|m|h|d))$"))]
+        ttl: TtlParameter,
+    },
+}
+
+impl TypedOperation {
+    fn decode(self) -> Result<TypedOp, Problem> {
+        let all = |items: Vec<Data>| items.into_iter().map(Data::into_bytes).collect::<Result<_, _>>();
+        Ok(match self {
+            Self::Increment { by, field } => {
+                TypedOp::Increment { field: field.map(Data::into_bytes).transpose()?, by: by.unwrap_or(1) }
+            }
+            Self::AddMembers { members } => TypedOp::AddMembers(all(members)?),
+            Self::RemoveMembers { members } => TypedOp::RemoveMembers(all(members)?),
+            Self::SetFields { fields } => TypedOp::SetFields(fields.decode()?),
+            Self::RemoveFields { fields } => TypedOp::RemoveFields(all(fields)?),
+            Self::Expire { ttl: TtlParameter(expiry) } => TypedOp::Expire(expiry, Vec::new()),
+        })
+    }
+}
+
+/// The result of an operation on a typed key.
+#[derive(Debug, Serialize, JsonSchema)]
+pub(crate) struct OperationResult {
+    /// The new value of a counter, or a count.
+    result: i64,
+}
+
+/// The fields of a hash: an object, or a list of name-value pairs if any name is not valid UTF-8.
+#[derive(Debug, Serialize, Deserialize, JsonSchema)]
+#[serde(untagged, expecting = "expected an object whose values are strings, or a list of name-value pairs")]
+pub(crate) enum HashFields {
+    Object(BTreeMap<String, Data>),
+    Pairs(Vec<[Data; 2]>),
+}
+
+impl HashFields {
+    fn encode(fields: BTreeMap<Bytes, Bytes>) -> Self {
+        let names: Result<Vec<String>, _> =
+            fields.keys().map(|name| String::from_utf8(name.to_vec())).collect();
+        match names {
+            Ok(names) => Self::Object(names.into_iter().zip(fields.into_values().map(Data::from)).collect()),
+            Err(_binary) => {
+                Self::Pairs(fields.into_iter().map(|(name, value)| [name.into(), value.into()]).collect())
+            }
+        }
+    }
+
+    fn decode(self) -> Result<Vec<(Bytes, Bytes)>, Problem> {
+        let pairs = match self {
+            Self::Object(fields) => {
+                fields.into_iter().map(|(name, value)| [Data::Text(name), value]).collect()
+            }
+            Self::Pairs(pairs) => pairs,
+        };
+        pairs.into_iter().map(|[name, value]| Ok((name.into_bytes()?, value.into_bytes()?))).collect()
+    }
+}
+
+/// The contents of a set or a hash.
+#[derive(Debug, Default, Serialize, JsonSchema)]
+pub(crate) struct Collection {
+    /// The members in byte order, if the key is a set.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    members: Option<Vec<Data>>,
+    /// The fields, if the key is a hash.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    fields: Option<HashFields>,
+}
+
+impl From<TypedValue> for Collection {
+    fn from(value: TypedValue) -> Self {
+        match value {
+            TypedValue::String(_) => Self::default(),
+            TypedValue::Set(members) => {
+                Self { members: Some(members.into_iter().map(Data::from).collect()), fields: None }
+            }
+            TypedValue::Hash(fields) => Self { members: None, fields: Some(HashFields::encode(fields)) },
+        }
+    }
+}
+
+/// A time to live, such as `30m`, or `off`.
+#[derive(Debug, Deserialize)]
+#[serde(try_from = "String")]
+pub(crate) struct TtlParameter(pub(crate) Expiry);
+
+impl FromStr for TtlParameter {
+    type Err = &'static str;
+
+    fn from_str(text: &str) -> Result<Self, Self::Err> {
+        const UNITS_MS: [(&str, u64); 5] =
+            [("ms", 1), ("s", 1000), ("m", 60_000), ("h", 3_600_000), ("d", 86_400_000)];
+        if text == "off" {
+            return Ok(Self(Expiry::Never));
+        }
+        let in_unit = |(unit, unit_ms)| {
+            let count =
+                text.strip_suffix(unit)?.parse().ok().filter(|count| (1..10_u64.pow(13)).contains(count))?;
+            Some(Self(Expiry::After(Duration::from_millis(u64::saturating_mul(count, unit_ms)))))
+        };
+        UNITS_MS
+            .into_iter()
+            .find_map(in_unit)
+            .ok_or("expected a positive whole number with the unit ms, s, m, h or d, such as 30m, or `off`")
+    }
+}
+
+impl TryFrom<String> for TtlParameter {
+    type Error = &'static str;
+
+    fn try_from(text: String) -> Result<Self, Self::Error> {
+        text.parse()
+    }
+}
+
+pub(crate) fn remaining_ms(ttl: Ttl) -> u64 {
+    ttl.remaining.as_millis().try_into().unwrap_or(u64::MAX)
+}
+
+/// Applies the operation in the request's body. The operation is never resent.
+pub(crate) async fn apply(call: ApiCall) -> HandlerResult {
+    let key = call.key()?;
+    let operation = call.json::<TypedOperation>()?.decode()?;
+    let is_increment = matches!(operation, TypedOp::Increment { .. });
+    let mut bucket_client = BucketClient::from_call(&call).await?;
+    let request = match &mut bucket_client.session {
+        Some(session) => session.apply(key, [operation]),
+        None => bucket_client.client.apply(key, [operation]),
+    };
+    let applied = request.await.map_err(|error| match Problem::from_write_error(error) {
+        problem if problem.code == Code::Unknown && is_increment => {
+            problem.with_hint("if you repeat the increment, it may count twice")
+        }
+        problem => problem,
+    })?;
+    if let [Err(error @ (TypedError::WrongType { .. } | TypedError::NotAnInteger))] = applied.replies[..] {
+        return Err(Problem::new(Code::WrongType, error.to_string()));
+    }
+    let result = applied.integer().map_err(Problem::from_write_error)?;
+    Ok(bucket_client.with_session(json(&OperationResult { result })))
+}
