@@ -15,6 +15,7 @@ mod driver;
 mod error;
 mod events;
 mod experiment;
+mod final_reads;
 mod in_process;
 mod live_stats;
 mod placement;
@@ -34,6 +35,7 @@ mod testbed;
 mod time;
 mod tracing;
 mod trial;
+mod typed;
 mod validation;
 mod watches;
 
@@ -55,6 +57,7 @@ pub use stores::{
 pub use target::{NodeClient, OperationFailure, ReplicaDump, SessionHandle, Target};
 pub use time::virtual_time_runtime;
 pub use trial::Trial;
+pub use typed::WorkloadDataType;
 pub use validation::{MAX_READ_DELAY_MS, ModelValidation, ReadSchedule};
 
 #[cfg(test)]
