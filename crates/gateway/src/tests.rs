@@ -153,8 +153,8 @@ async fn every_route_enforces_its_access_rule() {
         for route in ROUTES {
             let expected = match route.id.trim_end_matches("_by_query") {
                 "live" | "ready" | "openapi" => ALLOWED,
-                "get" | "list" | "watch" | "batch_get" => read,
-                "put" | "delete" | "batch_put" => write,
+                "get" | "list" | "watch" | "batch_get" | "replicas" => read,
+                "put" | "delete" | "batch_put" | "apply" => write,
                 _ if !route.path.starts_with("/v1/admin/") => cluster,
                 // Neither a signed token nor a loopback port permits administration.
                 _ if cluster == 401 || header.starts_with("Host") => 401,
