@@ -189,7 +189,7 @@ async fn error_responses_have_the_right_status_and_outcome() {
         ("GET /v1/buckets/b/watch?cursor=torn", "A: a", 409, "malformed watch cursor"),
         ("PUT /v1/buckets/r/keys/k", &format!("Chinwag-Operation: {repeated}"), 504, &repeated),
         ("GET /v1/buckets/c/keys/k", "A: a", 404, "no-bucket"),
-        ("POST /v1/buckets/b/keys/k", "A: a", 405, "allow: GET"),
+        ("PATCH /v1/buckets/b/keys/k", "A: a", 405, "allow: GET"),
         ("POST /", "A: a", 405, "allow: GET,HEAD\r\n"),
         ("get /health/live", "A: a", 405, "no-method"),
         ("GET /v1/b/k", "A: a", 404, "application/problem+json"),
