@@ -8,7 +8,7 @@ use crate::metrics::stale_rate;
 use crate::spec::{ExperimentFile, Override};
 
 const PARTITION: &str = "
-    nodes = 3
+    topology = { nodes = 3 }
     duration = '3s'
     links = { latency = '5ms' }
     workload = { rate = 100, clients = 12, records = 4 }
