@@ -322,7 +322,9 @@ impl Fixture {
         for (node, _) in self.cluster.replicas().nodes().into_iter().filter(|(_, is_running)| *is_running) {
             let page = self.cluster.clients()[&node].dump(None).await.unwrap();
             for entry in page.entries.into_iter().filter(|entry| entry.hint_for.is_none()) {
-                let is_new = entry.versions.iter().map(|(_, value)| value.as_deref()).eq([Some(&b"new"[..])]);
+                let new = if entry.bucket == bucket_of(BucketKind::Typed) { "string new" } else { "new" };
+                let is_new =
+                    entry.versions.iter().map(|(_, value)| value.as_deref()).eq([Some(new.as_bytes())]);
                 *counts.entry((entry.bucket, entry.key)).or_default() += usize::from(is_new);
             }
         }
@@ -340,7 +342,7 @@ impl Fixture {
                     self.cluster.clients()[ABSENT].repair().await.unwrap();
                 }
                 let is_replicated =
-                    async |fixture: &Self| fixture.replica_counts().await.into_values().eq([3; 2 * KEYS]);
+                    async |fixture: &Self| fixture.replica_counts().await.into_values().eq([3; 3 * KEYS]);
                 self.wait_for("every key has three copies", is_replicated).await;
             }
             StoredState::Hints => {
