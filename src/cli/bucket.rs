@@ -100,7 +100,7 @@ pub(crate) struct BucketLimitArgs {
     value_bytes_max: Option<usize>,
     /// Maximum number of siblings per key, or of members or fields in a typed bucket. A new bucket defaults
     /// to 100, or to 1024 if it is typed
-    #[arg(long, value_name = "COUNT")]
+    #[arg(long, value_name = "COUNT", hide_short_help = true)]
     siblings_max: Option<usize>,
     /// Database number with which Redis clients select the bucket; not for the kind `siblings`
     #[arg(long, value_name = "NUMBER", hide_short_help = true)]

@@ -29,11 +29,10 @@ use self::failure::{CliError, Exit, RuntimeError};
 use self::log::{LogFormat, Logger};
 
 /// The top-level commands, by their heading in the help.
-const HEADINGS: [(&str, &[&str]); 4] = [
+const HEADINGS: [(&str, &[&str]); 3] = [
     ("Read and write data", &["get", "put", "delete", "list", "watch", "typed", "register", "console"]),
-    ("Run a cluster", &["node", "gateway", "cluster", "bucket", "auth", "store"]),
+    ("Set up and operate", &["node", "gateway", "cluster", "bucket", "auth", "store", "generate"]),
     ("Study consistency", &["demo", "lab", "experiment", "adapter"]),
-    ("Other", &["generate"]),
 ];
 
 /// A parsed command line. Only the documented commands appear in help, completions and man pages.
@@ -68,14 +67,14 @@ pub(crate) enum Command {
     Auth(auth::AuthCommand),
     #[command(subcommand)]
     Store(store::StoreCommand),
+    #[command(subcommand)]
+    Generate(generate::GenerateCommand),
     Demo(experiment::demo::DemoCommand),
     Lab(lab::LabCommand),
     #[command(subcommand)]
     Experiment(ExperimentCommand),
     #[command(subcommand)]
     Adapter(adapter::AdapterCommand),
-    #[command(subcommand)]
-    Generate(generate::GenerateCommand),
 }
 
 impl Invocation {
