@@ -19,8 +19,11 @@ TAGS = "-needs:debug -needs:repl -needs:config-maxmemory -needs:config-resetstat
 REGISTER_COMMANDS = {"append", "delex", "delifeq"}
 PASSES_MIN = 230
 
-# The applicable tests that fail, each with the reason.
-EXPLAINED: dict[str, str] = {}
+# The applicable tests that do not pass, each with the reason.
+EXPLAINED = {
+    "Very big payload in GET/SET": "The value has 4 MB, and no bucket accepts more than 2 MiB.",
+    "trim on SET with big value": "The suite runs this test only if the server uses jemalloc.",
+}
 
 
 def passing_tests(port: int, unit: str, server: str) -> Counter[str]:
@@ -50,7 +53,7 @@ def main() -> None:
             applicable += expected
             failed += expected - passed
     for name in failed:
-        print(f"failed: {name}\n  {EXPLAINED.get(name, 'UNEXPLAINED')}")
+        print(f"not passed: {name}\n  {EXPLAINED.get(name, 'UNEXPLAINED')}")
     passes = applicable.total() - failed.total()
     print(f"{passes} of {applicable.total()} applicable tests pass")
     if passes < PASSES_MIN or failed.keys() - EXPLAINED.keys():
