@@ -246,7 +246,7 @@ fn mistakes_in_sweeps_name_their_line() {
             ("[sweep]\nworkload.rte = [1]", 2, "`rate`"),
             ("[sweep]\nn = 3", 2, "needs a list"),
             ("[sweep]\nn = [1]\nreplication.n = [2]", 2, "cannot be combined"),
-            ("[sweep]\nseeds = 1", 2, "from 2 to 1000"),
+            ("[sweep]\nseeds = 1", 2, "2 to 1000 seeds"),
             ("[sweep]\nprecision = 0.5", 2, "with the percent sign"),
             ("[sweep]\nmax_seeds = 50", 2, "requires `precision`"),
             ("[sweep]\nprecision = '1%'\nmax_seeds = 5", 3, "from 20 to 100000"),

@@ -21,6 +21,11 @@ pub(super) trait Device: Send + Sync + Debug {
     /// The free space of the file system that holds `directory`, in bytes. `None` if the system does not
     /// report it.
     fn free_bytes(&self, directory: &Path) -> Option<u64>;
+
+    /// Returns the name that `path` has in error messages, which a node may send to its peers.
+    fn reported_path<'a>(&self, path: &'a Path) -> &'a Path {
+        path
+    }
 }
 
 /// The operating system's disk.

@@ -251,7 +251,8 @@ impl RecoveredEngine {
             Durability::Interval(interval) => SyncPolicy::Every(interval),
             Durability::Fsync => SyncPolicy::Always,
         };
-        let reserve = DiskReserve { directory: files.directory.path().into(), bytes: options.reserve_bytes };
+        let reserve =
+            DiskReserve { directory: files.reported_directory().into(), bytes: options.reserve_bytes };
         let memory = usize::try_from(options.memory_bytes).unwrap_or(usize::MAX);
         let memtable_bytes_max = options.memtable_bytes.map_or(memory / 4, usize::from);
         let disk = DiskSink { wal, background, files: Arc::clone(&files), memtable_bytes_max };
@@ -465,6 +466,10 @@ impl EngineFiles {
         self.device.free_bytes(self.directory.path())
     }
 
+    fn reported_directory(&self) -> &Path {
+        self.device.reported_path(self.directory.path())
+    }
+
     /// Requests verification and salvage of the files in which a read of `keys` has failed.
     fn schedule_salvage(&self, error: &ReadError, keys: impl FnOnce() -> KeyRange) {
         if let ReadError::Salvaging { family, .. } | ReadError::Io { family, .. } = *error
@@ -495,7 +500,7 @@ struct DiskSink {
 
 impl DiskSink {
     fn error_message(&self, error: &io::Error) -> Arc<str> {
-        format!("{}: {error}", self.files.directory.path().display()).into()
+        format!("{}: {error}", self.files.reported_directory().display()).into()
     }
 }
 

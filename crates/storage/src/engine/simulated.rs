@@ -313,6 +313,11 @@ impl Device for SimulatedDevice {
     fn free_bytes(&self, _directory: &Path) -> Option<u64> {
         Some(if self.0.lock().has(IoFault::Full) { 0 } else { FREE_BYTES })
     }
+
+    /// Omits the temporary directory, whose random name would make the packets of two runs differ.
+    fn reported_path<'a>(&self, path: &'a Path) -> &'a Path {
+        path.file_name().map_or(path, Path::new)
+    }
 }
 
 impl SimulatedEngine {

@@ -197,7 +197,7 @@ impl SsTables {
         let Some(file) = next_file() else { return Ok(None) };
         // Reading an intact file does not hold up flushes.
         let path = salvage::path_of(&self.root, &file);
-        if !file.matches(&path).inspect_err(|error| self.report_unreadable(&path, error))? {
+        if !file.matches(&path).inspect_err(|error| self.report_unreadable(file.id, error))? {
             let exclusive = self.maintenance.write();
             // A compaction may have removed the file in the meantime.
             self.inventory.lock().update_catalog(&self.tree())?;
@@ -214,9 +214,9 @@ impl SsTables {
     }
 
     /// Reports a file that the system cannot read. The file is kept, because the error may be temporary.
-    fn report_unreadable(&self, path: &Path, error: &io::Error) {
+    fn report_unreadable(&self, id: u64, error: &io::Error) {
         let mut losses = LossReport::default();
-        losses.report(format!("cannot read SSTable {}: {error}", path.display()));
+        losses.report(format!("cannot read SSTable {id}: {error}"));
         let mut inventory = self.inventory.lock();
         self.current.write().unreported.append(losses.clone());
         // The report claims no loss, so it need not reach a disk that is failing.

@@ -66,7 +66,7 @@ pub(in crate::engine) fn recover(
     let sync_files = files_of(&directories.sync_log)?;
     for path in sync_files.values() {
         if !replay.history.read(&device.read(path)?) {
-            replay.recovered.losses.report(format!("{} is corrupt", path.display()));
+            replay.recovered.losses.report(format!("{} is corrupt", device.reported_path(path).display()));
         }
     }
     let segments = files_of(&directories.wal)?;
