@@ -62,13 +62,16 @@ struct TestRole {
     name: &'static str,
     token: String,
     meets: &'static [Need],
+    /// The requests that were wrongly allowed or denied.
+    faults: Vec<String>,
 }
 
 impl TestRole {
-    #[track_caller]
-    fn assert_outcome(&self, need: Need, is_denied: bool, exchange: impl std::fmt::Debug) {
+    fn check_outcome(&mut self, need: Need, is_denied: bool, exchange: impl std::fmt::Debug) {
         let is_allowed = need == Nothing || self.meets.contains(&need);
-        assert_eq!(is_denied, !is_allowed, "role {}: {exchange:?}", self.name);
+        if is_denied == is_allowed {
+            self.faults.push(format!("role {}: {exchange:?}", self.name));
+        }
     }
 }
 
@@ -78,14 +81,16 @@ async fn every_request_is_checked_against_every_role_on_every_protocol() {
     cluster.run("a", &["bucket", "create", "typed", "--kind", "typed"]).await.text();
     let root = cluster.client(&["a"]);
     let openapi = curl(&format!("{}/v1/openapi.json", cluster.url("a")), &[]).await.json();
+    let mut faults = Vec::new();
     for (name, grant, meets) in ROLES {
         if let Some(grant) = grant {
             let grants = BUCKETS.map(|bucket| grant.replace('B', bucket).parse().unwrap());
             root.set_role(name, grants.into()).await.unwrap();
         }
-        let role = TestRole { name, token: create_token(&cluster, name, name).await, meets };
-        check_quic(&cluster, &role).await;
-        check_http(&cluster, &role, &openapi).await;
+        let mut role =
+            TestRole { name, token: create_token(&cluster, name, name).await, meets, faults: Vec::new() };
+        check_quic(&cluster, &mut role).await;
+        check_http(&cluster, &mut role, &openapi).await;
         // The QUIC samples may have recreated a bucket without its number.
         for (db, name) in (0..).zip(BUCKETS) {
             root.set_bucket(BucketSettings {
@@ -96,8 +101,10 @@ async fn every_request_is_checked_against_every_role_on_every_protocol() {
             .await
             .unwrap();
         }
-        check_resp(&cluster, &role);
+        check_resp(&cluster, &mut role);
+        faults.extend(role.faults);
     }
+    assert!(faults.is_empty(), "{}", faults.join("\n"));
 }
 
 fn quic_key_samples() -> Vec<(Need, Request)> {
@@ -205,7 +212,7 @@ fn every_type_of_quic_request_has_a_sample() {
     assert_eq!(sampled, (0..127).filter(|&variant| decode(variant) != no_such_variant).collect());
 }
 
-async fn check_quic(cluster: &TestCluster, role: &TestRole) {
+async fn check_quic(cluster: &TestCluster, role: &mut TestRole) {
     let config = quic_config(&token_identity(cluster, role.name).credential().unwrap()).unwrap();
     let endpoint = quinn::Endpoint::client(([127, 0, 0, 1], 0).into()).unwrap();
     let connecting = endpoint.connect_with(config, cluster.address("a"), Role::Member.server_name());
@@ -216,7 +223,7 @@ async fn check_quic(cluster: &TestCluster, role: &TestRole) {
     for (need, request) in quic_samples() {
         let response: Response = codec::decode(&caller.request(&request).await.unwrap()).unwrap();
         let is_denied = matches!(&response, Response::Error(error) if error.code == ErrorCode::Forbidden);
-        role.assert_outcome(need, is_denied, (request, response));
+        role.check_outcome(need, is_denied, (request, response));
     }
 }
 
@@ -241,7 +248,7 @@ fn http_samples(operation: &str, path: &str) -> Vec<(Need, &'static str, Value)>
     }
 }
 
-async fn check_http(cluster: &TestCluster, role: &TestRole, openapi: &Value) {
+async fn check_http(cluster: &TestCluster, role: &mut TestRole, openapi: &Value) {
     let http = http_client();
     let base = cluster.url("a");
     for (path, methods) in openapi["paths"].as_object().unwrap() {
@@ -259,7 +266,7 @@ async fn check_http(cluster: &TestCluster, role: &TestRole, openapi: &Value) {
                     }
                     let response = request.bearer_auth(&role.token).send().await.unwrap();
                     let text = response.text().await.unwrap();
-                    role.assert_outcome(need, text.contains(r#""code":"forbidden""#), (method, url, &text));
+                    role.check_outcome(need, text.contains(r#""code":"forbidden""#), (method, url, &text));
                 }
             }
         }
@@ -298,8 +305,9 @@ const RESP_SAMPLES: &[(Need, &str, &str)] = &[
     (WriteBucket, "flushall flushdb", ""),
 ];
 
-fn check_resp(cluster: &TestCluster, role: &TestRole) {
-    let connect = |db: usize| connect(cluster, "a", &format!("default:{}", role.token), &db.to_string());
+fn check_resp(cluster: &TestCluster, role: &mut TestRole) {
+    let login = format!("default:{}", role.token);
+    let connect = |db: usize| connect(cluster, "a", &login, &db.to_string());
     let mut unchecked: BTreeSet<String> = redis::cmd("COMMAND").arg("LIST").query(&mut connect(0)).unwrap();
     for (db, bucket) in BUCKETS.iter().enumerate() {
         for &(need, names, arguments) in RESP_SAMPLES {
@@ -308,14 +316,20 @@ fn check_resp(cluster: &TestCluster, role: &TestRole) {
                     redis::cmd(name).arg(Vec::from_iter(arguments.split_whitespace())).exec(&mut connect(db));
                 let code = reply.as_ref().err().and_then(redis::RedisError::code);
                 if code != Some("WRONGKIND") {
-                    role.assert_outcome(need, code == Some("NOPERM"), (bucket, name, arguments, &reply));
+                    role.check_outcome(need, code == Some("NOPERM"), (bucket, name, arguments, &reply));
                     unchecked.remove(name);
                 }
             }
         }
-        let mut transaction = redis::pipe();
-        let reply = transaction.atomic().get("eu/k").set("eu/k", 1).query::<redis::Value>(&mut connect(db));
-        role.assert_outcome(WriteKey, format!("{reply:?}").contains("does not have the permission"), reply);
+        // The library's own transactions hide an error reply to EXEC.
+        let mut connection = connect(db);
+        let replies = [&["multi"][..], &["get", "eu/k"], &["set", "eu/k", "1"], &["exec"]]
+            .map(|words| redis::Cmd::new().arg(words).query::<redis::Value>(&mut connection));
+        role.check_outcome(
+            WriteKey,
+            format!("{replies:?}").contains("does not have the permission"),
+            replies,
+        );
     }
     assert!(unchecked.is_empty(), "add samples of the commands {unchecked:?}");
 }

@@ -42,8 +42,11 @@ async fn revocation_ends_connections_and_watches_on_other_nodes_and_gateways() {
     let token = create_token(&cluster, "app", "read-only").await;
     let mut command = chinwag();
     command.args(["gateway", "--connect", &cluster.address("b").to_string()]).args(HTTP);
-    let (_gateway, gateway_url) =
-        Process::spawn_until_output(command.current_dir(cluster.path("")), "serves ").await;
+    let (_gateway, gateway_url) = Process::spawn_until_output(
+        command.current_dir(cluster.path("")).env("CHINWAG_LOG", "error"),
+        "serves ",
+    )
+    .await;
 
     let mut event_streams = Vec::new();
     for url in [cluster.url("b"), gateway_url] {
@@ -119,7 +122,8 @@ async fn roles_and_credentials_are_managed_over_http() {
         response.json().await.unwrap()
     };
     send("PUT", "roles/jobs", json!({ "grants": ["own:register"] }), 400).await;
-    send("PUT", "roles/jobs", json!({ "grants": ["write:register/jobs/"] }), 200).await;
+    send("PUT", "roles/jobs", json!({ "grants": ["write:register/jobs/", "read:register/readable"] }), 200)
+        .await;
     let settings = json!({ "name": "cron", "roles": ["jobs"], "expires_in_seconds": 3600 });
     let created = send("POST", "credentials", settings.clone(), 201).await;
     send("POST", "credentials", settings, 409).await;
@@ -127,8 +131,10 @@ async fn roles_and_credentials_are_managed_over_http() {
 
     let client = token_client(&cluster, "a", "cron").bucket("register");
     let _lease = client.lock("jobs/nightly").await.unwrap();
-    let error = client.lock("other").await.unwrap_err();
-    assert!(error.to_string().contains("permission denied"), "{error}");
+    for name in ["other", "readable"] {
+        let error = client.lock(name).wait(Duration::ZERO).await.unwrap_err();
+        assert!(error.to_string().contains("permission denied"), "{error}");
+    }
     send("PUT", "roles/jobs", json!({ "grants": ["monitor"] }), 200).await;
     assert!(matches!(client.read("jobs/nightly").await, Err(RequestError::Forbidden(_))));
 

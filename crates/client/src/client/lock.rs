@@ -52,7 +52,8 @@ pub enum LockError {
     /// applied late, other contenders wait for one lease before they take over.
     #[error("timed out waiting for the lock")]
     TimedOut,
-    /// The bucket does not exist or is not of kind `register`, or the lock's name is not a valid key.
+    /// The bucket does not exist or is not of kind `register`, the lock's name is not a valid key, or the client
+    /// may not write that key.
     #[error(transparent)]
     Request(RequestError),
 }
@@ -134,7 +135,7 @@ impl Client {
     ///
     /// # Errors
     /// - [`LockError::TimedOut`]: the time set by [`LockRequest::wait`] has passed.
-    /// - [`LockError::Request`]: the bucket does not exist or has another kind, or `name` is invalid.
+    /// - [`LockError::Request`]: the bucket does not exist or has another kind, `name` is invalid, or access is denied.
     /// - [`LockError::NotALock`]: the register holds another value.
     /// - [`LockError::InvalidLease`]: the lease is shorter than 1 s or longer than 24 h.
     ///
@@ -275,9 +276,7 @@ impl Contender<'_> {
                 }
                 Expectation::Version(version)
             }
-            Err(error @ (RequestError::Invalid(_) | RequestError::WrongKind(_))) => {
-                return Err(LockError::Request(error));
-            }
+            Err(error) if is_permanent(&error) => return Err(LockError::Request(error)),
             Err(error) => return Ok(AttemptOutcome::Wait(LockWaitReason::Read(error))),
         };
         let sent_at = Instant::now();
@@ -292,6 +291,9 @@ impl Contender<'_> {
             }),
             Ok(_) => AttemptOutcome::Wait(LockWaitReason::SlowWrite),
             Err(RegisterError::Mismatch { .. }) => AttemptOutcome::Overtaken,
+            Err(RegisterError::NotApplied(error)) if is_permanent(&error) => {
+                return Err(LockError::Request(error));
+            }
             Err(error) => AttemptOutcome::Wait(LockWaitReason::Write(error)),
         })
     }
@@ -302,6 +304,17 @@ impl Contender<'_> {
         let (_, first_seen_at) = self.last_seen.get_or_insert_with(|| (version, Instant::now()));
         first_seen_at.elapsed()
     }
+}
+
+/// Returns true if waiting for the lock cannot help after `error`.
+const fn is_permanent(error: &RequestError) -> bool {
+    matches!(
+        error,
+        RequestError::Invalid(_)
+            | RequestError::WrongKind(_)
+            | RequestError::Unauthenticated(_)
+            | RequestError::Forbidden(_)
+    )
 }
 
 impl Lease {
