@@ -6,11 +6,12 @@ docs/how-to/write-adapter.md is the guide.
 
 import asyncio
 import json
+import shlex
 import shutil
 import sys
 import traceback
 from abc import ABC, abstractmethod
-from collections.abc import Awaitable, Callable, Iterator, Sequence
+from collections.abc import Awaitable, Callable, Iterator, Mapping, Sequence
 from contextlib import contextmanager, redirect_stdout, suppress
 from dataclasses import asdict, dataclass, fields
 from typing import Any, Literal, TextIO, TypeVar
@@ -126,6 +127,10 @@ class Adapter(ABC):
     write_levels: Sequence[str]
     version: str | None = None
     """The version of the store, which `open` may set for the run's summary."""
+    settings: Mapping[str, object] = {}
+    """The server settings that affect the results, which `open` may set for the run's summary."""
+    convergence_timeout_s = 60
+    """The seconds that replicas may take to converge after a run before chinwag reports a violation."""
 
     @abstractmethod
     async def open(self, deployment: Deployment) -> str | None:
@@ -160,12 +165,12 @@ class ManagedAdapter(Adapter):
 
 
 @contextmanager
-def requires(package: str) -> Iterator[None]:
-    """Exits with instructions to install `package` if an import in the block fails."""
+def requires(*packages: str) -> Iterator[None]:
+    """Exits with instructions to install `packages` if an import in the block fails."""
     try:
         yield
     except ImportError as error:
-        sys.exit(f"{error}\nhint: run `{sys.executable} -m pip install '{package}'`")
+        sys.exit(f"{error}\nhint: run `{sys.executable} -m pip install {shlex.join(packages)}`")
 
 
 def find_program(*names: str, install: str) -> str:
@@ -262,7 +267,12 @@ class _Session:
                 message["url"] = urlsplit(message.get("url") or "")
                 self.needs_close = True
                 leader = await adapter.open(Deployment(**_fields_of(Deployment, message)))
-                return {"leader": leader, "version": adapter.version}
+                return {
+                    "leader": leader,
+                    "version": adapter.version,
+                    "settings": dict(adapter.settings),
+                    "convergence_timeout_s": adapter.convergence_timeout_s,
+                }
             case "close":
                 await adapter.close()
                 self.needs_close = False

@@ -26,23 +26,24 @@ from chinwag_adapter import (
     serve,
 )
 
-with requires("httpx"):
+with requires("httpx", "botocore"):
     import httpx
-with requires("botocore"):
     from botocore.auth import SigV4Auth
     from botocore.awsrequest import AWSRequest
     from botocore.credentials import Credentials
 
 CAUSALITY_TOKEN = "X-Garage-Causality-Token"
+# A read tries the third replica only after this timeout, which must therefore be shorter than a request's.
+RPC_TIMEOUT_MS = 600
 CONFIGURATION = """\
 metadata_dir = "meta"
 data_dir = "data"
-replication_factor = {replicas}
+replication_factor = {replication_factor}
 consistency_mode = "{mode}"
 rpc_secret = "{secret}"
 rpc_bind_addr = "127.0.0.1:{node.port}"
 rpc_public_addr = "127.0.0.1:{node.advertised_port}"
-rpc_timeout_msec = 1000
+rpc_timeout_msec = {rpc_timeout_msec}
 
 [s3_api]
 s3_region = "garage"
@@ -58,6 +59,8 @@ class Garage(ManagedAdapter):
     # A node answers from its own data only in some modes, and only if it stores the partition.
     read_levels = [ReadLevel(mode, write_level=mode) for mode in ("consistent", "degraded", "dangerous")]
     write_levels = [level.name for level in read_levels]
+    # Garage has no hinted handoff, and its anti-entropy runs every ten minutes.
+    convergence_timeout_s = 720
 
     def __init__(self) -> None:
         self.clients: dict[str, httpx.AsyncClient] = {}
@@ -72,9 +75,10 @@ class Garage(ManagedAdapter):
             )
         self.command = [find_program("garage", install="Garage 2 with K2V support"), "-c", "garage.toml"]
         self.local_nodes = nodes
+        self.settings = {"replication_factor": min(len(nodes), 3), "rpc_timeout_msec": RPC_TIMEOUT_MS}
         secret = secrets.token_hex(32)
         for node in nodes:
-            text = CONFIGURATION.format(node=node, replicas=min(len(nodes), 3), mode=mode, secret=secret)
+            text = CONFIGURATION.format(node=node, mode=mode, secret=secret, **self.settings)
             Path(node.directory, "garage.toml").write_text(text)
         return [Server([*self.command, "server"], node.client_port) for node in nodes]
 

@@ -1,5 +1,7 @@
 #!/usr/bin/env python3
-from aiomcache import Client
+from asyncio import to_thread
+
+from pymemcache import PooledClient
 
 from chinwag_adapter import Adapter, Deployment, ReadLevel, Request, serve
 
@@ -10,30 +12,26 @@ class Memcached(Adapter):
     write_levels = ["set"]
 
     async def open(self, deployment: Deployment) -> None:
-        self.prefix = deployment.namespace
-        self.written: set[tuple[str, bytes]] = set()
-        self.clients = {}
-        for node, address in deployment.nodes.items():
-            host, port = address.rsplit(":", 1)
-            self.clients[node] = Client(host, int(port), pool_size=64, pool_minsize=1)
-
-    def key(self, request: Request) -> bytes:
-        return f"{self.prefix}:{request.key}".encode()
+        self.written: set[tuple[str, str]] = set()
+        self.clients = {
+            node: PooledClient(address, key_prefix=deployment.namespace, default_noreply=False, timeout=2)
+            for node, address in deployment.nodes.items()
+        }
 
     async def get(self, request: Request) -> str | None:
-        value = await self.clients[request.node].get(self.key(request))
+        value = await to_thread(self.clients[request.node].get, request.key)
         return None if value is None else value.decode()
 
     async def put(self, request: Request) -> None:
-        self.written.add((request.node, self.key(request)))
-        await self.clients[request.node].set(self.key(request), request.value.encode())
+        self.written.add((request.node, request.key))
+        await to_thread(self.clients[request.node].set, request.key, request.value)
 
     async def delete(self, request: Request) -> None:
-        await self.clients[request.node].delete(self.key(request))
+        await to_thread(self.clients[request.node].delete, request.key)
 
     async def close(self) -> None:
         for node, key in self.written:
-            await self.clients[node].delete(key)
+            await to_thread(self.clients[node].delete, key)
 
 
 serve(Memcached())

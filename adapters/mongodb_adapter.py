@@ -27,6 +27,7 @@ with requires("pymongo>=4.13"):
     from pymongo.errors import NotPrimaryError, PyMongoError, ServerSelectionTimeoutError
     from pymongo.read_concern import ReadConcern
 
+CACHE_GB = 0.25
 NOT_WRITABLE_PRIMARY = 10107
 
 
@@ -45,12 +46,16 @@ class MongoDB(ManagedAdapter):
 
     def configure(self, nodes: list[LocalNode], levels: Levels) -> list[Server]:
         command = [find_program("mongod", install="the MongoDB server"), "--replSet=chinwag", "--dbpath=."]
-        command += ["--bind_ip=127.0.0.1", "--nounixsocket", "--wiredTigerCacheSizeGB=0.25"]
+        command += ["--bind_ip=127.0.0.1", "--nounixsocket", f"--wiredTigerCacheSizeGB={CACHE_GB}"]
         # The first node has priority, so that a scenario can aim its faults at the primary or a secondary.
         self.members = [
             {"_id": index, "host": f"127.0.0.1:{node.advertised_port}", "priority": 1 if index else 2}
             for index, node in enumerate(nodes)
         ]
+        self.settings = {
+            "wiredTigerCacheSizeGB": CACHE_GB,
+            "priority": [member["priority"] for member in self.members],
+        }
         return [Server([*command, f"--port={node.port}"], node.port) for node in nodes]
 
     async def open(self, deployment: Deployment) -> str:
@@ -59,6 +64,7 @@ class MongoDB(ManagedAdapter):
             self.clients[node] = AsyncMongoClient(
                 deployment.node_url(node, "mongodb"),
                 directConnection=True,
+                replicaSet=None,  # A name from the URL would hide the cause of connection errors.
                 retryReads=False,
                 retryWrites=False,
                 serverSelectionTimeoutMS=500,
@@ -91,7 +97,7 @@ class MongoDB(ManagedAdapter):
             request.node = self.primary()
         collection = self.collection(request.node).with_options(read_concern=ReadConcern(request.level))
         try:
-            document = await collection.find_one({"_id": request.key}, max_time_ms=request.timeout_ms)
+            document = await collection.find_one({"_id": request.key}, max_time_ms=server_timeout_ms(request))
         except (ServerSelectionTimeoutError, NotPrimaryError) as error:
             raise NotApplied(error) from error
         return document["value"] if document else None
@@ -106,8 +112,8 @@ class MongoDB(ManagedAdapter):
         request.node = self.primary()
         concern = {
             "w1": WriteConcern(w=1),
-            "majority": WriteConcern(w="majority", wtimeout=request.timeout_ms),
-            "all": WriteConcern(w=len(self.clients), j=True, wtimeout=request.timeout_ms),
+            "majority": WriteConcern(w="majority", wtimeout=server_timeout_ms(request)),
+            "all": WriteConcern(w=len(self.clients), j=True, wtimeout=server_timeout_ms(request)),
         }[request.level]
         collection = self.collection(request.node).with_options(write_concern=concern)
         # The counter makes every write change the document, so that every write is replicated.
@@ -143,6 +149,11 @@ class MongoDB(ManagedAdapter):
         if not primaries:
             raise NotApplied("none of the nodes is a primary")
         return max(primaries)[1]
+
+
+def server_timeout_ms(request: Request) -> int:
+    """Lets the server time out first, because PyMongo closes the connection of a canceled request."""
+    return max(1, request.timeout_ms * 9 // 10)
 
 
 if __name__ == "__main__":

@@ -3,7 +3,7 @@
 
 import asyncio
 from functools import partial
-from urllib.parse import urlsplit
+from urllib.parse import unquote, urlsplit
 
 from chinwag_adapter import (
     Deployment,
@@ -21,7 +21,7 @@ from chinwag_adapter import (
 )
 
 with requires("nats-py"):
-    from nats.aio.client import Client
+    from nats.aio.client import DEFAULT_RECONNECT_TIME_WAIT, Client
     from nats.aio.client import Server as KnownServer
     from nats.errors import NoRespondersError
     from nats.js.errors import NoStreamResponseError, NotFoundError
@@ -62,6 +62,7 @@ class Nats(ManagedAdapter):
         self.version = f"{version.major}.{version.minor}.{version.patch}"
         self.jetstream = client.jetstream(timeout=2)
         replicas = min(len(self.clients), 5)  # The limit of JetStream.
+        self.settings = {"num_replicas": replicas, "allow_direct": "true"}
         create = partial(self.jetstream.create_key_value, bucket=self.bucket, replicas=replicas, direct=True)
         await retry("create the bucket", create, seconds=60 if deployment.managed else 5)
         self.needs_cleanup = not deployment.managed
@@ -130,19 +131,24 @@ class Nats(ManagedAdapter):
 async def connect(node: str, url: str) -> Client:
     """Returns a client that reconnects indefinitely, and only to the server at `url`."""
     reason = "the server did not respond"
+    parts = urlsplit(url)
 
     async def record_error(error: Exception) -> None:
         nonlocal reason
         reason = str(error)
 
     def select_server(servers: list[KnownServer], info: object) -> tuple[KnownServer, float]:
-        return next(server for server in servers if server.uri.netloc == urlsplit(url).netloc), 1
+        own = next(server for server in servers if server.uri.netloc == parts.netloc)
+        return own, DEFAULT_RECONNECT_TIME_WAIT
 
     client = Client()
     try:
         async with asyncio.timeout(5):
             await client.connect(
                 url,
+                # The client does not decode percent escapes in a URL.
+                user=parts.username and unquote(parts.username),
+                password=parts.password and unquote(parts.password),
                 error_cb=record_error,
                 max_reconnect_attempts=-1,
                 reconnect_to_server_handler=select_server,

@@ -86,6 +86,10 @@ class Postgres(ManagedAdapter):
                 await retry(f"connect to {node}", partial(self.query, node, "SELECT 1"))
         self.primary = await self.find_primary()
         self.version = await self.query(self.primary, "SHOW server_version")
+        self.settings = {
+            name: await self.query(self.primary, f"SHOW {name}")
+            for name in ("synchronous_standby_names", "fsync")
+        }
         await self.query(self.primary, "CREATE TABLE {table} (key text PRIMARY KEY, value text)")
         self.needs_cleanup = not deployment.managed
         for node in deployment.nodes:
