@@ -38,21 +38,22 @@ class Toy(ManagedAdapter):
         self.nodes = deployment.nodes
         self.primary = next(iter(self.nodes))
         self.idle = defaultdict(list)
-        self.puts = 0
+        self.reads = 0
+        self.failures = FAILURES.keys() & OPTIONS
         self.reused = None
         await self.send(self.primary, key="connect-to-replicas", values=[], replaces=None)
         return self.primary
 
     async def get(self, request):
         values = await self.send(self.primary if request.level == "primary" else request.node, key=request.key)
+        self.reads += 1
         return Siblings(values, json.dumps(values)) if self.model == "siblings" else next(iter(values), None)
 
     async def put(self, request):
-        self.puts += 1
-        for failure in FAILURES.keys() & OPTIONS if self.puts == 5 else ():
+        if self.failures and self.reads >= 100:
             subprocess.Popen(["tail", "-f", "/dev/null"], stdout=subprocess.DEVNULL)
             print("failing during the put of", request.value, flush=True)
-            FAILURES[failure]()
+            FAILURES[self.failures.pop()]()
         try:
             await self.write(request, [request.value])
         except (EOFError, ConnectionError) as error:
