@@ -40,7 +40,7 @@ pub(crate) enum ExperimentDisplay {
 impl ExperimentDisplay {
     /// Creates the display for a real-time run of the scenario `name`.
     pub(crate) fn live(mode: ProgressMode, name: &str) -> Self {
-        const STARTING: &str = "starting the nodes";
+        const STARTING: &str = "waiting for the nodes";
         match mode {
             ProgressMode::Nothing => Self::Nothing,
             ProgressMode::LiveView => Self::LiveView(Box::new(LiveView::new(name))),

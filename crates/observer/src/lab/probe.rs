@@ -128,6 +128,7 @@ impl ProbeTask<'_> {
                 // Without a context, siblings would accumulate.
                 basis = self.read(node, client, level).await.map(|(_, context)| (0, context));
                 if basis.is_none() {
+                    // The readers must run even if nothing was written.
                     progress.send_modify(|_| {});
                     continue;
                 }

@@ -286,11 +286,20 @@ impl ExternalStore {
             #[cfg(feature = "store-etcd")]
             (StoreDriver::Etcd, None) => run_task(etcd::start(plan), task, context).await,
             (StoreDriver::Exec(program), url) => {
-                program
+                let result = program
                     .supervise(async |connection| {
                         run_task(program.open(connection, url, plan), task, context).await
                     })
-                    .await
+                    .await;
+                if url.is_some()
+                    && matches!(result, Err(ExperimentError::Store(ExternalStoreError::AdapterFailed { .. })))
+                {
+                    (context.on_warning)(&format!(
+                        "the store may still hold data named `{}`",
+                        context.namespace
+                    ));
+                }
+                result
             }
         }
     }
