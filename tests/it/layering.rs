@@ -130,7 +130,7 @@ const LAB_LAYERS: &[&[&str]] = &[
     &["driver", "validation"],
     &["in_process", "runner", "stores"],
     &["experiment"],
-    &["shrink", "trial"],
+    &["probe", "shrink", "trial"],
 ];
 
 #[test]
