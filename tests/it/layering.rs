@@ -121,12 +121,12 @@ fn node_module_dependencies_match_the_architecture() {
 /// of lower layers.
 const LAB_LAYERS: &[&[&str]] = &[
     &["disks", "error", "live_stats", "placement", "regions", "time"],
-    &["divergence", "events", "tracing", "watches"],
+    &["divergence", "events", "tracing"],
     &["recorder", "testbed"],
     &["sim_cluster"],
     &["cluster", "results", "target"],
-    &["routing"],
-    &["convergence", "deployment", "registers", "session"],
+    &["routing", "typed"],
+    &["convergence", "deployment", "registers", "session", "watches"],
     &["driver", "validation"],
     &["in_process", "runner", "stores"],
     &["experiment"],

@@ -125,6 +125,7 @@ impl Runner<'_> {
         let session_counts = recorder.session_counts(std::mem::take);
         let (history, compact_history) = recorder.finish().map_err(ExperimentError::History)?;
         let after_writes = |at: Instant| at.saturating_duration_since(start + writes_until);
+        let keys_converged_after = converged.keys.into_iter().map(after_writes);
         let writes_stopped = EarlyWriteStop::new(&compact_history, nanos(start + writes_until - zero))
             .filter(|_| writes_until < duration && workload.read_share < 1.0 && workload.trace.is_none());
         let mut results = ExperimentResults {
@@ -135,10 +136,7 @@ impl Runner<'_> {
             faults: FaultTimeline::new(&scenario).periods(start - zero),
             divergence,
             region_bytes,
-            convergence: Convergence::new(
-                placements.len() as u64,
-                converged.keys.into_iter().map(after_writes),
-            ),
+            convergence: Convergence::new(placements.len() as u64, keys_converged_after),
             ..ExperimentResults::default()
         };
         let run = FinishedRun {
