@@ -26,8 +26,8 @@ def run_json(cluster: Cluster, command: str) -> dict:
 
 def p99_during(cluster: Cluster, rate: int, action: Callable[[], object]) -> dict[str, float]:
     """Returns the 99th percentile latencies of gets and puts while `action` runs, in milliseconds."""
-    # The load generator first reads and writes each key once.
-    preloaded = cluster.operations() + 2 * CLIENT_KEYS
+    # The load generator first reads each key once.
+    preloaded = cluster.operations() + CLIENT_KEYS
     flags = f"--bucket clients --records {CLIENT_KEYS} --rate {rate} --duration 1h"
     bench = cluster.spawn(f"cluster bench --connect {cluster.addresses[0]} --json {flags}")
     while cluster.operations() <= preloaded and bench.poll() is None:
@@ -37,7 +37,10 @@ def p99_during(cluster: Cluster, rate: int, action: Callable[[], object]) -> dic
     results = json.loads(cluster.finish(bench))
     if failed := results["get"]["failed"] + results["put"]["failed"]:
         cluster.fail(f"{failed} operations failed")
-    return {operation: results[operation]["p99_ms"] for operation in ("get", "put")}
+    latencies = {operation: results[operation]["p99_ms"] for operation in ("get", "put")}
+    if None in latencies.values():
+        sys.exit("too few operations for a 99th percentile; raise --rate, --seconds or --keys")
+    return latencies
 
 
 def transfer(cluster: Cluster, label: str, command: str, keys: int) -> None:
@@ -63,6 +66,7 @@ def main() -> None:
 
     with start(options.binary, size=3) as source:
         run_json(source, "bucket create clients")
+        run_json(source, f"cluster bench --bucket clients --records {CLIENT_KEYS} --read-percent 100 --duration 100ms")
         run_json(source, f"cluster bench --records {keys} --clients 256 --read-percent 100 --duration 100ms")
         print(f"peak memory of a node after loading: {source.peak_mib():.0f} MiB")
         # The compactions that follow the loading would raise the normal latency.
