@@ -36,6 +36,7 @@ use crate::cli::output;
 ///
 /// Exits with 5 if an invariant was violated.
 #[derive(Debug, clap::Args)]
+#[command(mut_arg("secret", |arg| arg.hide_short_help(true)))]
 #[command(after_long_help = "Examples:
   # Compare two consistency levels under a network partition
   chinwag experiment run halves --consistency one,quorum

@@ -117,7 +117,7 @@ fn suggestions_use_current_names() {
         ("staus", "'chinwag cluster status'"),
         ("cluster membrs", "'chinwag cluster members'"),
         ("experiment observe", "'chinwag experiment run'"),
-        ("cluster backup", "'chinwag store backup'"),
+        ("cluster stats", "'chinwag store stats'"),
         ("start", "'chinwag node'"),
         ("get k --host a", "'--connect'"),
         ("--json cluster status", "options must follow"),
