@@ -45,15 +45,18 @@ VALKEY_ONLY = "SET key value IFEQ value GET?, DELIFEQ key value"
 
 
 def random_commands(rng: random.Random, kind: str, templates: str) -> list[list[str]]:
-    """Returns one command, or a transaction."""
+    """Returns a command on keys, a listing, or a transaction."""
 
     def command(templates: str, choices: dict[str, list[str]]) -> list[str]:
         words = rng.choice(templates.split(",")).split()
         words = [word.removesuffix("?") for word in words if not word.endswith("?") or rng.random() < 0.5]
         return [rng.choice(choices.get(word, [word])) for word in words]
 
+    if rng.random() < 0.05:
+        # Redis counts an expired key in DBSIZE until a command accesses that key.
+        return [["EXISTS", *CHOICES["key"]], command(KEYSPACE, CHOICES)]
     if rng.random() < 0.9:
-        return [command(KEYSPACE if rng.random() < 0.05 else templates, CHOICES)]
+        return [command(templates, CHOICES)]
     has_one_key = kind == "register" or rng.random() < 0.7
     choices = CHOICES | {"key": [rng.choice(CHOICES["key"])]} if has_one_key else CHOICES
     queued = [command(templates, choices) for _ in range(rng.randrange(7))]
