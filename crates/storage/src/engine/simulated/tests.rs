@@ -258,10 +258,7 @@ async fn metadata_is_queued_while_the_disk_stalls() {
         sleep(POLL).await;
     }
     // The error is sent to peers, so it must not contain the random name of the temporary directory.
-    assert_eq!(
-        store.admit(),
-        Err(AdmissionError::Stalled { directory: std::path::Path::new("data").into() })
-    );
+    assert_eq!(store.admit(), Err(AdmissionError::Stalled { directory: Path::new("data").into() }));
     store.set_synced_epoch(&[(GROUP, Some(1))]).unwrap();
     store.put_metadata("second", b"2").unwrap().await.unwrap();
 }
