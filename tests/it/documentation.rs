@@ -81,6 +81,12 @@ fn shopping_cart_tutorial_shows_the_code_of_the_example() {
     }
 }
 
+#[test]
+fn adapter_guide_shows_the_code_of_the_example() {
+    let guide = include_str!("../../docs/how-to/write-adapter.md");
+    assert!(guide.contains(include_str!("../../adapters/memcached_adapter.py")));
+}
+
 /// Phrases of an earlier private vocabulary, with the standard terms that replace them.
 const PRIVATE_PHRASES: [(&str, &str); 10] = [
     ("stand-in", "fallback"),
