@@ -76,6 +76,17 @@ def test_expiry_can_be_changed(typed: Client) -> None:
     assert typed.expire("login", math.inf) and typed.get("login").ttl is None
     with pytest.raises(ValueError, match="positive"):
         typed.expire("login", 0)
+    for ttl in [None, "5s"]:
+        with pytest.raises(TypeError, match="number of seconds"):
+            typed.expire("login", ttl)  # type: ignore[arg-type]
+
+
+def test_update_sets_a_time_to_live(client: Client) -> None:
+    for ttl in [3600, 86_400]:
+        client.update("renewed", lambda _: "v", ttl=ttl)
+        assert client.get("renewed").ttl == pytest.approx(ttl, rel=0.1)
+    with pytest.raises(Refused, match="siblings bucket"):
+        client.bucket("register").update("renewed", lambda _: "v", ttl=1)
 
 
 def test_mismatched_operations_are_rejected(client: Client, typed: Client) -> None:

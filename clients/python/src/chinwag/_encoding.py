@@ -29,6 +29,10 @@ def decode(data: str | dict[str, str]) -> bytes:
 
 def format_ttl(ttl: Ttl) -> str:
     seconds = ttl.total_seconds() if isinstance(ttl, timedelta) else ttl
+    if isinstance(seconds, bool) or not isinstance(seconds, int | float):
+        raise TypeError(
+            f"the time to live must be a number of seconds, a timedelta, or math.inf for never, not {ttl!r}"
+        )
     if not seconds > 0:
         raise ValueError(f"the time to live must be positive, not {ttl}")
     return "off" if math.isinf(seconds) else f"{max(1, round(1000 * seconds))}ms"

@@ -364,20 +364,29 @@ def _write(
     return _parse_receipt(response)
 
 
-def update(self: BaseClient, key: Data, merge: Callable[[Sequence[bytes]], Data]) -> Operation[bytes]:
+def update(
+    self: BaseClient, key: Data, merge: Callable[[Sequence[bytes]], Data], *, ttl: Ttl | None = None
+) -> Operation[bytes]:
     """Reads a key, passes its siblings to `merge`, writes the result in their place, and returns it.
 
     No concurrent update is lost: it remains as a sibling, which the next update merges. `merge` may be called
     more than once, but only one of its results is ever written. Retries may store that result as a few equal
     siblings. A register is updated by compare-and-set. In other kinds of bucket, raises `Refused`.
+
+    **The key's previous expiry is not kept.** As with `put`, the result expires after `ttl` seconds. Without
+    `ttl`, the result gets the bucket's time to live, or never expires if the bucket has none. Only a siblings
+    bucket accepts `ttl`.
     """
     backoff = _Backoff(self)
     current = yield from get(self, key)
+    if ttl is not None and not current.context:
+        message = "`update` accepts `ttl` only in a siblings bucket"
+        raise Refused(message, code="wrong-kind", hint="Use a siblings bucket.")
     while True:
         value = to_bytes(merge(current.values), "result of `merge`")
         try:
             if current.context:
-                yield from _write(self, key, value, {"Chinwag-Context": current.context}, resends=2)
+                yield from _write(self, key, value, {"Chinwag-Context": current.context}, resends=2, ttl=ttl)
             else:
                 yield from cas(self, key, current.version, value)
             return value
