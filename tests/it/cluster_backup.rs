@@ -55,7 +55,10 @@ async fn backup_streams_into_another_cluster_and_names_missing_partitions() {
     assert_eq!(shop.get("cart").await.unwrap().siblings[0].value, "tea");
     assert!(matches!(shop.put("cart", "milk").await, Err(RequestError::Forbidden(_))));
     target.run("x", &["cluster", "restore", path]).await.assert_failed(2, &["is not empty", "--into"]);
-    target.run("x", &["cluster", "restore", path, "--bucket", "default", "--into", "old"]).await.text();
+    let restore =
+        target.run("x", &["cluster", "restore", path, "--bucket", "default", "--into", "old"]).await;
+    assert_eq!(restore.code, Some(0), "{}", restore.stderr);
+    assert!(restore.stderr.contains("restored bucket default into bucket old"), "{}", restore.stderr);
     assert!(target.run("x", &["get", "cart", "--bucket", "old"]).await.text().contains("tea"));
 }
 

@@ -34,7 +34,7 @@ async fn documented_commands_run_as_written() {
 
     for (line, code, message) in [
         ("typed expire absent 1h --bucket shop", 1, "absent has no value"),
-        ("typed increment tags --bucket shop", 2, "the key holds a set"),
+        ("typed increment tags --bucket shop", 2, "the key holds a set, which does not support"),
         ("typed increment visits", 2, "typed"),
         ("typed set-fields cart tea --bucket shop", 2, "expected FIELD=VALUE"),
         ("get tags --raw --bucket shop", 2, "the key is a set"),

@@ -103,3 +103,14 @@ def test_mismatched_operations_are_rejected(client: Client, typed: Client) -> No
             attempt()
         assert rejected.value.code == code
     assert typed.get("word").value == b"tea"
+
+
+def test_http_post_takes_lists_but_no_conditions(urls: list[str]) -> None:
+    url, increment = f"{urls[0]}/v1/buckets/typed/keys/posted", {"op": "increment"}
+    for name, value in [("If-Match", '"1"'), ("If-None-Match", "*")]:
+        assert name in httpx.post(url, json=increment, headers={name: value}).json()["detail"]
+    for body in [["increment"], [increment, ["increment"]], []]:
+        assert httpx.post(url, json=body).is_client_error
+    operations = [increment, {"op": "add_members", "members": ["a"]}, {"op": "expire", "ttl": "1h"}]
+    counted, failed, expired = httpx.post(url, json=operations).json()["results"]
+    assert counted == expired == {"result": 1} and "holds a string" in failed["error"]

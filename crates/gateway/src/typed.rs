@@ -5,14 +5,42 @@ use std::str::FromStr;
 use std::time::Duration;
 
 use bytes::Bytes;
-use chinwag_client::typed::{Expiry, Ttl, TypedError, TypedOp, TypedValue};
+use chinwag_client::typed::{Expiry, Ttl, TypedError, TypedOp, TypedReply, TypedValue};
+use hyper::http::header::{IF_MATCH, IF_NONE_MATCH};
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
+use serde_json::Value;
 
 use crate::call::{ApiCall, HandlerResult, json};
 use crate::keys::BucketClient;
 use crate::multi_key::Data;
 use crate::problem::{Code, Problem};
+
+/// One operation, or a list of operations that are applied in order and as one write.
+#[derive(Debug, JsonSchema)]
+#[serde(untagged)]
+pub(crate) enum TypedRequest {
+    One(TypedOperation),
+    List(#[schemars(length(min = 1, max = 1024))] Vec<TypedOperation>),
+}
+
+impl TypedRequest {
+    /// A derived parser would hide the cause of an error, and would accept `["increment"]` as an operation.
+    fn parse(body: Value) -> Result<Self, Problem> {
+        let operation = |value: Value| {
+            if !value.is_object() {
+                return Err(Problem::new(Code::Invalid, "an operation must be a JSON object")
+                    .with_hint(r#"send an object such as {"op": "increment"}, or a list of such objects"#));
+            }
+            serde_json::from_value(value)
+                .map_err(|error| Problem::new(Code::Invalid, format!("invalid JSON body: {error}")))
+        };
+        match body {
+            Value::Array(list) => list.into_iter().map(operation).collect::<Result<_, _>>().map(Self::List),
+            one => operation(one).map(Self::One),
+        }
+    }
+}
 
 /// An operation on a counter, a set or a hash.
 #[derive(Debug, Deserialize, JsonSchema)]
@@ -60,11 +88,38 @@ impl TypedOperation {
     }
 }
 
-/// The result of an operation on a typed key.
+/// The result of one operation, or the results of a list of operations.
 #[derive(Debug, Serialize, JsonSchema)]
-pub(crate) struct OperationResult {
+#[serde(untagged)]
+pub(crate) enum OperationResult {
+    One {
+        /// The new value of a counter, or a count.
+        result: i64,
+    },
+    List {
+        /// One item for each operation. A failed operation does not stop the others.
+        results: Vec<ListedResult>,
+    },
+}
+
+/// The result of one operation of a list.
+#[derive(Debug, Serialize, JsonSchema)]
+#[serde(rename_all = "snake_case")]
+pub(crate) enum ListedResult {
     /// The new value of a counter, or a count.
-    result: i64,
+    Result(i64),
+    /// The reason why the operation failed.
+    Error(String),
+}
+
+impl From<Result<TypedReply, TypedError>> for ListedResult {
+    fn from(reply: Result<TypedReply, TypedError>) -> Self {
+        match reply {
+            Ok(TypedReply::Integer(result)) => Self::Result(result),
+            Ok(_) => Self::Error("the reply is not an integer".to_owned()),
+            Err(error) => Self::Error(error.to_string()),
+        }
+    }
 }
 
 /// The fields of a hash: an object, or a list of name-value pairs if any name is not valid UTF-8.
@@ -159,25 +214,39 @@ pub(crate) fn remaining_ms(ttl: Ttl) -> u64 {
     ttl.remaining.as_millis().try_into().unwrap_or(u64::MAX)
 }
 
-/// Applies the operation in the request's body. The operation is never resent.
+/// Applies the operations in the request's body. They are never resent.
 pub(crate) async fn apply(call: ApiCall) -> HandlerResult {
     let key = call.key()?;
-    let operation = call.json::<TypedOperation>()?.decode()?;
-    let is_increment = matches!(operation, TypedOp::Increment { .. });
+    for (header, name) in [(IF_MATCH, "If-Match"), (IF_NONE_MATCH, "If-None-Match")] {
+        if call.header_items(header).next().is_some() {
+            return Err(Problem::new(Code::WrongKind, format!("a typed operation does not support {name}"))
+                .with_hint("for a conditional write, use PUT in a register bucket"));
+        }
+    }
+    let (operations, is_list) = match TypedRequest::parse(call.json()?)? {
+        TypedRequest::One(operation) => (vec![operation], false),
+        TypedRequest::List(operations) => (operations, true),
+    };
+    let operations = operations.into_iter().map(TypedOperation::decode).collect::<Result<Vec<_>, _>>()?;
+    let has_increment = operations.iter().any(|operation| matches!(operation, TypedOp::Increment { .. }));
     let mut bucket_client = BucketClient::from_call(&call).await?;
     let request = match &mut bucket_client.session {
-        Some(session) => session.apply(key, [operation]),
-        None => bucket_client.client.apply(key, [operation]),
+        Some(session) => session.apply(key, operations),
+        None => bucket_client.client.apply(key, operations),
     };
     let applied = request.await.map_err(|error| match Problem::from_write_error(error) {
-        problem if problem.code == Code::Unknown && is_increment => {
+        problem if problem.code == Code::Unknown && has_increment => {
             problem.with_hint("if you repeat the increment, it may count twice")
         }
         problem => problem,
     })?;
+    if is_list {
+        let results = applied.replies.into_iter().map(ListedResult::from).collect();
+        return Ok(bucket_client.with_session(json(&OperationResult::List { results })));
+    }
     if let [Err(error @ (TypedError::WrongType { .. } | TypedError::NotAnInteger))] = applied.replies[..] {
         return Err(Problem::new(Code::WrongType, error.to_string()));
     }
     let result = applied.integer().map_err(Problem::from_write_error)?;
-    Ok(bucket_client.with_session(json(&OperationResult { result })))
+    Ok(bucket_client.with_session(json(&OperationResult::One { result })))
 }

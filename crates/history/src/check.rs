@@ -148,6 +148,9 @@ pub struct CheckReport {
     pub reads: u64,
     /// The number of writes that were not rejected.
     pub writes: u64,
+    /// The acknowledged writes to counters and sets that no final read followed. Their loss cannot be detected.
+    #[serde(default)]
+    pub unread_writes: u64,
     /// The number of operations with an unknown outcome. Such reads are not part of any metric.
     pub unknown: u64,
     /// The number of rejected operations.
@@ -194,6 +197,7 @@ impl CheckReport {
             model: settings.model,
             operations: history.len() as u64,
             reads: count(|entry| entry.is_answered_read()),
+            unread_writes: 0,
             writes: count(|entry| entry.is_write() && !entry.is_rejected()),
             unknown: count(|entry| entry.is_unknown()),
             refused: count(|entry| entry.is_rejected()),

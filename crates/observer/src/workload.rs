@@ -31,7 +31,7 @@ pub(crate) use records::RecordSet;
 use trace::TraceCursor;
 pub use trace::{TraceError, TraceFile, TraceReplay};
 pub use values::ValueSize;
-pub(crate) use values::{make_value, value_name};
+pub(crate) use values::{make_value, stored_name, value_name};
 pub use write_period::WritesUntil;
 pub use ycsb::YcsbWorkload;
 

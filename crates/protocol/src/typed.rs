@@ -188,7 +188,7 @@ pub enum TypedReply {
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize, thiserror::Error)]
 pub enum TypedError {
     /// The key holds a value of another type.
-    #[error("the operation requires a {expected}, but the key holds a {found}")]
+    #[error("the key holds a {found}, which does not support this operation")]
     WrongType {
         /// The type that the operation works on.
         expected: ValueType,

@@ -140,7 +140,7 @@ impl Session {
         key: impl Into<Bytes>,
         mut merge: impl FnMut(&[Bytes]) -> Result<Bytes, MergeError> + Send,
     ) -> Result<Bytes, UpdateError> {
-        self.client.update_in_session(key.into(), &mut merge, Some(&mut self.token)).await
+        self.client.update_in_session(key.into(), &mut merge, None, Some(&mut self.token)).await
     }
 
     /// Reads the register `key` in this session, with the defaults of [`Client::read`]. The session inherits

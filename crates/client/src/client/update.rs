@@ -68,6 +68,9 @@ impl Client {
     /// called more than once, but only one of its results is ever written. Retries may store that result as a
     /// few equal siblings.
     ///
+    /// **The key's previous expiry is not kept.** As with a put, the result gets the bucket's TTL, or never
+    /// expires if the bucket has none. Use [`Client::update_with_ttl`] for a key that must expire.
+    ///
     /// # Errors
     /// - [`UpdateError::Merge`]: `merge` failed. Nothing was changed.
     /// - [`UpdateError::NotApplied`]: a request failed, and nothing was changed. In a last-writer-wins
@@ -88,13 +91,27 @@ impl Client {
         key: impl Into<Bytes>,
         mut merge: impl FnMut(&[Bytes]) -> Result<Bytes, MergeError> + Send,
     ) -> Result<Bytes, UpdateError> {
-        self.update_in_session(key.into(), &mut merge, None).await
+        self.update_in_session(key.into(), &mut merge, None, None).await
+    }
+
+    /// Updates `key` as [`Client::update`] does, and makes the result expire after `ttl`.
+    ///
+    /// # Errors
+    /// The errors of [`Client::update`]. Registers cannot expire, and fail with [`RequestError::WrongKind`].
+    pub async fn update_with_ttl(
+        &self,
+        key: impl Into<Bytes>,
+        ttl: Duration,
+        mut merge: impl FnMut(&[Bytes]) -> Result<Bytes, MergeError> + Send,
+    ) -> Result<Bytes, UpdateError> {
+        self.update_in_session(key.into(), &mut merge, Some(ttl), None).await
     }
 
     pub(super) async fn update_in_session(
         &self,
         key: Bytes,
         merge: &mut MergeFn<'_>,
+        ttl: Option<Duration>,
         mut session: Option<&mut WireSessionToken>,
     ) -> Result<Bytes, UpdateError> {
         let mut backoff = Backoff::new(self);
@@ -103,6 +120,9 @@ impl Client {
             let KeyEntry { values, context, .. } =
                 match self.get(key.clone()).in_session(session.as_deref_mut()).await {
                     Ok(value) => KeyEntry::from_get(key.clone(), value),
+                    Err(RequestError::WrongKind(_)) if ttl.is_some() => {
+                        return Err(RequestError::WrongKind("registers cannot expire".to_owned()).into());
+                    }
                     Err(RequestError::WrongKind(_)) => {
                         return Box::pin(self.update_register(key, merge, session, backoff)).await;
                     }
@@ -129,7 +149,10 @@ impl Client {
             let value = merge(&values).map_err(UpdateError::Merge)?;
             let mut unknown_outcomes = 0;
             let error = loop {
-                let put = self.put(key.clone(), value.clone()).context(context.clone());
+                let mut put = self.put(key.clone(), value.clone()).context(context.clone());
+                if let Some(ttl) = ttl {
+                    put = put.ttl(ttl);
+                }
                 let Err(error) = put.in_session(session.as_deref_mut()).await else { return Ok(value) };
                 unknown_outcomes += u32::from(!error.nothing_changed());
                 if unknown_outcomes == UNKNOWN_OUTCOMES_MAX {

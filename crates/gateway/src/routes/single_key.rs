@@ -185,7 +185,7 @@ pub(super) const POST: Route = Route {
     summary: "Change a counter, a set, a hash or an expiry time in a typed bucket (not idempotent)",
     method: "POST",
     parameters: &apply_parameters(KEY),
-    body: Some(json_of::<typed::TypedOperation>()),
+    body: Some(json_of::<typed::TypedRequest>()),
     responses: &[ResponseSpec(
         200,
         "The operation was applied.",

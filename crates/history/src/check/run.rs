@@ -93,6 +93,11 @@ impl<'a> CheckRun<'a> {
         let entry_indexes = self.history.entry_indexes(number);
         let key = KeyCheck::new(number, entry_indexes, &order, &checker, self.settings.model, &final_reads);
         self.elements += key.elements;
+        if self.settings.model.is_mergeable() {
+            let last_read_ns = final_reads.iter().map(|&read| operations[read].sent).max();
+            let unread = checker.acknowledged.iter().filter(|&&(end_ns, _)| Some(end_ns) >= last_read_ns);
+            self.report.unread_writes += unread.count() as u64;
+        }
 
         let before = self.violation_count();
         let stale_reads = self.measure_staleness(&key);
@@ -230,6 +235,7 @@ impl<'a> CheckRun<'a> {
         self.lost.1 += if elements > 0 { elements } else { key.checker.acknowledged.len() as u64 };
         for &write_index in &key.lost {
             let write = key.order.write(write_index);
+            let element = write.value.as_deref().unwrap_or_default();
             let read = key.last_read;
             let read = read.map(|read| self.history.entries()[read as usize].id);
             self.report.anomalies.add(CheckMetric::LostUpdate, || Anomaly {
@@ -237,10 +243,13 @@ impl<'a> CheckRun<'a> {
                 key: self.history.key(key.number).to_owned(),
                 operations: [write.id].into_iter().chain(read).collect(),
                 what: if elements > 0 && write.kind == OperationKind::Delete {
-                    format!("the element that delete {} removed is present in a final read", write.id)
+                    format!(
+                        "the element {element}, which delete {} removed, is present in a final read",
+                        write.id
+                    )
                 } else if elements > 0 {
                     format!(
-                        "the element that {} added is missing from a final read",
+                        "the element {element}, which {} added, is missing from a final read",
                         format_operation(write.kind, write.id)
                     )
                 } else {

@@ -271,6 +271,11 @@ fn render_verdict(out: &mut String, report: &CheckReport) {
     let reasons = reasons.join("; ");
     let has_stale_reads =
         |level: &LevelReport| level.stale.as_ref().is_some_and(|stale| stale.acknowledged.rate.count > 0);
+    if report.unread_writes > 0 && report.verdict != CheckVerdict::Unasked {
+        let writes = counted(report.unread_writes, "acknowledged write");
+        writeln!(out, "\nnot checked: the loss of {writes} that no final read followed").ok();
+        out.push_str("hint: let the store converge, and then read every key\n");
+    }
     match report.verdict {
         CheckVerdict::Unasked => Ok(()),
         CheckVerdict::NoAnomaly

@@ -277,7 +277,12 @@ impl Parser {
             "add" => KeyOperation::Typed(TypedOp::AddMembers(members(arguments)?)),
             "discard" => KeyOperation::Typed(TypedOp::RemoveMembers(members(arguments)?)),
             "expire" => {
-                KeyOperation::Typed(TypedOp::Expire(Expiry::After(arguments.duration()?), Vec::new()))
+                let expiry = if arguments.keyword("off") {
+                    Expiry::Never
+                } else {
+                    Expiry::After(arguments.duration()?)
+                };
+                KeyOperation::Typed(TypedOp::Expire(expiry, Vec::new()))
             }
             "cas" => KeyOperation::Cas {
                 expected: Some(arguments.required("the old value")?).filter(|value| value != "-"),

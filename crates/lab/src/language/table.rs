@@ -297,9 +297,9 @@ const CLIENTS: &[CommandHelp] = &[
     },
     CommandHelp {
         name: "expire",
-        usage: "CLIENT expire KEY DURATION",
+        usage: "CLIENT expire KEY DURATION|off",
         summary: "Change a key's time to live",
-        details: "Needs a typed bucket. The key may have any type.",
+        details: "Needs a typed bucket. The key may have any type. `off` removes the expiry.",
         option_sets: &[REQUEST_OPTIONS],
         example: "bucket shop kind=typed\nx add shop/tags green\nx expire shop/tags 5s",
     },

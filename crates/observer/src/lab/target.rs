@@ -15,7 +15,7 @@ use super::recorder::Recorder;
 use crate::history::{
     ConsistencyLevel, Operation, OperationOutcome, RecordedContext, RecordedDot, RecordedVersion,
 };
-use crate::workload::value_name;
+use crate::workload::{stored_name, value_name};
 
 /// A failed request to a [`Target`].
 #[derive(Debug)]
@@ -208,7 +208,7 @@ impl Target for Client {
                 let key = String::from_utf8_lossy(&entry.key).into_owned();
                 keys.entry(key).or_default().extend(entry.versions.into_iter().map(|(dot, value)| {
                     RecordedVersion {
-                        value: value.map(|bytes| value_name(&bytes)),
+                        value: value.map(|bytes| stored_name(&bytes)),
                         dot: RecordedDot::from(dot),
                     }
                 }));

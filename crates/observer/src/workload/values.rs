@@ -58,6 +58,14 @@ pub(crate) fn value_name(value: &[u8]) -> String {
     String::from_utf8_lossy(&value[..end]).into_owned()
 }
 
+/// Returns the name of a value in a replica's dump. A dump describes an element of a counter or a set by its
+/// kind and its content, and the name keeps both.
+pub(crate) fn stored_name(value: &[u8]) -> String {
+    let element = |kind: &str| Some(format!("{kind}{}", value_name(value.strip_prefix(kind.as_bytes())?)));
+    let kinds = ["member ", "field ", "string ", "subtotal "];
+    kinds.into_iter().find_map(element).unwrap_or_else(|| value_name(value))
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -73,6 +81,12 @@ mod tests {
         assert_ne!(make_value("s3-1", 100)[5..], make_value("s3-2", 100)[5..]);
         let letters: std::collections::BTreeSet<u8> = make_value("s3-1", 1000)[5..].iter().copied().collect();
         assert_eq!(letters.len(), 26);
+    }
+
+    #[test]
+    fn stored_elements_keep_their_names() {
+        assert_eq!(stored_name(b"member s3-1 padding"), "member s3-1");
+        assert_eq!(stored_name(b"s3-1 padding"), "s3-1");
     }
 
     #[test]

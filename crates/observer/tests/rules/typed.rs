@@ -162,6 +162,10 @@ async fn a_key_with_its_own_ttl_expires_in_gets_listings_and_watches() {
         client.put("lasting", "value").await.unwrap();
         client.put("string", "value").ttl(TTL).await.unwrap();
         let mut expiring = vec!["string"];
+        if kind == BucketKind::Siblings {
+            client.update_with_ttl("updated", TTL, |_| Ok("value".into())).await.unwrap();
+            expiring.push("updated");
+        }
         if kind.is_typed() {
             client.add_members("tags", ["red"]).await.unwrap();
             assert!(client.expire("tags", Expiry::After(TTL)).await.unwrap());

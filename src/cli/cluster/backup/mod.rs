@@ -194,6 +194,11 @@ impl ClusterRestoreCommand {
         let manifest = manifest?;
         output::print(&describe(&manifest, &self.file, &self.output))?;
         self.check(&manifest, "all other partitions were restored")?;
+        output::print_stderr(&match (&self.bucket, &self.into) {
+            (Some(from), Some(into)) => format!("restored bucket {from} into bucket {into}"),
+            (Some(bucket), None) => format!("restored bucket {bucket}"),
+            (None, _) => "restored the backup".to_owned(),
+        });
         Ok(Exit::Success)
     }
 

@@ -78,6 +78,20 @@ fn stale_counter_without_a_final_read_is_undecided() {
     assert_eq!(report.undecided, [UndecidedReason::NoFinalRead(1)]);
 }
 
+#[test]
+fn writes_after_the_last_read_are_reported_as_not_checked() {
+    for script in ["read 0, add 1", "add 1, read #{1}, remove 1"] {
+        let text = render(&check_script(script, false));
+        assert!(text.contains("not checked: the loss of 1 acknowledged write "), "{text}");
+    }
+    assert_eq!(check_script("add 1, read 1", false).unread_writes, 0);
+}
+
+#[test]
+fn lost_element_is_named() {
+    assert!(render(&check_script("add 77, read #{}", false)).contains("the element 77,"));
+}
+
 proptest! {
     /// Each increment has an amount, may have been applied, and may have been acknowledged.
     #[test]
