@@ -6,9 +6,13 @@ docs/how-to/write-adapter.md is the guide.
 
 import asyncio
 import json
+import os
+import select
 import shlex
 import shutil
 import sys
+import threading
+import time
 import traceback
 from abc import ABC, abstractmethod
 from collections.abc import Awaitable, Callable, Iterator, Mapping, Sequence
@@ -18,6 +22,7 @@ from typing import Any, Literal, TextIO, TypeVar
 from urllib.parse import SplitResult, urlsplit
 
 PROTOCOL_VERSION = 1
+_CLOSE_TIMEOUT_S = 20
 T = TypeVar("T")
 Message = dict[str, Any]
 
@@ -197,9 +202,19 @@ async def retry(goal: str, attempt: Callable[[], Awaitable[T]], seconds: float =
 
 def serve(adapter: Adapter) -> None:
     """Answers requests until standard input ends. Meanwhile, `print` writes to standard error."""
+    threading.Thread(target=_exit_after_hangup, args=[os.dup(sys.stdin.fileno())], daemon=True).start()
     session = _Session(adapter, sys.stdout)
     with redirect_stdout(sys.stderr), suppress(KeyboardInterrupt):
         asyncio.run(session.run())
+
+
+def _exit_after_hangup(pipe: int) -> None:
+    """Ends an adapter that hangs after `pipe` has closed, because a killed chinwag cannot do so."""
+    poller = select.poll()
+    poller.register(pipe, select.POLLHUP)
+    if any(events & select.POLLHUP for _, events in poller.poll()):
+        time.sleep(_CLOSE_TIMEOUT_S)
+        os._exit(1)
 
 
 class _Session:

@@ -85,6 +85,19 @@ async fn failed_adapter_ends_the_run_and_keeps_the_history() {
 }
 
 #[tokio::test]
+async fn unreadable_replica_is_neither_a_violation_nor_a_success() {
+    if !is_installed("python3") {
+        return;
+    }
+    let check = async |(unreadable, first)| {
+        let (output, _directory) = run_toy(&format!("{RUN} --duration 1s --store"), unreadable).await;
+        output.assert_failed(2, &[&format!("the final read of {first} failed: ValueError: unreadable")]);
+        assert!(output.stderr.contains("The history up to the failure"), "{output:?}");
+    };
+    join_all([("node0 node1 node2", "node0"), ("node2", "node2")].map(check)).await;
+}
+
+#[tokio::test]
 async fn conformance_test_finds_each_mistake_and_no_other() {
     if !is_installed("python3") {
         return;

@@ -30,6 +30,8 @@ const CHINWAG_PREFIX: &str = "chinwag://";
 const EXEC_PREFIX: &str = "exec:";
 /// The request timeout of the clients of a running cluster.
 const TIMEOUT: Duration = Duration::from_secs(5);
+/// How long an adapter may take to start before a progress message appears.
+const SLOW_HELLO: Duration = Duration::from_secs(3);
 
 /// The system that an experiment runs against, if not chinwag nodes started for the experiment.
 #[derive(Debug, Clone)]
@@ -164,7 +166,14 @@ impl ExternalTarget {
                 (program.into(), arguments.iter().map(Into::into).collect())
             }
         };
-        Ok(ExternalStore::exec(AdapterProgram::load(program, arguments).await?, self.url.clone())?)
+        let mut loading = Box::pin(AdapterProgram::load(program, arguments));
+        let program = if let Ok(loaded) = tokio::time::timeout(SLOW_HELLO, &mut loading).await {
+            loaded
+        } else {
+            output::print_stderr("waiting for the adapter to respond to `hello`");
+            loading.await
+        };
+        Ok(ExternalStore::exec(program?, self.url.clone())?)
     }
 }
 

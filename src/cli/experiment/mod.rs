@@ -73,7 +73,7 @@ pub(crate) enum ExperimentCommandError {
     Experiment(Box<ExperimentError>),
     #[error("cannot write {}: {source}", path.display())]
     Write { path: PathBuf, source: io::Error },
-    #[error("interrupted; no results were saved")]
+    #[error("interrupted before the command finished")]
     Interrupted,
 }
 

@@ -126,7 +126,10 @@ impl RunArgs {
                 self.announce(&format!("run {} of {}: {name}", summaries.len() + 1, treatments.len()));
             }
             let results = self.run_treatment(experiment, mode, directory.history(&name)).await;
-            if let Err(ExperimentCommandError::Store(ExternalStoreError::AdapterFailed { .. })) = results {
+            if let Err(ExperimentCommandError::Store(
+                ExternalStoreError::AdapterFailed { .. } | ExternalStoreError::UnreadableReplica { .. },
+            )) = results
+            {
                 directory.keep_history(&name);
             }
             let results = results?;

@@ -41,10 +41,15 @@ class Toy(ManagedAdapter):
         self.reads = 0
         self.failures = FAILURES.keys() & OPTIONS
         self.reused = None
+        self.unreadable = self.nodes.keys() & OPTIONS
+        if self.unreadable:
+            self.convergence_timeout_s = 1
         await self.send(self.primary, key="connect-to-replicas", values=[], replaces=None)
         return self.primary
 
     async def get(self, request):
+        if request.node in self.unreadable:
+            raise ValueError("unreadable")
         values = await self.send(self.primary if request.level == "primary" else request.node, key=request.key)
         self.reads += 1
         return Siblings(values, json.dumps(values)) if self.model == "siblings" else next(iter(values), None)

@@ -71,6 +71,11 @@ pub(super) trait Deployment {
     /// Waits until the nodes have finished the background work that the workload caused, or until `deadline`.
     async fn quiesce(&self, _deadline: Instant) {}
 
+    /// Fails if `state` lacks a replica without which the invariants cannot be checked.
+    fn require_replicas(&self, _state: &FinalState) -> Result<(), ExperimentError> {
+        Ok(())
+    }
+
     /// Checks the system's invariants, adds the violations and the system's own measurements to `results`,
     /// and shuts down a system in this process. `results` already holds the history.
     async fn finish(self, run: FinishedRun<'_>, results: &mut ExperimentResults);

@@ -189,6 +189,18 @@ pub enum ExternalStoreError {
         /// A description of the failure.
         what: String,
     },
+    /// A node's data could not be read after the workload. The history is complete.
+    #[error(
+        "cannot check for lost writes, because the final read of {node} failed{}\n\
+         hint: check that every node is running and can be read at the end of the run",
+        reason.as_ref().map(|reason| format!(": {reason}")).unwrap_or_default()
+    )]
+    UnreadableReplica {
+        /// The node's name.
+        node: String,
+        /// The error of the read, if the driver reports one.
+        reason: Option<String>,
+    },
     /// A node's directory, port or process could not be set up.
     #[error("cannot set up {member}: {source}")]
     Setup {

@@ -124,6 +124,7 @@ impl Runner<'_> {
         drop((nodes, clients));
         let session_counts = recorder.session_counts(std::mem::take);
         let (history, compact_history) = recorder.finish().map_err(ExperimentError::History)?;
+        deployment.require_replicas(&state)?;
         let after_writes = |at: Instant| at.saturating_duration_since(start + writes_until);
         let keys_converged_after = converged.keys.into_iter().map(after_writes);
         let writes_stopped = EarlyWriteStop::new(&compact_history, nanos(start + writes_until - zero))

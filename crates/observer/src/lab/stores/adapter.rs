@@ -9,7 +9,9 @@ use tokio::time::Instant;
 use super::plan::StoreContext;
 use super::servers::ServerProcesses;
 use crate::history::DataModel;
-use crate::invariants::{InvariantViolation, lost_acknowledged_writes, not_converged, unwritten_values};
+use crate::invariants::{
+    FinalState, InvariantViolation, lost_acknowledged_writes, not_converged, unwritten_values,
+};
 use crate::lab::convergence::ConvergencePolicy;
 use crate::lab::deployment::{Deployment, FinishedRun};
 use crate::lab::driver::session_clients;
@@ -58,6 +60,11 @@ pub(in crate::lab) trait Adapter {
     /// Deletes what earlier runs left under these keys. An adapter that uses the run's namespace does nothing.
     async fn prepare(&self, _placements: &Placements) -> Result<(), ExternalStoreError> {
         Ok(())
+    }
+
+    /// Returns the error of the last failed attempt to read the data of a node, if that error is known.
+    fn inspection_error(&self, _node: &str) -> Option<String> {
+        None
     }
 
     /// Checks the history in `results` and the final state of `run`.
@@ -163,6 +170,14 @@ impl<A: Adapter> Deployment for &mut ExternalDeployment<A> {
 
     fn supervisor(&mut self) -> &mut impl NodeSupervisor<Error: Send + Sync> {
         &mut self.servers
+    }
+
+    fn require_replicas(&self, state: &FinalState) -> Result<(), ExperimentError> {
+        let Some(node) = self.adapter.nodes().keys().find(|node| !state.replicas.contains_key(*node)) else {
+            return Ok(());
+        };
+        let reason = self.adapter.inspection_error(node);
+        Err(ExternalStoreError::UnreadableReplica { node: node.clone(), reason }.into())
     }
 
     async fn finish(self, run: FinishedRun<'_>, results: &mut ExperimentResults) {

@@ -149,8 +149,12 @@ impl AdapterProgram {
             comparison_level: self.capabilities.comparison_level(&plan.levels.reads),
             preload_level: plan.levels.writes()[0],
         });
-        let client =
-            |name: &String| (name.clone(), ExecClient { node: name.clone(), session: session.clone() });
+        let client = |name: &String| {
+            (
+                name.clone(),
+                ExecClient { node: name.clone(), session: session.clone(), inspection_error: Arc::default() },
+            )
+        };
         Ok(ExecAdapter { nodes: plan.names.iter().map(client).collect(), session, description })
     }
 
@@ -241,6 +245,10 @@ impl Adapter for ExecAdapter {
 
     async fn leader(&self) -> Option<String> {
         self.description.leader.clone()
+    }
+
+    fn inspection_error(&self, node: &str) -> Option<String> {
+        self.nodes.get(node)?.inspection_error.lock().clone()
     }
 
     async fn close(&self, _: &Placements) -> Result<(), ExternalStoreError> {

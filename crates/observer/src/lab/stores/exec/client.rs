@@ -5,6 +5,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use futures_util::future::join_all;
+use parking_lot::Mutex;
 use serde_json::Value as Json;
 
 use super::connection::AdapterConnection;
@@ -39,6 +40,8 @@ pub(super) struct AdapterSession {
 pub(in crate::lab::stores) struct ExecClient {
     pub(super) node: String,
     pub(super) session: Arc<AdapterSession>,
+    /// The error of the last failed read outside the history.
+    pub(super) inspection_error: Arc<Mutex<Option<String>>>,
 }
 
 /// The context that a read returned. Writes return no context, so a session reuses that of its last read.
@@ -105,8 +108,13 @@ impl ExecClient {
         let mut read =
             Operation::new(0, 0, &self.node, OperationKind::Get, self.session.comparison_level, key);
         for _ in 0..INSPECTION_ATTEMPTS {
-            if self.get(&mut read, INSPECTION_TIMEOUT, None).await.is_ok() {
+            let Err(failure) = self.get(&mut read, INSPECTION_TIMEOUT, None).await else {
                 return Some(read.returned.into_iter().collect());
+            };
+            if let OperationOutcome::Unknown { reason } | OperationOutcome::Refused { reason } =
+                failure.outcome
+            {
+                *self.inspection_error.lock() = Some(reason);
             }
         }
         None

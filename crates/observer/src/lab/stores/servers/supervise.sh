@@ -34,3 +34,5 @@ exec 3<&0
 wait "$server"
 kill $! 2>/dev/null
 wait 2>/dev/null
+# Children that outlived the server are no longer its descendants, but may still be in this script's process group.
+kill -s KILL -- -$$
