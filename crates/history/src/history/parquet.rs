@@ -114,7 +114,7 @@ pub fn export(source: impl BufRead, sink: impl Write + Send) -> Result<u64, Parq
             // Link changes and repairs are used only by `chinwag explain`, which reads the history file.
             HistoryRecord::Link(_) | HistoryRecord::Repair(_) => {}
             HistoryRecord::Operation(operation) => {
-                operation.validate(reader.line())?;
+                operation.validate(reader.line(), reader.header().model)?;
                 rows.add(operation);
                 count += 1;
                 if rows.len == ROWS_PER_GROUP {
