@@ -226,7 +226,6 @@ async fn metrics_are_valid_and_bundled_alerts_and_panels_use_existing_names() {
 async fn schemathesis_finds_nothing() {
     if is_installed("schemathesis") {
         let cluster = single_node_with_http(&[]).await;
-        let mut command = Command::new("schemathesis");
         // Schemathesis sends back the cursors that it gets, and would wait out each long poll. On writes it
         // would also expect an unknown header to be rejected, which RFC 9110, section 5.1, advises against.
         let settings = "parameters = { 'query.wait' = '10ms' }
@@ -234,16 +233,21 @@ async fn schemathesis_finds_nothing() {
             include-method = ['PUT', 'DELETE']
             generation.allow-extra-parameters = false";
         std::fs::write(cluster.path("schemathesis.toml"), settings).unwrap();
-        command.args([
-            "run",
-            &format!("{}/v1/openapi.json", cluster.url("a")),
-            "--max-examples",
-            "10",
-            "--seed",
-            "1",
-        ]);
-        let output =
-            CommandOutput::run(command.env("no_proxy", "*").current_dir(cluster.path("")), b"").await;
-        assert_eq!(output.code, Some(0), "{}", String::from_utf8_lossy(&output.stdout));
+        for phases in ["examples,coverage", "fuzzing,stateful"] {
+            let mut command = Command::new("schemathesis");
+            command.args([
+                "run",
+                &format!("{}/v1/openapi.json", cluster.url("a")),
+                "--phases",
+                phases,
+                "--max-examples",
+                "10",
+                "--seed",
+                "1",
+            ]);
+            let output =
+                CommandOutput::run(command.env("no_proxy", "*").current_dir(cluster.path("")), b"").await;
+            assert_eq!(output.code, Some(0), "{}", String::from_utf8_lossy(&output.stdout));
+        }
     }
 }

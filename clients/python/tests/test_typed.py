@@ -111,6 +111,8 @@ def test_http_post_takes_lists_but_no_conditions(urls: list[str]) -> None:
         assert name in httpx.post(url, json=increment, headers={name: value}).json()["detail"]
     for body in [["increment"], [increment, ["increment"]], []]:
         assert httpx.post(url, json=body).is_client_error
-    operations = [increment, {"op": "add_members", "members": ["a"]}, {"op": "expire", "ttl": "1h"}]
+    assert httpx.post(url, json={**increment, "by": 1.5}).is_client_error
+    increment_by_float = {**increment, "by": 1.0}
+    operations = [increment_by_float, {"op": "add_members", "members": ["a"]}, {"op": "expire", "ttl": "1h"}]
     counted, failed, expired = httpx.post(url, json=operations).json()["results"]
     assert counted == expired == {"result": 1} and "holds a string" in failed["error"]

@@ -8,8 +8,9 @@ use bytes::Bytes;
 use chinwag_client::typed::{Expiry, Ttl, TypedError, TypedOp, TypedReply, TypedValue};
 use hyper::http::header::{IF_MATCH, IF_NONE_MATCH};
 use schemars::JsonSchema;
-use serde::{Deserialize, Serialize};
-use serde_json::Value;
+use serde::de::Error as _;
+use serde::{Deserialize, Deserializer, Serialize};
+use serde_json::{Number, Value};
 
 use crate::call::{ApiCall, HandlerResult, json};
 use crate::keys::BucketClient;
@@ -70,6 +71,16 @@ pub(crate) enum TypedOperation {
         #[schemars(with = "String", regex(pattern = "^(off|[1-9][0-9]{0,12}(ms|s|m|h|d))$"))]
         ttl: TtlParameter,
     },
+}
+
+/// Reads an integer as JSON Schema defines it, which includes `5.0`.
+fn whole_number<'de, D: Deserializer<'de>>(deserializer: D) -> Result<i64, D::Error> {
+    /// From 2^53 on, parsing a floating-point number may have rounded it to another integer.
+    const EXACT_BELOW: f64 = 9_007_199_254_740_992.0;
+    let number = Number::deserialize(deserializer)?;
+    let from_float = || number.as_f64().filter(|float| float.abs() < EXACT_BELOW)?.to_string().parse().ok();
+    let integer = number.as_i64().or_else(from_float);
+    integer.ok_or_else(|| D::Error::custom(format!("expected a 64-bit integer, but found {number}")))
 }
 
 impl TypedOperation {
