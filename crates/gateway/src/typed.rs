@@ -50,7 +50,7 @@ pub(crate) enum TypedOperation {
     /// Adds to a counter, which starts at 0. The result is the new value, as the coordinator knows it.
     Increment {
         /// The amount, which may be negative. The default is 1.
-        #[serde(default, skip_serializing_if = "Option::is_none")]
+        #[serde(default, deserialize_with = "whole_number", skip_serializing_if = "Option::is_none")]
         #[schemars(range(min = i64::MIN, max = i64::MAX))]
         by: Option<i64>,
         /// The field of a hash that holds the counter. By default, the key itself is the counter.
@@ -74,13 +74,15 @@ pub(crate) enum TypedOperation {
 }
 
 /// Reads an integer as JSON Schema defines it, which includes `5.0`.
-fn whole_number<'de, D: Deserializer<'de>>(deserializer: D) -> Result<i64, D::Error> {
+fn whole_number<'de, D: Deserializer<'de>>(deserializer: D) -> Result<Option<i64>, D::Error> {
     /// From 2^53 on, parsing a floating-point number may have rounded it to another integer.
     const EXACT_BELOW: f64 = 9_007_199_254_740_992.0;
-    let number = Number::deserialize(deserializer)?;
+    let Some(number) = Option::<Number>::deserialize(deserializer)? else { return Ok(None) };
     let from_float = || number.as_f64().filter(|float| float.abs() < EXACT_BELOW)?.to_string().parse().ok();
     let integer = number.as_i64().or_else(from_float);
-    integer.ok_or_else(|| D::Error::custom(format!("expected a 64-bit integer, but found {number}")))
+    integer
+        .map(Some)
+        .ok_or_else(|| D::Error::custom(format!("expected a 64-bit integer, but found {number}")))
 }
 
 impl TypedOperation {

@@ -132,6 +132,11 @@ pub(super) fn grid<'a>(
     let is_level_overridden = overrides.iter().any(|replacement| replacement.path == LEVEL_SETTING);
     SweepGrid::expand(&document, axes, sampling, overrides, |document| {
         let point: FlatPoint = document.deserialize_root()?;
+        for (key, level) in [("r", point.r), ("w", point.w), ("level", Some(point.level))] {
+            if let Some(level @ ConsistencyLevel::Named(_)) = level {
+                return Err(document.error(key, SpecProblem::UnknownLevel(level)));
+            }
+        }
         let text = point.to_experiment(seeds);
         let mut experiment = Document::generated(file.path(), &text)?;
         // `level` applies to reads and writes, and so does an override of it.

@@ -131,7 +131,7 @@ fn mistakes_name_their_line_and_the_valid_choices() {
             ("[workload]\nrecords = 300", 2, "--nodes"),
             ("[workload]\nmix = 'e'\n[replication]\nkind = 'register'", 2, "linearizable registers"),
             ("members = 4\n[workload]\nmix = 'd'\npattern = 'distributed'", 4, "which insert keys"),
-            ("[workload]\nmix = 'a'\ndeletes = 0.1", 3, "`mixed` or `registers`"),
+            ("[workload]\nmix = 'a'\ndeletes = 0.1", 3, "`mixed`, `registers` or `sets`"),
             ("[workload]\nthink = '1s'", 2, "--closed"),
             ("[workload]\nwarm_up = '1h'", 2, "no time to measure"),
             ("[workload]\npattern = 'clustered'\nlists = [9]", 3, "preference list 9 does not exist"),
