@@ -72,7 +72,7 @@ class Postgres(ManagedAdapter):
                 if [ ! -d data ]; then {initialize}; fi
                 exec postgres -D data {shlex.join(f"--{name}={value}" for name, value in settings.items())}"""
             command = ["sh", "-ec", script]
-            if os.geteuid() == 0:  # PostgreSQL refuses to run as root.
+            if os.geteuid() == 0:  # PostgreSQL cannot run as root.
                 os.chown(node.directory, NOBODY, NOBODY)
                 setpriv = find_program("setpriv", install="util-linux")
                 command = [setpriv, f"--reuid={NOBODY}", f"--regid={NOBODY}", "--clear-groups", *command]

@@ -16,7 +16,7 @@ struct AcknowledgedWrite {
     at: Instant,
 }
 
-/// What a key's writer tells the readers.
+/// The state of a key's writes, which the writer shares with the readers.
 #[derive(Debug, Default)]
 pub(super) struct WriteProgress {
     /// The sequence number of the last write that has ended, with any outcome.

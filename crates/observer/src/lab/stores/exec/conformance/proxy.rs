@@ -18,7 +18,7 @@ use crate::lab::stores::servers::LocalListener;
 pub(super) const LARGE_VALUE_BYTES: u32 = 8192;
 const LARGE_REQUEST_BYTES: usize = LARGE_VALUE_BYTES as usize / 2;
 
-/// What happens to the reply to a large write.
+/// The fault that the proxy injects into the reply to a large write.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum ReplyFault {
     /// The proxy closes the connection instead of forwarding the reply.
