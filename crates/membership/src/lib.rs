@@ -63,6 +63,6 @@ pub use swim::{
     ClusterParameters, Config, CounterError, DATAGRAM_BYTES_MAX, EXCHANGE_BYTES_MAX, ExchangeId, Generation,
     INTERVAL_MAX, Incarnation, JoinRejection, MEMBERS_MAX, Member, MemberIncarnation, MemberMetadata,
     MemberRecord, MemberRecordError, MemberState, Membership, MembershipEvent, MonotonicTime,
-    ParameterMismatch, PersistedMember, SEEDS_MAX, SwimConfigError, SwimCounters, SwimInput, SwimOutput,
-    VERSION_BYTES_MAX, ValidatedConfig, WireError, describe_datagram,
+    ParameterMismatch, PersistedMember, ProcessId, SEEDS_MAX, SwimConfigError, SwimCounters, SwimInput,
+    SwimOutput, VERSION_BYTES_MAX, ValidatedConfig, WireError, describe_datagram,
 };

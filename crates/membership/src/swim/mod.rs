@@ -29,7 +29,7 @@ pub use membership::{Membership, SEEDS_MAX};
 pub use parameters::{ClusterParameters, ParameterMismatch};
 pub use record::{
     CounterError, Generation, Incarnation, MemberMetadata, MemberRecord, MemberRecordError, PersistedMember,
-    VERSION_BYTES_MAX,
+    ProcessId, VERSION_BYTES_MAX,
 };
 pub use time::MonotonicTime;
 pub use wire::{DATAGRAM_BYTES_MAX, EXCHANGE_BYTES_MAX, MEMBERS_MAX, WireError, describe_datagram};

@@ -7,7 +7,6 @@ use std::sync::Arc;
 use serde::{Deserialize, Serialize};
 use thiserror::Error;
 
-use super::wire::ProcessId;
 use crate::identity::{Name, NodeId, md5_prefix};
 use crate::ring::{Position, Tokens, TokensError};
 
@@ -159,6 +158,18 @@ pub struct MemberRecord {
     pub version: String,
 }
 
+/// Identifies one run of a node. Compare these ids, and not generations, to detect a restart: a node that
+/// restarts at once with a new data directory can have the same generation as before.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+pub struct ProcessId {
+    /// The id of the node.
+    pub id: NodeId,
+    /// See [`MemberRecord::directory_id`].
+    pub directory_id: u64,
+    /// See [`MemberRecord::generation`].
+    pub generation: Generation,
+}
+
 /// The fields of a member's record that may change at run time. See
 /// [`Membership::set_metadata`](super::Membership::set_metadata).
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -220,7 +231,8 @@ impl MemberRecord {
     }
 
     /// Returns the id of the process that published this record.
-    pub(super) fn process_id(&self) -> ProcessId {
+    #[must_use]
+    pub fn process_id(&self) -> ProcessId {
         ProcessId { id: self.id(), directory_id: self.directory_id, generation: self.generation }
     }
 

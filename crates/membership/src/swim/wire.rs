@@ -24,7 +24,7 @@ use thiserror::Error;
 
 use super::member::Member;
 use super::parameters::ClusterParameters;
-use super::record::{CounterError, Generation, MemberRecord, MemberRecordError};
+use super::record::{CounterError, MemberRecord, MemberRecordError, ProcessId};
 use super::update::{ClaimedState, Update};
 use crate::identity::{NameError, NodeId};
 
@@ -259,14 +259,6 @@ pub(super) enum StreamResponse {
     Compared {
         same: bool,
     },
-}
-
-/// Identifies a running process. No two processes that run at the same time have the same id.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
-pub(super) struct ProcessId {
-    pub(super) id: NodeId,
-    pub(super) directory_id: u64,
-    pub(super) generation: Generation,
 }
 
 /// The part of the responder's member list that the requester lacks.

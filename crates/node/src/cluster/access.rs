@@ -11,7 +11,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
-use chinwag_membership::NodeId;
+use chinwag_membership::{NodeId, ProcessId};
 use chinwag_protocol::auth::{
     AccessPolicy, AccessRequest, AccessResponse, Authorizer, Fingerprint, PolicyChange, PolicyChangeReport,
 };
@@ -50,8 +50,8 @@ struct PolicyState {
     policy: Arc<AccessPolicy>,
     fingerprint: Fingerprint,
     has_caught_up: bool,
-    /// The generation of each peer and the fingerprint of its policy, as of the last complete exchange.
-    exchanged: BTreeMap<NodeId, (u64, Fingerprint)>,
+    /// The process of each peer and the fingerprint of its policy, as of the last complete exchange.
+    exchanged: BTreeMap<NodeId, (ProcessId, Fingerprint)>,
 }
 
 impl PolicyState {
@@ -179,36 +179,34 @@ impl AccessControl {
         }
     }
 
-    /// Returns the peers with which an exchange is possible, each with its generation.
-    fn reachable_peers(&self) -> Vec<(NodeId, u64)> {
+    /// Returns the peers with which an exchange is possible.
+    fn reachable_peers(&self) -> Vec<ProcessId> {
         let view = self.peers.view();
         let is_eligible = |node| {
             node != self.peers.me && view.is_reachable(node) && view.supports(node, Feature::AccessPolicy)
         };
         let eligible = view.listed().filter(|&(node, _)| is_eligible(node));
-        eligible.map(|(node, member)| (node, member.info.generation)).collect()
+        eligible.map(|(_, member)| member.record.process_id()).collect()
     }
 
     /// Returns the reachable peers whose policy may differ from this node's.
-    fn outdated_peers(&self) -> Vec<(NodeId, u64)> {
+    fn outdated_peers(&self) -> Vec<ProcessId> {
         let mut peers = self.reachable_peers();
         let state = self.state.lock();
         if state.has_caught_up {
-            peers.retain(|(node, generation)| {
-                state.exchanged.get(node) != Some(&(*generation, state.fingerprint))
-            });
+            peers.retain(|&peer| state.exchanged.get(&peer.id) != Some(&(peer, state.fingerprint)));
         }
         peers
     }
 
     /// Exchanges policies with `peers` concurrently, and returns those with which the exchange succeeded.
-    async fn exchange_with(&self, peers: Vec<(NodeId, u64)>) -> BTreeSet<NodeId> {
-        let exchanges = peers.into_iter().map(|(node, generation)| async move {
-            let result = timeout(EXCHANGE_TIMEOUT, self.exchange(node)).await.ok()?;
+    async fn exchange_with(&self, peers: Vec<ProcessId>) -> BTreeSet<NodeId> {
+        let exchanges = peers.into_iter().map(|peer| async move {
+            let result = timeout(EXCHANGE_TIMEOUT, self.exchange(peer.id)).await.ok()?;
             let fingerprint =
                 result.inspect_err(|error| tracing::debug!(%error, "access policy exchange failed")).ok()?;
-            self.update(|state| state.exchanged.insert(node, (generation, fingerprint)));
-            Some(node)
+            self.update(|state| state.exchanged.insert(peer.id, (peer, fingerprint)));
+            Some(peer.id)
         });
         // This node alone may be a majority of the voters.
         self.update(|_| ());

@@ -512,7 +512,7 @@ impl GossipTask {
             };
             let gone = matches!(current.info.state, MemberState::Down | MemberState::Left);
             if (gone && before.info.state != current.info.state)
-                || before.info.generation != current.info.generation
+                || before.record.process_id() != current.record.process_id()
             {
                 self.peers.connections.disconnect(before.info.address);
                 self.gossip.disconnect(before.record.gossip);

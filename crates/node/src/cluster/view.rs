@@ -10,7 +10,9 @@ use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use bytes::Bytes;
-use chinwag_membership::{MemberRecord, Membership, NodeId, PartitionId, Position, ReplicationFactor, Ring};
+use chinwag_membership::{
+    MemberRecord, Membership, NodeId, PartitionId, Position, ProcessId, ReplicationFactor, Ring,
+};
 use chinwag_merkle::ReplicaGroup;
 use chinwag_protocol::wire::{ErrorResponse, MemberInfo, MemberState};
 use chinwag_safety::without_rule;
@@ -257,6 +259,11 @@ impl ClusterView {
     /// Returns all reachable nodes, including this one.
     pub(crate) fn reachable(&self) -> impl Iterator<Item = NodeId> {
         self.members.keys().copied().filter(|&it| self.is_reachable(it))
+    }
+
+    /// Returns the id of the latest known process of `node`.
+    pub(crate) fn process_id(&self, node: NodeId) -> Option<ProcessId> {
+        self.members.get(&node).map(|member| member.record.process_id())
     }
 
     /// Returns true if a request to `node` is worth sending: it is not believed to be down and has not left.

@@ -30,7 +30,7 @@ mod throttle;
 use std::sync::Arc;
 
 use bytes::Bytes;
-use chinwag_membership::NodeId;
+use chinwag_membership::{NodeId, ProcessId};
 use chinwag_merkle::{Cutoff, ReplicaGroup, TreeKey};
 use chinwag_protocol::frame::{FrameReader, FrameSender};
 use chinwag_safety::without_rule;
@@ -183,7 +183,7 @@ impl RepairService {
     }
 
     fn generation_of(&self, peer: NodeId) -> Option<NodeGeneration> {
-        let generation = self.peers.view().members.get(&peer)?.info.generation;
-        Some(NodeGeneration { node: peer.0, generation })
+        let ProcessId { id, directory_id, generation } = self.peers.view().process_id(peer)?;
+        Some(NodeGeneration { node: id.0, directory: directory_id, generation: generation.get() })
     }
 }

@@ -104,10 +104,11 @@ impl StoreState {
         self.reset_clock(group);
         match self.stored_dots(group) {
             Ok(stored_dots) => drop(self.clocks.insert(group, stored_dots)),
-            Err(error) => {
-                tracing::warn!(%error, "failed to read a partition's keys; treating all of the \
-                 partition's writes as missing on this replica")
-            }
+            Err(error) => tracing::warn!(
+                %error,
+                "failed to read a partition's keys; treating all of the partition's writes as missing on this \
+                 replica"
+            ),
         }
     }
 

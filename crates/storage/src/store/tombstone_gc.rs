@@ -51,6 +51,8 @@ const PURGE_KEYS_MAX: usize = 256;
 pub struct NodeGeneration {
     /// The node, identified by a number that the caller chooses.
     pub node: u64,
+    /// The id of the node's data directory. A new directory can repeat a generation of the previous one.
+    pub directory: u64,
     /// The node's generation.
     pub generation: u64,
 }
@@ -90,7 +92,7 @@ impl Store {
         inner.renew_actor_if_behind(group, clock);
         without_rule!(MergeClocksOnlyWhenComplete, drop(inner.merge_clock(group, clock)));
         if let Some(tombstones) = inner.tombstones.0.get_mut(&group) {
-            tombstones.peer_clocks.insert(peer.node, (peer.generation, clock.clone()));
+            tombstones.peer_clocks.insert(peer.node, (peer, clock.clone()));
         }
     }
 
@@ -182,7 +184,7 @@ struct PartitionTombstones {
     /// The keys that will expire, each with its expiry time in milliseconds since 1970.
     expiring: BTreeSet<(u64, StoreKey)>,
     /// The last replica clock received from each peer, with the peer's generation at that time.
-    peer_clocks: BTreeMap<u64, (u64, DotSet)>,
+    peer_clocks: BTreeMap<u64, (NodeGeneration, DotSet)>,
     /// The last key that the previous purge examined.
     cursor: Option<StoreKey>,
 }
@@ -248,7 +250,7 @@ impl PartitionTombstones {
     fn clocks_of(&self, peers: &[NodeGeneration]) -> Option<Vec<DotSet>> {
         let clock = |peer: &NodeGeneration| {
             let (generation, clock) = self.peer_clocks.get(&peer.node)?;
-            (*generation == peer.generation).then(|| clock.clone())
+            (generation == peer).then(|| clock.clone())
         };
         peers.iter().map(clock).collect()
     }

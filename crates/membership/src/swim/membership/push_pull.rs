@@ -12,13 +12,12 @@ use super::updates::UpdateSource;
 use crate::identity::{NodeId, md5_prefix};
 use crate::swim::event::{ExchangeId, JoinRejection, MembershipEvent, SwimOutput};
 use crate::swim::member::{Member, MemberState};
-use crate::swim::record::{MemberRecord, RecordVersion};
+use crate::swim::record::{MemberRecord, ProcessId, RecordVersion};
 use crate::swim::time::MonotonicTime;
 use crate::swim::timers::Timer;
 use crate::swim::update::Update;
 use crate::swim::wire::{
-    MemberListDelta, ProbeNumber, ProcessId, StreamRequest, StreamResponse, SyncRejection, SyncRequest,
-    WireError,
+    MemberListDelta, ProbeNumber, StreamRequest, StreamResponse, SyncRejection, SyncRequest, WireError,
 };
 
 /// The maximum number of exchanges in flight. Further exchanges fail immediately.

@@ -16,10 +16,10 @@ use super::Membership;
 use super::push_pull::ExchangePurpose;
 use crate::swim::event::{JoinRejection, MembershipEvent};
 use crate::swim::member::{Member, MemberState};
-use crate::swim::record::{MemberRecord, RecordVersion};
+use crate::swim::record::{MemberRecord, ProcessId, RecordVersion};
 use crate::swim::time::MonotonicTime;
 use crate::swim::update::{ClaimedState, Update};
-use crate::swim::wire::{ProcessId, StreamRequest, SyncRejection, SyncRequest};
+use crate::swim::wire::{StreamRequest, SyncRejection, SyncRequest};
 
 /// How long the result of pinging a name's holder stays valid. It is longer than the claimant's retry
 /// backoff.

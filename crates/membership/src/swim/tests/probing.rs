@@ -3,11 +3,11 @@
 use std::time::Duration;
 
 use crate::identity::NodeId;
-use crate::swim::record::Generation;
+use crate::swim::record::{Generation, ProcessId};
 use crate::swim::tests::sim::SECOND;
 use crate::swim::tests::single_node::{MILLISECOND, SingleNode};
 use crate::swim::update::{ClaimedState, Update};
-use crate::swim::wire::{Datagram, Message, ProbeNumber, ProcessId, StreamRequest, StreamResponse};
+use crate::swim::wire::{Datagram, Message, ProbeNumber, StreamRequest, StreamResponse};
 use crate::swim::{ExchangeId, MemberState, MembershipEvent, MonotonicTime, SwimInput, SwimOutput};
 
 /// An output of the node that concerns probing.

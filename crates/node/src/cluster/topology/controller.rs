@@ -5,10 +5,9 @@
 //! saves messages: two concurrent controllers are safe.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::sync::Arc;
 use std::time::Duration;
 
-use chinwag_membership::{MemberRecord, Name, NodeId, Tokens};
+use chinwag_membership::{Name, NodeId, ProcessId, Tokens};
 use chinwag_topology::{ConfigurationChange, NodeReports, RingStatus};
 use tokio::time::Instant;
 
@@ -24,9 +23,8 @@ const JOIN_DELAY: Duration = Duration::from_secs(5);
 pub(super) struct TopologyController {
     /// The time since which each node that waits to join has been responding.
     waiting: BTreeMap<NodeId, Instant>,
-    /// The member record that each node had when its report last called for no change. The generation alone
-    /// is not enough: a node that restarts with a new data directory within one second keeps its generation.
-    reconciled: BTreeMap<NodeId, Arc<MemberRecord>>,
+    /// The process of each node whose report last called for no change.
+    reconciled: BTreeMap<NodeId, ProcessId>,
 }
 
 impl TopologyController {
@@ -54,15 +52,14 @@ impl TopologyController {
             return false;
         }
         let reconciled = reports.into_keys().filter(|node| !self.waiting.contains_key(node));
-        self.reconciled
-            .extend(reconciled.filter_map(|node| Some((node, view.members.get(&node)?.record.clone()))));
+        self.reconciled.extend(reconciled.filter_map(|node| Some((node, view.process_id(node)?))));
         is_done
     }
 
     /// Returns the nodes whose reports may call for a change.
     fn awaited(&self, view: &ClusterView) -> BTreeSet<NodeId> {
         let newest = &view.configuration;
-        let is_new = |it: &NodeId| self.reconciled.get(it) != view.members.get(it).map(|it| &it.record);
+        let is_new = |it: &NodeId| self.reconciled.get(it).copied() != view.process_id(*it);
         let mut awaited: BTreeSet<NodeId> = view.reachable().filter(is_new).collect();
         if newest.needs_voter_change() || awaited.iter().any(|&node| !newest.is_current_member(node)) {
             awaited.extend(newest.current_members());

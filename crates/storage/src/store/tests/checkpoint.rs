@@ -63,11 +63,16 @@ fn digests_are_correct_after_a_thousand_crashes() {
                     store.put(&key, &seen, Content::Tombstone, NOW_MS).unwrap();
                     store.record_peer_clock(
                         group(0),
-                        NodeGeneration { node: 2, generation: 1 },
+                        NodeGeneration { node: 2, directory: 1, generation: 1 },
                         &store.clock(group(0)),
                     );
                     store
-                        .purge(group(0), &[NodeGeneration { node: 2, generation: 1 }], NOW_MS, |_| true)
+                        .purge(
+                            group(0),
+                            &[NodeGeneration { node: 2, directory: 1, generation: 1 }],
+                            NOW_MS,
+                            |_| true,
+                        )
                         .unwrap();
                 }
                 _ => drop(put(&store, &key, &no_context(), "w")),

@@ -205,7 +205,7 @@ impl SimCluster {
     }
 
     fn generation_of(&self, node: usize) -> NodeGeneration {
-        NodeGeneration { node: node as u64, generation: self.nodes[node].generation }
+        NodeGeneration { node: node as u64, directory: 1, generation: self.nodes[node].generation }
     }
 
     fn state(&self, node: usize, key: usize) -> Arc<KeyState> {

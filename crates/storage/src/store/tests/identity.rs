@@ -104,7 +104,7 @@ fn unknown_dot_of_own_actor_triggers_a_new_actor() {
     let ways: [(&str, Deliver); 4] = [
         ("a state to merge", |store, state, _| drop(store.merge(&key("k"), state).unwrap())),
         ("the clock an exchange begins with", |store, _, clock| {
-            store.record_peer_clock(group(0), NodeGeneration { node: 9, generation: 1 }, clock);
+            store.record_peer_clock(group(0), NodeGeneration { node: 9, directory: 1, generation: 1 }, clock);
         }),
         ("a client's context", |store, state, _| {
             drop(store.put(&key("l"), state.context(), value("1"), NOW_MS).unwrap())

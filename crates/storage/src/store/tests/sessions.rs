@@ -122,7 +122,7 @@ fn run_schedule(seed: u64, bug: Option<InjectedBug>) -> Vec<Option<bool>> {
                 let until = rng.random_range(0..=3);
                 store.record_peer_clock(
                     group_id,
-                    NodeGeneration { node: 0, generation: 0 },
+                    NodeGeneration { node: 0, directory: 1, generation: 0 },
                     &other.clock(group_id),
                 );
                 for key in &keys[..until] {

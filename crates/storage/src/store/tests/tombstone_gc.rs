@@ -2,8 +2,10 @@
 
 use super::*;
 
-pub(super) const PEERS: [NodeGeneration; 2] =
-    [NodeGeneration { node: 2, generation: 7 }, NodeGeneration { node: 3, generation: 1 }];
+pub(super) const PEERS: [NodeGeneration; 2] = [
+    NodeGeneration { node: 2, directory: 1, generation: 7 },
+    NodeGeneration { node: 3, directory: 1, generation: 1 },
+];
 
 /// Writes and then deletes a key. Returns the states before and after the delete.
 fn put_and_delete(store: &Store, name: &'static str) -> (Arc<KeyState>, Arc<KeyState>) {
@@ -36,6 +38,9 @@ fn tombstone_is_purged_once_every_replica_has_seen_it() {
         let restarted = NodeGeneration { generation: 2, ..PEERS[1] };
         store.record_peer_clock(group(0), restarted, &store.clock(group(0)));
         assert_eq!(purge_count(&store), 0, "it is not the one that lives");
+        let wiped = NodeGeneration { directory: 2, ..PEERS[1] };
+        store.record_peer_clock(group(0), wiped, &store.clock(group(0)));
+        assert_eq!(purge_count(&store), 0, "the clock is from another data directory");
         record_peer_clocks(&store);
         assert_eq!(purge_count(&store), 1);
         assert_eq!((store.tombstones(), store.len()), (0, 1));
