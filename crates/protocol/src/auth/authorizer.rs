@@ -9,8 +9,8 @@ use tokio::sync::watch;
 use tokio::time::timeout;
 
 use super::audit::{self, DenialLog};
-use super::policy::{ANONYMOUS, ROOT, SIGNED_TOKEN};
-use super::{AccessLevel, AccessPolicy, CredentialStatus, Fingerprint, Grant, Permission, TokenVerifier};
+use super::policy::{ANONYMOUS, CredentialRecord, ROOT, SIGNED_TOKEN};
+use super::{AccessLevel, AccessPolicy, CredentialStatus, Fingerprint, Grant, Permission};
 use crate::wire::{ErrorCode, ErrorResponse, Request};
 
 /// The interval at which an idle principal's expiry is checked. The wall clock can jump, so one timer for the whole
@@ -158,7 +158,7 @@ impl Principal {
     pub fn require(&self, action: &str, permission: Permission<'_>) -> Result<(), ErrorResponse> {
         let PrincipalState { authorizer, remote, .. } = &*self.0;
         self.check(permission).inspect_err(|error| {
-            authorizer.0.denials.log(authorizer.now_ms(), Some(self.name()), *remote, action, error);
+            authorizer.0.denials.log(authorizer.now_ms(), self.verified_name(), *remote, action, error);
         })
     }
 
@@ -187,27 +187,38 @@ impl Principal {
                 Err(unauthenticated("the token has expired"))
             }
             Identity::SignedToken { grants, .. } => self.check_grants(grants, permission),
-            // These comparisons need not take constant time, because the stored hashes are not secret.
-            Identity::TokenSecret(_, secret) => {
-                self.check_credential(permission, |stored| stored.is_some_and(|it| it.secret == *secret))
+            Identity::TokenSecret(..) | Identity::TokenKey(..) | Identity::Certificate(_) => {
+                self.check_credential(permission)
             }
-            Identity::TokenKey(_, key) => {
-                self.check_credential(permission, |stored| stored.is_some_and(|it| it.public_key == *key))
-            }
-            Identity::Certificate(_) => self.check_credential(permission, |stored| stored.is_none()),
         }
     }
 
-    /// Checks the credential that has the principal's name, if the client's proof `matches` its verifier.
-    fn check_credential(
-        &self,
-        permission: Permission<'_>,
-        matches: impl FnOnce(Option<&TokenVerifier>) -> bool,
-    ) -> Result<(), ErrorResponse> {
+    /// Returns the principal's name, unless the name is only the client's claim.
+    pub(super) fn verified_name(&self) -> Option<&str> {
+        let is_verified = match self.0.identity {
+            Identity::Root | Identity::Anonymous | Identity::SignedToken { .. } => true,
+            Identity::TokenSecret(..) | Identity::TokenKey(..) | Identity::Certificate(_) => {
+                self.0.authorizer.policy().is_ok_and(|policy| self.credential(&policy).is_some())
+            }
+        };
+        is_verified.then(|| self.name())
+    }
+
+    /// Returns the credential that has the principal's name, if the client has proven that it holds the credential.
+    fn credential<'a>(&self, policy: &'a AccessPolicy) -> Option<&'a CredentialRecord> {
+        // These comparisons need not take constant time, because the stored hashes are not secret.
+        policy.credential(self.name()).filter(|record| match (&self.0.identity, &record.verifier) {
+            (Identity::TokenSecret(_, secret), Some(verifier)) => verifier.secret == *secret,
+            (Identity::TokenKey(_, key), Some(verifier)) => verifier.public_key == *key,
+            (Identity::Certificate(_), None) => true,
+            _ => false,
+        })
+    }
+
+    fn check_credential(&self, permission: Permission<'_>) -> Result<(), ErrorResponse> {
         let name = self.name();
         let policy = self.0.authorizer.policy()?;
-        let credential = policy.credential(name).filter(|record| matches(record.verifier.as_ref()));
-        let credential = credential.ok_or_else(|| self.unknown_credential())?;
+        let credential = self.credential(&policy).ok_or_else(|| self.unknown_credential())?;
         let problem = match credential.status(self.0.authorizer.now_ms()) {
             CredentialStatus::Active => {
                 let grants = credential.roles.iter().filter_map(|role| policy.grants(role)).flatten();
@@ -234,11 +245,12 @@ impl Principal {
     }
 
     fn unknown_credential(&self) -> ErrorResponse {
-        if let Identity::Certificate(name) = &self.0.identity {
+        let name = self.name();
+        if let Identity::Certificate(_) = &self.0.identity {
             unauthenticated(format!("the certificate's name {name:?} matches no certificate credential"))
                 .with_hint("register the name with `chinwag auth credential create NAME --certificate`")
         } else {
-            unauthenticated("the token matches no credential of this cluster")
+            unauthenticated(format!("the token for {name:?} matches no credential of this cluster"))
                 .with_hint("ask an administrator for a new credential")
         }
     }

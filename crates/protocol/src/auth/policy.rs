@@ -103,20 +103,24 @@ pub enum PolicyError {
     /// An imported policy defines a role differently, and an active credential depends on the definition that the
     /// merge would discard.
     #[error(
-        "role {role:?} has different grants in the backup and in the cluster, so a restore would change the \
-         permissions of credential {credential:?}\n\
-         hint: run `chinwag auth role set {role} {grants}`, and repeat the restore. The command changes \
-         the grants of every credential that has this role. If a credential needs different grants, \
-         replace that credential first",
-        grants = shell_words(grants)
+        "a restore would change the permissions of credential {credential:?}, because its role {role:?} {} in \
+         the backup but {} in the cluster\n\
+         hint: run `chinwag auth role set {role} {}`, and repeat the restore. The command changes the grants \
+         of every credential that has this role. If a credential needs different grants, replace that \
+         credential first",
+        describe_role(imported.as_deref()),
+        describe_role(current.as_deref()),
+        shell_words(imported.as_deref().or(current.as_deref()).unwrap_or_default())
     )]
     RoleConflict {
         /// The name of the role.
         role: String,
         /// The name of the credential.
         credential: String,
-        /// The role's grants in the imported policy, or its current grants if that policy has deleted the role.
-        grants: Vec<Grant>,
+        /// The role's grants in the imported policy, or `None` if that policy has deleted the role.
+        imported: Option<Vec<Grant>>,
+        /// The role's current grants, or `None` if the role is deleted.
+        current: Option<Vec<Grant>>,
     },
     /// No credential has this name.
     #[error(
@@ -306,11 +310,11 @@ impl AccessPolicy {
                 })
             };
             if let Some(role) = record.roles.iter().find(|role| !keeps_grants(role)) {
-                let grants = imported.grants(role).or_else(|| current.grants(role));
                 return Err(PolicyError::RoleConflict {
                     role: role.clone(),
                     credential: name.clone(),
-                    grants: grants.unwrap_or_default().to_vec(),
+                    imported: imported.grants(role).map(Vec::from),
+                    current: current.grants(role).map(Vec::from),
                 });
             }
         }
@@ -431,6 +435,10 @@ fn built_in_grants(role: &str) -> Option<&'static [Grant]> {
 fn shell_words(grants: &[Grant]) -> String {
     Vec::from_iter(grants.iter().map(|grant| format!("'{}'", grant.to_string().replace('\'', r"'\''"))))
         .join(" ")
+}
+
+fn describe_role(grants: Option<&[Grant]>) -> String {
+    grants.map_or_else(|| "is deleted".to_owned(), |grants| format!("grants {}", shell_words(grants)))
 }
 
 fn keep_greater<T: Ord + Clone>(own: &mut BTreeMap<String, T>, other: &BTreeMap<String, T>) {

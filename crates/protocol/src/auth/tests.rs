@@ -56,6 +56,20 @@ fn grants_and_tokens_round_trip_and_malformed_text_is_rejected() {
 }
 
 #[test]
+fn the_audit_log_names_a_principal_only_if_the_client_has_proven_the_name() {
+    let authorizer = Authorizer::new(|| Duration::ZERO);
+    authorizer.set_policy(Some(policy_after([create(Some(1))]).unwrap().into()));
+    for (identity, expected) in [
+        (Identity::Root, Some("root")),
+        (token(1).into_identity(), Some("app.eu")),
+        (token(2).into_identity(), None),
+        (Identity::Certificate("root".to_owned()), None),
+    ] {
+        assert_eq!(authorizer.principal(identity, [127, 0, 0, 1].into()).verified_name(), expected);
+    }
+}
+
+#[test]
 fn a_credential_accepts_only_its_own_proof() {
     let name = || "app.eu".to_owned();
     let for_token = policy_after([create(Some(1))]).unwrap();
@@ -110,13 +124,14 @@ fn an_import_never_gives_a_credential_the_grants_of_an_unrelated_role() {
     let with_credential = policy_with_shop_credential(&["read:carts"]);
     let wider_role = with_shop_role(&AccessPolicy::default(), &["admin:*"], 20);
     let deleted_role = wider_role.with_change(PolicyChange::DeleteRole("shop".to_owned()), 30).unwrap();
-    for (cluster, backup, remedy) in [
-        (&wider_role, &with_credential, "read:carts"),
-        (&deleted_role, &with_credential, "read:carts"),
-        (&with_credential, &wider_role, "admin:*"),
-        (&with_credential, &deleted_role, "read:carts"),
+    for (cluster, backup, difference, remedy) in [
+        (&wider_role, &with_credential, "'read:carts' in the backup but grants 'admin:*'", "read:carts"),
+        (&deleted_role, &with_credential, "'read:carts' in the backup but is deleted", "read:carts"),
+        (&with_credential, &wider_role, "'admin:*' in the backup but grants 'read:carts'", "admin:*"),
+        (&with_credential, &deleted_role, "is deleted in the backup but grants 'read:carts'", "read:carts"),
     ] {
         let error = import(cluster, backup, 40).unwrap_err().to_string();
+        assert!(error.contains(difference), "{error}");
         assert!(error.contains(&format!("`chinwag auth role set shop '{remedy}'`")), "{error}");
         import(&with_shop_role(cluster, &[remedy], 40), backup, 50).expect("the hint resolves the conflict");
         import(cluster, backup, 100_000).expect("an expired credential has no permissions");
