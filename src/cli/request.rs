@@ -85,7 +85,8 @@ pub(crate) fn hint(error: &RequestError) -> Option<String> {
              HTTP address"
         }
         RequestError::Connect { reason: DialError::Rejected(_, HandshakeMismatch::Secret), .. } => {
-            "pass the secret file of the node's cluster with --secret, or its current CA file with --tls-ca"
+            "pass the secret file of the node's cluster with --secret, or pass --token-file or --tls-cert \
+             together with the cluster's current CA file in --tls-ca"
         }
         RequestError::Connect { reason: DialError::Rejected(_, HandshakeMismatch::Protocol), .. }
         | RequestError::Protocol(_) => "compare `chinwag --version` with the version of the node",

@@ -87,6 +87,8 @@ async fn each_faulty_certificate_gives_its_own_error() {
     cluster.add("a", &with(&["--n", "1"], &root)).await;
     let create = ["auth", "credential", "create", "alice", "--certificate", "--role", "read-only"];
     cluster.run("a", &with(&create, &root)).await.text();
+    let only_ca = cluster.run("a", &with(&["get", "k"], &root[..1])).await;
+    only_ca.assert_failed(2, &["--token-file", "--tls-cert"]);
     for (issuer, params, error) in [
         (&ca, expired(named("alice")), "expired"),
         (&other, named("alice"), "untrusted authority"),

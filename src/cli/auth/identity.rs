@@ -10,6 +10,7 @@ use crate::cli::failure::CliError;
 /// The flags that select the client's credential. A token takes precedence over a certificate, and a certificate
 /// over the cluster secret.
 #[derive(Debug, clap::Args)]
+#[command(group = clap::ArgGroup::new("own_credential").args(["token_file", "tls_cert"]).multiple(true))]
 pub(crate) struct IdentityArgs {
     /// Path to the cluster secret file
     #[arg(long, value_name = "FILE", env = "CHINWAG_SECRET", default_value = "cluster.secret")]
@@ -30,6 +31,7 @@ pub(crate) struct IdentityArgs {
     /// If the cluster uses your own certificate authority (CA), pass the certificate of that CA. Otherwise,
     /// pass a file with the output of `chinwag auth secret ca`.
     #[arg(long, value_name = "FILE", env = "CHINWAG_TLS_CA", hide_short_help = true)]
+    #[arg(requires = "own_credential")]
     tls_ca: Option<PathBuf>,
 
     /// PEM file with a client certificate from your certificate authority, to use instead of the secret
