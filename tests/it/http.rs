@@ -8,6 +8,7 @@ use base64::engine::general_purpose::STANDARD;
 use serde_json::{Value, json};
 
 use crate::cluster::TestCluster;
+use crate::credentials::create_token;
 use crate::process::{CommandOutput, Process, chinwag, is_installed};
 
 pub(crate) const HTTP: [&str; 2] = ["--http", "127.0.0.1:0"];
@@ -234,20 +235,34 @@ async fn schemathesis_finds_nothing() {
             generation.allow-extra-parameters = false";
         std::fs::write(cluster.path("schemathesis.toml"), settings).unwrap();
         for phases in ["examples,coverage", "fuzzing,stateful"] {
-            let mut command = Command::new("schemathesis");
-            command.args([
-                "run",
-                &format!("{}/v1/openapi.json", cluster.url("a")),
-                "--phases",
-                phases,
-                "--max-examples",
-                "10",
-                "--seed",
-                "1",
-            ]);
-            let output =
-                CommandOutput::run(command.env("no_proxy", "*").current_dir(cluster.path("")), b"").await;
-            assert_eq!(output.code, Some(0), "{}", String::from_utf8_lossy(&output.stdout));
+            run_schemathesis(&cluster, &["--phases", phases]).await;
         }
     }
+}
+
+#[tokio::test]
+async fn schemathesis_finds_nothing_in_the_admin_api() {
+    if is_installed("schemathesis") {
+        let cluster = single_node_with_http(&[]).await;
+        let header = format!("Authorization: Bearer {}", create_token(&cluster, "operator", "admin").await);
+        let flags = [
+            ["--phases", "examples,coverage,fuzzing"],
+            ["--header", &header],
+            ["--include-path-regex", "^/v1/admin"],
+            // Schemathesis would find the name of its own credential in a listing, and revoke it.
+            ["--exclude-operation-id", "revoke_credential"],
+            // The schema cannot express which requests are valid: the answer depends on a bucket's kind, and on
+            // the roles and nodes that exist.
+            ["--exclude-checks", "positive_data_acceptance"],
+        ];
+        run_schemathesis(&cluster, flags.as_flattened()).await;
+    }
+}
+
+async fn run_schemathesis(cluster: &TestCluster, flags: &[&str]) {
+    let mut command = Command::new("schemathesis");
+    command.args(["run", &format!("{}/v1/openapi.json", cluster.url("a"))]);
+    command.args(["--max-examples", "10", "--seed", "1"]).args(flags);
+    let output = CommandOutput::run(command.env("no_proxy", "*").current_dir(cluster.path("")), b"").await;
+    assert_eq!(output.code, Some(0), "{}", String::from_utf8_lossy(&output.stdout));
 }

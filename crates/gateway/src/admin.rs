@@ -27,15 +27,18 @@ struct BucketDefinition {
     kind: Option<BucketKind>,
     /// The replication factor, 1 to 15. The default is the cluster's. It cannot be changed later.
     #[serde(skip_serializing_if = "Option::is_none")]
+    #[schemars(range(min = 1, max = 15))]
     n: Option<u8>,
     /// The time to live of future writes, in milliseconds. The default is 0, which means no expiry.
     #[serde(skip_serializing_if = "Option::is_none")]
     ttl_ms: Option<u64>,
     /// The maximum size of a value in bytes, up to 2 MiB. The default is each node's own limit.
     #[serde(skip_serializing_if = "Option::is_none")]
+    #[schemars(range(min = 1, max = 2 << 20))]
     value_bytes_max: Option<usize>,
     /// The maximum number of siblings of a key (100 by default), or of elements of a typed key (1,024).
     #[serde(skip_serializing_if = "Option::is_none")]
+    #[schemars(range(min = 1, max = usize::MAX))]
     siblings_max: Option<usize>,
     /// The database number with which Redis clients select the bucket. By default, there is none.
     #[serde(skip_serializing_if = "Option::is_none")]
