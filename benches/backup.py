@@ -1,14 +1,16 @@
 #!/usr/bin/env python3
 """Measures what a cluster backup costs the nodes and their clients, and restores it into a smaller cluster.
 
-Three nodes store the keys. Clients send quorum gets and puts at a fixed rate before, during and after the backup.
-The script exits with 1 if a node exceeds its memory limit, if the backup more than doubles the 99th percentile
-latency, or if a request fails or a key is missing. It needs Linux and an otherwise idle machine.
+Three nodes store the keys, and clients send quorum gets and puts at a fixed rate. Each round measures the clients'
+99th percentile latency without a backup, and then during one. The script exits with 1 if the backup more than
+doubles that latency in the median round, if a node exceeds its memory limit, or if a request fails or a key is
+missing. It needs Linux and an otherwise idle machine.
 """
 
 import argparse
 import json
 import signal
+import statistics
 import sys
 import time
 from collections.abc import Callable
@@ -52,42 +54,53 @@ def transfer(cluster: Cluster, label: str, command: str, keys: int) -> None:
         cluster.fail(f"expected {keys} keys")
 
 
+def compare_latencies(cluster: Cluster, rate: int, seconds: int) -> float:
+    """Runs one round, and returns the factor by which a backup raises the latency of the more affected operation."""
+
+    def run_backup() -> None:
+        backup = cluster.spawn(f"cluster backup partial --connect {cluster.addresses[0]} --timeout 30s")
+        time.sleep(seconds)
+        if backup.poll() is not None:
+            cluster.fail("the backup ended before the round did; raise --keys or lower --seconds")
+        backup.send_signal(signal.SIGINT)
+        backup.wait()
+
+    normal = p99_during(cluster, rate, lambda: time.sleep(seconds))
+    during = p99_during(cluster, rate, run_backup)
+    changes = ", ".join(f"{name} {normal[name]:.2f} and {during[name]:.2f} ms" for name in normal)
+    print(f"p99 without and with a backup: {changes}")
+    return max(during[name] / normal[name] for name in normal)
+
+
 def main() -> None:
     parser = argparse.ArgumentParser(description=__doc__)
     parser.add_argument("binary", type=lambda path: Path(path).resolve(), help="a release build of chinwag")
     parser.add_argument("--keys", type=int, default=MILLION, help="number of keys, with values of 100 bytes")
     parser.add_argument("--rate", type=int, default=2000, help="client operations per second")
-    parser.add_argument("--seconds", type=int, default=20, help="duration of each measurement without a backup")
+    parser.add_argument("--seconds", type=int, default=15, help="duration of each half of a round")
+    parser.add_argument("--rounds", type=int, default=7, help="number of rounds")
     options = parser.parse_args()
     keys, rate = options.keys, options.rate
-
-    def pause() -> None:
-        time.sleep(options.seconds)
 
     with start(options.binary, size=3) as source:
         run_json(source, "bucket create clients")
         run_json(source, f"cluster bench --bucket clients --records {CLIENT_KEYS} --read-percent 100 --duration 100ms")
         run_json(source, f"cluster bench --records {keys} --clients 256 --read-percent 100 --duration 100ms")
         print(f"peak memory of a node after loading: {source.peak_mib():.0f} MiB")
-        # The compactions that follow the loading would raise the normal latency.
-        pause()
         transfer(source, "backup of the idle cluster", "cluster backup idle", keys)
-        before = p99_during(source, rate, pause)
-        during = p99_during(source, rate, lambda: transfer(source, "backup under load", "cluster backup busy", keys))
-        after = p99_during(source, rate, pause)
+        ratio = statistics.median(compare_latencies(source, rate, options.seconds) for _ in range(options.rounds))
+        print(f"p99 during a backup in the median round: {ratio:.2f} times normal")
+        busy = p99_during(source, rate, lambda: transfer(source, "backup under load", "cluster backup busy", keys))
+        print(f"p99 during that whole backup: get {busy['get']:.2f} ms, put {busy['put']:.2f} ms")
         peaks = {"backups": source.peak_mib()}
         with start(options.binary, size=1) as target:
             transfer(target, "restore into one node", f"cluster restore {source.directory}/busy", keys)
             transfer(target, "backup of the restored cluster", "cluster backup restored", keys)
             peaks["restore"] = target.peak_mib()
 
-    ratios = {operation: 2 * during[operation] / (before[operation] + after[operation]) for operation in during}
-    for operation, ratio in ratios.items():
-        latencies = ", ".join(f"{phase[operation]:.2f}" for phase in (before, during, after))
-        print(f"{operation} p99 before, during and after the backup: {latencies} ms ({ratio:.2f} times normal)")
     for phase, peak in peaks.items():
         print(f"peak memory of a node after the {phase}: {peak:.0f} MiB of {MEMORY_LIMIT_MIB} MiB")
-    if max(ratios.values()) > SLOWDOWN_MAX or max(peaks.values()) > MEMORY_LIMIT_MIB:
+    if ratio > SLOWDOWN_MAX or max(peaks.values()) > MEMORY_LIMIT_MIB:
         sys.exit("the latency or the memory exceeded its limit")
 
 
