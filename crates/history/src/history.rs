@@ -434,7 +434,8 @@ pub enum ConsistencyLevel {
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[error(
     "invalid consistency level `{0}`: expected one, quorum, all, local_one, local_quorum, each_quorum, \
-     a number from 1 to 255, or another store's level of up to 22 lowercase characters"
+     or a number of replicas from 1 to 255. For a store other than chinwag, use the level's name in \
+      lowercase (at most 22 characters)"
 )]
 pub struct ParseLevelError(String);
 

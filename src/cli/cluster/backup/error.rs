@@ -5,6 +5,9 @@ use chinwag_client::backup::{BackupFileError, BackupManifest, RestoreId, Transfe
 use crate::cli::failure::{CliError, Diagnostic, Exit};
 use crate::cli::request;
 
+const RESTORE_ELSEWHERE: &str =
+    "restore into a new cluster, or restore one bucket under a new name with --bucket and --into";
+
 /// A backup, restore or copy failed.
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum TransferFailure {
@@ -40,15 +43,11 @@ impl Diagnostic for TransferFailure {
                 "create the cluster with kind = \"{required}\" in [buckets.default], or restore each bucket with \
                  --bucket and --into"
             ),
-            Self::Unchanged(NotEmpty(_)) => {
-                "restore into a new cluster, or restore one bucket under a new name with --bucket and --into. \
-                 To continue an interrupted restore, pass --resume with the id that the restore printed"
-                    .to_owned()
-            }
-            Self::Unchanged(WrongKind { .. }) => {
-                "restore into a new cluster, or restore one bucket under a new name with --bucket and --into"
-                    .to_owned()
-            }
+            Self::Unchanged(NotEmpty(_)) => format!(
+                "{RESTORE_ELSEWHERE}. To continue an interrupted restore, pass --resume with the id that the \
+                 restore printed"
+            ),
+            Self::Unchanged(WrongKind { .. }) => RESTORE_ELSEWHERE.to_owned(),
             Self::Restore(Request(error), id) => {
                 after_remedy(error, &format!("repeat the command with --resume {id}"))
             }

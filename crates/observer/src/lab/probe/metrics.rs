@@ -83,7 +83,7 @@ impl ProbeMetrics {
     pub(super) fn record_request(&self, operation: &Operation, latency: Duration) {
         let Operation { node, kind, level, outcome, .. } = operation;
         if !operation.is_answered() {
-            tracing::warn!(node, %level, error = outcome.reason(), "a {kind} failed");
+            tracing::warn!(node, %level, error = outcome.reason(), "the probe's {kind} request failed");
         }
         let mut labels = labels(node, *level);
         labels.push(("operation", kind.to_string()));
