@@ -1,20 +1,21 @@
 #!/usr/bin/env bash
 # Builds chinwag with profile-guided optimization (PGO), and prints the binary's path: target/pgo/chinwag.
 # The script builds an instrumented binary, runs a training workload on 127.0.0.1 for about a minute, and rebuilds with the profile.
-# Arguments are passed to rustc. Requires curl and openssl, and installs the rustup component llvm-tools if it is missing.
+# Arguments are passed to rustc for the final binary. Requires curl and openssl, and installs the rustup component llvm-tools if it is missing.
 set -euo pipefail
 cd "$(dirname "$0")/.."
-out=$PWD/target/pgo host=$(rustc --print host-tuple) for_rustc=("$@")
+out=$PWD/target/pgo host=$(rustc --print host-tuple)
 chinwag=$out/$host/release/chinwag profdata=$(rustc --print sysroot)/lib/rustlib/$host/bin/llvm-profdata
 hash curl openssl
 [ -x "$profdata" ] || rustup component add llvm-tools
 work=$(mktemp -d)
 trap 'kill $(jobs -p) 2>/dev/null || true; wait; rm -rf "$work"' EXIT
 
+# Usage: build PROFILE_FLAG [RUSTC_ARGUMENT...]
 # An explicit --target keeps RUSTFLAGS from applying to build scripts and procedural macros.
 build() {
   RUSTFLAGS="${RUSTFLAGS:-} $1" cargo rustc --locked --release --target "$host" --target-dir "$out" \
-    --package chinwag --bin chinwag -- "${for_rustc[@]}"
+    --package chinwag --bin chinwag -- "${@:2}"
 }
 
 # Starts a node and sets `address` and `url`. The low memory limit makes the training cover disk reads and compaction.
@@ -63,9 +64,11 @@ train() {
   done
 }
 
+# The instrumented binary must be linked dynamically. Instrumentation keeps unused functions, and some of those refer
+# to versioned glibc symbols, which a static link cannot resolve (findings/libc-static-termios-speed.sh).
 build "-Cprofile-generate"
 train >&2
 "$profdata" merge --output "$out/chinwag.profdata" "$work/counts"
-build "-Cprofile-use=$out/chinwag.profdata"
+build "-Cprofile-use=$out/chinwag.profdata" "$@"
 install "$chinwag" "$out/chinwag"
 echo "$out/chinwag"
