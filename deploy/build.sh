@@ -65,7 +65,7 @@ train() {
 }
 
 # The instrumented binary must be linked dynamically. Instrumentation keeps unused functions, and some of those refer
-# to versioned glibc symbols, which a static link cannot resolve (findings/libc-static-termios-speed.sh).
+# to versioned glibc symbols, which a static link cannot resolve, such as cfsetospeed@GLIBC_2.2.5.
 build "-Cprofile-generate"
 train >&2
 "$profdata" merge --output "$out/chinwag.profdata" "$work/counts"
