@@ -435,7 +435,7 @@ pub enum ConsistencyLevel {
 #[error(
     "invalid consistency level `{0}`: expected one, quorum, all, local_one, local_quorum, each_quorum, \
      or a number of replicas from 1 to 255. For a store other than chinwag, use the level's name in \
-      lowercase (at most 22 characters)"
+     lowercase (at most 22 characters)"
 )]
 pub struct ParseLevelError(String);
 
