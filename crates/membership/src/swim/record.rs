@@ -247,8 +247,9 @@ impl MemberRecord {
         *self == Self { generation: self.generation, revision: self.revision, ..other.clone() }
     }
 
-    /// Returns true if both records can come from the same run of a node.
-    pub(super) fn is_same_process(&self, other: &Self) -> bool {
+    /// Returns true if two records of one node have the same data directory and generation, and therefore come from
+    /// the same process.
+    pub fn is_same_process(&self, other: &Self) -> bool {
         (self.generation, self.directory_id) == (other.generation, other.directory_id)
     }
 

@@ -512,7 +512,7 @@ impl GossipTask {
             };
             let gone = matches!(current.info.state, MemberState::Down | MemberState::Left);
             if (gone && before.info.state != current.info.state)
-                || before.record.process_id() != current.record.process_id()
+                || !before.record.is_same_process(&current.record)
             {
                 self.peers.connections.disconnect(before.info.address);
                 self.gossip.disconnect(before.record.gossip);
