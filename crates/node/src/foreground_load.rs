@@ -7,6 +7,9 @@ use tokio::time::Instant;
 
 use crate::counters::Counter;
 
+/// The number of keys that background work processes in one step. Requests wait until a step has ended, so this
+/// number determines their tail latency during a repair or a backup (see `benches/backup.py`).
+pub(crate) const KEYS_PER_STEP: usize = 32;
 /// The node counts as busy for this long after a request.
 pub(crate) const BUSY_WINDOW: Duration = Duration::from_millis(100);
 /// The node counts as idle after this long without a request.

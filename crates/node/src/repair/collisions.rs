@@ -15,10 +15,9 @@ use chinwag_storage::StoreKey;
 use rand::RngExt;
 use tokio::time::Instant;
 
-use super::exchange::{
-    ComparisonScope, ExchangeContext, ExchangeError, ExchangeSession, KEYS_PER_STEP, TreeComparison,
-};
+use super::exchange::{ComparisonScope, ExchangeContext, ExchangeError, ExchangeSession, TreeComparison};
 use crate::cluster::wire::ExchangeFrame;
+use crate::foreground_load::KEYS_PER_STEP;
 
 /// The maximum number of colliding keys that are held in memory for a comparison. Above it, all keys at the
 /// position are transferred.

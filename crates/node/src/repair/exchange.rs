@@ -39,11 +39,9 @@ use super::throttle::RepairThrottle;
 use crate::cluster::RpcError;
 use crate::cluster::wire::ExchangeFrame;
 use crate::context::NodeContext;
+use crate::foreground_load::KEYS_PER_STEP;
 use crate::replica::Replica;
 use crate::tracer::MergeSource;
-
-/// The number of keys processed in one step, which bounds the delay that an exchange causes for requests.
-pub(super) const KEYS_PER_STEP: usize = 32;
 
 /// A failed exchange. Keys that were already repaired stay repaired, but no replica clock was merged. The
 /// next round retries.

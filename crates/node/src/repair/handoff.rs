@@ -20,9 +20,9 @@ use chinwag_topology::EpochTag;
 use tokio::time::{Instant, timeout};
 
 use super::anti_entropy::{background_cutoff, reconcile};
-use super::exchange::KEYS_PER_STEP;
 use super::{RepairService, scrubber};
 use crate::cluster::view::ClusterView;
+use crate::foreground_load::KEYS_PER_STEP;
 
 /// The pause before unfinished work is retried, unless the view changes first.
 const RETRY: Duration = Duration::from_millis(500);

@@ -30,6 +30,7 @@ use crate::cluster::view::ClusterView;
 use crate::cluster::wire::{ScanRequest, ScanResponse};
 use crate::coordinator::deadline;
 use crate::coordinator::outcomes::Responder;
+use crate::foreground_load::KEYS_PER_STEP;
 use crate::key_location::KeyLocation;
 use crate::reply::ClientReply;
 
@@ -37,9 +38,6 @@ use crate::reply::ClientReply;
 const REPLICA_TIMEOUT_MS: u32 = 8_000;
 /// An exported page ends once it has this many bytes.
 const PAGE_BYTES: usize = 4 << 20;
-/// The number of keys that a replica reads at once while it is serving requests. Requests wait while the node
-/// reads or merges a page, so the size of a page determines their tail latency (see `benches/backup.py`).
-const BUSY_PAGE_KEYS: usize = 32;
 /// The dot of the first sibling of an exported key. The source's dots would only take space.
 const FIRST_EXPORTED_DOT: Dot = Dot::new(Actor(0), 1);
 
@@ -149,7 +147,7 @@ impl NodeService {
         let began = Instant::now();
         let after =
             after.map(|key| StoreKey::new(id, self.config.parameters.partitioner.position(&key).0, key));
-        let limit = if self.context.foreground_load.is_busy() { BUSY_PAGE_KEYS } else { BULK_KEYS_MAX };
+        let limit = if self.context.foreground_load.is_busy() { KEYS_PER_STEP } else { BULK_KEYS_MAX };
         let page = self.store.partition_page(group, id, after.as_ref(), limit)?;
         if !page.states.is_empty() {
             self.repair.charge_work(began).await;
