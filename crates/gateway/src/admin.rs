@@ -5,6 +5,7 @@ use std::time::Duration;
 use axum_core::response::IntoResponse;
 use chinwag_client::RequestError;
 use chinwag_client::admin::{BucketKind, BucketSettings, RebalancePlan, RingChange};
+use chinwag_protocol::wire::{N_MAX, VALUE_BYTES_LIMIT};
 use hyper::http::StatusCode;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
@@ -27,14 +28,14 @@ struct BucketDefinition {
     kind: Option<BucketKind>,
     /// The replication factor, 1 to 15. The default is the cluster's. It cannot be changed later.
     #[serde(skip_serializing_if = "Option::is_none")]
-    #[schemars(range(min = 1, max = 15))]
+    #[schemars(range(min = 1, max = N_MAX))]
     n: Option<u8>,
     /// The time to live of future writes, in milliseconds. The default is 0, which means no expiry.
     #[serde(skip_serializing_if = "Option::is_none")]
     ttl_ms: Option<u64>,
     /// The maximum size of a value in bytes, up to 2 MiB. The default is each node's own limit.
     #[serde(skip_serializing_if = "Option::is_none")]
-    #[schemars(range(min = 1, max = 2 << 20))]
+    #[schemars(range(min = 1, max = VALUE_BYTES_LIMIT))]
     value_bytes_max: Option<usize>,
     /// The maximum number of siblings of a key (100 by default), or of elements of a typed key (1,024).
     #[serde(skip_serializing_if = "Option::is_none")]

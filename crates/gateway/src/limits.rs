@@ -5,12 +5,13 @@ use std::net::{IpAddr, Ipv6Addr};
 use std::sync::Arc;
 use std::time::Duration;
 
+use chinwag_protocol::wire::VALUE_BYTES_LIMIT;
 use parking_lot::Mutex;
 
 /// The maximum size of a request line and its headers. It fits the longest key and session token.
 pub(crate) const HEAD_BYTES_MAX: usize = 64 << 10;
 /// The largest value that any bucket accepts.
-pub(crate) const BODY_BYTES_MAX: usize = 2 << 20;
+pub(crate) const BODY_BYTES_MAX: usize = VALUE_BYTES_LIMIT;
 /// The memory limit for all request and response bodies in flight.
 pub(crate) const BODIES_BYTES_MAX: usize = 64 << 20;
 /// Half of the usual limit on open files. The store needs the rest.

@@ -10,10 +10,11 @@ use std::time::Duration;
 use bytes::Bytes;
 
 use chinwag_protocol::typed::Expiry;
+use chinwag_protocol::wire::VALUE_BYTES_LIMIT;
 use chinwag_storage::{BucketId, Content};
 pub use chinwag_topology::{Bucket, BucketKind};
 
-use crate::config::{ConfigError, VALUE_BYTES_LIMIT};
+use crate::config::ConfigError;
 
 /// The name of the bucket that every cluster has.
 pub const DEFAULT: &str = "default";

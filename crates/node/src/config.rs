@@ -12,6 +12,7 @@ use chinwag_membership::{
     Tokens,
 };
 use chinwag_protocol::credential::NodeTls;
+use chinwag_protocol::wire::VALUE_BYTES_LIMIT;
 use chinwag_topology::{ClusterConfiguration, StorageId};
 
 use crate::buckets::Buckets;
@@ -22,11 +23,6 @@ const REPAIR_BANDWIDTH_MIN: u64 = 1 << 10;
 
 /// The minimum memory limit, which leaves a usable share for each consumer.
 const MEMORY_MIN_MIB: u64 = 64;
-
-/// The highest allowed value size limit, in bytes. It also limits the total size of a key's siblings at the
-/// coordinator of a put. A key's state therefore fits into one message even if the maximum number of replicas
-/// all coordinate puts.
-pub const VALUE_BYTES_LIMIT: usize = 2 << 20;
 
 /// The settings of one node.
 #[derive(Debug, Clone)]

@@ -9,10 +9,10 @@ use chinwag_protocol::typed::{
     Expiry, ExpiryCondition, SetOptions, Ttl, TypedError, TypedOp, TypedReply, TypedResult, TypedValue,
     ValueType,
 };
+use chinwag_protocol::wire::VALUE_BYTES_LIMIT;
 use chinwag_storage::{EntryName, TypedKey};
 
 use crate::buckets::{Bucket, default_expiry, siblings_limit};
-use crate::config::VALUE_BYTES_LIMIT;
 
 /// An upper bound on the stored size of an entry without its name and value: its dot, times and lengths.
 const ENTRY_OVERHEAD_BYTES: usize = 48;

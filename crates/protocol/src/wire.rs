@@ -7,7 +7,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
-pub use chinwag_membership::MemberState;
+pub use chinwag_membership::{MemberState, N_MAX};
 use serde::{Deserialize, Serialize};
 use tokio::sync::oneshot;
 
@@ -23,6 +23,11 @@ use crate::session::WireSessionToken;
 use crate::staleness::Staleness;
 use crate::typed::{Ttl, TypedResult, TypedValue};
 pub use crate::write::{Mutation, WriteRequest};
+
+/// The highest allowed value size limit, in bytes. It also limits the total size of a key's siblings at the
+/// coordinator of a put. A key's state therefore fits into one message even if the maximum number of replicas
+/// all coordinate puts.
+pub const VALUE_BYTES_LIMIT: usize = 2 << 20;
 
 /// The options of a get or put.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]

@@ -1,12 +1,11 @@
 //! The creation of a new version on the replica that coordinates a put.
 
 use bytes::Bytes;
-use chinwag_protocol::wire::ErrorResponse;
+use chinwag_protocol::wire::{ErrorResponse, VALUE_BYTES_LIMIT};
 use chinwag_storage::{DotSet, KeyState, NewVersion, StorePutResult, TypedKey, WriteError};
 
 use super::Replica;
 use crate::buckets::{BucketKind, SIBLINGS_MAX};
-use crate::config::VALUE_BYTES_LIMIT;
 use crate::key_location::KeyLocation;
 
 /// An upper bound on the size of a sibling's overhead: its dot and its length.
