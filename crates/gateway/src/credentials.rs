@@ -17,9 +17,6 @@ use crate::call::{ApiCall, HandlerResult, json};
 use crate::problem::{Code, Problem};
 use crate::routes::{Access, ParameterLocation, ResponseSpec, Route, json_of, parameter};
 
-/// The syntax of a [`Grant`], as a regular expression for the OpenAPI document.
-const GRANT_PATTERN: &str = r"^(monitor|(read|write|admin):(\*|[A-Za-z0-9._-]{1,64})(/[\s\S]*)?)$";
-
 /// The built-in roles, followed by the other roles in the order of their names.
 #[derive(Debug, Serialize, JsonSchema)]
 struct Roles {
@@ -38,7 +35,7 @@ struct Credentials {
 struct RoleDefinition {
     /// Each grant is `monitor`, `LEVEL:BUCKET` or `LEVEL:BUCKET/PREFIX`. The level is `read`, `write` or `admin`,
     /// and the bucket `*` stands for all buckets.
-    #[schemars(with = "Vec<String>", inner(pattern(GRANT_PATTERN)))]
+    #[schemars(with = "Vec<String>", inner(pattern(Grant::PATTERN)))]
     grants: Vec<Grant>,
 }
 

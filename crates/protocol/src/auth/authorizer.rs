@@ -217,7 +217,10 @@ impl Principal {
 
     fn check_credential(&self, permission: Permission<'_>) -> Result<(), ErrorResponse> {
         let name = self.name();
-        let policy = self.0.authorizer.policy()?;
+        let policy = self.0.authorizer.policy().map_err(|mut error| {
+            error.add_detail(&format!("the token or certificate for {name:?} was not checked"));
+            error
+        })?;
         let credential = self.credential(&policy).ok_or_else(|| self.unknown_credential())?;
         let problem = match credential.status(self.0.authorizer.now_ms()) {
             CredentialStatus::Active => {

@@ -200,6 +200,13 @@ pub enum GrantError {
 }
 
 impl Grant {
+    /// The text form of a grant, as a regular expression in the dialect of JSON Schema (ECMA-262).
+    pub const PATTERN: &str = concat!(
+        r"^(monitor",
+        r"|admin:(\*|[A-Za-z0-9._-]{1,64})/?",
+        r"|(read|write):(\*|[A-Za-z0-9._-]{1,64})(/([\s\S]*[^*])?)?)$",
+    );
+
     pub(super) const MONITOR: Self = Self(GrantScope::Monitor);
 
     /// Returns the grant of `level` on all buckets.

@@ -70,6 +70,14 @@ fn the_audit_log_names_a_principal_only_if_the_client_has_proven_the_name() {
 }
 
 #[test]
+fn a_denial_without_a_policy_states_the_claimed_name() {
+    let authorizer = Authorizer::new(|| Duration::ZERO);
+    let error = authorizer.authenticate(token(1).into_identity(), [127, 0, 0, 1].into()).unwrap_err();
+    assert_eq!(error.code, ErrorCode::Unavailable);
+    assert!(error.description().contains("\"app.eu\""), "{}", error.message);
+}
+
+#[test]
 fn a_credential_accepts_only_its_own_proof() {
     let name = || "app.eu".to_owned();
     let for_token = policy_after([create(Some(1))]).unwrap();
@@ -184,6 +192,11 @@ fn timed_change() -> impl Strategy<Value = (PolicyChange, u64)> {
 }
 
 proptest! {
+    #[test]
+    fn text_that_matches_the_grant_pattern_is_a_grant(text in Grant::PATTERN.trim_matches(['^', '$'])) {
+        prop_assert_eq!(text.parse::<Grant>().err(), None);
+    }
+
     #[test]
     fn every_change_survives_a_merge_and_replicas_converge(
         steps in prop::collection::vec((0..3_usize, timed_change()), 0..20)
