@@ -1,16 +1,17 @@
 #!/usr/bin/env python3
 """Measures what a cluster backup costs the nodes and their clients, and restores it into a smaller cluster.
 
-Three nodes store the keys, and clients send quorum gets and puts at a fixed rate. Each round measures the clients'
-99th percentile latency without a backup, and then during one. The script exits with 1 if the backup more than
-doubles that latency in the median round, if a node exceeds its memory limit, or if a request fails or a key is
-missing. It needs Linux and an otherwise idle machine.
+Three nodes store the keys, and clients send quorum gets and puts at a fixed rate. The script runs one backup in rounds
+until it is complete. Each round measures the clients' 99th percentile latency while the backup is suspended, and then
+while it runs. The script exits with 1 if the backup more than doubles that latency in the median round, if a node
+exceeds its memory limit, or if a request fails or a key is missing. It needs Linux and an otherwise idle machine.
 """
 
 import argparse
 import json
 import signal
 import statistics
+import subprocess
 import sys
 import time
 from collections.abc import Callable
@@ -22,8 +23,12 @@ CLIENT_KEYS = 2000
 SLOWDOWN_MAX = 2
 
 
+def spawn_json(cluster: Cluster, command: str) -> subprocess.Popen[str]:
+    return cluster.spawn(f"{command} --connect {cluster.addresses[0]} --timeout 30s --json")
+
+
 def run_json(cluster: Cluster, command: str) -> dict:
-    return json.loads(cluster.run(f"{command} --connect {cluster.addresses[0]} --timeout 30s --json"))
+    return json.loads(cluster.finish(spawn_json(cluster, command)))
 
 
 def p99_during(cluster: Cluster, rate: int, action: Callable[[], object]) -> dict[str, float]:
@@ -45,31 +50,57 @@ def p99_during(cluster: Cluster, rate: int, action: Callable[[], object]) -> dic
     return latencies
 
 
-def transfer(cluster: Cluster, label: str, command: str, keys: int) -> None:
-    """Runs a backup or a restore, checks its key count, and prints its duration."""
-    began = time.monotonic()
-    found = next(bucket for bucket in run_json(cluster, command)["buckets"] if bucket["name"] == "default")
-    print(f"{label}: {found['keys']} keys, {found['bytes'] / 2**20:.0f} MiB, {time.monotonic() - began:.1f} s")
+def check_transfer(cluster: Cluster, label: str, summary: dict, keys: int, seconds: float) -> None:
+    """Checks the key count in the summary of a backup or a restore, and prints its size and duration."""
+    found = next(bucket for bucket in summary["buckets"] if bucket["name"] == "default")
+    print(f"{label}: {found['keys']} keys, {found['bytes'] / 2**20:.0f} MiB, {seconds:.1f} s")
     if found["keys"] != keys:
         cluster.fail(f"expected {keys} keys")
 
 
-def compare_latencies(cluster: Cluster, rate: int, seconds: int) -> float:
-    """Runs one round, and returns the factor by which a backup raises the latency of the more affected operation."""
+def transfer(cluster: Cluster, label: str, command: str, keys: int) -> None:
+    """Runs a backup or a restore without interruption."""
+    began = time.monotonic()
+    summary = run_json(cluster, command)
+    check_transfer(cluster, label, summary, keys, time.monotonic() - began)
 
-    def run_backup() -> None:
-        backup = cluster.spawn(f"cluster backup partial --connect {cluster.addresses[0]} --timeout 30s")
-        time.sleep(seconds)
-        if backup.poll() is not None:
-            cluster.fail("the backup ended before the round did; raise --keys or lower --seconds")
-        backup.send_signal(signal.SIGINT)
-        backup.wait()
 
-    normal = p99_during(cluster, rate, lambda: time.sleep(seconds))
-    during = p99_during(cluster, rate, run_backup)
-    changes = ", ".join(f"{name} {normal[name]:.2f} and {during[name]:.2f} ms" for name in normal)
-    print(f"p99 without and with a backup: {changes}")
-    return max(during[name] / normal[name] for name in normal)
+def backup_under_load(cluster: Cluster, keys: int, rate: int, seconds: int) -> list[float]:
+    """Runs one backup, which is suspended for the first half of each round.
+
+    Returns, for each round, the factor by which the backup raised the latency of the more affected operation.
+    """
+    backup = spawn_json(cluster, "cluster backup busy")
+    backup.send_signal(signal.SIGSTOP)
+    active_seconds = 0.0
+
+    def continue_backup() -> None:
+        nonlocal active_seconds
+        began = time.monotonic()
+        backup.send_signal(signal.SIGCONT)
+        try:
+            backup.wait(seconds)
+        except subprocess.TimeoutExpired:
+            backup.send_signal(signal.SIGSTOP)
+        elapsed = time.monotonic() - began
+        active_seconds += elapsed
+        # The load generator needs a whole round for its percentiles, even if the backup has ended.
+        time.sleep(max(0, seconds - elapsed))
+
+    ratios = []
+    while True:
+        normal = p99_during(cluster, rate, lambda: time.sleep(seconds))
+        during = p99_during(cluster, rate, continue_backup)
+        # The last round does not count, because the backup ran for only a part of it.
+        if backup.returncode is not None:
+            break
+        changes = ", ".join(f"{name} {normal[name]:.2f} and {during[name]:.2f} ms" for name in normal)
+        print(f"p99 without and with the backup: {changes}")
+        ratios.append(max(during[name] / normal[name] for name in normal))
+    check_transfer(cluster, "backup under load", json.loads(cluster.finish(backup)), keys, active_seconds)
+    if not ratios:
+        sys.exit("the backup ended in the first round; raise --keys or lower --seconds")
+    return ratios
 
 
 def main() -> None:
@@ -78,7 +109,6 @@ def main() -> None:
     parser.add_argument("--keys", type=int, default=MILLION, help="number of keys, with values of 100 bytes")
     parser.add_argument("--rate", type=int, default=2000, help="client operations per second")
     parser.add_argument("--seconds", type=int, default=15, help="duration of each half of a round")
-    parser.add_argument("--rounds", type=int, default=7, help="number of rounds")
     options = parser.parse_args()
     keys, rate = options.keys, options.rate
 
@@ -88,10 +118,10 @@ def main() -> None:
         run_json(source, f"cluster bench --records {keys} --clients 256 --read-percent 100 --duration 100ms")
         print(f"peak memory of a node after loading: {source.peak_mib():.0f} MiB")
         transfer(source, "backup of the idle cluster", "cluster backup idle", keys)
-        ratio = statistics.median(compare_latencies(source, rate, options.seconds) for _ in range(options.rounds))
-        print(f"p99 during a backup in the median round: {ratio:.2f} times normal")
-        busy = p99_during(source, rate, lambda: transfer(source, "backup under load", "cluster backup busy", keys))
-        print(f"p99 during that whole backup: get {busy['get']:.2f} ms, put {busy['put']:.2f} ms")
+        ratios = backup_under_load(source, keys, rate, options.seconds)
+        ratio, exceeded = statistics.median(ratios), sum(ratio > SLOWDOWN_MAX for ratio in ratios)
+        print(f"p99 during the backup in the median round: {ratio:.2f} times normal")
+        print(f"rounds above {SLOWDOWN_MAX} times normal: {exceeded} of {len(ratios)}")
         peaks = {"backups": source.peak_mib()}
         with start(options.binary, size=1) as target:
             transfer(target, "restore into one node", f"cluster restore {source.directory}/busy", keys)
