@@ -25,7 +25,7 @@ from chinwag_adapter import (
 )
 
 with requires("psycopg[binary]"):
-    from psycopg import AsyncConnection, OperationalError, errors, sql
+    from psycopg import AsyncClientCursor, AsyncConnection, OperationalError, errors, sql
 
 NOBODY = 65534
 SELECT = "SELECT value FROM {table} WHERE key = %s"
@@ -38,7 +38,7 @@ class Postgres(ManagedAdapter):
     write_levels = ["on", "off", "local", "remote_write", "remote_apply"]
 
     def __init__(self) -> None:
-        self.idle: defaultdict[tuple[str, str], list[AsyncConnection]] = defaultdict(list)
+        self.idle: defaultdict[str, list[AsyncConnection]] = defaultdict(list)
         self.needs_cleanup = False
 
     def configure(self, nodes: list[LocalNode], levels: Levels) -> list[Server]:
@@ -90,7 +90,9 @@ class Postgres(ManagedAdapter):
             name: await self.query(self.primary, f"SHOW {name}")
             for name in ("synchronous_standby_names", "fsync")
         }
-        await self.query(self.primary, "CREATE TABLE {table} (key text PRIMARY KEY, value text)")
+        await self.query(
+            self.primary, "CREATE TABLE {table} (key text PRIMARY KEY, value text)", commit="local"
+        )
         self.needs_cleanup = not deployment.managed
         for node in deployment.nodes:
             await retry(f"read the new table on {node}", partial(self.query, node, SELECT, ""))
@@ -113,7 +115,7 @@ class Postgres(ManagedAdapter):
 
     async def close(self) -> None:
         async def drop_table() -> None:
-            await self.query(await self.find_primary(), "DROP TABLE IF EXISTS {table}")
+            await self.query(await self.find_primary(), "DROP TABLE IF EXISTS {table}", commit="local")
 
         if self.needs_cleanup:
             await retry(f"drop the table {self.deployment.namespace}", drop_table, seconds=15)
@@ -129,13 +131,22 @@ class Postgres(ManagedAdapter):
                 reasons.append(str(error))
         raise NotApplied(f"cannot find the primary: {'; '.join(reasons)}", "check the URL's hosts and login")
 
-    async def query(self, node: str, statement: str, *parameters: str | None, commit: str = "local") -> Any:
-        """Runs one statement with `synchronous_commit = commit`, and returns the first value of its result.
+    async def query(
+        self, node: str, statement: str, *parameters: str | None, commit: str | None = None
+    ) -> Any:
+        """Runs one statement, and returns the first value of its result.
+
+        A write passes its `synchronous_commit` level as `commit`. The level ends with the transaction,
+        because a pooler may give the server connection to another application afterwards.
 
         On a timeout, psycopg cancels the statement, which ends a wait for standbys and frees the row lock.
         """
-        idle = self.idle[node, commit]
-        connection = idle.pop() if idle else await self.connect(node, commit)
+        if commit:
+            # The statements of one simple query form one transaction, and take one round trip.
+            statement = f"SET LOCAL synchronous_commit = %s; {statement}"
+            parameters = (commit, *parameters)
+        idle = self.idle[node]
+        connection = idle.pop() if idle else await self.connect(node)
         warnings: list[str] = []
 
         def record_warning(notice: errors.Diagnostic) -> None:
@@ -159,18 +170,17 @@ class Postgres(ManagedAdapter):
             raise OperationalError(*warnings)
         return row[0] if row else None
 
-    async def connect(self, node: str, commit: str) -> AsyncConnection:
+    async def connect(self, node: str) -> AsyncConnection:
         try:
-            connection = await AsyncConnection.connect(
+            return await AsyncConnection.connect(
                 self.deployment.node_url(node, "postgres"),
                 user="postgres" if self.deployment.managed else None,
                 autocommit=True,
                 connect_timeout=5,
+                cursor_factory=AsyncClientCursor,  # Sends simple queries, and never prepares a statement.
             )
-            await connection.execute("SELECT set_config('synchronous_commit', %s, false)", [commit])
         except OperationalError as error:
             raise NotApplied(error) from error
-        return connection
 
 
 if __name__ == "__main__":
