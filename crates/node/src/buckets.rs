@@ -9,7 +9,8 @@ use std::time::Duration;
 
 use bytes::Bytes;
 
-use chinwag_protocol::typed::Expiry;
+use chinwag_protocol::typed::{Expiry, TypedOp};
+use chinwag_protocol::wire::Mutation;
 use chinwag_protocol::wire::VALUE_BYTES_LIMIT;
 use chinwag_storage::{BucketId, Content};
 pub use chinwag_topology::{Bucket, BucketKind};
@@ -40,6 +41,24 @@ pub(crate) fn siblings_limit(bucket: &Bucket) -> Option<usize> {
 /// Returns the expiry of a write that does not set its own.
 pub(crate) fn default_expiry(bucket: &Bucket) -> Expiry {
     bucket.ttl.map_or(Expiry::Never, Expiry::After)
+}
+
+/// Returns true if `mutation` can give a key an expiry time, or change the one that it has.
+pub(crate) fn may_set_expiry(bucket: &Bucket, mutation: &Mutation) -> bool {
+    let expires = |expiry: Option<Expiry>| expiry.unwrap_or_else(|| default_expiry(bucket)) != Expiry::Never;
+    match mutation {
+        Mutation::Put { value, expiry, .. } => value.is_some() && expires(*expiry),
+        Mutation::Apply(operations) => operations.iter().any(|operation| match operation {
+            TypedOp::Expire(..) | TypedOp::GetExpire(_) => true,
+            TypedOp::Set(_, options) => options.keep_ttl || expires(options.expiry),
+            TypedOp::Increment { .. } | TypedOp::AddMembers(_) | TypedOp::SetFields(_) => expires(None),
+            TypedOp::Read
+            | TypedOp::Delete
+            | TypedOp::GetDelete
+            | TypedOp::RemoveMembers(_)
+            | TypedOp::RemoveFields(_) => false,
+        }),
+    }
 }
 
 /// Returns the content that a put of `value` writes at `now_ms`. `None` is a delete and yields a tombstone.

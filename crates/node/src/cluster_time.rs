@@ -1,11 +1,11 @@
 //! Cluster time: an estimate of the current time on which a majority of the nodes agree. This module does not
 //! set any system clock.
 //!
-//! Last-writer-wins ordering and the anti-entropy cutoff need the nodes to agree on the time, and a node's
-//! wall clock can be wrong. Each node therefore asks its peers for the time and stores the result as an
-//! offset from its monotonic clock, so later jumps of its wall clock have no effect. The first nodes to meet
+//! Expiry, last-writer-wins ordering and the anti-entropy cutoff need the nodes to agree on the time, and a
+//! node's wall clock can be wrong. Each node therefore asks its peers for the time and stores the result as an
+//! offset from its monotonic clock, so a jump of its own wall clock has no effect. The first nodes to meet
 //! adopt the time that a majority of their wall clocks show. Nodes that start later adopt the cluster time
-//! from their peers.
+//! from their peers. Cluster time jumps only when all reachable wall clocks have left it.
 //!
 //! A comparison over the network is only as exact as half its round trip. A node whose wall clock agrees with
 //! its peers' wall clocks within that error therefore follows its own, so that cluster time is never worse
@@ -28,10 +28,12 @@ use crate::environment::WallClock;
 
 /// The maximum skew between two clocks that both count as correct.
 pub(crate) const SKEW_MAX: Duration = Duration::from_secs(1);
+/// The most by which the cluster times of two nodes differ, in milliseconds: twice `SKEW_MAX`.
+pub(crate) const DISAGREEMENT_MAX_MS: u64 = 2 * 1000 * SKEW_MAX.as_secs();
 /// This node's cluster time is corrected if it differs from the majority's by more than this.
 const DRIFT_MAX: Duration = Duration::from_millis(250);
 /// The most by which cluster time is moved to follow synchronised wall clocks: the largest error of a
-/// comparison. Wall clocks that jump further together are not followed.
+/// comparison. See [`corrected_time`] for wall clocks that jump further.
 const CORRECTION_MAX: Duration = Duration::from_millis(500);
 /// The resolution of the times in [`TimeResponse`].
 const RESOLUTION: Duration = Duration::from_millis(1);
@@ -39,6 +41,8 @@ const RESOLUTION: Duration = Duration::from_millis(1);
 pub(crate) const TIME_REQUEST_TIMEOUT: Duration = SKEW_MAX;
 /// The interval between synchronisation rounds once cluster time is known.
 const INTERVAL: Duration = Duration::from_secs(10);
+/// The interval while this node's wall clock is skewed, as it is when the clocks are corrected one by one.
+const SKEWED_INTERVAL: Duration = Duration::from_secs(1);
 /// The initial interval between rounds. It doubles after each round while cluster time is unknown.
 pub(crate) const FIRST_INTERVAL: Duration = Duration::from_millis(100);
 /// How long a confirmation of cluster time stays valid. See [`ClusterTime::is_confirmed`].
@@ -57,6 +61,8 @@ pub struct TimeResponse {
     pub(crate) wall_ms: u64,
     /// The node's cluster time, if known.
     pub(crate) agreed_ms: Option<u64>,
+    /// The node's cluster time as if it had never been set back, if the node has ever known cluster time.
+    pub(crate) high_water_ms: Option<u64>,
     /// The number of members known to the node that have not left, including itself.
     pub(crate) members: usize,
 }
@@ -66,7 +72,8 @@ pub struct TimeResponse {
 pub(crate) struct ClockOffsets {
     wall_us: i64,
     agreed_us: Option<i64>,
-    /// The maximum measurement error of both offsets.
+    high_water_us: Option<i64>,
+    /// The maximum measurement error of the offsets.
     error: Duration,
     members: usize,
 }
@@ -86,7 +93,7 @@ pub(crate) struct ClusterTime {
     /// Whether HLC timestamps may be issued: cluster time is known, the node is alone, or `FALLBACK_AFTER`
     /// has passed.
     is_ready: AtomicBool,
-    became_ready: Notify,
+    round_finished: Notify,
     /// Notified to start a synchronisation round immediately.
     pub(crate) sync_requested: Notify,
     /// Notified when a round confirms cluster time after it was in doubt.
@@ -97,6 +104,12 @@ pub(crate) struct ClusterTime {
 struct TimeEstimate {
     /// The offset of cluster time from the monotonic clock, if known.
     agreed_offset_us: Option<i64>,
+    /// The highest offset that cluster time has had, on this node or on a peer.
+    high_water_offset_us: Option<i64>,
+    /// The offset of this node's wall clock at the end of the last round.
+    compared_wall_us: Option<i64>,
+    /// True if this node was the only member in the last round.
+    is_alone: bool,
     /// The latest measurement of each peer's clocks.
     peer_offsets: BTreeMap<NodeId, ClockOffsets>,
     sync_state: SyncState,
@@ -124,7 +137,7 @@ impl ClusterTime {
             estimate: Mutex::default(),
             inbound_peers: Mutex::default(),
             is_ready: AtomicBool::new(false),
-            became_ready: Notify::new(),
+            round_finished: Notify::new(),
             sync_requested: Notify::new(),
             confirmed: Notify::new(),
         }
@@ -208,12 +221,56 @@ impl ClusterTime {
 
     fn agreed_us(&self) -> Option<u64> {
         let offset_us = self.estimate.lock().agreed_offset_us?;
-        Some(self.monotonic_us().saturating_add(offset_us).try_into().unwrap_or(0))
+        Some(self.time_us(offset_us))
+    }
+
+    /// Returns the time in milliseconds since the Unix epoch, if it is reliable enough to set an expiry time or
+    /// to discard expired data: the nodes have agreed on it, or this node is the only member.
+    pub(crate) fn reliable_ms(&self) -> Option<u64> {
+        if self.detect_jump() {
+            return None;
+        }
+        self.agreed_ms().or_else(|| self.estimate.lock().is_alone.then(|| self.wall_ms()))
+    }
+
+    /// Like [`ClusterTime::now_us`], but ignores corrections that have set cluster time back. Version numbers that
+    /// derive from the time use this value.
+    pub(crate) fn high_water_us(&self) -> u64 {
+        self.agreed_high_water_us().unwrap_or_else(|| self.now_us())
+    }
+
+    fn agreed_high_water_us(&self) -> Option<u64> {
+        let offset_us = self.estimate.lock().high_water_offset_us?;
+        Some(self.time_us(offset_us))
+    }
+
+    fn time_us(&self, offset_us: i64) -> u64 {
+        self.monotonic_us().saturating_add(offset_us).try_into().unwrap_or(0)
+    }
+
+    /// Returns true, and starts a round, if the wall clock has jumped since the last round. Cluster time is about
+    /// to follow if the other clocks have jumped too.
+    fn detect_jump(&self) -> bool {
+        let compared_us = self.estimate.lock().compared_wall_us;
+        let has_jumped = compared_us.is_some_and(|before| distance(before, self.own_offset_us()) > SKEW_MAX);
+        if has_jumped {
+            self.sync_requested.notify_one();
+        }
+        has_jumped
     }
 
     /// Builds this node's response to a time request. `members` is the number of members that it knows of.
     pub(crate) fn time_response(&self, me: NodeId, members: usize) -> TimeResponse {
-        TimeResponse { node: me, wall_ms: self.wall_ms(), agreed_ms: self.agreed_ms(), members }
+        // The requester may be about to follow a correction of all clocks, and this node must not lag behind it.
+        self.detect_jump();
+        let high_water_ms = self.agreed_high_water_us().map(|time_us| time_us / 1000);
+        TimeResponse {
+            node: me,
+            wall_ms: self.wall_ms(),
+            agreed_ms: self.agreed_ms(),
+            high_water_ms,
+            members,
+        }
     }
 
     /// Returns true if HLC timestamps may be issued.
@@ -223,9 +280,21 @@ impl ClusterTime {
 
     /// Waits until HLC timestamps may be issued. Returns false if `deadline` passes first.
     pub(crate) async fn wait_until_ready(&self, deadline: Instant) -> bool {
-        // Register before checking the flag, so that a notification in between is not lost.
-        let became_ready = self.became_ready.notified();
-        self.is_ready() || timeout_at(deadline, became_ready).await.is_ok()
+        self.wait_until(deadline, || self.is_ready()).await
+    }
+
+    /// Waits until `condition` holds, and checks it after each round. Returns false if `deadline` passes first.
+    pub(crate) async fn wait_until(&self, deadline: Instant, condition: impl Fn() -> bool) -> bool {
+        loop {
+            // Register before checking the condition, so that a notification in between is not lost.
+            let round_finished = self.round_finished.notified();
+            if condition() {
+                return true;
+            }
+            if timeout_at(deadline, round_finished).await.is_err() {
+                return false;
+            }
+        }
     }
 
     /// Returns how far each node's wall clock, including this node's, is ahead of cluster time, in
@@ -259,6 +328,7 @@ impl ClusterTime {
         ClockOffsets {
             wall_us: offset(response.wall_ms),
             agreed_us: response.agreed_ms.map(offset),
+            high_water_us: response.high_water_ms.map(offset),
             error,
             members: response.members,
         }
@@ -266,8 +336,12 @@ impl ClusterTime {
 
     /// Returns the pause before the next round, given that the previous pause was `last`.
     pub(crate) fn pause_after(&self, last: Duration) -> Duration {
-        if self.agreed_ms().is_some() {
-            return INTERVAL;
+        if let Some(agreed) = self.estimate.lock().agreed_offset_us {
+            return if distance(agreed, self.own_offset_us()) > SKEW_MAX {
+                SKEWED_INTERVAL
+            } else {
+                INTERVAL
+            };
         }
         // Do not sleep past the moment at which the node may fall back to its own wall clock.
         let until_fallback = FALLBACK_AFTER.saturating_sub(self.origin.elapsed()).max(FIRST_INTERVAL);
@@ -287,19 +361,26 @@ impl ClusterTime {
         let own = self.own_offset_us();
         let mut estimate = self.estimate.lock();
         let peer_times: Vec<i64> = responses.values().filter_map(|it| it.agreed_us).collect();
-        estimate.agreed_offset_us = match estimate.agreed_offset_us {
+        let walls: Vec<i64> = responses.values().map(|it| it.wall_us).chain([own]).collect();
+        let agreed = match estimate.agreed_offset_us {
             Some(agreed) => keep_or_correct(agreed, &peer_times, members),
-            None if peer_times.is_empty() => {
-                let walls = responses.values().map(|it| it.wall_us).chain([own]);
-                majority(walls, members).filter(|_| members > 1)
-            }
+            None if peer_times.is_empty() => majority(walls.iter().copied(), members).filter(|_| members > 1),
             None => majority(peer_times.iter().copied(), 0),
         };
+        estimate.agreed_offset_us =
+            agreed.map(|agreed| corrected_time(agreed, &walls, members).unwrap_or(agreed));
         let is_close =
             estimate.agreed_offset_us.is_some_and(|agreed| distance(agreed, own) <= CORRECTION_MAX);
         if is_close && is_synchronised(own, responses) {
             estimate.agreed_offset_us = Some(own);
         }
+        // Without the subtraction, measurement errors would raise the high-water mark in every round.
+        let peer_marks =
+            responses.values().filter_map(|it| Some(it.high_water_us?.saturating_sub(micros(it.error))));
+        estimate.high_water_offset_us =
+            peer_marks.chain(estimate.high_water_offset_us).chain(estimate.agreed_offset_us).max();
+        estimate.compared_wall_us = Some(own);
+        estimate.is_alone = members == 1;
         estimate.peer_offsets.extend(responses.clone());
         if matches!(estimate.sync_state, SyncState::InDoubt(since) if began >= since) && !responses.is_empty()
         {
@@ -312,8 +393,8 @@ impl ClusterTime {
         drop(estimate);
         if is_sure || self.origin.elapsed() >= FALLBACK_AFTER {
             self.is_ready.store(true, Ordering::Release);
-            self.became_ready.notify_waiters();
         }
+        self.round_finished.notify_waiters();
     }
 
     /// Drops the measurements of all nodes that are not in `others`.
@@ -380,6 +461,13 @@ fn keep_or_correct(agreed: i64, peer_times: &[i64], members: usize) -> Option<i6
     (against < peer_times.len() - against + 1).then_some(agreed)
 }
 
+/// Returns the offset to which the wall clocks have been corrected: a majority of `members` shows it, and none
+/// of `walls` still shows the cluster time `agreed`.
+fn corrected_time(agreed: i64, walls: &[i64], members: usize) -> Option<i64> {
+    majority(walls.iter().copied(), members)
+        .filter(|_| walls.iter().all(|&wall| distance(wall, agreed) > SKEW_MAX))
+}
+
 /// Finds the tightest group of `offsets` that forms a majority, and returns its median if the group spans at
 /// most `SKEW_MAX`. The majority is of `clock_count` or of the number of offsets, whichever is greater.
 fn majority(offsets: impl IntoIterator<Item = i64>, clock_count: usize) -> Option<i64> {
@@ -393,157 +481,4 @@ fn majority(offsets: impl IntoIterator<Item = i64>, clock_count: usize) -> Optio
 }
 
 #[cfg(test)]
-mod tests {
-    use std::sync::atomic::AtomicU64;
-    use std::sync::atomic::Ordering::Relaxed;
-
-    use chinwag_membership::Name;
-
-    use super::*;
-
-    const HOUR_MS: u64 = 3_600_000;
-
-    #[derive(Debug)]
-    struct ManualClock(AtomicU64);
-
-    impl WallClock for ManualClock {
-        fn now(&self) -> Duration {
-            Duration::from_millis(self.0.load(Relaxed))
-        }
-    }
-
-    fn cluster_time_at(now_ms: u64) -> (Arc<ManualClock>, ClusterTime) {
-        let wall_clock = Arc::new(ManualClock(AtomicU64::new(now_ms)));
-        (wall_clock.clone(), ClusterTime::new(wall_clock))
-    }
-
-    fn node_id(name: &str) -> NodeId {
-        Name::new(name).unwrap().id()
-    }
-
-    /// Finishes a round with these responses, each a peer's name, wall clock time and cluster time.
-    fn finish_round(cluster_time: &ClusterTime, members: usize, responses: &[(&str, u64, Option<u64>)]) {
-        let now = Instant::now();
-        let measure = |&(from, wall_ms, agreed_ms)| {
-            let node = node_id(from);
-            (node, cluster_time.measure(now, TimeResponse { node, wall_ms, agreed_ms, members }))
-        };
-        cluster_time.finish_round(now, &responses.iter().map(measure).collect(), members);
-    }
-
-    #[test]
-    fn agreement_needs_a_strict_majority_of_clocks() {
-        assert_eq!(majority([0, 3_600_000_000, 400_000], 3), Some(0));
-        assert_eq!(majority([0, 3_600_000_000], 2), None);
-        assert_eq!(majority([0, 400_000], 5), None, "of the others nothing was heard");
-        assert_eq!(majority([0, 1_000_001, 2_000_002], 3), None);
-        assert_eq!(majority([7], 0), Some(7));
-        assert_eq!(majority([], 0), None);
-    }
-
-    #[tokio::test(start_paused = true)]
-    async fn first_nodes_adopt_majority_time_and_ignore_later_wall_clock_jumps() {
-        let (wall_clock, cluster_time) = cluster_time_at(HOUR_MS);
-        finish_round(&cluster_time, 3, &[("b", 2 * HOUR_MS, None)]);
-        assert_eq!((cluster_time.now_ms(), cluster_time.agreed_ms()), (HOUR_MS, None), "two that differ");
-        assert!(!cluster_time.wait_until_ready(Instant::now()).await, "the third may know");
-        finish_round(&cluster_time, 3, &[("b", 2 * HOUR_MS, None), ("c", 2 * HOUR_MS + 300, None)]);
-        assert_eq!(cluster_time.agreed_ms(), Some(2 * HOUR_MS));
-        assert!(cluster_time.wait_until_ready(Instant::now()).await);
-        assert_eq!(
-            cluster_time.newly_skewed(node_id("a")),
-            [(node_id("a"), -3_600_000)],
-            "its own is the wrong one"
-        );
-        assert_eq!(cluster_time.newly_skewed(node_id("a")), [], "that is said once");
-
-        wall_clock.0.store(9 * HOUR_MS, Relaxed);
-        tokio::time::advance(Duration::from_secs(5)).await;
-        finish_round(&cluster_time, 3, &[]);
-        assert_eq!(cluster_time.now_ms(), 2 * HOUR_MS + 5000);
-    }
-
-    #[tokio::test(start_paused = true)]
-    async fn late_node_adopts_cluster_time_and_drift_is_corrected() {
-        let (_, cluster_time) = cluster_time_at(HOUR_MS);
-        finish_round(&cluster_time, 5, &[("b", 5 * HOUR_MS, Some(2 * HOUR_MS))]);
-        assert_eq!(cluster_time.agreed_ms(), Some(2 * HOUR_MS), "one that knows is enough");
-        let others = |time| ["b", "c", "d"].map(|member| (member, 0, Some(time)));
-        finish_round(&cluster_time, 5, &others(2 * HOUR_MS + 200));
-        assert_eq!(cluster_time.agreed_ms(), Some(2 * HOUR_MS), "that little may be the network's");
-        finish_round(&cluster_time, 5, &others(3 * HOUR_MS));
-        assert_eq!(cluster_time.agreed_ms(), Some(3 * HOUR_MS), "as after a machine stood still");
-        finish_round(&cluster_time, 5, &others(4 * HOUR_MS)[..1]);
-        assert_eq!(cluster_time.agreed_ms(), None, "one says this, one that");
-    }
-
-    #[tokio::test(start_paused = true)]
-    async fn majority_uses_largest_reported_cluster_size() {
-        for (members, agreed) in [(2, Some(HOUR_MS)), (5, None)] {
-            let (_, cluster_time) = cluster_time_at(HOUR_MS);
-            let response = TimeResponse { node: node_id("b"), wall_ms: HOUR_MS, agreed_ms: None, members };
-            let now = Instant::now();
-            cluster_time.finish_round(
-                now,
-                &BTreeMap::from([(response.node, cluster_time.measure(now, response))]),
-                2,
-            );
-            assert_eq!(cluster_time.agreed_ms(), agreed, "of {members}");
-        }
-    }
-
-    #[tokio::test(start_paused = true)]
-    async fn only_a_round_started_after_the_doubt_confirms_the_time() {
-        let (_, cluster_time) = cluster_time_at(HOUR_MS);
-        let response = TimeResponse { node: node_id("b"), wall_ms: 0, agreed_ms: Some(HOUR_MS), members: 3 };
-        let responses = || BTreeMap::from([(response.node, cluster_time.measure(Instant::now(), response))]);
-        let before = Instant::now();
-        tokio::time::advance(Duration::from_millis(1)).await;
-        assert!(!cluster_time.is_confirmed());
-        cluster_time.finish_round(before, &responses(), 3);
-        assert!(!cluster_time.is_confirmed());
-        cluster_time.finish_round(Instant::now(), &BTreeMap::new(), 3);
-        assert!(!cluster_time.is_confirmed(), "nobody answered");
-        cluster_time.finish_round(Instant::now(), &responses(), 3);
-        assert!(cluster_time.is_confirmed());
-        tokio::time::advance(CONFIRMED_FOR).await;
-        assert!(!cluster_time.is_confirmed(), "it may have stood still since");
-    }
-
-    #[tokio::test(start_paused = true)]
-    async fn a_slow_comparison_does_not_move_a_synchronised_clock() {
-        for (peer_is_ahead_by, expected) in [(0, HOUR_MS + 80), (300, HOUR_MS + 420)] {
-            let (wall_clock, cluster_time) = cluster_time_at(HOUR_MS);
-            let sent_at = Instant::now();
-            // The request waits 80 ms for a handshake, and the response takes no time.
-            tokio::time::advance(Duration::from_millis(80)).await;
-            wall_clock.0.store(HOUR_MS + 80, Relaxed);
-            let time = HOUR_MS + 80 + peer_is_ahead_by;
-            let response =
-                TimeResponse { node: node_id("b"), wall_ms: time, agreed_ms: Some(time), members: 3 };
-            cluster_time.finish_round(
-                sent_at,
-                &BTreeMap::from([(response.node, cluster_time.measure(sent_at, response))]),
-                3,
-            );
-            assert_eq!(cluster_time.agreed_ms(), Some(expected));
-        }
-    }
-
-    #[tokio::test(start_paused = true)]
-    async fn isolated_node_falls_back_to_its_wall_clock() {
-        let (_, alone) = cluster_time_at(HOUR_MS);
-        finish_round(&alone, 1, &[]);
-        assert!(alone.wait_until_ready(Instant::now()).await);
-        let (_, isolated) = cluster_time_at(HOUR_MS);
-        finish_round(&isolated, 2, &[("b", 2 * HOUR_MS, None)]);
-        assert!(
-            !isolated.wait_until_ready(Instant::now()).await,
-            "there may be others, whom it has not met yet"
-        );
-        tokio::time::advance(FALLBACK_AFTER).await;
-        finish_round(&isolated, 3, &[]);
-        assert!(isolated.wait_until_ready(Instant::now()).await);
-        assert_eq!((isolated.now_ms(), isolated.agreed_ms()), (HOUR_MS, None));
-    }
-}
+mod tests;

@@ -12,7 +12,6 @@ use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
 use tokio_util::task::task_tracker::TaskTrackerToken;
 
-use crate::buckets::Bucket;
 use crate::cluster_time::ClusterTime;
 use crate::counters::QueueHighWaterMarks;
 use crate::environment::WallClock;
@@ -65,17 +64,10 @@ impl NodeContext {
         }
     }
 
-    /// Returns this node's wall clock time in milliseconds since the Unix epoch. Values expire by this time.
-    /// Timestamps that nodes compare with each other use [`ClusterTime::now_ms`] instead.
-    pub(crate) fn now_ms(&self) -> u64 {
+    /// Returns this node's wall clock time in milliseconds since the Unix epoch, for certificates and event logs.
+    /// Every decision about stored data uses [`ClusterTime`] instead.
+    pub(crate) fn wall_ms(&self) -> u64 {
         u64::try_from(self.wall_clock.now().as_millis()).unwrap_or(u64::MAX)
-    }
-
-    /// Returns the time at which the expiry of keys in `bucket` is evaluated, in milliseconds since the Unix
-    /// epoch. Typed buckets use cluster time: a typed write drops the entries that have expired, so a single
-    /// wall clock that is ahead would destroy data.
-    pub(crate) fn expiry_clock_ms(&self, bucket: &Bucket) -> u64 {
-        if bucket.kind.is_typed() { self.cluster_time.now_ms() } else { self.now_ms() }
     }
 
     /// Calls `generate` with the node's seeded random number generator.

@@ -459,7 +459,7 @@ fn renew_certificates(
     NodeService { listeners, context, .. }: &NodeService,
     change: impl Fn(&mut CertificateSources),
 ) -> Result<(), CredentialError> {
-    let now = Duration::from_millis(context.now_ms());
+    let now = Duration::from_millis(context.wall_ms());
     listeners
         .endpoints
         .iter()

@@ -70,8 +70,18 @@ pub enum SafetyRule {
     EntryHasOwnExpiry,
     /// A change of expiry does not apply to entries that were written after the new expiry time.
     ExpirySparesLaterEntries,
-    /// A change of expiry does not apply to entries that had expired before the key was created again.
+    /// A change of expiry does not apply to entries that had already expired.
     ExpirySparesExpiredEntries,
+    /// A change of expiry does not apply to a value that was assigned or created independently.
+    ExpiryNamesLifetime,
+    /// A value that lost against a concurrent assignment expires no later than the winner.
+    LoserExpiresWithWinner,
+    /// A write keeps the entries that have expired in its coordinator's view.
+    WriteKeepsExpired,
+    /// An expired version is reclaimed only if it has expired in the current state of every replica.
+    ReplicasConfirmExpiry,
+    /// An expired version is reclaimed only if it has expired in the cluster time of every replica.
+    ReclaimInClusterTime,
     /// A key that has expired only through a change of its expiry is replaced by a tombstone before it is
     /// purged.
     TombstoneBeforePurge,

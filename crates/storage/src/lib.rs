@@ -67,15 +67,15 @@ pub use engine::{
 pub use format::RecordError;
 pub use key::{BucketId, RegisterKey, StoreKey};
 pub use store::{
-    BucketPurge, ChangeLogOffset, ChangeLogs, ColumnFamilySize, DroppedPage, ExchangeSnapshot, HintBacklog,
-    IndexPage, InspectedRecord, Inspection, InspectionFault, KeyStateChange, LossRecovery, NodeGeneration,
-    OfferResponse, PartitionPage, PurgeResult, RegisterBatch, RegisterPage, RegisterStore, ScrubStats,
-    StateExchange, StateExchangeError, StatePage, Store, StoreCounters, StoreHintError, StoreIdentity,
-    StoreMergeResult, StoreOpenError, StoreOptions, StorePutResult, StoredHint, StoredLayout, VoteIntegrity,
-    WriteError, inspect,
+    BucketPurge, ChangeLogOffset, ChangeLogs, ColumnFamilySize, DroppedPage, ExchangeSnapshot,
+    ExpiredVersions, HintBacklog, IndexPage, InspectedRecord, Inspection, InspectionFault, KeyStateChange,
+    LossRecovery, NodeGeneration, OfferResponse, PartitionPage, PurgeResult, RegisterBatch, RegisterPage,
+    RegisterStore, ScrubStats, StateExchange, StateExchangeError, StatePage, Store, StoreCounters,
+    StoreHintError, StoreIdentity, StoreMergeResult, StoreOpenError, StoreOptions, StorePutResult,
+    StoredHint, StoredLayout, VoteIntegrity, WriteError, inspect,
 };
 pub use version::{
-    Actor, Content, ContextKey, ContextTokenError, Dependencies, Dot, DotSet, Element, EntryName, HlcSource,
-    HlcTimestamp, KeyState, MergeReport, NewVersion, ReplicaClocks, SessionState, SingleDelta, StateDelta,
-    StoredSibling, TypedKey, WrittenAt,
+    Actor, Content, ContextKey, ContextTokenError, Dependencies, Dot, DotSet, Element, EntryName,
+    ExpiryChange, HlcSource, HlcTimestamp, KeyState, LifetimeId, MergeReport, NewVersion, ReplicaClocks,
+    SessionState, SingleDelta, StateDelta, StoredSibling, TypedKey, WrittenAt,
 };

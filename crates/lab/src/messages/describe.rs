@@ -107,6 +107,7 @@ fn peer_request(request: PeerRequest, names: &Names) -> (MessageTopic, String) {
         }
         PeerRequest::Time => (Cluster, "request the time".to_owned()),
         PeerRequest::ReplicaClocks { .. } => (Cluster, "request replica clocks".to_owned()),
+        PeerRequest::ConfirmExpiry { .. } => (Cluster, "ask which values have expired".to_owned()),
         PeerRequest::VoteWatermark { .. } => (Cluster, "check for a disk rollback".to_owned()),
         PeerRequest::AbandonVersions { .. } | PeerRequest::Salvage(_) => {
             (Cluster, "accept a data loss".to_owned())
@@ -163,6 +164,7 @@ fn peer_response(response: PeerResponse, names: &Names) -> String {
         }
         PeerResponse::Time(_) => "report the time".to_owned(),
         PeerResponse::ReplicaClocks(_) => "report replica clocks".to_owned(),
+        PeerResponse::ExpiryConfirmed(_) => "report which values have expired".to_owned(),
         PeerResponse::RegistersFetched(_) => "send registers".to_owned(),
         PeerResponse::RolledBack(true) => "the disk was rolled back".to_owned(),
         PeerResponse::RolledBack(false) => "no rollback".to_owned(),

@@ -169,11 +169,11 @@ impl Simulation {
         let entry = &self.nodes[name];
         match &entry.lifecycle {
             Lifecycle::Started(_) => {
-                let store = self.running_node(name)?.store();
+                let node = self.running_node(name)?;
                 Ok(StoreReader {
-                    store,
+                    store: node.store(),
                     names: &self.traffic.lock().names,
-                    now_ms: millis(entry.clock_offset.applied_to(self.cluster.wall_time())),
+                    now_ms: node.cluster_time_ms(),
                 }
                 .contents()?)
             }

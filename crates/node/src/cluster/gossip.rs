@@ -484,7 +484,7 @@ impl GossipTask {
         let by_whom = by.as_deref().map(tracing::field::display);
         tracing::info!(member = %name, %address, %generation, %incarnation, by = by_whom, "membership change: {kind}");
         Some(MemberChange {
-            at_ms: self.context.now_ms(),
+            at_ms: self.context.wall_ms(),
             kind,
             name: name.to_string(),
             address,

@@ -7,7 +7,7 @@ use bytes::Bytes;
 use chinwag_membership::NodeId;
 use chinwag_merkle::{Cutoff, ReplicaGroup, RootHashes};
 use chinwag_protocol::wire::WriteRequest;
-use chinwag_storage::{Actor, KeyState, StoreKey};
+use chinwag_storage::{Actor, ExpiredVersions, KeyState, StoreKey};
 use chinwag_topology::EpochTag;
 
 use super::wire::{
@@ -122,6 +122,22 @@ impl ReplicaRpc<'_> {
         let request = PeerRequest::ReplicaClocks { member: node, epoch_tag, actors };
         match self.send_and_wait(node, &request).await? {
             PeerResponse::ReplicaClocks(clocks) => Ok(clocks),
+            other => Err(RpcError::from_response(other)),
+        }
+    }
+
+    /// Returns, for each of `versions`, whether `node` confirms that they have expired by `horizon_ms`.
+    pub(crate) async fn confirm_expiry(
+        self,
+        node: NodeId,
+        group: ReplicaGroup,
+        epoch_tag: EpochTag,
+        horizon_ms: u64,
+        versions: Vec<ExpiredVersions>,
+    ) -> Result<Vec<bool>, RpcError> {
+        let request = PeerRequest::ConfirmExpiry { member: node, group, epoch_tag, horizon_ms, versions };
+        match self.send_and_wait(node, &request).await? {
+            PeerResponse::ExpiryConfirmed(confirmations) => Ok(confirmations),
             other => Err(RpcError::from_response(other)),
         }
     }

@@ -78,6 +78,7 @@ impl RpcError {
             | PeerResponse::Membership(_)
             | PeerResponse::RootsCompared { .. }
             | PeerResponse::EarlierCutoff(_)
+            | PeerResponse::ExpiryConfirmed(_)
             | PeerResponse::Time(_) => Self::NoResponse("unexpected response type from the peer".to_owned()),
         }
     }

@@ -14,8 +14,8 @@ use chinwag_protocol::staleness::StaleReads;
 use chinwag_protocol::typed::TypedResult;
 use chinwag_protocol::wire::{ErrorResponse, Mutation, PutResponse, RequestOptions, WriteRequest};
 use chinwag_storage::{
-    Actor, BucketId, DotSet, IndexPage, KeyState, PartitionPage, RegisterKey, RegisterPage, ReplicaClocks,
-    SingleDelta, StateDelta, StoreKey,
+    Actor, BucketId, DotSet, ExpiredVersions, IndexPage, KeyState, PartitionPage, RegisterKey, RegisterPage,
+    ReplicaClocks, SingleDelta, StateDelta, StoreKey,
 };
 use chinwag_topology::{
     AcceptorStatus, ClusterConfiguration, ConfigurationId, Epoch, EpochTag, NodeReport, ReplicaGroup,
@@ -103,6 +103,15 @@ pub enum PeerRequest {
     WriteTypedDelta { key: StoreKey, epoch_tag: EpochTag, delta: Box<StateDelta>, trace: Option<u64> },
     /// Exchanges access policies. The receiver checks that it is `member`. Since version 0.2.0.
     AccessPolicy { member: NodeId, message: Box<PolicyExchange> },
+    /// Asks a primary of `group` whether `versions` have expired by `horizon_ms`, in its current state and its
+    /// cluster time. The receiver checks that it is `member`.
+    ConfirmExpiry {
+        member: NodeId,
+        group: ReplicaGroup,
+        epoch_tag: EpochTag,
+        horizon_ms: u64,
+        versions: Vec<ExpiredVersions>,
+    },
 }
 
 impl PeerRequest {
@@ -300,6 +309,8 @@ pub enum PeerResponse {
     Applied(PutResponse, Vec<TypedResult>),
     /// The node's access policy, after it has merged the sender's.
     AccessPolicy(Box<PolicyExchange>),
+    /// For each key of the request, whether the replica confirms the expiry.
+    ExpiryConfirmed(Vec<bool>),
 }
 
 /// The settings that should be equal on all nodes: the name of each flag, and its value as text.

@@ -141,13 +141,7 @@ impl Coordinator {
         responder.respond_to_get(
             &self.outcomes,
             state.map(|state| {
-                self.build_response(
-                    location,
-                    &state,
-                    self.context.expiry_clock_ms(&location.bucket),
-                    state.context(),
-                    me,
-                )
+                self.build_response(location, &state, self.context.cluster_time.now_ms(), state.context(), me)
             }),
         );
     }
@@ -161,6 +155,19 @@ impl Coordinator {
         }
     }
 
+    /// Seals the context of a read at `now_ms`. If that time may be wrong, the context omits the siblings that seem
+    /// to have expired. Otherwise the client's next put would supersede values that the client has not seen.
+    fn seal_read_context(&self, location: &KeyLocation, state: &KeyState, now_ms: u64) -> Bytes {
+        let expired =
+            if location.bucket.kind.has_siblings() { state.expired_dots(now_ms) } else { DotSet::default() };
+        if expired.is_empty() || self.context.cluster_time.reliable_ms().is_some() {
+            return self.seal_context(location, state.context());
+        }
+        let mut context = state.context().clone();
+        context.subtract(&expired);
+        self.seal_context(location, &context)
+    }
+
     /// Builds the response to a session's read of `state`, and updates the session token. `seen` is the
     /// merged replica clock of the responding replicas.
     pub(super) fn build_session_response(
@@ -172,8 +179,7 @@ impl Coordinator {
         replicas: Option<Vec<String>>,
     ) -> Result<(GetResponse, GetExtension), ErrorResponse> {
         let SessionRead { mut session, waiting, .. } = read;
-        // A wall clock that is ahead of cluster time would expire values early for this session on all nodes.
-        let now_ms = self.context.expiry_clock_ms(&location.bucket).min(self.context.cluster_time.now_ms());
+        let now_ms = self.context.cluster_time.now_ms();
         seen.union_with(&session.superseded(location.group, state, self.replica.max_timestamp()));
         let now_ms = session.record_read(location.group, state, now_ms, self.replica.max_timestamp());
         let session = self.session_tokens.seal(&mut session);
@@ -184,7 +190,7 @@ impl Coordinator {
         Ok((GetResponse { session, waited, ..response }, extension))
     }
 
-    /// Builds the client's response from `state` at the wall clock time `now_ms`. If `replicas` is given, the
+    /// Builds the client's response from `state` at the cluster time `now_ms`. If `replicas` is given, the
     /// response includes metadata: those replicas and the dots in `seen`.
     pub(super) fn build_response(
         &self,
@@ -199,7 +205,7 @@ impl Coordinator {
         } else {
             VisibleVersions::of(state, now_ms)
         };
-        let context = self.seal_context(location, state.context());
+        let context = self.seal_read_context(location, state, now_ms);
         let metadata = replicas.map(|replicas| {
             let beyond = seen.runs().filter(|(first, _)| first.seq > 1);
             let dots =

@@ -41,6 +41,7 @@ use crate::cluster::levels::{check_zone_has_replicas, in_zone};
 use crate::cluster::view::{ClusterView, PerReplica, PreferenceList, ReplicaTarget};
 use crate::cluster::wire::{PeerRequest, PeerResponse};
 use crate::cluster::{Feature, PEER_TIMEOUT, Peers, ResponseHandler, RpcError, Topology};
+use crate::cluster_time::DISAGREEMENT_MAX_MS;
 use crate::config::Config;
 use crate::context::NodeContext;
 use crate::counters::Counter;
@@ -222,7 +223,7 @@ impl Coordinator {
                         None => Ok(self.build_response(
                             &location,
                             &state,
-                            self.context.expiry_clock_ms(&location.bucket),
+                            self.context.cluster_time.now_ms(),
                             state.context(),
                             replicas,
                         )),
@@ -453,7 +454,12 @@ impl Coordinator {
     }
 
     fn open_session(&self, token: Option<&WireSessionToken>) -> Result<Option<ActiveSession>, ErrorResponse> {
-        token.map(|token| self.session_tokens.open(token)).transpose()
+        let Some(token) = token else { return Ok(None) };
+        let mut session = self.session_tokens.open(token)?;
+        if let Some(now_ms) = self.context.cluster_time.agreed_ms() {
+            session.state.limit_read_time(now_ms.saturating_add(DISAGREEMENT_MAX_MS));
+        }
+        Ok(Some(session))
     }
 
     fn quorum_rule(

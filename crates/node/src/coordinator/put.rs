@@ -22,7 +22,7 @@ use super::quorum::WriteQuorum;
 use super::session::ActiveSession;
 use super::session_tokens::check_token_size;
 use super::{Coordinator, deadline, names, quorum_unavailable, remaining_ms};
-use crate::buckets::{BucketKind, content};
+use crate::buckets::{BucketKind, content, may_set_expiry};
 use crate::cluster::levels::{check_zone_has_replicas, in_zone};
 use crate::cluster::view::{ClusterView, PerReplica, ReplicaTarget};
 use crate::cluster::wire::WriteOutcome;
@@ -39,9 +39,12 @@ const SIBLING_ERROR_DELAY: Duration = Duration::from_millis(200);
 /// The maximum number of bytes that one write adds to a session token: an actor, a replica group, a run of
 /// dots and a timestamp, in each of its two dependency sets.
 const TOKEN_GROWTH_MAX: usize = 128;
-const CLUSTER_TIME_UNKNOWN: &str = "this node cannot timestamp a last-writer-wins write, because it has \
-    not yet synchronized its time with the cluster\n\
+const CLUSTER_TIME_UNKNOWN: &str = "this node cannot timestamp the write, because it has not yet \
+    synchronized its time with the cluster\n\
     hint: retry in a few seconds, or connect to another node";
+const CLUSTER_TIME_UNRELIABLE: &str = "this node cannot set or change a TTL, because no majority of the nodes \
+    has agreed with it on the time\n\
+    hint: connect to another node, or run `chinwag cluster status` to find unreachable nodes and wrong clocks";
 
 /// A write that the coordinator has applied to its own replica.
 pub(super) struct LocalWrite {
@@ -63,15 +66,15 @@ impl Coordinator {
         if !is_primary {
             self.non_primary_requests.increment();
         }
-        // Forward to another primary if this node's disk is full or, in an LWW bucket, cluster time is not
-        // known yet.
+        // Forward to another primary if this node's disk is full, or if the write needs cluster time and
+        // that time is not known yet.
         let is_primary = is_primary && self.accepts_writes(me);
-        if is_primary && self.knows_time(&location) {
+        if is_primary && self.check_time(&location, &put).is_ok() {
             return self.coordinate(view, location, &context, put, responder);
         }
         let Some(this) = self.this.upgrade() else { return };
         let putting = async move {
-            let time = if is_primary { this.await_time(&location).await } else { Ok(()) };
+            let time = if is_primary { this.await_time(&location, &put).await } else { Ok(()) };
             match time {
                 Ok(()) if is_primary => {
                     this.coordinate(this.peers.view(), location, &context, put, responder)
@@ -93,12 +96,12 @@ impl Coordinator {
             Ok(checked) => checked,
             Err(error) => return responder.reject(&self.outcomes, error),
         };
-        if self.knows_time(&location) {
+        if self.check_time(&location, &put).is_ok() {
             return self.coordinate(view, location, &context, put, responder);
         }
         let Some(this) = self.this.upgrade() else { return };
         let putting = async move {
-            match this.await_time(&location).await {
+            match this.await_time(&location, &put).await {
                 Ok(()) => this.coordinate(this.peers.view(), location, &context, put, responder),
                 Err(error) => responder.reject(&this.outcomes, error),
             }
@@ -279,19 +282,24 @@ impl Coordinator {
         self.peers.write_rejection_reason(node)
     }
 
-    /// Returns true if this node can timestamp a write to the key. Only last-writer-wins buckets need cluster
-    /// time.
-    fn knows_time(&self, location: &KeyLocation) -> bool {
-        !location.bucket.kind.uses_timestamps() || self.context.cluster_time.is_ready()
+    /// Fails unless this node knows the time well enough for `put`. A timestamp may come from the node's own wall
+    /// clock as a last resort. An expiry time may not, because a slow clock would make the value expire at once.
+    fn check_time(&self, location: &KeyLocation, put: &WriteRequest) -> Result<(), ErrorResponse> {
+        let cluster_time = &self.context.cluster_time;
+        if !location.bucket.kind.has_siblings() && !cluster_time.is_ready() {
+            return Err(ErrorResponse::unavailable(CLUSTER_TIME_UNKNOWN));
+        }
+        if may_set_expiry(&location.bucket, &put.mutation) && cluster_time.reliable_ms().is_none() {
+            return Err(ErrorResponse::unavailable(CLUSTER_TIME_UNRELIABLE));
+        }
+        Ok(())
     }
 
-    /// Waits until this node can timestamp a write to the key, for at most `CLUSTER_TIME_TIMEOUT`.
-    async fn await_time(&self, location: &KeyLocation) -> Result<(), ErrorResponse> {
+    /// Waits until [`Self::check_time`] succeeds, for at most `CLUSTER_TIME_TIMEOUT`.
+    async fn await_time(&self, location: &KeyLocation, put: &WriteRequest) -> Result<(), ErrorResponse> {
         let deadline = Instant::now() + CLUSTER_TIME_TIMEOUT;
-        if self.knows_time(location) || self.context.cluster_time.wait_until_ready(deadline).await {
-            return Ok(());
-        }
-        Err(ErrorResponse::unavailable(CLUSTER_TIME_UNKNOWN))
+        self.context.cluster_time.wait_until(deadline, || self.check_time(location, put).is_ok()).await;
+        self.check_time(location, put)
     }
 
     /// Returns the write quorum under `view` and the replicas to write to, from the key's preference list.
@@ -377,7 +385,7 @@ impl Coordinator {
         let mut session = self.open_session(put.session.as_ref())?;
         let written = match put.mutation {
             Mutation::Put { value, expiry, .. } if !location.bucket.kind.is_typed() => {
-                let content = content(&location.bucket, value, expiry, self.context.now_ms());
+                let content = content(&location.bucket, value, expiry, self.context.cluster_time.now_ms());
                 let dependencies = match &mut session {
                     Some(session) => self.prepare_session_put(location, session)?,
                     None => Bytes::new(),
@@ -461,6 +469,8 @@ impl Coordinator {
         let options = put.options;
         let started = self.plan_write(&view, &location, options).and_then(|(write_quorum, targets)| {
             self.check_primary(&view, &location)?;
+            // The time may have become unknown while a typed write waited for its read.
+            self.check_time(&location, &put)?;
             self.replica.trace_message(options.trace, me, TraceEvent::RequestSent);
             Ok((write_quorum, targets, self.write_local(&location, context, put)?))
         });

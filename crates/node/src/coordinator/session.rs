@@ -103,7 +103,7 @@ impl ActiveSession {
         sets.for_each(|dependencies| dependencies.add(group, version, 0, max_timestamp));
     }
 
-    /// Records the versions that the session reads at the wall clock time `now_ms`. Returns the time at which
+    /// Records the versions that the session reads at the cluster time `now_ms`. Returns the time at which
     /// expiry is evaluated for this read.
     pub(super) fn record_read(
         &mut self,

@@ -154,7 +154,7 @@ impl Coordinator {
                 vec![TypedOp::Set(value, SetOptions { expiry, ..SetOptions::default() })]
             }
         };
-        let now_ms = self.context.expiry_clock_ms(&location.bucket);
+        let now_ms = self.context.cluster_time.now_ms();
         let now_ms = session.as_ref().map_or(now_ms, |session| session.state.read_time_ms(now_ms));
         let mut replies = None;
         let stored = self.replica.put_typed(location, now_ms, |key, state| {

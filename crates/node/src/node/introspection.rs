@@ -156,6 +156,11 @@ impl Node {
         self.service.context.cluster_time.is_ready()
     }
 
+    /// Returns the time at which the node evaluates expiry, in milliseconds since the Unix epoch.
+    pub fn cluster_time_ms(&self) -> u64 {
+        self.service.context.cluster_time.now_ms()
+    }
+
     /// Returns true if this node's attempts to connect to `peer` have been failing, so that requests avoid
     /// that peer. In that case the node starts another attempt, as it does for a request.
     pub fn is_connection_failing(&self, peer: NodeId) -> bool {

@@ -69,7 +69,7 @@ impl RegisterService {
             .with_hint("check that this cluster's clocks are not behind the source cluster's clocks"));
         }
         let id = OperationId {
-            created_at_us: self.context.cluster_time.now_us(),
+            created_at_us: self.context.cluster_time.high_water_us(),
             client: self.context.with_rng(|rng| rng.random()),
         };
         let operation = RegisterOperation::RegisterUpdate(RegisterUpdate {

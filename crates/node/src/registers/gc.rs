@@ -70,7 +70,7 @@ async fn collect_group(registers: &RegisterService, group: ReplicaGroup) -> Resu
         }
         let mut page = registers.acceptor.tables.tombstones(group, after)?;
         is_clean &= page.records.is_empty();
-        let now_ms = registers.context.now_ms();
+        let now_ms = registers.context.cluster_time.now_ms();
         page.records.retain(|(_, since_ms)| now_ms.abs_diff(*since_ms) >= GRACE_MS * (rank as u64 + 1));
         for batch in page.records.chunks(CONCURRENT_MAX) {
             join_all(batch.iter().map(|(key, _)| start_collection(registers, key))).await;

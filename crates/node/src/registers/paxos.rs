@@ -254,7 +254,7 @@ impl PaxosDriver {
         if self.peers.view().is_deleted_bucket(key.bucket()) {
             return on_response(PeerResponse::EpochMismatch);
         }
-        let vote = || self.acceptor.handle_request(key, request, self.context.now_ms());
+        let vote = || self.acceptor.handle_request(key, request, self.context.cluster_time.now_ms());
         match self.topology.as_acceptor(key.group(), epoch_tag, vote) {
             Ok((acceptor, Ok((response, commit)))) => self.replica.on_durable(commit, move |durable| {
                 on_response(match durable {

@@ -68,7 +68,8 @@ impl RegisterService {
             .transpose()?;
         match &mut request.operation {
             RegisterOperation::RegisterUpdate(RegisterUpdate { id, .. }) | RegisterOperation::Resolve(id)
-                if (id.created_at_us / 1000).saturating_sub(self.context.now_ms()) > ID_AHEAD_MAX_MS =>
+                if (id.created_at_us / 1000).saturating_sub(self.context.cluster_time.now_ms())
+                    > ID_AHEAD_MAX_MS =>
             {
                 return Err(ErrorResponse::invalid("invalid operation id: its timestamp is in the future")
                     .with_hint("pass the id exactly as an earlier attempt returned it"));

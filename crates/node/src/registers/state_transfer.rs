@@ -210,14 +210,23 @@ async fn transfer_group(
             acceptor.drop_range(group, after, until.as_ref(), is_salvaged).await?;
         }
         // Rewrite the local GC watermark even if there is no source, because it may be corrupt.
-        let mut commit =
-            acceptor.merge_records(group, Vec::new(), GcWatermark::default(), registers.context.now_ms())?;
+        let mut commit = acceptor.merge_records(
+            group,
+            Vec::new(),
+            GcWatermark::default(),
+            registers.context.cluster_time.now_ms(),
+        )?;
         for (_, FetchRegistersResponse { mut page, gc_watermark, .. }) in
             pages.into_iter().filter(|(id, _)| *id != me && merged.contains(id))
         {
             let newest = registers.peers.view();
             page.records.retain(|(key, _)| !newest.is_deleted_bucket(key.bucket()));
-            commit = acceptor.merge_records(group, page.records, gc_watermark, registers.context.now_ms())?;
+            commit = acceptor.merge_records(
+                group,
+                page.records,
+                gc_watermark,
+                registers.context.cluster_time.now_ms(),
+            )?;
         }
         // After a failed commit the store rejects all writes, including the promotion to acceptor.
         commit.await.ok();
@@ -229,9 +238,14 @@ async fn transfer_group(
     if is_salvaged {
         // The lost votes may have had any version that was issued. No register changes as often as once per
         // microsecond.
-        let version = registers.context.cluster_time.now_ms().saturating_mul(1000);
+        let version = registers.context.cluster_time.high_water_us();
         acceptor
-            .raise_versions(group, version, view.placement(group).epoch(), registers.context.now_ms())
+            .raise_versions(
+                group,
+                version,
+                view.placement(group).epoch(),
+                registers.context.cluster_time.now_ms(),
+            )
             .await?;
     }
     Ok(())

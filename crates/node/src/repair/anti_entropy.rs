@@ -23,7 +23,7 @@ use tokio::time::{sleep, timeout};
 
 use super::RepairService;
 use super::exchange::{ExchangeError, ExchangeOutcome};
-use super::scrubber;
+use super::{reclamation, scrubber};
 use crate::cluster::view::ClusterView;
 use crate::cluster::wire::PeerResponse;
 use crate::cluster::{PEER_TIMEOUT, RootComparison, RpcError};
@@ -68,10 +68,6 @@ pub(super) enum RoundError {
     Exchange(#[from] ExchangeError),
 }
 
-/// The delay between a value's expiry and the purge of its record. A purge on one node takes effect on all
-/// replicas, so the delay keeps a clock that is ahead by less than this from ending a value early.
-const EXPIRY_GRACE: Duration = Duration::from_secs(60);
-
 /// Runs anti-entropy rounds until the node stops. A peer that missed a write for which no hint could be
 /// stored goes first; otherwise the peer is chosen at random.
 pub(crate) async fn run(repair: Arc<RepairService>) {
@@ -84,8 +80,13 @@ pub(crate) async fn run(repair: Arc<RepairService>) {
         peers.retain(|&peer| !repair.peers.is_connection_failing(&view, peer));
         let behind = repair.replica.first_with_missed_writes(&peers);
         let peer = behind.or_else(|| context.with_rng(|rng| peers.choose(rng).copied()));
-        let Some(peer) = peer else { continue };
-        let Some(()) = context.run_until_cancelled(background_round(&repair, peer)).await else { return };
+        let round = async {
+            if let Some(peer) = peer {
+                background_round(&repair, peer).await;
+            }
+            purge_tombstones(&repair).await;
+        };
+        let Some(()) = context.run_until_cancelled(round).await else { return };
     }
 }
 
@@ -98,7 +99,6 @@ async fn background_round(repair: &RepairService, peer: NodeId) {
         Ok(()) => repair.replica.clear_missed_writes(peer),
         Err(reason) => tracing::debug!(member = %name, %reason, "anti-entropy round failed"),
     }
-    purge_tombstones(repair).await;
     if report.keys_sent + report.keys_received > 0 {
         let RepairReport { keys_sent, keys_received, partitions_differed, .. } = report;
         tracing::info!(member = %name, partitions_differed, keys_sent, keys_received, "anti-entropy \
@@ -399,9 +399,11 @@ async fn exchange_group(
     }
 }
 
-/// Tombstone garbage collection: purges the tombstones that all primaries have seen.
+/// Tombstone garbage collection: purges the tombstones that all primaries have seen, and the keys whose
+/// expiry all primaries confirm.
 async fn purge_tombstones(repair: &RepairService) {
-    for group in repair.store.groups_with_tombstones(repair.purge_horizon_ms()) {
+    reclamation::reclaim_expired(repair).await;
+    for group in repair.store.groups_with_tombstones(reclamation::horizon_ms(repair)) {
         let Some(others) = repair.other_primary_generations(group) else { continue };
         if let Err(error) = purge_group(repair, group, &others).await {
             tracing::debug!(%error, "tombstone garbage collection failed");
@@ -416,7 +418,7 @@ async fn purge_group(
     others: &[NodeGeneration],
 ) -> Result<(), WriteError> {
     loop {
-        let purged = repair.store.purge(group, others, repair.purge_horizon_ms(), |state| {
+        let purged = repair.store.purge(group, others, reclamation::horizon_ms(repair), |state| {
             repair.replica.stable_versions.allows_purge(state)
         })?;
         repair.counters.tombstones_purged.add(purged.keys);
@@ -437,7 +439,8 @@ struct ComparedClocks {
 
 impl ComparedClocks {
     fn new(repair: &RepairService) -> Self {
-        let wanted = repair.store.groups_with_tombstones(repair.purge_horizon_ms()).into_iter().collect();
+        let wanted =
+            repair.store.groups_with_tombstones(reclamation::horizon_ms(repair)).into_iter().collect();
         Self { wanted, clocks: BTreeMap::new() }
     }
 
@@ -453,12 +456,6 @@ impl ComparedClocks {
 }
 
 impl RepairService {
-    /// Returns the wall clock time before which expired values may be purged: they have expired on every node
-    /// whose clock is within `EXPIRY_GRACE`.
-    fn purge_horizon_ms(&self) -> u64 {
-        self.context.now_ms().saturating_sub(u64::try_from(EXPIRY_GRACE.as_millis()).unwrap_or(u64::MAX))
-    }
-
     /// Returns the root digest that replicas compare. It covers all keys of the group, and the replica clock
     /// as one more entry, because exchanges also reconcile the clocks.
     fn root(

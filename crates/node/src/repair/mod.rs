@@ -8,7 +8,7 @@
 //! - `handoff` streams partitions during a rebalance.
 //! - `hints` implements hinted handoff.
 //! - `recovery` handles disk corruption, and `scrubber` verifies records and Merkle trees.
-//! - `deleted_buckets` removes the records of deleted buckets.
+//! - `deleted_buckets` removes the records of deleted buckets, and `reclamation` removes expired versions.
 //! - `on_demand` repairs the replica groups that sessions are waiting for.
 //! - `exchange_status`, `log` and `throttle` track and limit this work.
 
@@ -22,6 +22,7 @@ pub(crate) mod hints;
 pub(crate) mod log;
 pub(crate) mod on_demand;
 pub(crate) mod page;
+pub(crate) mod reclamation;
 pub(crate) mod recovery;
 pub(crate) mod scrubber;
 mod stream;

@@ -138,7 +138,7 @@ impl Replica {
         if let Some(timestamp) = state.timestamp().filter(|it| it.is_ahead_of(self.max_timestamp())) {
             return Err(self.too_far_ahead(timestamp));
         }
-        match self.store.store_hint(primary.0, key, state, self.context.now_ms()) {
+        match self.store.store_hint(primary.0, key, state, self.context.cluster_time.now_ms()) {
             Ok(hint) => Ok(hint.commit),
             Err(StoreHintError::Write(error)) => Err(error.into()),
             Err(error @ StoreHintError::Quota { .. }) => {

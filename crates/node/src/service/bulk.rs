@@ -98,7 +98,7 @@ impl NodeService {
         }
         let began = Instant::now();
         // A wall clock that is ahead must not remove keys from a backup.
-        let now_ms = self.context.now_ms().min(self.context.cluster_time.now_ms());
+        let now_ms = self.context.cluster_time.reliable_ms().unwrap_or(0);
         let mut page = merge_pages(&states, now_ms, self.replica.max_timestamp());
         page.keys.iter_mut().for_each(|exported| exported.key = self.client_key(&exported.key));
         page.is_degraded = states.len() < self.peers.view().placement(group).read_replicas().len();

@@ -212,7 +212,7 @@ impl NodeService {
                     &prefix,
                     &after,
                     limit.min(PAGE_KEYS_MAX),
-                    self.context.expiry_clock_ms(bucket),
+                    self.context.cluster_time.now_ms(),
                 );
                 ScanResponse::Index(page?)
             }

@@ -202,7 +202,7 @@ fn repair(service: &NodeService, metrics: &mut Vec<Metric>) {
 fn hints(service: &NodeService, metrics: &mut Vec<Metric>) {
     let view = service.peers.view();
     let backlogs = service.store.backlogs();
-    let now_ms = service.context.now_ms();
+    let now_ms = service.context.cluster_time.now_ms();
     let each = |value: &dyn Fn(&HintBacklog) -> u64| {
         let samples = backlogs
             .iter()

@@ -63,7 +63,7 @@ impl NodeService {
 
     fn entry(&self, key: &StoreKey, state: &KeyState, hint_for: Option<String>) -> DumpEntry {
         let parameters = &self.config.parameters;
-        let now_ms = self.context.now_ms();
+        let now_ms = self.context.cluster_time.now_ms();
         DumpEntry {
             bucket: self.peers.view().bucket_name(key),
             key: parameters.key_space.display(&key.key).into(),

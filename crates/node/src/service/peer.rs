@@ -15,7 +15,7 @@ use crate::cluster::wire::{PeerRequest, PeerResponse};
 use crate::coordinator::StalenessCounts;
 use crate::coordinator::outcomes::Responder;
 use crate::registers::state_transfer;
-use crate::repair::anti_entropy;
+use crate::repair::{anti_entropy, reclamation};
 use crate::reply::{ReplyBatch, ReplyHandle};
 
 impl NodeService {
@@ -91,6 +91,10 @@ impl NodeService {
                     node.handle_scan(epoch_tag, &bucket, scan).await
                 })
             }
+            PeerRequest::ConfirmExpiry { member, group, epoch_tag, horizon_ms, versions } => self
+                .spawn_handler_as(member, reply(), async move |node| {
+                    reclamation::handle_confirm_expiry(&node.repair, group, epoch_tag, horizon_ms, &versions)
+                }),
             PeerRequest::ChangeLogGrew(bucket) => self.spawn_handler(reply(), async move |node| {
                 node.watches.wake(bucket);
                 PeerResponse::Stored

@@ -168,7 +168,7 @@ impl NodeService {
     /// Returns true if there is more to do at once.
     fn record_some_expiries(&self) -> Result<bool, WriteError> {
         let mut has_more =
-            self.store.record_expiries(self.context.now_ms().saturating_sub(EXPIRY_DELAY_MS))?;
+            self.store.record_expiries(self.context.cluster_time.now_ms().saturating_sub(EXPIRY_DELAY_MS))?;
         for bucket in
             self.peers.view().configuration.buckets().iter().filter(|bucket| !bucket.kind.has_registers())
         {

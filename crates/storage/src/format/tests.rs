@@ -1,7 +1,9 @@
 //! Tests that pin the on-disk encoding, and check that corruption is detected.
 
 use super::*;
-use crate::version::{Actor, Content, Dot, DotSet, Element, EntryName, HlcTimestamp, KeyState};
+use crate::version::{
+    Actor, Content, Dot, DotSet, Element, EntryName, ExpiryChange, HlcTimestamp, KeyState, LifetimeId,
+};
 use proptest::prelude::*;
 
 fn hex(bytes: &[u8]) -> String {
@@ -68,13 +70,15 @@ fn timestamp_and_expiry_encoding_is_stable() {
 
 #[test]
 fn typed_element_encoding_is_stable() {
-    let entry = |name, value| Element::Entry { name, value, expires_at_ms: Some(9) };
+    let lifetime = LifetimeId(4);
+    let change = ExpiryChange { lifetime, oldest_ms: 7, newest_ms: 8, expires_at_ms: None };
+    let entry = |name, value| Element::Entry { name, value, lifetime, expires_at_ms: Some(9) };
     for (element, expected) in [
-        (entry(EntryName::String, None), "030000000109"),
-        (entry(EntryName::Member("m".into()), Some(Bytes::new())), "030001016d01000109"),
-        (entry(EntryName::Field("f".into()), Some("v".into())), "03000201660101760109"),
+        (entry(EntryName::String, None), "0300000004000000000000000109"),
+        (entry(EntryName::Member("m".into()), Some(Bytes::new())), "030001016d010004000000000000000109"),
+        (entry(EntryName::Field("f".into()), Some("v".into())), "030002016601017604000000000000000109"),
         (Element::Subtotal { base: Dot::new(Actor(5), 3), sum: -1 }, "0301050301"),
-        (Element::Expiry { since_ms: 7, expires_at_ms: None }, "03020700"),
+        (Element::Expiry(change), "03020400000000000000070800"),
     ] {
         assert_eq!(hex(&postcard::to_stdvec(&Content::Typed(element.into())).unwrap()), expected);
     }

@@ -36,11 +36,7 @@ impl ExpirySchedule {
 }
 
 fn expiry_times_ms(state: Option<&KeyState>) -> impl Iterator<Item = u64> {
-    state
-        .into_iter()
-        .flat_map(KeyState::lifetimes)
-        .filter_map(|(_, time_ms)| time_ms)
-        .filter(|&time_ms| time_ms > 0)
+    state.into_iter().flat_map(KeyState::expiry_times_ms).flatten()
 }
 
 impl Store {

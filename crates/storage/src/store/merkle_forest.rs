@@ -129,6 +129,14 @@ impl MerkleForest {
         self.history_limit.record_expiry();
     }
 
+    /// If `now_ms` is more than the history window before the previous time, returns a time at which all history
+    /// has left the window.
+    pub(super) fn end_of_history_if_set_back(&self, now_ms: u64) -> Option<u64> {
+        let previous_ms =
+            self.now_ms.filter(|previous_ms| previous_ms.saturating_sub(now_ms) > HISTORY_WINDOW_MS)?;
+        Some(previous_ms.saturating_add(FUTURE_SKEW_MAX_MS + 2 * HISTORY_WINDOW_MS))
+    }
+
     /// See [`MerkleTree::clear_history`].
     pub(super) fn clear_history(&mut self, group: ReplicaGroup) {
         if let Some(tree) = self.trees.get_mut(group) {

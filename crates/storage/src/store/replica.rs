@@ -350,6 +350,10 @@ impl StoreState {
 
     /// Sets the wall time, and forgets the recent dots that now count at every cutoff.
     pub(super) fn advance_time(&mut self, now_ms: u64) {
+        // After the time is set back, recent writes would be excluded from comparisons until it has caught up.
+        if let Some(end_ms) = self.forest.end_of_history_if_set_back(now_ms) {
+            self.advance_time(end_ms);
+        }
         self.forest.advance_time(now_ms);
         for (_, recent_dots) in self.recent_dots.iter_mut() {
             recent_dots.prune(|written_at_ms| self.forest.is_before_window(written_at_ms));

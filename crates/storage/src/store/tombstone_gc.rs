@@ -25,10 +25,8 @@
 //! That is the safe choice, because a hint or a backup may still hold the version. Such a record is still
 //! removed if a replica that has seen more has purged it.
 //!
-//! An expired version is treated like a tombstone: it stays in the record and in the Merkle tree until the
-//! record is purged under the same condition. Replicas whose wall clocks differ therefore hold the same state
-//! until one of them purges it. The others then learn from its replica clock that the version is gone, and
-//! none accepts it again.
+//! The record of an expired key is purged under the same condition, but only after every replica has confirmed
+//! the expiry (`store::reclamation`).
 //!
 //! Only [`purge`](super::Store::purge) and exchanges remove such records. The peers' clocks are kept only in
 //! memory, and are learned again after a restart.
@@ -69,7 +67,7 @@ pub struct PurgeResult {
 }
 
 impl Store {
-    /// The number of keys that are deleted, or were found expired, and still have a record.
+    /// The number of keys that are deleted and still have a record, or were found to store an expired version.
     #[must_use]
     pub fn tombstones(&self) -> u64 {
         self.lock().tombstones.count()
@@ -98,12 +96,11 @@ impl Store {
 
     /// Runs one step of tombstone garbage collection, which examines at most 256 keys of a replica group.
     ///
-    /// Purges the record of a key that is deleted or has expired by `now_ms`, if `may_purge` returns true for
-    /// its state and if the replica clocks of this store and of all `peers` include its causal context.
+    /// Purges the record of a key that is deleted, or expired and [reclaimed](Self::reclaim_expired), if `may_purge`
+    /// returns true for its state and if the replica clocks of this store and of all `peers` include its context.
     /// `peers` are the group's other replicas, in their current generations.
     ///
-    /// A purge on one replica takes effect on all. `now_ms`, in milliseconds since 1970, must therefore lag
-    /// behind the wall clock by the maximum clock skew.
+    /// A key that has not expired by `now_ms`, in milliseconds since 1970, is never purged.
     ///
     /// # Errors
     /// See [`WriteError`].
@@ -131,7 +128,6 @@ impl StoreState {
             PurgeResult { keys: 0, more: false, commit: self.engine.commit(WriteBatch::default()) };
         let Some(tombstones) = self.tombstones.0.get_mut(&group) else { return Ok(purged) };
         let Some(peer_clocks) = tombstones.clocks_of(peers) else { return Ok(purged) };
-        tombstones.collect_expired(now_ms);
         let (keys, more) = tombstones.next_keys();
         purged.more = more;
         for key in keys {
@@ -143,7 +139,7 @@ impl StoreState {
                 has_seen_all(self.clock(group)) && peer_clocks.iter().all(has_seen_all) && may_purge(state);
             without_rule!(PurgeOnlyWhenSeenByAll, let is_purgeable = true);
             if state.dead_since_ms().is_none_or(|end| end > now_ms) {
-                // The index entry was for a record that has since been found corrupt and replaced.
+                // The time was set back since the expiry was confirmed.
                 self.tombstones.update(group, &key, None, Some(state));
             } else if is_purgeable && needs_tombstone(state, now_ms) {
                 let mut deleted = state.clone();
@@ -179,9 +175,11 @@ pub(super) struct TombstoneIndex(BTreeMap<ReplicaGroup, PartitionTombstones>);
 
 #[derive(Debug, Default)]
 struct PartitionTombstones {
-    /// The keys that are deleted or have expired.
+    /// The keys that are deleted, or whose expiry every replica has confirmed.
     keys: BTreeSet<StoreKey>,
-    /// The keys that will expire, each with its expiry time in milliseconds since 1970.
+    /// The keys of which a version has expired in this replica's view.
+    expired: BTreeSet<StoreKey>,
+    /// The keys of which a version will expire, each with its first expiry time in milliseconds since 1970.
     expiring: BTreeSet<(u64, StoreKey)>,
     /// The last replica clock received from each peer, with the peer's generation at that time.
     peer_clocks: BTreeMap<u64, (NodeGeneration, DotSet)>,
@@ -199,13 +197,14 @@ impl TombstoneIndex {
         before: Option<&KeyState>,
         after: Option<&KeyState>,
     ) {
-        let end = after.and_then(KeyState::dead_since_ms);
+        let end = after.and_then(first_end_ms);
         if !self.0.contains_key(&group) && end.is_none() {
             return;
         }
         let tombstones = self.0.entry(group).or_default();
         tombstones.keys.remove(key);
-        if let Some(end) = before.and_then(KeyState::dead_since_ms) {
+        tombstones.expired.remove(key);
+        if let Some(end) = before.and_then(first_end_ms) {
             tombstones.expiring.remove(&(end, key.clone()));
         }
         match end {
@@ -215,10 +214,29 @@ impl TombstoneIndex {
             Some(end) => {
                 tombstones.expiring.insert((end, key.clone()));
             }
-            None if tombstones.keys.is_empty() && tombstones.expiring.is_empty() => {
-                drop(self.0.remove(&group))
-            }
+            None if tombstones.count() == 0 && tombstones.expiring.is_empty() => drop(self.0.remove(&group)),
             None => {}
+        }
+    }
+
+    /// Up to `limit` keys of `group` that follow `after`, and of which a version has expired by `now_ms`.
+    pub(super) fn expired_keys(
+        &mut self,
+        group: ReplicaGroup,
+        after: Option<&StoreKey>,
+        limit: usize,
+        now_ms: u64,
+    ) -> Vec<StoreKey> {
+        let Some(tombstones) = self.0.get_mut(&group) else { return Vec::new() };
+        tombstones.collect_expired(now_ms);
+        let from = after.map_or(Bound::Unbounded, Bound::Excluded);
+        tombstones.expired.range((from, Bound::Unbounded)).take(limit).cloned().collect()
+    }
+
+    /// Treats an expired key like a deleted one, until its next [`update`](Self::update).
+    pub(super) fn allow_purge(&mut self, group: ReplicaGroup, key: &StoreKey) {
+        if let Some(tombstones) = self.0.get_mut(&group) {
+            tombstones.keys.extend(tombstones.expired.take(key));
         }
     }
 
@@ -232,17 +250,27 @@ impl TombstoneIndex {
     }
 
     fn count(&self) -> u64 {
-        self.0.values().map(|tombstones| tombstones.keys.len() as u64).sum()
+        self.0.values().map(PartitionTombstones::count).sum()
     }
 }
 
+/// The time at which the first of a key's versions expires: 0 for a deleted key, and `None` if no version expires.
+fn first_end_ms(state: &KeyState) -> Option<u64> {
+    let mut times_ms = state.expiry_times_ms().peekable();
+    if times_ms.peek().is_none() { Some(0) } else { times_ms.flatten().min() }
+}
+
 impl PartitionTombstones {
-    /// Moves the keys that have expired by `now_ms` to `keys`. Returns true if `keys` is not empty.
+    fn count(&self) -> u64 {
+        (self.keys.len() + self.expired.len()) as u64
+    }
+
+    /// Moves the keys that are due by `now_ms` to `expired`. Returns true if any key is deleted or expired.
     fn collect_expired(&mut self, now_ms: u64) -> bool {
         while self.expiring.first().is_some_and(|(end, _)| *end <= now_ms) {
-            self.keys.extend(self.expiring.pop_first().map(|(_, key)| key));
+            self.expired.extend(self.expiring.pop_first().map(|(_, key)| key));
         }
-        !self.keys.is_empty()
+        self.count() > 0
     }
 
     /// The recorded replica clocks of `peers`. `None` if any of them has sent no clock in its current

@@ -24,7 +24,7 @@ pub(crate) use lww::DisplacedWrite;
 pub use session::SessionState;
 pub use state::{Content, KeyState, MergeReport, NewVersion, StoredSibling, WrittenAt};
 pub use token::{ContextKey, ContextTokenError};
-pub use typed::{Element, EntryName, TypedKey};
+pub use typed::{Element, EntryName, ExpiryChange, LifetimeId, TypedKey};
 
 use serde::{Deserialize, Serialize};
 use std::fmt;

@@ -31,7 +31,7 @@ impl KeyState {
     fn renumbered_content(&self, content: &Content, first: Dot) -> Content {
         let Content::Typed(element) = content else { return content.clone() };
         match **element {
-            Element::Entry { .. } | Element::Expiry { .. } => content.clone(),
+            Element::Entry { .. } | Element::Expiry(_) => content.clone(),
             Element::Subtotal { base, sum } => match self.siblings.binary_search_by_key(&base, |it| it.dot) {
                 Ok(index) => {
                     let base = Dot::new(first.actor, first.seq + index as u64);

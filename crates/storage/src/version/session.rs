@@ -32,6 +32,14 @@ impl SessionState {
     pub fn read_time_ms(&self, now_ms: u64) -> u64 {
         now_ms.max(self.read_dependencies.expired_ms)
     }
+
+    /// Forgets that values were seen to expire after `max_ms`, in milliseconds since 1970. Such an observation
+    /// came from a clock that was ahead.
+    pub fn limit_read_time(&mut self, max_ms: u64) {
+        for dependencies in [&mut self.read_dependencies, &mut self.write_dependencies] {
+            dependencies.expired_ms = dependencies.expired_ms.min(max_ms);
+        }
+    }
 }
 
 impl ContextKey {

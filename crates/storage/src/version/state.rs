@@ -287,8 +287,8 @@ impl KeyState {
     /// versions.
     #[must_use]
     pub fn dead_since_ms(&self) -> Option<u64> {
-        let mut ends = self.lifetimes().map(|(_, dead_since_ms)| dead_since_ms);
-        ends.next()?.and_then(|first| ends.try_fold(first, |last, end| Some(last.max(end?))))
+        let last_ms = self.expiry_times_ms().try_fold(0, |last_ms, time_ms| Some(time_ms?.max(last_ms)));
+        last_ms.filter(|_| !self.siblings.is_empty())
     }
 
     /// The write time of the newest sibling, in milliseconds since 1970; 0 if there are no siblings.

@@ -6,19 +6,16 @@
 //! case. [`TypedKey`] folds the elements into a value, and turns changes of that value into new elements.
 
 mod key;
+mod lifetime;
 
-use std::fmt;
+use std::{fmt, mem};
 
 use bytes::Bytes;
-use chinwag_safety::without_rule;
 use serde::{Deserialize, Serialize};
-use smallvec::SmallVec;
 
-use super::{Content, Dot, KeyState, StoredSibling};
+use super::{Content, Dot, StoredSibling};
 pub use key::TypedKey;
-
-/// The expiry time of an entry that does not expire, where times are compared.
-const NEVER: u64 = u64::MAX;
+pub use lifetime::{ExpiryChange, LifetimeId};
 
 /// The name of one entry in a typed value. The variant determines the type of the value.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
@@ -41,6 +38,16 @@ impl EntryName {
             Self::Member(bytes) | Self::Field(bytes) => bytes,
         }
     }
+
+    /// True if both names belong to the same type of value.
+    fn has_type_of(&self, other: &Self) -> bool {
+        mem::discriminant(self) == mem::discriminant(other)
+    }
+
+    /// True if only one of the entry's concurrent versions wins. The versions of a member do not conflict.
+    const fn has_single_winner(&self) -> bool {
+        !matches!(self, Self::Member(_))
+    }
 }
 
 /// One sibling of a typed key. All times are in milliseconds since 1970.
@@ -52,7 +59,9 @@ pub enum Element {
         name: EntryName,
         /// The assigned value. `None` for a counter that an increment created, which starts at 0.
         value: Option<Bytes>,
-        /// The key's expiry time, as the coordinator knew it.
+        /// The lifetime of the key in which the entry was written.
+        lifetime: LifetimeId,
+        /// The lifetime's expiry time, as the coordinator knew it.
         expires_at_ms: Option<u64>,
     },
     /// The sum of one actor's increments of an entry, as in a PN-counter. The actor is that of the sibling's
@@ -64,28 +73,23 @@ pub enum Element {
         /// The sum of the increments.
         sum: i128,
     },
-    /// A change of the key's expiry. It applies to every entry whose own lifetime overlaps the interval from
-    /// `since_ms` to `expires_at_ms`.
-    Expiry {
-        /// The write time of the oldest entry that the coordinator knew.
-        since_ms: u64,
-        /// The new expiry time; `None` makes the key persistent.
-        expires_at_ms: Option<u64>,
-    },
+    /// A change of the key's expiry.
+    Expiry(ExpiryChange),
 }
 
 impl Element {
     pub(super) fn value_bytes(&self) -> usize {
         match self {
             Self::Entry { name, value, .. } => name.bytes().len() + value.as_ref().map_or(0, Bytes::len),
-            Self::Subtotal { .. } | Self::Expiry { .. } => 0,
+            Self::Subtotal { .. } | Self::Expiry(_) => 0,
         }
     }
 
     /// The time from which this element, taken alone, contributes nothing to a value.
     pub(super) const fn dead_since_ms(&self) -> Option<u64> {
         match self {
-            Self::Entry { expires_at_ms, .. } | Self::Expiry { expires_at_ms, .. } => *expires_at_ms,
+            Self::Entry { expires_at_ms, .. } => *expires_at_ms,
+            Self::Expiry(change) => change.expires_at_ms,
             Self::Subtotal { .. } => Some(0),
         }
     }
@@ -104,51 +108,19 @@ impl fmt::Display for Element {
                 }
             }
             Self::Subtotal { sum, .. } => write!(f, "subtotal {sum:+}"),
-            Self::Expiry { expires_at_ms: Some(time_ms), .. } => write!(f, "expiry at {time_ms} ms"),
-            Self::Expiry { expires_at_ms: None, .. } => f.write_str("no expiry"),
+            Self::Expiry(change) => match change.expires_at_ms {
+                Some(time_ms) => write!(f, "expiry at {time_ms} ms"),
+                None => f.write_str("no expiry"),
+            },
         }
     }
 }
 
-impl KeyState {
-    fn elements(&self) -> impl Iterator<Item = (&StoredSibling, &Element)> {
-        self.siblings.iter().filter_map(|sibling| match &sibling.content {
-            Content::Typed(element) => Some((sibling, &**element)),
+impl StoredSibling {
+    fn element(&self) -> Option<&Element> {
+        match &self.content {
+            Content::Typed(element) => Some(element),
             Content::Value(_) | Content::Tombstone | Content::Expiring { .. } => None,
-        })
+        }
     }
-
-    /// Each sibling, with the time from which it holds no value: 0 if it never holds one, and `None` if its
-    /// value does not expire. For an entry of a typed key, this is the latest [`Element::Expiry`] that
-    /// applies to it, or else the entry's own expiry time.
-    pub(crate) fn lifetimes(&self) -> impl Iterator<Item = (&StoredSibling, Option<u64>)> {
-        let changes: SmallVec<[(u64, u64); 2]> = self
-            .elements()
-            .filter_map(|(_, element)| match *element {
-                Element::Expiry { since_ms, expires_at_ms } => {
-                    Some((since_ms, expires_at_ms.unwrap_or(NEVER)))
-                }
-                Element::Entry { .. } | Element::Subtotal { .. } => None,
-            })
-            .collect();
-        self.siblings.iter().map(move |sibling| {
-            let Content::Typed(element) = &sibling.content else {
-                return (sibling, sibling.content.dead_since_ms());
-            };
-            let Element::Entry { expires_at_ms, .. } = **element else { return (sibling, Some(0)) };
-            let own_ms = expires_at_ms.unwrap_or(NEVER);
-            let applicable = changes.iter().filter(|&&(since_ms, until_ms)| {
-                let is_later = sibling.written.millis() >= until_ms;
-                let is_earlier = own_ms <= since_ms;
-                without_rule!(ExpirySparesLaterEntries, let is_later = false);
-                without_rule!(ExpirySparesExpiredEntries, let is_earlier = false);
-                !is_later && !is_earlier
-            });
-            (sibling, finite(applicable.map(|&(_, until_ms)| until_ms).max().unwrap_or(own_ms)))
-        })
-    }
-}
-
-fn finite(time_ms: u64) -> Option<u64> {
-    (time_ms != NEVER).then_some(time_ms)
 }

@@ -131,6 +131,10 @@ fn expired_key_is_purged_once_all_replicas_have_seen_it_and_stays_gone() {
         record_peer_clocks(&store);
         assert_eq!((store.groups_with_tombstones(NOW_MS - 1), purged(NOW_MS - 1)), (vec![], 0), "it lives");
         assert_eq!(store.groups_with_tombstones(NOW_MS), [group(0)]);
+        assert_eq!(purged(NOW_MS), 0, "no replica has confirmed the expiry");
+        for versions in store.expired_versions(group(0), None, 1, NOW_MS).unwrap() {
+            store.reclaim_expired(&versions, NOW_MS, |_| true).unwrap();
+        }
         let restarted = NodeGeneration { generation: 99, ..PEERS[0] };
         assert_eq!(
             store.purge(group(0), &[restarted], NOW_MS, |_| true).unwrap().keys,

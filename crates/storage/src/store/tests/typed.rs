@@ -1,5 +1,6 @@
 //! Tests of typed keys on three replicas. Each safety rule has a schedule that fails without the rule.
 
+mod expiry;
 mod properties;
 
 use super::*;
@@ -29,6 +30,7 @@ impl Command {
     fn apply(self, key: &mut TypedKey) {
         let name = match self {
             Delete => return key.clear(),
+            Expire(_) if !key.exists() => return,
             Expire(time_ms) => return key.set_expiry(time_ms),
             Set(text, time_ms) => {
                 key.clear();
@@ -106,6 +108,11 @@ impl Replicas {
 
     fn purge(&self, replica: usize) {
         let store = &self.stores[replica];
+        for versions in store.expired_versions(group(0), None, 1, self.now_ms).unwrap() {
+            if self.stores.iter().all(|peer| peer.confirms_expiry(&versions, self.now_ms).unwrap()) {
+                store.reclaim_expired(&versions, self.now_ms, |_| true).unwrap();
+            }
+        }
         for (offset, peer) in (1..).zip(tombstone_gc::PEERS) {
             store.record_peer_clock(group(0), peer, &self.stores[(replica + offset) % 3].clock(group(0)));
         }
@@ -129,6 +136,10 @@ impl Replicas {
         self.seed += 1;
         self.stores[replica] = Store::open(disk, &StoreOptions { seed: self.seed, ..options() }).unwrap();
         rebuild_all_leaves(&self.stores[replica]);
+    }
+
+    fn stored_bytes(&self, replica: usize) -> usize {
+        postcard::to_stdvec(&self.state(replica)).unwrap().len()
     }
 
     /// The value on one replica, as the name and the value of each entry without a separator.
@@ -238,49 +249,12 @@ fn a_change_of_expiry_does_not_undo_a_concurrent_delete() {
     });
 }
 
-#[test]
-fn a_member_expires_with_its_set() {
-    assert_needs(SafetyRule::EntryHasOwnExpiry, &["z"], || {
-        merged(&[Add("x"), Expire(Some(10))], &[(5, B, Add("y")), (20, A, Add("z"))])
-    });
-}
-
-#[test]
-fn the_expiry_of_a_new_set_does_not_revive_members_of_an_expired_one() {
-    assert_needs(SafetyRule::ExpirySparesExpiredEntries, &["z"], || {
-        merged(
-            &[Add("x"), Expire(Some(10))],
-            &[(5, B, Add("y")), (20, A, Add("z")), (21, A, Expire(Some(40)))],
-        )
-    });
-}
-
-#[test]
-fn an_old_expiry_does_not_end_a_later_value() {
-    assert_needs(SafetyRule::ExpirySparesLaterEntries, &["8"], || {
-        merged(&[Set("7", None)], &[(5, A, Expire(Some(10))), (20, B, Set("8", None))])
-    });
-}
-
-#[test]
-fn a_purge_does_not_revive_expired_members() {
-    assert_needs(SafetyRule::TombstoneBeforePurge, &["y"], || {
-        let mut replicas = Replicas::after(&[Add("x")]);
-        replicas.run(C, Expire(Some(10)));
-        replicas.converge();
-        replicas.now_ms = 20;
-        replicas.purge(C);
-        replicas.deliver(&replicas.run(C, Add("y")).state, B);
-        replicas.value(B)
-    });
-}
-
 /// The table in `docs/concepts/data-types.md`.
 #[test]
 fn concurrent_changes_merge_as_documented() {
     let cases: [(&[Command], _, _, &[&str]); 12] = [
         (&[], Set("a", None), Set("b", None), &["b"]),
-        (&[], Set("a", None), Set("b", Some(10)), &["a"]),
+        (&[], Set("a", None), Set("b", Some(10)), &[]),
         (&[Set("a", None)], Set("b", None), Delete, &["b"]),
         (&[], Increment(1), Increment(1), &["2"]),
         (&[], Set("5", None), Increment(1), &["6"]),
@@ -310,11 +284,24 @@ fn the_size_of_a_counter_does_not_depend_on_its_increments() {
             replicas.run(index % 3, Increment(1));
         }
         replicas.converge();
-        postcard::to_stdvec(&replicas.state(A)).unwrap().len()
+        replicas.stored_bytes(A)
     });
     println!("{small} bytes after 100 increments, {large} bytes after 100,000");
     assert_eq!(replicas.value(A), ["100000"]);
     assert!(large <= 2 * small);
+}
+
+#[test]
+fn concurrent_overwrites_leave_no_losing_values() {
+    let large = "x".repeat(10_000).leak();
+    let mut replicas = Replicas::after(&[]);
+    for field in ["a", "b", "c", "d", "e"] {
+        replicas.run(A, SetField(field, large));
+        replicas.now_ms += 1;
+        replicas.run(B, SetField(field, "small"));
+        replicas.converge();
+        assert!(replicas.stored_bytes(C) < 2 * large.len(), "only the last conflict may remain");
+    }
 }
 
 #[test]

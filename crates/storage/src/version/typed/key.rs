@@ -7,8 +7,14 @@ use bytes::Bytes;
 use chinwag_safety::without_rule;
 use smallvec::{SmallVec, smallvec};
 
-use super::{Element, EntryName, NEVER, finite};
+use super::lifetime::{NEVER, REPLACED, TimedVersion, finite};
+use super::{Element, EntryName, ExpiryChange, LifetimeId};
 use crate::version::{Content, Dot, DotSet, KeyState, NewVersion};
+
+/// While expired lifetimes cannot be reclaimed, a key keeps this many of the oldest, and as many of the newest.
+const EXPIRED_LIFETIMES_KEPT: usize = 32;
+/// The size of the names and values at which a key keeps no further expired lifetime, at each of those two ends.
+const EXPIRED_BYTES_KEPT: usize = 256 << 10;
 
 /// The value of a typed key, as a map from [`EntryName`] to bytes. A string has one entry, and the members of
 /// a set have empty values.
@@ -18,82 +24,90 @@ use crate::version::{Content, Dot, DotSet, KeyState, NewVersion};
 #[derive(Debug, Clone)]
 pub struct TypedKey {
     now_ms: u64,
-    /// The concurrent versions of each entry. The version that wins is last.
-    entries: BTreeMap<EntryName, SmallVec<[EntryVersion; 1]>>,
+    /// The concurrent live versions of each entry. The version that wins is last.
+    entries: Entries,
+    /// The versions that have expired in this replica's view. A write keeps them unless it overwrites or removes
+    /// them, because another replica may have extended their lifetime.
+    expired: Entries,
+    /// The lifetime that new entries join; `None` if they begin a new lifetime.
+    lifetime: Option<LifetimeId>,
     expires_at_ms: Option<u64>,
-    /// The stored expiry changes that are still in effect.
-    expiry_dots: Vec<Dot>,
+    /// The stored changes of expiry.
+    changes: Vec<(Dot, ExpiryChange)>,
     /// True if this write changes the expiry.
     has_new_expiry: bool,
 }
 
-/// A live [`Element::Entry`] with its increments.
+type Entries = BTreeMap<EntryName, SmallVec<[EntryVersion; 1]>>;
+
+/// An [`Element::Entry`] with its increments.
 #[derive(Debug, Clone, Default)]
 struct EntryVersion {
     /// `None` if this write creates the version.
     dot: Option<Dot>,
+    /// `None` if this write begins the lifetime.
+    lifetime: Option<LifetimeId>,
     written_ms: u64,
-    expires_at_ms: Option<u64>,
+    /// The expiry time of a stored version, before this write.
+    end_ms: u64,
     value: Option<Bytes>,
     subtotals: Vec<(Dot, i128)>,
     /// The sum of this write's increments, if it has any.
     increment: Option<i128>,
 }
 
+impl EntryVersion {
+    fn is_affected_by(&self, change: &ExpiryChange) -> bool {
+        self.lifetime.is_some_and(|lifetime| change.applies_to(lifetime, self.written_ms))
+    }
+
+    /// The value to which increments are added; `None` if the version is not a counter.
+    fn start(&self) -> Option<i64> {
+        self.value.as_deref().map_or(Some(0), parse_integer)
+    }
+}
+
 impl TypedKey {
     /// Folds the siblings of `state` into the value that a reader sees at `now_ms`.
     ///
-    /// If concurrent writes gave the key different types, the latest live entry determines the type. Among
-    /// concurrent versions of one entry, the latest assigned value wins, and the increments of all versions
+    /// If concurrent writes gave the key different types, the latest entry determines the type. Among
+    /// concurrent versions of one entry, the latest assigned value wins, and the increments of all live versions
     /// are added to it.
     #[must_use]
     pub fn at(state: &KeyState, now_ms: u64) -> Self {
-        let is_live = |expires_at_ms: Option<u64>| expires_at_ms.is_none_or(|time_ms| now_ms < time_ms);
-        let mut versions = Vec::new();
         let mut subtotals = BTreeMap::<Dot, Vec<_>>::new();
-        let mut expiry_dots = Vec::new();
-        for (sibling, expires_at_ms) in state.lifetimes() {
-            let Content::Typed(element) = &sibling.content else { continue };
-            match &**element {
-                Element::Entry { name, value, .. } if is_live(expires_at_ms) => {
-                    let version = EntryVersion {
-                        dot: Some(sibling.dot),
-                        written_ms: sibling.written.millis(),
-                        expires_at_ms,
-                        value: value.clone(),
-                        ..EntryVersion::default()
-                    };
-                    versions.push((name, version));
-                }
-                Element::Subtotal { base, sum } => {
-                    subtotals.entry(*base).or_default().push((sibling.dot, *sum))
-                }
-                Element::Expiry { expires_at_ms, .. } if is_live(*expires_at_ms) => {
-                    expiry_dots.push(sibling.dot)
-                }
-                Element::Entry { .. } | Element::Expiry { .. } => {}
+        for sibling in state.siblings() {
+            if let Some(&Element::Subtotal { base, sum }) = sibling.element() {
+                subtotals.entry(base).or_default().push((sibling.dot, sum));
             }
         }
-        let latest = versions.iter().max_by_key(|(_, version)| (version.written_ms, version.dot));
-        let Some(&(latest, _)) = latest else { return Self::empty(now_ms) };
-        versions.retain(|&(name, _)| mem::discriminant(name) == mem::discriminant(latest));
-        versions.sort_by_key(|(_, version)| (version.value.is_some(), version.written_ms, version.dot));
-
-        let mut key = Self { expiry_dots, ..Self::empty(now_ms) };
-        for (name, mut version) in versions {
-            version.subtotals = version.dot.and_then(|dot| subtotals.remove(&dot)).unwrap_or_default();
+        let mut key = Self { changes: state.expiry_changes().collect(), ..Self::empty(now_ms) };
+        for TimedVersion { sibling, end_ms } in state.timed_versions() {
+            let Some(Element::Entry { name, value, lifetime, .. }) = sibling.element() else { continue };
+            let mut version = EntryVersion {
+                dot: Some(sibling.dot),
+                lifetime: Some(*lifetime),
+                written_ms: sibling.written.millis(),
+                end_ms,
+                value: value.clone(),
+                subtotals: subtotals.remove(&sibling.dot).unwrap_or_default(),
+                increment: None,
+            };
             without_rule!(
                 SubtotalNeedsBase,
                 version.subtotals.extend(mem::take(&mut subtotals).into_values().flatten())
             );
-            key.entries.entry(name.clone()).or_default().push(version);
-        }
-        key.expires_at_ms = match key.entries.get(&EntryName::String).and_then(|versions| versions.last()) {
-            Some(winner) => winner.expires_at_ms,
-            None => {
-                key.versions().map(|version| version.expires_at_ms.unwrap_or(NEVER)).max().and_then(finite)
+            if end_ms != REPLACED {
+                let entries = if now_ms < end_ms { &mut key.entries } else { &mut key.expired };
+                entries.entry(name.clone()).or_default().push(version);
             }
-        };
+        }
+        for versions in key.entries.values_mut() {
+            versions.sort_by_key(|version| {
+                (version.value.is_some(), version.end_ms, version.written_ms, version.dot)
+            });
+        }
+        key.join_longest_lifetime();
         key
     }
 
@@ -101,10 +115,26 @@ impl TypedKey {
         Self {
             now_ms,
             entries: BTreeMap::new(),
+            expired: BTreeMap::new(),
+            lifetime: None,
             expires_at_ms: None,
-            expiry_dots: Vec::new(),
+            changes: Vec::new(),
             has_new_expiry: false,
         }
+    }
+
+    /// Chooses the key's expiry time and the lifetime of new entries. Concurrent writes that each created the key
+    /// leave several live lifetimes.
+    fn join_longest_lifetime(&mut self) {
+        let winners = self.entries.values().filter_map(|versions| versions.last());
+        let Some(longest) = winners.max_by_key(|version| (version.end_ms, version.lifetime)) else { return };
+        self.expires_at_ms = finite(longest.end_ms);
+        // A change that has covered an entry from a fast clock can cover the present time after its own end.
+        self.lifetime = longest.lifetime.filter(|&lifetime| {
+            let mut applicable =
+                self.changes.iter().filter(|(_, change)| change.applies_to(lifetime, self.now_ms));
+            applicable.all(|(_, change)| self.now_ms < change.expires_at_ms.unwrap_or(NEVER))
+        });
     }
 
     /// The time at which the key is read or written.
@@ -147,6 +177,9 @@ impl TypedKey {
     /// dot even if its value stays the same, so that it survives a concurrent removal.
     pub fn insert(&mut self, name: EntryName, value: Bytes) {
         without_rule!(AddAlwaysWrites if self.get(&name).as_ref() == Some(&value), return);
+        if name.has_single_winner() {
+            self.expired.remove(&name);
+        }
         let version = self.new_version(Some(value));
         self.entries.insert(name, smallvec![version]);
     }
@@ -160,17 +193,19 @@ impl TypedKey {
         }
     }
 
-    /// Removes the known versions of an entry, and returns true if there were any. Removing the last entry
-    /// also removes the key's expiry.
+    /// Removes the known versions of an entry, and returns true if any was live. Removing the last entry also
+    /// removes the key's expiry.
     pub fn remove(&mut self, name: &EntryName) -> bool {
+        self.expired.remove(name);
         let was_present = self.entries.remove(name).is_some();
         if !self.exists() {
-            self.clear();
+            self.lifetime = None;
+            self.expires_at_ms = None;
         }
         was_present
     }
 
-    /// Removes all entries and the key's expiry.
+    /// Removes all entries, including the expired ones, and the key's expiry.
     pub fn clear(&mut self) {
         *self = Self::empty(self.now_ms);
     }
@@ -181,10 +216,7 @@ impl TypedKey {
         if expires_at_ms.is_some_and(|time_ms| time_ms <= self.now_ms) {
             return self.clear();
         }
-        // The change must apply to every known entry, even to one from a coordinator whose clock was ahead.
-        let newest_ms = self.versions().map(|version| version.written_ms).max().unwrap_or(0);
-        self.expires_at_ms = expires_at_ms.map(|time_ms| time_ms.max(newest_ms.saturating_add(1)));
-        self.expiry_dots.clear();
+        self.expires_at_ms = expires_at_ms;
         self.has_new_expiry = self.exists();
         without_rule!(
             ExpiryWritesNoValue,
@@ -193,20 +225,18 @@ impl TypedKey {
     }
 
     fn new_version(&self, value: Option<Bytes>) -> EntryVersion {
-        EntryVersion { written_ms: self.now_ms, value, ..EntryVersion::default() }
+        EntryVersion { lifetime: self.lifetime, written_ms: self.now_ms, value, ..EntryVersion::default() }
     }
 
-    fn versions(&self) -> impl Iterator<Item = &EntryVersion> {
-        self.entries.values().flatten()
-    }
-
-    /// Applies the changes to `state`, from which this value was folded, and drops every sibling that is not
-    /// part of the value. The new siblings get consecutive dots from `first` on. Returns those dots.
+    /// Applies the changes to `state`, from which this value was folded, and drops every sibling that cannot
+    /// become part of the value. The new siblings get consecutive dots from `first` on. Returns those dots.
     ///
     /// A write without new elements adds a tombstone, so that sessions have a dot to wait for. `dependencies`
     /// are stored on such a tombstone too. The next write drops it, so a key does not accumulate them.
-    pub(crate) fn write_to(self, state: &mut KeyState, first: Dot, dependencies: Bytes) -> DotSet {
+    pub(crate) fn write_to(mut self, state: &mut KeyState, first: Dot, dependencies: Bytes) -> DotSet {
         let now_ms = self.now_ms;
+        self.drop_losers();
+        self.limit_expired();
         let (mut kept, elements) = self.into_elements(first);
         kept.sort_unstable();
         state.retain(|sibling| kept.binary_search(&sibling.dot).is_ok());
@@ -224,21 +254,82 @@ impl TypedKey {
         dots
     }
 
+    /// Drops the versions that lost a conflict. A counter stays, because its increments still count.
+    fn drop_losers(&mut self) {
+        if let Some(live) = self.entries.keys().next() {
+            self.expired.retain(|name, _| name.has_type_of(live));
+        }
+        for (_, versions) in self.entries.iter_mut().filter(|(name, _)| name.has_single_winner()) {
+            let winner = versions.pop();
+            versions.retain(|loser| loser.start().is_some());
+            versions.extend(winner);
+        }
+    }
+
+    /// Bounds the size of a key that expires and is created again many times while a replica is unreachable.
+    ///
+    /// A replica can extend only a lifetime that it has received. Earlier lifetimes were reclaimed before the
+    /// outage, so the unreachable replica knows only the oldest. A replica that lags briefly knows the newest.
+    fn limit_expired(&mut self) {
+        without_rule!(WriteKeepsExpired, self.expired.clear());
+        let mut bytes_by_end = BTreeMap::<u64, usize>::new();
+        for (name, versions) in &self.expired {
+            for version in versions {
+                *bytes_by_end.entry(version.end_ms).or_default() +=
+                    name.bytes().len() + version.value.as_ref().map_or(0, Bytes::len);
+            }
+        }
+        let kept: Vec<u64> =
+            within_limits(bytes_by_end.iter()).chain(within_limits(bytes_by_end.iter().rev())).collect();
+        for versions in self.expired.values_mut() {
+            versions.retain(|version| kept.contains(&version.end_ms));
+        }
+    }
+
+    /// Returns this write's changes of expiry: one for each stored lifetime that has a live entry.
+    fn new_changes(&self) -> impl Iterator<Item = ExpiryChange> {
+        let mut write_times_ms = BTreeMap::new();
+        for version in self.entries.values().flatten().filter(|_| self.has_new_expiry) {
+            if let Some(lifetime) = version.lifetime {
+                let (oldest_ms, newest_ms) = write_times_ms.entry(lifetime).or_insert((NEVER, 0));
+                *oldest_ms = version.written_ms.min(*oldest_ms);
+                *newest_ms = version.written_ms.max(*newest_ms);
+            }
+        }
+        write_times_ms.into_iter().map(|(lifetime, (oldest_ms, newest_ms))| {
+            let has_expired =
+                self.expired.values().flatten().any(|version| version.lifetime == Some(lifetime));
+            without_rule!(ExpirySparesExpiredEntries, let has_expired = false);
+            let oldest_ms = if has_expired { oldest_ms } else { 0 };
+            ExpiryChange { lifetime, oldest_ms, newest_ms, expires_at_ms: self.expires_at_ms }
+        })
+    }
+
+    /// True if a stored change of expiry still determines when some entry expires.
+    fn needs_change(&self, change: &ExpiryChange) -> bool {
+        let affects = |entries: &Entries| entries.values().flatten().any(|it| it.is_affected_by(change));
+        if change.expires_at_ms.is_some_and(|time_ms| time_ms <= self.now_ms) {
+            affects(&self.expired)
+        } else {
+            !self.has_new_expiry && affects(&self.entries)
+        }
+    }
+
     /// Returns the dots of the stored elements that remain, and the new elements in order of their dots.
     fn into_elements(self, first: Dot) -> (Vec<Dot>, Vec<Element>) {
+        let mut new: Vec<_> = self.new_changes().map(Element::Expiry).collect();
+        let needed_changes = self.changes.iter().filter(|(_, change)| self.needs_change(change));
+        let mut kept: Vec<_> = needed_changes.map(|&(dot, _)| dot).collect();
         let expires_at_ms = self.expires_at_ms;
-        let since_ms =
-            self.versions().map(|version| version.written_ms).min().filter(|_| self.has_new_expiry);
-        let mut new = Vec::from_iter(since_ms.map(|since_ms| Element::Expiry { since_ms, expires_at_ms }));
-        let mut kept = self.expiry_dots;
         without_rule!(EntryHasOwnExpiry, let expires_at_ms = None);
-        for (name, versions) in self.entries {
-            for EntryVersion { dot, value, mut subtotals, increment, .. } in versions {
+        for (name, versions) in self.entries.into_iter().chain(self.expired) {
+            for EntryVersion { dot, lifetime, value, mut subtotals, increment, .. } in versions {
                 let next_dot = Dot::new(first.actor, first.seq + new.len() as u64);
                 let base = dot.unwrap_or(next_dot);
+                let lifetime = lifetime.unwrap_or_else(|| LifetimeId::beginning_at(first));
                 match dot {
                     Some(dot) => kept.push(dot),
-                    None => new.push(Element::Entry { name: name.clone(), value, expires_at_ms }),
+                    None => new.push(Element::Entry { name: name.clone(), value, lifetime, expires_at_ms }),
                 }
                 if let Some(increment) = increment {
                     let own = subtotals.extract_if(.., |(dot, _)| {
@@ -255,6 +346,15 @@ impl TypedKey {
     }
 }
 
+/// Takes the expiry times and sizes of expired lifetimes, and returns the times of the first few.
+fn within_limits<'a>(lifetimes: impl Iterator<Item = (&'a u64, &'a usize)>) -> impl Iterator<Item = u64> {
+    lifetimes.take(EXPIRED_LIFETIMES_KEPT).scan(0, |total_bytes, (&end_ms, bytes)| {
+        let has_space = *total_bytes < EXPIRED_BYTES_KEPT;
+        *total_bytes += bytes;
+        has_space.then_some(end_ms)
+    })
+}
+
 /// The value of an entry with these concurrent versions.
 fn resolve(versions: &[EntryVersion]) -> Bytes {
     match total(versions) {
@@ -265,7 +365,7 @@ fn resolve(versions: &[EntryVersion]) -> Bytes {
 
 /// The winning value plus all increments; `None` if that value is not an integer.
 fn total(versions: &[EntryVersion]) -> Option<i128> {
-    let start = versions.last()?.value.as_deref().map_or(Some(0), parse_integer)?;
+    let start = versions.last()?.start()?;
     let amounts = versions
         .iter()
         .flat_map(|version| version.subtotals.iter().map(|&(_, sum)| sum).chain(version.increment));

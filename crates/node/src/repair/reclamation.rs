@@ -1,0 +1,123 @@
+//! Reclamation of expired versions: asks every primary of a key to confirm the expiry, and then removes the
+//! versions from the local replica. Anti-entropy spreads the removal. The store decides what has expired.
+
+use chinwag_membership::NodeId;
+use chinwag_merkle::ReplicaGroup;
+use chinwag_safety::without_rule;
+use chinwag_storage::{ExpiredVersions, ReadError, WriteError};
+use chinwag_topology::EpochTag;
+use futures_util::future::try_join_all;
+use futures_util::stream::{self, StreamExt};
+use tokio::time::error::Elapsed;
+use tokio::time::{Instant, timeout};
+
+use super::RepairService;
+use super::anti_entropy::CONCURRENT_EXCHANGES_MAX;
+use crate::cluster::view::ClusterView;
+use crate::cluster::wire::PeerResponse;
+use crate::cluster::{PEER_TIMEOUT, RpcError};
+use crate::cluster_time::DISAGREEMENT_MAX_MS;
+use crate::foreground_load::KEYS_PER_STEP;
+
+/// The reason why the space of a replica group was not reclaimed. A later round tries again.
+#[derive(Debug, thiserror::Error)]
+pub(super) enum ReclamationError {
+    #[error(transparent)]
+    Read(#[from] ReadError),
+    #[error(transparent)]
+    Write(#[from] WriteError),
+    #[error(transparent)]
+    Rpc(#[from] RpcError),
+    #[error("request timed out")]
+    TimedOut(#[from] Elapsed),
+}
+
+/// Returns the latest expiry time that has passed on every node, or 0 if this node's time is not reliable.
+pub(super) fn horizon_ms(repair: &RepairService) -> u64 {
+    without_rule!(ReclaimInClusterTime, return repair.context.wall_ms().saturating_sub(DISAGREEMENT_MAX_MS));
+    repair.context.cluster_time.reliable_ms().map_or(0, |now_ms| now_ms.saturating_sub(DISAGREEMENT_MAX_MS))
+}
+
+/// Reclaims the expired versions in each replica group whose primaries are all reachable.
+pub(super) async fn reclaim_expired(repair: &RepairService) {
+    let groups = repair.store.groups_with_tombstones(horizon_ms(repair));
+    let reclaim = |group| async move {
+        if let Err(error) = reclaim_group(repair, group).await {
+            tracing::debug!(%error, "failed to reclaim expired values");
+        }
+    };
+    stream::iter(groups).for_each_concurrent(CONCURRENT_EXCHANGES_MAX, reclaim).await;
+}
+
+async fn reclaim_group(repair: &RepairService, group: ReplicaGroup) -> Result<(), ReclamationError> {
+    let view = repair.peers.view();
+    let Some(peers) = repair.all_other_primaries(&view, group) else { return Ok(()) };
+    let epoch_tag = view.epoch_tag(group);
+    let horizon_ms = horizon_ms(repair);
+    let rpc = repair.topology.replica_rpc();
+    let mut after = None;
+    loop {
+        let page = repair.store.expired_versions(group, after.as_ref(), KEYS_PER_STEP, horizon_ms)?;
+        let Some(last) = page.last() else { return Ok(()) };
+        after = Some(last.key.clone());
+        let requests =
+            peers.iter().map(|&peer| rpc.confirm_expiry(peer, group, epoch_tag, horizon_ms, page.clone()));
+        let responses = timeout(PEER_TIMEOUT, try_join_all(requests)).await??;
+        let began = Instant::now();
+        for (index, versions) in page.iter().enumerate() {
+            if responses.iter().all(|confirmations| confirmations.get(index) == Some(&true)) {
+                repair.store.reclaim_expired(versions, horizon_ms, |state| {
+                    repair.replica.stable_versions.allows_purge(state)
+                })?;
+            }
+        }
+        repair.charge_work(began).await;
+    }
+}
+
+/// Serves a peer's request to confirm that `versions` have expired by `horizon_ms`.
+pub(crate) fn handle_confirm_expiry(
+    repair: &RepairService,
+    group: ReplicaGroup,
+    epoch_tag: EpochTag,
+    horizon_ms: u64,
+    versions: &[ExpiredVersions],
+) -> PeerResponse {
+    if let Some(rejection) = repair.confirmation_rejection(group, epoch_tag) {
+        return rejection;
+    }
+    let has_passed = repair.context.cluster_time.reliable_ms().is_some_and(|now_ms| horizon_ms <= now_ms);
+    without_rule!(ReclaimInClusterTime, let has_passed = true);
+    if !has_passed {
+        return PeerResponse::failed("the node cannot confirm that the expiry time has passed");
+    }
+    match versions.iter().map(|versions| repair.store.confirms_expiry(versions, horizon_ms)).collect() {
+        Ok(confirmations) => PeerResponse::ExpiryConfirmed(confirmations),
+        Err(error) => PeerResponse::Failed(error.to_string()),
+    }
+}
+
+impl RepairService {
+    /// Returns the other primaries of `group`, if this node is a primary and can reach all of them.
+    pub(super) fn all_other_primaries(&self, view: &ClusterView, group: ReplicaGroup) -> Option<Vec<NodeId>> {
+        let me = self.peers.me;
+        let others = view.is_primary(group, me).then(|| view.primaries(group).filter(|&node| node != me))?;
+        others
+            .map(|node| {
+                (view.is_reachable(node) && !self.peers.is_connection_failing(view, node)).then_some(node)
+            })
+            .collect()
+    }
+
+    /// Returns the response to a request about `group`, if this node's replica cannot confirm anything.
+    pub(super) fn confirmation_rejection(
+        &self,
+        group: ReplicaGroup,
+        epoch_tag: EpochTag,
+    ) -> Option<PeerResponse> {
+        if self.peers.view().epoch_tag(group) != epoch_tag {
+            return Some(PeerResponse::EpochMismatch);
+        }
+        self.store.synced_epoch(group).is_none().then(|| PeerResponse::failed("the replica is incomplete"))
+    }
+}
