@@ -61,9 +61,13 @@ pub enum SafetyRule {
     RemovalHasDot,
     /// A counter's subtotal counts only while the entry that it incremented is live.
     SubtotalNeedsBase,
-    /// An increment replaces only the subtotal of its own actor, and never that of another node or of an
-    /// earlier generation of the same node.
+    /// An increment replaces only the subtotals of its own actor and of that actor's confirmed predecessors.
     ReplaceOwnSubtotalOnly,
+    /// A node folds the subtotals from before its restart only if no replica has seen another start of the same
+    /// data directory that the node does not remember.
+    FoldOnlyAsSoleSuccessor,
+    /// A node folds the subtotals from before its restart only after every replica has seen its new actor.
+    AnnounceBeforeFold,
     /// A change of a key's expiry does not write the key's value again.
     ExpiryWritesNoValue,
     /// Each entry stores the key's expiry time as its coordinator knew it.

@@ -106,7 +106,9 @@ fn peer_request(request: PeerRequest, names: &Names) -> (MessageTopic, String) {
             (Cluster, format!("request the registers of partition {}", group.partition))
         }
         PeerRequest::Time => (Cluster, "request the time".to_owned()),
-        PeerRequest::ReplicaClocks { .. } => (Cluster, "request replica clocks".to_owned()),
+        PeerRequest::ReplicaClocks { .. } | PeerRequest::GroupClock { .. } => {
+            (Cluster, "request replica clocks".to_owned())
+        }
         PeerRequest::ConfirmExpiry { .. } => (Cluster, "ask which values have expired".to_owned()),
         PeerRequest::VoteWatermark { .. } => (Cluster, "check for a disk rollback".to_owned()),
         PeerRequest::AbandonVersions { .. } | PeerRequest::Salvage(_) => {
@@ -163,7 +165,7 @@ fn peer_response(response: PeerResponse, names: &Names) -> String {
             format!("has the ring of epoch {}", report.configuration_id.epoch())
         }
         PeerResponse::Time(_) => "report the time".to_owned(),
-        PeerResponse::ReplicaClocks(_) => "report replica clocks".to_owned(),
+        PeerResponse::ReplicaClocks(_) | PeerResponse::GroupClock(_) => "report replica clocks".to_owned(),
         PeerResponse::ExpiryConfirmed(_) => "report which values have expired".to_owned(),
         PeerResponse::RegistersFetched(_) => "send registers".to_owned(),
         PeerResponse::RolledBack(true) => "the disk was rolled back".to_owned(),

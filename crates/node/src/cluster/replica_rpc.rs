@@ -7,7 +7,7 @@ use bytes::Bytes;
 use chinwag_membership::NodeId;
 use chinwag_merkle::{Cutoff, ReplicaGroup, RootHashes};
 use chinwag_protocol::wire::WriteRequest;
-use chinwag_storage::{Actor, ExpiredVersions, KeyState, StoreKey};
+use chinwag_storage::{Actor, DotSet, ExpiredVersions, KeyState, StoreKey};
 use chinwag_topology::EpochTag;
 
 use super::wire::{
@@ -122,6 +122,19 @@ impl ReplicaRpc<'_> {
         let request = PeerRequest::ReplicaClocks { member: node, epoch_tag, actors };
         match self.send_and_wait(node, &request).await? {
             PeerResponse::ReplicaClocks(clocks) => Ok(clocks),
+            other => Err(RpcError::from_response(other)),
+        }
+    }
+
+    /// Fetches the whole replica clock of `group` from `node`.
+    pub(crate) async fn fetch_group_clock(
+        self,
+        node: NodeId,
+        group: ReplicaGroup,
+        epoch_tag: EpochTag,
+    ) -> Result<DotSet, RpcError> {
+        match self.send_and_wait(node, &PeerRequest::GroupClock { member: node, group, epoch_tag }).await? {
+            PeerResponse::GroupClock(clock) => Ok(clock),
             other => Err(RpcError::from_response(other)),
         }
     }

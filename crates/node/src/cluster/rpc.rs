@@ -79,6 +79,7 @@ impl RpcError {
             | PeerResponse::RootsCompared { .. }
             | PeerResponse::EarlierCutoff(_)
             | PeerResponse::ExpiryConfirmed(_)
+            | PeerResponse::GroupClock(_)
             | PeerResponse::Time(_) => Self::NoResponse("unexpected response type from the peer".to_owned()),
         }
     }

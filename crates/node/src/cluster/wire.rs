@@ -112,6 +112,8 @@ pub enum PeerRequest {
         horizon_ms: u64,
         versions: Vec<ExpiredVersions>,
     },
+    /// Requests the whole replica clock of `group`. The receiver checks that it is `member`.
+    GroupClock { member: NodeId, group: ReplicaGroup, epoch_tag: EpochTag },
 }
 
 impl PeerRequest {
@@ -311,6 +313,8 @@ pub enum PeerResponse {
     AccessPolicy(Box<PolicyExchange>),
     /// For each key of the request, whether the replica confirms the expiry.
     ExpiryConfirmed(Vec<bool>),
+    /// The replica clock of the requested group.
+    GroupClock(DotSet),
 }
 
 /// The settings that should be equal on all nodes: the name of each flag, and its value as text.

@@ -181,11 +181,7 @@ impl Coordinator {
     /// Returns the dependencies of the earlier writes of a typed key, without the stable versions. The effects
     /// of those writes stay visible after the next write, which must therefore store their dependencies again.
     fn stored_dependencies(&self, state: &KeyState) -> Option<Dependencies> {
-        let encoded =
-            state.siblings().iter().map(|sibling| &sibling.dependencies).filter(|it| !it.is_empty());
-        let mut decoded = encoded.filter_map(|bytes| Dependencies::decode(bytes));
-        let mut dependencies = decoded.next()?;
-        decoded.for_each(|more| dependencies.union_with(&more));
+        let mut dependencies = state.dependencies()?;
         self.replica.stable_versions.prune(&mut dependencies);
         dependencies.epoch = dependencies.epoch.max(self.peers.view().configuration.id().epoch());
         Some(dependencies)

@@ -9,6 +9,7 @@
 //! - `hints` implements hinted handoff.
 //! - `recovery` handles disk corruption, and `scrubber` verifies records and Merkle trees.
 //! - `deleted_buckets` removes the records of deleted buckets, and `reclamation` removes expired versions.
+//! - `subtotals` shrinks counters after a restart.
 //! - `on_demand` repairs the replica groups that sessions are waiting for.
 //! - `exchange_status`, `log` and `throttle` track and limit this work.
 
@@ -26,6 +27,7 @@ pub(crate) mod reclamation;
 pub(crate) mod recovery;
 pub(crate) mod scrubber;
 mod stream;
+pub(crate) mod subtotals;
 mod throttle;
 
 use std::sync::Arc;

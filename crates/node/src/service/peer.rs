@@ -15,7 +15,7 @@ use crate::cluster::wire::{PeerRequest, PeerResponse};
 use crate::coordinator::StalenessCounts;
 use crate::coordinator::outcomes::Responder;
 use crate::registers::state_transfer;
-use crate::repair::{anti_entropy, reclamation};
+use crate::repair::{anti_entropy, reclamation, subtotals};
 use crate::reply::{ReplyBatch, ReplyHandle};
 
 impl NodeService {
@@ -95,6 +95,11 @@ impl NodeService {
                 .spawn_handler_as(member, reply(), async move |node| {
                     reclamation::handle_confirm_expiry(&node.repair, group, epoch_tag, horizon_ms, &versions)
                 }),
+            PeerRequest::GroupClock { member, group, epoch_tag } => {
+                self.spawn_handler_as(member, reply(), async move |node| {
+                    subtotals::handle_group_clock(&node.repair, group, epoch_tag).await
+                })
+            }
             PeerRequest::ChangeLogGrew(bucket) => self.spawn_handler(reply(), async move |node| {
                 node.watches.wake(bucket);
                 PeerResponse::Stored

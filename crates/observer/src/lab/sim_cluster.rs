@@ -167,6 +167,20 @@ impl SimCluster {
         Ok(report)
     }
 
+    /// Stops a node gracefully, as SIGTERM does. The node keeps its disk.
+    ///
+    /// # Errors
+    /// Fails if the node is not running.
+    pub async fn stop(&mut self, name: &str) -> Result<(), ClusterError> {
+        let node =
+            self.nodes.remove(name).ok_or_else(|| ClusterError::NoSuchNode(name.to_owned(), "stopped"))?;
+        let address = node.address();
+        shut_down(name.to_owned(), node).await;
+        self.testbed.kill_engine(name);
+        self.testbed.wait_until_released(name, address).await;
+        Ok(())
+    }
+
     /// Deletes everything that a stopped node has stored.
     ///
     /// # Errors
@@ -212,13 +226,14 @@ impl SimCluster {
     /// If all clients were dropped before, any entry indicates a bug.
     pub async fn shutdown(self) -> BTreeMap<String, usize> {
         // The nodes stop together. Otherwise, all remaining nodes would gossip about each departure.
-        let stop = |(name, node)| async move {
-            if let Err(error) = into_exclusive(node).shutdown().await {
-                tracing::warn!(%name, %error, "node did not shut down cleanly");
-            }
-        };
-        join_all(self.nodes.into_iter().map(stop)).await;
+        join_all(self.nodes.into_iter().map(|(name, node)| shut_down(name, node))).await;
         self.testbed.leaked_tasks().await
+    }
+}
+
+async fn shut_down(name: String, node: Arc<Node>) {
+    if let Err(error) = into_exclusive(node).shutdown().await {
+        tracing::warn!(%name, %error, "node did not shut down cleanly");
     }
 }
 

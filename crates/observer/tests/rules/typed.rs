@@ -210,3 +210,24 @@ async fn operations_require_a_typed_bucket_and_conditions_require_its_setting() 
         [Ok(TypedReply::Previous(None))]
     );
 }
+
+#[tokio::test(start_paused = true)]
+async fn a_hash_of_counters_does_not_grow_with_clean_restarts() {
+    const FIELDS: u8 = 20;
+    let mut cluster = ScriptedCluster::with_typed_bucket(false).await;
+    for round in 1..=4 {
+        let increments =
+            (0..FIELDS).map(|field| TypedOp::Increment { field: Some(vec![field].into()), by: 1 });
+        let replies = cluster.typed('a').apply("hash", increments).await.unwrap().replies;
+        assert_eq!(replies, vec![Ok(TypedReply::Integer(round)); FIELDS.into()]);
+        cluster.partition_only("", "").await;
+        let (_, state) = cluster.node('a').store().scan(None, 1).unwrap().states.remove(0);
+        assert_eq!(
+            state.siblings().len(),
+            2 * usize::from(FIELDS),
+            "one entry and one subtotal for each field"
+        );
+        cluster.nodes.stop("a").await.unwrap();
+        cluster.start("a").await;
+    }
+}

@@ -16,6 +16,7 @@ mod history_limit;
 mod identity;
 mod index;
 mod inspect;
+mod lineage;
 mod lww;
 mod merkle_forest;
 mod opening;
@@ -469,6 +470,7 @@ impl Store {
             tracing::debug!(refusal = %error, "failed to checkpoint the Merkle trees; the next start will \
                 rescan the changed ranges");
         }
+        self.lock().close_lineage();
         self.engine.close()
     }
 

@@ -8,6 +8,7 @@ use super::expiry::ExpirySchedule;
 use super::group_map::GroupMap;
 use super::hints::HintBacklogs;
 use super::identity::{StoreIdentity, put_identity};
+use super::lineage::Lineage;
 use super::merkle_forest::MerkleForest;
 use super::replica::{RecordLookup, StoreState};
 use super::scan::RecordCursor;
@@ -163,6 +164,7 @@ fn open_with(
         change_logs: Arc::new(ChangeLogs::open(engine.clone(), term)?),
         engine: Arc::clone(engine),
         identity: StoreIdentity { directory, generation, actor: Actor(0) },
+        lineage: Lineage::default(),
         clocks: GroupMap::new(),
         stale_clock_actors: BTreeMap::new(),
         unsaved: GroupMap::new(),
@@ -188,8 +190,8 @@ fn open_with(
         hlc: options.hlc.clone(),
     };
     inner.load_state(losses)?;
-    inner.identity.actor = inner.generate_actor();
     let mut batch = WriteBatch::default();
+    inner.open_lineage(losses.is_empty() && inner.counters.corrupt_records == 0, &mut batch)?;
     put_identity(&mut batch, &inner.identity, inner.forest.layout());
     engine.commit(batch.synced()).wait()?;
     Ok(inner)

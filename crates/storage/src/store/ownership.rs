@@ -172,10 +172,11 @@ impl StoreState {
         self.set_synced_epoch(&[(group, None)]);
         self.abort_exchanges(group);
         // The actor's sequence counter is lost with the clock, so the actor must not issue further dots.
-        let has_issued_dots = self.clock(group).highest(self.identity.actor) > 0;
+        // The last subtotals of its predecessors are dropped too.
+        let has_issued_dots = self.clock(group).actors().into_iter().any(|actor| self.is_in_lineage(actor));
         without_rule!(DropRenewsActor, let has_issued_dots = false);
         if has_issued_dots {
-            self.identity.actor = self.generate_actor();
+            self.begin_lineage();
         }
         without_rule!(DropClockFirst, return WriteBatch::default());
         self.reset_clock(group);

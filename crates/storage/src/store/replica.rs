@@ -26,6 +26,7 @@ use super::expiry::ExpirySchedule;
 use super::group_map::GroupMap;
 use super::hints::HintBacklogs;
 use super::index::IndexRebuild;
+use super::lineage::Lineage;
 use super::merkle_forest::MerkleForest;
 use super::recent_dots::RecentDots;
 use super::scan::entry_hash_of;
@@ -54,6 +55,7 @@ pub(super) struct StoreState {
     pub(super) engine: Arc<dyn Engine>,
     pub(super) change_logs: Arc<ChangeLogs>,
     pub(super) identity: StoreIdentity,
+    pub(super) lineage: Lineage,
     /// The replica clock of each group. A group without an entry has seen nothing.
     pub(super) clocks: GroupMap<DotSet>,
     /// For each group whose replica clock was reset since it was stored, the actors whose stored entries may
@@ -481,7 +483,7 @@ impl StoreState {
     pub(super) fn renew_actor(&mut self, incoming: &DotSet) {
         let actor = self.identity.actor;
         while self.identity.actor == actor || incoming.highest(self.identity.actor) > 0 {
-            self.identity.actor = self.generate_actor();
+            self.begin_lineage();
         }
         self.counters.actor_renewals += 1;
         let new_actor = self.identity.actor;
@@ -493,10 +495,14 @@ impl StoreState {
     pub(super) fn generate_actor(&mut self) -> Actor {
         loop {
             let new_actor = Actor(self.rng.next_u64());
-            if self.clocks.iter().all(|(_, clock)| clock.highest(new_actor) == 0) {
+            if !self.has_seen_actor(new_actor) {
                 return new_actor;
             }
         }
+    }
+
+    pub(super) fn has_seen_actor(&self, actor: Actor) -> bool {
+        self.clocks.iter().any(|(_, clock)| clock.highest(actor) > 0)
     }
 
     /// Writes a key's new state, or deletes its record, and updates the key cache, the Merkle tree and the

@@ -30,7 +30,10 @@ impl Store {
         let mut value = TypedKey::at(&state, now_ms);
         Ok(change(&mut value, &state).map(|dependencies| {
             let first = inner.next_dot(key);
-            let dots = value.write_to(&mut state, first, dependencies);
+            let group = inner.group_of(key);
+            let is_own = |actor| actor == first.actor || inner.lineage.may_fold(group, actor);
+            let dots = value.write_to(&mut state, first, dependencies, is_own);
+            inner.lineage.record_write(group, key, &state);
             inner.store_coordinated(key, &old, first, dots, state)
         }))
     }

@@ -10,7 +10,7 @@
 
 use std::collections::BTreeMap;
 
-use super::{Actor, Dot, DotSet, HlcTimestamp, StoredSibling};
+use super::{Actor, Dot, DotSet, HlcTimestamp, KeyState, StoredSibling};
 use bytes::Bytes;
 use chinwag_merkle::ReplicaGroup;
 use serde::de::Error as _;
@@ -152,6 +152,18 @@ impl Dependencies {
     #[must_use]
     pub fn decode(bytes: &[u8]) -> Option<Self> {
         if bytes.is_empty() { Some(Self::default()) } else { postcard::from_bytes(bytes).ok() }
+    }
+}
+
+impl KeyState {
+    /// The union of the dependencies of all siblings; `None` if no sibling has any.
+    #[must_use]
+    pub fn dependencies(&self) -> Option<Dependencies> {
+        let encoded = self.siblings.iter().map(|sibling| &sibling.dependencies).filter(|it| !it.is_empty());
+        encoded.filter_map(|bytes| Dependencies::decode(bytes)).reduce(|mut union, more| {
+            union.union_with(&more);
+            union
+        })
     }
 }
 

@@ -13,7 +13,7 @@ use std::{fmt, mem};
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
-use super::{Content, Dot, StoredSibling};
+use super::{Actor, Content, Dot, KeyState, StoredSibling};
 pub use key::TypedKey;
 pub use lifetime::{ExpiryChange, LifetimeId};
 
@@ -113,6 +113,15 @@ impl fmt::Display for Element {
                 None => f.write_str("no expiry"),
             },
         }
+    }
+}
+
+impl KeyState {
+    /// The actor of each subtotal.
+    pub(crate) fn subtotal_actors(&self) -> impl Iterator<Item = Actor> {
+        let subtotals =
+            self.siblings.iter().filter(|it| matches!(it.element(), Some(Element::Subtotal { .. })));
+        subtotals.map(|sibling| sibling.dot.actor)
     }
 }
 

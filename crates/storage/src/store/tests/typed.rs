@@ -138,6 +138,21 @@ impl Replicas {
         rebuild_all_leaves(&self.stores[replica]);
     }
 
+    /// Shuts a replica down cleanly and starts it again. Returns a copy of its disk from in between.
+    fn restart_cleanly(&mut self, replica: usize) -> Arc<MemoryEngine> {
+        self.stores[replica].lock().close_lineage();
+        let copy = self.copy_disk(replica);
+        self.restart(replica, self.copy_disk(replica));
+        copy
+    }
+
+    fn fold(&self, replica: usize) {
+        let peer_clocks = [1, 2].map(|offset| self.stores[(replica + offset) % 3].clock(group(0)));
+        for key in self.stores[replica].confirm_lineage(group(0), &peer_clocks) {
+            self.stores[replica].fold_subtotals(&key, self.now_ms).unwrap();
+        }
+    }
+
     fn stored_bytes(&self, replica: usize) -> usize {
         postcard::to_stdvec(&self.state(replica)).unwrap().len()
     }
@@ -289,6 +304,43 @@ fn the_size_of_a_counter_does_not_depend_on_its_increments() {
     println!("{small} bytes after 100 increments, {large} bytes after 100,000");
     assert_eq!(replicas.value(A), ["100000"]);
     assert!(large <= 2 * small);
+}
+
+#[test]
+fn clean_restarts_add_no_subtotals() {
+    let mut replicas = Replicas::after(&[Increment(1)]);
+    for _ in 0..60 {
+        replicas.restart_cleanly(A);
+        replicas.run(A, Increment(1));
+        replicas.converge();
+        replicas.fold(A);
+        assert_eq!(replicas.state(A).subtotal_actors().count(), 1);
+    }
+    assert_eq!(replicas.value(A), ["61"]);
+}
+
+#[test]
+fn a_directory_and_its_restored_copy_do_not_both_fold_a_subtotal() {
+    for (rule, is_connected) in
+        [(SafetyRule::FoldOnlyAsSoleSuccessor, true), (SafetyRule::AnnounceBeforeFold, false)]
+    {
+        assert_needs(rule, &["111"], || {
+            let mut replicas = Replicas::after(&[Increment(1)]);
+            let copy = replicas.restart_cleanly(A);
+            replicas.run(A, Increment(10));
+            if is_connected {
+                replicas.converge();
+            }
+            replicas.fold(A);
+            let hint = replicas.state(A);
+            replicas.restart(A, copy);
+            replicas.run(A, Increment(100));
+            replicas.converge();
+            replicas.fold(A);
+            replicas.deliver(&hint, A);
+            replicas.value(A)
+        });
+    }
 }
 
 #[test]

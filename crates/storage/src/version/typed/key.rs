@@ -9,7 +9,7 @@ use smallvec::{SmallVec, smallvec};
 
 use super::lifetime::{NEVER, REPLACED, TimedVersion, finite};
 use super::{Element, EntryName, ExpiryChange, LifetimeId};
-use crate::version::{Content, Dot, DotSet, KeyState, NewVersion};
+use crate::version::{Actor, Content, Dot, DotSet, KeyState, NewVersion};
 
 /// While expired lifetimes cannot be reclaimed, a key keeps this many of the oldest, and as many of the newest.
 const EXPIRED_LIFETIMES_KEPT: usize = 32;
@@ -233,11 +233,19 @@ impl TypedKey {
     ///
     /// A write without new elements adds a tombstone, so that sessions have a dot to wait for. `dependencies`
     /// are stored on such a tombstone too. The next write drops it, so a key does not accumulate them.
-    pub(crate) fn write_to(mut self, state: &mut KeyState, first: Dot, dependencies: Bytes) -> DotSet {
+    ///
+    /// In each counter, the subtotals of the actors for which `is_own` returns true are folded into one.
+    pub(crate) fn write_to(
+        mut self,
+        state: &mut KeyState,
+        first: Dot,
+        dependencies: Bytes,
+        is_own: impl Fn(Actor) -> bool,
+    ) -> DotSet {
         let now_ms = self.now_ms;
         self.drop_losers();
         self.limit_expired();
-        let (mut kept, elements) = self.into_elements(first);
+        let (mut kept, elements) = self.into_elements(first, is_own);
         kept.sort_unstable();
         state.retain(|sibling| kept.binary_search(&sibling.dot).is_ok());
 
@@ -316,7 +324,7 @@ impl TypedKey {
     }
 
     /// Returns the dots of the stored elements that remain, and the new elements in order of their dots.
-    fn into_elements(self, first: Dot) -> (Vec<Dot>, Vec<Element>) {
+    fn into_elements(self, first: Dot, is_own: impl Fn(Actor) -> bool) -> (Vec<Dot>, Vec<Element>) {
         let mut new: Vec<_> = self.new_changes().map(Element::Expiry).collect();
         let needed_changes = self.changes.iter().filter(|(_, change)| self.needs_change(change));
         let mut kept: Vec<_> = needed_changes.map(|&(dot, _)| dot).collect();
@@ -331,12 +339,12 @@ impl TypedKey {
                     Some(dot) => kept.push(dot),
                     None => new.push(Element::Entry { name: name.clone(), value, lifetime, expires_at_ms }),
                 }
-                if let Some(increment) = increment {
+                if increment.is_some() || subtotals.iter().filter(|(dot, _)| is_own(dot.actor)).count() > 1 {
                     let own = subtotals.extract_if(.., |(dot, _)| {
                         without_rule!(ReplaceOwnSubtotalOnly, return true);
-                        dot.actor == first.actor
+                        is_own(dot.actor)
                     });
-                    let sum = own.map(|(_, sum)| sum).fold(increment, i128::saturating_add);
+                    let sum = own.map(|(_, sum)| sum).fold(increment.unwrap_or(0), i128::saturating_add);
                     new.push(Element::Subtotal { base, sum });
                 }
                 kept.extend(subtotals.into_iter().map(|(dot, _)| dot));

@@ -17,6 +17,11 @@ enum Step {
     Exchange,
     Purge,
     Restart,
+    /// Restarts replica `A` after a clean shutdown, during which a backup may be taken.
+    CleanRestart {
+        takes_backup: bool,
+    },
+    Fold,
     /// Replaces the disk of replica `A` with its backup, and takes a new backup.
     Restore,
     Backup,
@@ -44,6 +49,8 @@ fn schedules(commands: impl Strategy<Value = Command>) -> impl Strategy<Value = 
         5 => any::<Index>().prop_map(Step::Deliver),
         3 => Just(Step::Exchange),
         3 => Just(Step::Purge),
+        2 => any::<bool>().prop_map(|takes_backup| Step::CleanRestart { takes_backup }),
+        4 => Just(Step::Fold),
         3 => select(vec![Step::Restart, Step::Backup, Step::Restore]),
     ];
     vec((A..=C, step), 5..60)
@@ -103,6 +110,16 @@ fn play(schedule: Vec<(usize, Step)>) -> (Replicas, Vec<LoggedCommand>, Vec<Arc<
             }
             Step::Purge => replicas.purge(replica),
             Step::Restart => replicas.restart(replica, replicas.copy_disk(replica)),
+            Step::CleanRestart { takes_backup } => {
+                let disk = replicas.restart_cleanly(A);
+                if takes_backup {
+                    backup = (disk, observed[A], recorded[A]);
+                }
+            }
+            Step::Fold => {
+                replicas.fold(A);
+                messages.push((replicas.state(A), recorded[A]));
+            }
             Step::Backup => backup = (replicas.copy_disk(A), observed[A], recorded[A]),
             Step::Restore => {
                 replicas.restart(A, backup.0);

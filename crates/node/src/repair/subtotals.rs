@@ -1,0 +1,65 @@
+//! Keeps counters from growing with each clean restart of a node. The store folds the subtotals from before a
+//! restart once it has checked the replica clocks of all other primaries, and this task fetches those clocks.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use chinwag_merkle::{Cutoff, ReplicaGroup};
+use chinwag_topology::EpochTag;
+use futures_util::future::try_join_all;
+use tokio::time::{Instant, sleep, timeout};
+
+use super::RepairService;
+use super::reclamation::ReclamationError;
+use crate::cluster::PEER_TIMEOUT;
+use crate::cluster::wire::PeerResponse;
+
+/// The pause between two attempts.
+const INTERVAL: Duration = Duration::from_millis(500);
+
+/// Folds subtotals until the node stops.
+pub(crate) async fn run(repair: Arc<RepairService>) {
+    let folding = async {
+        loop {
+            sleep(INTERVAL).await;
+            for group in repair.store.groups_with_unfolded_subtotals() {
+                if let Err(error) = fold_group(&repair, group).await {
+                    tracing::debug!(%error, "failed to fold the subtotals of counters");
+                }
+            }
+        }
+    };
+    repair.context.run_until_cancelled(folding).await;
+}
+
+async fn fold_group(repair: &RepairService, group: ReplicaGroup) -> Result<(), ReclamationError> {
+    let view = repair.peers.view();
+    let Some(peers) = repair.all_other_primaries(&view, group) else { return Ok(()) };
+    let rpc = repair.topology.replica_rpc();
+    let requests = peers.into_iter().map(|peer| rpc.fetch_group_clock(peer, group, view.epoch_tag(group)));
+    let clocks = timeout(PEER_TIMEOUT, try_join_all(requests)).await??;
+    for key in repair.store.confirm_lineage(group, &clocks) {
+        let began = Instant::now();
+        repair.store.fold_subtotals(&key, repair.context.cluster_time.now_ms())?;
+        repair.charge_work(began).await;
+    }
+    Ok(())
+}
+
+/// Serves a peer's request for the replica clock of `group`, once that clock is durable.
+pub(crate) async fn handle_group_clock(
+    repair: &RepairService,
+    group: ReplicaGroup,
+    epoch_tag: EpochTag,
+) -> PeerResponse {
+    if let Some(rejection) = repair.confirmation_rejection(group, epoch_tag) {
+        return rejection;
+    }
+    let Some((_, clock)) = repair.store.root(group, Cutoff::NONE) else {
+        return PeerResponse::failed("the node is still rebuilding the replica clock");
+    };
+    match repair.store.barrier().await {
+        Ok(()) => PeerResponse::GroupClock(clock),
+        Err(error) => PeerResponse::Failed(error.to_string()),
+    }
+}
