@@ -184,6 +184,7 @@ fn exchange_frame(frame: ExchangeFrame, names: &Names) -> String {
         ExchangeFrame::Accepted { .. } => "ready".to_owned(),
         ExchangeFrame::Busy => "busy with another exchange".to_owned(),
         ExchangeFrame::Tree(_) | ExchangeFrame::Collision(_) => "compare hashes within the tree".to_owned(),
+        ExchangeFrame::StatesPart(_) => "send a part of a large key".to_owned(),
         ExchangeFrame::States(page) => {
             let states = decode_state_page(&page).unwrap_or_default();
             let keys = states

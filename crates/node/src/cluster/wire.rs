@@ -358,6 +358,8 @@ pub enum ExchangeFrame {
     Tree(MerkleMessage),
     /// A page of full key states for the other side to merge.
     States(Bytes),
+    /// The beginning of a page that is too long for one frame. The next `States` frame has the end of the page.
+    StatesPart(Bytes),
     /// Ends a page of offered states. The other side responds with its own versions of the keys that differ:
     /// any number of `States` and `Purged` frames, then `EndOfResponse`.
     EndOfOffer,

@@ -61,10 +61,9 @@ pub(crate) enum ExchangeError {
     Ended,
     #[error("request timed out")]
     Timeout,
-    #[error(
-        "cannot repair a key until a client merges its siblings: their total size of {0} bytes exceeds \
-         the message size limit"
-    )]
+    #[error("cannot repair the key \"{}\" until a client deletes it or merges its siblings: it has about {bytes} bytes", .key.escape_ascii())]
+    KeyTooLarge { key: Bytes, bytes: usize },
+    #[error("a message of {0} bytes exceeds the size limit")]
     TooLong(usize),
     #[error(transparent)]
     Decode(#[from] DecodeError),
@@ -344,6 +343,7 @@ impl ExchangeContext {
                 ExchangeFrame::Open { .. }
                 | ExchangeFrame::Accepted { .. }
                 | ExchangeFrame::Busy
+                | ExchangeFrame::StatesPart(_)
                 | ExchangeFrame::Purged(_)
                 | ExchangeFrame::EndOfResponse => return Err(ExchangeError::UnexpectedFrame),
             }

@@ -6,11 +6,15 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use chinwag_membership::Partitioner;
-use chinwag_protocol::codec::{self, MESSAGE_BYTES_MAX};
+use chinwag_protocol::codec;
 use chinwag_storage::{BucketId, KeyState, StoreKey};
-use lz4_flex::block::{compress_prepend_size, decompress, uncompressed_size};
+use lz4_flex::block::{compress_prepend_size, decompress, get_maximum_output_size, uncompressed_size};
 
 use super::exchange::ExchangeError;
+
+/// The maximum size of a page, before and after compression. Each coordinator limits the size of a key, but the
+/// writes of up to 15 isolated coordinators can merge into one state.
+pub(super) const PAGE_BYTES_LIMIT: usize = 256 << 20;
 
 /// Keys with their states.
 pub(super) type KeyStates = Vec<(StoreKey, Arc<KeyState>)>;
@@ -26,15 +30,17 @@ pub(super) fn pack(states: KeyStates) -> Result<Bytes, ExchangeError> {
     let entry = |(StoreKey { bucket, position, key }, state)| {
         (bucket, Some(position).filter(|&position| position != md5(&key)), key, state)
     };
+    // A page ends with the key that fills it.
+    let last_key = states.last().map(|(key, _)| key.key.clone()).unwrap_or_default();
     let bytes = codec::encode(&states.into_iter().map(entry).collect::<Vec<PageEntry>>());
-    if bytes.len() > MESSAGE_BYTES_MAX {
-        return Err(ExchangeError::TooLong(bytes.len()));
+    if get_maximum_output_size(bytes.len()) >= PAGE_BYTES_LIMIT {
+        return Err(ExchangeError::KeyTooLarge { key: last_key, bytes: bytes.len() });
     }
     Ok(compress_prepend_size(&bytes).into())
 }
 
 pub(super) fn unpack(packed: &[u8]) -> Result<KeyStates, ExchangeError> {
-    let sized = uncompressed_size(packed).ok().filter(|(size, _)| *size <= MESSAGE_BYTES_MAX);
+    let sized = uncompressed_size(packed).ok().filter(|(size, _)| *size <= PAGE_BYTES_LIMIT);
     let bytes =
         sized.and_then(|(size, rest)| decompress(rest, size).ok()).ok_or(ExchangeError::MalformedPage)?;
     let state = |(bucket, position, key, state): PageEntry| {
@@ -60,9 +66,7 @@ mod tests {
         let packed = pack(states.clone()).unwrap();
         assert_eq!(unpack(&packed).unwrap(), states);
         assert!((0..packed.len()).all(|length| unpack(&packed[..length]).unwrap_err().is_protocol_error()));
-        assert!(matches!(
-            unpack(&compress_prepend_size(&vec![0; MESSAGE_BYTES_MAX + 1])),
-            Err(ExchangeError::MalformedPage)
-        ));
+        let too_long = u32::try_from(PAGE_BYTES_LIMIT + 1).unwrap().to_le_bytes();
+        assert!(matches!(unpack(&[&too_long, &packed[4..]].concat()), Err(ExchangeError::MalformedPage)));
     }
 }

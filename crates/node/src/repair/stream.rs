@@ -9,7 +9,7 @@ use futures_util::stream::{self, BoxStream, StreamExt};
 use tokio::time::timeout;
 
 use super::exchange::ExchangeError;
-use super::page::{self, KeyStates};
+use super::page::{self, KeyStates, PAGE_BYTES_LIMIT};
 use super::throttle::RepairThrottle;
 use crate::cluster::wire::ExchangeFrame;
 
@@ -17,6 +17,8 @@ use crate::cluster::wire::ExchangeFrame;
 const STEP_TIMEOUT: Duration = Duration::from_secs(30);
 /// The call number of all frames after the opening one.
 const CALL: u64 = 1;
+/// The most bytes of a page that one frame carries.
+const PART_BYTES: usize = 4 << 20;
 
 pub(super) type InboundFrames = BoxStream<'static, Result<Frame, FrameError>>;
 
@@ -48,7 +50,14 @@ impl<'a> ExchangeStream<'a> {
     }
 
     pub(super) async fn send_states(&mut self, states: KeyStates) -> Result<(), ExchangeError> {
-        if states.is_empty() { Ok(()) } else { self.send(&ExchangeFrame::States(page::pack(states)?)).await }
+        if states.is_empty() {
+            return Ok(());
+        }
+        let mut page = page::pack(states)?;
+        while page.len() > PART_BYTES {
+            self.send(&ExchangeFrame::StatesPart(page.split_to(PART_BYTES))).await?;
+        }
+        self.send(&ExchangeFrame::States(page)).await
     }
 
     /// Sends a frame once the repair throttle allows it.
@@ -62,7 +71,24 @@ impl<'a> ExchangeStream<'a> {
         Ok(self.writer.send(Frame { call: CALL, body }).await?)
     }
 
+    /// Receives the next frame. The parts of a long page are returned as one `States` frame.
     pub(super) async fn next(&mut self) -> Result<ExchangeFrame, ExchangeError> {
+        let mut page = Vec::new();
+        while page.len() <= PAGE_BYTES_LIMIT {
+            match self.receive().await? {
+                ExchangeFrame::StatesPart(part) => page.extend_from_slice(&part),
+                frame if page.is_empty() => return Ok(frame),
+                ExchangeFrame::States(end) => {
+                    page.extend_from_slice(&end);
+                    return Ok(ExchangeFrame::States(page.into()));
+                }
+                _ => return Err(ExchangeError::UnexpectedFrame),
+            }
+        }
+        Err(ExchangeError::MalformedPage)
+    }
+
+    async fn receive(&mut self) -> Result<ExchangeFrame, ExchangeError> {
         match timeout(STEP_TIMEOUT, self.frames.next()).await {
             Ok(frame) => {
                 let body = frame.ok_or(ExchangeError::Ended)??.body;

@@ -19,7 +19,7 @@ pub(crate) enum ReplicaWriteError {
     /// The store rejected the write, and changed nothing.
     #[error(transparent)]
     Store(#[from] WriteError),
-    /// The hints for the primary have reached their quota. Nothing was changed.
+    /// The hints for the primary have reached their quota, or this hint is too large. Nothing was changed.
     #[error(transparent)]
     HintQuota(StoreHintError),
     /// The version's timestamp is too far in the future, by this much.
@@ -141,7 +141,7 @@ impl Replica {
         match self.store.store_hint(primary.0, key, state, self.context.cluster_time.now_ms()) {
             Ok(hint) => Ok(hint.commit),
             Err(StoreHintError::Write(error)) => Err(error.into()),
-            Err(error @ StoreHintError::Quota { .. }) => {
+            Err(error @ (StoreHintError::Quota { .. } | StoreHintError::TooLarge(_))) => {
                 self.missed_writes.lock().insert(primary);
                 Err(ReplicaWriteError::HintQuota(error))
             }

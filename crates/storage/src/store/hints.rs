@@ -50,6 +50,10 @@ pub enum StoreHintError {
         /// The quota in bytes.
         quota: u64,
     },
+    /// The hint could never be delivered, because its state is [oversized](KeyState::is_oversized). Anti-entropy
+    /// delivers the write.
+    #[error("the key \"{}\" is too large for a hint", .0.escape_ascii())]
+    TooLarge(Bytes),
     /// The write failed; see [`WriteError`].
     #[error(transparent)]
     Write(#[from] WriteError),
@@ -156,6 +160,9 @@ impl StoreState {
                 state: Arc::new(hint.state),
                 commit: self.engine.commit(WriteBatch::default()),
             });
+        }
+        if hint.state.is_oversized() {
+            return Err(StoreHintError::TooLarge(key.key.clone()));
         }
         let record = format::encode_record(ColumnFamily::Hints, &raw_key, &hint);
         let new_size = size(&raw_key, &record);

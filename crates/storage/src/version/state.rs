@@ -324,6 +324,13 @@ impl KeyState {
         size_of::<DotSet>() + contents + self.context.runs().len() * RUN
     }
 
+    /// True if the state has more than 11 MiB, so that it may not fit into one message together with a page of other
+    /// keys. Only concurrent writes can make a key this large.
+    #[must_use]
+    pub fn is_oversized(&self) -> bool {
+        self.weight() > 11 << 20
+    }
+
     /// True if one of the siblings has this dot.
     pub(crate) fn has(&self, dot: Dot) -> bool {
         let index = self.siblings.partition_point(|sibling| sibling.dot < dot);

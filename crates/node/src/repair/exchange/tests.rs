@@ -113,6 +113,18 @@ async fn large_response_to_a_small_offer_is_paged() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn key_that_exceeds_the_message_size_limit_is_repaired() {
+    let a = new_replica(1);
+    let b = new_replica(2);
+    let mut incompressible = vec![0_u8; 1 << 20];
+    a.context.with_rng(|rng| rng.fill(&mut incompressible[..]));
+    let value = Content::Value(incompressible.repeat(17).into());
+    drop(a.store.put(&StoreKey::new(BucketId::DEFAULT, 0, "key"), &DotSet::EMPTY, value, 1).unwrap());
+    run_exchange(&a, &b).await.unwrap();
+    assert_eq!(a.store.fingerprint(), b.store.fingerprint());
+}
+
+#[tokio::test(start_paused = true)]
 async fn responder_at_its_concurrency_limit_reports_busy() {
     let a = new_replica(1);
     let b = new_replica(2);

@@ -112,3 +112,14 @@ fn each_target_has_its_quota() {
     assert_eq!(contents(&store_hint(&store, 9, "a", &shorter, 3)), [Content::Tombstone]);
     assert!(store.backlogs()[0].bytes < one);
 }
+
+#[test]
+fn hint_that_could_never_be_delivered_is_rejected() {
+    let store = memory_store();
+    let [first, second] = [1, 2].map(|seed| {
+        let value = Content::Value(vec![0; 6 << 20].into());
+        let state = other_store(seed).put(&key("k"), &no_context(), value, NOW_MS).unwrap().state;
+        store.store_hint(7, &key("k"), &state, NOW_MS).map(drop)
+    });
+    assert_eq!([first, second], [Ok(()), Err(StoreHintError::TooLarge("k".into()))]);
+}
