@@ -4,7 +4,8 @@
 //!
 //! In reading order: `experiment` starts the system under test, which is a `deployment`: a cluster in this
 //! process (`in_process`, `cluster`, `sim_cluster`, `testbed`) or an external store (`stores`). `runner` runs
-//! the experiment on that deployment, and `driver` sends the workload's operations.
+//! the experiment on that deployment, and `driver` sends the workload's operations. `swarm` tests all
+//! features against all faults on the same kind of cluster.
 
 mod cluster;
 mod convergence;
@@ -30,6 +31,7 @@ mod session;
 mod shrink;
 mod sim_cluster;
 mod stores;
+mod swarm;
 mod target;
 mod testbed;
 mod time;
@@ -54,6 +56,7 @@ pub use stores::{
     AdapterProgram, BuiltInDriver, ConformanceResult, ConformanceVerdict, ExternalStore, ParseStoreUrlError,
     StoreContext, StoreUrl,
 };
+pub use swarm::{SwarmCoverage, SwarmFault, SwarmFeature, SwarmRun};
 pub use target::{NodeClient, OperationFailure, ReplicaDump, SessionHandle, Target};
 pub use time::virtual_time_runtime;
 pub use trial::Trial;

@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use std::path::PathBuf;
 use std::time::Duration;
 
-use chinwag_observer::lab::ExperimentResults;
+use chinwag_observer::lab::{ExperimentError, ExperimentResults, SwarmCoverage, SwarmRun};
 use chinwag_observer::registers::LinearizabilityResult;
 use chinwag_observer::spec::{ExperimentSpec, SeedRange};
 use serde::{Deserialize, Serialize};
@@ -20,7 +20,7 @@ use super::runs::DEFAULT_RUNS_DIRECTORY;
 use super::settings::SettingsArgs;
 use super::violation::{describe_seed, describe_violation, replay_command, shrink_into};
 use super::{ExperimentCommandError, file, summarize};
-use crate::cli::failure::{CliError, Exit, RandomnessError};
+use crate::cli::failure::{CliError, Diagnostic, Exit, RandomnessError};
 use crate::cli::output;
 use crate::cli::output::progress::ProgressReporter;
 use crate::cli::signals::shutdown_signal;
@@ -32,23 +32,26 @@ const DEFAULT_CLUSTER_SIZE: u8 = 8;
 ///
 /// The command simulates consecutive seeds on all cores, until the time given by --minutes has passed or all
 /// --seeds have been simulated. At the first seed that violates an invariant, it prints the command that
-/// replays the seed, searches for a smaller scenario with the same violation, and exits with 5. Ctrl-C stops
-/// the search and prints the results so far.
+/// replays the seed, and exits with 5. Ctrl-C stops the search and prints the results so far.
 ///
-/// Unless the file or the flags say otherwise, the cluster has 8 nodes and the consistency level is `mixed`. If
-/// several levels are listed, consecutive seeds use them in turn.
+/// Without an EXPERIMENT, the command runs a swarm test. Each seed uses a random subset of chinwag's features
+/// under a random subset of the faults. A table shows which pairs of feature and fault were exercised.
+///
+/// With an EXPERIMENT, every seed runs that experiment, and a failing seed is reduced to a smaller scenario. Unless
+/// the file or the flags say otherwise, the cluster has 8 nodes and the consistency level is `mixed`. If several
+/// levels are listed, consecutive seeds use them in turn.
 #[derive(Debug, clap::Args)]
 #[command(group = clap::ArgGroup::new("extent").args(["minutes", "seeds"]).required(true))]
 #[command(after_long_help = "Examples:
-  # Search for an invariant violation for ten minutes
+  # Test all features against all faults for ten minutes
   chinwag experiment soak --minutes 10
 
   # Simulate the first of four shards of 1,000 seeds
   chinwag experiment soak storm --seeds 1000 --shard 0/4 --out shards")]
 pub(crate) struct SoakCommand {
-    /// Experiment to run: a TOML file or a built-in experiment
-    #[arg(value_name = "EXPERIMENT", default_value = "nemesis")]
-    scenario: PathBuf,
+    /// Experiment to run: a TOML file or a built-in experiment [default: the swarm test]
+    #[arg(value_name = "EXPERIMENT")]
+    scenario: Option<PathBuf>,
 
     /// Duration of the search, e.g. 10 or 0.5
     ///
@@ -96,13 +99,24 @@ fn parse_minutes(text: &str) -> Result<Duration, ParseMinutesError> {
     duration.ok_or(ParseMinutesError)
 }
 
+#[derive(Debug, thiserror::Error)]
+#[error("the swarm test chooses its own settings, and does not accept {0}")]
+struct SwarmSettingsError(String);
+
+impl Diagnostic for SwarmSettingsError {
+    fn hint(&self) -> Option<String> {
+        Some("name an experiment, as in `chinwag experiment soak nemesis`".to_owned())
+    }
+}
+
 /// A soak run in progress. An *offset* is a seed's distance from the first seed.
 #[derive(Debug)]
 struct SoakSearch {
     command: SoakCommand,
+    /// Empty in a swarm test.
     treatments: Vec<ExperimentSpec>,
     report: SoakReport,
-    /// The results of the failing seeds, by offset. `None` if the simulation panicked.
+    /// The results of the failing seeds, by offset. `None` in a swarm test, or if the simulation panicked.
     failures: BTreeMap<u64, Option<ExperimentResults>>,
 }
 
@@ -121,26 +135,34 @@ struct SeedRecord {
     operations: usize,
     virtual_time: Duration,
     linearizability: Option<LinearizabilityResult>,
+    coverage: Option<SwarmCoverage>,
     /// The description and the replay command of a violation or a panic.
     failure: Option<String>,
 }
 
 impl SoakCommand {
     pub(crate) async fn run(self) -> Result<Exit, CliError> {
-        let file = file::load(&self.scenario)?.with_default("nodes", DEFAULT_CLUSTER_SIZE);
-        let overrides = self.settings.overrides();
-        let mut spec = file.resolve(&overrides)?;
-        if !spec.kind().has_registers() {
-            spec = file.with_default("consistency", "mixed").resolve(&overrides)?;
-        }
+        let treatments = self.treatments()?;
         let first_seed = match self.seeds.map(SeedRange::first).or(self.first_seed) {
             Some(seed) => seed,
             None => getrandom::u64().map_err(RandomnessError)?,
         };
         let report = SoakReport { first_seed, ..SoakReport::default() };
-        SoakSearch { command: self, treatments: spec.treatments(), report, failures: BTreeMap::new() }
-            .run()
-            .await
+        SoakSearch { command: self, treatments, report, failures: BTreeMap::new() }.run().await
+    }
+
+    fn treatments(&self) -> Result<Vec<ExperimentSpec>, CliError> {
+        let overrides = self.settings.overrides();
+        let file = match &self.scenario {
+            Some(path) => file::load(path)?.with_default("nodes", DEFAULT_CLUSTER_SIZE),
+            None if overrides.is_empty() => return Ok(Vec::new()),
+            None => return Err(SwarmSettingsError(self.settings.flags().trim().to_owned()).into()),
+        };
+        let mut spec = file.resolve(&overrides)?;
+        if !spec.kind().has_registers() {
+            spec = file.with_default("consistency", "mixed").resolve(&overrides)?;
+        }
+        Ok(spec.treatments())
     }
 }
 
@@ -187,12 +209,15 @@ impl SoakSearch {
                 && let Some(offset) = offsets.next()
             {
                 let seed = self.seed(offset);
-                let treatment = self.treatment(seed).clone();
-                workers.spawn(offset, seed, move || simulate(&treatment, seed))?;
+                let treatment = self.treatment(seed).cloned();
+                workers.spawn(offset, seed, move || simulate(treatment.as_ref(), seed))?;
             }
             match workers.next().await {
-                Some(WorkerEvent::Finished(offset, results)) => self.record(offset, Some(results?)),
-                Some(WorkerEvent::Panicked(offset)) => self.record(offset, None),
+                Some(WorkerEvent::Finished(offset, outcome)) => self.record(offset, outcome?),
+                Some(WorkerEvent::Panicked(offset)) => {
+                    let failure = Some("the simulation panicked".to_owned());
+                    self.record(offset, (SeedRecord { failure, ..SeedRecord::default() }, None));
+                }
                 Some(WorkerEvent::Interrupted) => {
                     self.report.is_interrupted = true;
                     return Ok(());
@@ -219,18 +244,11 @@ impl SoakSearch {
         self.report.first_seed.wrapping_add(offset)
     }
 
-    /// Records a finished seed. `results` is `None` if the simulation panicked.
-    fn record(&mut self, offset: u64, results: Option<ExperimentResults>) {
+    /// Records a finished seed, and adds the replay command to its failure.
+    fn record(&mut self, offset: u64, (mut record, results): SeedOutcome) {
         let seed = self.seed(offset);
-        let failure =
-            results.as_ref().map_or_else(|| Some("the simulation panicked".to_owned()), describe_violation);
-        let record = SeedRecord {
-            operations: results.as_ref().map_or(0, |results| results.compact_history.len()),
-            virtual_time: self.treatment(seed).scenario.duration(),
-            linearizability: results.as_ref().and_then(|results| results.linearizability),
-            failure: failure.map(|failure| describe_seed(seed, &failure, &self.replay_command(seed))),
-        };
-        if record.failure.is_some() {
+        if let Some(failure) = &mut record.failure {
+            *failure = describe_seed(seed, failure, &self.replay_command(seed));
             self.failures.insert(offset, results);
         }
         self.report.records.insert(offset, record);
@@ -254,17 +272,16 @@ impl SoakSearch {
         Ok(Some(ShardWriter::new(shard, &self.command.out, self.treatments.iter(), &plan)?))
     }
 
-    /// Returns the treatment that runs with `seed`. The treatments take turns.
-    fn treatment(&self, seed: u64) -> &ExperimentSpec {
-        let index =
-            usize::try_from(seed % self.treatments.len() as u64).expect("the remainder is below a length");
-        &self.treatments[index]
+    /// Returns the treatment that runs with `seed`. The treatments take turns. A swarm test has none.
+    fn treatment(&self, seed: u64) -> Option<&ExperimentSpec> {
+        let index = seed.checked_rem(self.treatments.len() as u64)?;
+        self.treatments.get(usize::try_from(index).ok()?)
     }
 
     /// Saves the results of a failing seed, and shrinks its scenario.
     async fn save_violation(self, seed: u64, results: ExperimentResults) -> Result<(), CliError> {
-        let treatment = self.treatment(seed);
-        let mut run_directory = RunDirectory::create(&self.command.out, std::slice::from_ref(treatment))?;
+        let Some(treatment) = self.treatment(seed).cloned() else { return Ok(()) };
+        let mut run_directory = RunDirectory::create(&self.command.out, std::slice::from_ref(&treatment))?;
         let directory = run_directory.path().to_owned();
         let command = self.replay_command(seed);
         let name = treatment.treatment_name();
@@ -278,7 +295,7 @@ impl SoakSearch {
         }
         let (sender, shrunk) = oneshot::channel();
         std::thread::spawn(move || {
-            let shrunk = shrink_into(&directory, self.treatment(seed), seed, &results);
+            let shrunk = shrink_into(&directory, &treatment, seed, &results);
             // The receiver is gone if the user interrupted the shrinking.
             sender.send(shrunk).ok();
         });
@@ -297,17 +314,40 @@ impl SoakSearch {
     }
 
     fn replay_command(&self, seed: u64) -> String {
-        let treatment = self.treatment(seed);
+        let Some((scenario, treatment)) = self.command.scenario.as_ref().zip(self.treatment(seed)) else {
+            return format!("chinwag experiment soak --seeds {seed}..{seed}");
+        };
         let given = &self.command.settings;
         // `experiment run` has another default for the number of nodes.
         let settings =
             treatment.topology.nodes.map_or_else(|| given.clone(), |nodes| given.with("nodes", nodes));
-        replay_command(RunMode::Simulated, &self.command.scenario, seed, &settings, treatment)
+        replay_command(RunMode::Simulated, scenario, seed, &settings, treatment)
     }
 }
 
-fn simulate(treatment: &ExperimentSpec, seed: u64) -> Result<ExperimentResults, ExperimentCommandError> {
-    Ok(treatment.experiment(seed)?.verify()?)
+/// The record of a seed, and the full results if the seed ran an experiment.
+type SeedOutcome = (SeedRecord, Option<ExperimentResults>);
+
+/// Simulates one seed of `treatment`, or of the swarm test.
+fn simulate(treatment: Option<&ExperimentSpec>, seed: u64) -> Result<SeedOutcome, ExperimentCommandError> {
+    let Some(treatment) = treatment else {
+        let SwarmRun { operations, virtual_time, coverage, violation } =
+            SwarmRun::simulate(seed).map_err(ExperimentError::from)?;
+        let coverage = Some(coverage);
+        return Ok((
+            SeedRecord { operations, virtual_time, linearizability: None, coverage, failure: violation },
+            None,
+        ));
+    };
+    let results = treatment.experiment(seed)?.verify()?;
+    let record = SeedRecord {
+        operations: results.compact_history.len(),
+        virtual_time: treatment.scenario.duration(),
+        linearizability: results.linearizability,
+        coverage: None,
+        failure: describe_violation(&results),
+    };
+    Ok((record, Some(results)))
 }
 
 impl SoakReport {
@@ -348,7 +388,12 @@ impl SoakReport {
                 sum += result;
                 sum
             });
-        let details = linearizability.map(|result| format!("{result}\n")).unwrap_or_default();
+        let coverage = records().filter_map(|record| record.coverage.clone()).reduce(|mut sum, more| {
+            sum.merge(&more);
+            sum
+        });
+        let mut details = linearizability.map(|result| format!("{result}\n")).unwrap_or_default();
+        details.extend(coverage.map(|coverage| coverage.to_string()));
         let is_decided = linearizability.is_none_or(|result| result.is_decided());
         (format!("{totals}; {verdict}\n{details}"), if is_decided { Exit::Success } else { Exit::Undecided })
     }

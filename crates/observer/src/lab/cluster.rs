@@ -10,7 +10,7 @@ use std::time::Duration;
 
 use chinwag_client::wire::MemberChange;
 use chinwag_client::{Client, admin};
-use chinwag_fuzz_net::{ClockOffset, DiskFault, NodeSupervisor, RingAction};
+use chinwag_fuzz_net::{ClockOffset, DiskFault, FaultTable, NodeSupervisor, RingAction};
 use chinwag_node::membership::Name;
 use chinwag_node::{Config, CrashReport, Node, NodeActivity, QueueLoad, RepairConfig, RepairLogEntry};
 use futures_util::FutureExt as _;
@@ -116,6 +116,20 @@ impl Cluster {
     /// Returns the plan that the cluster was started with.
     pub(super) const fn plan(&self) -> &ClusterPlan {
         &self.plan
+    }
+
+    /// Returns the table through which links are blocked and made lossy.
+    pub(super) const fn network(&self) -> &FaultTable {
+        self.nodes.network()
+    }
+
+    /// Shuts a node down cleanly. Unlike a crash, this does not keep the node's counters and logs.
+    pub(super) async fn stop(&mut self, node: &str) -> Result<(), ClusterError> {
+        if self.supervisor.cancel_start(node) {
+            return Ok(());
+        }
+        self.replicas.record_crash(node);
+        self.nodes.stop(node).await
     }
 
     /// Returns a client for each node, by node name.
@@ -322,6 +336,7 @@ impl Cluster {
             initial_zones: self.plan.shape.zones(&self.plan.regions),
             ..self.plan.shape.config(name, listen)
         };
+        config.parameters.partitions = self.plan.partitions.unwrap_or(config.parameters.partitions);
         config.placement.zone = config.initial_zones.get(name).cloned();
         if self.rejoining.contains(name.as_str()) {
             config.initial_members.clear();

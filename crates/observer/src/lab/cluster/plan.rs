@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::net::SocketAddr;
 use std::time::Duration;
 
-use chinwag_node::membership::{KeySpace, Name, NodeId, Preset, ReplicationFactor, Tokens};
+use chinwag_node::membership::{KeySpace, Name, NodeId, Partitions, Preset, ReplicationFactor, Tokens};
 use chinwag_node::topology::{ClusterConfiguration, ReplicaGroup};
 use chinwag_node::{Bucket, BucketKind, Buckets, Config, buckets};
 
@@ -16,6 +16,8 @@ use crate::lab::typed::WorkloadDataType;
 pub struct ClusterPlan {
     /// The nodes, and the placement of keys on them.
     pub shape: ClusterShape,
+    /// The number of partitions. The default, `None`, leaves it to the shape.
+    pub partitions: Option<Partitions>,
     /// The mean interval between a node's anti-entropy rounds. `None` disables anti-entropy.
     pub anti_entropy: Option<Duration>,
     /// Whether read repair is enabled.
@@ -42,6 +44,7 @@ impl ClusterPlan {
         let anti_entropy = Some(Self::ANTI_ENTROPY_INTERVAL);
         Self {
             shape,
+            partitions: None,
             anti_entropy,
             read_repair: true,
             hinted_handoff: true,
