@@ -394,3 +394,18 @@ proptest! {
         }
     }
 }
+
+#[test]
+fn an_unreported_zone_forms_a_quorum_except_for_registers() {
+    let names = ["a", "b", "c"].map(|name| Name::new(name).unwrap());
+    let zones = names.iter().map(|name| (name.clone(), name.clone())).collect();
+    let members = names.clone().map(|name| (name, Tokens::default()));
+    let configuration =
+        ClusterConfiguration::from_zoned_member_list(parameters(1, 3), Vec::new(), members, &zones);
+    let report = NodeReport { configuration_id: configuration.id().clone(), ..NodeReport::default() };
+    let reports = names[1..].iter().map(|name| (name.id(), report.clone())).collect();
+    let unreported =
+        |kind| configuration.unreported_quorum_members(&Bucket { kind, ..Bucket::new("b") }, &reports);
+    assert_eq!(unreported(BucketKind::Siblings), [names[0].id()].into());
+    assert_eq!(unreported(BucketKind::Register), [].into());
+}

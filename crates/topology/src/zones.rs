@@ -8,7 +8,7 @@ use std::sync::Arc;
 
 use chinwag_membership::{Name, NodeId};
 
-use crate::{ClusterConfiguration, Quorum, QuorumRequirement, ReplicaGroup};
+use crate::{Bucket, ClusterConfiguration, NodeReports, Quorum, QuorumRequirement, ReplicaGroup};
 
 /// A consistency level as one coordinator applies it. The zone `None` consists of the members without a zone.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -55,6 +55,33 @@ impl ClusterConfiguration {
         let sets = recipients.quorums().iter();
         let quorums = sets.clone().flat_map(|set| self.quorums_among(&set.replicas, rule));
         QuorumRequirement::per_zone(quorums.chain(sets.cloned()))
+    }
+
+    /// Returns the members that have not reported under this configuration, and that together form a quorum for
+    /// some key of `bucket`. Such members could keep acknowledging writes under an earlier configuration. A
+    /// majority of one zone's replicas is a quorum too, except for registers.
+    pub fn unreported_quorum_members(&self, bucket: &Bucket, reports: &NodeReports) -> BTreeSet<NodeId> {
+        let n = bucket.replication_factor(self.parameters.n).get();
+        let is_unreported = |id: &NodeId| {
+            self.is_current_member(*id) && reports.get(id).is_none_or(|it| it.configuration_id != self.id)
+        };
+        let placements = self.placements().filter(|(group, _)| group.n == n);
+        let mut members = BTreeSet::new();
+        for replicas in placements.flat_map(|(_, placement)| [placement.replicas(), placement.old_replicas()])
+        {
+            let rule = if bucket.kind.has_registers() {
+                QuorumRule::Count(replicas.len() / 2 + 1)
+            } else {
+                QuorumRule::MajorityInEachZone
+            };
+            for quorum in self.quorums_among(replicas, &rule) {
+                let unreported = quorum.replicas.iter().copied().filter(is_unreported);
+                if unreported.clone().count() >= quorum.needed {
+                    members.extend(unreported);
+                }
+            }
+        }
+        members
     }
 
     /// Applies `rule` to one replica set.

@@ -109,7 +109,9 @@ impl Client {
     ///
     /// # Errors
     /// [`RequestError::Invalid`] if the bucket is `default` or has never existed, or if a node runs a version
-    /// before 0.2.0. The other errors are those of [`change_ring`](Self::change_ring).
+    /// before 0.2.0. [`RequestError::Unavailable`] if a quorum of some key's replicas does not respond, and
+    /// [`RequestError::Unknown`] if such a quorum stops responding during the deletion. The other errors are
+    /// those of [`change_ring`](Self::change_ring).
     pub async fn delete_bucket(&self, name: impl Into<String>) -> Result<Vec<BucketSettings>, RequestError> {
         self.request_buckets(Request::DeleteBucket(name.into()), RECONFIGURATION_TIMEOUT).await
     }

@@ -112,7 +112,7 @@ impl NodeService {
                 Some(known) => with_bucket(view, reports, Bucket::clone(known)),
                 None => {
                     check_replication_factor(view, &bucket)?;
-                    with_bucket(view, reports, self.new_incarnation(view, bucket.clone()))
+                    with_bucket(view, reports, self.new_incarnation(view, reports, bucket.clone())?)
                 }
             };
         self.topology.decide(&mut proposal_fn).await
@@ -126,7 +126,12 @@ impl NodeService {
                 with_settings(view.buckets()?.bucket(Some(&settings.name))?, settings)?,
             )
         };
-        self.topology.decide(&mut proposal_fn).await
+        // Writes that get an outdated TTL could expire early. The other settings only reject or route requests.
+        if settings.ttl.is_some() {
+            self.decide_with_replicas(&settings.name, &mut proposal_fn).await
+        } else {
+            self.topology.decide(&mut proposal_fn).await
+        }
     }
 }
 

@@ -1,5 +1,7 @@
 //! The configuration changes that delete a bucket, or prepare it as the target of an import.
 
+use std::collections::BTreeSet;
+
 use chinwag_protocol::wire::ErrorResponse;
 use chinwag_topology::{BucketLifecycle, ConfigurationChange, NodeReports};
 
@@ -7,9 +9,34 @@ use super::NodeService;
 use super::admin::{invalid, with_bucket};
 use crate::buckets::{Bucket, DEFAULT, bucket_id};
 use crate::cluster::Feature;
+use crate::cluster::topology::ProposalFn;
 use crate::cluster::view::ClusterView;
 
+const UNREPORTED_QUORUM_HINT: &str = "start or reconnect these nodes, or remove them with `chinwag cluster \
+    remove` if they are permanently lost, and then repeat the request";
+
 impl NodeService {
+    /// Decides a change to the bucket `name` that no quorum of its replicas may miss. A majority of the voters
+    /// does not ensure that, because it need not include any replica of a given key.
+    pub(super) async fn decide_with_replicas(
+        &self,
+        name: &str,
+        proposal_fn: &mut ProposalFn<'_>,
+    ) -> Result<(), ErrorResponse> {
+        let (view, reports) = self.topology.collect_all_reports().await;
+        check_replicas(&view, &reports, name)?;
+        self.topology.decide(proposal_fn).await?;
+        // The replicas may have become unreachable during the decision.
+        let (view, reports) = self.topology.collect_all_reports().await;
+        unreported_quorum(&view, &reports, name).map_or(Ok(()), |nodes| {
+            Err(ErrorResponse::unknown(format!(
+                "the change to bucket {name:?} was decided, but a quorum of its replicas ({nodes}) has not \
+                 confirmed the change, and may still serve the bucket as before"
+            ))
+            .with_hint(UNREPORTED_QUORUM_HINT))
+        })
+    }
+
     /// Deletes a bucket. Succeeds if the bucket is already deleted, so that the request can be repeated.
     pub(super) async fn delete_bucket(&self, name: &str) -> Result<(), ErrorResponse> {
         if name == DEFAULT {
@@ -31,7 +58,7 @@ impl NodeService {
             let change = ConfigurationChange { delete_bucket, ..ConfigurationChange::default() };
             view.configuration.next(&change, reports).map_err(invalid)
         };
-        self.topology.decide(&mut proposal_fn).await
+        self.decide_with_replicas(name, &mut proposal_fn).await
     }
 
     /// Serves [`BulkRequest::Prepare`](chinwag_protocol::bulk::BulkRequest::Prepare).
@@ -43,23 +70,35 @@ impl NodeService {
             }
             let mut bucket = match view.buckets()?.by_name(&source.name) {
                 Some(known) => Bucket { n: known.n, lifecycle: known.lifecycle, ..source.clone() },
-                None => self.new_incarnation(view, source.clone()),
+                None => self.new_incarnation(view, reports, source.clone())?,
             };
             bucket.lifecycle.version_floor = bucket.lifecycle.version_floor.max(floor);
             with_bucket(view, reports, bucket)
         };
-        self.topology.decide(&mut proposal_fn).await
+        if source.kind.has_registers() {
+            self.decide_with_replicas(&source.name, &mut proposal_fn).await
+        } else {
+            self.topology.decide(&mut proposal_fn).await
+        }
     }
 
     /// Gives a new bucket an id that no deleted bucket has had, so that it never shows the records of a deleted
     /// bucket. Its registers also start above the versions of a deleted bucket of the same name.
-    pub(super) fn new_incarnation(&self, view: &ClusterView, mut bucket: Bucket) -> Bucket {
+    ///
+    /// Fails if a quorum of replicas may still serve a deleted bucket under that name.
+    pub(super) fn new_incarnation(
+        &self,
+        view: &ClusterView,
+        reports: &NodeReports,
+        mut bucket: Bucket,
+    ) -> Result<Bucket, ErrorResponse> {
+        check_replicas(view, reports, &bucket.name)?;
         bucket.lifecycle = BucketLifecycle::default();
         while view.is_deleted_bucket(bucket_id(&bucket)) {
             bucket.lifecycle.incarnation += 1;
             bucket.lifecycle.version_floor = self.version_floor_now(&bucket);
         }
-        bucket
+        Ok(bucket)
     }
 
     /// Returns a version above all that any register has had so far, or 0 for a bucket without registers. No
@@ -67,4 +106,26 @@ impl NodeService {
     fn version_floor_now(&self, bucket: &Bucket) -> u64 {
         if bucket.kind.has_registers() { self.context.cluster_time.high_water_us() } else { 0 }
     }
+}
+
+/// Fails if the latest bucket called `name` has an [`unreported_quorum`].
+fn check_replicas(view: &ClusterView, reports: &NodeReports, name: &str) -> Result<(), ErrorResponse> {
+    unreported_quorum(view, reports, name).map_or(Ok(()), |nodes| {
+        Err(ErrorResponse::unavailable(format!(
+            "cannot change bucket {name:?}: a quorum of its replicas ({nodes}) is not responding, and could \
+             acknowledge writes without knowing of the change"
+        ))
+        .with_hint(UNREPORTED_QUORUM_HINT))
+    })
+}
+
+/// Returns the names of the nodes that have not reported, if they form a quorum of the latest bucket called
+/// `name`. That bucket may be deleted.
+fn unreported_quorum(view: &ClusterView, reports: &NodeReports, name: &str) -> Option<String> {
+    let configuration = &view.configuration;
+    let bucket =
+        configuration.deleted_buckets().iter().chain(configuration.buckets()).rfind(|it| it.name == name)?;
+    let nodes = configuration.unreported_quorum_members(bucket, reports);
+    let names = BTreeSet::from_iter(nodes.into_iter().map(|node| view.name(node)));
+    (!names.is_empty()).then(|| Vec::from_iter(names).join(", "))
 }

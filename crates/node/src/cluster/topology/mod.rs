@@ -22,7 +22,7 @@ pub(crate) mod survivors;
 pub(crate) use acceptors::PendingAcceptor;
 pub(crate) use lifecycle::run;
 pub(crate) use persist::{check_buckets, persist_configuration};
-pub(crate) use propose::explain_no_majority;
+pub(crate) use propose::{ProposalFn, explain_no_majority};
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::SocketAddr;

@@ -29,7 +29,7 @@ const BACKOFF_MAX: Duration = Duration::from_millis(200);
 
 /// Computes the configuration that should follow the view's. Returns `None` if there is nothing left to
 /// decide.
-type ProposalFn<'a> =
+pub(crate) type ProposalFn<'a> =
     dyn FnMut(&ClusterView, &NodeReports) -> Result<Option<ClusterConfiguration>, ErrorResponse> + Send + 'a;
 
 impl Topology {
