@@ -20,7 +20,9 @@ const REGISTER_RECOVERY_WARNING: &str = "\
 Each register continues from the newest state on any of its replicas. Acknowledged writes may be
 undone, and deleted values may reappear. A held lock may become free, so stop all lock holders
 first. Every version and fencing token is raised to the current time in microseconds, which is
-higher than all versions issued before.";
+higher than all versions issued before.
+If a removed node still has its data directory, start that node first. The recovery uses its
+registers only if the node is running.";
 
 /// Force recovery after the permanent loss of a majority of voters
 ///

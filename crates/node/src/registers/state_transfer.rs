@@ -22,7 +22,7 @@ use futures_util::future::{join_all, try_join_all};
 use tokio::time::{Instant, timeout};
 
 use super::RegisterService;
-use crate::cluster::topology::PendingAcceptor;
+use crate::cluster::topology::{PendingAcceptor, has_diverged};
 use crate::cluster::wire::{FetchRegistersResponse, PeerResponse};
 
 /// The initial pause after a pass that left work unfinished. The pause doubles up to `PAUSE_MAX`.
@@ -133,18 +133,24 @@ async fn transfer_pending(
     let reports = topology
         .collect_reports(pending.iter().flat_map(|acceptor| view.primaries(acceptor.group)).collect())
         .await;
+    let returned = if pending.iter().any(|it| it.is_salvaged) {
+        returned_nodes(registers).await
+    } else {
+        BTreeSet::new()
+    };
     let mut reliable = reports.clone();
     reliable.retain(|node, _| !failed.sources.remove(node));
     let sources = |acceptor: &PendingAcceptor| {
-        let all = || view.primaries(acceptor.group).filter(|&it| it != peers.me).collect();
+        let all = || view.primaries(acceptor.group).filter(|&it| it != peers.me);
         let uses_all = acceptor.is_salvaged;
         without_rule!(TransferFromSealed, let uses_all = true);
         let sources = if uses_all {
-            Some(all())
+            Some(all().chain(returned.iter().copied()).collect())
         } else {
             let group = acceptor.group;
             let intact_copies = |among| view.configuration.transfer_sources(group, peers.me, among);
-            let partial_copies = || view.configuration.have_all_replicas_reported(group, &reports).then(all);
+            let partial_copies =
+                || view.configuration.have_all_replicas_reported(group, &reports).then(|| all().collect());
             intact_copies(&reliable).or_else(|| intact_copies(&reports)).or_else(partial_copies)
         };
         Some((*acceptor, sources.filter(|_| view.epoch_tag(acceptor.group) == acceptor.epoch_tag)?))
@@ -171,6 +177,19 @@ async fn transfer_pending(
     if needs_epoch && let Err(error) = topology.renew_epoch().await {
         tracing::debug!(reason = %error.description(), "register state transfer cannot start yet");
     }
+}
+
+/// Returns the removed nodes that are running again in this cluster. They may hold the last copy of a register.
+async fn returned_nodes(registers: &RegisterService) -> BTreeSet<NodeId> {
+    let view = registers.peers.view();
+    let is_removed = |node: &NodeId| view.configuration.ring_status(*node) == Some(RingStatus::Removed);
+    let mut nodes: BTreeSet<_> = view.reachable().filter(is_removed).collect();
+    for (node, report) in registers.topology.collect_reports(nodes.clone()).await {
+        if has_diverged(view.configuration.id(), &report.configuration_id) {
+            nodes.remove(&node);
+        }
+    }
+    nodes
 }
 
 /// Transfers one replica group, one key range at a time. Local state in a range is dropped only after all

@@ -266,6 +266,22 @@ fn lost_majority_blocks_reads_until_an_operator_accepts_the_loss() {
 }
 
 #[test]
+fn recovery_uses_the_copies_of_removed_nodes_that_have_returned() {
+    for removed in ["ab", "abc"] {
+        play(async |cluster| {
+            cluster.write_without("c").await;
+            cluster.crash(removed).await;
+            cluster.change("", "", removed).await;
+            cluster.start("a").await;
+            assert_eq!(cluster.client('1').salvage_registers(false).await.unwrap(), [0]);
+            cluster.partition_only("", "").await;
+            assert_eq!(cluster.finds_register('d').await, Some(true), "{removed}");
+            assert_eq!(cluster.disks[&'a'].all(ColumnFamily::Registers), []);
+        });
+    }
+}
+
+#[test]
 fn recovery_raises_versions_above_those_that_the_surviving_copy_has_missed() {
     play(async |cluster| {
         cluster.write_without("").await;

@@ -8,7 +8,8 @@ use chinwag_protocol::wire::ErrorResponse;
 use chinwag_safety::without_rule;
 use chinwag_storage::{LossRecovery, RegisterStore, Store, WriteError};
 use chinwag_topology::{
-    AcceptorStatus, AcceptorStatuses, ConfigurationChange, EpochTag, NodeReports, ReplicaGroup, VoterState,
+    AcceptorStatus, AcceptorStatuses, ConfigurationChange, EpochTag, NodeReports, ReplicaGroup, RingStatus,
+    VoterState,
 };
 use parking_lot::Mutex;
 use tokio::sync::Notify;
@@ -150,6 +151,10 @@ impl Topology {
         without_rule!(TransferFromSealed, let epoch_tag = voter_state.configuration.epoch_tag(group));
         if voter_state.configuration.epoch_tag(group) != epoch_tag {
             return Err(VoteRejection::EpochMismatch);
+        }
+        // A removed node cannot rule out a rollback, so only a forced recovery may use its copy.
+        if voter_state.configuration.ring_status(self.me) == Some(RingStatus::Removed) {
+            return Ok((AcceptorStatus::NoState, read()));
         }
         Ok((
             self.verified_statuses(&voter_state)
