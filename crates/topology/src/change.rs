@@ -178,7 +178,11 @@ impl ClusterConfiguration {
         // If a voter has accepted a proposal, that proposal may have been chosen without any node learning
         // it. Only another ballot can settle that, so return a successor even if nothing else changes.
         let has_pending_proposal = reports.values().any(|it| it.has_accepted);
-        Ok((has_pending_proposal || next != self.successor()).then_some(next))
+        if !has_pending_proposal && next == self.successor() {
+            return Ok(None);
+        }
+        next.id.set_digest(digest(&next));
+        Ok(Some(next))
     }
 
     /// Returns the partitions that would lose a quorum of their copies if the members in `remove` were

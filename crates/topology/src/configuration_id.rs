@@ -6,17 +6,25 @@ use serde::{Deserialize, Serialize};
 /// The sequence number of a configuration. The first decided configuration has epoch 1.
 pub type Epoch = u64;
 
+/// The number of epochs for which an id keeps the digest of the decided configuration.
+const DIGESTS_MAX: usize = 256;
+
 /// Identifies one configuration among those of all clusters.
 ///
 /// The epoch alone is not enough, because separate clusters use the same epochs, and so may two disaster
 /// recoveries of one cluster. The id therefore also lists *generations*. A generation is a run of consecutive
 /// configurations, identified by a nonce. A new one begins with the initial member list, with the first
 /// decision, and with each recovery.
+///
+/// Within a generation, an epoch can be decided twice if a voter forgets its vote and no peer notices. The id
+/// has digests of the latest 256 configurations, which reveal such a [conflict](Self::conflicting_epoch).
 #[derive(Debug, Clone, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub struct ConfigurationId {
     /// The generations so far, oldest first, each as its first epoch and its nonce.
     lineage: Vec<(Epoch, u64)>,
     epoch: Epoch,
+    /// The digests of this configuration and its predecessors, newest first. A recovery has the digest 0.
+    digests: Vec<u32>,
 }
 
 /// An eight-byte identifier of a configuration. It combines the epoch with a nonce that tells apart
@@ -46,12 +54,34 @@ impl ConfigurationId {
         let is_stale_recovery = fork.is_some_and(|(first, _)| *first <= earlier.epoch);
         without_rule!(IgnoreOtherClusters, let is_same_lineage = true);
         without_rule!(RejectStaleRecovery, let is_stale_recovery = false);
-        self.epoch > earlier.epoch && is_same_lineage && !is_stale_recovery
+        self.epoch > earlier.epoch
+            && is_same_lineage
+            && !is_stale_recovery
+            && self.conflicting_epoch(earlier).is_none()
+    }
+
+    /// Returns the first known epoch for which the two histories have different configurations of the same
+    /// generation. Ids that are 256 or more epochs apart have no digests to compare.
+    pub fn conflicting_epoch(&self, other: &Self) -> Option<Epoch> {
+        let shared = (1..=self.epoch.min(other.epoch)).rev();
+        let digests =
+            shared.map_while(|epoch| Some((epoch, self.digest_at(epoch)?, other.digest_at(epoch)?)));
+        let (epoch, ..) = digests.filter(|(_, own, theirs)| own != theirs).last()?;
+        (self.nonce_at(epoch) == other.nonce_at(epoch)).then_some(epoch)
+    }
+
+    fn digest_at(&self, epoch: Epoch) -> Option<u32> {
+        self.digests.get(usize::try_from(self.epoch.checked_sub(epoch)?).ok()?).copied()
+    }
+
+    fn nonce_at(&self, epoch: Epoch) -> Option<u64> {
+        self.lineage.iter().rfind(|(first, _)| *first <= epoch).map(|(_, nonce)| *nonce)
     }
 
     /// Returns the tag for requests that concern the whole configuration.
     pub fn epoch_tag(&self) -> EpochTag {
-        self.epoch_tag_at(self.epoch)
+        let digest = u64::from(self.digest_at(self.epoch).unwrap_or_default());
+        EpochTag(self.epoch_tag_at(self.epoch).0 ^ (digest << u32::BITS))
     }
 
     pub(crate) fn epoch_tag_at(&self, epoch: Epoch) -> EpochTag {
@@ -59,7 +89,13 @@ impl ConfigurationId {
     }
 
     pub(crate) fn next(&self) -> Self {
-        Self { lineage: self.lineage.clone(), epoch: self.epoch.saturating_add(1) }
+        let digests = [0].iter().chain(&self.digests).copied().take(DIGESTS_MAX).collect();
+        Self { lineage: self.lineage.clone(), epoch: self.epoch.saturating_add(1), digests }
+    }
+
+    /// Records the digest of the finished configuration in an id that [`next`](Self::next) returned.
+    pub(crate) fn set_digest(&mut self, digest: u64) {
+        self.digests[0] = (digest >> u32::BITS) as u32;
     }
 
     pub(crate) fn begin_generation(&mut self, nonce: u64) {

@@ -10,6 +10,7 @@ mod registers;
 mod sessions;
 mod test_cluster;
 mod typed;
+mod voters;
 
 use std::time::Duration;
 

@@ -315,6 +315,7 @@ impl Topology {
                 {
                     tracing::warn!(
                         %address,
+                        conflicting_epoch = own.id().conflicting_epoch(&report.configuration_id),
                         hint = "run `chinwag cluster status` to compare the clusters",
                         "peer belongs to a different cluster"
                     );

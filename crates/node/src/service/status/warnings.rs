@@ -36,7 +36,8 @@ impl StatusSnapshot<'_> {
                        its seed nodes and a majority of them respond";
             return vec![format!("no seed node has reported an existing cluster. {how}")];
         }
-        let mut warnings = self.split_cluster();
+        let mut warnings = Vec::from_iter(self.conflicting_configurations());
+        warnings.extend(self.split_cluster());
         if let Some(error) = explain_no_majority(self.view, &self.reports) {
             let remedy = error.hint().map(|hint| format!(". To fix this, {hint}")).unwrap_or_default();
             warnings.push(format!("{}{remedy}", error.description()));
@@ -96,6 +97,16 @@ impl StatusSnapshot<'_> {
             format!("{name} is not responding, so its partitions cannot be rebalanced. {remedy}")
         };
         unresponsive.iter().map(warning).collect()
+    }
+
+    fn conflicting_configurations(&self) -> Option<String> {
+        let conflict = |report: &NodeReport| self.newest.id().conflicting_epoch(&report.configuration_id);
+        let epoch = self.diverged.values().filter_map(conflict).min()?;
+        Some(format!(
+            "two different configurations were decided for epoch {epoch}, probably because a voter was \
+             started from an old copy of its data directory. Each side may have buckets and members that the \
+             other lacks. Compare the output of `chinwag bucket list` on both sides before you reunite them"
+        ))
     }
 
     /// Compares this cluster with the nodes that follow another, and says how to reunite them.
