@@ -51,6 +51,8 @@ pub enum SafetyRule {
     /// replica that loses records, or deletes its copy of a partition, discards those states, because they
     /// still include the records.
     ResetClearsHistory,
+    /// The write-ahead log allocates disk space before it appends, so that a full disk causes no write error.
+    AllocateBeforeAppend,
 
     // Typed keys (`docs/concepts/data-types.md`).
     /// Before a typed write, the coordinator merges the result of a quorum read into its own replica.

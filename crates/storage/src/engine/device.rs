@@ -4,6 +4,7 @@
 use std::fmt::Debug;
 use std::fs::{self, File};
 use std::io::{self, Write};
+use std::ops::Range;
 use std::path::Path;
 
 /// The disk under the WAL and the sync log.
@@ -14,6 +15,10 @@ pub(super) trait Device: Send + Sync + Debug {
     /// Appends `bytes` to `file`, which was opened at `path`. The bytes survive the process, but not a power
     /// loss.
     fn append(&self, file: &File, path: &Path, bytes: &[u8]) -> io::Result<()>;
+
+    /// Allocates disk space for the bytes `range` of `file`, which was opened at `path`, without changing the
+    /// file's length. Fails with [`io::ErrorKind::Unsupported`] if the file system cannot do that.
+    fn allocate(&self, file: &File, path: &Path, range: Range<u64>) -> io::Result<()>;
 
     /// Makes the contents of `file`, which was opened at `path`, survive a power loss.
     fn sync(&self, file: &File, path: &Path) -> io::Result<()>;
@@ -39,6 +44,17 @@ impl Device for SystemDevice {
 
     fn append(&self, mut file: &File, _path: &Path, bytes: &[u8]) -> io::Result<()> {
         file.write_all(bytes)
+    }
+
+    #[cfg(target_os = "linux")]
+    fn allocate(&self, file: &File, _path: &Path, range: Range<u64>) -> io::Result<()> {
+        let flags = rustix::fs::FallocateFlags::KEEP_SIZE;
+        Ok(rustix::fs::fallocate(file, flags, range.start, range.end - range.start)?)
+    }
+
+    #[cfg(not(target_os = "linux"))]
+    fn allocate(&self, _file: &File, _path: &Path, _range: Range<u64>) -> io::Result<()> {
+        Err(io::ErrorKind::Unsupported.into())
     }
 
     fn sync(&self, file: &File, _path: &Path) -> io::Result<()> {

@@ -42,6 +42,8 @@ use std::time::Duration;
 const WAL_SEGMENT_BYTES_MAX: u64 = 64 << 20;
 /// An idle engine flushes its memtable if the memtable holds at least this many bytes.
 const IDLE_MEMTABLE_BYTES_MAX: usize = 4 << 20;
+/// A memtable flush starts only if this many bytes are free, because it must create a WAL segment.
+const FLUSH_FREE_BYTES_MIN: u64 = 8 << 20;
 /// A major compaction to reclaim space runs only if at least one in this many records was deleted.
 const RECLAIMED_ONE_IN: u64 = 16;
 /// The file in which version 0.1.1 noted that its SSTables have a corrupt block.
@@ -353,6 +355,7 @@ impl Engine for DiskEngine {
     fn reclaim(&self, removed: u64) -> bool {
         let Ok(files) = self.files() else { return false };
         if removed < files.sstables.approximate_len() as u64 / RECLAIMED_ONE_IN
+            || !files.can_start_flush()
             || files.free_bytes().is_none_or(|free_bytes| free_bytes / 2 < files.sstables.bytes())
         {
             return false;
@@ -362,7 +365,9 @@ impl Engine for DiskEngine {
     }
 
     fn release_memory(&self) {
-        if self.writer.memtable_bytes() >= IDLE_MEMTABLE_BYTES_MAX {
+        if self.writer.memtable_bytes() >= IDLE_MEMTABLE_BYTES_MAX
+            && self.files().is_ok_and(|it| it.can_start_flush())
+        {
             self.writer.request_flush();
         }
     }
@@ -467,6 +472,10 @@ impl EngineFiles {
         self.device.free_bytes(self.directory.path())
     }
 
+    fn can_start_flush(&self) -> bool {
+        self.free_bytes().is_none_or(|free_bytes| free_bytes >= FLUSH_FREE_BYTES_MIN)
+    }
+
     fn reported_directory(&self) -> &Path {
         self.device.reported_path(self.directory.path())
     }
@@ -506,6 +515,10 @@ impl DiskSink {
 }
 
 impl WalSink for DiskSink {
+    fn allocate(&mut self, batches: &WalBuffer) -> bool {
+        self.wal.allocate(batches)
+    }
+
     fn write(&mut self, batches: &WalBuffer) -> Result<(), Arc<str>> {
         self.wal.append(batches).map_err(|error| self.error_message(&error))
     }
@@ -524,7 +537,7 @@ impl WalSink for DiskSink {
 
     fn is_flush_due(&self, memtable_bytes: usize) -> bool {
         let is_full = self.wal.bytes() >= WAL_SEGMENT_BYTES_MAX || memtable_bytes >= self.memtable_bytes_max;
-        is_full && self.background.is_some()
+        is_full && self.background.is_some() && self.files.can_start_flush()
     }
 
     fn start_flush(

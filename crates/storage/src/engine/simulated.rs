@@ -48,7 +48,7 @@ const READ_ERROR_RATE: f64 = 0.25;
 /// A fault of a running disk, which lasts for some time.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub enum IoFault {
-    /// The disk reports no free space. Writes into the engine's reserve still succeed.
+    /// The disk has no free space. An append succeeds only within the space that its file has allocated.
     Full,
     /// A quarter of all reads fail.
     ReadErrors,
@@ -103,6 +103,8 @@ struct DeviceState {
     faults: BTreeMap<IoFault, Instant>,
     /// The bytes that a power loss may drop, by file.
     volatile: BTreeMap<PathBuf, UnsyncedBytes>,
+    /// The length up to which each file has disk space.
+    allocated: BTreeMap<PathBuf, u64>,
 }
 
 /// The bytes of one file that are only in the page cache.
@@ -132,6 +134,7 @@ impl SimulatedDisk {
             rng: StdRng::seed_from_u64(seed),
             faults: BTreeMap::new(),
             volatile: BTreeMap::new(),
+            allocated: BTreeMap::new(),
         };
         Self {
             root: directory.to_owned(),
@@ -150,6 +153,7 @@ impl SimulatedDisk {
         options: &DiskOptions,
     ) -> Result<(Arc<dyn Engine>, impl Future<Output = ()> + Send + use<>), EngineOpenError> {
         self.kill();
+        self.device.0.lock().allocated.clear();
         let (engine, workers) = DiskEngine::open_stepped(&self.data(), options, self.device.clone())?;
         let process = Arc::new(SimulatedEngine {
             engine,
@@ -290,6 +294,10 @@ impl Device for SimulatedDevice {
 
     fn append(&self, mut file: &File, path: &Path, bytes: &[u8]) -> io::Result<()> {
         let mut state = self.0.lock();
+        let allocated = state.allocated.get(path).copied().unwrap_or_default();
+        if state.has(IoFault::Full) && file.metadata()?.len() + bytes.len() as u64 > allocated {
+            return Err(io::ErrorKind::StorageFull.into());
+        }
         let fails = state.has(IoFault::WriteErrors);
         let written = if fails { state.rng.random_range(0..=bytes.len()) } else { bytes.len() };
         if written > 0 {
@@ -299,6 +307,15 @@ impl Device for SimulatedDevice {
             volatile.dirty.get_or_insert(start..start).end = start + written;
         }
         if fails { Err(injected("write")) } else { Ok(()) }
+    }
+
+    fn allocate(&self, _file: &File, path: &Path, range: Range<u64>) -> io::Result<()> {
+        let mut state = self.0.lock();
+        if state.has(IoFault::Full) {
+            return Err(io::ErrorKind::StorageFull.into());
+        }
+        state.allocated.insert(path.to_owned(), range.end);
+        Ok(())
     }
 
     fn sync(&self, _file: &File, path: &Path) -> io::Result<()> {

@@ -23,6 +23,7 @@ use super::device::Device;
 use super::files::{if_present, sync_directory};
 use super::{ColumnFamily, Metadata, WriteBatch};
 use bytes::Bytes;
+use chinwag_safety::without_rule;
 use std::collections::BTreeMap;
 use std::ffi::OsStr;
 use std::fs::{self, File, OpenOptions};
@@ -40,6 +41,11 @@ const HEADER_BYTES: usize = size_of::<u32>() + size_of::<u64>();
 const DELETION_FLAG: u8 = 1 << 7;
 /// A record longer than this is not copied into the write buffer, but written from its own allocation.
 const COPIED_BYTES_MAX: usize = 64 << 10;
+/// Each file has between one and two times this many bytes allocated beyond its end. Metadata can therefore
+/// still be written after another program has filled the disk.
+const HEADROOM_BYTES: u64 = 1 << 20;
+/// An upper bound on the bytes of one `Synced` and one `Closed` entry of the sync log, without any changes.
+const SYNC_ENTRIES_BYTES_MAX: usize = 128;
 
 /// The directories of the WAL and of its sync log.
 #[derive(Debug, Clone)]
@@ -97,14 +103,16 @@ struct Segment {
     number: u64,
     wal: AppendFile,
     sync_log: AppendFile,
-    /// The length of the WAL file.
-    bytes: u64,
 }
 
 #[derive(Debug)]
 struct AppendFile {
     file: File,
     path: PathBuf,
+    /// The length of the file.
+    bytes: u64,
+    /// The length up to which the file has disk space.
+    allocated_bytes: u64,
 }
 
 impl AppendFile {
@@ -112,7 +120,30 @@ impl AppendFile {
         let path = path_of(directory, segment);
         let file = OpenOptions::new().append(true).create_new(true).open(&path)?;
         sync_directory(directory)?;
-        Ok(Self { file, path })
+        Ok(Self { file, path, bytes: 0, allocated_bytes: 0 })
+    }
+
+    /// Renews the headroom if necessary. Returns true if the file has disk space for `bytes` more bytes.
+    fn allocate(&mut self, device: &dyn Device, bytes: usize) -> bool {
+        without_rule!(AllocateBeforeAppend, return true);
+        let needed = self.bytes + bytes as u64;
+        if self.allocated_bytes < needed + HEADROOM_BYTES {
+            let wanted = needed + 2 * HEADROOM_BYTES;
+            match device
+                .allocate(&self.file, &self.path, self.allocated_bytes..wanted)
+                .map_err(|it| it.kind())
+            {
+                Err(ErrorKind::StorageFull | ErrorKind::QuotaExceeded) => {}
+                // If the file system cannot allocate in advance, the append itself reports any problem.
+                Ok(()) | Err(_) => self.allocated_bytes = wanted,
+            }
+        }
+        needed <= self.allocated_bytes
+    }
+
+    fn append(&mut self, device: &dyn Device, bytes: &[u8]) -> io::Result<()> {
+        self.bytes += bytes.len() as u64;
+        device.append(&self.file, &self.path, bytes)
     }
 }
 
@@ -120,7 +151,7 @@ impl Segment {
     fn create(directories: &WalDirectories, number: u64) -> io::Result<Self> {
         let wal = AppendFile::create(&directories.wal, number)?;
         let sync_log = AppendFile::create(&directories.sync_log, number)?;
-        Ok(Self { number, wal, sync_log, bytes: 0 })
+        Ok(Self { number, wal, sync_log })
     }
 }
 
@@ -137,7 +168,7 @@ impl Wal {
         fs::create_dir_all(&directories.wal)?;
         fs::create_dir_all(&directories.sync_log)?;
         directories.wal.parent().map_or(Ok(()), sync_directory)?;
-        let wal = Self {
+        let mut wal = Self {
             device,
             segment: Segment::create(&directories, segment)?,
             directories,
@@ -146,7 +177,7 @@ impl Wal {
             unsynced_changes: Vec::new(),
             are_earlier_synced: true,
         };
-        wal.record(&SyncLogEntry::Start(metadata))?;
+        wal.start_segment(metadata)?;
         Ok(wal)
     }
 
@@ -154,23 +185,36 @@ impl Wal {
     pub(super) fn rotate(&mut self, metadata: Metadata) -> io::Result<()> {
         self.segment = Segment::create(&self.directories, self.segment.number + 1)?;
         self.are_earlier_synced = self.synced == self.written;
-        self.record(&SyncLogEntry::Start(metadata))
+        self.start_segment(metadata)
+    }
+
+    fn start_segment(&mut self, metadata: Metadata) -> io::Result<()> {
+        self.record(&SyncLogEntry::Start(metadata))?;
+        self.allocate(&WalBuffer::default());
+        Ok(())
+    }
+
+    /// Allocates the disk space that the append and the sync of `batches` need. Returns false if the disk is
+    /// too full.
+    pub(super) fn allocate(&mut self, batches: &WalBuffer) -> bool {
+        let changes = self.unsynced_changes.iter().chain(&batches.tracked);
+        let change_bytes: usize = changes.map(|(_, change)| change.encoded_bytes_max()).sum();
+        self.segment.sync_log.allocate(&*self.device, SYNC_ENTRIES_BYTES_MAX + change_bytes)
+            && self.segment.wal.allocate(&*self.device, batches.len())
     }
 
     /// The WAL append: writes batches to the current segment. They then survive a process crash, but not yet
     /// a power loss.
     pub(super) fn append(&mut self, batches: &WalBuffer) -> io::Result<()> {
-        let AppendFile { file, path } = &self.segment.wal;
-        if is_deleted(file)? {
+        if is_deleted(&self.segment.wal.file)? {
             return Err(io::Error::new(
                 ErrorKind::NotFound,
                 "the data directory was deleted while the node was running",
             ));
         }
-        self.segment.bytes += batches.len() as u64;
         self.written = batches.last_batch;
         self.unsynced_changes.extend_from_slice(&batches.tracked);
-        batches.pieces().try_for_each(|piece| self.device.append(file, path, piece))
+        batches.pieces().try_for_each(|piece| self.segment.wal.append(&*self.device, piece))
     }
 
     /// Makes all batches survive a power loss, including those in earlier segments, and records that in the
@@ -192,24 +236,24 @@ impl Wal {
     }
 
     /// Records a clean shutdown. All batches must have been synced.
-    pub(super) fn close(&self) -> io::Result<()> {
+    pub(super) fn close(&mut self) -> io::Result<()> {
         self.record(&SyncLogEntry::Closed)
     }
 
     /// Appends an entry to the sync log.
-    fn record(&self, entry: &SyncLogEntry) -> io::Result<()> {
-        let AppendFile { file, path } = &self.segment.sync_log;
+    fn record(&mut self, entry: &SyncLogEntry) -> io::Result<()> {
+        let sync_log = &mut self.segment.sync_log;
         let mut frame = [&[0; HEADER_BYTES][..], &self.written.to_le_bytes()].concat();
         frame = postcard::to_extend(entry, frame).map_err(io::Error::other)?;
         let (header, body) = frame.split_at_mut(HEADER_BYTES);
         write_header(header, body.len(), xxh3_64(body));
-        self.device.append(file, path, &frame)?;
-        if entry.needs_sync() { self.device.sync(file, path) } else { Ok(()) }
+        sync_log.append(&*self.device, &frame)?;
+        if entry.needs_sync() { self.device.sync(&sync_log.file, &sync_log.path) } else { Ok(()) }
     }
 
     /// The length of the current segment in bytes.
     pub(super) const fn bytes(&self) -> u64 {
-        self.segment.bytes
+        self.segment.wal.bytes
     }
 
     /// The number of the current segment.

@@ -13,7 +13,7 @@ use std::time::Duration;
 
 use chinwag_membership::NodeId;
 use chinwag_safety::without_rule;
-use chinwag_storage::{Store, WriteError};
+use chinwag_storage::{AdmissionError, Store, WriteError};
 use chinwag_topology::{AcceptorStatuses, ClusterConfiguration, StorageId};
 use futures_util::stream::{FuturesUnordered, StreamExt};
 use parking_lot::Mutex;
@@ -109,6 +109,8 @@ pub(super) async fn run_detector(topology: &Topology) {
             && topology.store.barrier().await.is_ok()
         {
             exchange_watermarks(topology, at_startup, watermark).await;
+        } else {
+            rollback.due.notify_one();
         }
         sleep(INTERVAL).await;
         rollback.due.notified().await;
@@ -198,6 +200,10 @@ impl Topology {
     ) -> Result<(), WriteError> {
         let mut watermarks = self.rollback.watermarks.lock();
         watermarks.insert(node, (storage_id, watermark));
+        // Watermarks change every second, and would use up the space that other metadata needs.
+        if let Err(error @ AdmissionError::NoSpace { .. }) = self.store.admit() {
+            return Err(error.into());
+        }
         self.store.put_metadata(metadata::VOTE_WATERMARKS, &metadata::encode(&*watermarks)).map(drop)
     }
 

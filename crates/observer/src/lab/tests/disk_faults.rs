@@ -80,3 +80,20 @@ fn a_node_whose_disk_fails_during_a_network_partition_stops_all_its_tasks() {
         [[step]]\nat = '12s'\nheal = true";
     assert_eq!(simulate_disks(scenario, BucketKind::Register, 1).violations, []);
 }
+
+#[test]
+fn nodes_serve_reads_of_registers_while_their_disks_have_no_free_byte() {
+    let fill =
+        |node| format!("[[step]]\nat = '3s'\ndisk = {{ node = 'node{node}', fault = 'full', for = '6s' }}\n");
+    let scenario =
+        format!("name = 'full'\nduration = '12s'\n[disk]\n{}", String::from_iter((0..5).map(fill)));
+    let simulate = || simulate_disks(&scenario, BucketKind::Register, 1);
+    let results = simulate();
+    assert_eq!(results.violations, []);
+    let while_full = 5_000_000_000..9_000_000_000;
+    let mut reads = results.history.operations.iter().filter(|it| it.is_answered_read());
+    assert!(reads.any(|read| read.done.is_some_and(|done| while_full.contains(&done))));
+
+    let violations = chinwag_safety::SafetyRule::AllocateBeforeAppend.with_disabled(simulate).violations;
+    assert!(violations.iter().any(|it| it.invariant == Invariant::NodesSurvive), "{violations:?}");
+}

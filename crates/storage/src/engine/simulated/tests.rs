@@ -262,3 +262,36 @@ async fn metadata_is_queued_while_the_disk_stalls() {
     store.set_synced_epoch(&[(GROUP, Some(1))]).unwrap();
     store.put_metadata("second", b"2").unwrap().await.unwrap();
 }
+
+#[tokio::test(start_paused = true)]
+async fn writes_beyond_the_allocated_space_wait_until_a_full_disk_has_space() {
+    let directory = TempDir::new().unwrap();
+    let disk = SimulatedDisk::new(directory.path(), 1);
+    let engine = start(&disk);
+    let put = |key: &str, bytes| {
+        let mut batch = WriteBatch::default();
+        batch.put(ColumnFamily::Meta, key, vec![0; bytes]);
+        engine.commit(batch)
+    };
+    let stall_timeout = options().stall_timeout;
+    disk.inject(IoFault::Full, 4 * stall_timeout);
+    // This record fills the memtable, whose flush would need a new segment.
+    timeout(stall_timeout, put("small", 100 << 10)).await.unwrap().unwrap();
+    let mut large = std::pin::pin!(put("large", 3 << 20));
+    for _ in 0..3 {
+        timeout(stall_timeout, &mut large).await.unwrap_err();
+        assert!(matches!(engine.health(), EngineHealth::NoSpace { .. }));
+        assert!(matches!(engine.admit(), Err(AdmissionError::NoSpace { .. })));
+        assert!(engine.get(ColumnFamily::Meta, b"small").unwrap().is_some());
+    }
+    large.await.unwrap();
+    put("later", 1).await.unwrap();
+    assert_eq!(engine.admit(), Ok(()));
+
+    disk.inject(IoFault::Full, stall_timeout);
+    let abandoned = put("abandoned", 3 << 20);
+    engine.close().unwrap_err();
+    abandoned.await.unwrap_err();
+    sleep(stall_timeout).await;
+    assert!(start(&disk).get(ColumnFamily::Meta, b"large").unwrap().is_some());
+}

@@ -52,6 +52,18 @@ pub(super) enum TrackedChange {
 }
 
 impl TrackedChange {
+    /// An upper bound on the bytes that this change and its batch's number take in an entry.
+    pub(super) fn encoded_bytes_max(&self) -> usize {
+        const OVERHEAD_BYTES: usize = 32;
+        match self {
+            Self::Metadata { key, record } => {
+                OVERHEAD_BYTES + key.len() + record.as_ref().map_or(0, Bytes::len)
+            }
+            Self::Vote { key } => OVERHEAD_BYTES + key.len(),
+            Self::ClockReset => OVERHEAD_BYTES,
+        }
+    }
+
     /// The sync log's record of `change`. `None` if other replicas can restore the column family without
     /// knowing the key.
     pub(super) fn of(change: &BatchEntry) -> Option<Self> {

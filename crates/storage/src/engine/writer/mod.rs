@@ -50,6 +50,10 @@ pub(super) struct MemtablePage {
 
 /// The destination of the writer's batches. After one error, the writer does not write to it again.
 pub(super) trait WalSink: Send + 'static {
+    /// Allocates the disk space for writing and syncing `batches`. Returns false if the disk is too full.
+    fn allocate(&mut self, _batches: &WalBuffer) -> bool {
+        true
+    }
     /// Appends batches in order. Once this returns, they survive a process crash.
     fn write(&mut self, batches: &WalBuffer) -> Result<(), Arc<str>>;
     /// Makes all appended batches survive a power loss.
@@ -171,7 +175,7 @@ impl WalWriter {
         let mut state = self.shared.state.lock();
         state.check_open()?;
         let finished = state.finished;
-        let has_pending = state.has_pending();
+        let has_pending = state.has_pending() && !state.awaits_space;
         if state.stall_detector.stalled_for(finished, has_pending) >= REJECT_AFTER_STALL {
             return Err(AdmissionError::Stalled { directory: Arc::clone(&self.directory) });
         }
@@ -293,7 +297,8 @@ impl WalWriter {
             Some(error) => EngineHealth::NoSpace { reason: error.to_string() },
             None => EngineHealth::Healthy,
         };
-        let stalled_for = state.stall_detector.stalled_for(finished, waiting > 0);
+        let has_pending = waiting > 0 && !state.awaits_space;
+        let stalled_for = state.stall_detector.stalled_for(finished, has_pending);
         drop(state);
         if stalled_for < self.limits.stall_timeout {
             return unless_stalled;

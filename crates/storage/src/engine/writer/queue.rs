@@ -44,6 +44,8 @@ pub(super) struct QueueState {
     pub(super) poisoned: Option<Arc<str>>,
     /// The error with which writes are rejected while the disk is full.
     pub(super) no_space: Option<AdmissionError>,
+    /// True while the pending batches wait for disk space. The wait does not count as a stall.
+    pub(super) awaits_space: bool,
     /// True if a flush was requested, regardless of the memtable's size.
     pub(super) flush_requested: bool,
 }

@@ -3,7 +3,7 @@
 
 use super::queue::{CommitGroup, QueueState, WriteQueue};
 use super::space::FreeSpaceMonitor;
-use super::{SyncPolicy, WalSink};
+use super::{StallDetector, SyncPolicy, WalSink};
 use crate::engine::commit::{CommitTracker, SteppedWriter};
 use crate::engine::wal::WalBuffer;
 use parking_lot::Mutex;
@@ -31,6 +31,8 @@ pub(super) struct WriterCore {
     space: FreeSpaceMonitor,
     /// The buffer that replaces the queue's buffer when the next group is taken.
     spare: WalBuffer,
+    /// A group for which the disk had no space. It is retried at the interval of the free space checks.
+    postponed: Option<CommitGroup>,
     /// A group that is written but not yet synced or acknowledged.
     written: Option<CommitGroup>,
 }
@@ -113,7 +115,16 @@ impl WriterCore {
         space: FreeSpaceMonitor,
     ) -> Self {
         let spare = WalBuffer::default();
-        Self { shared, sink: Some(sink), policy, unsynced_since: None, space, spare, written: None }
+        Self {
+            shared,
+            sink: Some(sink),
+            policy,
+            unsynced_since: None,
+            space,
+            spare,
+            postponed: None,
+            written: None,
+        }
     }
 
     fn step(&mut self) -> WriterStep {
@@ -165,6 +176,7 @@ impl WriterCore {
         };
         let needs_more = needs_sync
             || self.written.is_some()
+            || self.postponed.is_some()
             || state.sync_requested
             || self.is_flush_due(&state)
             || state.flush_requested
@@ -206,6 +218,16 @@ impl WriterCore {
         if due_in == Some(Duration::ZERO) {
             return WriterAction::Sync;
         }
+        if self.postponed.is_some() {
+            let retry_in = if state.closing { Duration::ZERO } else { self.space.due_in() };
+            return match self.postponed.take_if(|_| retry_in.is_zero()) {
+                Some(group) => {
+                    state.awaits_space = false;
+                    WriterAction::Write(group)
+                }
+                None => WriterAction::Sleep(due_in.into_iter().chain([retry_in]).min()),
+            };
+        }
         // A due flush counts as work: full memtables block admission, so no further batch would arrive to
         // trigger the flush.
         let has_work = state.has_pending()
@@ -229,15 +251,36 @@ impl WriterCore {
         WriterAction::Sleep(due_in.into_iter().chain(check_in).min())
     }
 
-    /// The WAL append of one group commit. Returns the group, unless the write failed.
+    /// The WAL append of one group commit. Returns the group, unless the write failed or was postponed.
     fn write(&mut self, group: CommitGroup) -> Option<CommitGroup> {
         if group.batches.len() > 0 {
+            if !self.sink().allocate(&group.batches) {
+                self.postpone(group);
+                return None;
+            }
             self.space.record_write(group.batches.len());
             self.unsynced_since.get_or_insert_with(Instant::now);
             let written = self.sink().write(&group.batches);
             written.map_err(|reason| self.shared.poison(group.submitted, reason)).ok()?;
         }
         Some(group)
+    }
+
+    /// Keeps a group until the disk has space for it, and rejects new writes. Fails the group instead if the
+    /// engine is closing.
+    fn postpone(&mut self, group: CommitGroup) {
+        let mut state = self.shared.state.lock();
+        if state.closing {
+            drop(state);
+            self.poison_on_error(Self::sync);
+            return self
+                .shared
+                .poison(group.submitted, "the disk has no space for the pending writes".into());
+        }
+        state.no_space = self.space.record_check(Some(0));
+        state.awaits_space = true;
+        state.stall_detector = StallDetector::default();
+        self.postponed = Some(group);
     }
 
     /// Makes a written group durable as configured. Returns the number of its last batch, or `None` after a
