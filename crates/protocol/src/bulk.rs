@@ -22,8 +22,8 @@ pub enum BulkRequest {
     /// Returns one page of the keys of a partition.
     Export(ExportRequest),
     /// Creates a bucket as the target of an import, and returns the catalog. An existing bucket must have the
-    /// same kind; it keeps its replication factor and takes the other settings. The version floor of a register
-    /// bucket is raised to the given floor or to the current time, whichever is higher.
+    /// same kind; it keeps its settings. The version floor of a register bucket is raised to the given floor or
+    /// to the current time, whichever is higher.
     Prepare(Bucket),
     /// Writes exported keys to a strict quorum of their replicas.
     Import(ImportRequest),
@@ -98,7 +98,11 @@ pub struct ExportPage {
     /// True if the page omits a deleted or expired key whose record has not been purged yet.
     pub has_tombstones: bool,
     /// True if a replica did not respond, so that the page lacks any writes that only that replica has.
+    /// Also true at level `one` if the node cannot confirm which nodes are the replicas.
     pub is_degraded: bool,
+    /// The reason why the page may lack any key: all replicas that responded are still receiving data. Levels
+    /// other than `one` return an error instead.
+    pub shortfall: Option<String>,
     /// The `after` for the next page, or `None` on the last page.
     pub next: Option<Bytes>,
 }

@@ -64,8 +64,8 @@ impl Client {
     /// Each partition is read from all its reachable replicas, which must meet the client's [consistency
     /// level](Self::consistency) (a quorum by default). The backup is not a point-in-time snapshot.
     ///
-    /// A partition with too few replicas does not end the backup. It is recorded as missing, so **check
-    /// [`BackupManifest::is_complete`]**.
+    /// The backup continues if a partition has too few replicas, or if a bucket is deleted meanwhile. The
+    /// affected partitions are recorded as missing, so **check [`BackupManifest::is_complete`]**.
     ///
     /// # Errors
     /// [`TransferError::Request`] if a request keeps failing for the client's timeout, or
@@ -89,7 +89,8 @@ impl Client {
         let mut retry_for = self.timeout;
         for (index, bucket) in header.catalog.buckets.iter().enumerate() {
             let mut found = BucketContents::default();
-            for partition in header.catalog.parameters.partitions.iter().map(|it| it.0) {
+            let mut partitions = header.catalog.parameters.partitions.iter().map(|it| it.0);
+            while let Some(partition) = partitions.next() {
                 let mut export = PartitionExport::new(self, bucket, partition);
                 loop {
                     let page = match export.next_page(retry_for).await {
@@ -99,6 +100,14 @@ impl Client {
                             found.missing.insert(partition, error.to_string());
                             // The backup is incomplete in any case, so do not wait for each partition.
                             retry_for = Duration::ZERO;
+                            break;
+                        }
+                        Err(RequestError::Invalid(_)) if self.is_deleted(bucket).await? => {
+                            for unread in partitions.by_ref().chain([partition]) {
+                                found
+                                    .missing
+                                    .insert(unread, "the bucket was deleted during the backup".to_owned());
+                            }
                             break;
                         }
                         Err(error) => return Err(error.into()),
@@ -148,7 +157,7 @@ impl Client {
         let mut copied = BucketContents::default();
         for partition in catalog.parameters.partitions.iter().map(|it| it.0) {
             let mut export = PartitionExport::new(self, source, partition);
-            while let Some(page) = export.next_page(self.timeout).await? {
+            while let Some(page) = export.next_complete_page().await? {
                 copied.record(partition, &page);
                 import.write(page.keys).await?;
                 on_progress(TransferProgress::new(&catalog, source, partition, copied.keys));

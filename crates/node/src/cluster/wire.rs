@@ -168,8 +168,8 @@ pub enum ScanRequest {
     /// Lists the keys that have changed, and registers `reader` to be notified of further changes.
     ChangeLog { keys: KeySelector, after: Option<WireChangeLogOffset>, reader: NodeId },
     /// Reads a page of one partition for an export: the key states, or the keys of the registers. Since version
-    /// 0.2.0.
-    Partition { partition: u16, after: Option<Bytes> },
+    /// 0.2.0. Unless `is_strict` is set, a replica counts even if it has not confirmed its configuration.
+    Partition { partition: u16, after: Option<Bytes>, is_strict: bool },
 }
 
 /// The response to a [`ScanRequest`].

@@ -69,7 +69,8 @@ impl NodeService {
                 return Err(view.upgrade_error("a restore or copy", node));
             }
             let mut bucket = match view.buckets()?.by_name(&source.name) {
-                Some(known) => Bucket { n: known.n, lifecycle: known.lifecycle, ..source.clone() },
+                // The change is rejected if the kinds differ.
+                Some(known) => Bucket { kind: source.kind, ..Bucket::clone(known) },
                 None => self.new_incarnation(view, reports, source.clone())?,
             };
             bucket.lifecycle.version_floor = bucket.lifecycle.version_floor.max(floor);

@@ -14,7 +14,7 @@ use chinwag_protocol::bulk::{
     ExportedData, ExportedKey, ImportRequest,
 };
 use chinwag_protocol::listing::Coverage;
-use chinwag_protocol::wire::{ErrorResponse, Response};
+use chinwag_protocol::wire::{Consistency, ErrorResponse, Response};
 use chinwag_storage::{
     Actor, Dot, HlcTimestamp, IndexPage, KeyState, PartitionPage, ReadError, RegisterKey, StoreKey,
 };
@@ -77,16 +77,23 @@ impl NodeService {
             return Err(ErrorResponse::invalid(format!("partition {partition} does not exist")));
         }
         let coverage = Coverage { bucket: Some(bucket.name), consistency, timeout_ms: REPLICA_TIMEOUT_MS };
-        let scan = |_| ScanRequest::Partition { partition, after: after.clone() };
+        // Level `one` is the last resort after a disaster, and saves the data of any replica that responds.
+        let is_strict = consistency != Consistency::One;
+        let scan = |_| ScanRequest::Partition { partition, after: after.clone(), is_strict };
         let result = self.coverage_query(&coverage, Some(partition), scan).await?;
-        if let Some(reason) = result.shortfall(Some(partition)) {
-            return Err(ErrorResponse::unavailable(reason));
+        let shortfall = result.shortfall(Some(partition));
+        if let Some(reason) = &shortfall
+            && (is_strict
+                || result.bucket.kind.has_registers()
+                || result.responses.values().all(Result::is_err))
+        {
+            return Err(ErrorResponse::unavailable(reason.clone()));
         }
         let mut states = Vec::new();
         let mut registers = Vec::new();
         for (response, incomplete) in result.responses.values().flatten() {
             match response {
-                _ if incomplete.contains(&partition) => {}
+                _ if incomplete.contains(&partition) && shortfall.is_none() => {}
                 ScanResponse::States(page) => states.push(&**page),
                 ScanResponse::Index(page) => registers.push(page),
                 ScanResponse::ChangeLog(_) => {}
@@ -101,7 +108,9 @@ impl NodeService {
         let now_ms = self.context.cluster_time.reliable_ms().unwrap_or(0);
         let mut page = merge_pages(&states, now_ms, self.replica.max_timestamp());
         page.keys.iter_mut().for_each(|exported| exported.key = self.client_key(&exported.key));
-        page.is_degraded = states.len() < self.peers.view().placement(group).read_replicas().len();
+        page.is_degraded = states.len() < self.peers.view().placement(group).read_replicas().len()
+            || !is_strict && !self.topology.is_confirmed();
+        page.shortfall = shortfall;
         drop(result);
         if !page.keys.is_empty() {
             self.repair.charge_work(began).await;

@@ -187,16 +187,16 @@ impl NodeService {
         scan: ScanRequest,
     ) -> Result<(ScanResponse, Vec<u16>), ScanError> {
         let bucket = view.buckets().and_then(|it| it.bucket(Some(bucket))).map_err(ScanError::Bucket)?;
+        let (only, is_strict) = match scan {
+            ScanRequest::Partition { partition, is_strict, .. } => (Some(partition), is_strict),
+            ScanRequest::Index { .. } | ScanRequest::ChangeLog { .. } => (None, true),
+        };
         let is_complete = |group| match bucket.kind {
             BucketKind::Register => self.topology.has_all_votes(group, view.epoch_tag(group)),
             BucketKind::Siblings | BucketKind::Lww | BucketKind::Typed => {
                 view.is_primary(group, self.peers.me)
-                    && self.topology.is_complete(view, group, true) == Ok(true)
+                    && self.topology.is_complete(view, group, is_strict) == Ok(true)
             }
-        };
-        let only = match scan {
-            ScanRequest::Partition { partition, .. } => Some(partition),
-            ScanRequest::Index { .. } | ScanRequest::ChangeLog { .. } => None,
         };
         let incomplete = placements(view, bucket).filter(|(group, placement)| {
             is_selected(*group, only)
@@ -228,7 +228,7 @@ impl NodeService {
                 self.replica.until_durable(self.store.barrier()).await?;
                 ScanResponse::ChangeLog(excerpt)
             }
-            ScanRequest::Partition { partition, after } => {
+            ScanRequest::Partition { partition, after, .. } => {
                 self.scan_partition(bucket, partition, after).await?
             }
         };

@@ -115,7 +115,7 @@ impl ClusterBackupCommand {
             self.write_file().await?
         };
         warn_if_degraded(manifest.buckets().map(|(_, contents)| contents));
-        ensure_complete(&manifest, "start the nodes that are down, and run the backup again")?;
+        ensure_complete(&manifest, "start any nodes that are down, and run the backup again")?;
         Ok(Exit::Success)
     }
 
@@ -188,6 +188,11 @@ impl ClusterRestoreCommand {
             let plan = client.plan_restore(backup, RestoreOptions { only, resume: self.resume }).await;
             let plan = plan.map_err(TransferFailure::Unchanged)?;
             warn_of_superseded_credentials(plan.superseded_credentials());
+            for name in plan.buckets_with_other_settings() {
+                output::print_stderr(&format!(
+                    "warning: bucket {name:?} keeps its current settings, which differ from those in the backup"
+                ));
+            }
             let id = plan.id();
             output::print_stderr(&format!(
                 "restoring; if the command is interrupted, repeat it with --resume {id}"

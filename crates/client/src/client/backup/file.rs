@@ -60,6 +60,7 @@ impl BucketContents {
     pub(super) fn record(&mut self, partition: u16, page: &ExportPage) {
         self.keys += page.keys.len() as u64;
         self.bytes += page.keys.iter().map(|key| key.bytes() as u64).sum::<u64>();
+        self.missing.extend(page.shortfall.clone().map(|reason| (partition, reason)));
         self.degraded.extend(page.is_degraded.then_some(partition));
     }
 }

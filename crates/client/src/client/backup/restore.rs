@@ -5,6 +5,7 @@ use std::fmt;
 use std::io::Read;
 use std::str::FromStr;
 
+use chinwag_protocol::admin::BucketSettings;
 use chinwag_protocol::auth::{AccessPolicy, PolicyChange};
 use chinwag_protocol::bulk::{Bucket, BucketCatalog};
 use xxhash_rust::xxh3::xxh3_64_with_seed;
@@ -67,8 +68,12 @@ pub struct RestorePlan<'a, R> {
     id: RestoreId,
     /// The name of the only bucket of the backup to restore.
     only: Option<String>,
-    /// The buckets to create or configure, by the index of their source in the backup.
+    /// The buckets to restore, by the index of their source in the backup.
     targets: BTreeMap<usize, Bucket>,
+    /// The backup's settings for the bucket `default`, if the restore applies them.
+    default_settings: Option<BucketSettings>,
+    /// The existing buckets whose settings differ from those in the backup.
+    differing: Vec<String>,
     /// The roles and credentials to import, if the restore includes any.
     policy: Option<AccessPolicy>,
     superseded: SupersededCredentials,
@@ -105,6 +110,8 @@ impl Client {
         }
         let catalog = self.catalog().await?;
         let mut targets = BTreeMap::new();
+        let mut default_settings = None;
+        let mut differing = Vec::new();
         for (index, bucket) in source.buckets.iter().enumerate() {
             let mut target = match &only {
                 None => bucket.clone(),
@@ -120,6 +127,16 @@ impl Client {
             if let Some(existing) = catalog.bucket(&target.name).filter(|_| resume.is_none()) {
                 check_target(self, &catalog, bucket, existing).await?;
             }
+            let settings = mutable_settings(&target);
+            match catalog.bucket(&target.name).map(mutable_settings).filter(|existing| *existing != settings)
+            {
+                // Every cluster has this bucket, so a restore could never create it with the backup's settings.
+                Some(existing) if only.is_none() && existing == mutable_settings(&Bucket::new("default")) => {
+                    default_settings = Some(settings);
+                }
+                Some(existing) => differing.push(existing.name),
+                None => {}
+            }
             targets.insert(index, target);
         }
         let id = resume.unwrap_or_else(|| RestoreId::new(catalog.nonce, source));
@@ -130,7 +147,17 @@ impl Client {
             None => SupersededCredentials::default(),
         };
         let only = only.map(|(from, _)| from);
-        Ok(RestorePlan { client: self, backup, id, only, targets, policy, superseded })
+        Ok(RestorePlan {
+            client: self,
+            backup,
+            id,
+            only,
+            targets,
+            default_settings,
+            differing,
+            policy,
+            superseded,
+        })
     }
 
     /// Tries the import on a copy of the cluster's policy, so that a conflict is found before any key is written.
@@ -148,6 +175,20 @@ impl Client {
     }
 }
 
+/// Returns the name of `bucket`, and the settings that can change after its creation.
+fn mutable_settings(bucket: &Bucket) -> BucketSettings {
+    BucketSettings {
+        name: bucket.name.clone(),
+        kind: None,
+        n: None,
+        ttl: bucket.ttl,
+        value_bytes_max: bucket.value_bytes_max,
+        siblings_max: bucket.siblings_max,
+        db: bucket.db,
+        loose_conditions: Some(bucket.loose_conditions),
+    }
+}
+
 impl<R: Read> RestorePlan<'_, R> {
     /// Returns the id with which this restore can be [resumed](RestoreOptions::resume).
     pub const fn id(&self) -> RestoreId {
@@ -159,12 +200,18 @@ impl<R: Read> RestorePlan<'_, R> {
         &self.superseded
     }
 
+    /// Returns the names of the existing buckets that keep other settings than those in the backup.
+    pub fn buckets_with_other_settings(&self) -> &[String] {
+        &self.differing
+    }
+
     /// Creates the buckets, and writes each key to a strict quorum of its replicas. Returns the description of
     /// the restored part of the backup, which may be [incomplete](BackupManifest::is_complete). The reads of the
     /// backup block the task. `on_progress` is called after each page of keys.
     ///
-    /// A bucket that exists keeps its replication factor, and takes its other settings from the backup. The
-    /// backup's roles and credentials are merged with the cluster's.
+    /// A bucket that exists keeps its settings. As an exception, a full restore configures the bucket `default`
+    /// if that bucket has no settings of its own. The backup's roles and credentials are merged with the
+    /// cluster's.
     ///
     /// # Errors
     /// See [`TransferError`]. Some keys may have been restored; resume the restore with its [`id`](Self::id).
@@ -173,6 +220,9 @@ impl<R: Read> RestorePlan<'_, R> {
         mut on_progress: impl FnMut(TransferProgress<'_>),
     ) -> Result<BackupManifest, TransferError> {
         let source = self.backup.header().catalog.clone();
+        if let Some(settings) = self.default_settings {
+            self.client.set_bucket(settings).await?;
+        }
         let mut imports = BTreeMap::new();
         for (index, target) in self.targets {
             let name = &source.buckets[index].name;

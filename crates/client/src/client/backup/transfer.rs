@@ -24,6 +24,11 @@ impl Client {
         self.request_catalog(BulkRequest::Catalog, Duration::ZERO).await
     }
 
+    /// Returns true if `bucket` was deleted, even if another bucket has its name now.
+    pub(super) async fn is_deleted(&self, bucket: &Bucket) -> Result<bool, RequestError> {
+        Ok(self.catalog().await?.bucket(&bucket.name).map(BucketRef::from) != Some(bucket.into()))
+    }
+
     async fn request_catalog(
         &self,
         request: BulkRequest,
@@ -68,6 +73,14 @@ impl<'a> PartitionExport<'a> {
         }
     }
 
+    /// Returns the next page, or an error if that page may lack keys.
+    pub(super) async fn next_complete_page(&mut self) -> Result<Option<ExportPage>, RequestError> {
+        match self.next_page(self.client.timeout).await? {
+            Some(ExportPage { shortfall: Some(reason), .. }) => Err(RequestError::Unavailable(reason)),
+            page => Ok(page),
+        }
+    }
+
     pub(super) async fn next_page(
         &mut self,
         retry_for: Duration,
@@ -97,7 +110,7 @@ pub(super) async fn check_target(
     let mut has_tombstones = false;
     for partition in catalog.parameters.partitions.iter() {
         let mut export = PartitionExport::new(client, target, partition.0);
-        while let Some(page) = export.next_page(client.timeout).await? {
+        while let Some(page) = export.next_complete_page().await? {
             if !page.keys.is_empty() {
                 return Err(TransferError::NotEmpty(name));
             }
@@ -126,7 +139,7 @@ pub(super) struct BucketImport<'a> {
 }
 
 impl<'a> BucketImport<'a> {
-    /// Creates or configures the bucket `target`, which receives the keys of the bucket called `source`.
+    /// Creates the bucket `target` if necessary. It receives the keys of the bucket called `source`.
     pub(super) async fn prepare(
         client: &'a Client,
         source: &str,
