@@ -341,7 +341,8 @@ impl Operation {
 
     /// Returns the amount that a put added to a counter, or the total that a get returned. Returns `None` if
     /// the operation has no such integer.
-    pub(crate) fn counter_value(&self) -> Option<i64> {
+    #[must_use]
+    pub fn counter_value(&self) -> Option<i64> {
         let value = match (self.kind, &self.returned[..]) {
             (OperationKind::Put, _) => &self.value,
             (OperationKind::Get, []) => return Some(0),

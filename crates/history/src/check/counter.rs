@@ -24,10 +24,15 @@ pub(super) fn check_counter(
     for index in &checker.reads {
         let read = order.operations()[*index];
         let is_final = final_reads.contains(index) && settings.reports(CheckMetric::LostUpdate);
+        let follows_all_writes = is_final && last_write_ns < Some(read.sent);
         let (name, what) = match bounds.describe_impossible(read) {
             Some(what) => (CheckMetric::UnwrittenValue, what),
-            None if !stale_reads.contains(index) => continue,
-            None if is_final && last_write_ns < Some(read.sent) => {
+            None if !stale_reads.contains(index) => {
+                let inexact = follows_all_writes.then(|| order.describe_inexact_total(read));
+                let Some(what) = inexact.flatten() else { continue };
+                (CheckMetric::LostUpdate, what)
+            }
+            None if follows_all_writes => {
                 (CheckMetric::LostUpdate, format!("the final {}", bounds.describe_stale(read)))
             }
             None => {

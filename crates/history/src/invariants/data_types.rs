@@ -14,6 +14,7 @@ use crate::metrics::{CounterBounds, StalenessChecker, VisibilityEvidence, WriteO
 /// - No read of a counter exceeds the attempted increments, and no read of a set has an element that was not
 ///   added.
 /// - The final value contains every acknowledged increment, and every acknowledged add that was not removed.
+/// - The final value of a counter is a sum of attempted increments, each counted at most once.
 /// - The final value contains no element whose removal was acknowledged.
 ///
 /// A write that at most `disks_lost` replicas acknowledged may have been on exactly the lost disks, so its
@@ -57,6 +58,10 @@ pub fn check_data_type_invariants(
             }
             if lost.next().is_some() {
                 let what = format!("the final {}", bounds.describe_stale(final_read));
+                violations.push(violation(Invariant::AcknowledgedWriteKept, vec![final_read.id], what));
+            } else if bounds.describe_impossible(final_read).is_none()
+                && let Some(what) = order.describe_inexact_total(final_read)
+            {
                 violations.push(violation(Invariant::AcknowledgedWriteKept, vec![final_read.id], what));
             }
         } else {
@@ -159,6 +164,8 @@ mod tests {
                 ("put 1, get:one 2, put 1, get 2", &[ValueWritten]),
                 ("put 1, put:rejected 1, get 2", &[ValueWritten]),
                 ("put 1, put:unknown 1, get 1, get 2", &[]),
+                ("put 10, put:unknown 13, get 13", &[AcknowledgedWriteKept]),
+                ("put 10, put:unknown 13, get 20", &[AcknowledgedWriteKept]),
                 ("put:one 1, put 1, get 1, get 1", &[]),
                 ("put 1, get:one 0, get 1", &[]),
                 ("put 1, get 0, get 1", &[QuorumsOverlap]),

@@ -1,19 +1,27 @@
 //! The workload target for the counters and sets of a typed bucket.
 
+use std::ops::Range;
 use std::time::Duration;
 
 use bytes::Bytes;
 use chinwag_client::Client;
 use chinwag_client::typed::{TypedOp, TypedValue};
+use rand::rngs::StdRng;
+use rand::{RngExt as _, SeedableRng as _};
 
 use super::target::{OperationFailure, ReplicaDump, SessionHandle, Target, traced_apply, traced_get};
 use crate::history::{Operation, OperationKind, OperationOutcome, RecordedDot, RecordedVersion};
 use crate::workload::value_name;
 
+/// The amounts of increments. They are random, so that a total identifies the increments in it. They are also
+/// nearly equal, so that one concurrent increment cannot hide several that a read has missed.
+const AMOUNTS: Range<i64> = 10_000_000_000..10_100_000_000;
+
 /// The type of the keys that a workload keeps in a typed bucket.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum WorkloadDataType {
-    /// Every write adds 1. The counter of a key that ends in an odd digit is a field of a hash.
+    /// Every write adds an amount that identifies it. The counter of a key that ends in an odd digit is a
+    /// field of a hash.
     Counter,
     /// A put adds a unique member, and a delete removes a member that its session has just read.
     Set,
@@ -66,9 +74,10 @@ impl Target for TypedClient {
     ) -> Result<Self::Context, OperationFailure> {
         let change = match (self.data_type, value, basis) {
             (WorkloadDataType::Counter, ..) => {
-                (operation.kind, operation.value) = (OperationKind::Put, Some("1".to_owned()));
+                let amount = StdRng::seed_from_u64(operation.id).random_range(AMOUNTS);
+                (operation.kind, operation.value) = (OperationKind::Put, Some(amount.to_string()));
                 let is_hash = operation.key.ends_with(['1', '3', '5', '7', '9']);
-                TypedOp::Increment { field: is_hash.then(|| "count".into()), by: 1 }
+                TypedOp::Increment { field: is_hash.then(|| "count".into()), by: amount }
             }
             (WorkloadDataType::Set, Some(member), _) => TypedOp::AddMembers(vec![member.into()]),
             (WorkloadDataType::Set, None, Some((_, Some(member)))) => {

@@ -49,6 +49,7 @@ fn counter_anomalies_are_found() {
         ("add 2, add:fail 2, read 4", Some(UnwrittenValue)),
         ("add 2, read -1, read 2", Some(UnwrittenValue)),
         ("add 2, add 2, read 2", Some(LostUpdate)),
+        ("add 2, add:info 5, add:info -1, read 4", Some(LostUpdate)),
         ("add 2, add -1, read 2", Some(LostUpdate)),
         ("add 2, read:final 0, read:final 2", Some(LostUpdate)),
     ]);

@@ -7,6 +7,9 @@ use std::ops::RangeInclusive;
 use super::{WriteIndex, WriteOrder, WriteSet};
 use crate::history::Operation;
 
+/// The number of partial sums that the search for a total may compute for each half of the amounts.
+const SEARCH_STEPS_MAX: usize = 1 << 20;
+
 /// The bounds on the value of one counter over time.
 #[derive(Debug)]
 pub(crate) struct CounterBounds {
@@ -99,7 +102,56 @@ fn describe(read: &Operation, rule: &str, range: &RangeInclusive<i128>) -> Strin
     format!("get {} returned {value}, but {rule} {expected}", read.id)
 }
 
+/// Returns whether some of the non-negative `amounts` add up to `target`, or `None` if the search is too long.
+/// The search meets in the middle (Horowitz and Sahni, "Computing Partitions with Applications to the Knapsack
+/// Problem", 1974).
+fn is_subset_sum(amounts: &[i128], target: i128) -> Option<bool> {
+    let target = target.min(amounts.iter().sum::<i128>() - target);
+    let sums_up_to_target = |amounts: &[i128]| {
+        let mut sums = vec![0];
+        let mut steps_left = SEARCH_STEPS_MAX;
+        for amount in amounts {
+            steps_left = steps_left.checked_sub(sums.len())?;
+            let larger = Vec::from_iter(sums.iter().map(|sum| sum + amount).filter(|&sum| sum <= target));
+            sums.extend(larger);
+            // The stable sort merges two sorted runs in linear time.
+            sums.sort();
+            sums.dedup();
+        }
+        Some(sums)
+    };
+    let (left, right) = amounts.split_at(amounts.len() / 2);
+    let right_sums = sums_up_to_target(right)?;
+    Some(sums_up_to_target(left)?.iter().any(|sum| right_sums.binary_search(&(target - sum)).is_ok()))
+}
+
 impl WriteOrder<'_> {
+    /// Describes the final read of a counter if its value is provably not the sum of all earlier acknowledged
+    /// increments and some of the others. A lost or doubled increment can leave the value within its bounds.
+    pub(crate) fn describe_inexact_total(&self, read: &Operation) -> Option<String> {
+        let value = read.counter_value()?;
+        let mut remainder = i128::from(value);
+        let mut optional = Vec::new();
+        for (_, write) in self.writes() {
+            let amount = i128::from(write.counter_value().unwrap_or(0));
+            if write.answered_at().is_some_and(|time_ns| time_ns < read.sent) {
+                remainder -= amount;
+            } else {
+                // An optional decrement equals a certain decrement and an optional increment.
+                remainder -= amount.min(0);
+                optional.push(amount.abs());
+            }
+        }
+        (!is_subset_sum(&optional, remainder)?).then(|| {
+            format!(
+                "the final get {} returned {value}, which is not the sum of the acknowledged increments and any \
+                 of the {} uncertain ones, so an increment was lost or counted twice",
+                read.id,
+                optional.len()
+            )
+        })
+    }
+
     /// Computes the visible sets of a counter, whose writes are sorted by the time of their acknowledgment.
     pub(super) fn compute_counter_visibility(&mut self) {
         let first = |count: usize| {

@@ -3,7 +3,8 @@
 use super::ExperimentResults;
 use crate::check::{CheckMetric, CheckSettings, CheckVerdict, check, render};
 use crate::compact::CompactHistory;
-use crate::invariants::Invariant;
+use crate::history::{History, Operation};
+use crate::invariants::{Invariant, check_data_type_invariants};
 use crate::metrics::stale_rate;
 use crate::spec::{ExperimentFile, Override};
 
@@ -59,4 +60,44 @@ fn replicas_without_repair_do_not_converge() {
     let text = text.replace("'3s'", "'21s'").replace("'2s'", "'20s'").replace("rate = 100", "rate = 5");
     let violations = simulate(&text, "sets", "one").violations;
     assert!(violations.iter().any(|it| it.invariant == Invariant::Converged), "{violations:?}");
+}
+
+/// Returns whether `chinwag experiment check` and the invariants of a run reject the history of one counter.
+fn rejections(mut history: History) -> [bool; 2] {
+    let file = CompactHistory::from_history(&history);
+    let verdict = check(&file, &CheckSettings::new(file.model())).verdict;
+    let final_read = history.operations.pop().unwrap();
+    let violations = check_data_type_invariants(&CompactHistory::from_history(&history), &[final_read], 0);
+    [verdict == CheckVerdict::Anomalies, !violations.is_empty()]
+}
+
+#[test]
+fn lost_and_doubled_increments_are_found_among_increments_of_unknown_outcome() {
+    // Without lost disks, the invariants excuse no lost increment.
+    let text = include_str!("../../../../../scenarios/data-types.toml").replace(", lose_disk = 0.3", "");
+    let overrides = [Override::new("", "replication.consistency", "mixed")];
+    let spec = ExperimentFile::parse("test.toml", &text).unwrap().resolve(&overrides).unwrap();
+    let mut found = Vec::new();
+    for seed in 1..=3 {
+        let results = spec.experiment(seed).unwrap().simulate(&mut |_| {}).unwrap();
+        assert_eq!(results.violations, []);
+        for (key, mut operations) in CompactHistory::from_history(&results.history).by_key() {
+            operations.sort_by_key(|it| it.sent);
+            let history =
+                History { header: results.history.header.clone(), operations, ..History::default() };
+            assert_eq!(rejections(history.clone()), [false; 2], "seed {seed}, {key}");
+            let acknowledged = history.operations.iter().filter(|it| it.is_acknowledged_write());
+            let amounts = Vec::from_iter(acknowledged.filter_map(Operation::counter_value));
+            for sign in [-1, 1] {
+                let mut planted = history.clone();
+                let final_read = planted.operations.last_mut().unwrap();
+                let total = final_read.counter_value().unwrap() + sign * amounts[amounts.len() / 2];
+                final_read.returned[0].value = Some(total.to_string());
+                found.push(rejections(planted) == [true; 2]);
+            }
+        }
+    }
+    let count = found.iter().filter(|&&is_found| is_found).count();
+    println!("found {count} of {} planted errors", found.len());
+    assert!(found.len() == 72 && count >= 70);
 }
