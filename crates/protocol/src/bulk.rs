@@ -24,15 +24,28 @@ pub enum BulkRequest {
     /// Creates a bucket as the target of an import, and returns the catalog. An existing bucket must have the
     /// same kind; it keeps its settings. The version floor of a register bucket is raised to the given floor or
     /// to the current time, whichever is higher.
-    Prepare(Bucket),
+    Prepare {
+        /// The bucket. Its `last_import` is the one that the importer saw when it found the bucket empty. The
+        /// request fails if another import has begun since, or has not finished.
+        bucket: Bucket,
+        /// A random number that identifies the import.
+        nonce: u64,
+    },
     /// Writes exported keys to a strict quorum of their replicas.
     Import(ImportRequest),
+    /// Ends an import, so that the bucket accepts another one, and returns the catalog.
+    Finish {
+        /// The target of the import.
+        bucket: BucketRef,
+        /// The nonce of the `Prepare` request.
+        nonce: u64,
+    },
 }
 
 /// The response to a [`BulkRequest`].
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub enum BulkResponse {
-    /// The response to `Catalog` and `Prepare`.
+    /// The response to `Catalog`, `Prepare` and `Finish`.
     Catalog(BucketCatalog),
     /// The response to `Export`.
     Exported(ExportPage),

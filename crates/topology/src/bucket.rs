@@ -115,6 +115,11 @@ pub struct BucketLifecycle {
     /// New registers start above this version, so that they repeat no version that clients saw before a restore
     /// or before the deletion of an earlier incarnation.
     pub version_floor: u64,
+    /// The nonce of the latest restore or copy into the bucket.
+    pub last_import: Option<u64>,
+    /// True until that import has finished. No other import may begin meanwhile, because two imports of one
+    /// counter would add up.
+    pub is_importing: bool,
 }
 
 impl Bucket {

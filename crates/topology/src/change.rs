@@ -341,7 +341,9 @@ impl ClusterConfiguration {
             }
             Some(known) => {
                 // No proposer may keep using an earlier version floor.
-                if std::mem::replace(known, bucket.clone()).lifecycle != bucket.lifecycle {
+                if std::mem::replace(known, bucket.clone()).lifecycle.version_floor
+                    != bucket.lifecycle.version_floor
+                {
                     self.bump_epochs_for(bucket);
                 }
             }

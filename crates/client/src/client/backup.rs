@@ -163,6 +163,7 @@ impl Client {
                 on_progress(TransferProgress::new(&catalog, source, partition, copied.keys));
             }
         }
+        import.finish().await?;
         Ok(copied)
     }
 }

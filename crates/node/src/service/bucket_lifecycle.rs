@@ -1,12 +1,14 @@
-//! The configuration changes that delete a bucket, or prepare it as the target of an import.
+//! The configuration changes that delete a bucket, or begin and end an import into it.
 
 use std::collections::BTreeSet;
 
+use chinwag_protocol::bulk::BucketRef;
 use chinwag_protocol::wire::ErrorResponse;
 use chinwag_topology::{BucketLifecycle, ConfigurationChange, NodeReports};
 
 use super::NodeService;
 use super::admin::{invalid, with_bucket};
+use super::bulk::check_bucket;
 use crate::buckets::{Bucket, DEFAULT, bucket_id};
 use crate::cluster::Feature;
 use crate::cluster::topology::ProposalFn;
@@ -62,7 +64,11 @@ impl NodeService {
     }
 
     /// Serves [`BulkRequest::Prepare`](chinwag_protocol::bulk::BulkRequest::Prepare).
-    pub(super) async fn prepare_bucket_for_import(&self, source: &Bucket) -> Result<(), ErrorResponse> {
+    pub(super) async fn prepare_bucket_for_import(
+        &self,
+        source: &Bucket,
+        nonce: u64,
+    ) -> Result<(), ErrorResponse> {
         let floor = self.version_floor_now(source).max(source.lifecycle.version_floor);
         let mut proposal_fn = |view: &ClusterView, reports: &NodeReports| {
             if let Some(node) = view.node_lacking(Feature::BucketLifecycle) {
@@ -73,6 +79,16 @@ impl NodeService {
                 Some(known) => Bucket { kind: source.kind, ..Bucket::clone(known) },
                 None => self.new_incarnation(view, reports, source.clone())?,
             };
+            let BucketLifecycle { last_import, is_importing, .. } = bucket.lifecycle;
+            if last_import != Some(nonce) && (is_importing || last_import != source.lifecycle.last_import) {
+                return Err(ErrorResponse::invalid(format!(
+                    "another restore or copy into bucket {:?} has begun meanwhile",
+                    source.name
+                ))
+                .with_hint("let the other operation finish, or use another bucket"));
+            }
+            bucket.lifecycle.last_import = Some(nonce);
+            bucket.lifecycle.is_importing = true;
             bucket.lifecycle.version_floor = bucket.lifecycle.version_floor.max(floor);
             with_bucket(view, reports, bucket)
         };
@@ -81,6 +97,17 @@ impl NodeService {
         } else {
             self.topology.decide(&mut proposal_fn).await
         }
+    }
+
+    /// Serves [`BulkRequest::Finish`](chinwag_protocol::bulk::BulkRequest::Finish).
+    pub(super) async fn finish_import(&self, target: &BucketRef, nonce: u64) -> Result<(), ErrorResponse> {
+        let mut proposal_fn = |view: &ClusterView, reports: &NodeReports| {
+            check_bucket(view, target)?;
+            let mut bucket = Bucket::clone(view.buckets()?.bucket(Some(&target.name))?);
+            bucket.lifecycle.is_importing &= bucket.lifecycle.last_import != Some(nonce);
+            with_bucket(view, reports, bucket)
+        };
+        self.topology.decide(&mut proposal_fn).await
     }
 
     /// Gives a new bucket an id that no deleted bucket has had, so that it never shows the records of a deleted

@@ -51,11 +51,15 @@ impl NodeService {
         match request {
             BulkRequest::Catalog => self.catalog().await.map(BulkResponse::Catalog),
             BulkRequest::Export(request) => self.export(request).await.map(BulkResponse::Exported),
-            BulkRequest::Prepare(bucket) => {
-                self.prepare_bucket_for_import(&bucket).await?;
+            BulkRequest::Prepare { bucket, nonce } => {
+                self.prepare_bucket_for_import(&bucket, nonce).await?;
                 self.catalog().await.map(BulkResponse::Catalog)
             }
             BulkRequest::Import(request) => self.import(request).await.map(|()| BulkResponse::Imported),
+            BulkRequest::Finish { bucket, nonce } => {
+                self.finish_import(&bucket, nonce).await?;
+                self.catalog().await.map(BulkResponse::Catalog)
+            }
         }
     }
 
@@ -224,7 +228,7 @@ impl NodeService {
 }
 
 /// Fails if the bucket was deleted, even if another bucket has its name now.
-fn check_bucket(view: &ClusterView, bucket: &BucketRef) -> Result<(), ErrorResponse> {
+pub(super) fn check_bucket(view: &ClusterView, bucket: &BucketRef) -> Result<(), ErrorResponse> {
     if view.buckets()?.bucket(Some(&bucket.name))?.lifecycle.incarnation == bucket.incarnation {
         return Ok(());
     }

@@ -150,3 +150,23 @@ async fn backups_and_restores_succeed_during_other_operations() {
     sleep(Duration::from_secs(3)).await;
     transfer_during(admin, "join", cluster.change("d", "", "")).await;
 }
+
+#[tokio::test(start_paused = true)]
+async fn concurrent_restores_into_one_bucket_do_not_double_a_counter() {
+    let cluster = ScriptedCluster::new(false).await;
+    let admin = cluster.client('1');
+    admin.create_bucket(bucket("counters", BucketKind::Typed)).await.unwrap();
+    admin.bucket("counters").increment("key", 5).await.unwrap();
+    let (file, _) = back_up(&admin).await;
+    let plan = async |resume| {
+        let options = RestoreOptions { only: Some(("counters".into(), "copy".into())), resume };
+        admin.plan_restore(ClusterBackupReader::new(&file[..]).unwrap(), options).await
+    };
+    let [first, second, late] = [plan(None).await, plan(None).await, plan(None).await].map(Result::unwrap);
+    let (first, second) = tokio::join!(first.run(|_| ()), second.run(|_| ()));
+    let late_id = late.id();
+    let late = late.run(|_| ()).await;
+    assert_eq!(admin.bucket("copy").increment("key", 1).await.unwrap(), 6);
+    assert!(first.is_ok() != second.is_ok() && late.is_err());
+    assert!(plan(Some(late_id)).await.is_err());
+}

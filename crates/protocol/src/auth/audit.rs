@@ -33,7 +33,8 @@ pub(super) fn log_administrative(principal: &str, remote: IpAddr, request: &Requ
             Some(format!("bucket {}", bucket.name))
         }
         (Request::Bulk(request), _) => match &**request {
-            BulkRequest::Prepare(bucket) => Some(format!("bucket {}", bucket.name)),
+            BulkRequest::Prepare { bucket, .. } => Some(format!("bucket {}", bucket.name)),
+            BulkRequest::Finish { bucket, .. } => Some(format!("bucket {}", bucket.name)),
             // Like other writes of keys, the pages of an import are too many to log.
             BulkRequest::Import(_) => return,
             BulkRequest::Catalog | BulkRequest::Export(_) => None,

@@ -142,7 +142,8 @@ impl Request {
                 BulkRequest::Export(export) => {
                     ("export", Permission::Keys { level: Read, bucket: &export.bucket.name, prefix: &[] })
                 }
-                BulkRequest::Prepare(_) => ("prepare-import", Admin),
+                BulkRequest::Prepare { .. } => ("prepare-import", Admin),
+                BulkRequest::Finish { .. } => ("finish-import", Admin),
                 // The importer chooses the dots, which other buckets share through their replica groups.
                 BulkRequest::Import(_) => ("import", Admin),
             },

@@ -54,10 +54,9 @@ impl Diagnostic for TransferFailure {
             Self::Restore(_, id) => {
                 format!("repeat the command with an intact copy of the backup and --resume {id}")
             }
-            Self::Copy(Request(error)) => after_remedy(
-                error,
-                "if the target bucket already has keys, delete it and copy into a new bucket",
-            ),
+            Self::Copy(Request(error)) => {
+                after_remedy(error, "delete the target bucket, and copy into a new bucket")
+            }
             Self::Copy(NotEmpty(_) | WrongKind { .. }) => {
                 "create a new bucket of the same kind with `chinwag bucket create`".to_owned()
             }

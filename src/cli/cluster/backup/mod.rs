@@ -20,7 +20,7 @@ use crate::cli::output;
 use crate::cli::signals::shutdown_signal;
 use crate::cli::store::backup::{BackupCommandError, ensure_absent, parent_directory, sync_parent_directory};
 use error::{BackupIoError, ensure_complete};
-use report::{describe, warn_of_superseded_credentials};
+use report::{describe, warn_of_gaps, warn_of_superseded_credentials};
 
 /// The file name that stands for standard input or standard output.
 const STREAM: &str = "-";
@@ -114,7 +114,7 @@ impl ClusterBackupCommand {
         } else {
             self.write_file().await?
         };
-        warn_if_degraded(manifest.buckets().map(|(_, contents)| contents));
+        warn_of_gaps(&manifest);
         ensure_complete(&manifest, "start any nodes that are down, and run the backup again")?;
         Ok(Exit::Success)
     }
@@ -165,7 +165,7 @@ impl VerifyBackupCommand {
     pub(crate) fn run(self) -> Result<Exit, CliError> {
         let manifest = open(&self.file)?.verify()?;
         output::print(&describe(&manifest, &self.file, &self.output))?;
-        warn_if_degraded(manifest.buckets().map(|(_, contents)| contents));
+        warn_of_gaps(&manifest);
         ensure_complete(&manifest, "use another backup, or restore this one with --allow-incomplete")?;
         Ok(Exit::Success)
     }

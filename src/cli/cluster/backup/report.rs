@@ -39,6 +39,17 @@ pub(crate) fn warn_if_degraded<'a>(buckets: impl IntoIterator<Item = &'a BucketC
     }
 }
 
+/// Prints a warning for each reason why a complete backup may lack data.
+pub(super) fn warn_of_gaps(manifest: &BackupManifest) {
+    warn_if_degraded(manifest.buckets().map(|(_, contents)| contents));
+    for (bucket, _) in manifest.buckets().filter(|(bucket, _)| bucket.lifecycle.is_importing) {
+        output::print_stderr(&format!(
+            "warning: a restore or copy into bucket {:?} had not finished when the backup began",
+            bucket.name
+        ));
+    }
+}
+
 /// Prints a warning for each active credential that is not valid after a restore.
 pub(super) fn warn_of_superseded_credentials(superseded: &SupersededCredentials) {
     for name in &superseded.in_backup {

@@ -63,6 +63,12 @@ pub enum TransferError {
     /// The target bucket has keys.
     #[error("bucket {0:?} is not empty")]
     NotEmpty(String),
+    /// Another restore or copy into the target bucket is running, or was interrupted.
+    #[error(
+        "another restore or copy into bucket {0:?} has not finished\n\
+         hint: if that operation was interrupted, resume it, delete the bucket, or use another bucket"
+    )]
+    UnfinishedImport(String),
     /// The target is a last-writer-wins bucket with tombstones, which would supersede the imported values.
     #[error(
         "bucket {0:?} has tombstones of recent deletes, which would hide the values to be imported\n\

@@ -20,7 +20,7 @@ use crate::Client;
 pub struct RestoreOptions {
     /// Restores only one bucket. Holds its name in the backup, and the name that it gets in the cluster.
     pub only: Option<(String, String)>,
-    /// Repeats an interrupted restore of the same backup. The buckets then need not be empty.
+    /// Repeats an interrupted restore of the same backup. The buckets that it began need not be empty.
     pub resume: Option<RestoreId>,
 }
 
@@ -109,6 +109,7 @@ impl Client {
             return Err(TransferError::NotInBackup(name.clone()));
         }
         let catalog = self.catalog().await?;
+        let id = resume.unwrap_or_else(|| RestoreId::new(catalog.nonce, source));
         let mut targets = BTreeMap::new();
         let mut default_settings = None;
         let mut differing = Vec::new();
@@ -124,12 +125,13 @@ impl Client {
             if target.kind.has_registers() {
                 target.lifecycle.version_floor = source.time_ms.saturating_mul(1000);
             }
-            if let Some(existing) = catalog.bucket(&target.name).filter(|_| resume.is_none()) {
+            let existing = catalog.bucket(&target.name);
+            target.lifecycle.last_import = existing.and_then(|it| it.lifecycle.last_import);
+            if let Some(existing) = existing.filter(|it| it.lifecycle.last_import != Some(id.nonce)) {
                 check_target(self, &catalog, bucket, existing).await?;
             }
             let settings = mutable_settings(&target);
-            match catalog.bucket(&target.name).map(mutable_settings).filter(|existing| *existing != settings)
-            {
+            match existing.map(mutable_settings).filter(|existing| *existing != settings) {
                 // Every cluster has this bucket, so a restore could never create it with the backup's settings.
                 Some(existing) if only.is_none() && existing == mutable_settings(&Bucket::new("default")) => {
                     default_settings = Some(settings);
@@ -139,7 +141,6 @@ impl Client {
             }
             targets.insert(index, target);
         }
-        let id = resume.unwrap_or_else(|| RestoreId::new(catalog.nonce, source));
         let policy =
             backup.header().access_policy.clone().ok().filter(|policy| only.is_none() && !policy.is_empty());
         let superseded = match &policy {
@@ -244,6 +245,9 @@ impl<R: Read> RestorePlan<'_, R> {
                 ));
             }
         };
+        for import in imports.into_values() {
+            import.finish().await?;
+        }
         if let Some(name) = &self.only {
             return Ok(manifest.only(name));
         }

@@ -96,7 +96,8 @@ impl<'a> PartitionExport<'a> {
     }
 }
 
-/// Fails unless `target`, a bucket of `catalog`, is empty and has the kind of `source`.
+/// Fails unless `target`, a bucket of `catalog`, is empty, has the kind of `source`, and has no unfinished
+/// import.
 pub(super) async fn check_target(
     client: &Client,
     catalog: &BucketCatalog,
@@ -117,7 +118,9 @@ pub(super) async fn check_target(
             has_tombstones |= page.has_tombstones;
         }
     }
-    if has_tombstones && target.kind.uses_timestamps() {
+    if target.lifecycle.is_importing {
+        Err(TransferError::UnfinishedImport(name))
+    } else if has_tombstones && target.kind.uses_timestamps() {
         Err(TransferError::HasTombstones(name))
     } else {
         Ok(())
@@ -133,6 +136,7 @@ pub(super) struct BucketImport<'a> {
     client: &'a Client,
     parameters: ClusterParameters,
     bucket: BucketRef,
+    nonce: u64,
     actor: u64,
     /// The number of dots that were assigned in each partition of the target.
     assigned: BTreeMap<PartitionId, u64>,
@@ -147,11 +151,12 @@ impl<'a> BucketImport<'a> {
         nonce: u64,
     ) -> Result<Self, TransferError> {
         let name = target.name.clone();
-        let catalog = client.request_catalog(BulkRequest::Prepare(target), client.timeout).await?;
+        let catalog =
+            client.request_catalog(BulkRequest::Prepare { bucket: target, nonce }, client.timeout).await?;
         let bucket = BucketRef::from(catalog.bucket(&name).ok_or(TransferError::NoBucket(name))?);
         let identity = format!("{source}/{}/{}", bucket.name, bucket.incarnation);
         let actor = xxh3_64_with_seed(identity.as_bytes(), nonce);
-        Ok(Self { client, parameters: catalog.parameters, bucket, actor, assigned: BTreeMap::new() })
+        Ok(Self { client, parameters: catalog.parameters, bucket, nonce, actor, assigned: BTreeMap::new() })
     }
 
     /// Writes one page of keys.
@@ -165,6 +170,12 @@ impl<'a> BucketImport<'a> {
             Response::Bulk(BulkResponse::Imported) => Ok(()),
             other => Err(unexpected_response(other)),
         }
+    }
+
+    /// Ends the import. Fails if the bucket was deleted meanwhile.
+    pub(super) async fn finish(self) -> Result<(), RequestError> {
+        let request = BulkRequest::Finish { bucket: self.bucket, nonce: self.nonce };
+        self.client.request_catalog(request, self.client.timeout).await.map(drop)
     }
 
     /// Reserves a dot for each sibling of a key. Returns the first sequence number and the key.
