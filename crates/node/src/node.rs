@@ -333,8 +333,10 @@ fn run(opened: OpenedNode, secret: &ClusterSecret) -> Node {
     let peers = Arc::new(Peers::new(&config, context.clone(), connections, inputs, view));
     let topology =
         Arc::new(Topology::new(config.clone(), context.clone(), peers.clone(), store.clone(), voter_state));
+    let access = Arc::new(AccessControl::load(topology.clone(), store.clone(), environment.clock.clone()));
     if is_formed {
         topology.skip_startup_checks();
+        access.skip_catch_up();
     }
     let tracer = environment.tracer.clone();
     let replica = Arc::new(Replica::new(peers.me, context.clone(), store.clone(), hlc, tracer));
@@ -390,7 +392,7 @@ fn run(opened: OpenedNode, secret: &ClusterSecret) -> Node {
         gossip.clone(),
     );
     let service = Arc::new(NodeService {
-        access: Arc::new(AccessControl::load(peers.clone(), store.clone(), environment.clock.clone())),
+        access,
         watches: WatchRegistry::new(store.change_logs()),
         replica_handler: ReplicaHandler::new(peers.clone(), topology.clone(), replica.clone()),
         config,

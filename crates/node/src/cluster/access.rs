@@ -1,11 +1,12 @@
 //! The node's copy of the access policy, and its replication to all other nodes.
 //!
 //! A node exchanges policies with every reachable peer that has not confirmed the current policy since the peer
-//! started. A cluster without roles and credentials sends no such messages.
+//! started. Without roles and credentials, a node exchanges policies only to catch up.
 //!
-//! A node may have missed a revocation while it was down, and its directory may come from a backup. It therefore
-//! accepts no credentials until it has *caught up*: it has merged the policies of a majority of the voters, or the
-//! policy of a peer that has caught up.
+//! A node may have missed a change while it was down, and its directory may be new or come from a backup. Its
+//! policy is therefore unknown, even if empty, until the node has *caught up*. The node must merge the policy of
+//! a peer that has caught up, the policies of a majority of the voters, or those of all members. A voter that has
+//! lost its data directory does not count towards the majority.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -17,13 +18,13 @@ use chinwag_protocol::auth::{
 };
 use chinwag_protocol::wire::ErrorResponse;
 use chinwag_storage::Store;
+use chinwag_topology::StorageId;
 use futures_util::future::join_all;
 use parking_lot::Mutex;
-use tokio::sync::Notify;
 use tokio::time::{sleep, timeout};
 
 use super::wire::{PeerRequest, PeerResponse, PolicyExchange};
-use super::{Feature, Peers, RpcError};
+use super::{Feature, Peers, RpcError, Topology};
 use crate::environment::WallClock;
 use crate::metadata;
 
@@ -37,21 +38,31 @@ const EXCHANGE_TIMEOUT: Duration = Duration::from_secs(2);
 pub(crate) struct AccessControl {
     pub(crate) authorizer: Authorizer,
     peers: Arc<Peers>,
+    topology: Arc<Topology>,
     store: Arc<Store>,
     state: Mutex<PolicyState>,
     /// The fingerprint of the policy on the disk. The lock orders the writes.
     durable: tokio::sync::Mutex<Fingerprint>,
-    /// Notified once the policy is not empty.
-    in_use: Notify,
+    /// Whether the stored policy was readable when the node started.
+    was_readable: bool,
 }
 
 #[derive(Debug)]
 struct PolicyState {
     policy: Arc<AccessPolicy>,
     fingerprint: Fingerprint,
+    /// The cluster to which `has_caught_up` and `exchanged` refer. A node that is alone can switch clusters.
+    cluster: Option<u64>,
     has_caught_up: bool,
-    /// The process of each peer and the fingerprint of its policy, as of the last complete exchange.
-    exchanged: BTreeMap<NodeId, (ProcessId, Fingerprint)>,
+    exchanged: BTreeMap<NodeId, PeerPolicy>,
+}
+
+/// A peer's state as of the last complete exchange.
+#[derive(Debug)]
+struct PeerPolicy {
+    process: ProcessId,
+    storage_id: Option<StorageId>,
+    fingerprint: Fingerprint,
 }
 
 impl PolicyState {
@@ -64,8 +75,10 @@ impl PolicyState {
 impl AccessControl {
     /// Loads the stored policy. An unreadable policy counts as empty, and so grants nothing until a peer has sent
     /// its copy.
-    pub(crate) fn load(peers: Arc<Peers>, store: Arc<Store>, clock: Arc<dyn WallClock>) -> Self {
-        let policy = read_policy(&store).unwrap_or_else(|error| {
+    pub(crate) fn load(topology: Arc<Topology>, store: Arc<Store>, clock: Arc<dyn WallClock>) -> Self {
+        let stored = read_policy(&store);
+        let was_readable = stored.is_ok();
+        let policy = stored.unwrap_or_else(|error| {
             tracing::error!(%error, "cannot load the roles and credentials; waiting for a peer's copy");
             AccessPolicy::default()
         });
@@ -73,28 +86,41 @@ impl AccessControl {
         let state = PolicyState {
             policy: policy.into(),
             fingerprint,
+            cluster: None,
             has_caught_up: false,
             exchanged: BTreeMap::new(),
         };
         let this = Self {
             authorizer: Authorizer::new(move || clock.now()),
-            peers,
+            peers: topology.peers.clone(),
+            topology,
             store,
             state: state.into(),
             durable: fingerprint.into(),
-            in_use: Notify::new(),
+            was_readable,
         };
-        this.publish(&this.state.lock());
+        this.update(|_| ());
         this
+    }
+
+    /// Marks the policy as current. A cluster that starts already formed has no earlier changes.
+    pub(crate) fn skip_catch_up(&self) {
+        self.update(|state| state.has_caught_up = true);
     }
 
     /// Keeps the peers' policies equal to this node's until the node stops.
     pub(crate) async fn run(self: Arc<Self>) {
         let replicate = async {
-            self.in_use.notified().await;
             loop {
+                // The configuration may have changed.
+                self.update(|_| ());
                 self.exchange_with(self.outdated_peers()).await;
-                sleep(SYNC_INTERVAL).await;
+                let due = self.topology.policy_exchange_due.notified();
+                match self.authorizer.policy() {
+                    Ok(policy) if policy.is_empty() => due.await,
+                    Ok(_) => sleep(SYNC_INTERVAL).await,
+                    Err(_unknown) => timeout(SYNC_INTERVAL, due).await.unwrap_or_default(),
+                }
             }
         };
         self.peers.context.run_until_cancelled(replicate).await;
@@ -131,7 +157,11 @@ impl AccessControl {
         self.update(|state| {
             state.policy.with_change(change, self.authorizer.now_ms()).map(|next| state.set_policy(next))
         })
-        .map_err(|error| ErrorResponse::invalid(error.to_string()))?;
+        .or_else(|error| {
+            // A node that has not caught up cannot tell that a credential does not exist.
+            self.check_caught_up()?;
+            Err(ErrorResponse::invalid(error.to_string()))
+        })?;
         let (persisted, confirmed) =
             tokio::join!(biased; self.persist(), self.exchange_with(self.reachable_peers()));
         persisted?;
@@ -168,7 +198,7 @@ impl AccessControl {
 
     /// Serves a peer's side of an exchange. The response is sent once the merged policy is durable.
     pub(crate) async fn handle_exchange(&self, received: &PolicyExchange) -> PeerResponse {
-        if received.cluster.is_none() || received.cluster != self.cluster_id() {
+        if received.cluster.is_none() || received.cluster != self.update(|state| state.cluster) {
             return PeerResponse::failed("the two nodes do not belong to the same cluster");
         }
         self.merge(received);
@@ -189,12 +219,26 @@ impl AccessControl {
         eligible.map(|(_, member)| member.record.process_id()).collect()
     }
 
-    /// Returns the reachable peers whose policy may differ from this node's.
+    /// Returns the reachable peers whose policy may differ from this node's. A node with an empty policy
+    /// has nothing to send, and so asks only the peers that it needs to catch up.
     fn outdated_peers(&self) -> Vec<ProcessId> {
         let mut peers = self.reachable_peers();
         let state = self.state.lock();
-        if state.has_caught_up {
-            peers.retain(|&peer| state.exchanged.get(&peer.id) != Some(&(peer, state.fingerprint)));
+        match (state.has_caught_up, state.policy.is_empty()) {
+            _ if state.cluster.is_none() => peers.clear(),
+            (true, true) => peers.clear(),
+            (true, false) => peers.retain(|peer| {
+                let known = state.exchanged.get(&peer.id);
+                known.is_none_or(|known| (known.process, known.fingerprint) != (*peer, state.fingerprint))
+            }),
+            (false, true) => {
+                let voters: BTreeSet<_> = self.peers.view().configuration.voters().collect();
+                if voters.iter().any(|voter| *voter != self.peers.me && !state.exchanged.contains_key(voter))
+                {
+                    peers.retain(|peer| voters.contains(&peer.id));
+                }
+            }
+            (false, false) => {}
         }
         peers
     }
@@ -202,10 +246,10 @@ impl AccessControl {
     /// Exchanges policies with `peers` concurrently, and returns those with which the exchange succeeded.
     async fn exchange_with(&self, peers: Vec<ProcessId>) -> BTreeSet<NodeId> {
         let exchanges = peers.into_iter().map(|peer| async move {
-            let result = timeout(EXCHANGE_TIMEOUT, self.exchange(peer.id)).await.ok()?;
-            let fingerprint =
+            let result = timeout(EXCHANGE_TIMEOUT, self.exchange(peer)).await.ok()?;
+            let known =
                 result.inspect_err(|error| tracing::debug!(%error, "access policy exchange failed")).ok()?;
-            self.update(|state| state.exchanged.insert(peer.id, (peer, fingerprint)));
+            self.update(|state| state.exchanged.insert(peer.id, known));
             Some(peer.id)
         });
         // This node alone may be a majority of the voters.
@@ -213,9 +257,10 @@ impl AccessControl {
         join_all(exchanges).await.into_iter().flatten().collect()
     }
 
-    /// Fetches the policy of `member` if it differs, and then sends the merged policy if the peer lacks a part of
-    /// it. Returns the fingerprint that both nodes then have.
-    async fn exchange(&self, member: NodeId) -> Result<Fingerprint, RpcError> {
+    /// Fetches the policy of `process` if it differs, and then sends the merged policy if the peer lacks a part of
+    /// it. Both nodes then have the same policy.
+    async fn exchange(&self, process: ProcessId) -> Result<PeerPolicy, RpcError> {
+        let member = process.id;
         let mut message = self.message(None);
         loop {
             let request = PeerRequest::AccessPolicy { member, message };
@@ -227,21 +272,23 @@ impl AccessControl {
             message = self.message(Some(received.fingerprint));
             if message.policy.is_none() {
                 self.persist().await.map_err(|error| RpcError::Failed(error.message))?;
-                return Ok(received.fingerprint);
+                let PolicyExchange { storage_id, fingerprint, .. } = *received;
+                return Ok(PeerPolicy { process, storage_id, fingerprint });
             }
         }
     }
 
-    fn cluster_id(&self) -> Option<u64> {
-        self.peers.view().configuration.id().cluster_id()
+    /// See [`PolicyExchange::storage_id`].
+    fn storage_id(&self) -> Option<StorageId> {
+        self.was_readable.then(|| self.topology.storage_id())
     }
 
     /// Returns this node's next message. It includes the policy if the peer is known to have another fingerprint.
     fn message(&self, peer_fingerprint: Option<Fingerprint>) -> Box<PolicyExchange> {
-        let cluster = self.cluster_id();
-        let PolicyState { ref policy, fingerprint, has_caught_up, .. } = *self.state.lock();
+        let storage_id = self.storage_id();
+        let PolicyState { ref policy, fingerprint, cluster, has_caught_up, .. } = *self.state.lock();
         let policy = peer_fingerprint.is_some_and(|theirs| theirs != fingerprint).then(|| policy.clone());
-        Box::new(PolicyExchange { cluster, fingerprint, policy, has_caught_up })
+        Box::new(PolicyExchange { cluster, storage_id, fingerprint, policy, has_caught_up })
     }
 
     fn merge(&self, received: &PolicyExchange) {
@@ -259,25 +306,29 @@ impl AccessControl {
     /// Applies `change` to the state, checks whether the node has now caught up, and publishes the result.
     fn update<T>(&self, change: impl FnOnce(&mut PolicyState) -> T) -> T {
         let configuration = &self.peers.view().configuration;
+        let own_storage_id = self.storage_id();
         let state = &mut *self.state.lock();
         let before = (state.fingerprint, state.has_caught_up);
+        if state.cluster != configuration.id().cluster_id() {
+            state.cluster = configuration.id().cluster_id();
+            state.has_caught_up = false;
+            state.exchanged.clear();
+        }
         let result = change(state);
-        let is_merged = |voter: &NodeId| *voter == self.peers.me || state.exchanged.contains_key(voter);
-        let has_majority =
-            2 * configuration.voters().filter(is_merged).count() > configuration.voters().count();
-        state.has_caught_up |= has_majority;
+        if !state.has_caught_up && state.cluster.is_some() {
+            let peers = state.exchanged.iter().map(|(&node, known)| (node, known.storage_id));
+            let merged: BTreeMap<_, _> = peers.chain([(self.peers.me, own_storage_id)]).collect();
+            let voters = merged
+                .iter()
+                .filter(|(node, storage_id)| storage_id.is_some_and(|id| configuration.is_voter(**node, id)));
+            state.has_caught_up = 2 * voters.count() > configuration.voters().count()
+                || configuration.current_members().all(|member| merged.contains_key(&member));
+        }
         if (state.fingerprint, state.has_caught_up) != before {
-            self.publish(state);
+            self.authorizer.set_policy(state.has_caught_up.then(|| state.policy.clone()));
+            self.topology.policy_exchange_due.notify_one();
         }
         result
-    }
-
-    fn publish(&self, PolicyState { policy, has_caught_up, .. }: &PolicyState) {
-        // An empty policy grants nothing, so it is safe even if it is stale.
-        self.authorizer.set_policy((*has_caught_up || policy.is_empty()).then(|| policy.clone()));
-        if !policy.is_empty() {
-            self.in_use.notify_one();
-        }
     }
 
     /// Makes the current policy durable, unless it already is.

@@ -152,6 +152,8 @@ impl PeerRequest {
 pub struct PolicyExchange {
     /// The id of the sender's cluster.
     pub(crate) cluster: Option<u64>,
+    /// The id of the sender's data directory, or `None` if the policy in that directory was unreadable.
+    pub(crate) storage_id: Option<StorageId>,
     /// The fingerprint of the sender's policy.
     pub(crate) fingerprint: Fingerprint,
     /// The sender's policy, if the receiver is known to have a different one.

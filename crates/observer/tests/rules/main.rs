@@ -4,6 +4,7 @@
 // This makes the lints treat the helper functions as test code.
 #![cfg(test)]
 
+mod access;
 mod backup;
 mod buckets;
 mod guarantees;

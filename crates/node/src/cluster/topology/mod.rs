@@ -35,7 +35,8 @@ use chinwag_protocol::wire::ErrorResponse;
 use chinwag_safety::without_rule;
 use chinwag_storage::{Store, WriteError};
 use chinwag_topology::{
-    ClusterConfiguration, ConfigurationId, NodeReport, NodeReports, ReplicaGroup, RingStatus, VoterState,
+    ClusterConfiguration, ConfigurationId, NodeReport, NodeReports, ReplicaGroup, RingStatus, StorageId,
+    VoterState,
 };
 use futures_util::future::join_all;
 use parking_lot::Mutex;
@@ -75,6 +76,8 @@ pub(crate) enum NotServingError {
 pub(crate) struct Topology {
     /// Cancelled once this node has left or was removed, and holds no more data.
     pub(crate) decommissioned: CancellationToken,
+    /// Notified when the view changes, for the task that replicates the access policy.
+    pub(super) policy_exchange_due: Notify,
     /// The peers with which configurations are decided. Their view holds the newest configuration.
     pub(crate) peers: Arc<Peers>,
     me: NodeId,
@@ -116,6 +119,7 @@ impl Topology {
         let is_confirmed = AtomicBool::new(voter_state.configuration.current_members().eq([me]));
         Self {
             decommissioned: CancellationToken::new(),
+            policy_exchange_due: Notify::new(),
             voter_state: Mutex::new(voter_state),
             is_confirmed,
             round: tokio::sync::Mutex::default(),
@@ -135,11 +139,17 @@ impl Topology {
         }
     }
 
-    /// Wakes the lifecycle, state transfer and rollback detection tasks.
+    /// Wakes the lifecycle, state transfer, rollback detection and access policy tasks.
     pub(crate) fn wake(&self) {
         self.reconcile_due.notify_one();
         self.acceptors.due.notify_one();
         self.rollback.due.notify_one();
+        self.policy_exchange_due.notify_one();
+    }
+
+    /// Returns the id of this node's data directory.
+    pub(super) fn storage_id(&self) -> StorageId {
+        self.voter_state.lock().storage_id
     }
 
     /// Skips the checks for a missed configuration and for a rolled-back data directory. Neither is possible
