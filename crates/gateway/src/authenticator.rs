@@ -1,11 +1,14 @@
 //! The authentication of a gateway's clients, and the copy of the access policy that a standalone gateway keeps.
 
+use std::collections::BTreeMap;
 use std::convert::Infallible;
 use std::net::IpAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
-use chinwag_client::auth::{AccessToken, Authorizer, Fingerprint, Identity, Principal};
+use chinwag_client::auth::{
+    AccessPolicy, AccessToken, Authorizer, Fingerprint, Identity, PolledPolicy, Principal,
+};
 use chinwag_client::{Client, RequestError};
 use parking_lot::Mutex;
 use tokio::time::{Instant, sleep, timeout};
@@ -64,7 +67,9 @@ impl Authenticator {
 pub struct PolicyFollower {
     client: Client,
     authorizer: Authorizer,
-    /// The fingerprint of the authorizer's policy, if it has one.
+    /// The merge of all polled policies, by cluster id. The next node may lack a change that an earlier one had.
+    merged: BTreeMap<u64, AccessPolicy>,
+    /// The fingerprint of the last polled policy, or `None` if the authorizer has no policy.
     known: Option<Fingerprint>,
     /// The start of the last successful poll.
     confirmed_at: Instant,
@@ -75,8 +80,14 @@ impl PolicyFollower {
     /// Tries to fetch the policy once, for at most 1 s. `client` needs the permission `admin:*`. It must not share
     /// its connections, because the follower closes them when a node does not respond.
     pub async fn start(client: Client, authorizer: Authorizer) -> Self {
-        let mut this =
-            Self { client, authorizer, known: None, confirmed_at: Instant::now(), is_failing: false };
+        let mut this = Self {
+            client,
+            authorizer,
+            merged: BTreeMap::new(),
+            known: None,
+            confirmed_at: Instant::now(),
+            is_failing: false,
+        };
         this.poll().await.ok();
         this
     }
@@ -106,9 +117,11 @@ impl PolicyFollower {
             self.client.close().await;
             return Err(RequestError::Unavailable(format!("no node responded within {POLL_TIMEOUT:?}")));
         };
-        if let Some(policy) = response? {
+        if let Some(PolledPolicy { cluster, policy }) = response? {
             self.known = Some(policy.fingerprint());
-            self.authorizer.set_policy(Some(policy));
+            let merged = self.merged.entry(cluster).or_default();
+            merged.merge(&policy);
+            self.authorizer.set_policy(Some(merged.clone().into()));
         }
         self.confirmed_at = started_at;
         Ok(())
@@ -127,7 +140,7 @@ impl PolicyFollower {
 mod tests {
     use std::sync::atomic::{AtomicBool, Ordering};
 
-    use chinwag_client::auth::AccessResponse;
+    use chinwag_client::auth::{AccessResponse, CredentialSettings, PolicyChange};
     use chinwag_client::wire::{Request, RequestHandler, Response};
     use tokio::sync::oneshot;
 
@@ -136,6 +149,7 @@ mod tests {
     #[derive(Debug, Default)]
     struct FakeNode {
         is_silent: AtomicBool,
+        cluster_and_policy: Mutex<(u64, Arc<AccessPolicy>)>,
     }
 
     impl RequestHandler for FakeNode {
@@ -144,9 +158,31 @@ mod tests {
             if self.is_silent.load(Ordering::Relaxed) {
                 tokio::spawn(async move { sender.closed().await });
             } else {
-                sender.send(Response::Access(AccessResponse::Policy(Arc::default()))).unwrap();
+                let (cluster, policy) = self.cluster_and_policy.lock().clone();
+                sender
+                    .send(Response::Access(AccessResponse::Polled(PolledPolicy { cluster, policy })))
+                    .unwrap();
             }
             receiver
+        }
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn a_gateway_keeps_a_revocation_that_its_next_node_lacks() {
+        let settings = CredentialSettings { name: "app".to_owned(), roles: [].into(), lifetime: None };
+        let empty = AccessPolicy::default();
+        let active = empty.with_change(PolicyChange::CreateCredential(settings.into(), None), 0).unwrap();
+        let revoked = active.with_change(PolicyChange::RevokeCredential("app".to_owned()), 0).unwrap();
+        let node = Arc::new(FakeNode::default());
+        let authorizer = Authorizer::new(|| Duration::ZERO);
+        let mut follower = PolicyFollower::start(Client::in_process(node.clone()), authorizer.clone()).await;
+        for (cluster, served, expected) in
+            [(1, &revoked, &revoked), (1, &active, &revoked), (2, &empty, &empty), (1, &active, &revoked)]
+        {
+            *node.cluster_and_policy.lock() = (cluster, served.clone().into());
+            follower.poll().await.unwrap();
+            assert_eq!(*authorizer.policy().unwrap(), *expected);
+            follower.discard_policy(&RequestError::Unavailable(String::new()));
         }
     }
 

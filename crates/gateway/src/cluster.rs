@@ -65,9 +65,12 @@ pub(crate) async fn metrics(call: ApiCall) -> HandlerResult {
 
 /// This endpoint needs no token, so it does not reveal why the node is not ready.
 pub(crate) async fn ready(call: ApiCall) -> HandlerResult {
-    Ok(match call.client().ready().await {
-        Ok(()) => "ready\n".into_response(),
-        Err(_error) => (StatusCode::SERVICE_UNAVAILABLE, "not ready\n").into_response(),
+    let can_authenticate =
+        !call.gateway.needs_token || call.gateway.settings.authenticator.authorizer.policy().is_ok();
+    Ok(if can_authenticate && call.client().ready().await.is_ok() {
+        "ready\n".into_response()
+    } else {
+        (StatusCode::SERVICE_UNAVAILABLE, "not ready\n").into_response()
     })
 }
 

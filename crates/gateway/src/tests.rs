@@ -317,3 +317,24 @@ async fn an_error_names_its_cause_and_has_a_separate_hint() {
         assert!(problem["hint"].as_str().unwrap().contains(hint), "{problem}");
     }
 }
+
+#[tokio::test(start_paused = true)]
+async fn a_gateway_that_requires_tokens_is_not_ready_without_a_policy() {
+    #[derive(Debug)]
+    struct ReadyNode;
+
+    impl RequestHandler for ReadyNode {
+        fn handle_request(self: Arc<Self>, _: Request) -> oneshot::Receiver<Response> {
+            let (sender, receiver) = oneshot::channel();
+            sender.send(Response::Ready).unwrap();
+            receiver
+        }
+    }
+
+    let mut gateway = gateway(true);
+    Arc::get_mut(&mut gateway).unwrap().settings.client = Client::in_process(Arc::new(ReadyNode));
+    for (policy, status) in [(None, 503), (Some(Arc::default()), 200)] {
+        gateway.settings.authenticator.authorizer.set_policy(policy);
+        assert_eq!(send_request(&gateway, "GET /health/ready", "A: a").await.0, status);
+    }
+}

@@ -50,10 +50,21 @@ pub enum AccessRequest {
 pub enum AccessResponse {
     /// The policy.
     Policy(Arc<AccessPolicy>),
+    /// The node's own copy of the policy.
+    Polled(PolledPolicy),
     /// The policy has the fingerprint that the poll named.
     Unmodified,
     /// The change is durable on the responding node.
     Changed(PolicyChangeReport),
+}
+
+/// One node's copy of the policy. The copy lacks the changes that have not reached that node.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct PolledPolicy {
+    /// The id of the node's cluster. Only copies from the same cluster may be merged.
+    pub cluster: u64,
+    /// The roles and credentials.
+    pub policy: Arc<AccessPolicy>,
 }
 
 /// The result of a change to roles or credentials.

@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use chinwag_protocol::auth::{
     AccessPolicy, AccessRequest, AccessResponse, AccessToken, CredentialKind, CredentialSettings,
-    Fingerprint, Grant, PolicyChange, PolicyChangeReport, Principal,
+    Fingerprint, Grant, PolicyChange, PolicyChangeReport, PolledPolicy, Principal,
 };
 use chinwag_protocol::wire::{Request, Response};
 
@@ -72,9 +72,9 @@ impl Client {
     pub async fn poll_access_policy(
         &self,
         known: Option<Fingerprint>,
-    ) -> Result<Option<Arc<AccessPolicy>>, RequestError> {
+    ) -> Result<Option<PolledPolicy>, RequestError> {
         match self.send(Request::Access(AccessRequest::Poll(known)), self.timeout).await? {
-            Response::Access(AccessResponse::Policy(policy)) => Ok(Some(policy)),
+            Response::Access(AccessResponse::Polled(polled)) => Ok(Some(polled)),
             Response::Access(AccessResponse::Unmodified) => Ok(None),
             other => Err(unexpected_response(other)),
         }

@@ -127,7 +127,7 @@ impl Client {
     async fn policy_for_backup(&self) -> Result<AccessPolicy, RequestError> {
         match self.access_policy().await {
             Err(error @ RequestError::Unavailable(_)) if self.consistency == Consistency::One => {
-                self.poll_access_policy(None).await?.map(Arc::unwrap_or_clone).ok_or(error)
+                self.poll_access_policy(None).await?.map(|it| Arc::unwrap_or_clone(it.policy)).ok_or(error)
             }
             result => result,
         }

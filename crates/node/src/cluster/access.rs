@@ -15,6 +15,7 @@ use std::time::Duration;
 use chinwag_membership::{NodeId, ProcessId};
 use chinwag_protocol::auth::{
     AccessPolicy, AccessRequest, AccessResponse, Authorizer, Fingerprint, PolicyChange, PolicyChangeReport,
+    PolledPolicy,
 };
 use chinwag_protocol::wire::ErrorResponse;
 use chinwag_storage::Store;
@@ -135,9 +136,12 @@ impl AccessControl {
         match request {
             AccessRequest::Poll(known) => {
                 let state = self.state.lock();
-                let policy = self.authorizer.policy()?;
+                let polled = PolledPolicy {
+                    policy: self.authorizer.policy()?,
+                    cluster: state.cluster.unwrap_or_default(),
+                };
                 let is_known = known == Some(state.fingerprint);
-                Ok(if is_known { AccessResponse::Unmodified } else { AccessResponse::Policy(policy) })
+                Ok(if is_known { AccessResponse::Unmodified } else { AccessResponse::Polled(polled) })
             }
             AccessRequest::Read => {
                 self.exchange_with(self.reachable_peers()).await;
