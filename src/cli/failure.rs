@@ -37,7 +37,10 @@ impl Exit {
         (Self::NotFound, "Not found: the key has no value. In the lab: an expectation failed."),
         (Self::Failed, "The command could not run. A put or delete has changed nothing."),
         (Self::Unknown, "The outcome is unknown: the write may or may not have been applied."),
-        (Self::Undecided, "Undecided: a check was inconclusive, or a listing is incomplete."),
+        (
+            Self::Undecided,
+            "Undecided: a check was inconclusive, a listing is incomplete, or a change of access is unconfirmed.",
+        ),
         (Self::Violation, "A check or a condition failed, such as an invariant or a compare-and-set."),
     ];
 

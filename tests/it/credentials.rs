@@ -84,14 +84,19 @@ async fn revocation_ends_connections_and_watches_on_other_nodes_and_gateways() {
 
 #[tokio::test]
 async fn a_node_that_missed_a_revocation_never_accepts_the_credential() {
-    let mut cluster = TestCluster::start(&["a", "b", "c"], &[]).await;
+    let mut cluster = TestCluster::start(&["a", "b", "c"], &HTTP).await;
     for name in ["kept", "leaked"] {
         create_token(&cluster, name, "read-only").await;
     }
+    let admin = create_token(&cluster, "ops", "admin").await;
     cluster.kill("b");
     cluster.kill("c");
-    let report = cluster.run("a", &["auth", "credential", "revoke", "leaked", "--json"]).await.json();
-    assert_eq!(report["unconfirmed_nodes"], json!(["b", "c"]));
+    let revoked = cluster.run("a", &["auth", "credential", "revoke", "leaked"]).await;
+    assert!(revoked.code == Some(4) && revoked.stderr.contains("the change: b, c"), "{revoked:?}");
+    let url = format!("{}/v1/admin/credentials/leaked", cluster.url("a"));
+    let response = http_client().delete(url).bearer_auth(admin).send().await.unwrap();
+    assert_eq!(response.status(), 202);
+    assert_eq!(response.json::<Value>().await.unwrap()["unconfirmed_nodes"], json!(["b", "c"]));
 
     cluster.kill("a");
     cluster.restart(&["c"]).await;

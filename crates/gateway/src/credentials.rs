@@ -88,7 +88,15 @@ pub(crate) const DELETE_ROLE: Route = Route {
         r#"{"type": "string", "minLength": 1, "examples": ["shop"]}"#,
         "The name: 1 to 64 letters, digits, `.`, `_` or `-`.",
     )],
-    responses: &[ResponseSpec(200, "The change was applied.", &[json_of::<PolicyChangeReport>()], &[])],
+    responses: &[
+        ResponseSpec(200, "All nodes have applied the change.", &[json_of::<PolicyChangeReport>()], &[]),
+        ResponseSpec(
+            202,
+            "Some nodes have not confirmed the change.",
+            &[json_of::<PolicyChangeReport>()],
+            &[],
+        ),
+    ],
     problems: &[Code::Refused, Code::Unavailable, Code::Unknown],
     handler: |call| Box::pin(delete_role(call)),
     ..LIST_ROLES
@@ -166,7 +174,9 @@ async fn revoke(call: ApiCall) -> HandlerResult {
 }
 
 fn respond(result: Result<PolicyChangeReport, RequestError>) -> HandlerResult {
-    Ok(json(&result.map_err(|error| failed(error, "repeat the request, which is idempotent"))?))
+    let report = result.map_err(|error| failed(error, "repeat the request, which is idempotent"))?;
+    let status = if report.unconfirmed_nodes.is_empty() { StatusCode::OK } else { StatusCode::ACCEPTED };
+    Ok((status, json(&report)).into_response())
 }
 
 fn failed(error: RequestError, hint_if_unknown: &str) -> Problem {

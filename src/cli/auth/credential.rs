@@ -39,8 +39,8 @@ pub(crate) enum CredentialCommand {
     List(PolicyArgs),
     /// Revoke a credential, and close its connections
     ///
-    /// A revocation cannot be undone. The command returns when all reachable nodes reject the credential, and
-    /// prints a warning that names any nodes that have not confirmed the revocation.
+    /// A revocation cannot be undone. The command returns when all reachable nodes reject the credential. If
+    /// any nodes have not confirmed the revocation, the command names them and exits with 4.
     #[command(after_long_help = "Examples:
   # Revoke a leaked token
   chinwag auth credential revoke shop-eu")]
@@ -92,14 +92,13 @@ impl Diagnostic for CreationUnknown {
 impl CredentialCommand {
     pub(super) async fn run(self) -> Result<Exit, CliError> {
         match self {
-            Self::Create(command) => command.run().await?,
-            Self::List(policy) => list(&policy).await?,
+            Self::Create(command) => command.run().await.map(|()| Exit::Success),
+            Self::List(policy) => list(&policy).await.map(|()| Exit::Success),
             Self::Revoke { name, policy } => {
                 let summary = format!("revoked credential {name}");
-                policy.change(summary, async |client| client.revoke_credential(&name).await).await?;
+                policy.change(summary, async |client| client.revoke_credential(&name).await).await
             }
         }
-        Ok(Exit::Success)
     }
 }
 

@@ -61,19 +61,21 @@ impl PolicyArgs {
         self.with_client(Client::access_policy).await?.map_err(read_failed)
     }
 
-    /// Sends a change, and prints `summary` if it succeeds.
+    /// Sends a change, and prints `summary` if it succeeds. The outcome is undecided if a node has not confirmed
+    /// the change, because that node may still grant the previous access.
     async fn change(
         &self,
         summary: String,
         request: impl AsyncFnOnce(&Client) -> Result<PolicyChangeReport, RequestError>,
-    ) -> Result<(), CliError> {
+    ) -> Result<Exit, CliError> {
         let report = self.with_client(request).await?.map_err(admin_failed)?;
         warn_if_unconfirmed(&report);
         if self.output.json {
-            output::print_json(&json!(report))
+            output::print_json(&json!(report))?;
         } else {
-            output::print(&format!("{summary}\n"))
+            output::print(&format!("{summary}\n"))?;
         }
+        Ok(if report.unconfirmed_nodes.is_empty() { Exit::Success } else { Exit::Undecided })
     }
 }
 
@@ -81,8 +83,8 @@ fn warn_if_unconfirmed(PolicyChangeReport { unconfirmed_nodes }: &PolicyChangeRe
     if !unconfirmed_nodes.is_empty() {
         output::print_stderr(&format!(
             "warning: these nodes have not confirmed the change: {}\n\
-             hint: a node applies the change when it becomes reachable; a running node uses the previous \
-             roles and credentials until then",
+             hint: a node applies the change when it becomes reachable; a running node and its gateways use \
+             the previous roles and credentials until then",
             unconfirmed_nodes.join(", ")
         ));
     }

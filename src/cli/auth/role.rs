@@ -14,6 +14,7 @@ pub(crate) enum RoleCommand {
     /// Create a role, or replace its grants
     ///
     /// The change applies to the next request of every client that has the role.
+    /// If any nodes have not confirmed the change, the command names them and exits with 4.
     #[command(after_long_help = "Examples:
   # Allow writes to keys that begin with eu/ in one bucket, and reads of another bucket
   chinwag auth role set shop write:carts/eu/ read:catalog")]
@@ -38,6 +39,8 @@ pub(crate) enum RoleCommand {
   chinwag auth role list")]
     List(PolicyArgs),
     /// Delete a role that no active credential has
+    ///
+    /// If any nodes have not confirmed the change, the command names them and exits with 4.
     #[command(after_long_help = "Examples:
   # Delete a role
   chinwag auth role delete shop")]
@@ -56,16 +59,15 @@ impl RoleCommand {
             Self::Set { name, grants, policy } => {
                 policy
                     .change(format!("set role {name}"), async |client| client.set_role(&name, grants).await)
-                    .await?;
+                    .await
             }
             Self::Delete { name, policy } => {
                 policy
                     .change(format!("deleted role {name}"), async |client| client.delete_role(&name).await)
-                    .await?;
+                    .await
             }
-            Self::List(policy) => list(&policy).await?,
+            Self::List(policy) => list(&policy).await.map(|()| Exit::Success),
         }
-        Ok(Exit::Success)
     }
 }
 
