@@ -1,12 +1,13 @@
 //! Tests of the Redis-protocol front end with redis-cli and redis-rs. `benches/resp/` covers the other clients.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::net::TcpStream;
 use std::process::Command;
 
 use redis::{Commands, Connection};
 
 use crate::cluster::TestCluster;
-use crate::credentials::create_token;
+use crate::credentials::{create_token, http_client};
 use crate::http::{HTTP, curl, write_certificate};
 use crate::process::{CommandOutput, Process, WAIT_TIMEOUT, chinwag, is_installed, satisfied, wait_until};
 
@@ -74,6 +75,30 @@ async fn redis_rs_works_on_three_nodes_until_its_credential_is_revoked() {
     wait_until("the server closes the connection", async || {
         let reply = quorum.ping::<String>();
         satisfied(reply.as_ref().is_err_and(redis::RedisError::is_connection_dropped), reply)
+    })
+    .await;
+}
+
+#[tokio::test]
+async fn health_checks_and_metrics_are_served_at_the_connection_limit() {
+    let cluster = TestCluster::start(&["a"], &[HTTP, RESP, ["--connections-max", "4"]].concat()).await;
+    // One address can use half of the connections.
+    let _clients = [(); 2].map(|()| {
+        let mut client = connect(&cluster, "a", "", "0");
+        redis::cmd("PING").exec(&mut client).unwrap();
+        client
+    });
+    // These connections outnumber the reserve.
+    let address = cluster.announced_after("a", "http://");
+    let _idle = [(); 100].map(|()| TcpStream::connect(&address).unwrap());
+    for (path, status) in [("health/live", 200), ("health/ready", 200), ("metrics", 200), ("v1/status", 429)]
+    {
+        let response = http_client().get(format!("http://{address}/{path}")).send().await.unwrap();
+        assert_eq!(response.status(), status, "{path}");
+        assert_eq!(response.headers()["connection"], "close");
+    }
+    wait_until("the limit is logged", async || {
+        satisfied(cluster.log("a").contains("--connections-max"), cluster.log("a"))
     })
     .await;
 }

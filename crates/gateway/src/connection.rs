@@ -23,8 +23,8 @@ use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::time::{Instant, sleep, sleep_until};
 
 use crate::limits::{
-    CANCELLED_MAX, ClientIp, HEAD_BYTES_MAX, HEAD_TIMEOUT, QuotaPermit, SHUTDOWN_GRACE, STREAMS_MAX,
-    TRANSFER_TIMEOUT, UNCHARGED_RESPONSE_BYTES,
+    CANCELLED_MAX, ClientIp, ConnectionClass, HEAD_BYTES_MAX, HEAD_TIMEOUT, QuotaPermit, RESERVED_PATHS,
+    SHUTDOWN_GRACE, STREAMS_MAX, TRANSFER_TIMEOUT, UNCHARGED_RESPONSE_BYTES,
 };
 use crate::problem::{Code, Problem};
 use crate::routes::{self, HandlerFuture};
@@ -39,6 +39,7 @@ impl<S: AsyncRead + AsyncWrite + Send + Unpin> ByteStream for S {}
 struct HttpConnection {
     gateway: Arc<GatewayState>,
     client_ip: ClientIp,
+    class: ConnectionClass,
     activity: Mutex<ConnectionActivity>,
 }
 
@@ -67,10 +68,15 @@ struct UnsentBytes {
 
 /// Serves requests until the connection ends. Connection errors are not logged, because they may quote
 /// request data.
-pub(crate) async fn serve(gateway: Arc<GatewayState>, client_ip: ClientIp, stream: Box<dyn ByteStream>) {
+pub(crate) async fn serve(
+    gateway: Arc<GatewayState>,
+    client_ip: ClientIp,
+    class: ConnectionClass,
+    stream: Box<dyn ByteStream>,
+) {
     let activity =
         Mutex::new(ConnectionActivity { in_flight: 0, last_response_at: Instant::now(), cancelled: 0 });
-    let this = Arc::new(HttpConnection { gateway, client_ip, activity });
+    let this = Arc::new(HttpConnection { gateway, client_ip, class, activity });
     let mut http = auto::Builder::new(TokioExecutor::new());
     http.http1().timer(TokioTimer::new()).header_read_timeout(HEAD_TIMEOUT).max_buf_size(HEAD_BYTES_MAX);
     http.http2()
@@ -99,18 +105,15 @@ impl PendingResponse {
         let version = request.version();
         let is_head = request.method() == Method::HEAD;
         let started_at = Instant::now();
-        let (route, handler_future): (_, HandlerFuture) =
-            if self.connection.activity.lock().cancelled < CANCELLED_MAX {
+        let (route, handler_future): (_, HandlerFuture) = match self
+            .connection
+            .rejection(request.uri().path())
+        {
+            None => {
                 routes::dispatch(&self.connection.gateway, self.connection.client_ip, request.map(Body::new))
-            } else {
-                (
-                    None,
-                    Box::pin(ready(Err(Problem::new(
-                        Code::TooMuch,
-                        "too many requests were canceled on this connection",
-                    )))),
-                )
-            };
+            }
+            Some(problem) => (None, Box::pin(ready(Err(problem)))),
+        };
         async move {
             let response = handler_future.await.unwrap_or_else(Problem::into_response);
             let latency = *self.ready_at.insert(Instant::now()) - started_at;
@@ -122,6 +125,18 @@ impl PendingResponse {
 }
 
 impl HttpConnection {
+    /// Returns the error for a request for `path`, if this connection must not serve the request.
+    fn rejection(&self, path: &str) -> Option<Problem> {
+        if self.class == ConnectionClass::Reserved && !RESERVED_PATHS.contains(&path) {
+            let problem = Problem::new(Code::TooMuch, "the server has too many connections");
+            return Some(
+                problem.with_hint("close idle connections, or raise the server's --connections-max"),
+            );
+        }
+        (self.activity.lock().cancelled >= CANCELLED_MAX)
+            .then(|| Problem::new(Code::TooMuch, "too many requests were canceled on this connection"))
+    }
+
     /// Applies the handling that all responses share: `HEAD`, memory accounting and common headers.
     fn finish(self: &Arc<Self>, mut response: Response, version: Version, is_head: bool) -> Response {
         let is_multiplexed = version == Version::HTTP_2;
@@ -139,7 +154,7 @@ impl HttpConnection {
         // steal a token.
         response.headers_mut().insert(CACHE_CONTROL, const { HeaderValue::from_static("no-store") });
         response.headers_mut().insert(X_CONTENT_TYPE_OPTIONS, const { HeaderValue::from_static("nosniff") });
-        if !is_multiplexed && self.gateway.stop.is_cancelled() {
+        if !is_multiplexed && (self.class == ConnectionClass::Reserved || self.gateway.stop.is_cancelled()) {
             response.headers_mut().insert(CONNECTION, HeaderValue::from_static("close"));
         }
         response

@@ -14,8 +14,12 @@ pub(crate) const HEAD_BYTES_MAX: usize = 64 << 10;
 pub(crate) const BODY_BYTES_MAX: usize = VALUE_BYTES_LIMIT;
 /// The memory limit for all request and response bodies in flight.
 pub(crate) const BODIES_BYTES_MAX: usize = 64 << 20;
-/// Half of the usual limit on open files. The store needs the rest.
-pub(crate) const CONNECTIONS_MAX: usize = 512;
+/// The number of HTTP connections beyond the connection limit, which serve only [`RESERVED_PATHS`]. A new
+/// connection replaces the oldest one, so idle clients cannot keep a health check out.
+pub(crate) const RESERVED_CONNECTIONS: usize = 64;
+pub(crate) const RESERVED_PATHS: [&str; 3] = ["/health/live", "/health/ready", "/metrics"];
+/// The time after which a reserved connection is closed, so that its client can obtain a regular one.
+pub(crate) const RESERVED_LIFETIME: Duration = Duration::from_secs(10);
 /// The timeout for a TLS handshake, and for the headers of the next request.
 pub(crate) const HEAD_TIMEOUT: Duration = Duration::from_secs(15);
 /// The timeout for sending a body, and for reading a response and sending the next request.
@@ -41,6 +45,13 @@ pub(crate) const COMMAND_TIMEOUT: Duration = Duration::from_secs(2);
 pub(crate) const PIPELINE_MAX: usize = 128;
 /// A RESP connection starts no command while its unsent replies exceed this size.
 pub(crate) const UNSENT_BYTES_MAX: usize = 16 << 20;
+
+/// Whether a connection is within the connection limit, or is one of the [`RESERVED_CONNECTIONS`].
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum ConnectionClass {
+    Regular,
+    Reserved,
+}
 
 /// Identifies a client for quotas: an IPv4 address, or an IPv6 /64 network, because an IPv6 host has many
 /// addresses.

@@ -19,7 +19,8 @@ chinwag_protocol::describe_metrics! {
     HTTP_CONNECTIONS = Gauge("chinwag_http_connections", []),
         "Open HTTP connections.";
     HTTP_CONNECTIONS_REFUSED = Counter("chinwag_http_connections_refused_total", []),
-        "HTTP connections rejected because the total or per-address connection limit was reached.";
+        "HTTP connections beyond the total or per-address connection limit. Such a connection serves only \
+         health checks and metrics.";
     HTTP_CERTIFICATE_EXPIRY = Gauge("chinwag_http_certificate_expiry_timestamp_seconds", []),
         "Expiry time of the HTTP certificate, in seconds since the Unix epoch.";
     RESP_COMMANDS = Counter("chinwag_resp_commands_total", ["command"]),

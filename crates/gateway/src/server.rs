@@ -1,7 +1,7 @@
 //! The server: binds the ports for HTTP and RESP, and accepts connections until it is stopped. TLS and tokens
 //! are required on every address except loopback.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, VecDeque};
 use std::net::{IpAddr, SocketAddr};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -15,6 +15,7 @@ use parking_lot::Mutex;
 use rustls::pki_types::pem;
 use socket2::{SockRef, TcpKeepalive};
 use tokio::net::{TcpListener, TcpStream};
+use tokio::task::JoinHandle;
 use tokio::time::{Instant, sleep, timeout};
 use tokio_rustls::TlsAcceptor;
 use tokio_util::sync::CancellationToken;
@@ -22,7 +23,9 @@ use tokio_util::task::TaskTracker;
 
 use crate::authenticator::Authenticator;
 use crate::connection::{self, ByteStream};
-use crate::limits::{BODIES_BYTES_MAX, CONNECTIONS_MAX, HEAD_TIMEOUT, QuotaPool};
+use crate::limits::{
+    BODIES_BYTES_MAX, ConnectionClass, HEAD_TIMEOUT, QuotaPool, RESERVED_CONNECTIONS, RESERVED_LIFETIME,
+};
 use crate::metrics::GatewayMetrics;
 use crate::problem::{Code, Problem};
 use crate::resp::{self, RespState};
@@ -38,6 +41,8 @@ const KIND_LIFETIME: Duration = Duration::from_secs(1);
 const KIND_REFRESH_TIMEOUT: Duration = Duration::from_millis(100);
 /// The delay after `accept` fails, for example for lack of file descriptors.
 const ACCEPT_RETRY_DELAY: Duration = Duration::from_millis(100);
+/// The minimum interval between two warnings that a port rejects connections.
+const REJECTION_LOG_INTERVAL: Duration = Duration::from_secs(60);
 /// Detects clients that have disappeared. RESP connections have no idle timeout.
 const KEEPALIVE: TcpKeepalive = TcpKeepalive::new().with_time(Duration::from_secs(60));
 
@@ -52,6 +57,9 @@ pub struct GatewaySettings {
     /// Names in the `Host` header that are served without a token on a listener without TLS, besides loopback
     /// addresses and `localhost`. They are compared without regard to case or port.
     pub allowed_hosts: Vec<String>,
+    /// The maximum number of HTTP and RESP connections, of which one client address can use about half. Up to 64
+    /// further connections serve only health checks and metrics.
+    pub connections_max: usize,
     /// Whether the gateway runs inside a node, to which `client` is connected. It then serves that node's
     /// metrics with its own.
     pub is_embedded: bool,
@@ -183,6 +191,8 @@ impl GatewayListener {
 impl Port {
     async fn accept(self, gateway: Arc<GatewayState>) {
         let Self { protocol, socket, address } = self;
+        let mut reserved = VecDeque::<JoinHandle<_>>::new();
+        let mut next_warning_at = Instant::now();
         loop {
             let accepted = socket.accept().await;
             let Ok((stream, from)) = accepted
@@ -193,7 +203,32 @@ impl Port {
             };
             let Some(permit) = gateway.connections.try_acquire(from.ip().into(), 1) else {
                 gateway.metrics.connections(protocol).rejected.fetch_add(1, Relaxed);
-                if protocol == Protocol::Resp && gateway.certificate.lock().is_none() {
+                if next_warning_at <= Instant::now() {
+                    next_warning_at = Instant::now() + REJECTION_LOG_INTERVAL;
+                    tracing::warn!(
+                        %address,
+                        client = %from.ip(),
+                        limit = gateway.settings.connections_max,
+                        hint = "close idle connections, or raise --connections-max",
+                        "rejecting connections, because the total or per-address limit is reached"
+                    );
+                }
+                if protocol == Protocol::Http {
+                    reserved.retain(|task| !task.is_finished());
+                    if reserved.len() == RESERVED_CONNECTIONS
+                        && let Some(oldest) = reserved.pop_front()
+                    {
+                        oldest.abort();
+                    }
+                    let serving = serve_connection(
+                        gateway.clone(),
+                        protocol,
+                        ConnectionClass::Reserved,
+                        from.ip(),
+                        stream,
+                    );
+                    reserved.push_back(gateway.tasks.spawn(timeout(RESERVED_LIFETIME, serving)));
+                } else if gateway.certificate.lock().is_none() {
                     SockRef::from(&stream).send(resp::TOO_MANY_CLIENTS).ok();
                 }
                 continue;
@@ -202,7 +237,7 @@ impl Port {
             gateway.tasks.spawn(async move {
                 let open = &this.metrics.connections(protocol).open;
                 open.fetch_add(1, Relaxed);
-                serve_connection(this.clone(), protocol, from.ip(), stream).await;
+                serve_connection(this.clone(), protocol, ConnectionClass::Regular, from.ip(), stream).await;
                 open.fetch_sub(1, Relaxed);
                 drop(permit);
             });
@@ -210,7 +245,13 @@ impl Port {
     }
 }
 
-async fn serve_connection(gateway: Arc<GatewayState>, protocol: Protocol, remote: IpAddr, stream: TcpStream) {
+async fn serve_connection(
+    gateway: Arc<GatewayState>,
+    protocol: Protocol,
+    class: ConnectionClass,
+    remote: IpAddr,
+    stream: TcpStream,
+) {
     stream.set_nodelay(true).ok();
     SockRef::from(&stream).set_tcp_keepalive(&KEEPALIVE).ok();
     let tls = gateway.certificate.lock().as_ref().map(|it| it.config.clone());
@@ -222,7 +263,7 @@ async fn serve_connection(gateway: Arc<GatewayState>, protocol: Protocol, remote
         },
     };
     match protocol {
-        Protocol::Http => connection::serve(gateway, remote.into(), stream).await,
+        Protocol::Http => connection::serve(gateway, remote.into(), class, stream).await,
         Protocol::Resp => resp::serve(gateway, remote, stream).await,
     }
 }
@@ -253,9 +294,9 @@ impl GatewayState {
     pub(crate) fn new(settings: GatewaySettings, needs_token: bool) -> Arc<Self> {
         Arc::new(Self {
             certificate: Mutex::default(),
+            connections: QuotaPool::new(settings.connections_max),
             settings,
             needs_token,
-            connections: QuotaPool::new(CONNECTIONS_MAX),
             memory: QuotaPool::new(BODIES_BYTES_MAX),
             metrics: GatewayMetrics::new(),
             kinds: Mutex::default(),

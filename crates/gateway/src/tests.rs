@@ -18,8 +18,8 @@ use tokio::time::{Instant, sleep, timeout};
 
 use crate::connection::serve;
 use crate::limits::{
-    BODIES_BYTES_MAX, BODY_BYTES_MAX, CANCELLED_MAX, HEAD_BYTES_MAX, HEAD_TIMEOUT, STREAMS_MAX,
-    TRANSFER_TIMEOUT,
+    BODIES_BYTES_MAX, BODY_BYTES_MAX, CANCELLED_MAX, ConnectionClass, HEAD_BYTES_MAX, HEAD_TIMEOUT,
+    STREAMS_MAX, TRANSFER_TIMEOUT,
 };
 use crate::routes::ROUTES;
 use crate::server::GatewayState;
@@ -80,6 +80,7 @@ fn gateway(needs_token: bool) -> Arc<GatewayState> {
             register_client: client.clone(),
             client,
             allowed_hosts: vec!["kv.example".to_owned(), "with-port.example:8080".to_owned()],
+            connections_max: 512,
             is_embedded: false,
             authenticator: Authenticator::new(
                 Authorizer::new(|| Duration::from_secs(100)),
@@ -94,8 +95,12 @@ fn gateway(needs_token: bool) -> Arc<GatewayState> {
 async fn connect(gateway: &Arc<GatewayState>, host: u8, sent: &str) -> (DuplexStream, JoinHandle<()>) {
     let (mut client_end, server_end) = duplex(1024);
     let gateway = gateway.clone();
-    let server_task =
-        tokio::spawn(serve(gateway, IpAddr::from([10, 0, 0, host]).into(), Box::new(server_end)));
+    let server_task = tokio::spawn(serve(
+        gateway,
+        IpAddr::from([10, 0, 0, host]).into(),
+        ConnectionClass::Regular,
+        Box::new(server_end),
+    ));
     client_end.write_all(sent.as_bytes()).await.ok();
     (client_end, server_task)
 }

@@ -1,6 +1,7 @@
 //! `chinwag gateway`: an HTTP and Redis-protocol front end for a cluster.
 
 use std::net::SocketAddr;
+use std::num::NonZeroUsize;
 use std::path::PathBuf;
 
 use chinwag_client::auth::Authorizer;
@@ -11,6 +12,7 @@ use chinwag_gateway::{
 };
 use chinwag_node::WallClock;
 use chinwag_node::runtime::SystemClock;
+use rustix::process::{Resource, getrlimit};
 
 use crate::cli::auth::secret;
 use crate::cli::connection::ConnectionArgs;
@@ -18,6 +20,9 @@ use crate::cli::failure::{CliError, Diagnostic, Exit, SignalError};
 use crate::cli::log::{LogFormat, Logger};
 use crate::cli::output;
 use crate::cli::signals::{ServerAction, ServerSignals};
+
+/// The highest default of `--connections-max`. A container may have a practically unlimited number of files.
+const DEFAULT_CONNECTIONS_MAX: usize = 10_000;
 
 /// Run a standalone gateway for HTTP and Redis clients
 ///
@@ -63,6 +68,14 @@ pub(crate) struct GatewayCommand {
     #[arg(hide_short_help = true)]
     http_allow_host: Vec<String>,
 
+    /// Maximum number of HTTP and Redis connections [default: half of the open-file limit, at most 10000]
+    ///
+    /// The value cannot exceed half of the open-file limit. One client address can use about half of the
+    /// connections. Health checks and metrics are served even at the limit.
+    #[arg(long, env = "CHINWAG_CONNECTIONS_MAX", value_name = "COUNT")]
+    #[arg(hide_short_help = true)]
+    connections_max: Option<NonZeroUsize>,
+
     /// Log filter: a level such as debug, or a comma-separated list of MODULE=LEVEL [default: info]
     #[arg(long, env = "CHINWAG_LOG", value_name = "FILTER")]
     log: Option<String>,
@@ -78,6 +91,36 @@ pub(crate) struct GatewayCommand {
 }
 
 impl Diagnostic for BindError {}
+
+/// `--connections-max` would leave too few file descriptors for the store.
+#[derive(Debug, PartialEq, thiserror::Error)]
+#[error(
+    "--connections-max is {requested}, which exceeds half of the open-file limit of {open_files}\n\
+     hint: lower the setting, or raise the limit with `ulimit -n` or systemd's LimitNOFILE"
+)]
+pub(crate) struct ConnectionLimitError {
+    requested: usize,
+    open_files: usize,
+}
+
+impl Diagnostic for ConnectionLimitError {}
+
+/// Returns the connection limit of this process, given the value of `--connections-max`.
+pub(crate) fn connection_limit(requested: Option<NonZeroUsize>) -> Result<usize, ConnectionLimitError> {
+    let open_files = getrlimit(Resource::Nofile).current.and_then(|limit| limit.try_into().ok());
+    connection_limit_within(open_files.unwrap_or(usize::MAX), requested.map(NonZeroUsize::get))
+}
+
+fn connection_limit_within(
+    open_files: usize,
+    requested: Option<usize>,
+) -> Result<usize, ConnectionLimitError> {
+    match requested {
+        None => Ok(DEFAULT_CONNECTIONS_MAX.min(open_files / 2)),
+        Some(requested) if requested <= open_files / 2 => Ok(requested),
+        Some(requested) => Err(ConnectionLimitError { requested, open_files }),
+    }
+}
 
 /// Returns the protocols that are enabled, with their addresses.
 pub(crate) fn addresses(http: Option<SocketAddr>, resp: Option<SocketAddr>) -> Vec<(Protocol, SocketAddr)> {
@@ -123,6 +166,7 @@ impl GatewayCommand {
             client: client.clone(),
             register_client: client.clone(),
             allowed_hosts: self.http_allow_host,
+            connections_max: connection_limit(self.connections_max)?,
             is_embedded: false,
             authenticator: Authenticator::new(authorizer, signing_key),
         });
@@ -142,5 +186,18 @@ impl GatewayCommand {
         follower.abort();
         client.close().await;
         Ok(Exit::Success)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn connection_limit_follows_the_open_file_limit() {
+        assert_eq!(connection_limit_within(4096, None), Ok(2048));
+        assert_eq!(connection_limit_within(usize::MAX, None), Ok(10_000));
+        assert_eq!(connection_limit_within(65_536, Some(32_768)), Ok(32_768));
+        connection_limit_within(1024, Some(513)).unwrap_err();
     }
 }

@@ -87,6 +87,7 @@ impl TestConnection {
             client: Client::in_process(node.clone()),
             register_client: Client::in_process(node.clone()),
             allowed_hosts: Vec::new(),
+            connections_max: 512,
             is_embedded: false,
             authenticator: Authenticator::new(
                 Authorizer::new(move || started_at.elapsed()),

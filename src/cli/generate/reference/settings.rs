@@ -2,7 +2,7 @@
 
 use std::any::TypeId;
 use std::collections::BTreeMap;
-use std::num::NonZeroU16;
+use std::num::{NonZeroU16, NonZeroUsize};
 
 use chinwag_observer::spec::json_schema;
 use clap::{Arg, ArgAction, Command};
@@ -77,6 +77,7 @@ fn toml_type(arg: &Arg) -> &'static str {
         TypeId::of::<u32>(),
         TypeId::of::<u64>(),
         TypeId::of::<usize>(),
+        TypeId::of::<NonZeroUsize>(),
     ];
     let value_type = arg.get_value_parser().type_id();
     match arg.get_action() {

@@ -27,6 +27,7 @@ impl NodeGateway {
         secret: &ClusterSecret,
         tls: Option<&NodeTls>,
         allowed_hosts: Vec<String>,
+        connections_max: usize,
     ) -> Result<Self, CliError> {
         if address.ip().is_unspecified() {
             address.set_ip(if address.is_ipv4() {
@@ -43,6 +44,7 @@ impl NodeGateway {
             is_embedded: true,
             register_client: register_client.clone(),
             allowed_hosts,
+            connections_max,
             authenticator: Authenticator::new(node.authorizer(), signing_key),
         });
         Ok(Self { gateway, register_client })

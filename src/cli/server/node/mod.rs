@@ -30,6 +30,7 @@ use self::kubernetes::KubernetesError;
 use self::running::NodeProcess;
 use self::settings::NodeSettings;
 use self::tls::ReloadableTls;
+use super::gateway::connection_limit;
 use super::panics;
 use crate::allocator;
 use crate::cli::auth::secret;
@@ -228,6 +229,7 @@ impl NodeCommand {
         let pod = settings.apply_kubernetes(&mut config).await?;
         // Validate before the data directory is created.
         config.validate().map_err(NodeCommandError::from)?;
+        let connections_max = connection_limit(settings.connections_max)?;
         let listener = settings.listener().await?;
         let is_new = !directory.exists();
         let durability = settings.durability()?;
@@ -258,6 +260,7 @@ impl NodeCommand {
                 &secret_file.secret,
                 startup_config.tls.as_ref(),
                 settings.http_allow_host,
+                connections_max,
             )
         };
         let gateway = listener.map(serve).transpose()?;

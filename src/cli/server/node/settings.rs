@@ -3,7 +3,7 @@
 
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
-use std::num::NonZeroU16;
+use std::num::{NonZeroU16, NonZeroUsize};
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
@@ -105,6 +105,13 @@ pub(super) struct NodeSettings {
     #[arg(long, env = "CHINWAG_HTTP_ALLOW_HOST", value_name = "NAME", value_delimiter = ',')]
     #[arg(help_heading = "Network", hide_short_help = true)]
     pub(super) http_allow_host: Vec<String>,
+    /// Maximum number of HTTP and Redis connections [default: half of the open-file limit, at most 10000]
+    ///
+    /// The value cannot exceed half of the open-file limit. One client address can use about half of the
+    /// connections. Health checks and metrics are served even at the limit.
+    #[arg(long, env = "CHINWAG_CONNECTIONS_MAX", value_name = "COUNT")]
+    #[arg(help_heading = "Network", hide_short_help = true)]
+    pub(super) connections_max: Option<NonZeroUsize>,
     /// Address of a node through which to join the cluster, as HOST or HOST:PORT; may be repeated
     #[arg(long, alias = "seed", value_name = "ADDR", value_delimiter = ',')]
     #[arg(env = renamed_variable("CHINWAG_SEED_NODE", "CHINWAG_SEED"))]
@@ -285,6 +292,7 @@ impl NodeSettings {
             } else {
                 self.http_allow_host
             },
+            connections_max: self.connections_max.or(file.connections_max),
             seed_node: if self.seed_node.is_empty() { file.seed_node } else { self.seed_node },
             preset: self.preset.or(file.preset),
             replicas: self.replicas.or(file.replicas),
