@@ -34,6 +34,9 @@ pub struct ClusterStatus {
     /// The reasons why the node that served the request should not be stopped now. Empty if it is safe to
     /// stop.
     pub unsafe_to_stop: Vec<String>,
+    /// The zone-aware requests that can fail whenever the node that served the request is stopped, because its
+    /// zone has too few replicas. Waiting does not help, so these warnings do not make the node unsafe to stop.
+    pub stop_warnings: Vec<String>,
     /// Statistics of stale reads, summed over all nodes that responded. Each node counts from its own start.
     pub staleness: Vec<StaleReads>,
 }

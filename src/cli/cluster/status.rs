@@ -29,6 +29,9 @@ const FAILURES_MAX: u32 = 3;
 /// Every partition keeps a majority of its replicas without the node. The voters, which are the members that
 /// decide configuration changes, also keep a majority without the node.
 ///
+/// With zones, the node's zone must also keep its local quorums. If the zone has too few replicas ever to do so,
+/// the node is safe to stop, and the status names the consistency levels at which requests can fail.
+///
 /// Exits with 0 if the node is safe to stop. Otherwise prints the reasons and exits with 5.
 #[derive(Debug, clap::Args)]
 #[command(after_long_help = "Examples:
@@ -166,7 +169,12 @@ pub(super) fn render(status: &ClusterStatus) -> String {
         None,
     );
     list("warnings", status.obstacles.clone(), None);
-    list(&stop, status.unsafe_to_stop.iter().map(|reason| format!("no: {reason}")).collect(), Some("yes"));
+    let (verdict, reasons) = if status.unsafe_to_stop.is_empty() {
+        ("yes, but", &status.stop_warnings)
+    } else {
+        ("no:", &status.unsafe_to_stop)
+    };
+    list(&stop, reasons.iter().map(|reason| format!("{verdict} {reason}")).collect(), Some("yes"));
     format!("{title}\n\n{members}\n{}", fields(&lines))
 }
 

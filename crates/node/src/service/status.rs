@@ -13,12 +13,14 @@ use chinwag_protocol::staleness::{FreshnessCounts, StaleReads};
 use chinwag_protocol::wire::Response;
 use chinwag_storage::Durability;
 use chinwag_topology::{
-    ClusterConfiguration, ConfigurationChange, MovePhase, NodeReports, Placement, ReplicaGroup, RingStatus,
+    ClusterConfiguration, ConfigurationChange, MovePhase, NodeReports, Placement, QuorumRule, ReplicaGroup,
+    RingStatus,
 };
 use futures_util::future::join_all;
 use tokio::time::timeout;
 
 use super::NodeService;
+use crate::cluster::levels::in_zone;
 use crate::cluster::topology::has_diverged;
 use crate::cluster::view::ClusterView;
 use crate::cluster::wire::NodeSettings;
@@ -101,6 +103,15 @@ struct StatusSnapshot<'a> {
     clock_offsets_ms: BTreeMap<NodeId, i64>,
 }
 
+/// The reason why a zone cannot form a quorum without one of its nodes.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum ZoneShortage {
+    /// Another replica in the zone is unavailable.
+    Temporary,
+    /// The quorum consists of all replicas in the zone.
+    Permanent,
+}
+
 impl StatusSnapshot<'_> {
     fn status(&self, me: NodeId, staleness: Vec<StaleReads>) -> ClusterStatus {
         let responding = self.reports.keys().chain(self.diverged.keys()).copied();
@@ -134,6 +145,7 @@ impl StatusSnapshot<'_> {
             under_way: self.in_progress(),
             obstacles: self.warnings(),
             unsafe_to_stop: self.unsafe_to_stop(me),
+            stop_warnings: self.lost_zone_quorums(me, ZoneShortage::Permanent),
             staleness,
         }
     }
@@ -227,6 +239,36 @@ impl StatusSnapshot<'_> {
         in_progress
     }
 
+    /// Describes the zone-aware consistency levels that lack replicas without `me` because of `shortage`.
+    fn lost_zone_quorums(&self, me: NodeId, shortage: ZoneShortage) -> Vec<String> {
+        if !self.newest.uses_zones() {
+            return Vec::new();
+        }
+        let zone = self.newest.zone_of(me);
+        let describe = |(levels, rule)| {
+            let count = self.partitions(|group, placement| {
+                self.newest.read_requirement(group, &rule).quorums().iter().any(|quorum| {
+                    let others = self
+                        .serving_replicas(group, placement)
+                        .filter(|node| *node != me && quorum.replicas.contains(node));
+                    let needs_all = quorum.needed == quorum.replicas.len();
+                    quorum.replicas.contains(&me)
+                        && others.count() < quorum.needed
+                        && needs_all == (shortage == ZoneShortage::Permanent)
+                })
+            });
+            let zone = in_zone(zone);
+            (count > 0).then(|| {
+                format!("{count} partitions would have too few replicas {zone} for requests at {levels}")
+            })
+        };
+        let rules = [
+            ("local_one", QuorumRule::OneIn(zone.cloned())),
+            ("local_quorum and each_quorum", QuorumRule::MajorityIn(zone.cloned())),
+        ];
+        rules.into_iter().filter_map(describe).collect()
+    }
+
     fn unsafe_to_stop(&self, me: NodeId) -> Vec<String> {
         let mut reasons = Vec::new();
         let needs_me = |group: ReplicaGroup, placement: &Placement| {
@@ -237,6 +279,7 @@ impl StatusSnapshot<'_> {
         if let count @ 1.. = self.partitions(needs_me) {
             reasons.push(format!("{count} partitions would have no quorum without this node"));
         }
+        reasons.extend(self.lost_zone_quorums(me, ZoneShortage::Temporary));
         let mut others = self.reports.clone();
         let own = others.remove(&me);
         if self.newest.voters().any(|it| it == me) && !self.newest.has_majority(&others) {

@@ -10,6 +10,7 @@ mod buckets;
 mod guarantees;
 mod registers;
 mod sessions;
+mod status;
 mod test_cluster;
 mod typed;
 mod voters;

@@ -1,0 +1,54 @@
+//! Tests of the cluster status during routine operations. The first letter of a node's name is its zone.
+
+use std::time::Duration;
+
+use chinwag_client::Client;
+use chinwag_client::admin::ClusterStatus;
+use chinwag_node::Config;
+use chinwag_node::membership::{Name, Partitions, ReplicationFactor};
+use chinwag_observer::lab::{SimCluster, virtual_time_runtime};
+use tokio::time::sleep;
+
+const NODES: [&str; 6] = ["e1", "e2", "e3", "w1", "w2", "w3"];
+
+/// Starts nodes with the replication factor `n`, and lets the cluster settle in virtual time.
+async fn start(cluster: &mut SimCluster, names: &[&str], n: u8, has_zones: bool) {
+    for &name in names {
+        let mut config = Config::new(Name::new(name).unwrap(), cluster.address(name));
+        config.parameters.partitions = Partitions::new(16).unwrap();
+        config.parameters.n = ReplicationFactor::new(n).unwrap();
+        config.placement.zone = has_zones.then(|| Name::new(&name[..1]).unwrap());
+        config.seeds = vec![cluster.address("e1")];
+        cluster.start(config).await.unwrap();
+    }
+    sleep(Duration::from_secs(30)).await;
+}
+
+async fn status(cluster: &SimCluster, name: &str) -> ClusterStatus {
+    Client::in_process(cluster.node(name).unwrap().in_process()).status().await.unwrap()
+}
+
+#[test]
+fn a_node_is_not_safe_to_stop_while_its_zone_needs_it() {
+    virtual_time_runtime().block_on(async {
+        let mut cluster = SimCluster::new(1);
+        start(&mut cluster, &NODES, 6, true).await;
+        cluster.kill("w3").await.unwrap();
+        let west = status(&cluster, "w1").await;
+        assert!(west.unsafe_to_stop.concat().contains("local_quorum"), "{west:?}");
+        let east = status(&cluster, "e1").await;
+        assert!(east.unsafe_to_stop.is_empty() && east.stop_warnings.is_empty(), "{east:?}");
+    });
+}
+
+#[test]
+fn status_names_the_levels_that_fail_whenever_a_node_stops() {
+    virtual_time_runtime().block_on(async {
+        let mut cluster = SimCluster::new(1);
+        start(&mut cluster, &NODES, 4, true).await;
+        let status = status(&cluster, "w1").await;
+        assert!(status.unsafe_to_stop.is_empty(), "a rolling restart must remain possible: {status:?}");
+        let warnings = status.stop_warnings.concat();
+        assert!(warnings.contains("local_quorum") && !warnings.contains("local_one"), "{status:?}");
+    });
+}
