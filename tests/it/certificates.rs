@@ -11,6 +11,7 @@ use rcgen::{
 
 use crate::cluster::TestCluster;
 use crate::credentials::create_token;
+use crate::disaster::wait_for_warnings;
 use crate::http::{HTTP, curl};
 use crate::process::{CommandOutput, satisfied, wait_until};
 
@@ -167,4 +168,13 @@ async fn a_running_cluster_moves_from_the_secret_to_an_authority() {
         ClientIdentity::Secret(cluster.secret_path()).credential().unwrap().with_node_tls(Some(&tls));
     let error = Client::new(&[cluster.address("a")], &credential).unwrap().members().await.unwrap_err();
     assert!(error.to_string().contains("rejected the local certificate"), "{error}");
+}
+
+#[tokio::test]
+async fn status_reports_nodes_that_trust_different_authorities() {
+    let mut cluster = TestCluster::start(&["a"], &[]).await;
+    let flags = Authority::new(&cluster, "ca").issue(&cluster, "node", &node());
+    let seed = cluster.address("a").to_string();
+    cluster.add("b", &with(&["--seed-node", &seed, "--tls-mode=accept"], &flags)).await;
+    wait_for_warnings(&cluster, "a", &["--tls-ca differs", "(accept on b; none on a)"]).await;
 }

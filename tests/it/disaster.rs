@@ -21,7 +21,7 @@ fn rename_directory(cluster: &TestCluster, node: &str, suffix: &str) {
 }
 
 /// Waits until the status of `node` has warnings that contain all of `texts`.
-async fn wait_for_warnings(cluster: &TestCluster, node: &str, texts: &[&str]) {
+pub(crate) async fn wait_for_warnings(cluster: &TestCluster, node: &str, texts: &[&str]) {
     wait_until("status warns", async || {
         let status = cluster.client(&[node]).status().await.map_err(|error| error.to_string())?;
         satisfied(texts.iter().all(|text| status.obstacles.join("\n").contains(text)), status.obstacles)

@@ -32,6 +32,11 @@ impl Fingerprint {
         let digest = ring::digest::digest(&ring::digest::SHA256, bytes);
         Self(digest.as_ref().try_into().expect("a SHA-256 hash has 32 bytes"))
     }
+
+    /// Returns the first 32 bits, which suffice for an operator to notice a difference.
+    pub(crate) fn short(self) -> u32 {
+        u32::from_be_bytes(*self.0.first_chunk().expect("a SHA-256 hash has 32 bytes"))
+    }
 }
 
 /// A request that concerns the access policy.

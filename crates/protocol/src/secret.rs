@@ -8,6 +8,8 @@ use base64::Engine as _;
 use base64::engine::general_purpose::URL_SAFE_NO_PAD;
 use ring::hkdf;
 
+use crate::auth::Fingerprint;
+
 /// The prefix of every encoded secret, by which a wrong file is detected.
 const PREFIX: &str = "chinwag-secret-1:";
 
@@ -79,6 +81,11 @@ impl ClusterSecret {
     /// Returns the secrets whose certificates are accepted, starting with the current one.
     pub fn accepted(&self) -> impl Iterator<Item = Self> {
         [self.current].into_iter().chain(self.other.map(|(_, key)| key)).map(Self::from_bytes)
+    }
+
+    /// Returns a short hash of each [accepted](Self::accepted) secret, in the same order. The hashes are not secret.
+    pub fn fingerprints(&self) -> Vec<u32> {
+        self.accepted().map(|secret| Fingerprint::of(&secret.derive("fingerprint")).short()).collect()
     }
 
     /// Returns the cluster's first secret. It is used for keys that grant no access and must never change:

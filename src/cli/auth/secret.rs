@@ -28,7 +28,7 @@ pub(crate) enum SecretCommand {
     ///
     /// This command only rewrites the secret file, and does not contact the cluster. After each step, copy
     /// the file to all nodes, gateways and clients before you run the next step. They reload the file
-    /// automatically.
+    /// automatically. Rotate only one copy of the file, because each copy would get a different new secret.
     #[command(after_long_help = "Examples:
   # Advance the rotation by one step
   chinwag auth secret rotate --secret cluster.secret")]

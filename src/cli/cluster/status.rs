@@ -25,9 +25,10 @@ const FAILURES_MAX: u32 = 3;
 /// Show the cluster's status and whether a node is safe to stop
 ///
 /// The first --connect node collects the status of all members, including any rebalance in progress. That
-/// node is safe to stop if three conditions hold. No cluster change, such as a rebalance, is in progress.
+/// node is safe to stop if four conditions hold. No cluster change, such as a rebalance, is in progress.
 /// Every partition keeps a majority of its replicas without the node. The voters, which are the members that
-/// decide configuration changes, also keep a majority without the node.
+/// decide configuration changes, also keep a majority without the node. The node and its peers accept each
+/// other's cluster secret.
 ///
 /// With zones, the node's zone must also keep its local quorums. If the zone has too few replicas ever to do so,
 /// the node is safe to stop, and the status names the consistency levels at which requests can fail.

@@ -319,8 +319,15 @@ pub enum PeerResponse {
     GroupClock(DotSet),
 }
 
-/// The settings that should be equal on all nodes: the name of each flag, and its value as text.
-pub type NodeSettings = BTreeMap<String, String>;
+/// The settings that should be equal on all nodes.
+#[derive(Debug, Clone, Serialize, Deserialize)]
+pub struct NodeSettings {
+    /// The name of each flag, and its value as text.
+    pub(crate) flags: BTreeMap<String, String>,
+    /// The fingerprints of the cluster secrets that the node accepts, starting with the one that it presents.
+    /// Empty if the node presents a certificate from the operator's authority.
+    pub(crate) secrets: Vec<u32>,
+}
 
 impl PeerResponse {
     pub(crate) fn failed(reason: &str) -> Self {

@@ -9,6 +9,7 @@ use std::time::Duration;
 
 use chinwag_membership::NodeId;
 use chinwag_protocol::admin::{ClusterStatus, MemberStatus, NodeStatus, NodeUsage};
+use chinwag_protocol::credential::TlsMode;
 use chinwag_protocol::staleness::{FreshnessCounts, StaleReads};
 use chinwag_protocol::wire::Response;
 use chinwag_storage::Durability;
@@ -51,14 +52,25 @@ impl NodeService {
             Durability::Interval(interval) => format!("{interval:?}"),
             Durability::Fsync => "fsync".to_owned(),
         });
+        let sources = self.listeners.endpoints[0].sources();
+        let tls = sources.node_tls.as_ref();
+        let tls_mode = tls.map_or("none", |tls| match tls.mode {
+            TlsMode::Accept => "accept",
+            TlsMode::Prefer => "prefer",
+            TlsMode::Require => "require",
+        });
+        let tls_ca = tls.map(|tls| format_fingerprints(&tls.certificates.authority_fingerprints()));
         let always = [
+            ("tls-mode", tls_mode.to_owned()),
+            ("tls-ca", tls_ca.unwrap_or_else(|| "none".to_owned())),
             ("value-bytes-max", self.config.limits.value_bytes.to_string()),
             ("read-repair", switch(repairs.read_repair)),
             ("hinted-handoff", switch(repairs.hinted_handoff)),
             ("anti-entropy", switch(repairs.anti_entropy.is_some())),
         ];
         let settings = always.into_iter().chain(durability.map(|value| ("durability", value)));
-        settings.map(|(flag, value)| (flag.to_owned(), value)).collect()
+        let flags = settings.map(|(flag, value)| (flag.to_owned(), value)).collect();
+        NodeSettings { flags, secrets: sources.secret_fingerprints() }
     }
 
     /// Fetches the settings of each node in `reports` that responds in time.
@@ -89,6 +101,10 @@ impl NodeService {
         }
         sums.into_iter().map(|((bucket, level), verdicts)| StaleReads { bucket, level, verdicts }).collect()
     }
+}
+
+fn format_fingerprints<'a>(fingerprints: impl IntoIterator<Item = &'a u32>) -> String {
+    Vec::from_iter(fingerprints.into_iter().map(|fingerprint| format!("{fingerprint:08x}"))).join("+")
 }
 
 /// The reports and settings from which the status is computed.
@@ -269,6 +285,15 @@ impl StatusSnapshot<'_> {
         rules.into_iter().filter_map(describe).collect()
     }
 
+    /// Returns true if a new handshake between `me` and some peer would fail because of their cluster secrets.
+    fn has_incompatible_secret(&self, me: NodeId) -> bool {
+        let Some(own) = self.settings.get(&me) else { return false };
+        self.settings.values().any(|peer| match (own.secrets.first(), peer.secrets.first()) {
+            (Some(ours), Some(theirs)) => !peer.secrets.contains(ours) || !own.secrets.contains(theirs),
+            (None, _) | (_, None) => false,
+        })
+    }
+
     fn unsafe_to_stop(&self, me: NodeId) -> Vec<String> {
         let mut reasons = Vec::new();
         let needs_me = |group: ReplicaGroup, placement: &Placement| {
@@ -284,6 +309,9 @@ impl StatusSnapshot<'_> {
         let own = others.remove(&me);
         if self.newest.voters().any(|it| it == me) && !self.newest.has_majority(&others) {
             reasons.push("the voters would have no majority without this node".to_owned());
+        }
+        if self.has_incompatible_secret(me) {
+            reasons.push("this node could not reconnect to peers with another cluster secret".to_owned());
         }
         let takes_part = self.newest.is_current_member(me) || own.is_some_and(|it| it.outgoing > 0);
         if takes_part && !self.in_progress().is_empty() {

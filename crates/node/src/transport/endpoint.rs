@@ -5,7 +5,7 @@ use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
-use chinwag_protocol::credential::{DialError, NodeTls};
+use chinwag_protocol::credential::{DialError, NodeTls, TlsMode};
 use chinwag_protocol::ids::{SeededIds, initial_id_provider, is_client_initial_id};
 use chinwag_protocol::socket::{accept_jumbo_datagrams, enable_jumbo_discovery, limit_receive_segments};
 use chinwag_protocol::{ClusterSecret, Credential, CredentialError, Role, TlsEnvironment};
@@ -43,6 +43,14 @@ pub(crate) enum EndpointKind {
 pub(crate) struct CertificateSources {
     pub(crate) secret: ClusterSecret,
     pub(crate) node_tls: Option<NodeTls>,
+}
+
+impl CertificateSources {
+    /// Returns [`ClusterSecret::fingerprints`], or nothing if the node presents the operator's certificate.
+    pub(crate) fn secret_fingerprints(&self) -> Vec<u32> {
+        let presents_secret = self.node_tls.as_ref().is_none_or(|tls| tls.mode == TlsMode::Accept);
+        if presents_secret { self.secret.fingerprints() } else { Vec::new() }
+    }
 }
 
 impl EndpointKind {
@@ -199,6 +207,11 @@ impl Endpoint {
         config.expires_at = credential.expiry().unwrap_or_default();
         self.quic.set_server_config(Some(config.server.clone()));
         Ok(())
+    }
+
+    /// Returns the sources of the current certificate.
+    pub(crate) fn sources(&self) -> CertificateSources {
+        self.handshake_config.lock().sources.clone()
     }
 
     /// See [`SocketFactory::drops`].

@@ -72,6 +72,11 @@ impl SimCluster {
         self.testbed.table()
     }
 
+    /// Returns the cluster secret with which the nodes start.
+    pub const fn secret(&self) -> &ClusterSecret {
+        &self.secret
+    }
+
     /// Returns the listen address of the node `name`. The first call assigns the address, and the node keeps
     /// it across restarts.
     pub fn address(&mut self, name: &str) -> SocketAddr {

@@ -52,3 +52,24 @@ fn status_names_the_levels_that_fail_whenever_a_node_stops() {
         assert!(warnings.contains("local_quorum") && !warnings.contains("local_one"), "{status:?}");
     });
 }
+
+#[test]
+fn status_reports_secrets_that_were_rotated_separately() {
+    virtual_time_runtime().block_on(async {
+        let mut cluster = SimCluster::new(1);
+        start(&mut cluster, &NODES[..3], 3, false).await;
+        let announced = [1, 2, 2].map(|byte| cluster.secret().rotated([byte; 32]));
+        let switched = announced.each_ref().map(|secret| secret.rotated([0; 32]));
+        let copied = [(); 3].map(|()| switched[0].clone());
+        for (secrets, differs, is_safe) in
+            [(announced, true, true), (switched, true, false), (copied, false, true)]
+        {
+            for ((_, node), secret) in cluster.running().zip(&secrets) {
+                node.set_secret(secret).unwrap();
+            }
+            let status = status(&cluster, "e1").await;
+            assert_eq!(status.obstacles.concat().contains("secret differs"), differs, "{status:?}");
+            assert_eq!(status.unsafe_to_stop.is_empty(), is_safe, "{status:?}");
+        }
+    });
+}

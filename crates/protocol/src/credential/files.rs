@@ -1,5 +1,6 @@
 //! Certificates from the operator's own certificate authority, in PEM files.
 
+use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
@@ -14,6 +15,7 @@ use super::{
     Credential, CredentialError, DERIVED_AUTHORITY_NAME, HandshakeMismatch, RemoteParty, Role,
     TlsEnvironment, provider, root_store, x509,
 };
+use crate::auth::Fingerprint;
 
 /// The paths of a certificate, its private key and the trusted certificate authorities, all in PEM format.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -54,6 +56,13 @@ pub struct NodeTls {
     pub certificates: TlsCertificates,
     /// The extent to which the certificates replace the cluster secret.
     pub mode: TlsMode,
+}
+
+impl TlsCertificates {
+    /// Returns a short hash of each trusted authority's certificate.
+    pub fn authority_fingerprints(&self) -> BTreeSet<u32> {
+        self.authorities.iter().map(|authority| Fingerprint::of(authority).short()).collect()
+    }
 }
 
 impl TlsFiles {

@@ -8,7 +8,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use chinwag_membership::NodeId;
 use chinwag_topology::{NodeReport, NodeReports};
 
-use super::StatusSnapshot;
+use super::{StatusSnapshot, format_fingerprints};
 use crate::cluster::topology::explain_no_majority;
 
 /// The names of the nodes that follow one cluster, each with its number of keys.
@@ -66,6 +66,8 @@ impl StatusSnapshot<'_> {
         warnings.extend(self.zone_mismatches());
         warnings.extend(self.unbalanced_zones());
         warnings.extend(self.differing_settings());
+        warnings.extend(self.differing_secrets());
+        warnings.extend(self.unknown_settings());
         warnings.extend(self.skewed_clocks());
         warnings
     }
@@ -233,7 +235,7 @@ impl StatusSnapshot<'_> {
     fn differing_settings(&self) -> Vec<String> {
         let mut nodes_by_value = BTreeMap::<String, BTreeMap<&str, Vec<NodeId>>>::new();
         for &id in self.reports.keys() {
-            let flags = self.settings.get(&id).into_iter().flatten();
+            let flags = self.settings.get(&id).into_iter().flat_map(|it| &it.flags);
             let flags = flags.map(|(flag, value)| (format!("--{flag}"), value));
             let version =
                 self.view.members.get(&id).map(|known| ("version".to_owned(), &known.record.version));
@@ -251,6 +253,34 @@ impl StatusSnapshot<'_> {
             )
         };
         differing.map(warning).collect()
+    }
+
+    /// Open connections outlast a change of the secret, so nodes with different secrets appear to be healthy.
+    fn differing_secrets(&self) -> Option<String> {
+        let mut nodes_by_secrets = BTreeMap::<String, Vec<NodeId>>::new();
+        for (&id, settings) in self.settings.iter().filter(|(_, it)| !it.secrets.is_empty()) {
+            nodes_by_secrets.entry(format_fingerprints(&settings.secrets)).or_default().push(id);
+        }
+        let groups = nodes_by_secrets
+            .into_iter()
+            .map(|(secrets, nodes)| format!("{secrets} on {}", self.names(nodes)));
+        (groups.len() > 1).then(|| {
+            format!(
+                "the cluster secret differs between nodes ({}), so new connections may fail. Copy one secret \
+                 file to all nodes before you continue a rotation or restart a node",
+                Vec::from_iter(groups).join("; ")
+            )
+        })
+    }
+
+    fn unknown_settings(&self) -> Option<String> {
+        let names = self.names(self.reports.keys().copied().filter(|id| !self.settings.contains_key(id)));
+        (!names.is_empty()).then(|| {
+            format!(
+                "the settings and the cluster secret of these nodes were not checked, because the nodes did \
+                 not report them in time: {names}. Request the status again"
+            )
+        })
     }
 
     fn skewed_clocks(&self) -> impl Iterator<Item = String> {
