@@ -57,4 +57,11 @@ groups:
         labels: { severity: warning }
         annotations:
           summary: "A certificate of {{ $labels.instance }} expires within a week"
-          description: "For the HTTP certificate, replace the files given by --http-cert and --http-key. Check the node's log for reload or renewal errors."
+          description: "Replace or remove the expiring certificate in --http-cert or, if the alert has the label channel, in --tls-cert or --tls-ca. Check the node's log for reload or renewal errors."
+      - alert: ChinwagCredentialExpires
+        expr: min by (job) (chinwag_credential_expiry_timestamp_seconds) - time() < 7 * 86400
+        for: 1h
+        labels: { severity: warning }
+        annotations:
+          summary: "A client credential expires within a week"
+          description: "Run `chinwag auth credential list` to identify the credential. Replace the credential, and then revoke it."

@@ -178,3 +178,35 @@ async fn status_reports_nodes_that_trust_different_authorities() {
     cluster.add("b", &with(&["--seed-node", &seed, "--tls-mode=accept"], &flags)).await;
     wait_for_warnings(&cluster, "a", &["--tls-ca differs", "(accept on b; none on a)"]).await;
 }
+
+#[tokio::test]
+async fn expiry_metrics_cover_chains_authorities_and_credentials() {
+    let mut cluster = TestCluster::empty().await;
+    let ca = Authority::new(&cluster, "ca");
+    let mut flags = ca.issue(&cluster, "node", &node()).to_vec();
+    ca.issue(&cluster, "http", &node());
+    ca.issue(&cluster, "old", &expired(named("old")));
+    for file in ["ca.crt", "http.crt"] {
+        let both = [file, "old.crt"].map(|part| std::fs::read(cluster.path(part)).unwrap());
+        std::fs::write(cluster.path(file), both.concat()).unwrap();
+    }
+    for (flag, file) in [("cert", "http.crt"), ("key", "http.key")] {
+        flags.push(format!("--http-{flag}={}", cluster.path(file).display()));
+    }
+    cluster.add("a", &with(&[HTTP, ["--tls-mode", "accept"]].concat(), &flags)).await;
+    let token =
+        cluster.run("a", &["auth", "credential", "create", "app", "--role=monitor", "--expires=1d"]).await;
+    let listed = cluster.run("a", &["auth", "credential", "list", "--json"]).await.json();
+    let token_expiry = listed["credentials"][0]["expires_at_ms"].as_i64().unwrap() / 1000;
+    let old_expiry = expired(node()).not_after.unix_timestamp();
+
+    let url = format!("{}/metrics", cluster.url("a"));
+    let metrics = curl(&url, &["--insecure", "--oauth2-bearer", token.text().trim()]).await;
+    for line in [
+        format!("chinwag_certificate_expiry_timestamp_seconds{{channel=\"data\"}} {old_expiry}\n"),
+        format!("chinwag_http_certificate_expiry_timestamp_seconds {old_expiry}\n"),
+        format!("chinwag_credential_expiry_timestamp_seconds {token_expiry}\n"),
+    ] {
+        assert!(metrics.text().contains(&line), "{line} is not in\n{}", metrics.text());
+    }
+}

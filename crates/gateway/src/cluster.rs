@@ -55,7 +55,7 @@ pub(crate) async fn status(call: ApiCall) -> HandlerResult {
 
 pub(crate) async fn metrics(call: ApiCall) -> HandlerResult {
     let mut metrics =
-        call.gateway.metrics.collect(call.gateway.certificate.lock().as_ref().and_then(|it| it.expires_secs));
+        call.gateway.metrics.collect(call.gateway.certificate.lock().as_ref().map(|it| it.expires_secs));
     if call.gateway.settings.is_embedded {
         metrics.extend(call.client().metrics().await.map_err(Problem::from_read_error)?);
     }

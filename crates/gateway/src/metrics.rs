@@ -22,7 +22,7 @@ chinwag_protocol::describe_metrics! {
         "HTTP connections beyond the total or per-address connection limit. Such a connection serves only \
          health checks and metrics.";
     HTTP_CERTIFICATE_EXPIRY = Gauge("chinwag_http_certificate_expiry_timestamp_seconds", []),
-        "Expiry time of the HTTP certificate, in seconds since the Unix epoch.";
+        "Earliest expiry time in the HTTP certificate chain, in seconds since the Unix epoch.";
     RESP_COMMANDS = Counter("chinwag_resp_commands_total", ["command"]),
         "Supported Redis commands received, by name.";
     RESP_ERRORS = Counter("chinwag_resp_errors_total", ["code"]),

@@ -4,7 +4,7 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use chinwag_client::TlsEnvironment;
-use chinwag_protocol::credential::certificate_expiry;
+use chinwag_protocol::credential::earliest_expiry;
 use rustls::ServerConfig;
 use rustls::pki_types::pem::PemObject;
 use rustls::pki_types::{CertificateDer, PrivateKeyDer};
@@ -15,8 +15,8 @@ use crate::BindError;
 pub(crate) struct Certificate {
     files: (PathBuf, PathBuf),
     pub(crate) config: Arc<ServerConfig>,
-    /// The expiry time, in seconds since the Unix epoch.
-    pub(crate) expires_secs: Option<u64>,
+    /// The earliest expiry in the chain, in seconds since the Unix epoch.
+    pub(crate) expires_secs: u64,
 }
 
 impl Certificate {
@@ -28,7 +28,7 @@ impl Certificate {
         let key = PrivateKeyDer::from_pem_file(key).map_err(|error| BindError::Pem(key.to_owned(), error))?;
         let config = ServerConfig::builder_with_provider(TlsEnvironment::default().provider)
             .with_safe_default_protocol_versions()?;
-        let expires = certificates.first().and_then(|leaf| certificate_expiry(leaf)).map(|it| it.as_secs());
+        let expires = earliest_expiry(&certificates).as_secs();
         let mut config = config.with_no_client_auth().with_single_cert(certificates, key)?;
         config.alpn_protocols = ["h2", "http/1.1", "http/1.0"].map(Vec::from).into();
         Ok(Self { files, expires_secs: expires, config: Arc::new(config) })

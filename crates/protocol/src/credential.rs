@@ -29,7 +29,7 @@ pub use self::rejection::{
     CLOSE_INVALIDATED, DialError, HandshakeMismatch, certificate_rejection, reject_connection,
 };
 pub use self::remote::RemoteParty;
-pub use self::x509::certificate_expiry;
+pub use self::x509::earliest_expiry;
 use crate::auth::AccessToken;
 use crate::revision::Revision;
 use crate::secret::ClusterSecret;
@@ -228,9 +228,9 @@ impl Credential {
         self
     }
 
-    /// Returns the certificate's expiry as the time since the Unix epoch, or `None` if it cannot be decoded.
-    pub fn expiry(&self) -> Option<Duration> {
-        certificate_expiry(self.certificates.chain.first()?)
+    /// Returns the [earliest expiry](earliest_expiry) of the certificate chain and the trusted authorities.
+    pub fn expiry(&self) -> Duration {
+        self.certificates.expiry()
     }
 
     /// Replaces the credential's cryptography, randomness and clock. Simulations use this to be

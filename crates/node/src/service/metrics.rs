@@ -3,6 +3,7 @@
 pub(crate) mod catalog;
 
 use chinwag_membership::NodeId;
+use chinwag_protocol::auth::CredentialStatus;
 use chinwag_protocol::metrics::{Metric, sample};
 use chinwag_protocol::wire::{MemberChangeKind, MemberState};
 use chinwag_storage::HintBacklog;
@@ -25,6 +26,7 @@ pub(crate) async fn metrics(service: &NodeService) -> Vec<Metric> {
     clocks(service, &mut metrics);
     membership_rejections(service, &mut metrics).await;
     transport(service, &mut metrics);
+    access(service, &mut metrics);
     ring(service, &mut metrics);
     registers(service, &mut metrics);
     repair(service, &mut metrics);
@@ -174,6 +176,16 @@ fn transport(service: &NodeService, metrics: &mut Vec<Metric>) {
         catalog::TRANSPORT_DATAGRAMS
             .with_samples(samples.map(|(what, count)| sample(&[("what", what)], count.value())).into()),
     );
+}
+
+fn access(service: &NodeService, metrics: &mut Vec<Metric>) {
+    let authorizer = &service.access.authorizer;
+    let expiry = authorizer.policy().ok().and_then(|policy| {
+        let active =
+            policy.credentials(authorizer.now_ms()).filter(|it| it.status == CredentialStatus::Active);
+        Some(sample(&[], active.filter_map(|it| it.expires_at_ms).min()? / 1000))
+    });
+    metrics.push(catalog::CREDENTIAL_EXPIRY.with_samples(Vec::from_iter(expiry)));
 }
 
 fn ring(service: &NodeService, metrics: &mut Vec<Metric>) {

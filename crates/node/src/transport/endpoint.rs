@@ -177,7 +177,7 @@ impl Endpoint {
             client,
             client_transport,
             delayed_ack_transport: Arc::new(delayed_ack_transport),
-            expires_at: credential.expiry().unwrap_or_default(),
+            expires_at: credential.expiry(),
         };
         Ok(Self {
             channel,
@@ -204,7 +204,7 @@ impl Endpoint {
         (config.server.crypto, config.client) =
             (Arc::new(credential.quic_server()?), client_config(&credential, &config.client_transport, rng)?);
         config.sources = sources;
-        config.expires_at = credential.expiry().unwrap_or_default();
+        config.expires_at = credential.expiry();
         self.quic.set_server_config(Some(config.server.clone()));
         Ok(())
     }
@@ -219,9 +219,16 @@ impl Endpoint {
         self.sockets.drops(self.quic.local_addr().ok()?)
     }
 
-    /// Returns the certificate's expiry time, since the Unix epoch.
+    /// Returns the earliest expiry of the node's certificates, since the Unix epoch. The operator's certificate
+    /// counts even if the node does not present it yet, because the node cannot start with an expired one.
     pub(crate) fn expires(&self) -> Duration {
-        self.handshake_config.lock().expires_at
+        let config = self.handshake_config.lock();
+        config
+            .sources
+            .node_tls
+            .iter()
+            .map(|tls| tls.certificates.expiry())
+            .fold(config.expires_at, Duration::min)
     }
 
     /// Starts the handshake of an inbound connection.

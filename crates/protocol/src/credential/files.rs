@@ -3,6 +3,7 @@
 use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
+use std::time::Duration;
 
 use rustls::client::WebPkiServerVerifier;
 use rustls::client::danger::ServerCertVerifier;
@@ -59,6 +60,11 @@ pub struct NodeTls {
 }
 
 impl TlsCertificates {
+    /// Returns the [earliest expiry](super::earliest_expiry) of the certificate chain and the trusted authorities.
+    pub fn expiry(&self) -> Duration {
+        x509::earliest_expiry(self.chain.iter().chain(&self.authorities))
+    }
+
     /// Returns a short hash of each trusted authority's certificate.
     pub fn authority_fingerprints(&self) -> BTreeSet<u32> {
         self.authorities.iter().map(|authority| Fingerprint::of(authority).short()).collect()

@@ -2,6 +2,7 @@
 
 use std::time::Duration;
 
+use rustls::pki_types::CertificateDer;
 use yasna::Tag;
 use yasna::tags::TAG_SEQUENCE;
 
@@ -12,9 +13,18 @@ const SUBJECT: usize = 3;
 const COMMON_NAME: [u64; 4] = [2, 5, 4, 3];
 const COMMON_NAME_BYTES_MAX: usize = 64;
 
-/// Returns the expiry of a certificate in DER format, as the time since the Unix epoch. Returns `None` if the
-/// certificate is malformed.
-pub fn certificate_expiry(certificate: &[u8]) -> Option<Duration> {
+/// Returns the earliest expiry of `certificates`, as the time since the Unix epoch. Returns zero if there is no
+/// certificate or one is malformed, so that an unknown expiry raises an alert.
+pub fn earliest_expiry<'a>(certificates: impl IntoIterator<Item = &'a CertificateDer<'a>>) -> Duration {
+    certificates
+        .into_iter()
+        .map(|certificate| certificate_expiry(certificate))
+        .min()
+        .flatten()
+        .unwrap_or_default()
+}
+
+fn certificate_expiry(certificate: &[u8]) -> Option<Duration> {
     let (_, end) = elements(&field(certificate, VALIDITY)?)?.pop()?;
     let before_2050 = yasna::parse_der(&end, |reader| Ok(*reader.read_utctime()?.datetime()));
     let end = before_2050

@@ -42,8 +42,11 @@ chinwag_protocol::describe_metrics! {
         "Open QUIC connections. The data channel serves peers and clients, and the gossip channel serves \
          peers only.";
     CERTIFICATE_EXPIRY = Gauge("chinwag_certificate_expiry_timestamp_seconds", ["channel"]),
-        "Expiry time of this node's certificate, in seconds since the Unix epoch. If the certificate is \
-         derived from the cluster secret, the node renews it every 30 days.";
+        "Earliest expiry time of this node's certificate chain and trusted authorities, in seconds since the \
+         Unix epoch. If the certificate is derived from the cluster secret, the node renews it every 30 days.";
+    CREDENTIAL_EXPIRY = Gauge("chinwag_credential_expiry_timestamp_seconds", []),
+        "Earliest expiry time of the active client credentials, in seconds since the Unix epoch. Absent if \
+         none of them expires, or if this node has not fetched the credentials yet.";
     TRANSPORT_HANDSHAKES_FAILED = Counter("chinwag_transport_handshakes_failed_total", ["channel"]),
         "Incoming connections whose TLS handshake failed, for example because of a wrong cluster secret.";
     TRANSPORT_CONNECTIONS_REFUSED = Counter("chinwag_transport_connections_refused_total", ["channel"]),
