@@ -3,14 +3,71 @@ groups:
   - name: chinwag
     rules:
       - alert: ChinwagMemberDown
-        expr: max by (job) (chinwag_membership_members{state="down"}) > 0
+        expr: max by (job) (chinwag_ring_members_unreachable) > 0
         for: 5m
         labels: { severity: warning }
         annotations:
           summary: "A chinwag node is down"
           description: "Run `chinwag cluster status` to identify the node. Restart the node, or remove it if it is permanently lost."
+      # This rule applies to the jobs that have reported metrics of chinwag within the last day.
+      - alert: ChinwagMetricsAreMissing
+        expr: (up == 0 and on (job) count by (job) (count_over_time(chinwag_http_connections[1d]))) or (count by (job) (count_over_time(chinwag_http_connections[1d])) unless on (job) up)
+        for: 5m
+        labels: { severity: critical }
+        annotations:
+          summary: "Prometheus cannot scrape {{ or $labels.instance $labels.job }}"
+          description: "The other alerts cannot fire without metrics. Check that the nodes are running, and that the token of Prometheus is valid."
+      - alert: ChinwagNodeIsNotReady
+        expr: chinwag_ready == 0
+        for: 15m
+        labels: { severity: warning }
+        annotations:
+          summary: "{{ $labels.instance }} is not ready"
+          description: "Run `chinwag cluster status --ready` on the node for the reason."
+      - alert: ChinwagStoreRejectsWrites
+        expr: chinwag_storage_writable == 0
+        for: 2m
+        labels: { severity: critical }
+        annotations:
+          summary: "{{ $labels.instance }} is rejecting writes"
+          description: "Check the free space on the node's disk, and the node's log."
+      - alert: ChinwagClientsAreRejected
+        expr: rate(chinwag_http_connections_refused_total[5m]) > 0 or rate(chinwag_resp_connections_refused_total[5m]) > 0 or rate(chinwag_transport_requests_refused_total[5m]) > 0
+        for: 10m
+        labels: { severity: warning }
+        annotations:
+          summary: "{{ $labels.instance }} is rejecting connections or requests"
+          description: "Close idle connections, reduce the load, or raise --connections-max or --memory."
+      - alert: ChinwagGatewayRequestsFail
+        expr: sum by (job, instance) (rate(chinwag_http_requests_total{code=~"5.."}[5m])) / sum by (job, instance) (rate(chinwag_http_requests_total[5m])) > 0.01 or sum by (job, instance) (rate(chinwag_resp_errors_total{code=~"TRYAGAIN|UNKNOWN"}[5m])) / sum by (job, instance) (rate(chinwag_resp_commands_total[5m])) > 0.01
+        for: 10m
+        labels: { severity: warning }
+        annotations:
+          summary: "More than 1% of the HTTP or Redis requests to {{ $labels.instance }} are failing"
+          description: "Check that the server can reach the cluster. Run `chinwag cluster status` for details."
+      - alert: ChinwagSecretsDiffer
+        expr: min by (job) (chinwag_secret_fingerprint) != max by (job) (chinwag_secret_fingerprint)
+        for: 15m
+        labels: { severity: warning }
+        annotations:
+          summary: "The nodes have different cluster secrets"
+          description: "Copy one secret file to all nodes before you restart a node. Run `chinwag cluster status` for details."
+      - alert: ChinwagClockIsWrong
+        expr: max by (job, member) (chinwag_clock_offset_seconds) > 1
+        for: 15m
+        labels: { severity: warning }
+        annotations:
+          summary: "The clock of {{ $labels.member }} is off by more than a second"
+          description: "Synchronize the node's clock."
+      - alert: ChinwagRebalanceIsStalled
+        expr: (chinwag_ring_partitions_to_fill > 0 and changes(chinwag_ring_partitions_to_fill[15m]) == 0) or (chinwag_ring_partitions_to_hand_over > 0 and changes(chinwag_ring_partitions_to_hand_over[15m]) == 0)
+        for: 45m
+        labels: { severity: warning }
+        annotations:
+          summary: "{{ $labels.instance }} is making no progress with moving partitions"
+          description: "Run `chinwag cluster status` for details."
       - alert: ChinwagRequestsFail
-        expr: sum by (job) (rate(chinwag_requests_total{outcome=~"unavailable|unknown|internal"}[5m])) / sum by (job) (rate(chinwag_requests_total[5m])) > 0.01
+        expr: sum by (job) (rate(chinwag_requests_total{outcome=~"unavailable|unknown|internal|dependency_not_met|dependency_lost"}[5m])) / sum by (job) (rate(chinwag_requests_total[5m])) > 0.01
         for: 5m
         labels: { severity: critical }
         annotations:
@@ -45,7 +102,7 @@ groups:
           summary: "{{ $labels.instance }} is not voting on some registers"
           description: "The node has not finished copying register state from its peers. Run `chinwag cluster status` for details."
       - alert: ChinwagRecordsAreDamaged
-        expr: increase(chinwag_storage_bad_records_total[1h]) > 0
+        expr: increase(chinwag_storage_bad_records_total[1h]) > 0 or (chinwag_storage_bad_records_total > 0 unless chinwag_storage_bad_records_total offset 1h)
         for: 0m
         labels: { severity: warning }
         annotations:

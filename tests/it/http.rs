@@ -224,6 +224,14 @@ async fn metrics_are_valid_and_bundled_alerts_and_panels_use_existing_names() {
 }
 
 #[tokio::test]
+async fn each_fault_raises_its_alert() {
+    if is_installed("promtool") {
+        let tests = concat!(env!("CARGO_MANIFEST_DIR"), "/deploy/prometheus/alerts.test.yml");
+        CommandOutput::run(Command::new("promtool").args(["test", "rules", tests]), b"").await.text();
+    }
+}
+
+#[tokio::test]
 async fn schemathesis_finds_nothing() {
     if is_installed("schemathesis") {
         let cluster = single_node_with_http(&[]).await;

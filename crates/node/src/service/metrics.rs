@@ -186,9 +186,19 @@ fn access(service: &NodeService, metrics: &mut Vec<Metric>) {
         Some(sample(&[], active.filter_map(|it| it.expires_at_ms).min()? / 1000))
     });
     metrics.push(catalog::CREDENTIAL_EXPIRY.with_samples(Vec::from_iter(expiry)));
+    let secrets = service.listeners.endpoints[0].sources().secret_fingerprints();
+    let combined = secrets.into_iter().reduce(|presented, other| presented.rotate_left(1) ^ other);
+    metrics.push(
+        catalog::SECRET_FINGERPRINT
+            .with_samples(Vec::from_iter(combined.map(|hash| sample(&[], hash.into())))),
+    );
 }
 
 fn ring(service: &NodeService, metrics: &mut Vec<Metric>) {
+    metrics.push(catalog::READY.with_value(service.check_ready().is_ok().into()));
+    let view = service.peers.view();
+    let unreachable = view.configuration.current_members().filter(|&member| !view.is_reachable(member));
+    metrics.push(catalog::RING_MEMBERS_UNREACHABLE.with_value(unreachable.count() as u64));
     let report = service.topology.own_report();
     metrics.push(catalog::RING_EPOCH.with_value(report.configuration_id.epoch()));
     metrics.push(catalog::RING_PARTITIONS_TO_FILL.with_value(report.incoming.len() as u64));
@@ -243,6 +253,7 @@ fn anti_entropy(service: &NodeService, metrics: &mut Vec<Metric>) {
 }
 
 fn storage(service: &NodeService, metrics: &mut Vec<Metric>) {
+    metrics.push(catalog::STORAGE_WRITABLE.with_value(service.store.admit().is_ok().into()));
     metrics.push(catalog::STORAGE_SIBLINGS_MOST.with_value(service.replica.peak_siblings.value()));
     let counters = service.store.counters();
     metrics.push(catalog::STORAGE_DELTAS.with_value(service.replica.deltas.value()));

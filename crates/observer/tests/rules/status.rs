@@ -4,10 +4,13 @@ use std::time::Duration;
 
 use chinwag_client::Client;
 use chinwag_client::admin::ClusterStatus;
+use chinwag_client::metrics::prometheus_text;
 use chinwag_node::Config;
 use chinwag_node::membership::{Name, Partitions, ReplicationFactor};
 use chinwag_observer::lab::{SimCluster, virtual_time_runtime};
 use tokio::time::sleep;
+
+use crate::test_cluster::ScriptedCluster;
 
 const NODES: [&str; 6] = ["e1", "e2", "e3", "w1", "w2", "w3"];
 
@@ -71,5 +74,23 @@ fn status_reports_secrets_that_were_rotated_separately() {
             assert_eq!(status.obstacles.concat().contains("secret differs"), differs, "{status:?}");
             assert_eq!(status.unsafe_to_stop.is_empty(), is_safe, "{status:?}");
         }
+    });
+}
+
+#[test]
+fn metrics_report_missing_members_and_a_node_that_cannot_serve() {
+    virtual_time_runtime().block_on(async {
+        let mut cluster = ScriptedCluster::new(false).await;
+        let assert_metrics = async |client: Client, lines: [&str; 3]| {
+            let text = prometheus_text(&client.metrics().await.unwrap());
+            assert!(lines.iter().all(|line| text.contains(&format!("\nchinwag_{line}\n"))), "{text}");
+        };
+        assert_metrics(cluster.client('a'), ["ready 1", "ring_members_unreachable 0", "storage_writable 1"])
+            .await;
+        cluster.crash("a123").await;
+        cluster.start("a").await;
+        cluster.freeze_disks("a");
+        assert_metrics(cluster.client('a'), ["ready 0", "ring_members_unreachable 3", "storage_writable 0"])
+            .await;
     });
 }

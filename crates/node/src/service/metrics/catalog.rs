@@ -47,6 +47,9 @@ chinwag_protocol::describe_metrics! {
     CREDENTIAL_EXPIRY = Gauge("chinwag_credential_expiry_timestamp_seconds", []),
         "Earliest expiry time of the active client credentials, in seconds since the Unix epoch. Absent if \
          none of them expires, or if this node has not fetched the credentials yet.";
+    SECRET_FINGERPRINT = Gauge("chinwag_secret_fingerprint", []),
+        "A hash of the cluster secrets that this node presents and accepts, which should be equal on all \
+         nodes. Absent if the node presents a certificate from your own authority.";
     TRANSPORT_HANDSHAKES_FAILED = Counter("chinwag_transport_handshakes_failed_total", ["channel"]),
         "Incoming connections whose TLS handshake failed, for example because of a wrong cluster secret.";
     TRANSPORT_CONNECTIONS_REFUSED = Counter("chinwag_transport_connections_refused_total", ["channel"]),
@@ -60,6 +63,10 @@ chinwag_protocol::describe_metrics! {
     TRANSPORT_DATAGRAMS = Counter("chinwag_transport_datagrams_total", ["what"]),
         "Gossip datagrams sent, received or dropped. A datagram is dropped if it is too large or a queue \
          is full.";
+    READY = Gauge("chinwag_ready", []),
+        "1 if this node passes its readiness check, or 0 if it does not.";
+    RING_MEMBERS_UNREACHABLE = Gauge("chinwag_ring_members_unreachable", []),
+        "Members of the ring that are down or were shut down. Decommissioned and removed nodes do not count.";
     RING_EPOCH = Gauge("chinwag_ring_epoch", []),
         "Epoch of the latest cluster configuration known to this node.";
     RING_PARTITIONS_TO_FILL = Gauge("chinwag_ring_partitions_to_fill", []),
@@ -104,6 +111,8 @@ chinwag_protocol::describe_metrics! {
         "Completed scrubber passes over all records.";
     SCRUB_DRIFTED = Counter("chinwag_scrub_drifted_total", []),
         "Merkle leaves that did not match the stored records and were rebuilt.";
+    STORAGE_WRITABLE = Gauge("chinwag_storage_writable", []),
+        "1 if this node's store accepts writes, or 0 if it rejects them, for example because the disk is full.";
     STORAGE_SIBLINGS_MOST = Gauge("chinwag_storage_siblings_most", []),
         "Largest number of siblings that a put has left on one key since this node started. A high value \
          means that a client is not merging siblings.";
