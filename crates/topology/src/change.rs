@@ -220,19 +220,23 @@ impl ClusterConfiguration {
             && !self.has_zone_mismatch(report)
     }
 
-    /// Returns true if the joining node that sent `report` has no zone while members have one, or the
-    /// reverse.
+    /// Returns true if the joining node that sent `report` has no zone while members have one.
     ///
-    /// All nodes without a zone count as one zone, so in both cases the joining node would be alone in its
-    /// zone. Replicas are spread over zones, so that node could get a replica of every partition.
+    /// All nodes without a zone count as one zone, so the joining node would be alone in its zone. Replicas
+    /// are spread over zones, so that node could get a replica of every partition.
     pub fn has_zone_mismatch(&self, report: &NodeReport) -> bool {
-        let uses_zones = self.uses_zones();
-        match report.zone {
-            None => uses_zones,
-            Some(_) => {
-                !uses_zones && self.active_members().count() >= usize::from(self.parameters.n.get()).max(2)
-            }
-        }
+        report.zone.is_none() && self.uses_zones()
+    }
+
+    /// Returns the members that keep a cluster without zones from applying the zones in `reports`: those that
+    /// have not reported a zone. The result is empty if zones already apply, or if no member reports one.
+    ///
+    /// The first zones are recorded together. Otherwise, the first member with a zone would be alone in that
+    /// zone, and would get a replica of every partition.
+    pub fn members_blocking_zones(&self, reports: &NodeReports) -> BTreeSet<NodeId> {
+        let (zoned, unzoned): (BTreeSet<_>, _) =
+            self.current_members().partition(|id| reports.get(id).is_some_and(|it| it.zone.is_some()));
+        if self.uses_zones() || zoned.is_empty() { BTreeSet::new() } else { unzoned }
     }
 
     /// Returns true if the node is not a current member and is allowed to join with this data directory.
@@ -319,10 +323,11 @@ impl ClusterConfiguration {
     /// Applies the reports, which were made under `before`: records each member's storage id, zone and
     /// weight, and marks a leaving member as left once it is no longer needed.
     fn apply_reports(&mut self, before: &Self, reports: &NodeReports) {
+        let zones_apply = self.members_blocking_zones(reports).is_empty();
         for (&id, report) in reports {
             let Some(member) = self.members.get_mut(&id).filter(|it| !it.has_departed()) else { continue };
             member.storage_id = Some(report.storage_id);
-            member.zone = report.zone.clone().or_else(|| member.zone.take());
+            member.zone = report.zone.clone().filter(|_| zones_apply).or_else(|| member.zone.take());
             member.weight = report.weight.unwrap_or(member.weight);
             if member.status == RingStatus::Leaving && !before.still_needs(id, report) {
                 member.status = RingStatus::Left;

@@ -185,7 +185,8 @@ impl StatusSnapshot<'_> {
             standing: status,
             is_voter: self.newest.voters().any(|it| it == id),
             zone: member
-                .map_or_else(|| report?.zone.as_ref(), |it| it.zone.as_ref())
+                .and_then(|it| it.zone.as_ref())
+                .or_else(|| report?.zone.as_ref())
                 .map(ToString::to_string),
             weight: member.map(|it| it.weight).or_else(|| report?.weight).map_or(1, NonZeroU16::get),
             partitions,

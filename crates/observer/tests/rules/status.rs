@@ -94,3 +94,24 @@ fn metrics_report_missing_members_and_a_node_that_cannot_serve() {
             .await;
     });
 }
+
+#[test]
+fn zones_apply_once_all_members_have_one() {
+    virtual_time_runtime().block_on(async {
+        let mut cluster = SimCluster::new(1);
+        start(&mut cluster, &NODES, 2, false).await;
+        let before = cluster.node("e1").unwrap().configuration();
+        // The last node to restart is a voter, so the controller has to ask the other members again.
+        for name in NODES.into_iter().rev() {
+            assert_eq!(cluster.node("e1").unwrap().configuration().id(), before.id());
+            cluster.kill(name).await.unwrap();
+            start(&mut cluster, &[name], 2, true).await;
+            let status = status(&cluster, name).await;
+            assert_eq!(status.obstacles.concat().contains("zones do not apply"), name != "e1", "{status:?}");
+        }
+        let after = cluster.node("e1").unwrap().configuration();
+        for (_, placement) in after.placements() {
+            assert_ne!(after.zone_of(placement.replicas()[0]), after.zone_of(placement.replicas()[1]));
+        }
+    });
+}

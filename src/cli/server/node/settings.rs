@@ -153,7 +153,8 @@ pub(super) struct NodeSettings {
     /// Failure domain of this node, such as a rack; a key's replicas are spread across zones [default: the
     /// previous zone]
     ///
-    /// A node that restarts without this flag keeps the zone that it had before.
+    /// Zones apply once all members run with one. After that, a node that restarts without this flag keeps the
+    /// zone that it had before.
     #[arg(long, env = "CHINWAG_ZONE", value_name = "NAME", help_heading = "Ring", hide_short_help = true)]
     zone: Option<Name>,
     /// Relative share of the partitions that this node owns, at least 1 [default: the previous weight, or 1

@@ -40,7 +40,11 @@ impl TopologyController {
         let is_done = awaited.is_empty();
         let mut reports =
             topology.collect_reports(awaited.into_iter().chain(newest.voters()).collect()).await;
-
+        // Zones can be enabled only from the reports of all members, which are needed once all voters have a zone.
+        let blocking = newest.members_blocking_zones(&reports);
+        if !blocking.is_empty() && !newest.voters().any(|voter| blocking.contains(&voter)) {
+            reports.extend(topology.collect_reports(blocking).await);
+        }
         reports.retain(|_, report| report.configuration_id == *newest.id());
         if !newest.has_majority(&reports) || topology.peers.view().configuration.id() != newest.id() {
             return false;

@@ -188,16 +188,20 @@ impl StatusSnapshot<'_> {
         for (&id, report) in &self.reports {
             if self.newest.may_join(id, report.storage_id) && self.newest.has_zone_mismatch(report) {
                 let name = self.view.name(id);
-                let (difference, remedy) = match report.zone {
-                    None => ("has no zone, unlike the members", "with"),
-                    Some(_) => ("has a zone, unlike the members", "without"),
-                };
                 warnings.push(format!(
-                    "{name} has not joined the ring, because it {difference}, and could receive far more \
-                     than its share of the partitions. Restart the node {remedy} --zone, or add it anyway \
-                     with `chinwag cluster join {name}`"
+                    "{name} has not joined the ring, because it has no zone, unlike the members, and could \
+                     receive far more than its share of the partitions. Restart the node with --zone, or add \
+                     it anyway with `chinwag cluster join {name}`"
                 ));
             }
+        }
+        let blocking = self.newest.members_blocking_zones(&self.reports);
+        if !blocking.is_empty() {
+            warnings.push(format!(
+                "zones do not apply yet, because these members have not reported a zone: {}. Restart them \
+                 with --zone",
+                self.names(blocking)
+            ));
         }
         let (zoned, unzoned): (Vec<_>, Vec<_>) =
             self.newest.active_members().partition(|(_, member)| member.zone.is_some());
