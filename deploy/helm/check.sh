@@ -24,6 +24,7 @@ kubernetes-validate --strict --quiet "$out"/*.yaml
 
 contains "$out/all.yaml" 'CHINWAG_MEMORY, value: 1075MiB'
 contains "$out/all.yaml" 'read-repair = \"off\"\nrepair-bandwidth = 33554432\n'
+if grep -F 0.0.0.0 "$out/all.yaml"; then fail "a listener is unreachable over IPv6"; fi
 diff <(render --set replicas=3 | grep -v ' replicas:') <(render --set replicas=9 | grep -v ' replicas:') ||
   fail "scaling changes more than the replica count, and would restart the pods"
 

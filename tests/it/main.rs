@@ -24,6 +24,7 @@ mod failure_detection;
 mod four_node;
 mod fuzz;
 mod http;
+mod ipv6;
 mod joining;
 mod killed_replica;
 mod kills;

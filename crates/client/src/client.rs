@@ -13,7 +13,7 @@ mod typed;
 mod update;
 mod watch;
 
-use std::net::{Ipv4Addr, Ipv6Addr, SocketAddr};
+use std::net::{Ipv6Addr, SocketAddr};
 use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
@@ -631,14 +631,8 @@ fn bind_connections(
     addresses: &[SocketAddr],
     credential: &Credential,
 ) -> Result<ConnectionManager, SetupError> {
-    // An IPv6 socket reaches both address families. A host without IPv6 can still reach the IPv4 addresses.
-    let bind_dual_stack = || socket::bind((Ipv6Addr::UNSPECIFIED, 0).into());
-    let bind_v4 = || socket::bind((Ipv4Addr::UNSPECIFIED, 0).into());
-    let socket = if addresses.iter().any(SocketAddr::is_ipv6) {
-        bind_dual_stack().or_else(|_no_ipv6| bind_v4())?
-    } else {
-        bind_v4()?
-    };
+    // The nodes may advertise another address family than that of `addresses`.
+    let socket = socket::bind((Ipv6Addr::UNSPECIFIED, 0).into())?;
     let runtime = Arc::new(quinn::TokioRuntime);
     let mut config = quinn::EndpointConfig::default();
     let socket =

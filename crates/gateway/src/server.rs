@@ -11,6 +11,7 @@ use std::{fmt, io};
 
 use chinwag_client::Client;
 use chinwag_client::admin::BucketKind;
+use chinwag_protocol::socket;
 use parking_lot::Mutex;
 use rustls::pki_types::pem;
 use socket2::{SockRef, TcpKeepalive};
@@ -148,7 +149,10 @@ impl GatewayListener {
     /// - [`BindError::NeedsTls`]: `tls` is `None` and an address is not a loopback address.
     /// - [`BindError::Pem`] or [`BindError::Tls`]: the certificate or the key cannot be loaded.
     /// - [`BindError::Socket`]: an address cannot be bound.
-    pub async fn bind(
+    ///
+    /// # Panics
+    /// Panics if called outside a tokio runtime.
+    pub fn bind(
         addresses: &[(Protocol, SocketAddr)],
         tls: Option<(&Path, &Path)>,
     ) -> Result<Self, BindError> {
@@ -158,8 +162,8 @@ impl GatewayListener {
             if tls.is_none() && !address.ip().is_loopback() {
                 return Err(BindError::NeedsTls(protocol, address));
             }
-            let socket = TcpListener::bind(address)
-                .await
+            let socket = socket::listen(address)
+                .and_then(TcpListener::from_std)
                 .map_err(|error| BindError::Socket(protocol, address, error))?;
             ports.push(Port { protocol, address: socket.local_addr().unwrap_or(address), socket });
         }
@@ -201,6 +205,7 @@ impl Port {
                 sleep(ACCEPT_RETRY_DELAY).await;
                 continue;
             };
+            let from = socket::canonical(from);
             let Some(permit) = gateway.connections.try_acquire(from.ip().into(), 1) else {
                 gateway.metrics.connections(protocol).rejected.fetch_add(1, Relaxed);
                 if next_warning_at <= Instant::now() {

@@ -14,6 +14,7 @@ use chinwag_membership::ParameterMismatch;
 use chinwag_merkle::TreeKey;
 use chinwag_protocol::auth::Authorizer;
 use chinwag_protocol::credential::{NodeTls, RemoteParty};
+use chinwag_protocol::socket::canonical;
 use chinwag_protocol::wire::{MemberInfo, RequestHandler};
 use chinwag_protocol::{ClusterSecret, CredentialError};
 use chinwag_storage::{
@@ -487,7 +488,7 @@ async fn serve(service: Arc<NodeService>, endpoint: Endpoint) {
     let handle = move |party, connection: quinn::Connection| {
         if party == RemoteParty::Member {
             service.peers.inbound_connections.increment();
-            service.context.cluster_time.record_inbound_peer(connection.remote_address());
+            service.context.cluster_time.record_inbound_peer(canonical(connection.remote_address()));
         }
         serve_connection(service.clone(), party, connection, server_context.clone())
     };

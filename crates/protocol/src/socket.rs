@@ -1,7 +1,8 @@
 //! UDP sockets for QUIC: large buffers that absorb bursts, and support for jumbo datagrams.
+//! Also the handling of IPv4 and IPv6 that all listening sockets share.
 
 use std::io::{self, IoSliceMut};
-use std::net::{IpAddr, SocketAddr, UdpSocket};
+use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr, TcpListener, UdpSocket};
 use std::pin::Pin;
 use std::sync::Arc;
 use std::task::{Context, Poll};
@@ -14,6 +15,9 @@ use socket2::{Domain, Socket, Type};
 /// system may grant less (on Linux, `net.core.rmem_max` and `net.core.wmem_max`), and drops datagrams that
 /// arrive when the buffer is full.
 const BUFFER_BYTES: usize = 8 << 20;
+
+/// The number of TCP connections that may wait to be accepted.
+const LISTEN_BACKLOG: i32 = 1024;
 
 /// The largest datagram to try on paths whose MTU exceeds Ethernet's 1,500 bytes, such as loopback and many
 /// data center networks. A batch of requests then fits in one packet. QUIC passes ten datagrams to the kernel
@@ -90,16 +94,47 @@ pub fn enable_jumbo_discovery(transport: &mut quinn::TransportConfig) {
     transport.mtu_discovery_config(Some(discovery));
 }
 
-/// Binds a UDP socket to `address`, and requests large buffers for it. An IPv6 socket is dual-stack.
+/// Converts an IPv4-mapped IPv6 address, which a dual-stack socket reports for an IPv4 peer, to the IPv4 address.
+pub fn canonical(mut address: SocketAddr) -> SocketAddr {
+    address.set_ip(address.ip().to_canonical());
+    address
+}
+
+/// Binds a socket. An IPv6 socket is dual-stack, and `[::]` means `0.0.0.0` if the kernel has no IPv6.
+fn bind_socket(address: SocketAddr, kind: Type) -> io::Result<Socket> {
+    let socket = match Socket::new(Domain::for_address(address), kind, None) {
+        Err(_no_ipv6) if address.ip() == Ipv6Addr::UNSPECIFIED => {
+            return bind_socket((Ipv4Addr::UNSPECIFIED, address.port()).into(), kind);
+        }
+        socket => socket?,
+    };
+    if address.is_ipv6() {
+        socket.set_only_v6(false)?;
+    }
+    // A restarted server must not wait until the TCP connections of its previous process have timed out.
+    socket.set_reuse_address(kind == Type::STREAM)?;
+    socket.bind(&address.into())?;
+    Ok(socket)
+}
+
+/// Opens a non-blocking TCP listener at `address`. `[::]` covers all address families that the kernel has.
+///
+/// # Errors
+/// Returns an error if the socket cannot be created or bound.
+pub fn listen(address: SocketAddr) -> io::Result<TcpListener> {
+    let socket = bind_socket(address, Type::STREAM)?;
+    socket.set_nonblocking(true)?;
+    socket.listen(LISTEN_BACKLOG)?;
+    Ok(socket.into())
+}
+
+/// Binds a UDP socket to `address`, and requests large buffers for it. `[::]` covers all address families that
+/// the kernel has.
 ///
 /// # Errors
 /// Returns an error if the socket cannot be created or bound.
 pub fn bind(address: SocketAddr) -> io::Result<UdpSocket> {
-    let socket = Socket::new(Domain::for_address(address), Type::DGRAM, None)?;
-    if address.is_ipv6() {
-        socket.set_only_v6(false)?;
-    }
-    socket.bind(&address.into())?;
+    let socket = bind_socket(address, Type::DGRAM)?;
     for granted in [socket.set_recv_buffer_size(BUFFER_BYTES), socket.set_send_buffer_size(BUFFER_BYTES)] {
         if let Err(error) = granted {
             tracing::debug!(%error, "failed to enlarge the socket buffers");

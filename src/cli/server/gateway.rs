@@ -153,8 +153,7 @@ impl GatewayCommand {
         };
         let addresses = addresses(Some(self.http), self.resp);
         let listener =
-            GatewayListener::bind(&addresses, self.http_cert.as_deref().zip(self.http_key.as_deref()))
-                .await?;
+            GatewayListener::bind(&addresses, self.http_cert.as_deref().zip(self.http_key.as_deref()))?;
         let client = self.connection.client()?;
         let urls = listener.urls().join(", ");
         let mut signals = ServerSignals::new().map_err(SignalError)?;

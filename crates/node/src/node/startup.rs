@@ -9,6 +9,7 @@ use chinwag_membership::{
     Generation, Member, MemberRecord, Membership, MonotonicTime, PersistedMember, ValidatedConfig,
 };
 use chinwag_protocol::ClusterSecret;
+use chinwag_protocol::socket::canonical;
 use chinwag_storage::{Store, StoreOptions};
 use chinwag_topology::{AcceptorStatuses, ClusterConfiguration, StorageId, VoterState};
 use rand::rngs::StdRng;
@@ -106,7 +107,7 @@ pub(super) fn advertised(config: &Config, [data, gossip]: &[Endpoint; 2]) -> [So
     if gossip.ip().is_unspecified() {
         gossip.set_ip(address.ip());
     }
-    [address, gossip]
+    [address, gossip].map(canonical)
 }
 
 /// Opens the store and creates the membership state machine of a node with these advertised addresses.

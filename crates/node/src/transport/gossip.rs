@@ -17,6 +17,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use chinwag_protocol::credential::RemoteParty;
+use chinwag_protocol::socket::canonical;
 use parking_lot::Mutex;
 use tokio::sync::mpsc;
 use tokio::time::{Instant, sleep, timeout};
@@ -195,7 +196,7 @@ impl GossipTransport {
     /// retires the previous connection. After a simultaneous dial, the previous connection may be kept and
     /// `connection` retired instead.
     fn adopt(&self, connection: quinn::Connection, dialled: bool) {
-        let remote = connection.remote_address();
+        let remote = canonical(connection.remote_address());
         let mut peers = self.peers.lock();
         let previous = peers.remove(&remote);
         let mut open = GossipConnection { connection, dialled, since: Instant::now() };
@@ -236,7 +237,7 @@ impl GossipTransport {
     }
 
     async fn receive(&self, connection: quinn::Connection) {
-        let remote = connection.remote_address();
+        let remote = canonical(connection.remote_address());
         while let Ok(datagram) = connection.read_datagram().await {
             self.datagrams.received.increment();
             if let Some(tap) = &self.endpoint.message_tap {

@@ -67,19 +67,20 @@ spec:
             - { name: CHINWAG_NAME, valueFrom: { fieldRef: { fieldPath: metadata.name } } }
             - { name: CHINWAG_ADVERTISE, valueFrom: { fieldRef: { fieldPath: status.podIP } } }
             - { name: CHINWAG_STATEFUL_SET, value: {{ quote $name }} }
-            - { name: CHINWAG_LISTEN, value: "0.0.0.0:7001" }
-            - { name: CHINWAG_GOSSIP_LISTEN, value: "0.0.0.0:7101" }
+            # The address [::] covers both IPv4 and IPv6.
+            - { name: CHINWAG_LISTEN, value: "[::]:7001" }
+            - { name: CHINWAG_GOSSIP_LISTEN, value: "[::]:7101" }
             # Version 0.1.1 knows CHINWAG_SEED_NODE only by this name.
             - { name: CHINWAG_SEED, value: {{ include "chinwag.seeds" . | quote }} }
             - { name: CHINWAG_SECRET, value: /etc/chinwag/secret/cluster.secret }
             - { name: CHINWAG_DATA, value: /data/member }
             - { name: CHINWAG_N, value: {{ quote .Values.replicationFactor }} }
             - { name: CHINWAG_MEMORY, value: {{ include "chinwag.memory" . }} }
-            - { name: CHINWAG_HTTP, value: "0.0.0.0:8443" }
+            - { name: CHINWAG_HTTP, value: "[::]:8443" }
             - { name: CHINWAG_HTTP_CERT, value: /etc/chinwag/http/tls.crt }
             - { name: CHINWAG_HTTP_KEY, value: /etc/chinwag/http/tls.key }
             {{- if .Values.resp.enabled }}
-            - { name: CHINWAG_RESP, value: "0.0.0.0:6379" }
+            - { name: CHINWAG_RESP, value: "[::]:6379" }
             {{- end }}
             {{- /* In the mode `accept`, commands must still use the cluster secret to verify the node. */}}
             {{- if and .Values.tls.existingSecret (ne .Values.tls.mode "accept") }}

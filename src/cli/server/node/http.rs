@@ -1,6 +1,6 @@
 //! The gateway inside a node, which serves HTTP and the Redis protocol.
 
-use std::net::{Ipv4Addr, Ipv6Addr, SocketAddr};
+use std::net::{Ipv4Addr, SocketAddr};
 
 use chinwag_client::{Client, ClusterSecret, Credential, Role, SetupError};
 use chinwag_gateway::{Authenticator, BearerTokenKey, Gateway, GatewayListener, GatewaySettings};
@@ -30,11 +30,8 @@ impl NodeGateway {
         connections_max: usize,
     ) -> Result<Self, CliError> {
         if address.ip().is_unspecified() {
-            address.set_ip(if address.is_ipv4() {
-                Ipv4Addr::LOCALHOST.into()
-            } else {
-                Ipv6Addr::LOCALHOST.into()
-            });
+            // A socket on `[::]` also accepts IPv4, whereas `::1` is missing where IPv6 is disabled.
+            address.set_ip(Ipv4Addr::LOCALHOST.into());
         }
         let register_client = Client::new(&[address], &mint_client_credential(secret, tls)?)?;
         let secret_grants_access = tls.is_none_or(|tls| tls.mode != TlsMode::Require);

@@ -230,7 +230,7 @@ impl NodeCommand {
         // Validate before the data directory is created.
         config.validate().map_err(NodeCommandError::from)?;
         let connections_max = connection_limit(settings.connections_max)?;
-        let listener = settings.listener().await?;
+        let listener = settings.listener()?;
         let is_new = !directory.exists();
         let durability = settings.durability()?;
         let options = DiskOptions {

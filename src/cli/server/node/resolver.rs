@@ -92,9 +92,10 @@ impl AddressResolver {
     /// Resolves all names concurrently. Logs a warning when a name first fails to resolve.
     async fn refresh(&mut self) {
         let mut lookups = JoinSet::new();
-        let listen = self.listen;
+        // A node on `[::]` may advertise an IPv4 address, by which it must recognize itself among the seeds.
+        let own = self.advertised.as_ref().and_then(|text| text.parse().ok()).unwrap_or(self.listen);
         for name in self.seeds.iter().chain(&self.advertised).cloned() {
-            lookups.spawn(async move { (addresses_of(&name, listen).await, name) });
+            lookups.spawn(async move { (addresses_of(&name, own).await, name) });
         }
         while let Some(Ok((found, name))) = lookups.join_next().await {
             if let Err(reason) = &found
@@ -113,10 +114,10 @@ impl AddressResolver {
 }
 
 /// Resolves `name`. If it has both IPv4 and IPv6 addresses, returns only those of the same IP version as
-/// `listen`.
-async fn addresses_of(name: &str, listen: SocketAddr) -> io::Result<BTreeSet<SocketAddr>> {
+/// `own`.
+async fn addresses_of(name: &str, own: SocketAddr) -> io::Result<BTreeSet<SocketAddr>> {
     let (same_version, others): (BTreeSet<_>, _) = timeout(LOOKUP_TIMEOUT, lookup_host(name))
         .await??
-        .partition(|address| address.is_ipv4() == listen.is_ipv4());
+        .partition(|address| address.is_ipv4() == own.is_ipv4());
     Ok(if same_version.is_empty() { others } else { same_version })
 }

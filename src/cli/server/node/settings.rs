@@ -424,12 +424,12 @@ impl NodeSettings {
         Ok(resolver)
     }
 
-    pub(super) async fn listener(&self) -> Result<Option<GatewayListener>, CliError> {
+    pub(super) fn listener(&self) -> Result<Option<GatewayListener>, CliError> {
         let addresses = gateway::addresses(self.http, self.resp);
         match (&addresses[..], self.http_cert.as_deref(), self.http_key.as_deref()) {
             ([], None, None) => Ok(None),
             ([_, ..], chain, key) if chain.is_some() == key.is_some() => {
-                Ok(Some(GatewayListener::bind(&addresses, chain.zip(key)).await?))
+                Ok(Some(GatewayListener::bind(&addresses, chain.zip(key))?))
             }
             _ => Err(NodeCommandError::HttpTls.into()),
         }
