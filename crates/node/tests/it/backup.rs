@@ -43,7 +43,7 @@ async fn restore_into_another_ring_keeps_siblings_settings_and_expiry() {
     old.put("k0", "sibling").await.unwrap();
     delete(&old, "k1").await;
     let cache = source.create("cache", BucketKind::Lww, Some(1)).await;
-    let ttl = Some(Duration::from_secs(60));
+    let ttl = Some(Duration::from_mins(60));
     old.set_bucket(BucketSettings { name: "cache".to_owned(), ttl, ..BucketSettings::default() })
         .await
         .unwrap();
@@ -52,7 +52,7 @@ async fn restore_into_another_ring_keeps_siblings_settings_and_expiry() {
     let (file, manifest) = back_up(&old).await;
     assert_eq!(key_counts(&manifest), [("cache", 1), ("default", KEYS - 1)]);
 
-    let target = SmallCluster::start("xy", 2, 8, 59_000).await;
+    let target = SmallCluster::start("xy", 2, 8, HOUR_MS - 60_000).await;
     let new = target.client();
     assert_eq!(restore(&new, &file, RestoreOptions::default()).await.unwrap(), manifest);
     assert_eq!(new.buckets().await.unwrap(), old.buckets().await.unwrap());
@@ -62,7 +62,7 @@ async fn restore_into_another_ring_keeps_siblings_settings_and_expiry() {
     // A missing key's context is the replica clock, which must have no gaps.
     assert_eq!(new.get("k1").include_metadata(true).await.unwrap().metadata.unwrap().dots, []);
     assert_eq!(values(&new.bucket("cache"), "session").await, ["open"]);
-    target.clock.advance(Duration::from_secs(1));
+    target.clock.advance(Duration::from_mins(2));
     assert!(values(&new.bucket("cache"), "session").await.is_empty());
 }
 

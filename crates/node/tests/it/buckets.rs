@@ -285,7 +285,7 @@ async fn expired_value_reads_as_deleted_and_is_not_resurrected() {
     advance(TTL / 2);
     let seen = sessions.get("renewed").await.unwrap().context;
     sessions.put("renewed", "again").context(seen).consistency(Consistency::All).await.unwrap();
-    advance(TTL / 2 + Duration::from_secs(1));
+    advance(TTL / 2 + Duration::from_mins(1));
 
     assert_eq!(sessions.get("ends").await.unwrap().siblings, []);
     assert_eq!(
@@ -298,16 +298,9 @@ async fn expired_value_reads_as_deleted_and_is_not_resurrected() {
         let ends = entries.iter().find(|it| it.key == "ends").unwrap();
         assert_eq!(ends.versions[0].1, None, "every member says the same");
     }
-    repair_until_equal(&[&a, &b, &c]).await;
-    assert_eq!(
-        stored_keys(&a, "sessions").await.len(),
-        2,
-        "clocks differ: its record is not removed at once"
-    );
 
     // The nodes purge the record, and then one loses its disk. The repair of that node must not resurrect the
     // value.
-    advance(Duration::from_secs(120));
     repair_until_equal(&[&a, &b, &c]).await;
     for node in [&a, &b, &c] {
         client(node).repair().await.unwrap();

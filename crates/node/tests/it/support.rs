@@ -29,24 +29,31 @@ impl WallClock for FixedClock {
 
 /// A wall clock that only the test advances. It starts at an offset from the fixed test time.
 #[derive(Debug)]
-pub(crate) struct ManualClock(AtomicU64);
+pub(crate) struct ManualClock {
+    start: Duration,
+    advanced_ms: AtomicU64,
+}
 
 impl ManualClock {
     /// Creates a clock that is `millis` ahead of the fixed test time, or behind it if `millis` is negative.
     pub(crate) fn off_by(millis: i64) -> Arc<Self> {
-        let clock = Self(AtomicU64::new(FixedClock.now().as_millis().try_into().unwrap()));
-        clock.0.store(clock.0.load(Ordering::Relaxed).checked_add_signed(millis).unwrap(), Ordering::Relaxed);
-        Arc::new(clock)
+        let start_ms = FixedClock.now().as_millis().checked_add_signed(millis.into()).unwrap();
+        Arc::new(Self { start: Duration::from_millis(start_ms.try_into().unwrap()), advanced_ms: 0.into() })
     }
 
+    /// Lets time pass as if the machine had been suspended, so that cluster time advances too.
     pub(crate) fn advance(&self, by: Duration) {
-        self.0.fetch_add(by.as_millis().try_into().unwrap(), Ordering::Relaxed);
+        self.advanced_ms.fetch_add(by.as_millis().try_into().unwrap(), Ordering::Relaxed);
     }
 }
 
 impl WallClock for ManualClock {
     fn now(&self) -> Duration {
-        Duration::from_millis(self.0.load(Ordering::Relaxed))
+        self.start + self.time_suspended()
+    }
+
+    fn time_suspended(&self) -> Duration {
+        Duration::from_millis(self.advanced_ms.load(Ordering::Relaxed))
     }
 }
 
