@@ -113,8 +113,8 @@ pub struct ExportPage {
     /// True if a replica did not respond, so that the page lacks any writes that only that replica has.
     /// Also true at level `one` if the node cannot confirm which nodes are the replicas.
     pub is_degraded: bool,
-    /// The reason why the page may lack any key: all replicas that responded are still receiving data. Levels
-    /// other than `one` return an error instead.
+    /// The reason why the page may lack keys: a key is too large to export or, at level `one`, all replicas that
+    /// responded are still receiving data.
     pub shortfall: Option<String>,
     /// The `after` for the next page, or `None` on the last page.
     pub next: Option<Bytes>,

@@ -114,7 +114,7 @@ impl NodeService {
         page.keys.iter_mut().for_each(|exported| exported.key = self.client_key(&exported.key));
         page.is_degraded = states.len() < self.peers.view().placement(group).read_replicas().len()
             || !is_strict && !self.topology.is_confirmed();
-        page.shortfall = shortfall;
+        page.shortfall = shortfall.or(page.shortfall);
         drop(result);
         if !page.keys.is_empty() {
             self.repair.charge_work(began).await;
@@ -249,6 +249,7 @@ fn common_range<K: Ord + Copy>(
 }
 
 /// Merges the replicas' states of each key as a get does, and omits the keys that have no value at `now_ms`.
+/// An oversized key ends the page, and is named in its shortfall.
 fn merge_pages(pages: &[&PartitionPage], now_ms: u64, max_timestamp: Option<HlcTimestamp>) -> ExportPage {
     let all_keys = pages.iter().flat_map(|page| &page.states).map(|(key, _)| key);
     let (keys, next) = common_range(all_keys, pages.iter().filter_map(|page| page.next.as_ref()));
@@ -261,6 +262,14 @@ fn merge_pages(pages: &[&PartitionPage], now_ms: u64, max_timestamp: Option<HlcT
         }
         for page in pages.iter().filter(|page| page.state_of(key).is_none()) {
             state.merge(&page.absent);
+        }
+        if state.is_oversized() || pages.iter().any(|page| page.oversized.as_ref() == Some(key)) {
+            merged.shortfall = Some(format!(
+                "the key \"{}\" is too large to export; delete the key, or merge its siblings",
+                key.key.escape_ascii()
+            ));
+            merged.next = Some(key.key.clone());
+            break;
         }
         if state.siblings().is_empty() || state.dead_since_ms().is_some_and(|end_ms| end_ms <= now_ms) {
             merged.has_tombstones = true;

@@ -6,6 +6,7 @@ use chinwag_client::admin::{BucketKind, BucketSettings};
 use chinwag_client::backup::{BackupManifest, ClusterBackupReader, RestoreOptions, TransferError};
 use chinwag_client::typed::Expiry;
 use chinwag_client::{Client, Consistency};
+use chinwag_node::storage::{Content, DotSet};
 
 use super::engine_with;
 use super::small_cluster::{SmallCluster, delete, values};
@@ -189,6 +190,21 @@ async fn values_of_the_maximum_size_span_several_pages() {
     let copy = cluster.create("copy", BucketKind::Siblings, None).await;
     assert_eq!(copy.copy_bucket("default", "copy", |_| ()).await.unwrap().keys, 20);
     assert_eq!(copy.get("k19").await.unwrap().siblings[0].value, vec![19; 1 << 20]);
+}
+
+#[tokio::test]
+async fn oversized_key_is_named_and_does_not_keep_other_keys_out_of_a_backup() {
+    let cluster = SmallCluster::start("ab", 2, 1, 0).await;
+    for number in 0..5 {
+        cluster.client().put(format!("k{number}"), "small").await.unwrap();
+    }
+    let store = cluster.nodes[&'b'].store();
+    let (key, _) = store.scan(None, 5).unwrap().states.remove(2);
+    drop(store.put(&key, &DotSet::EMPTY, Content::Value(vec![0; 17 << 20].into()), 0).unwrap());
+    let (_, manifest) = back_up(&cluster.client()).await;
+    assert_eq!(key_counts(&manifest), [("default", 4)]);
+    let reason = &manifest.buckets().next().unwrap().1.missing[&0];
+    assert!(reason.contains(&format!("\"{}\" is too large", key.key.escape_ascii())), "{reason}");
 }
 
 #[tokio::test]

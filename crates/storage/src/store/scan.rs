@@ -45,6 +45,9 @@ impl StatePage {
 pub struct PartitionPage {
     /// The keys and their states, in key order.
     pub states: Vec<(StoreKey, Arc<KeyState>)>,
+    /// The key that ends the page, if its state is [oversized](KeyState::is_oversized). Such a key has an empty
+    /// state in `states`.
+    pub oversized: Option<StoreKey>,
     /// The last key of this page; `None` on the last page.
     pub next: Option<StoreKey>,
     /// The result of [`Store::read`] for every other key in the page's range.
@@ -90,8 +93,15 @@ impl Store {
                 reason: "a record of the partition was lost".to_owned(),
             });
         }
-        let StatePage { states, next } = page.finish();
-        Ok(PartitionPage { states, next, absent: KeyState::context_only(inner.clock(group).clone()) })
+        let StatePage { mut states, next } = page.finish();
+        let oversized = states.pop_if(|(_, state)| state.is_oversized()).map(|(key, _)| key);
+        states.extend(oversized.clone().map(|key| (key, Arc::default())));
+        Ok(PartitionPage {
+            states,
+            oversized,
+            next,
+            absent: KeyState::context_only(inner.clock(group).clone()),
+        })
     }
 
     /// Returns up to `limit` keys in order of bucket, ring position and key, starting after the key `after`,

@@ -60,7 +60,12 @@ impl BucketContents {
     pub(super) fn record(&mut self, partition: u16, page: &ExportPage) {
         self.keys += page.keys.len() as u64;
         self.bytes += page.keys.iter().map(|key| key.bytes() as u64).sum::<u64>();
-        self.missing.extend(page.shortfall.clone().map(|reason| (partition, reason)));
+        if let Some(reason) = &page.shortfall {
+            let reasons = self.missing.entry(partition).or_insert_with(|| reason.clone());
+            if !reasons.contains(reason) {
+                *reasons = format!("{reasons}; {reason}");
+            }
+        }
         self.degraded.extend(page.is_degraded.then_some(partition));
     }
 }
