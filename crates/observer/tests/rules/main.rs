@@ -11,6 +11,7 @@ mod guarantees;
 mod registers;
 mod sessions;
 mod status;
+mod swarm;
 mod test_cluster;
 mod typed;
 mod voters;
