@@ -3,7 +3,7 @@
 //! Corrupt records are left out of a backup, and a truncated or corrupt file is rejected.
 //!
 //! ```text
-//! "chinwag backup 1\n" | chunk | chunk | ... | last chunk
+//! "chinwag backup 2\n" | chunk | chunk | ... | last chunk
 //!
 //! chunk   | length u32 BE | checksum u64 BE | body: `length` bytes, postcard of `Chunk` |
 //! checksum = XXH3-64( number of the chunk u64 BE, from 0 | body )
@@ -32,7 +32,7 @@ use std::time::Duration;
 use tokio::time::Instant;
 use xxhash_rust::xxh3::Xxh3Default;
 
-const MAGIC: &[u8] = b"chinwag backup 1\n";
+const MAGIC: &[u8] = b"chinwag backup 2\n";
 /// The prefix that the backups of all format versions share.
 const MAGIC_PREFIX: &[u8] = b"chinwag backup ";
 /// The prefix of the backup of a whole cluster, which has another format.

@@ -3,18 +3,15 @@
 use super::sstables::DATABASE;
 use super::wal::WalDirectories;
 use std::fs::{self, File, OpenOptions, TryLockError};
-use std::io::{self, Read, Seek, Write};
+use std::io::{self, Read, Write};
 use std::path::{Path, PathBuf};
 
 /// The marker file, which identifies a chinwag data directory and carries the lock.
 const MARKER_FILE: &str = "chinwag-store";
 /// The text of the marker file, which is followed by the layout number and a newline.
 const MARKER_PREFIX: &str = "chinwag store, layout ";
-/// Layout 3 added the index and the change logs. Layout 4 added the sync log and the catalog.
-const LAYOUT: u32 = 4;
-/// The oldest layout that is upgraded in place. The marker changes first, so that an older build does not
-/// open the result.
-const LAYOUT_OLDEST: u32 = 2;
+/// The version of the files and records in a data directory. Other layouts are rejected.
+const LAYOUT: u32 = 5;
 /// The most bytes that are read from the marker file. A valid marker is one short line.
 const MARKER_BYTES_MAX: u64 = 64;
 
@@ -52,8 +49,8 @@ pub enum EngineOpenError {
     },
     /// The directory was written by another version of chinwag. Use that version, or start with an empty
     /// directory and let the other replicas restore the node's data.
-    #[error("{} has storage layout {found}, but this version of chinwag supports layouts {LAYOUT_OLDEST} \
-             to {LAYOUT}", .path.display())]
+    #[error("{} has storage layout {found}, but this version of chinwag supports only layout {LAYOUT}\n\
+             hint: use the version that wrote the directory, or another directory", .path.display())]
     Layout {
         /// The data directory.
         path: PathBuf,
@@ -158,7 +155,7 @@ fn lock(file: &File, path: &Path) -> Result<(), EngineOpenError> {
 
 fn check_marker(marker: &str, path: &Path) -> Result<(), EngineOpenError> {
     match marker.strip_prefix(MARKER_PREFIX).map(str::trim_end) {
-        Some(found) if matches!(found.parse(), Ok(LAYOUT_OLDEST..=LAYOUT)) => Ok(()),
+        Some(found) if found.parse() == Ok(LAYOUT) => Ok(()),
         Some(found) => Err(EngineOpenError::Layout { path: path.to_owned(), found: found.to_owned() }),
         None => Err(missing_marker_error(path)),
     }
@@ -180,13 +177,12 @@ fn read_marker(file: &mut File) -> io::Result<String> {
     Ok(String::from_utf8_lossy(&marker).into_owned())
 }
 
-/// Returns the text of the marker file. Writes the current marker first if the file names an older layout, or
-/// is empty because the directory is new or its first start was interrupted.
+/// Returns the text of the marker file. Writes the current marker first if the file is empty, because
+/// the directory is new or its first start was interrupted.
 fn read_or_write_marker(file: &mut File) -> io::Result<String> {
     let mut marker = read_marker(file)?;
-    if marker.is_empty() || (LAYOUT_OLDEST..LAYOUT).any(|old| marker == format!("{MARKER_PREFIX}{old}\n")) {
+    if marker.is_empty() {
         marker = format!("{MARKER_PREFIX}{LAYOUT}\n");
-        file.rewind()?;
         file.write_all(marker.as_bytes())?;
         file.sync_all()?;
     }

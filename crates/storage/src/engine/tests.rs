@@ -215,10 +215,15 @@ fn foreign_directory_is_rejected_unchanged() {
     assert!(matches!(error, EngineOpenError::NotAStore { .. }), "{error}");
     assert_eq!(std::fs::read_dir(directory.path()).unwrap().count(), 1, "nothing was added");
 
-    let directory = TempDir::new().unwrap();
-    std::fs::write(directory.path().join("chinwag-store"), "chinwag store, layout 7\n").unwrap();
-    let error = DiskEngine::open(directory.path(), DiskOptions::default()).unwrap_err();
-    assert!(matches!(&error, EngineOpenError::Layout { found, .. } if found == "7"), "{error}");
+    for layout in ["4", "7"] {
+        let directory = TempDir::new().unwrap();
+        let path = directory.path().join("chinwag-store");
+        let marker = format!("chinwag store, layout {layout}\n");
+        std::fs::write(&path, &marker).unwrap();
+        let error = DiskEngine::open(directory.path(), DiskOptions::default()).unwrap_err();
+        assert!(matches!(&error, EngineOpenError::Layout { found, .. } if found == layout), "{error}");
+        assert_eq!(std::fs::read_to_string(&path).unwrap(), marker);
+    }
 
     let directory = TempDir::new().unwrap();
     std::fs::write(directory.path().join("chinwag-store"), vec![0xff; 999]).unwrap();

@@ -22,7 +22,9 @@ pub enum BackupFileError {
     #[error("the input is the backup of one node, not of a cluster\nhint: use `chinwag store restore`")]
     NodeBackup,
     /// The backup is intact as far as it was read, but uses a format that this version does not know.
-    #[error("the backup was created by a newer version of chinwag\nhint: use that version or a later one")]
+    #[error(
+        "the backup was created by an incompatible version of chinwag\nhint: use the version that created it"
+    )]
     Version,
     /// The backup ends before its last chunk.
     #[error("the backup is truncated\nhint: use another copy of the backup")]
