@@ -206,6 +206,7 @@ impl ClusterRestoreCommand {
         client.close().await;
         let manifest = manifest?;
         output::print(&describe(&manifest, &self.file, &self.output))?;
+        warn_of_gaps(&manifest);
         self.check(&manifest, "all other partitions were restored")?;
         output::print_stderr(&match (&self.bucket, &self.into) {
             (Some(from), Some(into)) => format!("restored bucket {from} into bucket {into}"),

@@ -42,6 +42,12 @@ pub(crate) fn warn_if_degraded<'a>(buckets: impl IntoIterator<Item = &'a BucketC
 /// Prints a warning for each reason why a complete backup may lack data.
 pub(super) fn warn_of_gaps(manifest: &BackupManifest) {
     warn_if_degraded(manifest.buckets().map(|(_, contents)| contents));
+    if manifest.is_complete() && manifest.header.access_policy.is_err() {
+        output::print_stderr(
+            "warning: the backup has no roles or credentials, because the node could not confirm that they are current\n\
+             hint: if the cluster uses credentials, create them again after a restore",
+        );
+    }
     for (bucket, _) in manifest.buckets().filter(|(bucket, _)| bucket.lifecycle.is_importing) {
         output::print_stderr(&format!(
             "warning: a restore or copy into bucket {:?} had not finished when the backup began",

@@ -63,7 +63,7 @@ pub(super) async fn revoke(case: &mut Case<'_>) -> CaseResult {
         return Ok(());
     };
     let is_accepted = async |client: Client| {
-        let policy = client.poll_access_policy(None).await?.unwrap_or_default();
+        let policy = client.poll_access_policy(None).await?.map(|polled| polled.policy).unwrap_or_default();
         let credential = policy.credentials(0).find(|credential| credential.name == name);
         Ok::<_, RequestError>(
             credential.is_some_and(|credential| credential.status == CredentialStatus::Active),
