@@ -16,7 +16,7 @@ mod quorums;
 
 use causality::resurrected_on;
 pub(crate) use causality::{false_concurrency_on, false_dominance_on};
-pub use data_types::check_data_type_invariants;
+pub use data_types::{DataTypeCheck, bounds_only_note, check_data_type_invariants};
 pub use lww::lost_to_older_writes;
 pub use quorums::missed_by_quorums;
 

@@ -1,6 +1,7 @@
 //! The one-screen result of an experiment for a terminal: the treatments side by side, the trade-off between
 //! them, and the caveats. [`table`](crate::table) has all statistics of a single treatment.
 
+use crate::invariants::bounds_only_note;
 use crate::regions::RegionTable;
 use crate::summary::RunSummary;
 use crate::table::quantile_cell;
@@ -120,6 +121,7 @@ fn verdicts(runs: &[RunSummary]) -> String {
     for run in runs {
         let remarks = [
             run.linearizability.map(|verdict| verdict.to_string()),
+            bounds_only_note(run.bounds_only_counters),
             run.load.bottleneck().map(|why| format!("the load generator was the bottleneck: {why}")),
             run.fell_behind().then(|| {
                 format!(

@@ -126,6 +126,9 @@ pub struct RunSummary {
     /// The linearizability checker's verdict, if the keys were registers.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub linearizability: Option<LinearizabilityResult>,
+    /// The number of counters whose totals were checked only against their bounds.
+    #[serde(default)]
+    pub bounds_only_counters: u64,
 }
 
 /// A period in which the same faults of one kind were active. Periods of different kinds may overlap.
@@ -353,6 +356,8 @@ pub struct RunDetails {
     pub sessions: Option<SessionResults>,
     /// The linearizability checker's verdict, if the keys were registers.
     pub linearizability: Option<LinearizabilityResult>,
+    /// The number of counters whose totals were checked only against their bounds.
+    pub bounds_only_counters: u64,
 }
 
 impl RunSummary {
@@ -412,6 +417,7 @@ impl RunSummary {
             beliefs: details.failure_detector,
             sessions: details.sessions,
             linearizability: details.linearizability,
+            bounds_only_counters: details.bounds_only_counters,
             predictions: delays.compare(&ComparisonSettings::default()),
             worst_reads: worst_by_cause(history),
         }

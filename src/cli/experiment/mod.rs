@@ -150,6 +150,7 @@ pub(crate) fn summarize(results: &ExperimentResults, treatment: String, command:
         failure_detector: results.failure_detector.clone(),
         sessions: results.sessions.clone(),
         linearizability: results.linearizability,
+        bounds_only_counters: results.bounds_only_counters,
     };
     RunSummary::new(&results.history, measure(&results.compact_history, &MetricsSettings::default()), about)
 }

@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::path::PathBuf;
 
 use chinwag_observer::failure_detection::FailureDetectorStats;
-use chinwag_observer::invariants::InvariantViolation;
+use chinwag_observer::invariants::{InvariantViolation, bounds_only_note};
 use chinwag_observer::lab::ExperimentResults;
 use chinwag_observer::metrics::{self, Rate};
 use chinwag_observer::registers::LinearizabilityResult;
@@ -162,6 +162,7 @@ impl ObserveCommand {
             failure,
             sessions: sessions.map(|it| it.told),
             linearizability,
+            bounds_only_counters: results.bounds_only_counters,
         })
     }
 
@@ -182,6 +183,7 @@ impl ObserveCommand {
         }
         text.push('\n');
         text.extend(linearizability.map(|verdict| format!("{verdict}\n")));
+        text.extend(bounds_only_note(totals.bounds_only_counters).map(|note| format!("Note: {note}\n")));
         text.extend(sessions.as_ref().map(|told| format!("Session guarantees: {}\n", told.describe())));
         text.push_str(&format!("{}\n", describe_repairs(*repairs)));
         text.push_str(&describe_failure_detection(beliefs));
@@ -217,6 +219,8 @@ struct MultiSeedSummary {
     /// The linearizability checker's verdicts on registers, over all runs.
     #[serde(skip_serializing_if = "Option::is_none")]
     linearizability: Option<LinearizabilityResult>,
+    /// The number of counters whose totals were checked only against their bounds.
+    bounds_only_counters: u64,
 }
 
 impl MultiSeedSummary {
@@ -234,8 +238,10 @@ impl MultiSeedSummary {
             broken: Vec::new(),
             sessions: None,
             linearizability: None,
+            bounds_only_counters: 0,
         };
         for outcome in outcomes {
+            totals.bounds_only_counters += outcome.bounds_only_counters;
             if let Some(verdict) = outcome.linearizability {
                 *totals.linearizability.get_or_insert_default() += verdict;
             }
@@ -286,4 +292,6 @@ struct SeedOutcome {
     failure: Option<FailingSeed>,
     sessions: Option<SessionCounters>,
     linearizability: Option<LinearizabilityResult>,
+    /// The number of counters whose totals were checked only against their bounds.
+    bounds_only_counters: u64,
 }

@@ -5,6 +5,7 @@ use std::collections::BTreeMap;
 use std::path::PathBuf;
 use std::time::Duration;
 
+use chinwag_observer::invariants::bounds_only_note;
 use chinwag_observer::lab::{ExperimentError, ExperimentResults, SwarmCoverage, SwarmRun};
 use chinwag_observer::registers::LinearizabilityResult;
 use chinwag_observer::spec::{ExperimentSpec, SeedRange};
@@ -135,6 +136,7 @@ struct SeedRecord {
     operations: usize,
     virtual_time: Duration,
     linearizability: Option<LinearizabilityResult>,
+    bounds_only_counters: u64,
     coverage: Option<SwarmCoverage>,
     /// The description and the replay command of a violation or a panic.
     failure: Option<String>,
@@ -335,7 +337,7 @@ fn simulate(treatment: Option<&ExperimentSpec>, seed: u64) -> Result<SeedOutcome
             SwarmRun::simulate(seed).map_err(ExperimentError::from)?;
         let coverage = Some(coverage);
         return Ok((
-            SeedRecord { operations, virtual_time, linearizability: None, coverage, failure: violation },
+            SeedRecord { operations, virtual_time, coverage, failure: violation, ..SeedRecord::default() },
             None,
         ));
     };
@@ -344,6 +346,7 @@ fn simulate(treatment: Option<&ExperimentSpec>, seed: u64) -> Result<SeedOutcome
         operations: results.compact_history.len(),
         virtual_time: treatment.scenario.duration(),
         linearizability: results.linearizability,
+        bounds_only_counters: results.bounds_only_counters,
         coverage: None,
         failure: describe_violation(&results),
     };
@@ -393,6 +396,8 @@ impl SoakReport {
             sum
         });
         let mut details = linearizability.map(|result| format!("{result}\n")).unwrap_or_default();
+        let bounds_only_counters = records().map(|record| record.bounds_only_counters).sum();
+        details.extend(bounds_only_note(bounds_only_counters).map(|note| format!("Note: {note}\n")));
         details.extend(coverage.map(|coverage| coverage.to_string()));
         let is_decided = linearizability.is_none_or(|result| result.is_decided());
         (format!("{totals}; {verdict}\n{details}"), if is_decided { Exit::Success } else { Exit::Undecided })

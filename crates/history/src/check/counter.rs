@@ -6,10 +6,16 @@ use super::key::KeyCheck;
 use super::{Anomaly, AnomalyReport, CheckMetric, CheckSettings};
 use crate::metrics::CounterBounds;
 
+/// The numbers of counters whose check was inconclusive.
+#[derive(Debug, Default)]
+pub(super) struct UndecidedCounters {
+    /// The last read was stale while increments were in progress, so it may or may not show a lost increment.
+    pub(super) without_final_read: u64,
+    /// Too many increments had an unknown outcome, so only the bounds of the total were checked.
+    pub(super) without_exact_total: u64,
+}
+
 /// Adds the anomalies of the counter `key` to `anomalies`. Reads are given as operation indexes.
-///
-/// Returns false if a lost increment cannot be distinguished from a stale read, because the last read was
-/// stale and increments were still in progress.
 pub(super) fn check_counter(
     key: &str,
     KeyCheck { order, checker, .. }: &KeyCheck<'_>,
@@ -17,10 +23,12 @@ pub(super) fn check_counter(
     final_reads: &[usize],
     settings: &CheckSettings,
     anomalies: &mut AnomalyReport,
-) -> bool {
+    undecided: &mut UndecidedCounters,
+) {
     let bounds = CounterBounds::new(order);
     let last_write_ns = checker.acknowledged.last().map(|&(end_ns, _)| end_ns);
-    let mut is_decided = true;
+    let mut lacks_final_read = false;
+    let mut lacks_exact_total = false;
     for index in &checker.reads {
         let read = order.operations()[*index];
         let is_final = final_reads.contains(index) && settings.reports(CheckMetric::LostUpdate);
@@ -29,14 +37,15 @@ pub(super) fn check_counter(
             Some(what) => (CheckMetric::UnwrittenValue, what),
             None if !stale_reads.contains(index) => {
                 let inexact = follows_all_writes.then(|| order.describe_inexact_total(read));
-                let Some(what) = inexact.flatten() else { continue };
+                lacks_exact_total |= matches!(inexact, Some(Err(_)));
+                let Some(Ok(Some(what))) = inexact else { continue };
                 (CheckMetric::LostUpdate, what)
             }
             None if follows_all_writes => {
                 (CheckMetric::LostUpdate, format!("the final {}", bounds.describe_stale(read)))
             }
             None => {
-                is_decided &= !is_final;
+                lacks_final_read |= is_final;
                 (CheckMetric::Stale, bounds.describe_stale(read))
             }
         };
@@ -44,5 +53,6 @@ pub(super) fn check_counter(
             anomalies.add(name, || Anomaly { name, key: key.to_owned(), operations: vec![read.id], what });
         }
     }
-    is_decided
+    undecided.without_final_read += u64::from(lacks_final_read);
+    undecided.without_exact_total += u64::from(lacks_exact_total);
 }

@@ -5,7 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use super::anomaly::Anomaly;
 use super::collection;
-use super::counter::check_counter;
+use super::counter::{UndecidedCounters, check_counter};
 use super::elements::ElementCounts;
 use super::imported::CallsByKey;
 use super::key::KeyCheck;
@@ -50,8 +50,7 @@ struct CheckRun<'a> {
     lost_writes: BTreeSet<u32>,
     registers: RegisterAccumulator,
     elements: ElementCounts,
-    /// The number of counters that may or may not have lost increments.
-    undecided_counters: u64,
+    undecided_counters: UndecidedCounters,
     /// Pairs of a read and a write that it returned, as history indexes.
     returned: Vec<(u32, u32)>,
     candidates: Vec<ViolationCandidate>,
@@ -77,7 +76,7 @@ impl<'a> CheckRun<'a> {
             lost_writes: BTreeSet::new(),
             registers: RegisterAccumulator::default(),
             elements: ElementCounts::default(),
-            undecided_counters: 0,
+            undecided_counters: UndecidedCounters::default(),
             returned: Vec::new(),
             candidates: Vec::new(),
             read_violations: Vec::new(),
@@ -103,15 +102,15 @@ impl<'a> CheckRun<'a> {
         let stale_reads = self.measure_staleness(&key);
         if self.settings.model == DataModel::Counter {
             let name = self.history.key(number);
-            let is_decided = check_counter(
+            check_counter(
                 name,
                 &key,
                 &stale_reads,
                 &final_reads,
                 self.settings,
                 &mut self.report.anomalies,
+                &mut self.undecided_counters,
             );
-            self.undecided_counters += u64::from(!is_decided);
             return;
         }
         self.report_stale_reads(&key, &stale_reads);
@@ -407,8 +406,11 @@ impl<'a> CheckRun<'a> {
         }
         let has_observations =
             self.report.reads > 0 || self.imported.is_some_and(CallsByKey::has_observations);
-        if self.undecided_counters > 0 {
-            self.report.undecided.push(UndecidedReason::NoFinalRead(self.undecided_counters));
+        if let keys @ 1.. = self.undecided_counters.without_final_read {
+            self.report.undecided.push(UndecidedReason::NoFinalRead(keys));
+        }
+        if let keys @ 1.. = self.undecided_counters.without_exact_total {
+            self.report.undecided.push(UndecidedReason::UncertainIncrements(keys));
         }
         self.report.conclude(settings, has_observations);
         self.report

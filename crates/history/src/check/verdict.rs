@@ -49,6 +49,8 @@ pub enum UndecidedReason {
     Removals(u64),
     /// The last read of this many counters was stale, and was sent while increments were in progress.
     NoFinalRead(u64),
+    /// This many counters had too many increments of unknown outcome to check their exact totals.
+    UncertainIncrements(u64),
     /// This many keys returned siblings, so linearizability does not apply to them.
     NoRegisters(u64),
     /// This many keys have unsupported operations.
@@ -91,6 +93,12 @@ impl fmt::Display for UndecidedReason {
                 f,
                 "increments may have been lost on {}, where the last read was stale and no read followed the \
                  last increment",
+                keys(n)
+            ),
+            Self::UncertainIncrements(n) => write!(
+                f,
+                "only the bounds of the total were checked for {}, where too many increments have an \
+                 unknown outcome",
                 keys(n)
             ),
             Self::NoRegisters(n) => write!(f, "linearizability does not apply to {} with siblings", keys(n)),

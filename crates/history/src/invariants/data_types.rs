@@ -4,9 +4,25 @@
 use std::collections::BTreeMap;
 
 use super::{Invariant, InvariantViolation, unwritten_on_key};
+use crate::check::UndecidedReason;
 use crate::compact::CompactHistory;
 use crate::history::{DataModel, Operation, OperationKind, OperationOutcome};
 use crate::metrics::{CounterBounds, StalenessChecker, VisibilityEvidence, WriteOrder};
+
+/// The result of [`check_data_type_invariants`].
+#[derive(Debug)]
+pub struct DataTypeCheck {
+    /// The violated invariants.
+    pub violations: Vec<InvariantViolation>,
+    /// The number of counters with so many uncertain increments that only the bounds of their totals were checked.
+    pub bounds_only_counters: u64,
+}
+
+/// Describes a count of [`DataTypeCheck::bounds_only_counters`]. Returns `None` for 0.
+#[must_use]
+pub fn bounds_only_note(counters: u64) -> Option<String> {
+    (counters > 0).then(|| UndecidedReason::UncertainIncrements(counters).to_string())
+}
 
 /// Checks a history of counters or sets. `final_reads` holds a read of each key, sent after the replicas had
 /// converged.
@@ -24,7 +40,8 @@ pub fn check_data_type_invariants(
     history: &CompactHistory,
     final_reads: &[Operation],
     disks_lost: usize,
-) -> Vec<InvariantViolation> {
+) -> DataTypeCheck {
+    let mut bounds_only_counters = 0;
     let answered = final_reads.iter().filter(|read| read.is_answered_read());
     let final_reads: BTreeMap<&str, &Operation> = answered.map(|read| (&*read.key, read)).collect();
     let mut violations = Vec::new();
@@ -59,10 +76,16 @@ pub fn check_data_type_invariants(
             if lost.next().is_some() {
                 let what = format!("the final {}", bounds.describe_stale(final_read));
                 violations.push(violation(Invariant::AcknowledgedWriteKept, vec![final_read.id], what));
-            } else if bounds.describe_impossible(final_read).is_none()
-                && let Some(what) = order.describe_inexact_total(final_read)
-            {
-                violations.push(violation(Invariant::AcknowledgedWriteKept, vec![final_read.id], what));
+            } else if bounds.describe_impossible(final_read).is_none() {
+                match order.describe_inexact_total(final_read) {
+                    Ok(None) => {}
+                    Ok(Some(what)) => violations.push(violation(
+                        Invariant::AcknowledgedWriteKept,
+                        vec![final_read.id],
+                        what,
+                    )),
+                    Err(_too_many) => bounds_only_counters += 1,
+                }
             }
         } else {
             violations.extend(unwritten_on_key(key, &operations, &[]));
@@ -72,7 +95,7 @@ pub fn check_data_type_invariants(
             }));
         }
     }
-    violations
+    DataTypeCheck { violations, bounds_only_counters }
 }
 
 fn describe_lost_set_write(write: &Operation) -> (Invariant, String) {
@@ -147,7 +170,7 @@ mod tests {
             assert_eq!(History::read(&history.write(Vec::new()).unwrap()[..]).unwrap(), history);
             let final_read = history.operations.pop().unwrap();
             let history = CompactHistory::from_history(&history);
-            let mut found = check_data_type_invariants(&history, &[final_read], 1);
+            let mut found = check_data_type_invariants(&history, &[final_read], 1).violations;
             found.extend(missed_by_quorums(&history, u64::MAX));
             assert_eq!(Vec::from_iter(found.iter().map(|it| it.invariant)), *expected, "{script}: {found:?}");
         }

@@ -112,7 +112,9 @@ impl<C: Target> Deployment for InProcessDeployment<C> {
             run.disks_lost,
         ));
         if compact_history.model().is_mergeable() {
-            violations.extend(check_data_type_invariants(compact_history, &run.final_reads, run.disks_lost));
+            let checked = check_data_type_invariants(compact_history, &run.final_reads, run.disks_lost);
+            violations.extend(checked.violations);
+            results.bounds_only_counters = checked.bounds_only_counters;
         }
         results.linearizability =
             has_registers.then(|| LinearizabilityResult::evaluate(compact_history, violations));

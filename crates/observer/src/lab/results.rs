@@ -98,6 +98,8 @@ pub struct ExperimentResults {
     pub sessions: Option<SessionResults>,
     /// The linearizability checker's verdict, if the keys were registers.
     pub linearizability: Option<LinearizabilityResult>,
+    /// The number of counters whose totals were checked only against their bounds.
+    pub bounds_only_counters: u64,
 }
 
 impl ExperimentResults {

@@ -54,6 +54,7 @@ pub(crate) fn small_summary() -> RunSummary {
         treatment: String::new(),
         faults: Vec::new(),
         linearizability: None,
+        bounds_only_counters: 0,
         sessions: None,
         leader: None,
         unsent: 7,

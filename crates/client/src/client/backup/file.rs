@@ -88,7 +88,8 @@ impl BackupManifest {
     /// Returns true if the backup has all partitions of all buckets, and the roles and credentials. A backup at
     /// level `one` need not have the latter, because a sole survivor cannot confirm that its copy is current.
     pub fn is_complete(&self) -> bool {
-        (self.header.access_policy.is_ok() || self.header.consistency == Consistency::One) && self.contents.iter().all(|contents| contents.missing.is_empty())
+        (self.header.access_policy.is_ok() || self.header.consistency == Consistency::One)
+            && self.contents.iter().all(|contents| contents.missing.is_empty())
     }
 
     /// Returns the description of only the bucket `name`, without roles and credentials.

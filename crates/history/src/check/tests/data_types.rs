@@ -56,6 +56,14 @@ fn counter_anomalies_are_found() {
 }
 
 #[test]
+fn a_total_among_too_many_uncertain_increments_is_undecided() {
+    let increments =
+        String::from_iter((0..44).map(|bit| format!("add:info {}, ", (1_u64 << 50) + (1 << bit))));
+    let report = check_script(&format!("{increments}read {}", 22_u64 << 50), false);
+    assert_eq!(report.undecided, [UndecidedReason::UncertainIncrements(1)]);
+}
+
+#[test]
 fn set_anomalies_are_found() {
     assert_anomalies(&[
         ("add 1, add 2, remove 1, read #{2}", None),

@@ -125,11 +125,18 @@ fn is_subset_sum(amounts: &[i128], target: i128) -> Option<bool> {
     Some(sums_up_to_target(left)?.iter().any(|sum| right_sums.binary_search(&(target - sum)).is_ok()))
 }
 
+/// A counter has too many increments of unknown outcome to check its exact total.
+#[derive(Debug)]
+pub(crate) struct TooManyUncertain;
+
 impl WriteOrder<'_> {
     /// Describes the final read of a counter if its value is provably not the sum of all earlier acknowledged
     /// increments and some of the others. A lost or doubled increment can leave the value within its bounds.
-    pub(crate) fn describe_inexact_total(&self, read: &Operation) -> Option<String> {
-        let value = read.counter_value()?;
+    pub(crate) fn describe_inexact_total(
+        &self,
+        read: &Operation,
+    ) -> Result<Option<String>, TooManyUncertain> {
+        let Some(value) = read.counter_value() else { return Ok(None) };
         let mut remainder = i128::from(value);
         let mut optional = Vec::new();
         for (_, write) in self.writes() {
@@ -142,14 +149,15 @@ impl WriteOrder<'_> {
                 optional.push(amount.abs());
             }
         }
-        (!is_subset_sum(&optional, remainder)?).then(|| {
+        let is_exact = is_subset_sum(&optional, remainder).ok_or(TooManyUncertain)?;
+        Ok((!is_exact).then(|| {
             format!(
                 "the final get {} returned {value}, which is not the sum of the acknowledged increments and any \
                  of the {} uncertain ones, so an increment was lost or counted twice",
                 read.id,
                 optional.len()
             )
-        })
+        }))
     }
 
     /// Computes the visible sets of a counter, whose writes are sorted by the time of their acknowledgment.

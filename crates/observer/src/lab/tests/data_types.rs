@@ -67,7 +67,8 @@ fn rejections(mut history: History) -> [bool; 2] {
     let file = CompactHistory::from_history(&history);
     let verdict = check(&file, &CheckSettings::new(file.model())).verdict;
     let final_read = history.operations.pop().unwrap();
-    let violations = check_data_type_invariants(&CompactHistory::from_history(&history), &[final_read], 0);
+    let violations =
+        check_data_type_invariants(&CompactHistory::from_history(&history), &[final_read], 0).violations;
     [verdict == CheckVerdict::Anomalies, !violations.is_empty()]
 }
 
