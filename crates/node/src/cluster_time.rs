@@ -350,14 +350,19 @@ impl ClusterTime {
 
     /// Updates cluster time from the responses of a round that started at `began`. Majorities are computed
     /// from `members`, which includes this node, or from a larger cluster size that a peer reported.
+    ///
+    /// `ring_members` also counts the members that have shut down. They will adopt this node's time when they
+    /// return, so the last running node must not move cluster time by itself.
     pub(crate) fn finish_round(
         &self,
         began: Instant,
         responses: &BTreeMap<NodeId, ClockOffsets>,
         members: usize,
+        ring_members: usize,
     ) {
         let members =
             responses.values().map(|it| it.members).fold(members, usize::max).min(SAMPLED_PEERS_MAX + 1);
+        let all_members = ring_members.clamp(members, SAMPLED_PEERS_MAX + 1);
         let own = self.own_offset_us();
         let mut estimate = self.estimate.lock();
         let peer_times: Vec<i64> = responses.values().filter_map(|it| it.agreed_us).collect();
@@ -368,7 +373,7 @@ impl ClusterTime {
             None => majority(peer_times.iter().copied(), 0),
         };
         estimate.agreed_offset_us =
-            agreed.map(|agreed| corrected_time(agreed, &walls, members).unwrap_or(agreed));
+            agreed.map(|agreed| corrected_time(agreed, &walls, all_members).unwrap_or(agreed));
         let is_close =
             estimate.agreed_offset_us.is_some_and(|agreed| distance(agreed, own) <= CORRECTION_MAX);
         if is_close && is_synchronised(own, responses) {
@@ -380,7 +385,7 @@ impl ClusterTime {
         estimate.high_water_offset_us =
             peer_marks.chain(estimate.high_water_offset_us).chain(estimate.agreed_offset_us).max();
         estimate.compared_wall_us = Some(own);
-        estimate.is_alone = members == 1;
+        estimate.is_alone = all_members == 1;
         estimate.peer_offsets.extend(responses.clone());
         if matches!(estimate.sync_state, SyncState::InDoubt(since) if began >= since) && !responses.is_empty()
         {

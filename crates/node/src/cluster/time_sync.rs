@@ -77,7 +77,12 @@ async fn run_round(context: &NodeContext, peers: &Peers) {
     // A node that has seeds is not alone, even if it has not met any peer yet.
     let has_seeds = !peers.other_seeds().is_empty();
     let peer_count = others.len().max(usize::from(has_seeds));
-    cluster_time.finish_round(began, &responses, peer_count + 1);
+    cluster_time.finish_round(
+        began,
+        &responses,
+        peer_count + 1,
+        view.configuration.current_members().count(),
+    );
     cluster_time.retain_peers(&others);
     for (member, ahead_ms) in cluster_time.newly_skewed(me) {
         let member = view.name(member);

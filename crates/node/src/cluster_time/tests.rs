@@ -38,7 +38,7 @@ fn finish_round(cluster_time: &ClusterTime, members: usize, responses: &[(&str, 
                 .measure(now, TimeResponse { node, wall_ms, agreed_ms, high_water_ms: None, members }),
         )
     };
-    cluster_time.finish_round(now, &responses.iter().map(measure).collect(), members);
+    cluster_time.finish_round(now, &responses.iter().map(measure).collect(), members, members);
 }
 
 #[test]
@@ -103,6 +103,7 @@ async fn majority_uses_largest_reported_cluster_size() {
             now,
             &BTreeMap::from([(response.node, cluster_time.measure(now, response))]),
             2,
+            2,
         );
         assert_eq!(cluster_time.agreed_ms(), agreed, "of {members}");
     }
@@ -122,11 +123,11 @@ async fn only_a_round_started_after_the_doubt_confirms_the_time() {
     let before = Instant::now();
     tokio::time::advance(Duration::from_millis(1)).await;
     assert!(!cluster_time.is_confirmed());
-    cluster_time.finish_round(before, &responses(), 3);
+    cluster_time.finish_round(before, &responses(), 3, 3);
     assert!(!cluster_time.is_confirmed());
-    cluster_time.finish_round(Instant::now(), &BTreeMap::new(), 3);
+    cluster_time.finish_round(Instant::now(), &BTreeMap::new(), 3, 3);
     assert!(!cluster_time.is_confirmed(), "nobody answered");
-    cluster_time.finish_round(Instant::now(), &responses(), 3);
+    cluster_time.finish_round(Instant::now(), &responses(), 3, 3);
     assert!(cluster_time.is_confirmed());
     tokio::time::advance(CONFIRMED_FOR).await;
     assert!(!cluster_time.is_confirmed(), "it may have stood still since");
@@ -151,6 +152,7 @@ async fn a_slow_comparison_does_not_move_a_synchronised_clock() {
         cluster_time.finish_round(
             sent_at,
             &BTreeMap::from([(response.node, cluster_time.measure(sent_at, response))]),
+            3,
             3,
         );
         assert_eq!(cluster_time.agreed_ms(), Some(expected));
@@ -181,6 +183,8 @@ async fn cluster_time_follows_a_correction_only_when_no_clock_contradicts_it() {
     assert_eq!(cluster_time.reliable_ms(), None, "the jump has not been compared with the peers");
     finish_round(&cluster_time, 3, &[]);
     assert_eq!(cluster_time.reliable_ms(), Some(wrong));
+    cluster_time.finish_round(Instant::now(), &BTreeMap::new(), 1, 3);
+    assert_eq!(cluster_time.reliable_ms(), Some(wrong), "the peers have only shut down");
     compare(right, wrong);
     assert_eq!(cluster_time.reliable_ms(), Some(wrong));
     compare(right, right);
@@ -189,7 +193,7 @@ async fn cluster_time_follows_a_correction_only_when_no_clock_contradicts_it() {
     let (_, restarted) = cluster_time_at(right);
     let now = Instant::now();
     let response = cluster_time.time_response(node_id("a"), 3);
-    restarted.finish_round(now, &[(response.node, restarted.measure(now, response))].into(), 3);
+    restarted.finish_round(now, &[(response.node, restarted.measure(now, response))].into(), 3, 3);
     assert_eq!(cluster_time.high_water_us(), wrong * 1000);
     assert_eq!(restarted.high_water_us(), (wrong - 1) * 1000, "the comparison has an error of 1 ms");
 }
