@@ -106,10 +106,8 @@ fn peer_request(request: PeerRequest, names: &Names) -> (MessageTopic, String) {
             (Cluster, format!("request the registers of partition {}", group.partition))
         }
         PeerRequest::Time => (Cluster, "request the time".to_owned()),
-        PeerRequest::ReplicaClocks { .. } | PeerRequest::GroupClock { .. } => {
-            (Cluster, "request replica clocks".to_owned())
-        }
-        PeerRequest::ConfirmExpiry { .. } => (Cluster, "ask which values have expired".to_owned()),
+        PeerRequest::ReplicaClocks { .. } => (Cluster, "request replica clocks".to_owned()),
+        PeerRequest::Reclamation { .. } => (Cluster, "ask whether space can be reclaimed".to_owned()),
         PeerRequest::VoteWatermark { .. } => (Cluster, "check for a disk rollback".to_owned()),
         PeerRequest::AbandonVersions { .. } | PeerRequest::Salvage(_) => {
             (Cluster, "accept a data loss".to_owned())

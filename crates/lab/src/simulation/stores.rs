@@ -12,7 +12,7 @@ use super::Simulation;
 use super::nodes::Lifecycle;
 use crate::failure::Failure;
 use crate::names::Names;
-use crate::text::{join, millis, or_else, quote, stored_value, typed_value, utf8};
+use crate::text::{join, or_else, quote, stored_value, typed_value, utf8};
 
 /// The number of keys that are read at once.
 const PAGE_KEYS: usize = 256;

@@ -11,8 +11,8 @@ use chinwag_storage::{Actor, DotSet, ExpiredVersions, KeyState, StoreKey};
 use chinwag_topology::EpochTag;
 
 use super::wire::{
-    FetchRegistersResponse, PeerRequest, PeerResponse, ReplicaClocksResponse, ScanRequest, ScanResponse,
-    WriteOutcome,
+    FetchRegistersResponse, PeerRequest, PeerResponse, ReclamationQuery, ReplicaClocksResponse, ScanRequest,
+    ScanResponse, WriteOutcome,
 };
 use super::{Feature, Peers, RpcError, Topology};
 
@@ -133,7 +133,11 @@ impl ReplicaRpc<'_> {
         group: ReplicaGroup,
         epoch_tag: EpochTag,
     ) -> Result<DotSet, RpcError> {
-        match self.send_and_wait(node, &PeerRequest::GroupClock { member: node, group, epoch_tag }).await? {
+        let query = ReclamationQuery::GroupClock;
+        match self
+            .send_and_wait(node, &PeerRequest::Reclamation { member: node, group, epoch_tag, query })
+            .await?
+        {
             PeerResponse::GroupClock(clock) => Ok(clock),
             other => Err(RpcError::from_response(other)),
         }
@@ -148,8 +152,11 @@ impl ReplicaRpc<'_> {
         horizon_ms: u64,
         versions: Vec<ExpiredVersions>,
     ) -> Result<Vec<bool>, RpcError> {
-        let request = PeerRequest::ConfirmExpiry { member: node, group, epoch_tag, horizon_ms, versions };
-        match self.send_and_wait(node, &request).await? {
+        let query = ReclamationQuery::ConfirmExpiry { horizon_ms, versions };
+        match self
+            .send_and_wait(node, &PeerRequest::Reclamation { member: node, group, epoch_tag, query })
+            .await?
+        {
             PeerResponse::ExpiryConfirmed(confirmations) => Ok(confirmations),
             other => Err(RpcError::from_response(other)),
         }

@@ -103,17 +103,9 @@ pub enum PeerRequest {
     WriteTypedDelta { key: StoreKey, epoch_tag: EpochTag, delta: Box<StateDelta>, trace: Option<u64> },
     /// Exchanges access policies. The receiver checks that it is `member`. Since version 0.2.0.
     AccessPolicy { member: NodeId, message: Box<PolicyExchange> },
-    /// Asks a primary of `group` whether `versions` have expired by `horizon_ms`, in its current state and its
-    /// cluster time. The receiver checks that it is `member`.
-    ConfirmExpiry {
-        member: NodeId,
-        group: ReplicaGroup,
-        epoch_tag: EpochTag,
-        horizon_ms: u64,
-        versions: Vec<ExpiredVersions>,
-    },
-    /// Requests the whole replica clock of `group`. The receiver checks that it is `member`.
-    GroupClock { member: NodeId, group: ReplicaGroup, epoch_tag: EpochTag },
+    /// Asks a primary of `group` what the sender must know before it reclaims space. The receiver checks that it
+    /// is `member`.
+    Reclamation { member: NodeId, group: ReplicaGroup, epoch_tag: EpochTag, query: ReclamationQuery },
 }
 
 impl PeerRequest {
@@ -160,6 +152,15 @@ pub struct PolicyExchange {
     pub(crate) policy: Option<Arc<AccessPolicy>>,
     /// Whether the sender has learned of the changes that were made before it started.
     pub(crate) has_caught_up: bool,
+}
+
+/// A query that every primary of a replica group must answer before one of them reclaims space.
+#[derive(Debug, Clone, Serialize, Deserialize)]
+pub enum ReclamationQuery {
+    /// Asks whether `versions` have expired by `horizon_ms`, in the receiver's current state and cluster time.
+    ConfirmExpiry { horizon_ms: u64, versions: Vec<ExpiredVersions> },
+    /// Requests the group's whole replica clock.
+    GroupClock,
 }
 
 /// A query over many keys of one replica's store.

@@ -11,10 +11,10 @@ use futures_util::stream::{self, StreamExt};
 use tokio::time::error::Elapsed;
 use tokio::time::{Instant, timeout};
 
-use super::RepairService;
 use super::anti_entropy::CONCURRENT_EXCHANGES_MAX;
+use super::{RepairService, subtotals};
 use crate::cluster::view::ClusterView;
-use crate::cluster::wire::PeerResponse;
+use crate::cluster::wire::{PeerResponse, ReclamationQuery};
 use crate::cluster::{PEER_TIMEOUT, RpcError};
 use crate::cluster_time::DISAGREEMENT_MAX_MS;
 use crate::foreground_load::KEYS_PER_STEP;
@@ -75,17 +75,28 @@ async fn reclaim_group(repair: &RepairService, group: ReplicaGroup) -> Result<()
     }
 }
 
-/// Serves a peer's request to confirm that `versions` have expired by `horizon_ms`.
-pub(crate) fn handle_confirm_expiry(
+/// Serves a peer's query about `group`. Only a complete replica with the peer's configuration responds.
+pub(crate) async fn handle_query(
     repair: &RepairService,
     group: ReplicaGroup,
     epoch_tag: EpochTag,
-    horizon_ms: u64,
-    versions: &[ExpiredVersions],
+    query: ReclamationQuery,
 ) -> PeerResponse {
-    if let Some(rejection) = repair.confirmation_rejection(group, epoch_tag) {
-        return rejection;
+    if repair.peers.view().epoch_tag(group) != epoch_tag {
+        return PeerResponse::EpochMismatch;
     }
+    if repair.store.synced_epoch(group).is_none() {
+        return PeerResponse::failed("the replica is incomplete");
+    }
+    match query {
+        ReclamationQuery::ConfirmExpiry { horizon_ms, versions } => {
+            confirm_expiry(repair, horizon_ms, &versions)
+        }
+        ReclamationQuery::GroupClock => subtotals::handle_group_clock(repair, group).await,
+    }
+}
+
+fn confirm_expiry(repair: &RepairService, horizon_ms: u64, versions: &[ExpiredVersions]) -> PeerResponse {
     let has_passed = repair.context.cluster_time.reliable_ms().is_some_and(|now_ms| horizon_ms <= now_ms);
     without_rule!(ReclaimInClusterTime, let has_passed = true);
     if !has_passed {
@@ -107,17 +118,5 @@ impl RepairService {
                 (view.is_reachable(node) && !self.peers.is_connection_failing(view, node)).then_some(node)
             })
             .collect()
-    }
-
-    /// Returns the response to a request about `group`, if this node's replica cannot confirm anything.
-    pub(super) fn confirmation_rejection(
-        &self,
-        group: ReplicaGroup,
-        epoch_tag: EpochTag,
-    ) -> Option<PeerResponse> {
-        if self.peers.view().epoch_tag(group) != epoch_tag {
-            return Some(PeerResponse::EpochMismatch);
-        }
-        self.store.synced_epoch(group).is_none().then(|| PeerResponse::failed("the replica is incomplete"))
     }
 }

@@ -5,7 +5,6 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use chinwag_merkle::{Cutoff, ReplicaGroup};
-use chinwag_topology::EpochTag;
 use futures_util::future::try_join_all;
 use tokio::time::{Instant, sleep, timeout};
 
@@ -47,14 +46,7 @@ async fn fold_group(repair: &RepairService, group: ReplicaGroup) -> Result<(), R
 }
 
 /// Serves a peer's request for the replica clock of `group`, once that clock is durable.
-pub(crate) async fn handle_group_clock(
-    repair: &RepairService,
-    group: ReplicaGroup,
-    epoch_tag: EpochTag,
-) -> PeerResponse {
-    if let Some(rejection) = repair.confirmation_rejection(group, epoch_tag) {
-        return rejection;
-    }
+pub(super) async fn handle_group_clock(repair: &RepairService, group: ReplicaGroup) -> PeerResponse {
     let Some((_, clock)) = repair.store.root(group, Cutoff::NONE) else {
         return PeerResponse::failed("the node is still rebuilding the replica clock");
     };

@@ -15,7 +15,7 @@ use crate::cluster::wire::{PeerRequest, PeerResponse};
 use crate::coordinator::StalenessCounts;
 use crate::coordinator::outcomes::Responder;
 use crate::registers::state_transfer;
-use crate::repair::{anti_entropy, reclamation, subtotals};
+use crate::repair::{anti_entropy, reclamation};
 use crate::reply::{ReplyBatch, ReplyHandle};
 
 impl NodeService {
@@ -54,11 +54,7 @@ impl NodeService {
                 self.registers.paxos.handle_request(&key, epoch_tag, request, responder(reply()));
             }
             PeerRequest::Membership(bytes) => self.handle_push_pull(bytes, reply()),
-            PeerRequest::Time => {
-                self.spawn_handler(reply(), async |node| {
-                    PeerResponse::Time(time_sync::time_response(&node.context.cluster_time, &node.peers))
-                });
-            }
+            PeerRequest::Time => self.spawn_handler(reply(), async |node| node.time_response()),
             PeerRequest::CheckWritable => self.spawn_handler(reply(), async |node| {
                 node.replica_handler.write_rejection().unwrap_or(PeerResponse::Stored)
             }),
@@ -91,13 +87,9 @@ impl NodeService {
                     node.handle_scan(epoch_tag, &bucket, scan).await
                 })
             }
-            PeerRequest::ConfirmExpiry { member, group, epoch_tag, horizon_ms, versions } => self
-                .spawn_handler_as(member, reply(), async move |node| {
-                    reclamation::handle_confirm_expiry(&node.repair, group, epoch_tag, horizon_ms, &versions)
-                }),
-            PeerRequest::GroupClock { member, group, epoch_tag } => {
+            PeerRequest::Reclamation { member, group, epoch_tag, query } => {
                 self.spawn_handler_as(member, reply(), async move |node| {
-                    subtotals::handle_group_clock(&node.repair, group, epoch_tag).await
+                    reclamation::handle_query(&node.repair, group, epoch_tag, query).await
                 })
             }
             PeerRequest::ChangeLogGrew(bucket) => self.spawn_handler(reply(), async move |node| {
@@ -136,6 +128,10 @@ impl NodeService {
                 self.spawn_handler(reply(), async |node| PeerResponse::StorageUsage(node.storage_usage()))
             }
         }
+    }
+
+    fn time_response(&self) -> PeerResponse {
+        PeerResponse::Time(time_sync::time_response(&self.context.cluster_time, &self.peers))
     }
 
     /// Runs `handler` in a task of its own, and sends its response.
