@@ -106,8 +106,12 @@ struct TimeEstimate {
     agreed_offset_us: Option<i64>,
     /// The highest offset that cluster time has had, on this node or on a peer.
     high_water_offset_us: Option<i64>,
-    /// The offset of this node's wall clock at the end of the last round.
-    compared_wall_us: Option<i64>,
+    /// The offsets of this node's wall clock at the ends of the last two rounds. A round during which the clock
+    /// jumped may have measured the peers before the jump.
+    recent_walls_us: [Option<i64>; 2],
+    /// True if no wall clock of the last round showed cluster time, and too few nodes responded to tell whether
+    /// all clocks were corrected.
+    may_have_missed_correction: bool,
     /// True if this node was the only member in the last round.
     is_alone: bool,
     /// The latest measurement of each peer's clocks.
@@ -227,7 +231,7 @@ impl ClusterTime {
     /// Returns the time in milliseconds since the Unix epoch, if it is reliable enough to set an expiry time or
     /// to discard expired data: the nodes have agreed on it, or this node is the only member.
     pub(crate) fn reliable_ms(&self) -> Option<u64> {
-        if self.detect_jump() {
+        if self.detect_jump() || self.estimate.lock().may_have_missed_correction {
             return None;
         }
         self.agreed_ms().or_else(|| self.estimate.lock().is_alone.then(|| self.wall_ms()))
@@ -248,11 +252,12 @@ impl ClusterTime {
         self.monotonic_us().saturating_add(offset_us).try_into().unwrap_or(0)
     }
 
-    /// Returns true, and starts a round, if the wall clock has jumped since the last round. Cluster time is about
-    /// to follow if the other clocks have jumped too.
-    fn detect_jump(&self) -> bool {
-        let compared_us = self.estimate.lock().compared_wall_us;
-        let has_jumped = compared_us.is_some_and(|before| distance(before, self.own_offset_us()) > SKEW_MAX);
+    /// Returns true, and starts a round, if the wall clock has jumped and no whole round has run since. Cluster
+    /// time is about to follow if the other clocks have jumped too.
+    pub(crate) fn detect_jump(&self) -> bool {
+        let own = self.own_offset_us();
+        let recent_walls_us = self.estimate.lock().recent_walls_us;
+        let has_jumped = recent_walls_us.into_iter().flatten().any(|before| distance(before, own) > SKEW_MAX);
         if has_jumped {
             self.sync_requested.notify_one();
         }
@@ -384,7 +389,9 @@ impl ClusterTime {
             responses.values().filter_map(|it| Some(it.high_water_us?.saturating_sub(micros(it.error))));
         estimate.high_water_offset_us =
             peer_marks.chain(estimate.high_water_offset_us).chain(estimate.agreed_offset_us).max();
-        estimate.compared_wall_us = Some(own);
+        estimate.recent_walls_us = [estimate.recent_walls_us[1], Some(own)];
+        estimate.may_have_missed_correction = 2 * walls.len() <= all_members
+            && estimate.agreed_offset_us.is_some_and(|agreed| all_differ(&walls, agreed));
         estimate.is_alone = all_members == 1;
         estimate.peer_offsets.extend(responses.clone());
         if matches!(estimate.sync_state, SyncState::InDoubt(since) if began >= since) && !responses.is_empty()
@@ -399,6 +406,7 @@ impl ClusterTime {
         if is_sure || self.origin.elapsed() >= FALLBACK_AFTER {
             self.is_ready.store(true, Ordering::Release);
         }
+        self.detect_jump();
         self.round_finished.notify_waiters();
     }
 
@@ -469,8 +477,11 @@ fn keep_or_correct(agreed: i64, peer_times: &[i64], members: usize) -> Option<i6
 /// Returns the offset to which the wall clocks have been corrected: a majority of `members` shows it, and none
 /// of `walls` still shows the cluster time `agreed`.
 fn corrected_time(agreed: i64, walls: &[i64], members: usize) -> Option<i64> {
-    majority(walls.iter().copied(), members)
-        .filter(|_| walls.iter().all(|&wall| distance(wall, agreed) > SKEW_MAX))
+    majority(walls.iter().copied(), members).filter(|_| all_differ(walls, agreed))
+}
+
+fn all_differ(walls: &[i64], agreed: i64) -> bool {
+    walls.iter().all(|&wall| distance(wall, agreed) > SKEW_MAX)
 }
 
 /// Finds the tightest group of `offsets` that forms a majority, and returns its median if the group spans at

@@ -181,10 +181,11 @@ async fn cluster_time_follows_a_correction_only_when_no_clock_contradicts_it() {
     compare(wrong, wrong);
     wall_clock.0.store(right, Relaxed);
     assert_eq!(cluster_time.reliable_ms(), None, "the jump has not been compared with the peers");
-    finish_round(&cluster_time, 3, &[]);
-    assert_eq!(cluster_time.reliable_ms(), Some(wrong));
+    compare(wrong, wrong);
+    assert_eq!(cluster_time.reliable_ms(), None, "the peers may have responded before the jump");
     cluster_time.finish_round(Instant::now(), &BTreeMap::new(), 1, 3);
-    assert_eq!(cluster_time.reliable_ms(), Some(wrong), "the peers have only shut down");
+    assert_eq!(cluster_time.agreed_ms(), Some(wrong), "the peers have only shut down");
+    assert_eq!(cluster_time.reliable_ms(), None, "their clocks may have jumped too");
     compare(right, wrong);
     assert_eq!(cluster_time.reliable_ms(), Some(wrong));
     compare(right, right);

@@ -286,7 +286,7 @@ impl Coordinator {
     /// clock as a last resort. An expiry time may not, because a slow clock would make the value expire at once.
     fn check_time(&self, location: &KeyLocation, put: &WriteRequest) -> Result<(), ErrorResponse> {
         let cluster_time = &self.context.cluster_time;
-        if !location.bucket.kind.has_siblings() && !cluster_time.is_ready() {
+        if !location.bucket.kind.has_siblings() && (!cluster_time.is_ready() || cluster_time.detect_jump()) {
             return Err(ErrorResponse::unavailable(CLUSTER_TIME_UNKNOWN));
         }
         if may_set_expiry(&location.bucket, &put.mutation) && cluster_time.reliable_ms().is_none() {

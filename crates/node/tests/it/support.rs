@@ -1,8 +1,8 @@
 //! Test helpers that start nodes and clients.
 
 use std::net::{Ipv4Addr, SocketAddr};
-use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::{Arc, LazyLock};
 use std::time::Duration;
 
 use chinwag_client::client::quic_config;
@@ -18,27 +18,28 @@ use tokio::time::{Instant, sleep};
 /// A generous timeout: the awaited events take milliseconds, but the machine may be busy.
 const TIMEOUT: Duration = Duration::from_secs(60);
 
+/// A wall clock that starts at a fixed date. It must run, because cluster time follows clocks that stand still.
 #[derive(Debug)]
-struct FixedClock;
+struct TestClock;
 
-impl WallClock for FixedClock {
+impl WallClock for TestClock {
     fn now(&self) -> Duration {
-        Duration::from_secs(1_800_000_000)
+        static STARTED: LazyLock<std::time::Instant> = LazyLock::new(|| Instant::now().into_std());
+        Duration::from_secs(1_800_000_000) + STARTED.elapsed()
     }
 }
 
-/// A wall clock that only the test advances. It starts at an offset from the fixed test time.
+/// A wall clock that has an offset from [`TestClock`], and that the test can advance.
 #[derive(Debug)]
 pub(crate) struct ManualClock {
-    start: Duration,
+    offset_ms: i64,
     advanced_ms: AtomicU64,
 }
 
 impl ManualClock {
-    /// Creates a clock that is `millis` ahead of the fixed test time, or behind it if `millis` is negative.
+    /// Creates a clock that is `millis` ahead of the test time, or behind it if `millis` is negative.
     pub(crate) fn off_by(millis: i64) -> Arc<Self> {
-        let start_ms = FixedClock.now().as_millis().checked_add_signed(millis.into()).unwrap();
-        Arc::new(Self { start: Duration::from_millis(start_ms.try_into().unwrap()), advanced_ms: 0.into() })
+        Arc::new(Self { offset_ms: millis, advanced_ms: 0.into() })
     }
 
     /// Lets time pass as if the machine had been suspended, so that cluster time advances too.
@@ -49,7 +50,9 @@ impl ManualClock {
 
 impl WallClock for ManualClock {
     fn now(&self) -> Duration {
-        self.start + self.time_suspended()
+        let time = TestClock.now() + self.time_suspended();
+        let offset = Duration::from_millis(self.offset_ms.unsigned_abs());
+        if self.offset_ms < 0 { time - offset } else { time + offset }
     }
 
     fn time_suspended(&self) -> Duration {
@@ -57,18 +60,18 @@ impl WallClock for ManualClock {
     }
 }
 
-impl TimeProvider for FixedClock {
+impl TimeProvider for TestClock {
     fn current_time(&self) -> Option<UnixTime> {
         Some(UnixTime::since_unix_epoch(WallClock::now(self)))
     }
 }
 
 pub(crate) fn tls() -> TlsEnvironment {
-    TlsEnvironment { time: Arc::new(FixedClock), ..TlsEnvironment::default() }
+    TlsEnvironment { time: Arc::new(TestClock), ..TlsEnvironment::default() }
 }
 
 pub(crate) fn wall_time() -> Duration {
-    FixedClock.now()
+    TestClock.now()
 }
 
 pub(crate) fn secret() -> ClusterSecret {
@@ -94,7 +97,7 @@ pub(crate) fn two_node_config(name: &str, n: u8, seeds: &[&Node]) -> Config {
 }
 
 pub(crate) async fn start(config: Config, engine: Arc<dyn Engine>) -> Node {
-    start_with_clock(config, engine, Arc::new(FixedClock)).await
+    start_with_clock(config, engine, Arc::new(TestClock)).await
 }
 
 /// Starts a node with its own wall clock.
@@ -114,7 +117,7 @@ pub(crate) fn environment_with(engine: Arc<dyn Engine>) -> Environment {
         sockets: Arc::new(UdpSockets),
         runtime: Arc::new(quinn::TokioRuntime),
         gossip_runtime: Arc::new(quinn::TokioRuntime),
-        clock: Arc::new(FixedClock),
+        clock: Arc::new(TestClock),
         tls: tls(),
         engine,
         seed: [1; 32],
@@ -124,7 +127,7 @@ pub(crate) fn environment_with(engine: Arc<dyn Engine>) -> Environment {
 }
 
 pub(crate) fn credential() -> Credential {
-    Credential::mint(&secret(), Role::Client, [9; 32], FixedClock.now()).unwrap().with_tls(tls())
+    Credential::mint(&secret(), Role::Client, [9; 32], TestClock.now()).unwrap().with_tls(tls())
 }
 
 /// Returns a client that sends requests only to `node`.
