@@ -39,7 +39,8 @@ use crate::counters::QueueLoad;
 use crate::environment::Environment;
 use crate::registers::{self, RegisterService, state_transfer};
 use crate::repair::{
-    RepairService, anti_entropy, deleted_buckets, handoff, hints, on_demand, recovery, scrubber, subtotals,
+    RepairService, anti_entropy, deleted_buckets, handoff, hints, on_demand, reclamation, recovery, scrubber,
+    subtotals,
 };
 use crate::replica::{Replica, ReplicaHandler};
 use crate::service::{Listeners, NodeService, WatchRegistry};
@@ -435,6 +436,7 @@ fn start_tasks(
     tasks.spawn(anti_entropy::run(service.repair.clone()).instrument(span.clone()));
     tasks.spawn(on_demand::run(service.repair.clone()).instrument(span.clone()));
     tasks.spawn(scrubber::run(service.repair.clone()).instrument(span.clone()));
+    tasks.spawn(reclamation::run(service.repair.clone()).instrument(span.clone()));
     tasks.spawn(subtotals::run(service.repair.clone()).instrument(span.clone()));
     tasks.spawn(deleted_buckets::run(service.repair.clone()).instrument(span.clone()));
     tasks.spawn(recovery::run(service.repair.clone()).instrument(span.clone()));

@@ -18,6 +18,8 @@ use crate::buckets::{Bucket, default_expiry, siblings_limit};
 const ENTRY_OVERHEAD_BYTES: usize = 48;
 /// The maximum size of the values in the replies to one request.
 const REPLY_BYTES_MAX: usize = MESSAGE_BYTES_MAX / 2;
+/// A key whose expired entries exceed this size is not created again until they are reclaimed or deleted.
+const EXPIRED_BYTES_MAX: usize = 2 * VALUE_BYTES_LIMIT;
 
 /// Applies `operations` to `key` in order, and returns their results.
 pub(crate) fn apply(key: &mut TypedKey, bucket: &Bucket, operations: Vec<TypedOp>) -> Vec<TypedResult> {
@@ -246,6 +248,9 @@ impl OperationBatch<'_> {
     /// Fails if inserting `entries` would grow the key beyond a limit. Concurrent writes can leave a key above
     /// its limits, and such a key still accepts the changes that do not grow it.
     fn check_limits(&self, entries: &BTreeMap<EntryName, Bytes>) -> Result<(), TypedError> {
+        if !self.key.exists() && self.key.expired_bytes() > EXPIRED_BYTES_MAX {
+            return Err(TypedError::TooMuchExpired);
+        }
         let count_before = self.key.iter().len();
         let bytes_before = self.key_bytes();
         let mut count = count_before;

@@ -209,6 +209,9 @@ pub enum TypedError {
         /// The bucket's limit.
         limit: usize,
     },
+    /// The key cannot be created again, because it stores too many expired entries that are not yet reclaimed.
+    #[error("the key stores too much expired data, because a replica has not confirmed the expiry")]
+    TooMuchExpired,
     /// The set or hash would be too large, or the replies of the request would be.
     #[error("the key's value or the response would have {bytes} bytes, which exceeds the limit of {limit}")]
     TooLarge {
@@ -226,6 +229,9 @@ impl TypedError {
             Self::WrongType { .. } => Some("use another key, or delete this key first"),
             Self::TooManyElements { .. } => {
                 Some("store the elements as keys with a common prefix, or raise the bucket's `siblings-max`")
+            }
+            Self::TooMuchExpired => {
+                Some("delete the key, or run `chinwag cluster status` to find the replica")
             }
             Self::TooLarge { .. } => Some("divide the data among several keys"),
             Self::NotAnInteger | Self::Overflow => None,

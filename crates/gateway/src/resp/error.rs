@@ -158,7 +158,7 @@ impl From<TypedError> for CommandError {
             TypedError::WrongType { .. } => Self::wrong_type(),
             TypedError::NotAnInteger => Self::invalid("value is not an integer or out of range"),
             TypedError::Overflow => Self::invalid("increment or decrement would overflow"),
-            TypedError::TooManyElements { .. } | TypedError::TooLarge { .. } => {
+            TypedError::TooManyElements { .. } | TypedError::TooMuchExpired | TypedError::TooLarge { .. } => {
                 Self::invalid(error).with_hint(error.hint())
             }
         }

@@ -40,6 +40,8 @@ pub(crate) struct KnownMember {
     pub(crate) info: MemberInfo,
     /// The member was loaded from disk, and nothing has been heard of it since this node started.
     pub(crate) is_unconfirmed: bool,
+    /// When the member stopped being alive or suspect, as far as this node knows.
+    down_since: Option<Instant>,
     /// Another live member has the same address, so one node's response could be counted for both.
     is_shadowed: bool,
     /// The feature level of the version that the member announces.
@@ -161,11 +163,17 @@ impl ClusterView {
             };
             let is_shadowed = member.id() != membership.id()
                 && live_at.get(&record.address).is_some_and(|&live| live > usize::from(member.is_live()));
+            let unchanged = self.members.get(&member.id()).filter(|known| {
+                (known.info.generation, known.info.incarnation) == (info.generation, info.incarnation)
+            });
+            let down_since = (!member.is_live())
+                .then(|| unchanged.and_then(|known| known.down_since).unwrap_or_else(Instant::now));
             members.insert(
                 member.id(),
                 KnownMember {
                     info,
                     is_unconfirmed: member.is_restored(),
+                    down_since,
                     is_shadowed,
                     feature_level: FeatureLevel::of_version(&record.version),
                     record,
@@ -330,6 +338,12 @@ impl ClusterView {
         self.configuration.epoch_tag(group)
     }
 
+    /// Returns the time since a primary of `group` last went down, among the primaries that are still down.
+    pub(crate) fn outage_duration(&self, group: ReplicaGroup) -> Option<Duration> {
+        let starts = self.primaries(group).filter_map(|node| self.members.get(&node)?.down_since);
+        starts.max().map(|start| start.elapsed())
+    }
+
     /// Returns the primaries of `group` in preference order. During a move they include both the old and the
     /// new primaries. Removed members are excluded.
     pub(crate) fn primaries(&self, group: ReplicaGroup) -> impl Iterator<Item = NodeId> {
@@ -463,6 +477,7 @@ pub(crate) mod tests {
                 refuses_writes: None,
             },
             is_unconfirmed: false,
+            down_since: None,
             is_shadowed: false,
             feature_level: FeatureLevel::Current,
             record: record("any", 1, 1),

@@ -156,6 +156,7 @@ impl Coordinator {
         };
         let now_ms = self.context.cluster_time.now_ms();
         let now_ms = session.as_ref().map_or(now_ms, |session| session.state.read_time_ms(now_ms));
+        let outage = self.peers.view().outage_duration(location.group);
         let mut replies = None;
         let stored = self.replica.put_typed(location, now_ms, |key, state| {
             let inherited = self.stored_dependencies(state);
@@ -166,6 +167,9 @@ impl Coordinator {
                     session.inherit(inherited);
                 }
                 self.check_token_growth(session)?;
+            }
+            if let Some(outage) = outage {
+                key.drop_lifetimes_of_outage(outage);
             }
             let results = typed::apply(key, &location.bucket, operations);
             replies = wants_replies.then_some(results);

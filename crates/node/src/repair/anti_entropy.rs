@@ -159,6 +159,7 @@ pub(crate) async fn repair(
             report.failed.push(RepairFailure { member, partitions, reason: error.to_string() });
         }
     }
+    reclamation::reclaim_expired(repair).await;
     purge_tombstones(repair).await;
     Ok(report)
 }
@@ -400,9 +401,8 @@ async fn exchange_group(
 }
 
 /// Tombstone garbage collection: purges the tombstones that all primaries have seen, and the keys whose
-/// expiry all primaries confirm.
+/// expiry all primaries have confirmed.
 async fn purge_tombstones(repair: &RepairService) {
-    reclamation::reclaim_expired(repair).await;
     for group in repair.store.groups_with_tombstones(reclamation::horizon_ms(repair)) {
         let Some(others) = repair.other_primary_generations(group) else { continue };
         if let Err(error) = purge_group(repair, group, &others).await {

@@ -1,6 +1,9 @@
 //! Reclamation of expired versions: asks every primary of a key to confirm the expiry, and then removes the
 //! versions from the local replica. Anti-entropy spreads the removal. The store decides what has expired.
 
+use std::sync::Arc;
+use std::time::Duration;
+
 use chinwag_membership::NodeId;
 use chinwag_merkle::ReplicaGroup;
 use chinwag_safety::without_rule;
@@ -9,7 +12,7 @@ use chinwag_topology::EpochTag;
 use futures_util::future::try_join_all;
 use futures_util::stream::{self, StreamExt};
 use tokio::time::error::Elapsed;
-use tokio::time::{Instant, timeout};
+use tokio::time::{Instant, sleep, timeout};
 
 use super::anti_entropy::CONCURRENT_EXCHANGES_MAX;
 use super::{RepairService, subtotals};
@@ -18,6 +21,9 @@ use crate::cluster::wire::{PeerResponse, ReclamationQuery};
 use crate::cluster::{PEER_TIMEOUT, RpcError};
 use crate::cluster_time::DISAGREEMENT_MAX_MS;
 use crate::foreground_load::KEYS_PER_STEP;
+
+/// The pause between two rounds. A key that is created again and again grows until the next round.
+const INTERVAL: Duration = Duration::from_secs(3);
 
 /// The reason why the space of a replica group was not reclaimed. A later round tries again.
 #[derive(Debug, thiserror::Error)]
@@ -30,6 +36,17 @@ pub(super) enum ReclamationError {
     Rpc(#[from] RpcError),
     #[error("request timed out")]
     TimedOut(#[from] Elapsed),
+}
+
+/// Reclaims expired versions until the node stops.
+pub(crate) async fn run(repair: Arc<RepairService>) {
+    let reclaiming = async {
+        loop {
+            sleep(INTERVAL).await;
+            reclaim_expired(&repair).await;
+        }
+    };
+    repair.context.run_until_cancelled(reclaiming).await;
 }
 
 /// Returns the latest expiry time that has passed on every node, or 0 if this node's time is not reliable.

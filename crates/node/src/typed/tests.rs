@@ -1,10 +1,12 @@
 //! Tests of the replies, conditions and limits of typed operations.
 
+use std::convert::Infallible;
+use std::sync::Arc;
 use std::time::Duration;
 
 use ExpiryCondition::{Earlier, Expiring, Later, Persistent};
 use TypedReply::{Integer, Previous};
-use chinwag_storage::KeyState;
+use chinwag_storage::{BucketId, KeyState, MemoryEngine, Store, StoreKey, StoreOptions, TreeKey};
 
 use super::*;
 use crate::buckets::BucketKind;
@@ -136,4 +138,22 @@ fn the_buckets_ttl_applies_to_new_keys_and_to_assigned_strings() {
             (TypedOp::Read, Ok(string("reset", 2000))),
         ],
     );
+}
+
+#[test]
+fn expired_entries_that_are_never_reclaimed_are_bounded() {
+    let store =
+        Store::open(Arc::new(MemoryEngine::new()), &StoreOptions::new(TreeKey::new([0; 16]), 1, 1)).unwrap();
+    let bucket = Bucket { ttl: Some(Duration::from_millis(1)), ..bucket() };
+    let mut replies = Vec::new();
+    for number in 1..=5_u8 {
+        let operation = TypedOp::SetFields(vec![(vec![number].into(), vec![0; 1 << 20].into())]);
+        let written =
+            store.put_typed(&StoreKey::new(BucketId::DEFAULT, 0, "key"), number.into(), |key, _| {
+                replies.extend(apply(key, &bucket, vec![operation]));
+                Ok::<_, Infallible>(Bytes::new())
+            });
+        drop(written.unwrap());
+    }
+    assert_eq!(replies[3..], [Ok(Integer(1)), Err(TypedError::TooMuchExpired)]);
 }

@@ -25,6 +25,11 @@ impl ScriptedCluster {
         self.client(coordinator).bucket("bucket")
     }
 
+    /// The number of elements in the only key that `node` stores.
+    fn stored_elements(&self, node: char) -> usize {
+        self.node(node).store().scan(None, 1).unwrap().states[0].1.siblings().len()
+    }
+
     async fn local_value(&self, node: char, key: &'static str) -> Option<TypedValue> {
         self.typed(node).get(key).local(true).await.unwrap().into_value()
     }
@@ -221,13 +226,44 @@ async fn a_hash_of_counters_does_not_grow_with_clean_restarts() {
         let replies = cluster.typed('a').apply("hash", increments).await.unwrap().replies;
         assert_eq!(replies, vec![Ok(TypedReply::Integer(round)); FIELDS.into()]);
         cluster.partition_only("", "").await;
-        let (_, state) = cluster.node('a').store().scan(None, 1).unwrap().states.remove(0);
         assert_eq!(
-            state.siblings().len(),
+            cluster.stored_elements('a'),
             2 * usize::from(FIELDS),
             "one entry and one subtotal for each field"
         );
         cluster.nodes.stop("a").await.unwrap();
         cluster.start("a").await;
     }
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_key_that_is_recreated_during_outages_stays_bounded_and_keeps_a_missed_extension() {
+    let cluster = ScriptedCluster::with_typed_bucket(false).await;
+    let [a, b] = ['a', 'b'].map(|node| cluster.typed(node).consistency(One));
+    let create = async |by, ttl| {
+        let operations =
+            [TypedOp::Increment { field: None, by }, TypedOp::Expire(Expiry::After(ttl), Vec::new())];
+        a.apply("key", operations).await.unwrap();
+        sleep(Duration::from_secs(1)).await;
+    };
+    let recreate = async |times| {
+        for _ in 0..times {
+            create(1, Duration::from_millis(500)).await;
+        }
+        cluster.stored_elements('a')
+    };
+    cluster.partition("c", ALL);
+    assert_eq!(recreate(100).await, recreate(200).await);
+
+    // The extended lifetime is neither among the oldest nor among the newest.
+    create(100, TTL).await;
+    cluster.partition("b", ALL);
+    assert!(b.expire("key", Expiry::Never).await.unwrap());
+    sleep(TTL).await;
+    assert_eq!(recreate(100).await, recreate(200).await);
+
+    cluster.partition_only("", "").await;
+    assert_eq!(a.consistency(All).increment("key", 0).await.unwrap(), 100);
+    cluster.partition_only("", "").await;
+    assert_eq!(cluster.stored_elements('a'), 3, "an entry, its subtotal and its expiry");
 }

@@ -1,7 +1,8 @@
 //! The value of a typed key at one time, and the changes that one write makes to it.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::mem;
+use std::time::Duration;
 
 use bytes::Bytes;
 use chinwag_safety::without_rule;
@@ -11,10 +12,14 @@ use super::lifetime::{NEVER, REPLACED, TimedVersion, finite};
 use super::{Element, EntryName, ExpiryChange, LifetimeId};
 use crate::version::{Actor, Content, Dot, DotSet, KeyState, NewVersion};
 
-/// While expired lifetimes cannot be reclaimed, a key keeps this many of the oldest, and as many of the newest.
-const EXPIRED_LIFETIMES_KEPT: usize = 32;
-/// The size of the names and values at which a key keeps no further expired lifetime, at each of those two ends.
-const EXPIRED_BYTES_KEPT: usize = 256 << 10;
+/// During an outage, a key keeps its newest expired lifetimes until they reach this size. That is about 40 lifetimes
+/// of a counter.
+const NEWEST_EXPIRED_BYTES: usize = 8 << 10;
+/// During an outage, a key keeps each lifetime for this long after its expiry. The failure detector needs less time
+/// to notice that a further replica has become unreachable.
+const OUTAGE_GRACE_MS: u64 = 30_000;
+/// An upper bound on the stored size of an entry's metadata, together with a subtotal and a change of expiry.
+const EXPIRED_OVERHEAD_BYTES: usize = 200;
 
 /// The value of a typed key, as a map from [`EntryName`] to bytes. A string has one entry, and the members of
 /// a set have empty values.
@@ -57,10 +62,6 @@ struct EntryVersion {
 }
 
 impl EntryVersion {
-    fn is_affected_by(&self, change: &ExpiryChange) -> bool {
-        self.lifetime.is_some_and(|lifetime| change.applies_to(lifetime, self.written_ms))
-    }
-
     /// The value to which increments are added; `None` if the version is not a counter.
     fn start(&self) -> Option<i64> {
         self.value.as_deref().map_or(Some(0), parse_integer)
@@ -224,6 +225,50 @@ impl TypedKey {
         );
     }
 
+    /// The approximate size in bytes of the expired entries that the key still stores.
+    #[must_use]
+    pub fn expired_bytes(&self) -> usize {
+        self.expired_versions().map(|(_, bytes)| bytes).sum()
+    }
+
+    /// Bounds the size of a key that expires and is created again many times while replicas are down, so that
+    /// nothing can be reclaimed. `outage` is the time since the last of those replicas went down.
+    ///
+    /// A replica can extend only a lifetime that it has received. This method therefore drops only lifetimes that
+    /// began during the outage. It keeps the newest of them, which a reachable replica may have extended.
+    pub fn drop_lifetimes_of_outage(&mut self, outage: Duration) {
+        let outage_start_ms = self.now_ms.saturating_sub(outage.as_millis().try_into().unwrap_or(u64::MAX));
+        // The entries of a lifetime share their expiry time, and so do the versions that lost against them.
+        let mut start_and_bytes_by_end = BTreeMap::new();
+        for (version, bytes) in self.expired_versions() {
+            let (start_ms, total) = start_and_bytes_by_end.entry(version.end_ms).or_insert((NEVER, 0));
+            *start_ms = version.written_ms.min(*start_ms);
+            *total += bytes;
+        }
+        let mut newer_bytes = 0;
+        let mut dropped_ends_ms = BTreeSet::new();
+        for (end_ms, (start_ms, bytes)) in start_and_bytes_by_end.into_iter().rev() {
+            let is_recent = newer_bytes < NEWEST_EXPIRED_BYTES || self.now_ms - end_ms < OUTAGE_GRACE_MS;
+            if start_ms > outage_start_ms && !is_recent {
+                dropped_ends_ms.insert(end_ms);
+            }
+            newer_bytes += bytes;
+        }
+        for versions in self.expired.values_mut() {
+            versions.retain(|version| !dropped_ends_ms.contains(&version.end_ms));
+        }
+    }
+
+    /// Each expired version with its approximate size in bytes.
+    fn expired_versions(&self) -> impl Iterator<Item = (&EntryVersion, usize)> {
+        self.expired.iter().flat_map(|(name, versions)| {
+            let base_bytes = EXPIRED_OVERHEAD_BYTES + name.bytes().len();
+            versions
+                .iter()
+                .map(move |version| (version, base_bytes + version.value.as_ref().map_or(0, Bytes::len)))
+        })
+    }
+
     fn new_version(&self, value: Option<Bytes>) -> EntryVersion {
         EntryVersion { lifetime: self.lifetime, written_ms: self.now_ms, value, ..EntryVersion::default() }
     }
@@ -244,7 +289,7 @@ impl TypedKey {
     ) -> DotSet {
         let now_ms = self.now_ms;
         self.drop_losers();
-        self.limit_expired();
+        without_rule!(WriteKeepsExpired, self.expired.clear());
         let (mut kept, elements) = self.into_elements(first, is_own);
         kept.sort_unstable();
         state.retain(|sibling| kept.binary_search(&sibling.dot).is_ok());
@@ -274,26 +319,6 @@ impl TypedKey {
         }
     }
 
-    /// Bounds the size of a key that expires and is created again many times while a replica is unreachable.
-    ///
-    /// A replica can extend only a lifetime that it has received. Earlier lifetimes were reclaimed before the
-    /// outage, so the unreachable replica knows only the oldest. A replica that lags briefly knows the newest.
-    fn limit_expired(&mut self) {
-        without_rule!(WriteKeepsExpired, self.expired.clear());
-        let mut bytes_by_end = BTreeMap::<u64, usize>::new();
-        for (name, versions) in &self.expired {
-            for version in versions {
-                *bytes_by_end.entry(version.end_ms).or_default() +=
-                    name.bytes().len() + version.value.as_ref().map_or(0, Bytes::len);
-            }
-        }
-        let kept: Vec<u64> =
-            within_limits(bytes_by_end.iter()).chain(within_limits(bytes_by_end.iter().rev())).collect();
-        for versions in self.expired.values_mut() {
-            versions.retain(|version| kept.contains(&version.end_ms));
-        }
-    }
-
     /// Returns this write's changes of expiry: one for each stored lifetime that has a live entry.
     fn new_changes(&self) -> impl Iterator<Item = ExpiryChange> {
         let mut write_times_ms = BTreeMap::new();
@@ -313,21 +338,25 @@ impl TypedKey {
         })
     }
 
-    /// True if a stored change of expiry still determines when some entry expires.
-    fn needs_change(&self, change: &ExpiryChange) -> bool {
-        let affects = |entries: &Entries| entries.values().flatten().any(|it| it.is_affected_by(change));
-        if change.expires_at_ms.is_some_and(|time_ms| time_ms <= self.now_ms) {
-            affects(&self.expired)
-        } else {
-            !self.has_new_expiry && affects(&self.entries)
-        }
+    /// The dots of the stored changes of expiry that still determine when some entry expires.
+    fn remaining_changes(&self) -> Vec<Dot> {
+        let [live, expired] = [&self.entries, &self.expired].map(|entries| {
+            BTreeSet::from_iter(entries.values().flatten().filter_map(|version| version.lifetime))
+        });
+        let is_needed = |change: &ExpiryChange| {
+            if change.expires_at_ms.is_some_and(|time_ms| time_ms <= self.now_ms) {
+                expired.contains(&change.lifetime)
+            } else {
+                !self.has_new_expiry && live.contains(&change.lifetime)
+            }
+        };
+        self.changes.iter().filter(|(_, change)| is_needed(change)).map(|&(dot, _)| dot).collect()
     }
 
     /// Returns the dots of the stored elements that remain, and the new elements in order of their dots.
     fn into_elements(self, first: Dot, is_own: impl Fn(Actor) -> bool) -> (Vec<Dot>, Vec<Element>) {
         let mut new: Vec<_> = self.new_changes().map(Element::Expiry).collect();
-        let needed_changes = self.changes.iter().filter(|(_, change)| self.needs_change(change));
-        let mut kept: Vec<_> = needed_changes.map(|&(dot, _)| dot).collect();
+        let mut kept = self.remaining_changes();
         let expires_at_ms = self.expires_at_ms;
         without_rule!(EntryHasOwnExpiry, let expires_at_ms = None);
         for (name, versions) in self.entries.into_iter().chain(self.expired) {
@@ -352,15 +381,6 @@ impl TypedKey {
         }
         (kept, new)
     }
-}
-
-/// Takes the expiry times and sizes of expired lifetimes, and returns the times of the first few.
-fn within_limits<'a>(lifetimes: impl Iterator<Item = (&'a u64, &'a usize)>) -> impl Iterator<Item = u64> {
-    lifetimes.take(EXPIRED_LIFETIMES_KEPT).scan(0, |total_bytes, (&end_ms, bytes)| {
-        let has_space = *total_bytes < EXPIRED_BYTES_KEPT;
-        *total_bytes += bytes;
-        has_space.then_some(end_ms)
-    })
 }
 
 /// The value of an entry with these concurrent versions.

@@ -7,7 +7,7 @@
 //! The rules read no clock, so replicas with the same state compute the same times. A time that has passed only
 //! hides a version: another replica may hold a change that extends the version's lifetime.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::ops::RangeInclusive;
 
 use chinwag_safety::without_rule;
@@ -30,6 +30,7 @@ pub struct LifetimeId(#[serde(with = "postcard::fixint::le")] pub(crate) u64);
 impl LifetimeId {
     /// The id of the lifetime that begins with the write whose first dot is `dot`.
     pub(super) fn beginning_at(dot: Dot) -> Self {
+        without_rule!(ExpiryNamesLifetime, return Self(0));
         Self(xxh3_64_with_seed(&dot.seq.to_le_bytes(), dot.actor.0))
     }
 }
@@ -49,7 +50,6 @@ pub struct ExpiryChange {
 impl ExpiryChange {
     /// True if the change affects an entry that was written in `lifetime` at `written_ms`.
     pub(super) fn applies_to(&self, lifetime: LifetimeId, written_ms: u64) -> bool {
-        without_rule!(ExpiryNamesLifetime, let lifetime = self.lifetime);
         lifetime == self.lifetime && self.write_times_ms().contains(&written_ms)
     }
 
@@ -103,22 +103,17 @@ impl KeyState {
     /// Returns a copy without the versions `dots`, and without the subtotals and expiry changes that affect none
     /// of the remaining entries.
     pub(crate) fn without_versions(&self, dots: &DotSet) -> Self {
-        let mut state = self.filtered(|sibling| !dots.contains(sibling.dot));
-        let unused: DotSet =
-            state.siblings.iter().filter(|it| state.is_unused(it)).map(|it| it.dot).collect();
-        state.retain(|sibling| !unused.contains(sibling.dot));
-        state
-    }
-
-    fn is_unused(&self, sibling: &StoredSibling) -> bool {
-        match sibling.element() {
-            Some(Element::Subtotal { base, .. }) => !self.has(*base),
-            Some(Element::Expiry(change)) => !self.siblings.iter().any(|other| {
-                matches!(other.element(), Some(&Element::Entry { lifetime, .. })
-                    if change.applies_to(lifetime, other.written.millis()))
-            }),
-            Some(Element::Entry { .. }) | None => false,
-        }
+        let remaining = self.filtered(|sibling| !dots.contains(sibling.dot));
+        let lifetime_of = |sibling: &StoredSibling| match sibling.element()? {
+            Element::Entry { lifetime, .. } => Some(*lifetime),
+            Element::Subtotal { .. } | Element::Expiry(_) => None,
+        };
+        let lifetimes: BTreeSet<_> = remaining.siblings.iter().filter_map(lifetime_of).collect();
+        remaining.filtered(|sibling| match sibling.element() {
+            Some(Element::Subtotal { base, .. }) => remaining.has(*base),
+            Some(Element::Expiry(change)) => lifetimes.contains(&change.lifetime),
+            Some(Element::Entry { .. }) | None => true,
+        })
     }
 
     pub(super) fn expiry_changes(&self) -> impl Iterator<Item = (Dot, ExpiryChange)> {
@@ -131,12 +126,16 @@ impl KeyState {
     /// The siblings that hold a value or an entry. An entry expires at the latest time among the changes that
     /// apply to it, or else at its own time.
     pub(super) fn timed_versions(&self) -> SmallVec<[TimedVersion<'_>; 2]> {
-        let changes: SmallVec<[_; 2]> = self.expiry_changes().map(|(_, change)| change).collect();
+        let mut changes: SmallVec<[_; 2]> = self.expiry_changes().map(|(_, change)| change).collect();
+        changes.sort_unstable_by_key(|change| change.lifetime);
+        let changes_of = |lifetime| {
+            let first = changes.partition_point(|change| change.lifetime < lifetime);
+            changes[first..].iter().take_while(move |change| change.lifetime == lifetime)
+        };
         let mut versions = SmallVec::new();
         for sibling in self.siblings.iter().filter(|sibling| sibling.content != Content::Tombstone) {
             let changed_ms = match sibling.element() {
-                Some(&Element::Entry { lifetime, .. }) => changes
-                    .iter()
+                Some(&Element::Entry { lifetime, .. }) => changes_of(lifetime)
                     .filter(|change| change.applies_to(lifetime, sibling.written.millis()))
                     .map(|change| change.expires_at_ms.unwrap_or(NEVER))
                     .max(),

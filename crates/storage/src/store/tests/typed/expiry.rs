@@ -11,12 +11,8 @@ fn a_member_expires_with_its_set() {
 
 #[test]
 fn the_expiry_of_a_new_set_does_not_revive_members_of_an_expired_one() {
-    assert_needs(SafetyRule::ExpiryNamesLifetime, &["z"], || {
-        merged(
-            &[Add("x"), Expire(Some(10))],
-            &[(5, B, Add("y")), (20, A, Add("z")), (21, A, Expire(Some(40)))],
-        )
-    });
+    let apart = [(5, B, Add("y")), (6, A, Delete), (20, A, Add("z")), (21, A, Expire(Some(40)))];
+    assert_needs(SafetyRule::ExpiryNamesLifetime, &["z"], || merged(&[Add("x"), Expire(Some(10))], &apart));
 }
 
 #[test]
@@ -111,22 +107,12 @@ fn a_replica_that_missed_an_extension_reclaims_nothing() {
 }
 
 #[test]
-fn a_key_that_is_recreated_during_an_outage_stays_bounded_and_keeps_the_missed_extension() {
+fn expired_lifetimes_of_a_live_key_are_reclaimed() {
     let mut replicas = Replicas::after(&[Increment(100), Expire(Some(10))]);
-    replicas.run(C, Expire(None));
-    let [early, late] = [100, 400].map(|lifetimes| {
-        for _ in 0..lifetimes {
-            replicas.now_ms += 10;
-            replicas.run(A, Increment(1));
-            replicas.run(A, Expire(Some(replicas.now_ms + 5)));
-            replicas.purge(A);
-        }
-        replicas.state(A).siblings().len()
-    });
-    assert_eq!(early, late);
-    replicas.now_ms += 10;
-    replicas.converge();
+    replicas.now_ms = 20;
+    replicas.run(A, Increment(1));
     replicas.purge(A);
-    assert_eq!(replicas.value(A), ["100"]);
-    assert_eq!(replicas.state(A).siblings().len(), 3, "an entry, its subtotal and its expiry");
+    replicas.converge();
+    assert_eq!(replicas.value(B), ["1"]);
+    assert_eq!(replicas.state(B).siblings().len(), 2, "an entry and its subtotal");
 }
