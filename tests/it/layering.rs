@@ -131,7 +131,7 @@ const LAB_LAYERS: &[&[&str]] = &[
     &["final_reads"],
     &["in_process", "runner", "stores"],
     &["experiment"],
-    &["probe", "shrink", "trial"],
+    &["probe", "shrink", "swarm", "trial"],
 ];
 
 #[test]

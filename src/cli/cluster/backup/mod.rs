@@ -117,7 +117,7 @@ impl ClusterBackupCommand {
         warn_of_gaps(&manifest);
         ensure_complete(
             &manifest,
-            "start any nodes that are down, shrink any key that is named above, and run the backup again",
+            "start any nodes that are down, and run the backup again",
         )?;
         Ok(Exit::Success)
     }
