@@ -108,9 +108,8 @@ impl NodeService {
             }),
             PeerRequest::VoteWatermark { member, storage_id, at_startup, watermark } => {
                 self.spawn_handler(reply(), async move |node| {
-                    PeerResponse::RolledBack(
-                        node.topology.handle_watermark(member, storage_id, at_startup, watermark),
-                    )
+                    let is_behind = node.topology.handle_watermark(member, storage_id, at_startup, watermark);
+                    PeerResponse::RolledBack(is_behind)
                 })
             }
             PeerRequest::AccessPolicy { member, message } => {

@@ -115,10 +115,7 @@ impl ClusterBackupCommand {
             self.write_file().await?
         };
         warn_of_gaps(&manifest);
-        ensure_complete(
-            &manifest,
-            "start any nodes that are down, and run the backup again",
-        )?;
+        ensure_complete(&manifest, "start any nodes that are down, and run the backup again")?;
         Ok(Exit::Success)
     }
 
