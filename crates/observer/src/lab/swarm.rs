@@ -34,8 +34,6 @@ use faults::FaultInjector;
 use plan::SwarmPlan;
 pub use plan::{SwarmFault, SwarmFeature};
 
-/// The number of cases of each enabled feature.
-const CASES_PER_FEATURE: usize = 8;
 /// How long a cluster without faults may take to reach a state.
 const RECOVERY_TIMEOUT: Duration = Duration::from_mins(5);
 
@@ -99,7 +97,7 @@ async fn run(cluster: &mut Cluster, state: &SwarmState, mut rng: StdRng) -> Resu
     create_buckets(cluster, &state.plan).await?;
     let mut cases = Vec::new();
     for &feature in &state.plan.features {
-        for number in 0..CASES_PER_FEATURE {
+        for number in 0..features::case_count(feature) {
             cases.push(Box::pin(Case::new(state, feature, number, StdRng::from_rng(&mut rng)).run()));
         }
     }

@@ -21,6 +21,17 @@ const SHORT_TTL: Duration = Duration::from_secs(12);
 /// A TTL that outlasts the run and a correction of all clocks, but is shorter than the skew of one clock.
 const LONG_TTL: Duration = Duration::from_mins(55);
 
+/// The number of cases of an enabled feature.
+pub(super) const fn case_count(feature: SwarmFeature) -> usize {
+    match feature {
+        // A replica misses an extension only if a fault begins between two particular requests.
+        SwarmFeature::TtlChanges => 48,
+        // These cases read all partitions, and take most of a run's CPU time.
+        SwarmFeature::Backups | SwarmFeature::Administration => 4,
+        _ => 8,
+    }
+}
+
 pub(super) async fn run(feature: SwarmFeature, case: &mut Case<'_>) -> CaseResult {
     match feature {
         SwarmFeature::Siblings => collections::grow(case, CollectionType::Siblings).await,
