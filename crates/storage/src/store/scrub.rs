@@ -123,7 +123,7 @@ impl StoreState {
                         for sibling in state.siblings() {
                             scan.stored_dots.insert(sibling.dot);
                         }
-                        self.tombstones.update(group, &key, Some(&state), Some(&state));
+                        self.tombstones.record_scanned(group, &key, &state);
                     }
                     Err(error) => scan.corrupt.push((raw_key, error)),
                 }

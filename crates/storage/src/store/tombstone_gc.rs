@@ -219,6 +219,13 @@ impl TombstoneIndex {
         }
     }
 
+    /// Adds a key whose record was found by a scan. A confirmation of the key's expiry stays valid.
+    pub(super) fn record_scanned(&mut self, group: ReplicaGroup, key: &StoreKey, state: &KeyState) {
+        if self.0.get(&group).is_none_or(|tombstones| !tombstones.keys.contains(key)) {
+            self.update(group, key, Some(state), Some(state));
+        }
+    }
+
     /// Up to `limit` keys of `group` that follow `after`, and of which a version has expired by `now_ms`.
     pub(super) fn expired_keys(
         &mut self,
