@@ -121,7 +121,7 @@ chinwag_protocol::describe_metrics! {
     STORAGE_KEYS = Gauge("chinwag_storage_keys", []),
         "Keys stored on this node, including tombstones.";
     STORAGE_TOMBSTONES = Gauge("chinwag_storage_tombstones", []),
-        "Tombstones that are kept until all replicas are known to have seen the delete.";
+        "Deleted or expired keys that are kept until all replicas have confirmed the delete or expiry.";
     STORAGE_TOMBSTONES_PURGED = Counter("chinwag_storage_tombstones_purged_total", []),
         "Tombstones purged after all replicas had seen the delete.";
     STORAGE_BAD_RECORDS = Counter("chinwag_storage_bad_records_total", []),
