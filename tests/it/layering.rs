@@ -94,7 +94,8 @@ fn node_module_dependencies_match_the_architecture() {
     let mut used = BTreeSet::new();
     for path in files(&root).iter().filter(|path| path.extension().is_some_and(|it| it == "rs")) {
         let part = path.strip_prefix(&root).unwrap().iter().next().unwrap().to_str().unwrap();
-        if ["node", "node.rs", "lib.rs"].contains(&part) {
+        let part = part.trim_end_matches(".rs");
+        if ["node", "lib"].contains(&part) {
             continue;
         }
         let allowed = NODE_MODULE_DEPENDENCIES
