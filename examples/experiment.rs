@@ -6,7 +6,7 @@
 #![expect(clippy::print_stdout, reason = "the example prints its results")]
 
 use anyhow::{Result, ensure};
-use chinwag_observer::metrics::{MetricsSettings, measure};
+use chinwag_history::metrics::{MetricsSettings, measure};
 use chinwag_observer::spec::ExperimentFile;
 
 const SEED: u64 = 1;

@@ -13,11 +13,11 @@ use std::time::Duration;
 
 use anyhow::{Context, Result, ensure};
 use chinwag_client::TIMEOUT_DEFAULT;
-use chinwag_observer::compact::CompactHistory;
-use chinwag_observer::history::{
+use chinwag_history::compact::CompactHistory;
+use chinwag_history::history::{
     ConsistencyLevel, DataModel, History, HistoryHeader, Operation, OperationKind,
 };
-use chinwag_observer::lab::{RegisterClient, Target};
+use chinwag_observer::experiment::{RegisterClient, Target};
 use chinwag_observer::registers::LinearizabilityResult;
 use rand::rngs::StdRng;
 use rand::seq::IndexedRandom;

@@ -1,7 +1,9 @@
 //! `chinwag adapter`: tools for the authors of store adapters.
 
-use chinwag_observer::history::ConsistencyLevel;
-use chinwag_observer::lab::{ConformanceResult, ConformanceVerdict, ExperimentError, ExternalStoreError};
+use chinwag_history::history::ConsistencyLevel;
+use chinwag_observer::experiment::{
+    ConformanceResult, ConformanceVerdict, ExperimentError, ExternalStoreError,
+};
 use serde_json::json;
 
 use super::experiment::external_target::{ExternalTarget, LoadedStore, ParseTargetError};

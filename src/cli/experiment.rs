@@ -36,12 +36,12 @@ use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
+use chinwag_history::metrics::{MetricsSettings, measure};
 use chinwag_node::runtime::SystemClock;
-use chinwag_observer::failure_detection::FailureDetectorStats;
-use chinwag_observer::lab::{
+use chinwag_observer::experiment::{
     Experiment, ExperimentError, ExperimentResults, ExternalStoreError, HistoryStorage, SystemUnderTest,
 };
-use chinwag_observer::metrics::{MetricsSettings, measure};
+use chinwag_observer::failure_detection::FailureDetectorStats;
 use chinwag_observer::spec::{InvalidSetting, SpecError};
 use chinwag_observer::summary::{RepairTotals, RunDetails, RunSummary};
 use chinwag_observer::table::table;

@@ -4,7 +4,7 @@ use std::fs::{self, File};
 use std::io::BufReader;
 use std::process::Command;
 
-use chinwag_observer::history::{History, OperationOutcome};
+use chinwag_history::history::{History, OperationOutcome};
 use futures_util::future::join_all;
 use rustix::process::{Pid, Signal, kill_process};
 use serde_json::{Value, json};

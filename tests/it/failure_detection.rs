@@ -6,8 +6,8 @@ use std::path::Path;
 use std::time::Duration;
 
 use chinwag_fuzz_net::Scenario;
-use chinwag_observer::history::{ConsistencyLevel, Operation, OperationKind, OperationOutcome};
-use chinwag_observer::lab::{ClusterPlan, ClusterShape, Experiment, ExperimentResults};
+use chinwag_history::history::{ConsistencyLevel, Operation, OperationKind, OperationOutcome};
+use chinwag_observer::experiment::{ClusterPlan, ClusterShape, Experiment, ExperimentResults};
 use chinwag_observer::workload::{Workload, WorkloadKeys};
 
 /// Runs a bundled scenario on twenty nodes under a light load.

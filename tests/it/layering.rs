@@ -1,5 +1,5 @@
 //! Checks the dependencies between the crates, and between the modules of the node crate, against
-//! ARCHITECTURE.md, and checks that the modules of the lab form layers.
+//! ARCHITECTURE.md, and checks that the modules of experiments form layers.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::Path;
@@ -8,7 +8,7 @@ use crate::documentation::files;
 
 /// The allowed dependencies, as (crate, crates that it may depend on).
 const CRATE_DEPENDENCIES: &[(&str, &[&str])] = &[
-    ("chinwag", &["gateway", "lab", "observer", "load", "node", "client", "protocol", "fuzz-net"]),
+    ("chinwag", &["gateway", "lab", "observer", "history", "load", "node", "client", "protocol", "fuzz-net"]),
     ("lab", &["observer", "node", "client", "protocol", "consensus", "fuzz-net"]),
     ("observer", &["history", "node", "client", "protocol", "fuzz-net", "safety"]),
     ("gateway", &["client", "protocol"]),
@@ -118,9 +118,9 @@ fn node_module_dependencies_match_the_architecture() {
     assert_eq!(used, declared.collect(), "nothing is drawn that is not so");
 }
 
-/// The modules of the observer's lab, from the lowest layer to the highest. A module may use only the modules
+/// The modules of `observer::experiment`, from the lowest layer to the highest. A module may use only the modules
 /// of lower layers.
-const LAB_LAYERS: &[&[&str]] = &[
+const EXPERIMENT_LAYERS: &[&[&str]] = &[
     &["disks", "error", "live_stats", "placement", "regions", "time"],
     &["divergence", "events", "tracing"],
     &["recorder", "testbed"],
@@ -131,14 +131,14 @@ const LAB_LAYERS: &[&[&str]] = &[
     &["driver", "validation"],
     &["final_reads"],
     &["in_process", "runner", "stores"],
-    &["experiment"],
+    &["launch"],
     &["probe", "shrink", "swarm", "trial"],
 ];
 
 #[test]
-fn lab_modules_use_only_lower_layers() {
-    let root = Path::new(env!("CARGO_MANIFEST_DIR")).join("crates/observer/src/lab");
-    let layer_of = |module: &str| LAB_LAYERS.iter().position(|layer| layer.contains(&module));
+fn experiment_modules_use_only_lower_layers() {
+    let root = Path::new(env!("CARGO_MANIFEST_DIR")).join("crates/observer/src/experiment");
+    let layer_of = |module: &str| EXPERIMENT_LAYERS.iter().position(|layer| layer.contains(&module));
     for path in files(&root).iter().filter(|path| path.extension().is_some_and(|it| it == "rs")) {
         let stem = path.strip_prefix(&root).unwrap().with_extension("");
         let parts: Vec<&str> = stem.iter().map(|part| part.to_str().unwrap()).collect();
@@ -146,9 +146,9 @@ fn lab_modules_use_only_lower_layers() {
             continue;
         }
         let layer = layer_of(parts[0]).unwrap_or_else(|| panic!("{} has no layer", path.display()));
-        let path_to_lab = "super::".repeat(parts.len());
-        let text = std::fs::read_to_string(path).unwrap().replace(&path_to_lab, "crate::lab::");
-        for rest in text.split("crate::lab::").skip(1) {
+        let path_to_root = "super::".repeat(parts.len());
+        let text = std::fs::read_to_string(path).unwrap().replace(&path_to_root, "crate::experiment::");
+        for rest in text.split("crate::experiment::").skip(1) {
             let name = rest.split(|c: char| !c.is_alphanumeric() && c != '_').next().unwrap_or_default();
             // A unit test module imports its parent with `super::*`.
             if !rest.starts_with('*') && name != parts[0] {
@@ -188,5 +188,5 @@ fn only_the_simulated_testbed_refers_to_seeded_handshakes() {
             users.extend(code.contains("pinned::").then(|| path.strip_prefix(root).unwrap().to_owned()));
         }
     }
-    assert_eq!(users, [Path::new("crates/observer/src/lab/testbed.rs")]);
+    assert_eq!(users, [Path::new("crates/observer/src/experiment/testbed.rs")]);
 }

@@ -20,8 +20,14 @@ use std::time::Duration;
 
 use chinwag_node::membership::{KeySpace, NodeId, Preset};
 use chinwag_node::topology::StorageId;
-use chinwag_observer::lab::SimCluster;
+use chinwag_observer::experiment::SimCluster;
+use clients::LabClient;
+use network::Network;
+use nodes::LabNode;
+pub use nodes::ProcessState;
 use parking_lot::Mutex;
+pub use snapshot::{ClientSnapshot, LabSnapshot, LinkSnapshot, NodeSnapshot};
+pub use stores::{KeySnapshot, VersionSnapshot};
 use tokio::time::{Instant, sleep};
 
 use crate::diagram::Diagram;
@@ -31,12 +37,6 @@ use crate::messages::{MessageLog, MessageTopic, SharedTraffic, Traffic, Transit}
 use crate::names::Names;
 use crate::session::{CommandOutput, OutputFile};
 use crate::text::{join, key_values, millis, seconds};
-use clients::LabClient;
-use network::Network;
-use nodes::LabNode;
-pub use nodes::ProcessState;
-pub use snapshot::{ClientSnapshot, LabSnapshot, LinkSnapshot, NodeSnapshot};
-pub use stores::{KeySnapshot, VersionSnapshot};
 
 /// The resolution of simulated time.
 const TICK: Duration = Duration::from_millis(1);

@@ -10,7 +10,7 @@
     reason = "a benchmark prints what it measures, or fails"
 )]
 
-use chinwag_observer::metrics::Rate;
+use chinwag_history::metrics::Rate;
 use chinwag_observer::spec::SamplingPlan;
 use chinwag_observer::sweep::{Measurements, pool_over_seeds};
 use rand::SeedableRng as _;

@@ -18,8 +18,7 @@
 
 use std::net::{Ipv4Addr, SocketAddr};
 use std::path::Path;
-use std::sync::Arc;
-use std::sync::mpsc;
+use std::sync::{Arc, mpsc};
 use std::time::{Duration, SystemTime};
 
 use bytes::Bytes;
@@ -27,10 +26,12 @@ use chinwag_client::wire::{
     CausalMetadata, GetResponse, PutResponse, Request, Response, WireDot, WireSibling,
 };
 use chinwag_client::{Client, ClusterSecret, Credential, Role};
-use chinwag_observer::history::HistoryHeader;
-use chinwag_observer::lab::{DriverConfig, HistoryStorage, NodeClient, PreloadedRecords, Recorder, drive};
-use chinwag_observer::metrics::{MetricsSettings, measure};
-use chinwag_observer::pacing::PacingStats;
+use chinwag_history::history::HistoryHeader;
+use chinwag_history::metrics::{MetricsSettings, measure};
+use chinwag_history::pacing::PacingStats;
+use chinwag_observer::experiment::{
+    DriverConfig, HistoryStorage, NodeClient, PreloadedRecords, Recorder, drive,
+};
 use chinwag_observer::workload::{ArrivalProcess, ValueSize, Workload, WorkloadKeys, YcsbWorkload};
 use chinwag_protocol::codec;
 use chinwag_protocol::frame::{Frame, FrameReader, frame_writer};

@@ -24,11 +24,11 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 use std::thread;
 use std::time::Duration;
 
-use chinwag_observer::history::ConsistencyLevel;
-use chinwag_observer::lab::{MAX_READ_DELAY_MS, ModelValidation, ReadSchedule};
-use chinwag_observer::predict::{
+use chinwag_history::history::ConsistencyLevel;
+use chinwag_history::predict::{
     ComparisonSettings, FreshnessComparison, MeasuredDelays, PbsComparison, TimeBinning,
 };
+use chinwag_observer::experiment::{MAX_READ_DELAY_MS, ModelValidation, ReadSchedule};
 use parking_lot::Mutex;
 
 const WRITE_MEANS_MS: [u64; 3] = [5, 10, 20];

@@ -13,8 +13,8 @@
 use std::time::Duration;
 
 use chinwag_fuzz_net::Scenario;
-use chinwag_observer::history::ConsistencyLevel;
-use chinwag_observer::lab::{ClusterPlan, ClusterShape, Experiment};
+use chinwag_history::history::ConsistencyLevel;
+use chinwag_observer::experiment::{ClusterPlan, ClusterShape, Experiment};
 use chinwag_observer::workload::{Workload, WorkloadKeys};
 
 const VIRTUAL_SECONDS: f64 = 60.0;

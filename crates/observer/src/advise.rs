@@ -10,12 +10,12 @@ use std::num::NonZeroU8;
 use std::time::Duration;
 
 use chinwag_fuzz_net::Latency;
+use chinwag_history::history::ConsistencyLevel;
+use chinwag_history::metrics::Rate;
+use chinwag_history::predict::{DelaySamples, PredictError};
 use chinwag_node::membership::{N_MAX, ReplicationFactor};
 use serde::Serialize;
 
-use crate::history::ConsistencyLevel;
-use crate::metrics::Rate;
-use crate::predict::{DelaySamples, PredictError};
 use crate::spec::{ExperimentSpec, OperationMix, Precision, SamplingPlan, SeedRange, WorkloadSpec};
 use crate::sweep::{Measurements, SeedBatch, SweepRun, TrialConfiguration};
 

@@ -3,10 +3,10 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use chinwag_history::metrics::batch_critical_value;
 use serde::Serialize;
 use serde_json::Value;
 
-use crate::metrics::batch_critical_value;
 use crate::summary::RunSummary;
 
 mod metric;

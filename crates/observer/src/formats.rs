@@ -1,9 +1,11 @@
 //! Machine-readable exports of summaries: JSON, CSV, the Prometheus text format, and HdrHistogram's percentile
 //! distribution. All formats export the summary's numbers and compute no statistics of their own.
 
-use crate::metrics::{LatencyDistribution, LevelMetrics, Rate, RateEstimate};
-use crate::summary::RunSummary;
 use std::fmt::Write as _;
+
+use chinwag_history::metrics::{LatencyDistribution, LevelMetrics, Rate, RateEstimate};
+
+use crate::summary::RunSummary;
 
 mod json;
 mod prometheus;

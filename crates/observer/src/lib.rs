@@ -3,8 +3,8 @@
 //! does not change its state.
 //!
 //! In reading order: [`spec`] reads experiment files.
-//! [`workload`] plans the clients' operations. [`lab`] runs them against a live or
-//! simulated cluster and records a [`history`], which `chinwag-history` checks. [`failure_detection`]
+//! [`workload`] plans the clients' operations. [`experiment`] runs them against a live or
+//! simulated cluster and records a history, which `chinwag-history` checks. [`failure_detection`]
 //! evaluates the failure detector. [`summary`] collects all results in one serializable record, which
 //! [`table`] and [`report`] render for people and [`formats`] exports to other programs. [`sweep`] and
 //! [`advise`] make many runs, and [`compare`] tests the differences between runs.
@@ -12,9 +12,9 @@
 pub mod advise;
 pub mod compare;
 mod estimates;
+pub mod experiment;
 pub mod failure_detection;
 pub mod formats;
-pub mod lab;
 pub mod overview;
 mod regions;
 pub mod registers;
@@ -25,8 +25,3 @@ pub mod summary;
 pub mod sweep;
 pub mod table;
 pub mod workload;
-
-pub(crate) use chinwag_history::text;
-pub use chinwag_history::{
-    check, compact, explain, history, import, invariants, metrics, oracle, pacing, predict, steady_state,
-};

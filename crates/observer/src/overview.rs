@@ -1,11 +1,12 @@
 //! The one-screen result of an experiment for a terminal: the treatments side by side, the trade-off between
 //! them, and the caveats. [`table`](crate::table) has all statistics of a single treatment.
 
-use crate::invariants::bounds_only_note;
+use chinwag_history::invariants::bounds_only_note;
+use chinwag_history::text::{aligned, interval, milliseconds, percent};
+
 use crate::regions::RegionTable;
 use crate::summary::RunSummary;
 use crate::table::quantile_cell;
-use crate::text::{aligned, interval, milliseconds, percent};
 
 /// Formats one cell from the summary of a treatment.
 type SummaryFormatter = fn(&RunSummary) -> String;

@@ -1,9 +1,10 @@
 //! The tables of results by region, which the terminal and the HTML reports share.
 
-use crate::metrics::{Rate, RegionMetrics, WriterRegionStaleness};
+use chinwag_history::metrics::{Rate, RegionMetrics, WriterRegionStaleness};
+use chinwag_history::text::{aligned, interval, milliseconds, percent};
+
 use crate::summary::RunSummary;
 use crate::table::quantile_cell;
-use crate::text::{aligned, interval, milliseconds, percent};
 
 /// A table with one row per region. All fields are plain text.
 pub(crate) struct RegionTable {

@@ -5,12 +5,11 @@ use std::collections::BTreeMap;
 use std::fmt;
 use std::ops::AddAssign;
 
+use chinwag_history::check::{CheckMetric, CheckSettings, check};
+use chinwag_history::compact::CompactHistory;
+use chinwag_history::history::{DataModel, Operation, OperationOutcome};
+use chinwag_history::invariants::{Invariant, InvariantViolation};
 use serde::{Deserialize, Serialize};
-
-use crate::check::{CheckMetric, CheckSettings, check};
-use crate::compact::CompactHistory;
-use crate::history::{DataModel, Operation, OperationOutcome};
-use crate::invariants::{Invariant, InvariantViolation};
 
 /// The linearizability checker's result for one run, or the sum over several.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -132,8 +131,9 @@ impl AddAssign for LinearizabilityResult {
 
 #[cfg(test)]
 mod tests {
+    use chinwag_history::history::{ConsistencyLevel, History, HistoryHeader, OperationKind};
+
     use super::*;
-    use crate::history::{ConsistencyLevel, History, HistoryHeader, OperationKind};
 
     /// Returns the verdict for a read of an absent key followed by sequential writes with these bases and
     /// versions.

@@ -1,13 +1,14 @@
 //! The HTML reports of runs, comparisons and sweeps. Each is one self-contained page that embeds its data and
 //! its charting library, and loads nothing.
 
-use crate::history::DataModel;
-use crate::invariants::InvariantViolation;
-use crate::metrics::{LevelMetrics, Rate};
+use chinwag_history::history::DataModel;
+use chinwag_history::invariants::InvariantViolation;
+use chinwag_history::metrics::{LevelMetrics, Rate};
+use chinwag_history::text::{interval, milliseconds, percent};
+
 use crate::regions::RegionTable;
 use crate::summary::RunSummary;
 use crate::table::load;
-use crate::text::{interval, milliseconds, percent};
 
 mod chart;
 mod comparison;
@@ -22,9 +23,8 @@ mod sweep;
 mod timeline;
 
 pub use comparison::comparison_report;
-pub use sweep::{SweepInfo, sweep_report};
-
 use page::{escape, figure, group_digits, page, table, typeset};
+pub use sweep::{SweepInfo, sweep_report};
 
 /// The maximum number of scenario steps, violations or nodes that the page lists.
 const MAX_LISTED: usize = 200;

@@ -6,14 +6,13 @@ use std::ops::AddAssign;
 use std::time::Duration;
 
 use chinwag_client::Guarantees;
+use chinwag_history::check::{self, AnomalyReport};
+use chinwag_history::compact::CompactHistory;
+use chinwag_history::history::ConsistencyLevel;
+use chinwag_history::invariants::{Invariant, InvariantViolation};
+use chinwag_history::metrics::{MetricsSettings, measure, nearest_rank};
+use chinwag_history::text::{aligned, milliseconds, percent};
 use serde::{Deserialize, Serialize};
-
-use crate::check::{self, AnomalyReport};
-use crate::compact::CompactHistory;
-use crate::history::ConsistencyLevel;
-use crate::invariants::{Invariant, InvariantViolation};
-use crate::metrics::{MetricsSettings, measure, nearest_rank};
-use crate::text::{aligned, milliseconds, percent};
 
 /// Counters of the outcomes of reads in sessions with guarantees, for one run or summed over several.
 #[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize)]

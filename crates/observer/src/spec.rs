@@ -32,10 +32,8 @@ mod values;
 mod workload;
 
 use chinwag_fuzz_net::{DiskDurability, Scenario};
+use chinwag_history::history::ConsistencyLevel;
 use chinwag_node::BucketKind;
-use serde::Serialize;
-use serde_json::{Value as Json, json};
-
 pub use document::Override;
 pub use error::{InvalidSetting, SpecError, SpecProblem};
 pub use file::ExperimentFile;
@@ -44,12 +42,13 @@ pub use regions::{RegionProblem, RegionSpec};
 pub use replication::{ReplicationSpec, Treatment};
 pub use sampling::{Precision, SamplingPlan, SeedRange};
 pub use schema::{json_schema, setting_description};
+use serde::Serialize;
+use serde_json::{Value as Json, json};
 pub use topology::TopologySpec;
 pub use values::{AntiEntropyInterval, ParseSettingError};
 pub use workload::{Arrivals, KeyChoice, KeyPattern, OperationMix, WorkloadSpec};
 
-use crate::history::ConsistencyLevel;
-use crate::lab::{ClusterPlan, ClusterShape, Experiment, WorkloadDataType};
+use crate::experiment::{ClusterPlan, ClusterShape, Experiment, WorkloadDataType};
 use crate::workload::Workload;
 
 /// All settings of an experiment. A spec serializes to an equivalent experiment file.

@@ -1,23 +1,25 @@
 //! The summary: one serializable record of a run's configuration, measurements and violations. The report and
 //! the table show nothing else. The schema is documented in `docs/reference/summary.md`.
 
-use crate::explain::{StaleReadExplanation, worst_by_cause};
-use crate::failure_detection::FailureDetectorStats;
-use crate::history::{DataModel, History, ScenarioEvent};
-use crate::invariants::InvariantViolation;
-use crate::metrics::{
-    CoordinatorMetrics, HistoryMetrics, LatencyIntervals, LevelMetrics, OperationLatencies, Rate,
-    RateEstimate, RegionMetrics,
-};
-use crate::pacing::LoadSummary;
-use crate::predict::{ComparisonSettings, MeasuredDelays, PbsComparison};
-use crate::registers::LinearizabilityResult;
-use crate::sessions::SessionResults;
-use chinwag_node::{NodeActivity, QueueLoad};
-use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
 use std::ops::AddAssign;
 use std::time::Duration;
+
+use chinwag_history::explain::{StaleReadExplanation, worst_by_cause};
+use chinwag_history::history::{DataModel, History, ScenarioEvent};
+use chinwag_history::invariants::InvariantViolation;
+use chinwag_history::metrics::{
+    CoordinatorMetrics, HistoryMetrics, LatencyIntervals, LevelMetrics, OperationLatencies, Rate,
+    RateEstimate, RegionMetrics,
+};
+use chinwag_history::pacing::LoadSummary;
+use chinwag_history::predict::{ComparisonSettings, MeasuredDelays, PbsComparison};
+use chinwag_node::{NodeActivity, QueueLoad};
+use serde::{Deserialize, Serialize};
+
+use crate::failure_detection::FailureDetectorStats;
+use crate::registers::LinearizabilityResult;
+use crate::sessions::SessionResults;
 
 /// The version of the schema. It is incremented when a field changes its meaning or is removed.
 pub const SCHEMA_VERSION: u32 = 1;

@@ -3,15 +3,16 @@
 
 use std::collections::BTreeSet;
 
+use chinwag_history::history::DataModel;
+use chinwag_history::metrics::{LatencyDistribution, LevelMetrics, NodePairStaleness, Rate, wilson};
+use chinwag_history::pacing::LoadSummary;
+use chinwag_history::steady_state::{SteadyStateTest, SteadyStateVerdict};
+use chinwag_history::text::{aligned, decimal, interval, milliseconds, percent, threshold_time};
+
 use crate::estimates::is_among_timeouts;
-use crate::history::DataModel;
-use crate::metrics::{LatencyDistribution, LevelMetrics, NodePairStaleness, Rate, wilson};
-use crate::pacing::LoadSummary;
 use crate::regions::RegionTable;
 use crate::sessions::SessionResults;
-use crate::steady_state::{SteadyStateTest, SteadyStateVerdict};
 use crate::summary::{QueuePeak, RunSummary};
-use crate::text::{aligned, decimal, interval, milliseconds, percent, threshold_time};
 
 /// Formats one cell from the metrics of a consistency level.
 type CellFormatter = fn(&LevelMetrics) -> String;

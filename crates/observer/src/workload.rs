@@ -2,15 +2,16 @@
 //! never on responses, and this module sends nothing. In an open loop, a slow cluster does not reduce the
 //! offered load. In a closed loop, each session has its own plan, without send times.
 
-use crate::check::SESSIONS_MAX;
-use crate::history::{ConsistencyLevel, OperationKind};
+use std::ops::RangeInclusive;
+use std::time::Duration;
+
 use chinwag_client::Guarantees;
+use chinwag_history::check::SESSIONS_MAX;
+use chinwag_history::history::{ConsistencyLevel, OperationKind};
 use rand::rngs::StdRng;
 use rand::{RngExt as _, SeedableRng as _};
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
-use std::ops::RangeInclusive;
-use std::time::Duration;
 
 mod distribution;
 mod error;

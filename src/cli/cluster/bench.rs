@@ -7,10 +7,10 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use chinwag_client::{Client, Consistency, Context, RequestError};
+use chinwag_history::metrics::supports_quantile;
 use chinwag_load::{
     Arrivals, KeyChoice, Load, LoadGenerator, LoadSession, LoadStats, OperationStats, ValueContents,
 };
-use chinwag_observer::metrics::supports_quantile;
 use parking_lot::Mutex;
 use serde_json::{Value as Json, json};
 use tokio::time::{Instant, interval};

@@ -4,9 +4,9 @@
 use std::path::PathBuf;
 use std::time::Duration;
 
+use chinwag_history::predict::{DelaySamples, LatencyFit};
 use chinwag_node::membership::N_MAX;
 use chinwag_observer::advise::{AdviceQuery, CandidateResult, QuorumCandidate, fitted_latency};
-use chinwag_observer::predict::{DelaySamples, LatencyFit};
 use chinwag_observer::spec::{ExperimentFile, Precision, SamplingPlan};
 use chinwag_observer::sweep::SimulationError;
 use serde_json::json;

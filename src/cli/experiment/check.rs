@@ -5,13 +5,13 @@ use std::io::{self, BufRead as _};
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
-use chinwag_observer::check::{
+use chinwag_history::check::{
     ANOMALIES_LISTED_MAX, CheckMetric, CheckReport, CheckSettings, CheckVerdict, IsolationReport, ReadTable,
     check, check_imported, check_transactions, render,
 };
-use chinwag_observer::compact::CompactHistory;
-use chinwag_observer::history::{DataModel, History, HistoryReadError};
-use chinwag_observer::import::{self, FileInterpretation, ImportError, ImportedFile};
+use chinwag_history::compact::CompactHistory;
+use chinwag_history::history::{DataModel, History, HistoryReadError};
+use chinwag_history::import::{self, FileInterpretation, ImportError, ImportedFile};
 use clap::{Args, ValueEnum};
 use serde::Serialize;
 
@@ -265,7 +265,7 @@ impl CheckCommand {
     }
 
     fn self_test(&self) -> Result<Exit, CliError> {
-        let report = chinwag_observer::oracle::self_test(chinwag_observer::oracle::SelfTestSize::FULL);
+        let report = chinwag_history::oracle::self_test(chinwag_history::oracle::SelfTestSize::FULL);
         if self.json {
             let document = serde_json::to_value(&report).expect("every map of a self-test has string keys");
             output::print_json(&document)?;

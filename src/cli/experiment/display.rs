@@ -4,7 +4,7 @@
 use std::io::{self, IsTerminal as _};
 use std::time::{Duration, Instant};
 
-use chinwag_observer::lab::ExperimentProgress;
+use chinwag_observer::experiment::ExperimentProgress;
 use indicatif::{ProgressBar, ProgressStyle};
 
 use super::live::{LiveView, phase};

@@ -2,10 +2,10 @@
 
 use std::path::PathBuf;
 
-use chinwag_observer::explain::{
+use chinwag_history::explain::{
     NotStaleError, StaleReadExplanation, explain, format_stale_reads, worst_stale_reads,
 };
-use chinwag_observer::history::{DataModel, History, Operation};
+use chinwag_history::history::{DataModel, History, Operation};
 use clap::Args;
 use serde_json::json;
 

@@ -97,7 +97,7 @@ fn export_to(history: &Path, file: &Path) -> Result<u64, ExportCommandError> {
 
 #[cfg(feature = "parquet")]
 fn export(history: impl BufRead, file: &mut File) -> io::Result<u64> {
-    chinwag_observer::history::export(history, file).map_err(io::Error::other)
+    chinwag_history::history::export(history, file).map_err(io::Error::other)
 }
 
 #[cfg(not(feature = "parquet"))]

@@ -9,7 +9,7 @@ use std::str::FromStr;
 use std::time::Duration;
 
 use chinwag_client::wire::MemberState;
-use chinwag_observer::lab::{
+use chinwag_observer::experiment::{
     AdapterProgram, BuiltInDriver, ExternalStore, ExternalStoreError, ParseStoreUrlError, StoreContext,
     StoreUrl,
 };

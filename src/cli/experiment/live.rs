@@ -6,7 +6,7 @@
 use std::io;
 use std::time::{Duration, Instant};
 
-use chinwag_observer::lab::{ExperimentProgress, LevelStats};
+use chinwag_observer::experiment::{ExperimentProgress, LevelStats};
 use console::{Term, measure_text_width, truncate_str};
 
 use crate::cli::output;

@@ -3,10 +3,10 @@
 use std::collections::BTreeMap;
 use std::path::PathBuf;
 
+use chinwag_history::invariants::{InvariantViolation, bounds_only_note};
+use chinwag_history::metrics::{self, Rate};
+use chinwag_observer::experiment::ExperimentResults;
 use chinwag_observer::failure_detection::FailureDetectorStats;
-use chinwag_observer::invariants::{InvariantViolation, bounds_only_note};
-use chinwag_observer::lab::ExperimentResults;
-use chinwag_observer::metrics::{self, Rate};
 use chinwag_observer::registers::LinearizabilityResult;
 use chinwag_observer::sessions::SessionCounters;
 use chinwag_observer::spec::{ExperimentFile, ExperimentSpec, Override, SeedRange};

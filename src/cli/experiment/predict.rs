@@ -3,7 +3,7 @@
 
 use std::path::{Path, PathBuf};
 
-use chinwag_observer::predict::{
+use chinwag_history::predict::{
     ComparisonSettings, FreshAfter, LatencyFit, MeasuredDelays, PbsPrediction, PredictError, predict,
 };
 use clap::Args;

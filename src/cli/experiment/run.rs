@@ -7,7 +7,7 @@
 use std::fmt;
 use std::path::{Path, PathBuf};
 
-use chinwag_observer::lab::{
+use chinwag_observer::experiment::{
     Experiment, ExperimentResults, ExternalStoreError, HistoryStorage, SystemUnderTest,
 };
 use chinwag_observer::overview::overview;

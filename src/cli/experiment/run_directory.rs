@@ -8,10 +8,10 @@ use std::io::{self, Write as _};
 use std::path::{Path, PathBuf};
 use std::time::SystemTime;
 
+use chinwag_history::history::History;
 use chinwag_observer::compare::{ComparedRun, Comparison};
+use chinwag_observer::experiment::HistoryStorage;
 use chinwag_observer::formats::json;
-use chinwag_observer::history::History;
-use chinwag_observer::lab::HistoryStorage;
 use chinwag_observer::report::{comparison_report, report};
 use chinwag_observer::spec::ExperimentSpec;
 use chinwag_observer::summary::RunSummary;

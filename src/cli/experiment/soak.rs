@@ -5,8 +5,8 @@ use std::collections::BTreeMap;
 use std::path::PathBuf;
 use std::time::Duration;
 
-use chinwag_observer::invariants::bounds_only_note;
-use chinwag_observer::lab::{ExperimentError, ExperimentResults, SwarmCoverage, SwarmRun};
+use chinwag_history::invariants::bounds_only_note;
+use chinwag_observer::experiment::{ExperimentError, ExperimentResults, SwarmCoverage, SwarmRun};
 use chinwag_observer::registers::LinearizabilityResult;
 use chinwag_observer::spec::{ExperimentSpec, SeedRange};
 use serde::{Deserialize, Serialize};

@@ -4,9 +4,9 @@
 use std::fmt;
 use std::str::FromStr;
 
-use chinwag_observer::compact::CompactHistory;
-use chinwag_observer::history::History;
-use chinwag_observer::metrics::{MetricsSettings, measure};
+use chinwag_history::compact::CompactHistory;
+use chinwag_history::history::History;
+use chinwag_history::metrics::{MetricsSettings, measure};
 use chinwag_observer::summary::{RunDetails, RunSummary};
 use serde_json::Value;
 

@@ -4,8 +4,8 @@
 use std::path::Path;
 
 use chinwag_fuzz_net::Scenario;
-use chinwag_observer::invariants::Invariant;
-use chinwag_observer::lab::{Experiment, ExperimentResults};
+use chinwag_history::invariants::Invariant;
+use chinwag_observer::experiment::{Experiment, ExperimentResults};
 use chinwag_observer::spec::ExperimentSpec;
 use indicatif::{ProgressBar, ProgressStyle};
 
@@ -164,7 +164,7 @@ fn progress_bar() -> ProgressBar {
 mod tests {
     use std::time::Duration;
 
-    use chinwag_observer::invariants::InvariantViolation;
+    use chinwag_history::invariants::InvariantViolation;
     use chinwag_observer::spec::ExperimentFile;
 
     use super::*;

@@ -4,10 +4,10 @@
 use std::time::Duration;
 
 use chinwag_client::Guarantees;
+use chinwag_history::metrics::Rate;
+use chinwag_history::predict::{DelaySamples, LatencyFit};
 
 use super::{AdviceQuery, CandidateResult, QuorumCandidate};
-use crate::metrics::Rate;
-use crate::predict::{DelaySamples, LatencyFit};
 use crate::spec::ExperimentFile;
 use crate::sweep::{Measurements, RunSamples, SweepRun};
 

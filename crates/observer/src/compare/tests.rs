@@ -1,12 +1,12 @@
 //! Tests of comparisons on synthetic histories whose true differences are known.
 
+use chinwag_history::compact::CompactHistory;
+use chinwag_history::history::{ConsistencyLevel, History, Operation, OperationKind, OperationOutcome};
+use chinwag_history::metrics::{MetricsSettings, measure};
 use serde_json::json;
 
 use super::DifferenceVerdict::{Higher, Lower, NotSignificant, TooLittleData};
 use super::{ComparedRun, Comparison, DifferenceVerdict};
-use crate::compact::CompactHistory;
-use crate::history::{ConsistencyLevel, History, Operation, OperationKind, OperationOutcome};
-use crate::metrics::{MetricsSettings, measure};
 use crate::summary::tests::small_summary;
 use crate::summary::{RunDetails, RunSummary};
 

@@ -2,13 +2,13 @@
 
 use std::fmt;
 
+use chinwag_history::text::{milliseconds, percent, percent_digits};
 use comfy_table::{CellAlignment, Table, presets};
 
 use super::metric::Measurement;
 use super::{ComparedMetric, Comparison, DifferenceVerdict, MetricDifference, display_setting};
 use crate::summary::RunSummary;
 use crate::table::format_quantile;
-use crate::text::{milliseconds, percent, percent_digits};
 
 /// The maximum number of differing settings that the terminal lists for one group.
 const MAX_SETTINGS_SHOWN: usize = 20;

@@ -1,11 +1,11 @@
 //! The contents of `summary.json`, for one treatment or for several.
 
+use chinwag_history::history::{DataModel, ScenarioEvent};
+use chinwag_history::invariants::InvariantViolation;
+use chinwag_history::metrics::{LevelMetrics, Rate};
 use serde::{Deserialize, Serialize};
 use serde_json::{Map, Value};
 
-use crate::history::{DataModel, ScenarioEvent};
-use crate::invariants::InvariantViolation;
-use crate::metrics::{LevelMetrics, Rate};
 use crate::summary::{RunSummary, SCHEMA_VERSION};
 
 /// The summaries of several treatments, after the totals that scripts can rely on in every `summary.json`.

@@ -2,10 +2,11 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use chinwag_history::compact::CompactHistory;
+use chinwag_history::history::{ConsistencyLevel, History, Operation, OperationKind, OperationOutcome};
+use chinwag_history::metrics::{MetricsSettings, measure};
+
 use super::{csv, hgrm, prometheus};
-use crate::compact::CompactHistory;
-use crate::history::{ConsistencyLevel, History, Operation, OperationKind, OperationOutcome};
-use crate::metrics::{MetricsSettings, measure};
 use crate::summary::tests::small_summary;
 use crate::summary::{RunDetails, RunSummary};
 

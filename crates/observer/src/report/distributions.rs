@@ -1,11 +1,11 @@
 //! Charts of distributions: t-visibility, latency percentiles, missed writes, siblings and convergence time.
 
+use chinwag_history::metrics::{LatencyDistribution, LevelMetrics, OperationLatencies, Rate, wilson};
 use serde_json::{Value, json};
 
 use super::Series;
 use super::chart::{chart, dashes, fitted, hoverable_line, interval_band, linear, merged, percentage};
 use super::page::figure;
-use crate::metrics::{LatencyDistribution, LevelMetrics, OperationLatencies, Rate, wilson};
 use crate::summary::Convergence;
 
 /// Draws the share of converged keys against the time since writes stopped.

@@ -1,14 +1,15 @@
 //! The report sections on the course of a run: the scenario's steps, the plots over time, the per-node
 //! results, and the recovery.
 
+use chinwag_history::history::ScenarioEvent;
+use chinwag_history::metrics::CoordinatorMetrics;
+use chinwag_history::text::{interval, milliseconds, percent};
+
 use super::chart::percentage;
 use super::page::{cards, section};
 use super::timeline::Timeline;
 use super::{MAX_LISTED, Series, and_more, distributions, escape, figure, group_digits, table, typeset};
-use crate::history::ScenarioEvent;
-use crate::metrics::CoordinatorMetrics;
 use crate::summary::RunSummary;
-use crate::text::{interval, milliseconds, percent};
 
 /// A longer list of steps is collapsed.
 const MAX_EXPANDED_STEPS: usize = 12;

@@ -1,14 +1,15 @@
 //! The report sections on the results per consistency level: the table, measured and predicted t-visibility,
 //! latency, and the distributions of missed writes and siblings.
 
+use chinwag_history::metrics::{LatencyDistribution, LevelMetrics, VisibilityCurve};
+use chinwag_history::predict::FreshnessComparison;
+use chinwag_history::text::{interval, percent};
+
 use super::distributions::{freshness, latency_figures, latency_measures, read_shares};
 use super::page::section;
 use super::{Series, figure, group_digits, table, typeset};
-use crate::metrics::{LatencyDistribution, LevelMetrics, VisibilityCurve};
-use crate::predict::FreshnessComparison;
 use crate::summary::RunSummary;
 use crate::table::{INTERVAL_ROW, MetricRow, ROWS, format_quantile, quantile_interval};
-use crate::text::{interval, percent};
 
 /// The latency quantiles that the table lists, with their column headers.
 const QUANTILES: [(f64, &str); 5] =

@@ -1,14 +1,16 @@
 //! Space-time diagrams of stale reads: one lane for each client and node, time running to the right, and
 //! messages as slanted lines. Each diagram is drawn from one explanation.
 
-use super::chart::{exportable, round_up};
-use super::page::{escape, figure};
-use crate::explain::{ReplicaTimeline, StaleReadExplanation};
-use crate::history::ReplicaSpan;
-use crate::metrics::millis;
-use serde_json::{Value, json};
 use std::collections::BTreeSet;
 use std::fmt::Write as _;
+
+use chinwag_history::explain::{ReplicaTimeline, StaleReadExplanation};
+use chinwag_history::history::ReplicaSpan;
+use chinwag_history::metrics::millis;
+use serde_json::{Value, json};
+
+use super::chart::{exportable, round_up};
+use super::page::{escape, figure};
 
 /// The approximate width of a character of a label, in pixels.
 const CHAR_WIDTH: f64 = 6.6;

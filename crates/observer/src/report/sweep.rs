@@ -3,13 +3,13 @@
 
 use std::cmp::Reverse;
 
+use chinwag_history::metrics::Rate;
+use chinwag_history::text::{milliseconds, percent};
 use serde_json::{Value, json};
 
 use super::chart::{categories, chart, fitted, merged, percentage};
 use super::page::{escape, figure, page, section, table, typeset};
-use crate::metrics::Rate;
 use crate::sweep::{SweepCondition, SweepRow, SweepSummary, axis_name, group_by, is_choice};
-use crate::text::{milliseconds, percent};
 
 /// The number of conditions whose panels are expanded when the page opens.
 const EXPANDED_MAX: usize = 8;

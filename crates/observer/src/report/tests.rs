@@ -1,17 +1,17 @@
 //! Tests that the report is self-contained and well formed, and that it escapes all text from the run.
 
+use chinwag_history::compact::CompactHistory;
+use chinwag_history::explain::worst_stale_reads;
+use chinwag_history::history::{
+    ConsistencyLevel, History, Operation, OperationKind, OperationOutcome, ReplicaSpan, ScenarioEvent,
+};
+use chinwag_history::invariants::{Invariant, InvariantViolation};
+use chinwag_history::metrics::{MetricsSettings, measure};
 use serde_json::{Value, json};
 
 use super::chart::{fitted, scripts};
 use super::{comparison_report, group_digits, report};
-use crate::compact::CompactHistory;
 use crate::compare::{ComparedRun, Comparison};
-use crate::explain::worst_stale_reads;
-use crate::history::{
-    ConsistencyLevel, History, Operation, OperationKind, OperationOutcome, ReplicaSpan, ScenarioEvent,
-};
-use crate::invariants::{Invariant, InvariantViolation};
-use crate::metrics::{MetricsSettings, measure};
 use crate::summary::tests::small_summary;
 use crate::summary::{Convergence, Divergence, FaultKind, FaultPeriod, RunDetails, RunSummary};
 

@@ -2,6 +2,7 @@
 
 use std::collections::BTreeSet;
 
+use chinwag_history::metrics::{Rate, TimelineBucket, millis};
 use serde_json::{Value, json};
 
 use super::chart::{
@@ -9,7 +10,6 @@ use super::chart::{
 };
 use super::page::figure;
 use super::{MAX_LISTED, Series};
-use crate::metrics::{Rate, TimelineBucket, millis};
 use crate::summary::{FaultKind, FaultPeriod, RunSummary};
 
 /// The column with the time. For a time bucket, the time is its middle.

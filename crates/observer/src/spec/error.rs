@@ -1,9 +1,9 @@
 //! The errors in an experiment's settings.
 
 use chinwag_fuzz_net::ScenarioProblem;
+use chinwag_history::history::ConsistencyLevel;
 
 use super::RegionProblem;
-use crate::history::ConsistencyLevel;
 use crate::workload::{WorkloadError, WorkloadKeysError};
 
 /// A mistake in an experiment file or in an override, and its location. Nothing was run.

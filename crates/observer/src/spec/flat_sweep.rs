@@ -4,6 +4,7 @@
 use std::time::Duration;
 
 use chinwag_fuzz_net::Latency;
+use chinwag_history::history::ConsistencyLevel;
 use chinwag_node::membership::ReplicationFactor;
 use serde::{Deserialize, Deserializer};
 use serde_json::json;
@@ -15,7 +16,6 @@ use super::grid::{Axis, SweepGrid};
 use super::sampling::SamplingPlan;
 use super::schema::top_level_keys;
 use super::values::{integer, number_in, parsed, some_parsed};
-use crate::history::ConsistencyLevel;
 
 const LEVEL_SETTING: &str = "replication.consistency";
 

@@ -8,7 +8,7 @@ use super::file::{ExperimentFile, first_duplicate};
 use super::schema::full_path;
 use super::values::label;
 use super::{ExperimentSpec, SamplingPlan, flat_sweep};
-use crate::lab::ClusterShape;
+use crate::experiment::ClusterShape;
 use crate::workload::WritesUntil;
 
 const COMBINATIONS_MAX: usize = 100_000;

@@ -1,6 +1,7 @@
 //! The regions of the `[topology]` table, and their validation.
 
 use chinwag_fuzz_net::{Scenario, ScenarioError};
+use chinwag_history::history::Region;
 use chinwag_node::membership::Name;
 use schemars::JsonSchema;
 use serde::{Deserialize, Deserializer, Serialize};
@@ -8,7 +9,6 @@ use serde::{Deserialize, Deserializer, Serialize};
 use super::document::Document;
 use super::values::{integer, number_in};
 use super::{ExperimentSpec, SpecError, SpecProblem, TopologySpec};
-use crate::history::Region;
 
 /// The maximum number of nodes in all regions together.
 const NODES_MAX: usize = 1000;

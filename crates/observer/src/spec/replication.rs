@@ -3,6 +3,7 @@
 use std::fmt;
 use std::str::FromStr;
 
+use chinwag_history::history::{ConsistencyLevel, ParseLevelError};
 use chinwag_node::BucketKind;
 use chinwag_node::membership::{N_MAX, ReplicationFactor};
 use schemars::JsonSchema;
@@ -12,8 +13,7 @@ use super::error::{InvalidSetting, SpecProblem};
 use super::values::{
     AntiEntropyInterval, displayed, parsed, parsed_list, parsed_list_schema, parsed_schema, some_parsed,
 };
-use crate::history::{ConsistencyLevel, ParseLevelError};
-use crate::lab::ClusterPlan;
+use crate::experiment::ClusterPlan;
 
 /// The levels that are compared by default, and that the treatment `mixed` combines.
 const DEFAULT_LEVELS: [ConsistencyLevel; 2] = [ConsistencyLevel::One, ConsistencyLevel::Quorum];

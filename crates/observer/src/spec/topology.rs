@@ -7,7 +7,7 @@ use serde::{Deserialize, Serialize};
 
 use super::RegionSpec;
 use super::values::some_integer;
-use crate::lab::ClusterShape;
+use crate::experiment::ClusterShape;
 
 /// The nodes of the cluster.
 #[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize, JsonSchema)]

@@ -4,6 +4,7 @@ use std::path::PathBuf;
 use std::time::Duration;
 
 use chinwag_client::Guarantees;
+use chinwag_history::history::Region;
 use schemars::JsonSchema;
 use serde::{Deserialize, Deserializer, Serialize};
 use serde_json::{Value as Json, json};
@@ -13,8 +14,7 @@ use super::values::{
     integer, number_in, parsed_list, parsed_list_schema, parsed_schema, some_displayed, some_fraction,
     some_parsed,
 };
-use crate::history::Region;
-use crate::lab::{ClusterShape, WorkloadDataType};
+use crate::experiment::{ClusterShape, WorkloadDataType};
 use crate::workload::{
     ArrivalProcess, KeyDistribution, SessionRouting, TraceReplay, ValueSize, Workload, WorkloadError,
     WorkloadKeys, WritesUntil, YcsbWorkload,

@@ -1,17 +1,19 @@
 //! Tests that the JSON fields that scripts rely on are stable.
 
+use std::time::Duration;
+
+use chinwag_history::compact::CompactHistory;
+use chinwag_history::history::{
+    ConsistencyLevel, History, HistoryHeader, Operation, OperationKind, OperationOutcome, ScenarioEvent,
+};
+use chinwag_history::metrics::{MetricsSettings, measure};
+use chinwag_history::pacing::LoadSummary;
+
 use super::{
     Convergence, Divergence, DivergenceSample, ExchangeRecord, QueuePeak, RepairTotals, RunDetails,
     RunSummary, SCHEMA_VERSION,
 };
-use crate::compact::CompactHistory;
 use crate::failure_detection::FailureDetectorStats;
-use crate::history::{
-    ConsistencyLevel, History, HistoryHeader, Operation, OperationKind, OperationOutcome, ScenarioEvent,
-};
-use crate::metrics::{MetricsSettings, measure};
-use crate::pacing::LoadSummary;
-use std::time::Duration;
 
 /// Returns the summary of a small run with one fresh read, one stale read and one put of unknown outcome.
 pub(crate) fn small_summary() -> RunSummary {
@@ -26,7 +28,7 @@ pub(crate) fn small_summary() -> RunSummary {
     put.value = Some("s0-1".to_owned());
     let mut fresh = operation(OperationKind::Get, 10, ConsistencyLevel::Quorum);
     let dot = (1, 1).into();
-    fresh.returned = vec![crate::history::RecordedVersion { value: Some("s0-1".to_owned()), dot }];
+    fresh.returned = vec![chinwag_history::history::RecordedVersion { value: Some("s0-1".to_owned()), dot }];
     let stale = operation(OperationKind::Get, 20, ConsistencyLevel::One);
     let mut unknown = operation(OperationKind::Put, 30, ConsistencyLevel::One);
     unknown.value = Some("s0-2".to_owned());

@@ -3,8 +3,9 @@
 
 use std::collections::BTreeMap;
 
+use chinwag_history::metrics::Rate;
+
 use super::{MeanEstimate, PairedDifference, PointResult, SweepResults, TrialConfiguration};
-use crate::metrics::Rate;
 use crate::spec::{GridPoint, SweepGrid};
 
 /// The results of a sweep, grouped for comparison.

@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use serde_json::{Value, json};
 
-use crate::lab::{Experiment, ExperimentError, Trial};
+use crate::experiment::{Experiment, ExperimentError, Trial};
 use crate::spec::{ExperimentSpec, InvalidSetting};
 
 /// All inputs of a simulation except its seed.

@@ -1,11 +1,11 @@
 //! The results of a sweep, and their formats: one JSON line per configuration, and a CSV table. The caller does
 //! the file I/O.
 
+use chinwag_history::metrics::Rate;
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
 
 use super::Measurements;
-use crate::metrics::Rate;
 use crate::spec::{ExperimentSpec, KeyPattern, SamplingPlan, SweepGrid, Treatment};
 
 /// The results of a sweep. They hold all that a report needs, so the experiment's files are no longer required.

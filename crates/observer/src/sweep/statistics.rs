@@ -1,8 +1,9 @@
 //! Confidence intervals over seeds. The requests of one run are correlated, so each seed counts as one sample,
 //! and two configurations are compared seed by seed.
 
+use chinwag_history::metrics::Rate;
+
 use crate::estimates::IntervalEstimate;
-use crate::metrics::Rate;
 
 /// The mean of independent samples.
 #[derive(Debug, Clone, Copy, PartialEq)]

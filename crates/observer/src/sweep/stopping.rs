@@ -11,8 +11,9 @@
 //!
 //! The margin is never below that of Wilson's interval, so a count of zero also needs enough reads.
 
+use chinwag_history::metrics::Rate;
+
 use super::pool_over_seeds;
-use crate::metrics::Rate;
 use crate::spec::SamplingPlan;
 
 /// The number of seeds at which the variance is doubled. Crashes cause rare bursts of stale reads, which a small

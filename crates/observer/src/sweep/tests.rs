@@ -1,10 +1,11 @@
 //! Tests of sweeps: cache keys, comparisons, confidence intervals, common random numbers and short simulations.
 
+use chinwag_history::metrics::Rate;
+
 use super::{
     LatencyStats, MeanEstimate, Measurements, PairedDifference, RunSamples, SweepResults, SweepRow, SweepRun,
     SweepSummary, pool_over_seeds,
 };
-use crate::metrics::Rate;
 use crate::report::{SweepInfo, sweep_report};
 use crate::spec::{ExperimentFile, SweepGrid};
 

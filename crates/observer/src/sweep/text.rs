@@ -2,9 +2,10 @@
 
 use std::fmt;
 
+use chinwag_history::text::{decimal, interval, percent};
+
 use super::{Measurements, PairedDifference, PointResult, SweepResults, SweepRow, SweepSummary};
 use crate::spec::Precision;
-use crate::text::{decimal, interval, percent};
 
 impl SweepRow<'_> {
     /// The headings of [`cells`](Self::cells).

@@ -1,11 +1,12 @@
 //! Tests that the table is aligned and matches the summary.
 
+use chinwag_history::history::DataModel;
+use chinwag_history::invariants::{Invariant, InvariantViolation};
+use chinwag_history::metrics::{NodePairStaleness, Rate};
+use chinwag_history::pacing::LoadSummary;
+use chinwag_history::steady_state::{SteadyStateTest, SteadyStateVerdict};
+
 use super::{interval, milliseconds, percent, table};
-use crate::history::DataModel;
-use crate::invariants::{Invariant, InvariantViolation};
-use crate::metrics::{NodePairStaleness, Rate};
-use crate::pacing::LoadSummary;
-use crate::steady_state::{SteadyStateTest, SteadyStateVerdict};
 use crate::summary::tests::small_summary;
 
 #[test]

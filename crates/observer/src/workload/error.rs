@@ -1,7 +1,8 @@
 //! The errors in a workload's settings.
 
+use chinwag_history::history::ConsistencyLevel;
+
 use super::{GUARANTEED_MAX, TraceError, WorkloadKeysError};
-use crate::history::ConsistencyLevel;
 
 /// A setting of a workload is invalid.
 #[derive(Debug, Clone, PartialEq, thiserror::Error)]

@@ -1,12 +1,14 @@
 //! Tests that plans are reproducible, and follow their rate, shares and key distribution.
 
+use std::collections::{BTreeMap, BTreeSet};
+use std::time::Duration;
+
+use chinwag_history::history::{ConsistencyLevel, OperationKind};
+
 use super::{
     ArrivalProcess, ContextSource, KeyDistribution, PlannedKey, ValueSize, Workload, WorkloadError,
     WorkloadKeys, WorkloadKeysError, WorkloadPlan, YcsbWorkload,
 };
-use crate::history::{ConsistencyLevel, OperationKind};
-use std::collections::{BTreeMap, BTreeSet};
-use std::time::Duration;
 
 const PLANNED: usize = 20_000;
 

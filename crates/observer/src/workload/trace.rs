@@ -8,6 +8,8 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
 
+use chinwag_history::history::{DataModel, OperationKind};
+use chinwag_history::import::ImportError;
 use rand::RngExt as _;
 use ring::digest;
 
@@ -15,8 +17,6 @@ use super::{
     ContextSource, GUARANTEED_MAX, PlannedKey, PlannedOperation, Workload, WorkloadError, WorkloadKeys,
     WorkloadPlan, WritesUntil, is_positive,
 };
-use crate::history::{DataModel, OperationKind};
-use crate::import::ImportError;
 
 mod reader;
 

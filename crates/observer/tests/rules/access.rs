@@ -1,7 +1,7 @@
 //! Tests of the access policy on nodes that have lost their disks.
 
 use chinwag_client::RequestError;
-use chinwag_observer::lab::virtual_time_runtime;
+use chinwag_observer::experiment::virtual_time_runtime;
 
 use crate::test_cluster::{ALL, ScriptedCluster};
 

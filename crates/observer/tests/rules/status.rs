@@ -7,7 +7,7 @@ use chinwag_client::admin::ClusterStatus;
 use chinwag_client::metrics::prometheus_text;
 use chinwag_node::Config;
 use chinwag_node::membership::{Name, Partitions, ReplicationFactor};
-use chinwag_observer::lab::{SimCluster, virtual_time_runtime};
+use chinwag_observer::experiment::{SimCluster, virtual_time_runtime};
 use tokio::time::sleep;
 
 use crate::test_cluster::ScriptedCluster;

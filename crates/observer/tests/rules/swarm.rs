@@ -1,6 +1,6 @@
 //! Tests of the swarm test: its first seeds pass, and it notices the absence of the rules for expiry.
 
-use chinwag_observer::lab::SwarmRun;
+use chinwag_observer::experiment::SwarmRun;
 use chinwag_safety::SafetyRule;
 
 fn violation(seed: u64) -> Option<String> {

@@ -4,7 +4,8 @@
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
+use std::sync::atomic::AtomicBool;
+use std::sync::atomic::Ordering::Relaxed;
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -18,7 +19,7 @@ use chinwag_node::storage::{
 };
 use chinwag_node::topology::MovePhase;
 use chinwag_node::{Config, Node, RepairConfig};
-use chinwag_observer::lab::SimCluster;
+use chinwag_observer::experiment::SimCluster;
 use parking_lot::Mutex;
 use tokio::time::sleep;
 

@@ -1,8 +1,8 @@
 //! Tests of the live view's layout and contents.
 
-use chinwag_observer::history::{ConsistencyLevel, HistoryHeader};
-use chinwag_observer::lab::{HistoryStorage, Recorder};
-use chinwag_observer::metrics::Rate;
+use chinwag_history::history::{ConsistencyLevel, HistoryHeader};
+use chinwag_history::metrics::Rate;
+use chinwag_observer::experiment::{HistoryStorage, Recorder};
 
 use super::*;
 

@@ -6,11 +6,10 @@ use std::path::Path;
 use std::time::Duration;
 
 use chinwag_history::csv_rows::{CsvRows, TimeColumn};
+use chinwag_history::history::OperationKind;
+use chinwag_history::import::ImportError;
 use chinwag_node::NodeLimits;
 use chinwag_node::membership::KEY_BYTES_MAX;
-
-use crate::history::OperationKind;
-use crate::import::ImportError;
 
 /// The names of operations: chinwag's own, their common synonyms, and the commands of memcached.
 const OPERATIONS: [(OperationKind, &[&str]); 3] = [

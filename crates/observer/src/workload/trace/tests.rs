@@ -3,10 +3,10 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use chinwag_history::history::OperationKind::{self, Delete, Get, Put};
 use tempfile::NamedTempFile;
 
 use super::{TraceFile, TraceReplay};
-use crate::history::OperationKind::{self, Delete, Get, Put};
 use crate::workload::WorkloadPlan;
 
 fn file(text: &str) -> NamedTempFile {

@@ -1,0 +1,267 @@
+//! The deployment of a chinwag cluster in this process, live or simulated. The nodes can be inspected, so
+//! this deployment also checks the invariants that clients cannot observe.
+
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+use chinwag_client::Client;
+use chinwag_fuzz_net::{DiskFault, NodeSupervisor, Scenario, ScenarioAction};
+use chinwag_history::history::{ConsistencyLevel, DataModel};
+use chinwag_history::invariants::{
+    Invariant, InvariantViolation, check_data_type_invariants, missed_by_quorums,
+};
+use tokio::time::Instant;
+
+use super::cluster::{Cluster, ClusterPlan};
+use super::deployment::{Deployment, FinishedRun, data_violations};
+use super::divergence::ReplicaInspector;
+use super::driver::session_clients;
+use super::error::ExperimentError;
+use super::events::is_buffered;
+use super::placement::{Placements, fetch_placements};
+use super::recorder::Recorder;
+use super::results::ExperimentResults;
+use super::routing::coordinators;
+use super::target::{NodeClient, Target};
+use super::time::nanos;
+use super::watches::Watchers;
+use crate::failure_detection::FailureDetectorStats;
+use crate::registers::LinearizabilityResult;
+use crate::sessions::SessionResults;
+use crate::summary::QueuePeak;
+use crate::workload::{ArrivalProcess, SessionRouting, Workload};
+
+/// A cluster in this process, whose sessions send their requests through clients of type `C`.
+#[derive(Debug)]
+pub(super) struct InProcessDeployment<C> {
+    cluster: Cluster,
+    session_client: fn(Client) -> C,
+    /// The watch and the listings that accompany the workload, if the scenario asks for them.
+    watchers: Option<Watchers>,
+}
+
+impl<C> InProcessDeployment<C> {
+    /// Wraps a started cluster. `session_client` adapts a node's client to the kind of the bucket.
+    pub(super) const fn new(cluster: Cluster, session_client: fn(Client) -> C) -> Self {
+        Self { cluster, session_client, watchers: None }
+    }
+}
+
+impl<C: Target> Deployment for InProcessDeployment<C> {
+    type NodeClient = Client;
+    type SessionClient = C;
+
+    async fn data_model(&self) -> Result<DataModel, ExperimentError> {
+        Ok(self.cluster.plan().data_model())
+    }
+
+    fn has_compare_and_set(&self) -> bool {
+        self.cluster.plan().has_registers()
+    }
+
+    async fn prepare_keys(&mut self, keys: &[String]) -> Result<Placements, ExperimentError> {
+        // The acceptors of a register never have to converge, so no keys are compared.
+        let compared = if self.cluster.plan().has_registers() { &[] } else { keys };
+        let client = self.cluster.clients().values().next().expect("a cluster has nodes");
+        let placements = fetch_placements(client, compared).await.map_err(ExperimentError::Ring)?;
+        self.cluster.replicas().watch(&placements);
+        Ok(placements)
+    }
+
+    async fn begin_history(
+        &mut self,
+        scenario: &Scenario,
+        workload: &Workload,
+        recorder: &Recorder,
+    ) -> (Vec<NodeClient<C>>, Instant) {
+        self.cluster.connect_gossip(scenario).await;
+        let (clients, zero) = begin_traced_history(&self.cluster, workload, recorder).await;
+        if scenario.watch {
+            self.watchers = Some(Watchers::start(self.cluster.clients(), self.cluster.plan().kind, zero));
+        }
+        let adapt = |NodeClient { node, client }| NodeClient { node, client: (self.session_client)(client) };
+        (clients.into_iter().map(adapt).collect(), zero)
+    }
+
+    fn nodes(&self) -> &BTreeMap<String, Client> {
+        self.cluster.clients()
+    }
+
+    fn inspector(&self) -> Option<ReplicaInspector> {
+        Some(self.cluster.replicas().clone())
+    }
+
+    fn supervisor(&mut self) -> &mut impl NodeSupervisor<Error: Send + Sync> {
+        &mut self.cluster
+    }
+
+    async fn quiesce(&self, deadline: Instant) {
+        self.cluster.wait_for_hints(deadline).await;
+    }
+
+    async fn finish(self, run: FinishedRun<'_>, results: &mut ExperimentResults) {
+        let Self { mut cluster, watchers, .. } = self;
+        let has_registers = cluster.plan().has_registers();
+        let compact_history = &results.compact_history;
+        let violations = &mut results.violations;
+
+        let placements = cluster.replicas().placements();
+        violations.extend(data_violations(
+            &results.history,
+            compact_history,
+            &run.state,
+            &placements,
+            run.disks_lost,
+        ));
+        if compact_history.model().is_mergeable() {
+            let checked = check_data_type_invariants(compact_history, &run.final_reads, run.disks_lost);
+            violations.extend(checked.violations);
+            results.bounds_only_counters = checked.bounds_only_counters;
+        }
+        results.linearizability =
+            has_registers.then(|| LinearizabilityResult::evaluate(compact_history, violations));
+        results.sessions = run.workload.guarantees.map(|guarantees| {
+            SessionResults::evaluate(compact_history, guarantees, run.session_counts, violations)
+        });
+        violations.extend(ring_violations(&cluster).chain(node_violations(&cluster)));
+        violations.extend(operational_violations(&mut cluster));
+
+        let intact_until_ns = quorums_intact_until(run.scenario, cluster.plan(), run.workload)
+            .map_or(u64::MAX, |at| nanos(run.start - run.zero + at));
+        if run.workload.primaries && compact_history.model() != DataModel::Register {
+            violations.extend(missed_by_quorums(compact_history, intact_until_ns));
+        }
+        if let Some(watchers) = watchers {
+            let strict_until_ns = if run.workload.primaries || has_registers { intact_until_ns } else { 0 };
+            violations.extend(watchers.check(run.keys, compact_history, strict_until_ns).await);
+        }
+
+        results.activity = cluster.activity();
+        results.queues = cluster.queues();
+        results.failure_detector = FailureDetectorStats::new(&cluster.node_runs(run.start), run.scenario);
+        results.exchanges = cluster.exchanges(run.zero);
+        results.tombstones = cluster.tombstones();
+        results.trace = cluster.trace_hash();
+        violations.extend(queue_violations(&results.queues));
+        violations.extend(task_violations(cluster.shutdown().await, "after all nodes had stopped"));
+    }
+}
+
+/// Selects the nodes that sessions connect to, and starts tracing requests. Returns the clients and the
+/// history's time zero, which is now.
+pub(super) async fn begin_traced_history(
+    cluster: &Cluster,
+    workload: &Workload,
+    recorder: &Recorder,
+) -> (Vec<NodeClient<Client>>, Instant) {
+    // With regions, the nearest nodes of a session are those of its region, so no node is left out.
+    let routing =
+        if cluster.plan().regions.is_empty() { workload.sessions_at } else { SessionRouting::Pinned };
+    let mut node_clients = session_clients(cluster.clients(), routing).await;
+    for node_client in &mut node_clients {
+        node_client.client = node_client.client.strict(workload.primaries);
+    }
+    let coordinators = coordinators(&node_clients, &cluster.plan().regions, workload);
+    // A closed loop ignores the rate, and sends as fast as the cluster responds.
+    let is_closed = matches!(workload.arrivals, ArrivalProcess::Closed { .. });
+    cluster.connect_coordinators(&coordinators, if is_closed { f64::INFINITY } else { workload.rate }).await;
+    let zero = Instant::now();
+    if let Some(resolver) = cluster.trace_resolver(zero) {
+        recorder.enable_tracing(resolver);
+    }
+    (node_clients, zero)
+}
+
+/// Checks the nodes' final state: complete membership views, delivered hints, correct Merkle trees and no
+/// leaked tasks.
+fn node_violations(cluster: &Cluster) -> impl Iterator<Item = InvariantViolation> {
+    let incomplete_views = cluster.not_seen_alive().into_iter().map(|(node, peer)| {
+        violation(
+            Invariant::ViewComplete,
+            format!("{node} does not consider {peer} alive at the end of the run"),
+        )
+    });
+    let hints = cluster.hints_due().into_iter().map(|(node, hints)| {
+        let description = format!("{node} has {hints} undelivered hints for nodes that it considers alive");
+        violation(Invariant::HintsDrained, description)
+    });
+    let trees = cluster.merkle_mismatches().into_iter().map(|(node, description)| {
+        violation(Invariant::TreesHonest, format!("the Merkle trees of {node} {description}"))
+    });
+    let leaked_tasks = task_violations(cluster.leaked_tasks().clone(), "after the node had crashed");
+    incomplete_views.chain(hints).chain(trees).chain(leaked_tasks)
+}
+
+/// Returns the failures that an operator would have had to deal with.
+fn operational_violations(cluster: &mut Cluster) -> impl Iterator<Item = InvariantViolation> + use<> {
+    let failures =
+        cluster.failures().into_iter().map(|description| violation(Invariant::NodesSurvive, description));
+    let rejections = cluster.unjustified_rejections().into_iter();
+    failures.chain(rejections.map(|description| violation(Invariant::RemovalAccepted, description)))
+}
+
+fn ring_violations(cluster: &Cluster) -> impl Iterator<Item = InvariantViolation> {
+    let fork = |epoch| {
+        violation(
+            Invariant::OneRingPerEpoch,
+            format!("nodes used two different configurations in epoch {epoch}"),
+        )
+    };
+    let unsettled = |node| {
+        violation(
+            Invariant::RingSettled,
+            format!("{node} has not finished rebalancing at the end of the run"),
+        )
+    };
+    cluster
+        .replicas()
+        .forks()
+        .into_iter()
+        .map(fork)
+        .chain(cluster.replicas().unsettled().into_iter().map(unsettled))
+}
+
+/// Returns the first time at which a quorum of some key's replicas may have been lost. Each lost disk counts,
+/// and so does each removal, except for a removal that the cluster would reject. A data loss that the node
+/// itself cannot detect ends the period at once.
+fn quorums_intact_until(scenario: &Scenario, plan: &ClusterPlan, workload: &Workload) -> Option<Duration> {
+    let n = usize::from(plan.shape.n().get());
+    let mut levels = workload.levels.iter().map(|(level, _)| *level).chain(workload.write_level);
+    let fewest_in_region =
+        plan.regions.iter().map(|region| region.nodes.len().min(n / plan.regions.len())).min();
+    let quorum =
+        fewest_in_region.filter(|_| levels.any(ConsistencyLevel::is_zone_aware)).unwrap_or(n) / 2 + 1;
+    let mut lost = 0;
+    let mut removed = 0;
+    let too_many = scenario.steps().iter().find(|step| {
+        match step.action() {
+            ScenarioAction::Crash { lose_disk: true, .. } => lost += 1,
+            ScenarioAction::Ring(change) => removed = (removed + change.remove.len()).min(n / 2),
+            ScenarioAction::Disk { fault: DiskFault::Rollback, .. } => return true,
+            ScenarioAction::Disk { fault: DiskFault::PowerLoss, .. } if is_buffered(scenario) => return true,
+            _ => {}
+        }
+        lost + removed >= quorum
+    });
+    too_many.map(|step| step.at())
+}
+
+fn queue_violations(queues: &[QueuePeak]) -> impl Iterator<Item = InvariantViolation> {
+    let full = queues.iter().filter(|queue| queue.high_water >= queue.bound);
+    full.map(|QueuePeak { name, high_water, bound, member }| {
+        let description = format!("{name}: this queue of {member} filled up ({high_water} of {bound})");
+        violation(Invariant::QueuesBounded, description)
+    })
+}
+
+fn task_violations(leaked: BTreeMap<String, usize>, when: &str) -> impl Iterator<Item = InvariantViolation> {
+    leaked.into_iter().map(move |(node, tasks)| {
+        let owner = if node.is_empty() { "the test harness" } else { &node };
+        violation(Invariant::TasksEnded, format!("{tasks} tasks of {owner} were still running {when}"))
+    })
+}
+
+/// Creates a violation that concerns no particular key.
+fn violation(invariant: Invariant, description: String) -> InvariantViolation {
+    InvariantViolation { invariant, key: String::new(), operations: Vec::new(), what: description }
+}

@@ -1,0 +1,112 @@
+//! The outputs of an experiment: its progress while it runs, and its results.
+
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+use chinwag_fuzz_net::LinkReport;
+use chinwag_history::compact::CompactHistory;
+use chinwag_history::history::History;
+use chinwag_history::invariants::InvariantViolation;
+use chinwag_history::pacing::LoadSummary;
+use chinwag_node::NodeActivity;
+use chinwag_protocol::staleness::FreshnessCounts;
+
+use super::live_stats::LevelStats;
+use super::recorder::Recorder;
+use crate::failure_detection::FailureDetectorStats;
+use crate::registers::LinearizabilityResult;
+use crate::sessions::SessionResults;
+use crate::summary::{Convergence, Divergence, ExchangeRecord, FaultPeriod, QueuePeak};
+
+/// A snapshot of a running experiment's progress.
+#[derive(Debug, Clone)]
+pub struct ExperimentProgress {
+    /// The time since the workload began.
+    pub elapsed: Duration,
+    /// The total duration of the workload.
+    pub duration: Duration,
+    /// The short label of the scenario's current phase.
+    pub phase: String,
+    /// The number of finished operations.
+    pub operations: u64,
+    /// Descriptions of the active faults.
+    pub faults: Vec<String>,
+    /// All nodes, and whether each is running. Empty for an external store.
+    pub nodes: Vec<(String, bool)>,
+    /// The number of keys whose replicas differed in the last sample, which is at most about a second old.
+    pub divergent_keys: u64,
+    /// The total number of keys. Zero for an external store, whose nodes are not inspected during the run.
+    pub keys: u64,
+    /// The recorder that receives operations as they finish.
+    pub recorder: Recorder,
+    /// Nanoseconds since the history began.
+    pub now_ns: u64,
+}
+
+impl ExperimentProgress {
+    /// Returns the staleness and latency, by consistency level, of the operations that finished since the
+    /// first call.
+    #[must_use]
+    pub fn levels(&self) -> Vec<LevelStats> {
+        self.recorder.live_stats(self.now_ns)
+    }
+}
+
+/// The results of an experiment.
+#[derive(Debug, Default)]
+pub struct ExperimentResults {
+    /// Every scenario step and every operation. If a long run was recorded to a file, this holds only the
+    /// operations on a sample of the keys.
+    pub history: History,
+    /// The operations in the compact form that metrics and checks use.
+    pub compact_history: CompactHistory,
+    /// The leader when the workload began, for a store that has one.
+    pub leader: Option<String>,
+    /// The periods in which faults were active, in order of their start.
+    pub faults: Vec<FaultPeriod>,
+    /// The time from the end of writes until all replicas converged; `None` if they did not.
+    pub converged_after: Option<Duration>,
+    /// The invariant violations that were found.
+    pub violations: Vec<InvariantViolation>,
+    /// The number of operations that were not sent because their session was still waiting when the run
+    /// ended.
+    pub unsent: u64,
+    /// How well the workload kept to its schedule.
+    pub load: LoadSummary,
+    /// The activity counters of each node, by node name.
+    pub activity: BTreeMap<String, NodeActivity>,
+    /// The number of tombstones at the end, by node name.
+    pub tombstones: BTreeMap<String, u64>,
+    /// The anti-entropy exchanges that changed a node's data.
+    pub exchanges: Vec<ExchangeRecord>,
+    /// The number of divergent keys over time.
+    pub divergence: Divergence,
+    /// How soon after the end of writes the replicas of each key converged.
+    pub convergence: Convergence,
+    /// The highest high-water mark of each kind of queue, over all nodes.
+    pub queues: Vec<QueuePeak>,
+    /// The accuracy and speed of the failure detector.
+    pub failure_detector: FailureDetectorStats,
+    /// The packet statistics of each link.
+    pub links: Vec<LinkReport>,
+    /// The bytes of UDP payload that nodes sent to each other while the workload ran, indexed by the sender's
+    /// region and then by the receiver's region. Empty without regions.
+    pub region_bytes: Vec<Vec<u64>>,
+    /// For a simulated run, the hash of every packet's time, endpoints and bytes.
+    pub trace: Option<String>,
+    /// The effect of the session guarantees, if the workload used any.
+    pub sessions: Option<SessionResults>,
+    /// The linearizability checker's verdict, if the keys were registers.
+    pub linearizability: Option<LinearizabilityResult>,
+    /// The number of counters whose totals were checked only against their bounds.
+    pub bounds_only_counters: u64,
+}
+
+impl ExperimentResults {
+    /// Returns the nodes' own staleness verdicts on their responses, summed over all nodes.
+    pub fn verdicts(&self) -> FreshnessCounts {
+        let mut sum = FreshnessCounts::default();
+        self.activity.values().for_each(|activity| sum += activity.verdicts);
+        sum
+    }
+}

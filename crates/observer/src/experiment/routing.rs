@@ -1,0 +1,219 @@
+//! Client routing: chooses the node for each request of a session, and tracks the nodes that did not respond.
+
+use std::collections::BTreeSet;
+use std::sync::Arc;
+use std::time::Duration;
+
+use chinwag_history::history::Region;
+use parking_lot::Mutex;
+use rand::rngs::StdRng;
+use rand::seq::IndexedRandom as _;
+use rand::{RngExt as _, SeedableRng as _};
+use tokio::task::JoinSet;
+use tokio::time::sleep;
+
+use super::target::{NodeClient, Target};
+use crate::workload::{SessionRouting, Workload};
+
+/// The pause before each health check of a node that did not respond.
+const HEALTH_CHECK_INTERVAL: Duration = Duration::from_millis(250);
+/// Selects a separate random stream for routing, so that the routing does not change the planned operations.
+const ROUTING_STREAM: u64 = 0x72_6f75_7465;
+
+/// A set of nodes and their health. Sessions share a pool as the tasks of one application share a client: when
+/// one session finds a node unreachable, all avoid it. Nodes are identified by their index in the pool.
+#[derive(Debug)]
+struct NodePool<T> {
+    clients: Vec<NodeClient<T>>,
+    health: Mutex<PoolHealth>,
+}
+
+#[derive(Debug, Default)]
+struct PoolHealth {
+    /// The nodes that have not responded since a request to them failed.
+    unreachable: BTreeSet<usize>,
+    /// One task for each unreachable node, which returns that node once it responds.
+    checks: JoinSet<usize>,
+}
+
+impl<T: Target> NodePool<T> {
+    /// Creates a pool in which all nodes count as reachable. `clients` must not be empty.
+    fn new(clients: Vec<NodeClient<T>>) -> Arc<Self> {
+        Arc::new(Self { clients, health: Mutex::default() })
+    }
+
+    fn is_reachable(&self, node: usize) -> bool {
+        let mut health = self.health.lock();
+        while let Some(Ok(recovered)) = health.checks.try_join_next() {
+            health.unreachable.remove(&recovered);
+        }
+        !health.unreachable.contains(&node)
+    }
+
+    fn mark_unreachable(&self, node: usize) {
+        let mut health = self.health.lock();
+        if health.unreachable.insert(node) {
+            let client = self.clients[node].client.clone();
+            health.checks.spawn(async move {
+                loop {
+                    sleep(HEALTH_CHECK_INTERVAL).await;
+                    if client.ping().await {
+                        return node;
+                    }
+                }
+            });
+        }
+    }
+}
+
+/// Assigns sessions to regions in proportion to the regions' shares, and round-robin to the nodes of their
+/// region. A session never uses a node of another region.
+#[derive(Debug)]
+pub(super) struct SessionPlacement<T> {
+    /// The regions that have clients. A cluster without regions counts as one region.
+    regions: Vec<ClientRegion<T>>,
+    routing: SessionRouting,
+    seeds: StdRng,
+}
+
+#[derive(Debug)]
+struct ClientRegion<T> {
+    pool: Arc<NodePool<T>>,
+    share: f64,
+    /// The number of sessions that were placed in the region so far.
+    sessions: usize,
+}
+
+impl<T: Target> SessionPlacement<T> {
+    /// Creates a placement for the sessions of `workload`. `clients` must not be empty.
+    pub(super) fn new(clients: &[NodeClient<T>], regions: &[Region], workload: &Workload) -> Self {
+        let client_region =
+            |clients, share| ClientRegion { pool: NodePool::new(clients), share, sessions: 0 };
+        let with_clients = regions.iter().filter_map(|region| {
+            let local: Vec<_> = clients.iter().filter(|it| region.contains(&it.node)).cloned().collect();
+            (region.client_share > 0.0 && !local.is_empty())
+                .then(|| client_region(local, region.client_share))
+        });
+        let mut regions: Vec<_> = with_clients.collect();
+        if regions.is_empty() {
+            regions.push(client_region(clients.to_vec(), 1.0));
+        }
+        Self {
+            regions,
+            routing: workload.sessions_at,
+            seeds: StdRng::seed_from_u64(workload.seed ^ ROUTING_STREAM),
+        }
+    }
+
+    /// Places the next session, by the Sainte-Laguë method. Returns the router of that session, and the router
+    /// for the reads of its probes. The readers of a region's sessions are spread over all regions.
+    pub(super) fn place(&mut self) -> [Router<T>; 2] {
+        let count = self.regions.len();
+        let load = |index: &usize| (self.regions[*index].sessions as f64 + 0.5) / self.regions[*index].share;
+        let home = (0..count).min_by(|one, other| load(one).total_cmp(&load(other))).unwrap_or(0);
+        let number = self.regions[home].sessions;
+        self.regions[home].sessions += 1;
+        let readers = &self.regions[(home + number) % count].pool;
+        [(&self.regions[home].pool, number), (readers, reader_node_index(number, readers.clients.len()))]
+            .map(|(pool, node)| Router::new(pool.clone(), self.routing, node, self.seeds.random()))
+    }
+}
+
+/// Returns the names of the nodes to which the sessions of `workload` send requests while no node fails.
+pub(super) fn coordinators<T: Target>(
+    clients: &[NodeClient<T>],
+    regions: &[Region],
+    workload: &Workload,
+) -> BTreeSet<String> {
+    let mut placement = SessionPlacement::new(clients, regions, workload);
+    if matches!(workload.sessions_at, SessionRouting::Roaming | SessionRouting::Random) {
+        let clients = placement.regions.iter().flat_map(|region| &region.pool.clients);
+        return clients.map(|client| client.node.clone()).collect();
+    }
+    let sessions_per_placement = if workload.probe.is_some() { 2 } else { 1 };
+    std::iter::repeat_with(|| placement.place())
+        .flat_map(|routers| routers.into_iter().take(sessions_per_placement))
+        .take(workload.sessions as usize)
+        .map(|mut router| {
+            let node = router.route();
+            router.client(node).node.clone()
+        })
+        .collect()
+}
+
+/// Returns the node index for the reader of a session's probes. With enough sessions, readers are spread
+/// evenly over all nodes other than the writer's.
+fn reader_node_index(session: usize, nodes: usize) -> usize {
+    session + 1 + (session / nodes) % (nodes - 1).max(1)
+}
+
+/// Chooses the nodes for the requests of one session.
+#[derive(Debug)]
+pub(super) struct Router<T> {
+    pool: Arc<NodePool<T>>,
+    routing: SessionRouting,
+    /// The node that the session tries first, modulo the number of nodes.
+    preferred: usize,
+    rng: StdRng,
+    /// The nodes on which the current request has failed.
+    tried: Vec<usize>,
+}
+
+impl<T: Target> Router<T> {
+    /// Creates a router that prefers the node at index `preferred`, modulo the number of nodes. `seed`
+    /// determines the choices of [`SessionRouting::Random`].
+    fn new(pool: Arc<NodePool<T>>, routing: SessionRouting, preferred: usize, seed: u64) -> Self {
+        Self { pool, routing, preferred, rng: StdRng::seed_from_u64(seed), tried: Vec::new() }
+    }
+
+    /// Creates a router that sends every request to one node.
+    pub(super) fn pinned(client: NodeClient<T>) -> Self {
+        Self::new(NodePool::new(vec![client]), SessionRouting::Pinned, 0, 0)
+    }
+
+    pub(super) fn client(&self, node: usize) -> &NodeClient<T> {
+        &self.pool.clients[node]
+    }
+
+    /// Returns the node for a new request. If all nodes are unreachable, that is the preferred node.
+    pub(super) fn route(&mut self) -> usize {
+        self.tried.clear();
+        let node = self.choose_reachable().unwrap_or(self.preferred % self.pool.clients.len());
+        self.preferred += usize::from(self.routing == SessionRouting::Roaming);
+        node
+    }
+
+    /// Records that `node` did not respond, and returns the node to try next. Returns `None` if the session
+    /// does not fail over, or if no node is left.
+    pub(super) fn fail_over(&mut self, node: usize) -> Option<usize> {
+        if !matches!(self.routing, SessionRouting::Failover | SessionRouting::Random) {
+            return None;
+        }
+        self.pool.mark_unreachable(node);
+        self.tried.push(node);
+        self.choose_reachable()
+    }
+
+    fn choose_reachable(&mut self) -> Option<usize> {
+        let count = self.pool.clients.len();
+        let in_order = (self.preferred..).take(count).map(|node| node % count);
+        let mut reachable =
+            in_order.filter(|node| !self.tried.contains(node) && self.pool.is_reachable(*node));
+        if self.routing == SessionRouting::Random {
+            reachable.collect::<Vec<_>>().choose(&mut self.rng).copied()
+        } else {
+            reachable.next()
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn probe_readers_cover_all_other_nodes() {
+        let pairs = (0..6).map(|session| (session % 3, reader_node_index(session, 3) % 3));
+        assert_eq!(pairs.collect::<Vec<_>>(), [(0, 1), (1, 2), (2, 0), (0, 2), (1, 0), (2, 1)]);
+    }
+}

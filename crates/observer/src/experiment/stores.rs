@@ -1,0 +1,306 @@
+//! External stores, which get the same workloads, faults and measurements as a cluster in this process.
+//!
+//! [`ExternalStore`] knows what a store supports, and [`ExternalStore::run`] opens the store, runs a task and
+//! cleans up. `adapter` has the trait that `chinwag`, `redis`, `etcd` and `exec` implement. `servers` manages
+//! the server processes of a local cluster.
+
+use std::collections::BTreeMap;
+
+use chinwag_client::Client;
+use chinwag_fuzz_net::{FaultTable, LinkFaults, Scenario, ScenarioAction};
+use chinwag_history::history::{ConsistencyLevel, OperationKind};
+
+use super::cluster::ClusterShape;
+use super::error::{ExperimentError, ExternalStoreError};
+
+mod adapter;
+mod chinwag;
+#[cfg(feature = "store-etcd")]
+mod etcd;
+mod exec;
+mod plan;
+#[cfg(feature = "store-redis")]
+mod redis;
+mod servers;
+#[cfg(any(feature = "store-redis", feature = "store-etcd"))]
+mod support;
+mod url;
+
+use adapter::run_task;
+pub(super) use adapter::{Adapter, ExternalDeployment, StoreTask};
+pub use exec::{AdapterProgram, ConformanceResult, ConformanceVerdict};
+pub use plan::StoreContext;
+pub(super) use plan::{RunLevels, StorePlan};
+pub use url::{ParseStoreUrlError, StoreUrl};
+
+/// The local cluster of a conformance test or a probe, if the store has no URL.
+const DEFAULT_SHAPE: ClusterShape = ClusterShape::Nodes(3);
+
+/// A store that chinwag can measure without an adapter program.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum BuiltInDriver {
+    /// Redis, or Valkey if Redis is not installed. Needs the Cargo feature `store-redis`.
+    Redis,
+    /// Valkey. Needs the Cargo feature `store-redis`.
+    Valkey,
+    /// etcd. Needs the Cargo feature `store-etcd`.
+    Etcd,
+}
+
+/// A store outside this process. A store with a URL is already running. Without a URL, each run starts local
+/// servers and stops them afterward.
+///
+/// ```no_run
+/// # use chinwag_observer::experiment::{BuiltInDriver, ExternalStore};
+/// let url = "redis://10.0.0.1:6379,10.0.0.2:6379".parse()?;
+/// let store = ExternalStore::built_in(BuiltInDriver::Redis, Some(url))?;
+/// # Ok::<(), Box<dyn std::error::Error>>(())
+/// ```
+#[derive(Debug, Clone)]
+pub struct ExternalStore {
+    driver: StoreDriver,
+    url: Option<StoreUrl>,
+}
+
+#[derive(Debug, Clone)]
+enum StoreDriver {
+    Chinwag(BTreeMap<String, Client>),
+    /// Holds the names of the server programs, in order of preference.
+    #[cfg(feature = "store-redis")]
+    Redis(&'static [&'static str]),
+    #[cfg(feature = "store-etcd")]
+    Etcd,
+    Exec(Box<AdapterProgram>),
+}
+
+impl ExternalStore {
+    /// Selects a running chinwag cluster. `clients` has a client for each node, by node name.
+    ///
+    /// # Panics
+    /// If `clients` is empty.
+    #[must_use]
+    pub fn running_cluster(clients: BTreeMap<String, Client>) -> Self {
+        assert!(!clients.is_empty(), "a cluster has at least one node");
+        Self { driver: StoreDriver::Chinwag(clients), url: None }
+    }
+
+    /// Selects a built-in driver. A Redis URL lists the primary first, and uses TLS if its scheme is `rediss`
+    /// or `valkeys`.
+    ///
+    /// # Errors
+    /// If the build lacks the driver, or if the URL has a path or a query.
+    pub fn built_in(driver: BuiltInDriver, url: Option<StoreUrl>) -> Result<Self, ExternalStoreError> {
+        if url.as_ref().is_some_and(StoreUrl::has_options) {
+            return Err(ExternalStoreError::UrlOptions);
+        }
+        let driver = match driver {
+            #[cfg(feature = "store-redis")]
+            BuiltInDriver::Redis => Ok(StoreDriver::Redis(&["redis-server", "valkey-server"])),
+            #[cfg(feature = "store-redis")]
+            BuiltInDriver::Valkey => Ok(StoreDriver::Redis(&["valkey-server"])),
+            #[cfg(not(feature = "store-redis"))]
+            BuiltInDriver::Redis | BuiltInDriver::Valkey => Err(ExternalStoreError::DriverNotBuilt("redis")),
+            #[cfg(feature = "store-etcd")]
+            BuiltInDriver::Etcd => Ok(StoreDriver::Etcd),
+            #[cfg(not(feature = "store-etcd"))]
+            BuiltInDriver::Etcd => Err(ExternalStoreError::DriverNotBuilt("etcd")),
+        };
+        driver.map(|driver| Self { driver, url })
+    }
+
+    /// Selects the store behind an adapter program.
+    ///
+    /// # Errors
+    /// If there is no URL and the adapter cannot start servers.
+    pub fn exec(program: AdapterProgram, url: Option<StoreUrl>) -> Result<Self, ExternalStoreError> {
+        if url.is_none() && !program.capabilities.managed {
+            return Err(ExternalStoreError::UrlRequired(program.capabilities.name));
+        }
+        Ok(Self { driver: StoreDriver::Exec(Box::new(program)), url })
+    }
+
+    /// Returns the read levels that are measured by default: all levels of an adapter program, and otherwise
+    /// `one` and `quorum`.
+    #[must_use]
+    pub fn default_levels(&self) -> Vec<ConsistencyLevel> {
+        self.program().map_or_else(
+            || vec![ConsistencyLevel::One, ConsistencyLevel::Quorum],
+            |program| program.capabilities.levels(OperationKind::Get),
+        )
+    }
+
+    /// Runs the conformance test of the store's adapter program at the level `read`, and passes the result of
+    /// each check to `on_result`. `write` replaces the adapter's default write level.
+    ///
+    /// # Errors
+    /// If the store has a built-in driver, lacks a level or cannot be opened, or if the adapter's process fails.
+    pub async fn test_adapter(
+        &self,
+        read: ConsistencyLevel,
+        write: Option<ConsistencyLevel>,
+        context: StoreContext,
+        on_result: &mut dyn FnMut(ConformanceResult),
+    ) -> Result<(), ExperimentError> {
+        let program = self.program().ok_or(ExternalStoreError::NoAdapterProgram)?;
+        let plan = self.plan_without_scenario(vec![read], write, context)?;
+        program
+            .supervise(async |connection| program.test(connection, self.url.as_ref(), &plan, on_result).await)
+            .await
+    }
+
+    /// Plans a run that is not an experiment.
+    pub(super) fn plan_without_scenario(
+        &self,
+        reads: Vec<ConsistencyLevel>,
+        write: Option<ConsistencyLevel>,
+        context: StoreContext,
+    ) -> Result<StorePlan, ExternalStoreError> {
+        let names = self.node_names(DEFAULT_SHAPE);
+        let levels = self.select_levels(reads, write, names.len())?;
+        Ok(StorePlan { names, levels, table: FaultTable::new(0), context })
+    }
+
+    fn program(&self) -> Option<&AdapterProgram> {
+        if let StoreDriver::Exec(program) = &self.driver { Some(program) } else { None }
+    }
+
+    /// Returns the names of the nodes if the store is already running.
+    fn running_nodes(&self) -> Option<Vec<String>> {
+        if let StoreDriver::Chinwag(clients) = &self.driver {
+            return Some(clients.keys().cloned().collect());
+        }
+        self.url.as_ref().map(|url| url.addresses().to_vec())
+    }
+
+    /// Returns the names of the running nodes, or else the names in `shape`.
+    pub(super) fn node_names(&self, shape: ClusterShape) -> Vec<String> {
+        self.running_nodes()
+            .unwrap_or_else(|| shape.names().iter().map(|name| name.as_str().to_owned()).collect())
+    }
+
+    /// Checks that all faults of `scenario` can be injected into this store.
+    pub(super) fn check_faults(&self, scenario: &Scenario) -> Result<(), ExternalStoreError> {
+        let has_faults = !scenario.steps().is_empty()
+            || scenario.nemesis().is_some()
+            || *scenario.links() != LinkFaults::default();
+        if has_faults && self.running_nodes().is_some() {
+            return Err(ExternalStoreError::UnsupportedFault(
+                "faults cannot be injected into a store that is already running\n\
+                 hint: use a scenario without faults, such as `quiet`, or omit the URL so that chinwag starts \
+                 the store",
+            ));
+        }
+        let sets_clock = |action: &ScenarioAction| {
+            matches!(action, ScenarioAction::ClockSkew { .. } | ScenarioAction::ClockJump { .. })
+        };
+        if scenario.steps().iter().any(|step| sets_clock(step.action())) {
+            return Err(ExternalStoreError::UnsupportedFault(
+                "clock faults cannot be injected into another store\n\
+                 hint: remove clock_skew and clock_jump from the scenario",
+            ));
+        }
+        if scenario.steps().iter().any(|step| matches!(step.action(), ScenarioAction::Ring(_))) {
+            return Err(ExternalStoreError::UnsupportedFault(
+                "ring changes cannot be applied to another store\n\
+                 hint: remove the ring changes from the scenario",
+            ));
+        }
+        let loses_disk =
+            |action: &ScenarioAction| matches!(action, ScenarioAction::Crash { lose_disk: true, .. });
+        if !self.can_lose_disk() && scenario.steps().iter().any(|step| loses_disk(step.action())) {
+            return Err(ExternalStoreError::UnsupportedFault(
+                "a node of this store cannot rejoin after losing its disk\n\
+                 hint: remove lose_disk from the scenario",
+            ));
+        }
+        Ok(())
+    }
+
+    fn can_lose_disk(&self) -> bool {
+        match &self.driver {
+            StoreDriver::Chinwag(_) => false,
+            #[cfg(feature = "store-redis")]
+            StoreDriver::Redis(_) => true,
+            #[cfg(feature = "store-etcd")]
+            StoreDriver::Etcd => false,
+            StoreDriver::Exec(program) => program.capabilities.lose_disk,
+        }
+    }
+
+    /// Checks the levels of one run, and applies the store's default if `write` is `None`.
+    pub(super) fn select_levels(
+        &self,
+        reads: Vec<ConsistencyLevel>,
+        write: Option<ConsistencyLevel>,
+        node_count: usize,
+    ) -> Result<RunLevels, ExternalStoreError> {
+        reads.iter().try_for_each(|&level| self.check_level(OperationKind::Get, level, node_count))?;
+        let write = match (write, self.program()) {
+            (None, Some(program)) => program.capabilities.common_write_level(&reads)?,
+            _ => write,
+        };
+        let levels = RunLevels { reads, write };
+        levels
+            .writes()
+            .iter()
+            .try_for_each(|&level| self.check_level(OperationKind::Put, level, node_count))?;
+        Ok(levels)
+    }
+
+    #[cfg_attr(not(feature = "store-redis"), expect(unused_variables, reason = "only Redis counts nodes"))]
+    fn check_level(
+        &self,
+        kind: OperationKind,
+        level: ConsistencyLevel,
+        node_count: usize,
+    ) -> Result<(), ExternalStoreError> {
+        match &self.driver {
+            StoreDriver::Chinwag(_) => chinwag::check_level(kind, level),
+            #[cfg(feature = "store-redis")]
+            StoreDriver::Redis(_) => redis::check_level(kind, level, node_count),
+            #[cfg(feature = "store-etcd")]
+            StoreDriver::Etcd => etcd::check_level(kind, level),
+            StoreDriver::Exec(program) => program.capabilities.check_level(kind, level),
+        }
+    }
+
+    /// Starts or connects to the store, runs `task`, and cleans up.
+    pub(super) async fn run<T: StoreTask>(
+        &self,
+        plan: &StorePlan,
+        task: T,
+    ) -> Result<T::Output, ExperimentError> {
+        let context = &plan.context;
+        match (&self.driver, self.url.as_ref()) {
+            (StoreDriver::Chinwag(clients), _) => {
+                run_task(chinwag::attach(clients, &context.namespace), task, context).await
+            }
+            #[cfg(feature = "store-redis")]
+            (StoreDriver::Redis(_), Some(url)) => run_task(async { redis::attach(url) }, task, context).await,
+            #[cfg(feature = "store-redis")]
+            (StoreDriver::Redis(programs), None) => {
+                run_task(redis::start(programs, plan), task, context).await
+            }
+            #[cfg(feature = "store-etcd")]
+            (StoreDriver::Etcd, Some(url)) => run_task(etcd::attach(url), task, context).await,
+            #[cfg(feature = "store-etcd")]
+            (StoreDriver::Etcd, None) => run_task(etcd::start(plan), task, context).await,
+            (StoreDriver::Exec(program), url) => {
+                let result = program
+                    .supervise(async |connection| {
+                        run_task(program.open(connection, url, plan), task, context).await
+                    })
+                    .await;
+                if url.is_some()
+                    && matches!(result, Err(ExperimentError::Store(ExternalStoreError::AdapterFailed { .. })))
+                {
+                    (context.on_warning)(&format!(
+                        "the store may still hold data named `{}`",
+                        context.namespace
+                    ));
+                }
+                result
+            }
+        }
+    }
+}

@@ -1,0 +1,205 @@
+//! The client for one node of a store behind an adapter program.
+
+use std::collections::BTreeSet;
+use std::sync::Arc;
+use std::time::Duration;
+
+use chinwag_history::history::{
+    ConsistencyLevel, DataModel, Operation, OperationKind, OperationOutcome, RecordedDot, RecordedVersion,
+};
+use futures_util::future::join_all;
+use parking_lot::Mutex;
+use serde_json::Value as Json;
+
+use super::connection::AdapterConnection;
+use super::messages::{AdapterCapabilities, AdapterRequest, KeyRequest, ResponseStatus, ValuesResponse};
+use crate::experiment::target::{OperationFailure, ReplicaDump, SessionHandle, Target};
+use crate::workload::value_name;
+
+/// The timeout, the number of attempts and the concurrency of the reads that compare replicas.
+const INSPECTION_TIMEOUT: Duration = Duration::from_secs(2);
+const INSPECTION_ATTEMPTS: usize = 3;
+const INSPECTION_CONCURRENCY: usize = 8;
+
+/// In the siblings model, a delete writes this prefix and its operation id as a value. Other stores do not
+/// return identifiable tombstones, and without one a read after a delete looks like a read that missed the put.
+const TOMBSTONE_PREFIX: &str = "deleted-";
+
+/// The state that the clients of all nodes share.
+#[derive(Debug)]
+pub(super) struct AdapterSession {
+    pub(super) connection: Arc<AdapterConnection>,
+    pub(super) capabilities: AdapterCapabilities,
+    pub(super) names: Vec<String>,
+    /// The level of the reads that compare replicas.
+    pub(super) comparison_level: ConsistencyLevel,
+    pub(super) preload_level: ConsistencyLevel,
+}
+
+#[derive(Debug, Clone)]
+pub(in crate::experiment::stores) struct ExecClient {
+    pub(super) node: String,
+    pub(super) session: Arc<AdapterSession>,
+    /// The error of the last failed read outside the history.
+    pub(super) inspection_error: Arc<Mutex<Option<String>>>,
+}
+
+/// The context that a read returned. Writes return no context, so a session reuses that of its last read.
+#[derive(Debug, Clone)]
+pub(in crate::experiment::stores) struct ReadContext {
+    read_id: u64,
+    token: String,
+}
+
+impl ExecClient {
+    fn has_siblings(&self) -> bool {
+        self.session.capabilities.model() == DataModel::Siblings
+    }
+
+    /// Sends `operation`, records the node that served the operation, and returns the response's body.
+    async fn send(
+        &self,
+        operation: &mut Operation,
+        value: Option<&str>,
+        context: Option<&str>,
+        timeout: Duration,
+    ) -> Result<Json, OperationFailure> {
+        let AdapterSession { connection, capabilities, names, .. } = &*self.session;
+        let target = KeyRequest {
+            node: &self.node,
+            key: &operation.key,
+            level: operation.level,
+            timeout_ms: timeout.as_millis(),
+        };
+        let request = if operation.is_write() {
+            AdapterRequest::Write { target, value, context }
+        } else {
+            AdapterRequest::Get(target)
+        };
+        // Other requests may fail because of another node, such as the primary.
+        let is_pinned = !operation.is_write() && capabilities.is_pinned(operation.level);
+        let mut response = match tokio::time::timeout(timeout, connection.call(&request)).await {
+            Ok(Ok(response)) => response,
+            Ok(Err(fault)) => return Err(unknown(format!("the adapter {fault}"), false)),
+            Err(_elapsed) => return Err(unknown("the request timed out".to_owned(), is_pinned)),
+        };
+        if let Some(node) = response.node.take() {
+            if !names.contains(&node) {
+                return Err(self.reject(request.op(), format!("`{node}` is not the name of a node")));
+            }
+            operation.node = node;
+        }
+        match response.status {
+            ResponseStatus::Ok => Ok(response.body),
+            ResponseStatus::Unknown => Err(unknown(response.error_message(), is_pinned)),
+            ResponseStatus::NotApplied => Err(OperationFailure {
+                outcome: OperationOutcome::Refused { reason: response.error_message() },
+                should_fail_over: operation.node == self.node,
+            }),
+        }
+    }
+
+    fn reject(&self, op: &'static str, reason: impl ToString) -> OperationFailure {
+        unknown(self.session.connection.reject(op, reason).to_string(), false)
+    }
+
+    /// Reads the node's versions of `key`, outside the history.
+    async fn inspect(&self, key: &str) -> Option<BTreeSet<RecordedVersion>> {
+        let mut read =
+            Operation::new(0, 0, &self.node, OperationKind::Get, self.session.comparison_level, key);
+        for _ in 0..INSPECTION_ATTEMPTS {
+            let Err(failure) = self.get(&mut read, INSPECTION_TIMEOUT, None).await else {
+                return Some(read.returned.into_iter().collect());
+            };
+            if let OperationOutcome::Unknown { reason } | OperationOutcome::Refused { reason } =
+                failure.outcome
+            {
+                *self.inspection_error.lock() = Some(reason);
+            }
+        }
+        None
+    }
+}
+
+impl Target for ExecClient {
+    type Context = Option<ReadContext>;
+
+    async fn get(
+        &self,
+        operation: &mut Operation,
+        timeout: Duration,
+        _: Option<&mut SessionHandle>,
+    ) -> Result<Self::Context, OperationFailure> {
+        let body = self.send(operation, None, None, timeout).await?;
+        let ValuesResponse { values, context } =
+            serde_json::from_value(body).map_err(|error| self.reject("get", error))?;
+        if !self.has_siblings() && values.len() > 1 {
+            return Err(self.reject("get", "a key has at most one value in the `register` model"));
+        }
+        if self.has_siblings() && !values.is_empty() && context.is_none() {
+            return Err(self.reject("get", "values need a `context` in the `siblings` model"));
+        }
+        operation.returned = values.iter().map(|value| version(value)).collect();
+        let exists = operation.returned.iter().any(|version| version.value.is_some());
+        operation.outcome = if exists { OperationOutcome::Ok } else { OperationOutcome::NotFound };
+        if self.session.capabilities.is_pinned(operation.level) {
+            operation.replicas = vec![operation.node.clone()];
+        }
+        Ok(context.filter(|_| self.has_siblings()).map(|token| ReadContext { read_id: operation.id, token }))
+    }
+
+    async fn write(
+        &self,
+        operation: &mut Operation,
+        value: Option<Vec<u8>>,
+        basis: Option<(u64, Self::Context)>,
+        timeout: Duration,
+        _: Option<&mut SessionHandle>,
+    ) -> Result<Self::Context, OperationFailure> {
+        let context = basis.and_then(|(_, context)| context);
+        operation.basis = context.as_ref().map(|context| context.read_id);
+        let mut value = value.as_deref().map(String::from_utf8_lossy);
+        if value.is_none() && self.has_siblings() {
+            operation.dot = Some(tombstone_dot(operation.id));
+            value = Some(format!("{TOMBSTONE_PREFIX}{}", operation.id).into());
+        }
+        let token = context.as_ref().map(|context| context.token.as_str());
+        self.send(operation, value.as_deref(), token, timeout).await?;
+        operation.outcome = OperationOutcome::Ok;
+        Ok(context)
+    }
+
+    fn preload_level(&self) -> ConsistencyLevel {
+        self.session.preload_level
+    }
+
+    async fn ping(&self) -> bool {
+        self.inspect("ping").await.is_some()
+    }
+
+    async fn dump(&self, keys: &[String]) -> Option<ReplicaDump> {
+        let mut dump = ReplicaDump::new();
+        for keys in keys.chunks(INSPECTION_CONCURRENCY) {
+            let results = join_all(keys.iter().map(|key| self.inspect(key))).await;
+            for (key, versions) in keys.iter().zip(results) {
+                dump.insert(key.clone(), versions?);
+            }
+        }
+        Some(dump)
+    }
+}
+
+fn unknown(reason: String, should_fail_over: bool) -> OperationFailure {
+    OperationFailure { outcome: OperationOutcome::Unknown { reason }, should_fail_over }
+}
+
+fn version(value: &str) -> RecordedVersion {
+    match value.strip_prefix(TOMBSTONE_PREFIX).and_then(|id| id.parse().ok()) {
+        Some(id) => RecordedVersion { value: None, dot: tombstone_dot(id) },
+        None => RecordedVersion { value: Some(value_name(value.as_bytes())), dot: RecordedDot::NONE },
+    }
+}
+
+fn tombstone_dot(operation_id: u64) -> RecordedDot {
+    RecordedDot { actor: 1, seq: operation_id }
+}

@@ -1,0 +1,404 @@
+//! The client and launcher for Redis or Valkey, with one primary that accepts writes and replicas that follow
+//! it. A read at `one` goes to the session's node, and any other read to the primary. A write uses `WAIT`,
+//! and is acknowledged once as many nodes as its level requires, including the primary, have it. Other levels
+//! are rejected.
+
+use std::collections::BTreeMap;
+use std::net::SocketAddr;
+use std::sync::Arc;
+use std::time::Duration;
+
+use chinwag_fuzz_net::TcpRelay;
+use chinwag_history::history::{
+    ConsistencyLevel, Operation, OperationKind, OperationOutcome, RecordedDot, RecordedVersion,
+};
+use parking_lot::{Mutex, MutexGuard};
+use redis::aio::{ConnectionLike as _, MultiplexedConnection};
+use redis::{AsyncConnectionConfig, Client, FromRedisValue, Pipeline, Value, pipe};
+use tokio::time::{Instant, sleep, timeout_at};
+
+use super::adapter::{Adapter, ExternalDeployment, node_error};
+use super::plan::StorePlan;
+use super::servers::ServerProcesses;
+use super::support::{CONTROL_TIMEOUT, PREFIX, clear, find_program};
+use super::url::StoreUrl;
+use crate::experiment::error::ExternalStoreError;
+use crate::experiment::placement::Placements;
+use crate::experiment::target::{OperationFailure, ReplicaDump, SessionHandle, Target};
+use crate::workload::value_name;
+
+/// The error codes with which Redis rejects a command or a transaction before executing it.
+const NOT_APPLIED: [&str; 9] =
+    ["READONLY", "NOREPLICAS", "NOAUTH", "NOPERM", "OOM", "LOADING", "MASTERDOWN", "MISCONF", "EXECABORT"];
+/// Writes reach the operating system before they are acknowledged, but are not fsynced. A replica's full
+/// synchronization starts at once, without waiting for other replicas.
+const SETTINGS: [&str; 10] = [
+    "--bind",
+    "127.0.0.1",
+    "--appendonly",
+    "yes",
+    "--appendfsync",
+    "no",
+    "--save",
+    "",
+    "--repl-diskless-sync-delay",
+    "0",
+];
+/// How long to wait for the replicas of a newly started primary to synchronize.
+const SYNC_TIMEOUT: Duration = Duration::from_secs(20);
+/// How often synchronization is polled.
+const POLL_INTERVAL: Duration = Duration::from_millis(20);
+
+/// The clients of all nodes.
+#[derive(Debug)]
+pub(super) struct RedisAdapter {
+    nodes: BTreeMap<String, RedisClient>,
+}
+
+/// A client for one Redis node.
+#[derive(Debug, Clone)]
+pub(super) struct RedisClient {
+    local: Arc<RedisPool>,
+    primary: Arc<RedisPool>,
+    /// The number of nodes.
+    node_count: usize,
+}
+
+/// Checks that Redis supports `level` for this kind of operation.
+pub(super) fn check_level(
+    kind: OperationKind,
+    level: ConsistencyLevel,
+    node_count: usize,
+) -> Result<(), ExternalStoreError> {
+    let unsupported = |instead: &str| {
+        Err(ExternalStoreError::UnsupportedLevel {
+            store: "redis".to_owned(),
+            kind,
+            level,
+            instead: instead.to_owned(),
+        })
+    };
+    match (kind, level) {
+        (_, ConsistencyLevel::One | ConsistencyLevel::Quorum) => Ok(()),
+        _ if level.is_zone_aware() => unsupported("Redis has no zones; use `one` or `quorum`"),
+        (OperationKind::Get, _) => unsupported(
+            "use `one` to read from the client's node, or `quorum` to read from the primary; \
+             --write-consistency sets the level of writes",
+        ),
+        (_, ConsistencyLevel::Named(_)) => unsupported("use `one`, `quorum`, `all` or a number"),
+        _ if level.required_responses(node_count) > Some(node_count) => {
+            unsupported("use a level that does not exceed the number of nodes")
+        }
+        _ => Ok(()),
+    }
+}
+
+/// Connects to running nodes, the primary first.
+pub(super) fn attach(url: &StoreUrl) -> Result<ExternalDeployment<RedisAdapter>, ExternalStoreError> {
+    let scheme = if matches!(url.scheme(), "rediss" | "valkeys") { "rediss" } else { "redis" };
+    let login = url.login.as_ref().map(|login| format!("{login}@")).unwrap_or_default();
+    let pool = |address: &String| RedisPool::new(address, format!("{scheme}://{login}{address}"));
+    let pools = url.addresses().iter().map(pool).collect::<Result<_, _>>()?;
+    Ok(ExternalDeployment::running(RedisAdapter { nodes: clients(pools) }))
+}
+
+/// Starts a primary with the first name and replicas with the others, and waits until the replicas are
+/// connected. The data survives a process crash, because the operating system still writes it out. The
+/// server is the first of `programs` that is installed.
+pub(super) async fn start(
+    programs: &[&'static str],
+    StorePlan { names, table, context, .. }: &StorePlan,
+) -> Result<ExternalDeployment<RedisAdapter>, ExternalStoreError> {
+    let program = find_program(programs)?;
+    let mut servers = ServerProcesses::default();
+    let mut pools = Vec::new();
+    let mut primary: Option<(&String, SocketAddr)> = None;
+    for name in names {
+        let setup_error = |source| ExternalStoreError::Setup { member: name.clone(), source };
+        let address = servers.reserve_port().map_err(setup_error)?;
+        let mut command = vec![program.to_owned(), "--port".to_owned(), address.port().to_string()];
+        command.extend(SETTINGS.map(str::to_owned));
+        if let Some((primary, at)) = primary {
+            let relay = TcpRelay::start(table, name, primary, at).await.map_err(setup_error)?;
+            let port = servers.add_relay(relay).port().to_string();
+            command.extend(["--replicaof".to_owned(), "127.0.0.1".to_owned(), port]);
+        }
+        servers.start(name, command, address.to_string(), &context.directory)?;
+        servers.wait_until_ready().await?;
+        pools.push(RedisPool::new(name, format!("redis://{address}"))?);
+        primary = primary.or(Some((name, address)));
+    }
+    // The first write may reach a replica in its initial snapshot. The second shows that the replication stream
+    // has started, which can take another second.
+    for _ in 0..2 {
+        wait_for_replicas(&pools[0], names.len() - 1).await?;
+    }
+    Ok(ExternalDeployment::new(RedisAdapter { nodes: clients(pools) }, servers))
+}
+
+/// Waits until `replicas` replicas have acknowledged a new write.
+async fn wait_for_replicas(primary: &RedisPool, replicas: usize) -> Result<(), ExternalStoreError> {
+    let deadline = Instant::now() + SYNC_TIMEOUT;
+    let mut request = pipe();
+    request.set("ready", 1).del("ready").cmd("WAIT").arg(replicas).arg(200);
+    loop {
+        let following = primary.query(&request, CONTROL_TIMEOUT).await;
+        if following.is_ok_and(|(_, _, count): (Value, Value, usize)| count == replicas) {
+            return Ok(());
+        }
+        if Instant::now() > deadline {
+            let what =
+                format!("does not have {replicas} synchronized replicas after {} s", SYNC_TIMEOUT.as_secs());
+            return Err(node_error(&primary.name, what));
+        }
+        sleep(POLL_INTERVAL).await;
+    }
+}
+
+fn clients(pools: Vec<RedisPool>) -> BTreeMap<String, RedisClient> {
+    let pools: Vec<Arc<RedisPool>> = pools.into_iter().map(Arc::new).collect();
+    let entry = |local: &Arc<RedisPool>| {
+        let client = RedisClient { local: local.clone(), primary: pools[0].clone(), node_count: pools.len() };
+        (local.name.clone(), client)
+    };
+    pools.iter().map(entry).collect()
+}
+
+/// A pool of connections to one node. Each request has exclusive use of a connection, because `WAIT` blocks
+/// later commands and a late response must not reach another request.
+#[derive(Debug)]
+struct RedisPool {
+    name: String,
+    client: Client,
+    idle: Mutex<Vec<MultiplexedConnection>>,
+}
+
+impl RedisPool {
+    fn new(name: &str, url: String) -> Result<Self, ExternalStoreError> {
+        let client = Client::open(url);
+        let client = client.map_err(|error| node_error(name, format!("cannot be queried: {error}")))?;
+        Ok(Self { name: name.to_owned(), client, idle: Mutex::default() })
+    }
+
+    /// Sends `request`, and converts the list of its replies.
+    async fn query<V: FromRedisValue>(
+        &self,
+        request: &Pipeline,
+        timeout: Duration,
+    ) -> Result<V, OperationOutcome> {
+        let replies = self.send(request, timeout).await?;
+        if let Some(reason) = first_error(&replies) {
+            return Err(failed_outcome(replies.iter().all(is_rejection), reason));
+        }
+        V::from_redis_value(Value::Array(replies))
+            .map_err(|error| OperationOutcome::Unknown { reason: error.to_string() })
+    }
+
+    /// Sends `request`, and returns the reply to each command, which may be an error.
+    async fn send(&self, request: &Pipeline, timeout: Duration) -> Result<Vec<Value>, OperationOutcome> {
+        let deadline = Instant::now() + timeout;
+        let idle = self.idle().pop();
+        let mut connection = match idle {
+            Some(connection) => connection,
+            None => {
+                let config =
+                    AsyncConnectionConfig::new().set_connection_timeout(None).set_response_timeout(None);
+                let connecting = self.client.get_multiplexed_async_connection_with_config(&config);
+                let refused = |reason: String| OperationOutcome::Refused { reason };
+                let connected = timeout_at(deadline, connecting).await;
+                connected
+                    .map_err(|_elapsed| refused("the connection attempt timed out".to_owned()))?
+                    .map_err(|error| refused(error.to_string()))?
+            }
+        };
+        match timeout_at(deadline, connection.req_packed_commands(request, 0, request.len())).await {
+            Ok(Ok(response)) => {
+                self.idle().push(connection);
+                Ok(response)
+            }
+            Ok(Err(error)) => {
+                // The idle connections are just as old, and are probably broken too.
+                self.idle().clear();
+                Err(OperationOutcome::Unknown { reason: error.to_string() })
+            }
+            Err(_elapsed) => Err(OperationOutcome::Unknown { reason: "the request timed out".to_owned() }),
+        }
+    }
+
+    fn idle(&self) -> MutexGuard<'_, Vec<MultiplexedConnection>> {
+        self.idle.lock()
+    }
+}
+
+fn first_error(replies: &[Value]) -> Option<String> {
+    replies.iter().find_map(|reply| match reply {
+        Value::ServerError(error) => {
+            Some(format!("{} {}", error.code(), error.details().unwrap_or_default()))
+        }
+        Value::Array(nested) => first_error(nested),
+        _ => None,
+    })
+}
+
+fn is_rejection(reply: &Value) -> bool {
+    matches!(reply, Value::ServerError(error) if NOT_APPLIED.contains(&error.code()))
+}
+
+fn failed_outcome(is_rejected: bool, reason: String) -> OperationOutcome {
+    if is_rejected { OperationOutcome::Refused { reason } } else { OperationOutcome::Unknown { reason } }
+}
+
+/// Judges the replies to a `SET` or a transaction, which are followed by the reply to `WAIT` if `replicas` is
+/// not zero. A failed `WAIT` does not undo the write.
+fn check_write(mut replies: Vec<Value>, replicas: usize) -> Result<(), OperationOutcome> {
+    let error = first_error(&replies);
+    let wait = replies.pop_if(|_| replicas > 0);
+    if let Some(reason) = error {
+        let is_rejected = match replies.as_slice() {
+            // If `MULTI` succeeded, only `EXEC` can apply the commands.
+            [Value::Okay, .., exec] => is_rejection(exec),
+            commands => commands.iter().all(is_rejection),
+        };
+        return Err(failed_outcome(is_rejected, reason));
+    }
+    let acknowledged = wait.and_then(|count| usize::from_redis_value(count).ok()).unwrap_or(0);
+    if acknowledged < replicas {
+        let reason = format!("only {acknowledged} of {replicas} replicas acknowledged the write");
+        return Err(OperationOutcome::Unknown { reason });
+    }
+    Ok(())
+}
+
+impl Adapter for RedisAdapter {
+    type Client = RedisClient;
+
+    fn nodes(&self) -> &BTreeMap<String, RedisClient> {
+        &self.nodes
+    }
+
+    async fn leader(&self) -> Option<String> {
+        self.nodes.values().next().map(|node| node.primary.name.clone())
+    }
+
+    async fn prepare(&self, placements: &Placements) -> Result<(), ExternalStoreError> {
+        clear(&self.nodes, placements).await
+    }
+
+    async fn close(&self, written: &Placements) -> Result<(), ExternalStoreError> {
+        clear(&self.nodes, written).await
+    }
+}
+
+/// Only reads at level `one` can fail over, because all other requests need the primary.
+fn to_failure(operation: &Operation, outcome: OperationOutcome) -> OperationFailure {
+    let should_fail_over = !operation.is_write() && operation.level == ConsistencyLevel::One;
+    OperationFailure { outcome, should_fail_over }
+}
+
+impl Target for RedisClient {
+    type Context = ();
+
+    async fn get(
+        &self,
+        operation: &mut Operation,
+        timeout: Duration,
+        _: Option<&mut SessionHandle>,
+    ) -> Result<(), OperationFailure> {
+        let pool = if operation.level == ConsistencyLevel::One { &self.local } else { &self.primary };
+        pool.name.clone_into(&mut operation.node);
+        let (value,): (Option<Vec<u8>>,) = pool
+            .query(pipe().cmd("GET").arg(key(&operation.key)), timeout)
+            .await
+            .map_err(|outcome| to_failure(operation, outcome))?;
+        operation.outcome = if value.is_none() { OperationOutcome::NotFound } else { OperationOutcome::Ok };
+        operation.returned = value.iter().map(|value| version(value)).collect();
+        operation.replicas = vec![pool.name.clone()];
+        Ok(())
+    }
+
+    async fn write(
+        &self,
+        operation: &mut Operation,
+        value: Option<Vec<u8>>,
+        _basis: Option<(u64, ())>,
+        timeout: Duration,
+        _: Option<&mut SessionHandle>,
+    ) -> Result<(), OperationFailure> {
+        self.primary.name.clone_into(&mut operation.node);
+        let mut write = pipe();
+        match value {
+            Some(value) => write.cmd("SET").arg(key(&operation.key)).arg(value),
+            None => {
+                // `WAIT` covers only this connection's writes, and deleting an absent key writes nothing, so
+                // replicas that still have the key would not be waited for. Setting the key first, in the
+                // same transaction, makes the delete a real write that no reader can observe half done.
+                let key = key(&operation.key);
+                write.cmd("MULTI").cmd("SET").arg(&key).arg("");
+                write.cmd("DEL").arg(&key).cmd("EXEC")
+            }
+        };
+        let replicas = operation.level.required_responses(self.node_count).unwrap_or(self.node_count) - 1;
+        if replicas > 0 {
+            // A timeout of 0 waits indefinitely, so only the client's timeout applies.
+            write.cmd("WAIT").arg(replicas).arg(0);
+        }
+        let replies = self.primary.send(&write, timeout).await;
+        replies
+            .and_then(|replies| check_write(replies, replicas))
+            .map_err(|outcome| to_failure(operation, outcome))?;
+        operation.outcome = OperationOutcome::Ok;
+        Ok(())
+    }
+
+    async fn ping(&self) -> bool {
+        self.local.query::<(String,)>(pipe().cmd("PING"), CONTROL_TIMEOUT).await.is_ok()
+    }
+
+    async fn dump(&self, keys: &[String]) -> Option<ReplicaDump> {
+        if keys.is_empty() {
+            return Some(ReplicaDump::new());
+        }
+        let names: Vec<String> = keys.iter().map(|name| key(name)).collect();
+        let (values,): (Vec<Option<Vec<u8>>>,) =
+            self.local.query(pipe().cmd("MGET").arg(names), CONTROL_TIMEOUT).await.ok()?;
+        let entries = keys.iter().zip(values);
+        Some(entries.filter_map(|(key, value)| Some((key.clone(), [version(&value?)].into()))).collect())
+    }
+}
+
+fn key(key: &str) -> String {
+    format!("{PREFIX}{key}")
+}
+
+fn version(value: &[u8]) -> RecordedVersion {
+    RecordedVersion { value: Some(value_name(value)), dot: RecordedDot::NONE }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn write_is_refused_only_if_redis_rejected_the_write_itself() {
+        for (replies, replicas, expected) in [
+            ("+OK", 0, "ok"),
+            ("+OK,:2", 2, "ok"),
+            ("+OK,:1", 2, "unknown"),
+            ("+OK,-UNBLOCKED demoted", 2, "unknown"),
+            ("+OK,-NOPERM wait", 2, "unknown"),
+            ("-ERR from a proxy", 0, "unknown"),
+            ("-READONLY replica,-ERR replica", 2, "refused"),
+            ("+OK,+QUEUED,+QUEUED,*2\r\n+OK\r\n:1,-UNBLOCKED demoted", 2, "unknown"),
+            ("+OK,-READONLY replica,-READONLY replica,-EXECABORT discarded", 0, "refused"),
+            ("-NOPERM multi,+OK,:1,-EXECABORT discarded", 0, "unknown"),
+        ] {
+            let parse = |reply| redis::parse_redis_value(format!("{reply}\r\n").as_bytes()).unwrap();
+            let outcome = match check_write(replies.split(',').map(parse).collect(), replicas) {
+                Ok(()) => "ok",
+                Err(OperationOutcome::Refused { .. }) => "refused",
+                Err(_) => "unknown",
+            };
+            assert_eq!(outcome, expected, "{replies}");
+        }
+    }
+}

@@ -1,0 +1,179 @@
+//! The swarm test, which tries every feature against every fault (Groce, Zhang, Eide, Chen and Regehr, *Swarm
+//! Testing*, ISSTA 2012).
+//!
+//! Each seed enables a random subset of the features and faults. Leaving some out matters, because one feature can
+//! hide the bugs of another: hinted handoff repairs a replica before the replica can act on its stale state.
+//!
+//! `plan` draws the subset, and `faults` injects the faults. Each function in `features` is a *case*: it uses one
+//! feature on a key of its own, waits until the faults have ended, and checks the result against the responses that
+//! it received. `case` gives the cases their clients.
+
+mod case;
+mod coverage;
+mod faults;
+mod features;
+mod plan;
+
+use std::time::Duration;
+
+use case::{Case, SwarmState};
+use chinwag_client::admin::{BucketKind, BucketSettings};
+use chinwag_fuzz_net::{FaultTable, NodeSupervisor as _};
+pub use coverage::SwarmCoverage;
+use faults::FaultInjector;
+use futures_util::future::try_join_all;
+use plan::SwarmPlan;
+pub use plan::{SwarmFault, SwarmFeature};
+use rand::SeedableRng as _;
+use rand::rngs::StdRng;
+use tokio::time::Instant;
+
+use super::cluster::Cluster;
+use super::disks::Disks;
+use super::error::ClusterError;
+use super::testbed::Testbed;
+use super::time::virtual_time_runtime;
+
+/// How long a cluster without faults may take to reach a state.
+const RECOVERY_TIMEOUT: Duration = Duration::from_mins(5);
+
+/// The result of one seed of the swarm test.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct SwarmRun {
+    /// The number of client operations.
+    pub operations: usize,
+    /// The simulated duration.
+    pub virtual_time: Duration,
+    /// The features that were used during each fault.
+    pub coverage: SwarmCoverage,
+    /// The first violated invariant, followed by the faults and the requests that led to it.
+    pub violation: Option<String>,
+}
+
+/// A violated invariant.
+#[derive(Debug)]
+struct SwarmViolation {
+    /// The name of the case that failed; `None` for a check of the whole cluster.
+    case: Option<String>,
+    description: String,
+}
+
+impl SwarmViolation {
+    fn of_cluster(description: impl ToString) -> Self {
+        Self { case: None, description: description.to_string() }
+    }
+}
+
+impl SwarmRun {
+    /// Simulates one seed. With the same build, a seed always gives the same result.
+    ///
+    /// # Errors
+    /// Fails if the cluster or its temporary disks cannot be set up.
+    ///
+    /// # Panics
+    /// Panics if called within a tokio runtime.
+    ///
+    /// # Examples
+    /// ```no_run
+    /// let run = chinwag_observer::experiment::SwarmRun::simulate(1)?;
+    /// assert_eq!(run.violation, None);
+    /// # Ok::<_, chinwag_observer::experiment::ClusterError>(())
+    /// ```
+    pub fn simulate(seed: u64) -> Result<Self, ClusterError> {
+        virtual_time_runtime().block_on(async {
+            let mut rng = StdRng::seed_from_u64(seed);
+            let plan = SwarmPlan::draw(&mut rng);
+            let disks = Disks::new(plan.disk_settings(), seed).map_err(ClusterError::TempDirectory)?;
+            let testbed = Testbed::simulated_with(FaultTable::new(seed), disks).without_traces();
+            let mut cluster = Box::pin(Cluster::start(plan.cluster.clone(), testbed, seed)).await?;
+            let state = SwarmState::new(plan, cluster.clients().clone());
+            let violation = Box::pin(run(&mut cluster, &state, rng)).await.err();
+            Ok(state.finish(violation))
+        })
+    }
+}
+
+async fn run(cluster: &mut Cluster, state: &SwarmState, mut rng: StdRng) -> Result<(), SwarmViolation> {
+    create_buckets(cluster, &state.plan).await?;
+    let mut cases = Vec::new();
+    for &feature in &state.plan.features {
+        for number in 0..features::case_count(feature) {
+            cases.push(Box::pin(Case::new(state, feature, number, StdRng::from_rng(&mut rng)).run()));
+        }
+    }
+    let faults = async {
+        FaultInjector::new(cluster, state, rng).run().await.map_err(SwarmViolation::of_cluster)?;
+        wait_for(cluster, unfinished_recovery).await?;
+        state.announce_recovery();
+        Ok(())
+    };
+    tokio::try_join!(biased; faults, try_join_all(cases))?;
+
+    // A version that was lost with its only disk keeps later tombstones from being purged.
+    if !state.plan.can_lose_a_replica() {
+        wait_for(cluster, unreclaimed_space).await?;
+    }
+    let mut problems = cluster.failures();
+    problems.extend(cluster.unjustified_rejections());
+    problems.extend(
+        cluster.replicas().forks().iter().map(|epoch| format!("epoch {epoch} has two configurations")),
+    );
+    problems.extend(cluster.leaked_tasks().keys().map(|node| format!("tasks of {node} outlived its crash")));
+    problems.extend(
+        cluster
+            .merkle_mismatches()
+            .iter()
+            .map(|(node, problem)| format!("the Merkle trees of {node} {problem}")),
+    );
+    problems.first().map_or(Ok(()), |problem| Err(SwarmViolation::of_cluster(problem)))
+}
+
+/// Creates a bucket of each kind that the plan needs. Each bucket is named after its kind.
+async fn create_buckets(cluster: &mut Cluster, plan: &SwarmPlan) -> Result<(), SwarmViolation> {
+    // A register bucket changes how nodes recover and hand off partitions, so some seeds must have none.
+    let register = plan.features.contains(&SwarmFeature::Registers).then_some(BucketKind::Register);
+    for kind in features::MERGING_KINDS.into_iter().chain(register) {
+        let settings =
+            BucketSettings { name: kind.to_string(), kind: Some(kind), ..BucketSettings::default() };
+        cluster.clients()[&plan.victim].create_bucket(settings).await.map_err(SwarmViolation::of_cluster)?;
+    }
+    wait_for(cluster, unfinished_recovery).await
+}
+
+/// Waits until `problem` returns `None`.
+async fn wait_for(
+    cluster: &mut Cluster,
+    problem: fn(&Cluster) -> Option<String>,
+) -> Result<(), SwarmViolation> {
+    let deadline = Instant::now() + RECOVERY_TIMEOUT;
+    while let Some(problem) = problem(cluster) {
+        if Instant::now() >= deadline {
+            return Err(SwarmViolation::of_cluster(format!(
+                "after {RECOVERY_TIMEOUT:?} without faults, {problem}"
+            )));
+        }
+        cluster
+            .wait_until(Instant::now() + Duration::from_secs(1))
+            .await
+            .map_err(SwarmViolation::of_cluster)?;
+    }
+    Ok(())
+}
+
+fn unfinished_recovery(cluster: &Cluster) -> Option<String> {
+    let stopped = cluster.replicas().nodes().into_iter().find(|(_, is_running)| !is_running);
+    stopped
+        .map(|(node, _)| format!("{node} is not running"))
+        .or_else(|| {
+            cluster.not_seen_alive().pop().map(|(node, peer)| format!("{node} considers {peer} failed"))
+        })
+        .or_else(|| {
+            cluster.replicas().unsettled().pop().map(|node| format!("the ring is not stable on {node}"))
+        })
+        .or_else(|| cluster.hints_due().pop_first().map(|(node, _)| format!("{node} has undelivered hints")))
+}
+
+fn unreclaimed_space(cluster: &Cluster) -> Option<String> {
+    let (node, keys) = cluster.tombstones().into_iter().find(|&(_, keys)| keys > 0)?;
+    Some(format!("{node} still stores {keys} deleted or expired keys"))
+}

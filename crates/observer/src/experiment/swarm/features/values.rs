@@ -1,0 +1,178 @@
+//! The cases in which a key has a single value.
+
+use std::collections::BTreeSet;
+use std::time::Duration;
+
+use bytes::Bytes;
+use chinwag_client::{
+    ChangeCursor, Client, Consistency, Expectation, Guarantees, KeySelector, RegisterError, RequestError,
+};
+use tokio::time::sleep;
+
+use super::{LONG_TTL, MERGING_KINDS, PAUSE, SHORT_TTL};
+use crate::experiment::swarm::SwarmFault;
+use crate::experiment::swarm::case::{Case, CaseResult, WriteEffect, check};
+
+/// Writes that are this far apart are ordered by their timestamps.
+const ORDERED_AFTER: Duration = Duration::from_secs(3);
+
+/// The values that a key may have, where `None` means that the key does not exist.
+#[derive(Debug)]
+struct PossibleValues {
+    last_acknowledged: Option<Bytes>,
+    /// The values of the writes that may take effect at any time.
+    undecided: BTreeSet<Option<Bytes>>,
+}
+
+impl PossibleValues {
+    const fn new() -> Self {
+        Self { last_acknowledged: None, undecided: BTreeSet::new() }
+    }
+
+    fn check(&self, found: &Option<Bytes>) -> CaseResult {
+        let is_possible = *found == self.last_acknowledged || self.undecided.contains(found);
+        check(
+            is_possible,
+            &format!("the key has the value {found:?} instead of {:?}", self.last_acknowledged),
+        )
+    }
+}
+
+/// The last acknowledged put wins. With wrong clocks, some put wins.
+pub(super) async fn overwrite(case: &mut Case<'_>) -> CaseResult {
+    let bucket = case.pick(&["lww", "typed"]);
+    let key = case.name.clone();
+    let has_wrong_clocks = case.plan.has(SwarmFault::ClockSkew) || case.plan.has(SwarmFault::ClockCorrection);
+    let mut possible = PossibleValues::new();
+    for number in 0..5 {
+        // A concurrent put wins against a delete in a typed bucket, so only `lww` buckets get deletes.
+        let is_delete = bucket == "lww" && case.pick(&[false, false, true]);
+        let value = (!is_delete).then(|| Bytes::from(number.to_string()));
+        let write = async |client: Client| match &value {
+            Some(value) => client.put(key.clone(), value.clone()).await,
+            None => client.delete(key.clone(), None).await,
+        };
+        let effect = case.write(bucket, &format!("write {value:?}"), write).await;
+        if effect >= WriteEffect::Durable {
+            possible.last_acknowledged.clone_from(&value);
+        }
+        if effect == WriteEffect::Possible || effect != WriteEffect::Rejected && has_wrong_clocks {
+            possible.undecided.insert(value);
+        }
+        sleep(ORDERED_AFTER).await;
+        case.pause(PAUSE).await;
+    }
+    possible.check(&case.final_value(bucket).await?.siblings.pop().map(|sibling| sibling.value))
+}
+
+/// A value lasts until its TTL ends, and no longer.
+pub(super) async fn expire(case: &mut Case<'_>) -> CaseResult {
+    let bucket = case.pick(&MERGING_KINDS).name();
+    let key = case.name.clone();
+    let ttl = case.pick(&[SHORT_TTL, LONG_TTL]);
+    let put = async |client: Client| client.put(key, "value").ttl(ttl).await;
+    if case.write(bucket, &format!("put with a TTL of {ttl:?}"), put).await < WriteEffect::Durable {
+        return Ok(());
+    }
+    sleep(SHORT_TTL + ORDERED_AFTER).await;
+    let exists = case.final_value(bucket).await?.exists();
+    if ttl == LONG_TTL {
+        check(exists, "the value was lost before its TTL ended")
+    } else {
+        check(!exists || case.plan.has(SwarmFault::ClockCorrection), "the value has outlived its TTL")
+    }
+}
+
+/// A register shows its last acknowledged change on every node, and its versions increase.
+pub(super) async fn change_register(case: &mut Case<'_>) -> CaseResult {
+    let key = case.name.clone();
+    let read = async |client: Client| {
+        client.bucket("register").read(key.clone()).await.map(|found| found.map(|it| it.value))
+    };
+    let mut possible = PossibleValues::new();
+    let mut last_version = None;
+    for number in 0..6 {
+        let value = case.pick(&[true, true, false]).then(|| Bytes::from(number.to_string()));
+        let expected = possible.last_acknowledged.clone().map_or(Expectation::Absent, Expectation::Value);
+        let change = async |client: Client| match &value {
+            Some(value) => client.bucket("register").cas(key.clone(), expected, value.clone()).await,
+            None => client.bucket("register").delete_register(key.clone()).await,
+        };
+        match case.send(&format!("change to {value:?}"), change).await {
+            Ok(version) => {
+                if value.is_some() {
+                    check(last_version.replace(version) < Some(version), "the version has not increased")?;
+                }
+                possible.last_acknowledged = value;
+            }
+            Err(RegisterError::Mismatch { current }) => possible.check(&current.map(|it| it.value))?,
+            Err(RegisterError::Unknown { .. }) => drop(possible.undecided.insert(value)),
+            Err(RegisterError::NotApplied(_)) => {}
+        }
+        case.pause(PAUSE).await;
+        if let Ok(found) = case.send("read", read).await {
+            possible.check(&found)?;
+        }
+    }
+    possible.check(&case.finally("final read", read).await?)
+}
+
+/// A session reads its own write on every node, or gets an error.
+pub(super) async fn read_own_write(case: &mut Case<'_>) -> CaseResult {
+    let bucket = case.pick(&MERGING_KINDS).name();
+    let key = case.name.clone();
+    let mut token = None;
+    let put = async |client: Client| {
+        let mut session = client.session(Guarantees::CAUSAL);
+        session.put(key.clone(), "value").await.map(|_| token = Some(session.token()))
+    };
+    let effect = case.write(bucket, "put in a session", put).await;
+    let Some(token) = token.filter(|_| effect >= WriteEffect::Durable) else { return Ok(()) };
+    let get = async |client: Client| {
+        client.bucket(bucket).consistency(Consistency::One).resume(token.clone()).get(key.clone()).await
+    };
+    for _ in 0..4 {
+        if let Ok(found) = case.send("get in the session", get).await {
+            check(
+                found.exists() || !case.plan.has_overlapping_quorums(),
+                "the session has missed its own write",
+            )?;
+        }
+        case.pause(PAUSE).await;
+    }
+    check(case.finally("final get in the session", get).await?.exists(), "the session's write is lost")
+}
+
+/// A complete listing contains a strict write, and a watch delivers that write although it moves between nodes.
+pub(super) async fn list_and_watch(case: &mut Case<'_>) -> CaseResult {
+    let bucket = case.pick(&MERGING_KINDS).name();
+    let key = case.name.clone();
+    let mut cursor: Option<ChangeCursor> = None;
+    let mut is_delivered = false;
+    let mut poll = async |client: Client| {
+        let mut watch = client.bucket(bucket).watch(KeySelector::One(key.clone().into()));
+        if let Some(cursor) = &cursor {
+            watch = watch.after(cursor.clone());
+        }
+        let batch = watch.poll(Duration::from_secs(1)).await?;
+        is_delivered |= batch.entries.iter().any(|entry| entry.exists());
+        cursor = Some(batch.cursor);
+        Ok::<_, RequestError>(is_delivered)
+    };
+    case.send("watch", &mut poll).await.ok();
+    let effect = case.write(bucket, "put", async |client| client.put(key.clone(), "value").await).await;
+    case.pause(PAUSE).await;
+    if let Ok(page) = case.send("list", async |client| client.bucket(bucket).list(key.clone()).await).await {
+        let must_contain = effect == WriteEffect::Visible && page.incomplete.is_none();
+        check(
+            !must_contain || page.keys.iter().any(|listed| *listed == key),
+            "a complete listing lacks the key",
+        )?;
+    }
+    case.send("watch", &mut poll).await.ok();
+    let await_delivery = async |client| {
+        let is_delivered = poll(client).await.map_err(|error| error.to_string())?;
+        check(is_delivered || effect < WriteEffect::Durable, "the watch has not delivered the value")
+    };
+    case.finally("final watch", await_delivery).await
+}

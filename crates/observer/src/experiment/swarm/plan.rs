@@ -1,0 +1,202 @@
+//! The features and faults of the swarm test, and the subset that one seed enables.
+
+use std::time::Duration;
+
+use chinwag_fuzz_net::DiskSettings;
+use chinwag_history::history::Region;
+use chinwag_node::membership::Partitions;
+use rand::RngExt as _;
+use rand::rngs::StdRng;
+use serde::{Deserialize, Serialize};
+use strum::{Display, VariantArray};
+
+use crate::experiment::cluster::{ClusterPlan, ClusterShape};
+
+/// The time during which cases begin.
+pub(super) const START_PERIOD: Duration = Duration::from_secs(80);
+/// The duration of a long outage. The longest timer of a node is the 10 minutes between two scrubs, apart from the
+/// monthly renewal of certificates.
+pub(super) const LONG_OUTAGE: Duration = Duration::from_mins(11);
+
+/// A feature that the swarm test uses.
+#[derive(
+    Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize, Display, VariantArray,
+)]
+#[strum(serialize_all = "kebab-case")]
+pub enum SwarmFeature {
+    /// Puts without a context in a `siblings` bucket.
+    Siblings,
+    /// Overwrites in `lww` and `typed` buckets.
+    Overwrites,
+    /// Increments of counters.
+    Counters,
+    /// Adds to sets.
+    Sets,
+    /// Assignments of hash fields.
+    Hashes,
+    /// Deletes of keys, members and fields.
+    Deletes,
+    /// Puts with a TTL.
+    Ttls,
+    /// Extensions and removals of a TTL.
+    TtlChanges,
+    /// Writes, deletes and reads of registers.
+    Registers,
+    /// Reads of a session's own writes on other nodes.
+    Sessions,
+    /// Listings and watches.
+    Listings,
+    /// The deletion of a bucket, and the creation of another with the same name.
+    BucketDeletion,
+    /// The revocation of a credential.
+    Revocation,
+    /// A cluster backup and its restore.
+    Backups,
+    /// Status requests and repairs.
+    Administration,
+}
+
+/// A fault that the swarm test injects.
+#[derive(
+    Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize, Display, VariantArray,
+)]
+#[strum(serialize_all = "kebab-case")]
+pub enum SwarmFault {
+    /// A node is killed, and restarts later.
+    Crash,
+    /// A node shuts down cleanly, and restarts later.
+    Shutdown,
+    /// A node is suspended.
+    Pause,
+    /// The network is split in two.
+    NetworkPartition,
+    /// A node receives packets, but cannot send any.
+    OneWayLinks,
+    /// All links drop, duplicate and reorder packets.
+    PacketLoss,
+    /// One node's clock is wrong by an hour.
+    ClockSkew,
+    /// All clocks jump by ten minutes.
+    ClockCorrection,
+    /// A node is down for eleven minutes.
+    LongOutage,
+    /// A node restarts with an empty disk.
+    DiskLoss,
+    /// A node loses the data that it has not synced.
+    PowerLoss,
+    /// A file of a node is corrupted.
+    Corruption,
+    /// A node restarts with an earlier copy of its data directory.
+    Rollback,
+    /// A node's disk is full.
+    FullDisk,
+    /// A node's disk returns errors or stalls.
+    IoErrors,
+    /// A node hands off its partitions and leaves, and later joins again.
+    Decommission,
+    /// A node is killed and removed, and later returns.
+    Removal,
+}
+
+impl SwarmFault {
+    /// True if the fault can destroy a node's copy of an acknowledged write.
+    pub(super) const fn loses_a_replica(self) -> bool {
+        matches!(self, Self::DiskLoss | Self::Corruption | Self::Rollback | Self::Removal)
+    }
+
+    const fn needs_simulated_disks(self) -> bool {
+        matches!(self, Self::PowerLoss | Self::Corruption | Self::Rollback | Self::FullDisk | Self::IoErrors)
+    }
+
+    pub(super) const fn changes_the_ring(self) -> bool {
+        matches!(self, Self::Decommission | Self::Removal)
+    }
+
+    /// The share of the seeds that enable the fault. It is lower for faults that slow a run down or weaken its checks.
+    const fn probability(self) -> f64 {
+        match self {
+            Self::LongOutage => 0.05,
+            Self::ClockCorrection | Self::Decommission => 0.25,
+            _ if self.loses_a_replica() || self.needs_simulated_disks() => 0.12,
+            _ => 0.5,
+        }
+    }
+}
+
+/// The cluster, the features and the faults of one seed.
+#[derive(Debug)]
+pub(super) struct SwarmPlan {
+    pub(super) cluster: ClusterPlan,
+    pub(super) features: Vec<SwarmFeature>,
+    pub(super) faults: Vec<SwarmFault>,
+    pub(super) nodes: Vec<String>,
+    /// The only node that loses data, leaves the ring or has a wrong clock. The guarantees assume that these
+    /// faults affect a minority.
+    pub(super) victim: String,
+}
+
+impl SwarmPlan {
+    pub(super) fn draw(rng: &mut StdRng) -> Self {
+        let features = SwarmFeature::VARIANTS.iter().copied().filter(|_| rng.random()).collect();
+        let faults: Vec<_> = SwarmFault::VARIANTS
+            .iter()
+            .copied()
+            .filter(|fault| rng.random_bool(fault.probability()))
+            .collect();
+        let fewest_nodes = if faults.iter().any(|fault| fault.changes_the_ring()) { 4 } else { 3 };
+        let shape = ClusterShape::Nodes(rng.random_range(fewest_nodes..=5));
+        let nodes: Vec<_> = shape.names().iter().map(ToString::to_string).collect();
+        let zone_count = pick(rng, &[0, 0, 2, 3]);
+        let zone = |index| Region {
+            name: format!("zone{index}"),
+            nodes: nodes.iter().skip(index).step_by(zone_count).cloned().collect(),
+            client_share: 1.0,
+            rtt_ms: (0..zone_count).map(|other| if other == index { 2.0 } else { 40.0 }).collect(),
+        };
+        let cluster = ClusterPlan {
+            partitions: Partitions::new(pick(rng, &[1, 4, 8])).ok(),
+            anti_entropy: Some(Duration::from_secs(pick(rng, &[2, 10]))),
+            read_repair: rng.random(),
+            hinted_handoff: rng.random(),
+            regions: (0..zone_count).map(zone).collect(),
+            ..ClusterPlan::new(shape)
+        };
+        Self { cluster, features, faults, victim: pick(rng, &nodes), nodes }
+    }
+
+    pub(super) fn has(&self, fault: SwarmFault) -> bool {
+        self.faults.contains(&fault)
+    }
+
+    pub(super) fn can_lose_a_replica(&self) -> bool {
+        self.faults.iter().any(|fault| fault.loses_a_replica())
+    }
+
+    /// True if a strict read finds every strict write. A replica that was rolled back may not notice its loss.
+    pub(super) fn has_overlapping_quorums(&self) -> bool {
+        !self.has(SwarmFault::Rollback)
+    }
+
+    /// The time by which a long outage prolongs the run.
+    pub(super) fn outage(&self) -> Duration {
+        if self.has(SwarmFault::LongOutage) { LONG_OUTAGE } else { Duration::ZERO }
+    }
+
+    pub(super) fn disk_settings(&self) -> Option<DiskSettings> {
+        self.faults.iter().any(|fault| fault.needs_simulated_disks()).then(DiskSettings::default)
+    }
+
+    pub(super) fn describe_cluster(&self) -> String {
+        let ClusterPlan { regions, read_repair, hinted_handoff, .. } = &self.cluster;
+        format!(
+            "{} nodes, {} zones, read repair: {read_repair}, hinted handoff: {hinted_handoff}",
+            self.nodes.len(),
+            regions.len()
+        )
+    }
+}
+
+/// Returns a random one of `choices`, which must not be empty.
+pub(super) fn pick<T: Clone>(rng: &mut StdRng, choices: &[T]) -> T {
+    choices[rng.random_range(0..choices.len())].clone()
+}

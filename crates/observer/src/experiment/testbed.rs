@@ -1,0 +1,416 @@
+//! The testbed: the environment that an experiment's nodes run in. It is either this machine's sockets and
+//! disks behind a fault injector, or a simulated network with simulated disks. The nodes run the same code in
+//! both; only their injected environment differs, and only this module builds it.
+
+use std::collections::BTreeMap;
+use std::io;
+use std::net::{Ipv4Addr, SocketAddr};
+use std::path::PathBuf;
+use std::sync::Arc;
+use std::sync::atomic::AtomicI64;
+use std::sync::atomic::Ordering::Relaxed;
+use std::time::Duration;
+
+use chinwag_client::{Client, ClusterSecret, Credential, Role, TlsEnvironment, client};
+use chinwag_fuzz_net::{
+    ClockOffset, DiskFault, FaultTable, FaultySocket, Scenario, SimNet, SimRuntime, SimSocket,
+};
+use chinwag_node::storage::{DiskEngine, DiskOptions, Engine};
+use chinwag_node::{Environment, SocketFactory, UdpSockets, WallClock};
+use chinwag_protocol::ids::{SeededIds, initial_id_provider};
+use chinwag_protocol::pinned;
+use rand::RngExt as _;
+use rand::rngs::StdRng;
+use tokio::runtime::Handle;
+use tokio::time::{Instant, sleep};
+
+use super::disks::Disks;
+use super::error::ClusterError;
+use super::tracing::TraceCollector;
+
+/// How often a condition is polled.
+const POLL_INTERVAL: Duration = Duration::from_millis(20);
+/// How long to wait for a crashed node's port to become free. If another process has taken the port, the
+/// restart reports the error.
+const RELEASE_TIMEOUT: Duration = Duration::from_secs(10);
+/// How long to wait for all tasks to end after the nodes have stopped. QUIC keeps a closed connection for
+/// three times its probe timeout, which a pause of half a minute stretches to several minutes.
+const TASK_EXIT_TIMEOUT: Duration = Duration::from_secs(3600);
+/// How often to check whether all tasks have ended.
+const TASK_EXIT_POLL_INTERVAL: Duration = Duration::from_secs(1);
+/// The wall time at which every simulation begins.
+const SIMULATED_START: Duration = Duration::from_secs(1_800_000_000);
+/// The port on which a simulated node accepts clients and peers.
+const SIMULATED_PORT: u16 = 7000;
+/// The gossip port of a simulated node. It stays the same across restarts, which is the harder case for peers
+/// that knew the previous generation.
+const SIMULATED_GOSSIP_PORT: u16 = 7100;
+
+/// The network, disks and clocks that an experiment's nodes run on.
+#[derive(Debug)]
+pub(super) struct Testbed {
+    kind: TestbedKind,
+    table: FaultTable,
+    pub(super) true_time: Arc<dyn WallClock>,
+    /// Each node's wall clock, by node name. A clock shows the true time unless the scenario skews it.
+    clocks: BTreeMap<String, Arc<SkewedClock>>,
+    /// Collects the request traces that the nodes report. `None` if requests are not traced.
+    traces: Option<Arc<TraceCollector>>,
+    /// Modifies each node's environment last. Tests use it to break one mechanism on purpose.
+    #[cfg(test)]
+    pub(super) environment_hook: EnvironmentHook,
+}
+
+/// A test hook that modifies the environment of a node, given the node's name.
+#[cfg(test)]
+pub(super) struct EnvironmentHook(pub(super) Box<EnvironmentHookFn>);
+
+#[cfg(test)]
+pub(super) type EnvironmentHookFn = dyn Fn(&str, Environment) -> Environment + Send + Sync;
+
+#[cfg(test)]
+impl Default for EnvironmentHook {
+    fn default() -> Self {
+        Self(Box::new(|_, environment| environment))
+    }
+}
+
+#[cfg(test)]
+impl std::fmt::Debug for EnvironmentHook {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.write_str("EnvironmentHook")
+    }
+}
+
+#[derive(Debug)]
+enum TestbedKind {
+    Live {
+        directory: PathBuf,
+    },
+    Simulated {
+        net: SimNet,
+        runtime: SimRuntime,
+        disks: Disks,
+        /// The number of tasks in the tokio runtime that do not belong to the simulation.
+        tasks_before: usize,
+    },
+}
+
+impl Testbed {
+    /// Creates a testbed on this machine. Each node gets a data directory below `directory`.
+    pub(super) fn live(table: FaultTable, directory: PathBuf, true_time: Arc<dyn WallClock>) -> Self {
+        Self::new(TestbedKind::Live { directory }, table, true_time)
+    }
+
+    /// Creates a testbed with a simulated network. The current tokio runtime's clock must be paused.
+    pub(super) fn simulated(table: FaultTable) -> Self {
+        Self::simulated_with(table, Disks::InMemory(BTreeMap::new()))
+    }
+
+    /// Like [`simulated`](Self::simulated), with the given disks.
+    pub(super) fn simulated_with(table: FaultTable, disks: Disks) -> Self {
+        let tasks_before = Handle::current().metrics().num_alive_tasks();
+        let net = SimNet::new(table.clone());
+        let kind = TestbedKind::Simulated { net, runtime: SimRuntime::new(), disks, tasks_before };
+        let true_time = Arc::new(SimulatedTime(Instant::now()));
+        Self::new(kind, table, true_time)
+    }
+
+    /// Creates the simulated network and disks that `scenario` needs.
+    pub(super) fn for_scenario(scenario: &Scenario, seed: u64) -> Result<Self, ClusterError> {
+        let disks = Disks::new(scenario.disk(), seed).map_err(ClusterError::TempDirectory)?;
+        let testbed = Self::simulated_with(FaultTable::new(seed), disks);
+        if let TestbedKind::Simulated { net, .. } = &testbed.kind
+            && !scenario.limits_mtu()
+        {
+            net.disable_mtu_discovery();
+        }
+        Ok(testbed)
+    }
+
+    /// Turns off the collection of request traces and packet outcomes, which changes no packet.
+    pub(super) fn without_traces(self) -> Self {
+        Self { traces: None, ..self }
+    }
+
+    pub(super) const fn is_simulated(&self) -> bool {
+        matches!(self.kind, TestbedKind::Simulated { .. })
+    }
+
+    fn new(kind: TestbedKind, table: FaultTable, true_time: Arc<dyn WallClock>) -> Self {
+        Self {
+            kind,
+            table,
+            true_time,
+            clocks: BTreeMap::new(),
+            traces: Some(Arc::default()),
+            #[cfg(test)]
+            environment_hook: EnvironmentHook::default(),
+        }
+    }
+
+    /// Returns the listen address for the node with this number.
+    pub(super) fn listen_address(&self, number: u16) -> SocketAddr {
+        match self.kind {
+            TestbedKind::Live { .. } => SocketAddr::from((Ipv4Addr::LOCALHOST, 0)),
+            TestbedKind::Simulated { .. } => {
+                let [high, low] = (number + 1).to_be_bytes();
+                SocketAddr::from((Ipv4Addr::new(10, 0, high, low), SIMULATED_PORT))
+            }
+        }
+    }
+
+    /// Returns the gossip address for the node that listens at `listen`.
+    pub(super) fn gossip_address(&self, listen: SocketAddr) -> Option<SocketAddr> {
+        match self.kind {
+            TestbedKind::Live { .. } => None,
+            TestbedKind::Simulated { .. } => Some(SocketAddr::new(listen.ip(), SIMULATED_GOSSIP_PORT)),
+        }
+    }
+
+    /// Builds the environment for a starting node.
+    pub(super) fn environment(&mut self, node: &str, rng: &mut StdRng) -> Result<Environment, ClusterError> {
+        let seed = rng.random();
+        let clock = self.clock_of(node);
+        let (sockets, runtime, tls, engine): (Arc<dyn SocketFactory>, Arc<dyn quinn::Runtime>, _, _) =
+            match &mut self.kind {
+                TestbedKind::Live { directory } => {
+                    let engine: Arc<dyn Engine> = Arc::new(
+                        DiskEngine::open(directory.join(node), DiskOptions::default())
+                            .map_err(|source| ClusterError::Store { member: node.to_owned(), source })?,
+                    );
+                    let sockets = LiveSockets { node: node.to_owned(), table: self.table.clone() };
+                    (Arc::new(sockets), Arc::new(quinn::TokioRuntime), TlsEnvironment::default(), engine)
+                }
+                TestbedKind::Simulated { net, runtime, disks, .. } => {
+                    let runtime = runtime.for_node(node);
+                    let disk = disks
+                        .open(node, &*runtime)
+                        .map_err(|source| ClusterError::Store { member: node.to_owned(), source })?;
+                    let sockets = SimulatedSockets { node: node.to_owned(), net: net.clone() };
+                    let tls = pinned::tls(rng.random(), SIMULATED_START);
+                    (Arc::new(sockets), runtime, tls, disk)
+                }
+            };
+        let environment = Environment {
+            sockets,
+            gossip_runtime: runtime.clone(),
+            runtime,
+            clock,
+            tls,
+            engine,
+            seed,
+            tracer: self.traces.clone().map(|traces| traces as _),
+            message_tap: None,
+        };
+        #[cfg(test)]
+        let environment = (self.environment_hook.0)(node, environment);
+        Ok(environment)
+    }
+
+    /// Creates a client for each node in `addresses`, by node name. All clients share one socket.
+    pub(super) fn clients<'a>(
+        &self,
+        secret: &ClusterSecret,
+        addresses: impl Iterator<Item = (&'a String, SocketAddr)>,
+        rng: &mut StdRng,
+    ) -> Result<BTreeMap<String, Client>, ClusterError> {
+        let credential = Credential::mint(secret, Role::Client, rng.random(), self.true_time.now())?;
+        let (endpoint, credential) = match &self.kind {
+            TestbedKind::Live { .. } => {
+                (quinn::Endpoint::client(SocketAddr::from((Ipv4Addr::LOCALHOST, 0)))?, credential)
+            }
+            TestbedKind::Simulated { net, runtime, .. } => {
+                let socket =
+                    net.bind_client(SocketAddr::from((Ipv4Addr::new(10, 255, 0, 1), SIMULATED_PORT)))?;
+                let reset_key = ring::hmac::Key::new(ring::hmac::HMAC_SHA256, &rng.random::<[u8; 32]>());
+                let mut config = quinn::EndpointConfig::new(Arc::new(reset_key));
+                config.rng_seed(Some(rng.random())).cid_generator(SeededIds::factory(rng));
+                let runtime = runtime.for_node("clients");
+                let endpoint = quinn::Endpoint::new_with_abstract_socket(config, None, socket, runtime)?;
+                (endpoint, credential.with_tls(pinned::tls(rng.random(), SIMULATED_START)))
+            }
+        };
+        let client = |(name, address): (&String, SocketAddr)| {
+            let mut config = client::quic_config(&credential)?;
+            config.initial_dst_cid_provider(initial_id_provider(rng));
+            Ok((name.clone(), Client::with_quic(endpoint.clone(), config, &[address])?))
+        };
+        addresses.map(client).collect()
+    }
+
+    /// Makes sure that a crashed node's tasks and sockets are released.
+    pub(super) async fn wait_until_released(&self, node: &str, address: SocketAddr) {
+        match &self.kind {
+            TestbedKind::Live { .. } => {
+                // QUIC's tasks release the socket with a short delay, and a restart needs the same port.
+                let deadline = Instant::now() + RELEASE_TIMEOUT;
+                while std::net::UdpSocket::bind(address).is_err() && Instant::now() < deadline {
+                    sleep(POLL_INTERVAL).await;
+                }
+            }
+            TestbedKind::Simulated { net, runtime, .. } => {
+                runtime.kill(node);
+                net.close_sockets(node);
+            }
+        }
+    }
+
+    /// Suspends a simulated node, including its timers, for `lasting`. A live node shares this process with
+    /// the others and keeps running; the fault table delays its packets instead.
+    pub(super) fn pause(&self, node: &str, lasting: Duration) {
+        if let TestbedKind::Simulated { runtime, .. } = &self.kind {
+            runtime.pause(node, lasting);
+        }
+    }
+
+    /// Ends all pauses of a node.
+    pub(super) fn resume(&self, node: &str) {
+        if let TestbedKind::Simulated { runtime, .. } = &self.kind {
+            runtime.resume(node);
+        }
+    }
+
+    /// Waits for all tasks of a simulation to end, after the nodes and clients were stopped. Returns the
+    /// number of tasks still running at the timeout, by node. Tasks that belong to no node are counted under
+    /// the empty name.
+    pub(super) async fn leaked_tasks(self) -> BTreeMap<String, usize> {
+        let TestbedKind::Simulated { net, runtime, tasks_before, .. } = self.kind else {
+            return BTreeMap::new();
+        };
+        drop(net);
+        let deadline = Instant::now() + TASK_EXIT_TIMEOUT;
+        let alive = || Handle::current().metrics().num_alive_tasks().saturating_sub(tasks_before);
+        while alive() > 0 && Instant::now() < deadline {
+            sleep(TASK_EXIT_POLL_INTERVAL).await;
+        }
+        let mut leaked = runtime.tasks_alive();
+        let unowned = alive().saturating_sub(leaked.values().sum());
+        if unowned > 0 {
+            leaked.insert(String::new(), unowned);
+        }
+        leaked
+    }
+
+    /// Deletes everything that a crashed node had stored.
+    pub(super) fn lose_disk(&mut self, node: &str) -> Result<(), ClusterError> {
+        let wiped = match &mut self.kind {
+            TestbedKind::Live { directory } => std::fs::remove_dir_all(directory.join(node)),
+            TestbedKind::Simulated { disks, .. } => disks.wipe(node),
+        };
+        wiped.map_err(|source| ClusterError::Disk { member: node.to_owned(), source })
+    }
+
+    /// Returns true if the nodes have simulated disks that can fail.
+    pub(super) const fn has_faulty_disks(&self) -> bool {
+        matches!(self.kind, TestbedKind::Simulated { disks: Disks::Faulty(_), .. })
+    }
+
+    /// Applies `fault` to a node's disk. Returns false if the disks cannot fail.
+    pub(super) fn disk_fault(&mut self, node: &str, fault: DiskFault) -> Result<bool, ClusterError> {
+        let TestbedKind::Simulated { disks: Disks::Faulty(disks), .. } = &mut self.kind else {
+            return Ok(false);
+        };
+        disks.apply(node, fault).map_err(|source| ClusterError::Disk { member: node.to_owned(), source })?;
+        Ok(true)
+    }
+
+    /// Stops the disk work of a simulated node that is crashing.
+    pub(super) fn kill_engine(&mut self, node: &str) {
+        if let TestbedKind::Simulated { disks, .. } = &mut self.kind {
+            disks.kill(node);
+        }
+    }
+
+    /// Returns the fault table of all links.
+    pub(super) const fn table(&self) -> &FaultTable {
+        &self.table
+    }
+
+    /// Returns the collector of request traces, if requests are traced.
+    pub(super) fn traces(&self) -> Option<Arc<TraceCollector>> {
+        self.traces.clone()
+    }
+
+    /// Starts logging the outcome of every packet, and returns the fault table.
+    pub(super) fn table_with_packet_log(&self) -> FaultTable {
+        self.table.enable_packet_log();
+        self.table.clone()
+    }
+
+    pub(super) fn set_clock(&mut self, node: &str, offset: ClockOffset) {
+        self.clock_of(node).offset_nanos.store(offset.as_nanos(), Relaxed);
+    }
+
+    /// Returns the hash of all traffic on a simulated network.
+    pub(super) fn trace_hash(&self) -> Option<String> {
+        match &self.kind {
+            TestbedKind::Live { .. } => None,
+            TestbedKind::Simulated { net, .. } => Some(net.trace_hash()),
+        }
+    }
+
+    fn clock_of(&mut self, node: &str) -> Arc<SkewedClock> {
+        let accurate_clock =
+            || Arc::new(SkewedClock { true_time: self.true_time.clone(), offset_nanos: AtomicI64::new(0) });
+        self.clocks.entry(node.to_owned()).or_insert_with(accurate_clock).clone()
+    }
+}
+
+/// Binds a node's real sockets behind the fault injector.
+#[derive(Debug)]
+struct LiveSockets {
+    node: String,
+    table: FaultTable,
+}
+
+impl SocketFactory for LiveSockets {
+    fn bind(
+        &self,
+        address: SocketAddr,
+        runtime: &dyn quinn::Runtime,
+    ) -> io::Result<Arc<dyn quinn::AsyncUdpSocket>> {
+        Ok(FaultySocket::wrap(UdpSockets.bind(address, runtime)?, &self.table, &self.node)?)
+    }
+}
+
+/// Binds a node's sockets on the simulated network.
+#[derive(Debug)]
+struct SimulatedSockets {
+    node: String,
+    net: SimNet,
+}
+
+impl SocketFactory for SimulatedSockets {
+    fn bind(
+        &self,
+        address: SocketAddr,
+        _runtime: &dyn quinn::Runtime,
+    ) -> io::Result<Arc<dyn quinn::AsyncUdpSocket>> {
+        let socket: Arc<SimSocket> = self.net.bind(address, &self.node)?;
+        Ok(socket)
+    }
+}
+
+/// A wall clock that follows tokio's paused clock.
+#[derive(Debug)]
+struct SimulatedTime(Instant);
+
+impl WallClock for SimulatedTime {
+    fn now(&self) -> Duration {
+        SIMULATED_START + self.0.elapsed()
+    }
+}
+
+/// A node's wall clock: the true time plus an adjustable offset.
+#[derive(Debug)]
+struct SkewedClock {
+    true_time: Arc<dyn WallClock>,
+    offset_nanos: AtomicI64,
+}
+
+impl WallClock for SkewedClock {
+    fn now(&self) -> Duration {
+        ClockOffset::from_nanos(self.offset_nanos.load(Relaxed)).applied_to(self.true_time.now())
+    }
+}

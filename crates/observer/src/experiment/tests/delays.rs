@@ -1,0 +1,98 @@
+//! Tests that request traces measure the actual message delays, and that these delays predict the observed
+//! staleness.
+
+use std::time::Duration;
+
+use chinwag_history::history::{ConsistencyLevel, Operation};
+use chinwag_history::predict::{ComparisonSettings, MeasuredDelays, TimeBinning};
+
+use super::{ClusterShape, run_on};
+use crate::experiment::{ClusterPlan, MAX_READ_DELAY_MS, ModelValidation, ReadSchedule};
+
+const MS: u64 = 1_000_000;
+
+const QUIET: &str = r#"
+name = "quiet"
+description = "Each way takes 5 ms"
+duration = "4s"
+
+[links]
+latency = "5ms"
+"#;
+
+fn quiet(read_repair: bool) -> Vec<Operation> {
+    let cluster = ClusterPlan { anti_entropy: None, read_repair, ..ClusterPlan::new(ClusterShape::Nodes(4)) };
+    run_on(cluster, QUIET).history.operations
+}
+
+#[test]
+fn remote_spans_take_the_link_latency_and_local_spans_none() {
+    for operations in [quiet(true), quiet(false)] {
+        assert!(operations.len() > 50);
+        let mut remote = 0;
+        let mut slower = 0;
+        for operation in &operations {
+            let spans = &operation.legs;
+            assert_eq!(spans.len(), 3, "{operation:?}");
+            assert!(spans.is_sorted_by_key(|span| span.heard.unwrap()), "{operation:?}");
+            let local = spans.iter().filter(|span| span.heard.unwrap() == span.asked);
+            let is_primary = spans.iter().any(|span| span.replica == operation.node);
+            // A write is coordinated by a primary, and a read by whichever node receives it.
+            assert_eq!(local.count(), usize::from(is_primary || operation.is_write()), "{operation:?}");
+            for span in spans.iter().filter(|span| span.heard.unwrap() > span.asked) {
+                let served = span.served.unwrap();
+                let heard = span.heard.unwrap();
+                assert!(served - span.asked >= 5 * MS && heard - served >= 5 * MS, "{operation:?}");
+                remote += 1;
+                slower += u32::from(heard - span.asked > 10 * MS);
+            }
+            assert!(spans[0].heard <= operation.done, "{operation:?}");
+        }
+        // The first message to a peer waits for the handshake.
+        assert!(slower * 5 < remote, "{slower} of {remote}");
+    }
+}
+
+#[test]
+fn lost_requests_have_no_response_and_late_responses_are_traced() {
+    let operations = super::split_in_two(true).history.operations;
+    let lost = operations.iter().flat_map(|it| &it.legs).filter(|span| span.served.is_none());
+    assert!(lost.clone().count() > 0);
+    assert!(lost.clone().all(|span| span.heard.is_none()));
+    // At level `one`, the client has its response before the other replicas respond.
+    let late = |operation: &&Operation| operation.legs.iter().any(|span| span.heard > operation.done);
+    assert!(operations.iter().filter(late).count() > 50);
+}
+
+#[test]
+fn measured_staleness_matches_prediction_from_delays() {
+    let validation = ModelValidation {
+        write_mean: Duration::from_millis(20),
+        other_mean: Duration::from_millis(5),
+        r: ConsistencyLevel::One,
+        w: ConsistencyLevel::One,
+        writes: 150,
+        reads: vec![
+            ReadSchedule { interval_ms: 20, until_ms: 200 },
+            ReadSchedule { interval_ms: 20, until_ms: 60 },
+        ],
+        seed: 11,
+    };
+    let history = validation.run().unwrap();
+    assert_eq!(history.operations.len(), 150 * 14);
+    assert_eq!(validation.run().unwrap(), history, "the seed decides everything");
+    let mut measured = MeasuredDelays::default();
+    measured.add_history(&history);
+    let delays = measured.mean_delays_ms().map(Option::unwrap);
+    for (delay, mean) in delays.into_iter().zip([20.0, 5.0, 5.0, 5.0]) {
+        // The clock has a resolution of one millisecond, and the write delays have only 300 samples.
+        assert!((mean * 0.8..mean * 1.2 + 1.0).contains(&delay), "{delays:?}");
+    }
+    let bins = TimeBinning::Milliseconds(1..=MAX_READ_DELAY_MS);
+    let comparison = measured.compare(&ComparisonSettings { bins, ..ComparisonSettings::default() });
+    let [reads] = comparison.reads.as_slice() else { panic!("{comparison:?}") };
+    assert_eq!((reads.faults, reads.fresh.n, comparison.left_out.before_any_write), (false, 150 * 13, 0));
+    assert!(reads.fresh.rate.unwrap() < 0.95, "{reads:?}");
+    assert!((reads.fresh.rate.unwrap() - reads.predicted).abs() < 0.02, "{reads:?}");
+    assert!(reads.rmse.unwrap() < 1.5 * reads.noise_floor.unwrap(), "{reads:?}");
+}

@@ -1,0 +1,69 @@
+//! Tests of the sessions that fail over.
+
+use chinwag_history::history::OperationOutcome;
+
+use super::*;
+
+const SECOND: u64 = 1_000_000_000;
+
+const CRASH: &str = r#"
+    name = "crash"
+    duration = "12s"
+    step = [{ at = "1s", crash = "node0" }, { at = "6s", restart = "node0" }]
+"#;
+
+fn operations(scenario: &str, routing: SessionRouting, level: ConsistencyLevel) -> Vec<Operation> {
+    let results = run_with_workload(ClusterPlan::new(ClusterShape::Nodes(3)), scenario, |workload| {
+        workload.sessions_at = routing;
+        workload.sessions = 18;
+        workload.rate = 60.0;
+        workload.context_share = 0.0;
+        workload.levels = vec![(level, 1.0)];
+    });
+    assert_eq!(results.violations, []);
+    results.history.operations
+}
+
+#[test]
+fn sessions_leave_a_crashed_node_and_return_to_it() {
+    for routing in [SessionRouting::Failover, SessionRouting::Random] {
+        let operations = operations(CRASH, routing, ConsistencyLevel::Quorum);
+        let failed: Vec<_> = operations.iter().filter(|it| !it.is_answered()).collect();
+        assert!(!failed.is_empty(), "a write with an unknown outcome is not sent again");
+        for operation in &failed {
+            assert!(operation.is_write() && operation.node == "node0", "{operation:?}");
+            assert!(matches!(operation.outcome, OperationOutcome::Unknown { .. }), "{operation:?}");
+        }
+        let sessions: BTreeSet<_> = failed.iter().map(|it| it.session).collect();
+        assert_eq!(sessions.len(), failed.len(), "a session tries the crashed node once");
+
+        let is_retried =
+            |read: &Operation| read.is_answered_read() && read.done > Some(read.sent + SECOND / 5);
+        assert!(operations.iter().any(is_retried), "the latency includes the failed attempt");
+        assert!(operations.iter().any(|it| it.node == "node0" && it.sent > 6 * SECOND), "{routing:?}");
+    }
+}
+
+#[test]
+fn an_error_response_causes_no_failover() {
+    let isolated = r#"
+        name = "isolated"
+        duration = "6s"
+        step = [{ at = "1s", partition = [["node0"], ["node1", "node2"]] }, { at = "4s", heal = true }]
+    "#;
+    let operations = operations(isolated, SessionRouting::Failover, ConsistencyLevel::Quorum);
+    assert!(operations.iter().any(|it| !it.is_write() && !it.is_answered()));
+    assert!(operations.iter().all(|it| it.node == format!("node{}", it.session % 3)));
+}
+
+#[test]
+fn random_routing_is_uniform_and_reproducible() {
+    let run = || operations("name = 'calm'\nduration = '5s'", SessionRouting::Random, ConsistencyLevel::One);
+    let operations = run();
+    for offset in 0..3 {
+        let hits = operations.iter().filter(|it| it.node == format!("node{}", (it.session + offset) % 3));
+        let share = hits.count() as f64 / operations.len() as f64;
+        assert!((0.25..0.42).contains(&share), "{share}");
+    }
+    assert_eq!(operations, run());
+}

@@ -1,0 +1,90 @@
+//! Tests that a node learns once that a peer is unreachable, and that later requests do not each wait for
+//! that peer.
+
+use chinwag_fuzz_net::Scenario;
+use chinwag_history::history::{ConsistencyLevel, Operation};
+
+use super::super::cluster::{ClusterPlan, ClusterShape};
+use super::super::launch::Experiment;
+use super::run_with_workload;
+use crate::workload::{Workload, WorkloadKeys};
+
+const SECOND: u64 = 1_000_000_000;
+
+/// Runs quorum requests against four nodes with N = 3. Returns the operations sent from one second after the
+/// faults begin until one second before they end.
+fn operations(faults: &[&str], ends: &[&str]) -> Vec<Operation> {
+    let mut scenario = "name = 'cut off'\nduration = '18s'\n[links]\nlatency = '2ms'\n".to_owned();
+    for (at, actions) in [("3s", faults), ("14s", ends)] {
+        scenario.extend(actions.iter().map(|action| format!("[[step]]\nat = '{at}'\n{action}\n")));
+    }
+    let keys: Vec<String> = (0..32).map(|key| format!("key{key}")).collect();
+    let cluster = ClusterPlan::new(ClusterShape::Nodes(4));
+    let workload = Workload {
+        sessions: 8,
+        rate: 80.0,
+        read_share: 0.5,
+        delete_share: 0.0,
+        levels: vec![(ConsistencyLevel::Quorum, 1.0)],
+        ..Workload::new(WorkloadKeys::uniform(keys.clone()).unwrap(), 7)
+    };
+    let scenario = Scenario::parse(&scenario).unwrap();
+    let configuration = serde_json::Value::Null;
+    let experiment = Experiment { cluster, scenario, workload, keys, seed: 7, configuration };
+    let results = experiment.simulate(&mut |_| {}).unwrap();
+    assert_eq!(results.violations, []);
+    let mut operations = results.history.operations;
+    operations.retain(|it| (4 * SECOND..13 * SECOND).contains(&it.sent));
+    operations
+}
+
+/// Returns true if the operation succeeded within a few round trips of 4 ms, and so did not wait for an
+/// unreachable peer.
+fn is_prompt(operation: &Operation) -> bool {
+    let latency_ns = operation.done.map(|done| done - operation.sent);
+    operation.is_answered() && latency_ns.is_some_and(|latency_ns| latency_ns < SECOND / 20)
+}
+
+#[test]
+fn quorum_requests_stay_fast_before_two_crashes_are_detected() {
+    let mut operations =
+        operations(&["crash = 'node2'", "crash = 'node3'"], &["restart = 'node2'", "restart = 'node3'"]);
+    operations.retain(|it| it.node == "node0" || it.node == "node1");
+    assert!(operations.len() > 200, "{}", operations.len());
+    let slow: Vec<_> = operations.iter().filter(|it| !is_prompt(it)).collect();
+    assert!(slow.is_empty(), "{} of them: {slow:#?}", slow.len());
+}
+
+#[test]
+fn one_way_link_failure_delays_requests_only_once() {
+    for (from, to) in [("node0", "node1"), ("node1", "node0")] {
+        let operations =
+            operations(&[&format!("block = {{ from = '{from}', to = '{to}' }}")], &["heal = true"]);
+        assert!(operations.len() > 400, "{}", operations.len());
+        let slow: Vec<_> = operations.iter().filter(|it| !is_prompt(it)).collect();
+        assert!(slow.is_empty(), "{from} to {to}, {} of them: {slow:#?}", slow.len());
+    }
+}
+
+/// A node that lost its disk knows its peers only as seeds, and keeps dialling them from its start.
+#[test]
+fn node_that_starts_while_being_dialled_is_reached_at_once() {
+    for tenth in 1..10 {
+        let restart_ns = 3 * SECOND + tenth * SECOND / 10;
+        let crash =
+            |node: &str| format!("[[step]]\nat = '1s'\ncrash = {{ node = '{node}', lose_disk = true }}\n");
+        let restart =
+            |node: &str, at: u64| format!("[[step]]\nat = '{}ms'\nrestart = '{node}'\n", at / 1_000_000);
+        let steps =
+            [crash("node0"), crash("node1"), restart("node0", 2 * SECOND), restart("node1", restart_ns)];
+        let scenario = format!("name = 'new'\nduration = '8s'\n[links]\nlatency = '2ms'\n{}", steps.concat());
+        let results = run_with_workload(ClusterPlan::new(ClusterShape::Nodes(2)), &scenario, |workload| {
+            workload.levels = vec![(ConsistencyLevel::Quorum, 1.0)];
+        });
+        let mut operations = results.history.operations;
+        operations.retain(|it| (restart_ns + SECOND / 5..6 * SECOND).contains(&it.sent));
+        assert!(operations.len() > 20, "{}", operations.len());
+        let slow: Vec<_> = operations.iter().filter(|it| !is_prompt(it)).collect();
+        assert!(slow.is_empty(), "back after {restart_ns}, {} of them: {slow:#?}", slow.len());
+    }
+}
