@@ -10,7 +10,7 @@ use chinwag_client::client::quic_config;
 use chinwag_client::wire::{
     ErrorCode, Mutation, RepairScope, Request, RequestOptions, Response, WriteRequest,
 };
-use chinwag_client::{Consistency, KeySelector, OperationId, Role};
+use chinwag_client::{Consistency, EndpointKind, KeySelector, OperationId};
 use chinwag_protocol::bulk::{Bucket, BucketRef, BulkRequest, ExportRequest, ImportRequest};
 use chinwag_protocol::codec;
 use chinwag_protocol::frame::Caller;
@@ -177,7 +177,7 @@ fn quic_samples() -> Vec<(Need, Request)> {
         (Monitor, Request::Status),
         (Monitor, Request::Metrics),
         (Monitor, Request::AntiEntropy { partition: None }),
-        (Monitor, Request::Watch { after: None, wait_ms: 0 }),
+        (Monitor, Request::WatchMembers { after: None, wait_ms: 0 }),
         (ManageBucket, Request::CreateBucket(settings(None))),
         (ManageBucket, Request::SetBucket(settings(None))),
         (Admin, Request::CreateBucket(settings(Some(9)))),
@@ -214,9 +214,9 @@ fn every_type_of_quic_request_has_a_sample() {
 }
 
 async fn check_quic(cluster: &TestCluster, role: &mut TestRole) {
-    let config = quic_config(&token_identity(cluster, role.name).credential().unwrap()).unwrap();
+    let config = quic_config(&token_identity(cluster, role.name).tls_identity().unwrap()).unwrap();
     let endpoint = quinn::Endpoint::client(([127, 0, 0, 1], 0).into()).unwrap();
-    let connecting = endpoint.connect_with(config, cluster.address("a"), Role::Member.server_name());
+    let connecting = endpoint.connect_with(config, cluster.address("a"), EndpointKind::Member.server_name());
     let connection = connecting.unwrap().await.unwrap();
     let (send, recv) = connection.open_bi().await.unwrap();
     let (caller, driver) = Caller::new(connection, send, recv, None);

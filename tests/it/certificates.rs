@@ -2,8 +2,8 @@
 
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
-use chinwag_client::{Client, ClientIdentity, Consistency, Role};
-use chinwag_protocol::credential::{NodeTls, TlsFiles, TlsMode};
+use chinwag_client::{Client, ClientIdentity, Consistency, EndpointKind};
+use chinwag_protocol::tls::{NodeTls, TlsFiles, TlsMode};
 use rcgen::{
     BasicConstraints, CertificateParams, CertifiedIssuer, DnType, ExtendedKeyUsagePurpose, IsCa, KeyPair,
     date_time_ymd,
@@ -51,7 +51,7 @@ fn named(common_name: &str) -> CertificateParams {
 }
 
 fn node() -> CertificateParams {
-    CertificateParams::new([Role::Member.server_name().to_owned()]).unwrap()
+    CertificateParams::new([EndpointKind::Member.server_name().to_owned()]).unwrap()
 }
 
 fn expired(mut params: CertificateParams) -> CertificateParams {
@@ -165,7 +165,7 @@ async fn a_running_cluster_moves_from_the_secret_to_an_authority() {
     };
     let tls = NodeTls { certificates: files.read().unwrap(), mode: TlsMode::Accept };
     let credential =
-        ClientIdentity::Secret(cluster.secret_path()).credential().unwrap().with_node_tls(Some(&tls));
+        ClientIdentity::Secret(cluster.secret_path()).tls_identity().unwrap().with_node_tls(Some(&tls));
     let error = Client::new(&[cluster.address("a")], &credential).unwrap().members().await.unwrap_err();
     assert!(error.to_string().contains("rejected the local certificate"), "{error}");
 }

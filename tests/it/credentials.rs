@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use chinwag_client::{Client, ClientIdentity, KeySelector, RequestError};
-use chinwag_protocol::credential::authorities_pem;
+use chinwag_protocol::tls::authorities_pem;
 use serde_json::{Value, json};
 use tokio::time::timeout;
 

@@ -11,7 +11,7 @@ use std::time::{Duration, SystemTime};
 use bytes::Bytes;
 use chinwag_client::typed::{Expiry, TypedOp};
 use chinwag_client::wire::{Mutation, Request, RequestOptions, Response, WriteRequest};
-use chinwag_client::{Consistency, Credential, Expectation, Guarantees, OperationId, Role};
+use chinwag_client::{Consistency, EndpointKind, Expectation, Guarantees, OperationId, TlsIdentity};
 use chinwag_node::membership::{NodeId, Partitioner};
 use chinwag_node::storage::{Actor, BucketId, Content, Dot, DotSet, KeyState, RegisterKey, StoreKey};
 use chinwag_node::topology::{ClusterConfiguration, ConfigurationId, NodeReport, ReplicaGroup};
@@ -46,15 +46,15 @@ struct FuzzConnection {
 }
 
 impl FuzzConnection {
-    fn new(address: SocketAddr, credential: &Credential) -> Self {
+    fn new(address: SocketAddr, identity: &TlsIdentity) -> Self {
         let mut endpoint = quinn::Endpoint::client(([127, 0, 0, 1], 0).into()).unwrap();
         endpoint
-            .set_default_client_config(quinn::ClientConfig::new(Arc::new(credential.quic_client().unwrap())));
+            .set_default_client_config(quinn::ClientConfig::new(Arc::new(identity.quic_client().unwrap())));
         Self { endpoint, address, open: None }
     }
 
     async fn connect(&self) -> quinn::Connection {
-        self.endpoint.connect(self.address, Role::Member.server_name()).unwrap().await.unwrap()
+        self.endpoint.connect(self.address, EndpointKind::Member.server_name()).unwrap().await.unwrap()
     }
 
     async fn caller(&mut self) -> &Caller {
@@ -313,11 +313,11 @@ async fn fuzzed_input_causes_no_panic_leak_or_failure_of_other_clients() {
     let data = cluster.address("a");
     let gossip = cluster.announced_after("a", "gossip on ").parse().unwrap();
     let secret = std::fs::read_to_string(cluster.secret_path()).unwrap().parse().unwrap();
-    let credential =
-        |role| Credential::mint(&secret, role, [1; 32], SystemTime::UNIX_EPOCH.elapsed().unwrap()).unwrap();
+    let identity =
+        |kind| TlsIdentity::mint(&secret, kind, [1; 32], SystemTime::UNIX_EPOCH.elapsed().unwrap()).unwrap();
     let [mut clients, mut peers] =
-        [Role::Client, Role::Member].map(|role| FuzzConnection::new(data, &credential(role)));
-    let gossiper = FuzzConnection::new(gossip, &credential(Role::Member).for_gossip());
+        [EndpointKind::Client, EndpointKind::Member].map(|kind| FuzzConnection::new(data, &identity(kind)));
+    let gossiper = FuzzConnection::new(gossip, &identity(EndpointKind::Member).for_gossip());
     let raw_socket = UdpSocket::bind("127.0.0.1:0").unwrap();
     let seeds = [client_seeds(&mut clients).await, peer_seeds(&mut peers).await, http_seeds(&cluster).await];
     let [packet, datagram] =

@@ -14,7 +14,7 @@ use bytes::BytesMut;
 use chinwag_client::admin::{BucketKind, BucketSettings};
 use chinwag_client::auth::AccessToken;
 use chinwag_client::wire::MemberState;
-use chinwag_client::{Client, ClientIdentity, ClusterSecret, Credential, Role};
+use chinwag_client::{Client, ClientIdentity, ClusterSecret, EndpointKind, TlsIdentity};
 use chinwag_load::LoadSession;
 use tempfile::TempDir;
 use tokio::net::TcpStream;
@@ -307,7 +307,7 @@ impl Cluster {
     pub fn client(&self, address: SocketAddr) -> Result<Client> {
         let secret: ClusterSecret = std::fs::read_to_string(self.secret())?.trim().parse()?;
         let now = SystemTime::now().duration_since(SystemTime::UNIX_EPOCH)?;
-        Ok(Client::new(&[address], &Credential::mint(&secret, Role::Client, [7; 32], now)?)?)
+        Ok(Client::new(&[address], &TlsIdentity::mint(&secret, EndpointKind::Client, [7; 32], now)?)?)
     }
 
     /// Writes the files with which a client uses the credential `name`, and returns their paths.

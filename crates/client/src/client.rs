@@ -20,30 +20,29 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use chinwag_protocol::auth::Principal;
-use chinwag_protocol::codec;
-use chinwag_protocol::credential::{Credential, CredentialError, DialError, certificate_rejection};
 use chinwag_protocol::frame::CallError;
 use chinwag_protocol::ids::client_initial_id;
 use chinwag_protocol::metrics::Metric;
-use chinwag_protocol::socket;
+use chinwag_protocol::tls::{DialError, TlsError, TlsIdentity, certificate_rejection};
 use chinwag_protocol::wire::{
     AntiEntropyStatus, Consistency, DumpPage, ErrorResponse, LocateResponse, MemberInfo, RepairReport,
     RepairScope, Request, RequestHandler, RequestOptions, Response, RingInfo, WatchCursor, WatchResponse,
 };
-use tokio::time::{Instant, timeout_at};
-
-use crate::connections::{ConnectionManager, NodeConnection};
-use crate::context::Context;
-use crate::ids::OperationIdGenerator;
-use crate::system::ClientIdentity;
+use chinwag_protocol::{codec, socket};
 pub use error::{RequestError, SetupError, UnknownCause};
 pub use lock::{LEASE_DEFAULT, LEASE_RANGE, Lease, LeaseLost, LockError, LockRequest, LockWaitReason};
 pub use multi_key::{KeyEntry, KeyPage, List};
 pub use register::{RegisterChange, RegisterError};
 pub use request::{Apply, ApplyResult, Get, GetResult, Put, PutResult, Sibling};
 pub use session::{Session, SessionToken, SessionTokenError};
+use tokio::time::{Instant, timeout_at};
 pub use update::{MergeError, UpdateError};
 pub use watch::{ChangeBatch, ChangeCursor, CursorError, Watch};
+
+use crate::connections::{ConnectionManager, NodeConnection};
+use crate::context::Context;
+use crate::ids::OperationIdGenerator;
+use crate::system::ClientIdentity;
 
 /// The default request timeout: 5 s. Override it with [`Client::with_timeout`], or for one request with
 /// [`Get::timeout`] or [`Put::timeout`].
@@ -100,7 +99,7 @@ impl Client {
     /// - [`SetupError::Url`]: one of the addresses is a URL.
     /// - [`SetupError::Resolve`]: none of the names resolves.
     /// - [`SetupError::Secret`]: the file cannot be read, or contains no secret.
-    /// - [`SetupError::Credential`]: no usable certificate can be created from the secret.
+    /// - [`SetupError::Tls`]: no usable certificate can be created from the secret.
     /// - [`SetupError::Socket`]: the UDP socket cannot be opened.
     ///
     /// # Panics
@@ -133,12 +132,12 @@ impl Client {
     /// # Errors
     /// - [`SetupError::NoAddress`]: `addresses` is empty.
     /// - [`SetupError::Socket`]: the UDP socket cannot be opened.
-    /// - [`SetupError::Credential`]: `credential` cannot be used.
+    /// - [`SetupError::Tls`]: `identity` cannot be used.
     ///
     /// # Panics
     /// Panics if called outside a tokio runtime.
-    pub fn new(addresses: &[SocketAddr], credential: &Credential) -> Result<Self, SetupError> {
-        Ok(Self::with_transport(Transport::Quic(bind_connections(addresses, credential)?.into())))
+    pub fn new(addresses: &[SocketAddr], identity: &TlsIdentity) -> Result<Self, SetupError> {
+        Ok(Self::with_transport(Transport::Quic(bind_connections(addresses, identity)?.into())))
     }
 
     /// Creates a client on an existing QUIC endpoint, for example to share one socket among many clients or
@@ -164,7 +163,7 @@ impl Client {
         Self::with_transport(Transport::InProcess(node))
     }
 
-    /// Returns a client with this client's credential and settings that sends all requests to the node at
+    /// Returns a client with this client's identity and settings that sends all requests to the node at
     /// `address`, for example to read that node's [metrics](Self::metrics). The new client has its own
     /// connection. Returns `None` for an [in-process](Self::in_process) client, which cannot reach other nodes.
     pub fn pinned_to(&self, address: SocketAddr) -> Option<Self> {
@@ -184,15 +183,15 @@ impl Client {
         }
     }
 
-    /// Presents `credential` in all later handshakes of this client and its clones. Open connections stay
+    /// Presents `identity` in all later handshakes of this client and its clones. Open connections stay
     /// open. A client from [`Client::new`] needs this call before its certificate expires, and when the
     /// cluster's secret changes.
     ///
     /// # Errors
-    /// [`CredentialError`] if the credential cannot be used. The client then keeps its previous credential.
-    pub fn set_credential(&self, credential: &Credential) -> Result<(), CredentialError> {
+    /// [`TlsError`] if the identity cannot be used. The client then keeps its previous identity.
+    pub fn set_tls_identity(&self, identity: &TlsIdentity) -> Result<(), TlsError> {
         if let Transport::Quic(connections) = &self.transport {
-            connections.set_config(quic_config(credential)?);
+            connections.set_config(quic_config(identity)?);
         }
         Ok(())
     }
@@ -483,9 +482,9 @@ impl Client {
         after: Option<WatchCursor>,
         timeout: Duration,
     ) -> Result<WatchResponse, RequestError> {
-        let request = Request::Watch { after, wait_ms: to_timeout_ms(timeout) };
+        let request = Request::WatchMembers { after, wait_ms: to_timeout_ms(timeout) };
         match self.send(request, timeout.min(TIMEOUT_MAX) + self.timeout).await? {
-            Response::Watch(watched) => Ok(watched),
+            Response::WatchMembers(watched) => Ok(watched),
             other => Err(unexpected_response(other)),
         }
     }
@@ -629,7 +628,7 @@ impl Client {
 /// Binds a new UDP socket and creates a connection manager on it.
 fn bind_connections(
     addresses: &[SocketAddr],
-    credential: &Credential,
+    identity: &TlsIdentity,
 ) -> Result<ConnectionManager, SetupError> {
     // The nodes may advertise another address family than that of `addresses`.
     let socket = socket::bind((Ipv6Addr::UNSPECIFIED, 0).into())?;
@@ -638,16 +637,16 @@ fn bind_connections(
     let socket =
         socket::accept_jumbo_datagrams(&mut config, quinn::Runtime::wrap_udp_socket(&*runtime, socket)?);
     let endpoint = quinn::Endpoint::new_with_abstract_socket(config, None, socket, runtime)?;
-    ConnectionManager::new(endpoint, quic_config(credential)?, addresses, true)
+    ConnectionManager::new(endpoint, quic_config(identity)?, addresses, true)
 }
 
-/// Returns the QUIC configuration of a client that authenticates with `credential`. Connections send a
+/// Returns the QUIC configuration of a client that authenticates with `identity`. Connections send a
 /// keep-alive every 3 s, and time out after 10 s of silence.
 ///
 /// # Errors
-/// [`CredentialError`] if the credential cannot be used.
-pub fn quic_config(credential: &Credential) -> Result<quinn::ClientConfig, CredentialError> {
-    let mut config = quinn::ClientConfig::new(Arc::new(credential.quic_client()?));
+/// [`TlsError`] if the identity cannot be used.
+pub fn quic_config(identity: &TlsIdentity) -> Result<quinn::ClientConfig, TlsError> {
+    let mut config = quinn::ClientConfig::new(Arc::new(identity.quic_client()?));
     config
         .transport_config(Arc::new(transport_config()))
         .initial_dst_cid_provider(Arc::new(client_initial_id));

@@ -9,19 +9,18 @@ use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
-use chinwag_protocol::Revision;
-use chinwag_protocol::codec;
-use chinwag_protocol::credential::{DialError, Role};
 use chinwag_protocol::frame::Caller;
+use chinwag_protocol::tls::{DialError, EndpointKind};
 use chinwag_protocol::wire::{Request, Response};
+use chinwag_protocol::{Revision, codec};
 use tokio::sync::{Mutex, Notify};
 use tokio::time::{Instant, timeout, timeout_at};
+use zone::ClientZone;
 
 use crate::client::{SetupError, quic_config};
 use crate::happy_eyeballs::first_success;
 use crate::route::RoutingTable;
 use crate::system::ConnectConfig;
-use zone::ClientZone;
 
 /// The handshake timeout. The next address is tried in parallel long before it expires.
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(3);
@@ -38,7 +37,7 @@ pub(crate) struct ConnectionManager {
     config: parking_lot::Mutex<quinn::ClientConfig>,
     /// The configured or resolved addresses of the possible contact nodes. Never empty.
     addresses: parking_lot::Mutex<Vec<SocketAddr>>,
-    /// The source of fresh addresses and credentials, if the client was created by `Client::connect`.
+    /// The source of fresh addresses and certificates, if the client was created by `Client::connect`.
     pub(crate) connect_config: Option<ConnectConfig>,
     contact_state: Mutex<ContactState>,
     zone: parking_lot::Mutex<ClientZone>,
@@ -106,7 +105,7 @@ impl ConnectionManager {
         })
     }
 
-    /// Creates a manager with this one's socket and credential that connects only to `address`.
+    /// Creates a manager with this one's socket and identity that connects only to `address`.
     pub(crate) fn pinned_to(&self, address: SocketAddr) -> Result<Self, SetupError> {
         Self::new(self.endpoint.clone(), self.config(), &[address], false)
     }
@@ -201,7 +200,7 @@ impl ConnectionManager {
             .connect_config
             .as_ref()
             .filter(|it| it.identity.can_be_reread())
-            .and_then(|source| quic_config(&source.identity.credential().ok()?).ok())
+            .and_then(|source| quic_config(&source.identity.tls_identity().ok()?).ok())
         {
             *config = new;
         }
@@ -364,7 +363,7 @@ impl ConnectionManager {
         let handshake = async {
             let connecting = self
                 .endpoint
-                .connect_with(self.config(), address, Role::Member.server_name())
+                .connect_with(self.config(), address, EndpointKind::Member.server_name())
                 .map_err(|error| DialError::Failed(error.to_string()))?;
             let connection = connecting.await?;
             let (send, recv) = connection.open_bi().await?;

@@ -39,22 +39,21 @@ pub mod merge;
 mod route;
 mod system;
 
-pub use chinwag_protocol::credential::TlsFiles;
 pub use chinwag_protocol::listing::{KeySelector, PAGE_KEYS_MAX};
 pub use chinwag_protocol::register::{
     Expectation, OperationId, OperationIdError, RegisterVersion, VersionedValue,
 };
+pub use chinwag_protocol::tls::TlsFiles;
 pub use chinwag_protocol::{
-    ClusterSecret, Consistency, Credential, CredentialError, DialError, Guarantees, GuaranteesError,
-    HandshakeMismatch, Role, SecretError, TlsEnvironment, admin, auth, metrics, split_hint, staleness, typed,
+    ClusterSecret, Consistency, DialError, EndpointKind, Guarantees, GuaranteesError, HandshakeMismatch,
+    SecretError, TlsEnvironment, TlsError, TlsIdentity, admin, auth, metrics, split_hint, staleness, typed,
     wire,
 };
-pub use client::backup;
 pub use client::{
     Apply, ApplyResult, ChangeBatch, ChangeCursor, Client, CursorError, Get, GetResult, KeyEntry, KeyPage,
     LEASE_DEFAULT, LEASE_RANGE, Lease, LeaseLost, List, LockError, LockRequest, LockWaitReason, MergeError,
     Put, PutResult, RegisterChange, RegisterError, RequestError, Session, SessionToken, SessionTokenError,
-    SetupError, Sibling, TIMEOUT_DEFAULT, UnknownCause, UpdateError, Watch,
+    SetupError, Sibling, TIMEOUT_DEFAULT, UnknownCause, UpdateError, Watch, backup,
 };
 pub use context::{Context, ContextError};
 pub use system::ClientIdentity;

@@ -7,7 +7,7 @@ use std::path::{Path, PathBuf};
 use std::str::FromStr;
 use std::time::{Duration, SystemTime};
 
-use chinwag_protocol::{Credential, Role};
+use chinwag_protocol::{EndpointKind, TlsIdentity};
 use futures_util::future::join_all;
 use tokio::net::lookup_host;
 use tokio::time::timeout;
@@ -35,24 +35,24 @@ pub enum ClientIdentity {
 }
 
 impl ClientIdentity {
-    /// Reads the files, and returns a credential for one or more handshakes.
+    /// Reads the files, and returns a TLS identity for one or more handshakes.
     ///
     /// # Errors
-    /// [`SetupError::Secret`], [`SetupError::Token`] or [`SetupError::Credential`] if a file cannot be read or is
+    /// [`SetupError::Secret`], [`SetupError::Token`] or [`SetupError::Tls`] if a file cannot be read or is
     /// invalid.
     #[expect(clippy::disallowed_methods, reason = "see the top of the file")]
-    pub fn credential(&self) -> Result<Credential, SetupError> {
+    pub fn tls_identity(&self) -> Result<TlsIdentity, SetupError> {
         Ok(match self {
             Self::Secret(path) => {
                 let secret = parse_file(path).map_err(|error| SetupError::Secret(path.clone(), error))?;
                 let now = SystemTime::now().duration_since(SystemTime::UNIX_EPOCH).unwrap_or_default();
-                Credential::mint(&secret, Role::Client, random(), now)?
+                TlsIdentity::mint(&secret, EndpointKind::Client, random(), now)?
             }
             Self::Token { token: path, ca } => {
                 let token = parse_file(path).map_err(|error| SetupError::Token(path.clone(), error))?;
-                Credential::from_token(&token, ca)?
+                TlsIdentity::from_token(&token, ca)?
             }
-            Self::Certificate(files) => Credential::from_certificates(files.read()?),
+            Self::Certificate(files) => TlsIdentity::from_certificates(files.read()?),
         })
     }
 

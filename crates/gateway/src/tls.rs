@@ -4,7 +4,7 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use chinwag_client::TlsEnvironment;
-use chinwag_protocol::credential::earliest_expiry;
+use chinwag_protocol::tls::earliest_expiry;
 use rustls::ServerConfig;
 use rustls::pki_types::pem::PemObject;
 use rustls::pki_types::{CertificateDer, PrivateKeyDer};

@@ -11,12 +11,12 @@ use chinwag_membership::{
     ClusterParameters, KeySpace, Name, Partitioner, Partitions, Preset, PresetError, ReplicationFactor,
     Tokens,
 };
-use chinwag_protocol::credential::NodeTls;
+use chinwag_protocol::tls::NodeTls;
 use chinwag_protocol::wire::VALUE_BYTES_LIMIT;
 use chinwag_topology::{ClusterConfiguration, StorageId};
+pub use memory::MemoryBudget;
 
 use crate::buckets::Buckets;
-pub use memory::MemoryBudget;
 
 /// The minimum repair bandwidth, in bytes per second.
 const REPAIR_BANDWIDTH_MIN: u64 = 1 << 10;

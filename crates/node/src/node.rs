@@ -4,8 +4,6 @@ mod formed;
 mod introspection;
 mod startup;
 
-pub use introspection::NodeActivity;
-
 use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Duration;
@@ -13,16 +11,18 @@ use std::time::Duration;
 use chinwag_membership::ParameterMismatch;
 use chinwag_merkle::TreeKey;
 use chinwag_protocol::auth::Authorizer;
-use chinwag_protocol::credential::{NodeTls, RemoteParty};
 use chinwag_protocol::socket::canonical;
+use chinwag_protocol::tls::{NodeTls, RemoteParty};
 use chinwag_protocol::wire::{MemberInfo, RequestHandler};
-use chinwag_protocol::{ClusterSecret, CredentialError};
+use chinwag_protocol::{ClusterSecret, TlsError};
 use chinwag_storage::{
     AdmissionError, CloseError, CommitError, ContextKey, Engine, EngineHealth, ReadError, StoreOpenError,
     WriteError,
 };
+pub use introspection::NodeActivity;
 use rand::SeedableRng;
 use rand::rngs::StdRng;
+use startup::{OpenedNode, StartupState};
 use tokio::sync::mpsc;
 use tokio::time::{sleep, timeout};
 use tracing::Instrument;
@@ -49,7 +49,6 @@ use crate::transport::data::ConnectionPool;
 use crate::transport::endpoint::{CertificateSources, Endpoint, EndpointError};
 use crate::transport::gossip::GossipTransport;
 use crate::transport::serve::{ServerContext, accept_loop, serve_connection};
-use startup::{OpenedNode, StartupState};
 
 /// The timeout for announcing that this node leaves. If the announcement fails, the peers' failure detectors
 /// notice instead.
@@ -207,16 +206,16 @@ impl Node {
     /// Uses a [rotated](ClusterSecret::rotated) cluster secret for all future handshakes.
     ///
     /// # Errors
-    /// Returns [`CredentialError`] if no certificate can be issued.
-    pub fn set_secret(&self, secret: &ClusterSecret) -> Result<(), CredentialError> {
+    /// Returns [`TlsError`] if no certificate can be issued.
+    pub fn set_secret(&self, secret: &ClusterSecret) -> Result<(), TlsError> {
         renew_certificates(&self.service, |sources| sources.secret = secret.clone())
     }
 
     /// Uses other certificates from the operator's authority for all future handshakes.
     ///
     /// # Errors
-    /// Returns [`CredentialError`] if the TLS library rejects the certificates. The node keeps its previous ones.
-    pub fn set_tls(&self, tls: &NodeTls) -> Result<(), CredentialError> {
+    /// Returns [`TlsError`] if the TLS library rejects the certificates. The node keeps its previous ones.
+    pub fn set_tls(&self, tls: &NodeTls) -> Result<(), TlsError> {
         renew_certificates(&self.service, |sources| sources.node_tls = Some(tls.clone()))
     }
 
@@ -464,7 +463,7 @@ async fn renew_certificates_periodically(service: Arc<NodeService>) {
 fn renew_certificates(
     NodeService { listeners, context, .. }: &NodeService,
     change: impl Fn(&mut CertificateSources),
-) -> Result<(), CredentialError> {
+) -> Result<(), TlsError> {
     let now = Duration::from_millis(context.wall_ms());
     listeners
         .endpoints

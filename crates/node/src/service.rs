@@ -15,8 +15,6 @@ mod peer;
 mod status;
 mod watches;
 
-pub(crate) use watches::WatchRegistry;
-
 use std::fmt;
 use std::sync::Arc;
 use std::time::Duration;
@@ -36,6 +34,7 @@ use tokio::sync::oneshot;
 use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
 use tracing::Instrument;
+pub(crate) use watches::WatchRegistry;
 
 use crate::cluster::wire::{PeerRequest, PeerResponse};
 use crate::cluster::{AccessControl, Peers, ResponseHandler, RpcError, Topology};
@@ -265,14 +264,14 @@ impl NodeService {
                 Ok(Response::AntiEntropy(status))
             }
             Request::Metrics => Ok(Response::Metrics(metrics::metrics(self).await)),
-            Request::Watch { after, wait_ms: timeout_ms } => {
+            Request::WatchMembers { after, wait_ms: timeout_ms } => {
                 let timeout = Duration::from_millis(timeout_ms.into());
                 let watched = self
                     .peers
                     .changes
                     .watch(after, timeout, &self.listeners.closing, || self.member_infos())
                     .await;
-                Ok(Response::Watch(watched))
+                Ok(Response::WatchMembers(watched))
             }
         }
     }

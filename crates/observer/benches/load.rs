@@ -25,7 +25,7 @@ use bytes::Bytes;
 use chinwag_client::wire::{
     CausalMetadata, GetResponse, PutResponse, Request, Response, WireDot, WireSibling,
 };
-use chinwag_client::{Client, ClusterSecret, Credential, Role};
+use chinwag_client::{Client, ClusterSecret, EndpointKind, TlsIdentity};
 use chinwag_history::history::HistoryHeader;
 use chinwag_history::metrics::{MetricsSettings, measure};
 use chinwag_history::pacing::PacingStats;
@@ -122,7 +122,7 @@ fn generate_load(
     recorder: &Recorder,
 ) -> (PacingStats, f64, f64) {
     runtime().block_on(async {
-        let client = Client::new(&[address], &credential(Role::Client)).unwrap();
+        let client = Client::new(&[address], &credential(EndpointKind::Client)).unwrap();
         // Complete the handshake before measuring.
         client.get("0").await.unwrap();
         let clients = [NodeClient { node: "null".to_owned(), client }];
@@ -192,14 +192,14 @@ fn runtime() -> Runtime {
     tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap()
 }
 
-fn credential(role: Role) -> Credential {
+fn credential(role: EndpointKind) -> TlsIdentity {
     let now = SystemTime::now().duration_since(SystemTime::UNIX_EPOCH).unwrap();
-    Credential::mint(&ClusterSecret::from_bytes([7; 32]), role, [8; 32], now).unwrap()
+    TlsIdentity::mint(&ClusterSecret::from_bytes([7; 32]), role, [8; 32], now).unwrap()
 }
 
 /// Responds immediately to every request on every connection.
 async fn serve(address: &mpsc::Sender<SocketAddr>) {
-    let crypto = Arc::new(credential(Role::Member).quic_server().unwrap());
+    let crypto = Arc::new(credential(EndpointKind::Member).quic_server().unwrap());
     let config = quinn::ServerConfig::with_crypto(crypto);
     let endpoint = quinn::Endpoint::server(config, SocketAddr::from((Ipv4Addr::LOCALHOST, 0))).unwrap();
     address.send(endpoint.local_addr().unwrap()).unwrap();

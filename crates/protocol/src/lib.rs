@@ -1,11 +1,11 @@
 //! The protocol between clients and nodes: its messages, framing and authentication.
 //!
-//! Both the client and the node link this crate. It defines the encoding of messages and the credentials that
-//! prove a role. It does not implement the handling of requests.
+//! Both the client and the node link this crate. It defines the encoding of messages and the certificates
+//! that both sides present. It does not implement the handling of requests.
 //!
 //! Suggested reading order:
 //!
-//! 1. Authentication and access control: [`secret`], [`credential`] and [`auth`].
+//! 1. Authentication and access control: [`secret`], [`tls`] and [`auth`].
 //! 2. Messages: [`wire`], [`session`], [`typed`], [`register`], [`staleness`], [`listing`], [`admin`] and
 //!    [`metrics`].
 //! 3. Transport: [`codec`] (encoding), [`frame`] (multiplexing calls on one stream) and [`socket`] (UDP
@@ -16,7 +16,6 @@ pub mod auth;
 pub mod bulk;
 pub mod codec;
 mod consistency;
-pub mod credential;
 mod error;
 pub mod frame;
 mod hint;
@@ -31,13 +30,14 @@ pub mod secret;
 pub mod session;
 pub mod socket;
 pub mod staleness;
+pub mod tls;
 pub mod typed;
 pub mod wire;
 mod write;
 
-pub use credential::{Credential, CredentialError, DialError, HandshakeMismatch, Role, TlsEnvironment};
 pub use hint::split_hint;
 pub use revision::Revision;
 pub use secret::{ClusterSecret, SecretError};
 pub use session::{Guarantees, GuaranteesError};
+pub use tls::{DialError, EndpointKind, HandshakeMismatch, TlsEnvironment, TlsError, TlsIdentity};
 pub use wire::Consistency;

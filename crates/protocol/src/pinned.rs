@@ -25,7 +25,7 @@ use rustls::sign::{Signer, SigningKey};
 use rustls::time_provider::TimeProvider;
 use rustls::{CipherSuite, NamedGroup, SignatureAlgorithm, SignatureScheme};
 
-use crate::credential::{TlsEnvironment, provider};
+use crate::tls::{TlsEnvironment, provider};
 
 /// A group id from the range for private use (RFC 8446, section 4.2.7).
 const NULL_GROUP: NamedGroup = NamedGroup::Unknown(0xfe00);

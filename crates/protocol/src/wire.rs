@@ -119,7 +119,7 @@ pub enum Request {
     /// Returns this node's metrics.
     Metrics,
     /// A long poll for membership changes since the previous response.
-    Watch {
+    WatchMembers {
         /// The `cursor` of the previous response. With `None`, the node responds immediately with its member
         /// list.
         after: Option<WatchCursor>,
@@ -206,8 +206,8 @@ pub enum Response {
     Error(ErrorResponse),
     /// The response to `Metrics`.
     Metrics(Vec<Metric>),
-    /// The response to `Watch`.
-    Watch(WatchResponse),
+    /// The response to `WatchMembers`.
+    WatchMembers(WatchResponse),
     /// The response to `Status` and `Recover`.
     Status(Box<ClusterStatus>),
     /// The response to `ChangeRing`.

@@ -7,8 +7,8 @@ use std::os::unix::fs::{MetadataExt, fchown};
 use std::path::{Path, PathBuf};
 
 use chinwag_client::{ClusterSecret, SecretError, SetupError};
-use chinwag_protocol::credential::authorities_pem;
 use chinwag_protocol::secret::RotationPhase;
+use chinwag_protocol::tls::authorities_pem;
 
 use crate::cli::failure::{CliError, Diagnostic, Exit, RandomnessError};
 use crate::cli::output;

@@ -99,7 +99,7 @@ pub(crate) enum NodeCommandError {
     #[error("the settings for your own certificate authority are incomplete")]
     NodeTls,
     #[error(transparent)]
-    Certificate(#[from] chinwag_protocol::CredentialError),
+    Certificate(#[from] chinwag_protocol::TlsError),
     #[error(transparent)]
     Name(#[from] NameError),
     #[error(transparent)]

@@ -37,7 +37,8 @@ impl Client {
     /// ```
     pub fn connect_as(nodes: &str, identity: ClientIdentity) -> Result<Self, SetupError> {
         let config = ConnectConfig { nodes: nodes.to_owned(), identity };
-        let mut connections = bind_connections(&config.resolve_blocking()?, &config.identity.credential()?)?;
+        let mut connections =
+            bind_connections(&config.resolve_blocking()?, &config.identity.tls_identity()?)?;
         connections.connect_config = Some(config);
         Ok(Self::with_transport(Transport::Quic(connections.into())))
     }

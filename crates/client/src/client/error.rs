@@ -4,7 +4,7 @@ use std::net::SocketAddr;
 use std::path::PathBuf;
 
 use chinwag_protocol::wire::{ErrorCode, ErrorResponse};
-use chinwag_protocol::{CredentialError, DialError, split_hint};
+use chinwag_protocol::{DialError, TlsError, split_hint};
 
 /// An error in creating a [`Client`](crate::Client). Nothing was sent.
 #[derive(Debug, thiserror::Error)]
@@ -33,9 +33,9 @@ pub enum SetupError {
     /// The local UDP socket could not be opened.
     #[error("cannot open a UDP socket: {0}")]
     Socket(#[from] std::io::Error),
-    /// The credential cannot be used.
+    /// The TLS identity cannot be used.
     #[error(transparent)]
-    Credential(#[from] CredentialError),
+    Tls(#[from] TlsError),
 }
 
 /// The error of a failed request.

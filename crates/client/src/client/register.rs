@@ -6,13 +6,13 @@ use std::pin::Pin;
 use std::time::Duration;
 
 use bytes::Bytes;
-use chinwag_protocol::credential::{DialError, certificate_rejection};
 use chinwag_protocol::frame::CallError;
 use chinwag_protocol::register::{
     Expectation, OperationId, RegisterOperation, RegisterOutcome, RegisterRequest, RegisterResponse,
     RegisterUpdate, RegisterVersion, VersionedValue,
 };
 use chinwag_protocol::session::WireSessionToken;
+use chinwag_protocol::tls::{DialError, certificate_rejection};
 use chinwag_protocol::wire::{Request, Response};
 use tokio::time::{Instant, sleep, timeout};
 

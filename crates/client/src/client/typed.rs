@@ -173,13 +173,14 @@ impl From<TypedError> for RequestError {
 mod tests {
     use std::net::Ipv4Addr;
     use std::sync::Arc;
-    use std::sync::atomic::{AtomicUsize, Ordering::Relaxed};
+    use std::sync::atomic::AtomicUsize;
+    use std::sync::atomic::Ordering::Relaxed;
 
     use tokio::task::JoinSet;
 
     use super::*;
     use crate::client::quic_config;
-    use crate::{ClusterSecret, Credential, Role, UnknownCause};
+    use crate::{ClusterSecret, EndpointKind, TlsIdentity, UnknownCause};
 
     /// Counts each request, and closes its connection without a response.
     async fn drop_requests(server: quinn::Endpoint, requests: Arc<AtomicUsize>) {
@@ -197,17 +198,17 @@ mod tests {
     async fn an_increment_is_not_resent_after_a_lost_connection() {
         let secret = ClusterSecret::from_bytes([1; 32]);
         let now = std::time::UNIX_EPOCH.elapsed().unwrap();
-        let credential = |role| Credential::mint(&secret, role, [2; 32], now).unwrap();
+        let identity = |kind| TlsIdentity::mint(&secret, kind, [2; 32], now).unwrap();
         let any_port = (Ipv4Addr::LOCALHOST, 0).into();
         let requests = Arc::new(AtomicUsize::new(0));
         let mut servers = JoinSet::new();
         let addresses = [(); 2].map(|()| {
-            let tls = Arc::new(credential(Role::Member).quic_server().unwrap());
+            let tls = Arc::new(identity(EndpointKind::Member).quic_server().unwrap());
             let server = quinn::Endpoint::server(quinn::ServerConfig::with_crypto(tls), any_port).unwrap();
             servers.spawn(drop_requests(server.clone(), requests.clone()));
             server.local_addr().unwrap()
         });
-        let config = quic_config(&credential(Role::Client)).unwrap();
+        let config = quic_config(&identity(EndpointKind::Client)).unwrap();
         let client =
             Client::with_quic(quinn::Endpoint::client(any_port).unwrap(), config, &addresses).unwrap();
 

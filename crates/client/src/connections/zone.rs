@@ -10,8 +10,8 @@ use std::net::SocketAddr;
 use std::sync::Arc;
 
 use chinwag_protocol::codec;
-use chinwag_protocol::credential::certificate_rejection;
 use chinwag_protocol::frame::Caller;
+use chinwag_protocol::tls::certificate_rejection;
 use chinwag_protocol::wire::{Request, Response, ZoneInfo};
 use tokio::time::{Instant, timeout_at};
 

@@ -20,10 +20,9 @@ use crate::cluster::topology::{check_buckets, persist_configuration};
 use crate::cluster_time::ClusterTime;
 use crate::config::Config;
 use crate::environment::Environment;
-use crate::metadata;
-use crate::registers;
 use crate::replica::hlc::HybridLogicalClock;
-use crate::transport::endpoint::{CertificateSources, Endpoint, EndpointKind};
+use crate::transport::endpoint::{CertificateSources, Channel, Endpoint};
+use crate::{metadata, registers};
 
 /// A node whose endpoints and store are open, and whose tasks have not started.
 pub(super) struct OpenedNode {
@@ -48,9 +47,9 @@ impl OpenedNode {
         // Bind first, so that a port conflict is reported before the store is touched.
         let name = config.name.as_str();
         let sources = CertificateSources { secret: secret.clone(), node_tls: config.tls.clone() };
-        let mut bind = |kind, address| Endpoint::open(kind, name, address, &sources, &environment, &mut rng);
-        let endpoints =
-            [bind(EndpointKind::Data, config.listen)?, bind(EndpointKind::Gossip, config.gossip_bind())?];
+        let mut bind =
+            |channel, address| Endpoint::open(channel, name, address, &sources, &environment, &mut rng);
+        let endpoints = [bind(Channel::Data, config.listen)?, bind(Channel::Gossip, config.gossip_bind())?];
         let addresses = advertised(&config, &endpoints);
         let state = load(&config, secret, &environment, addresses, listed, &mut rng).await?;
         Ok(Self { config, environment, endpoints, state, rng })

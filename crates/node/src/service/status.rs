@@ -9,8 +9,8 @@ use std::time::Duration;
 
 use chinwag_membership::NodeId;
 use chinwag_protocol::admin::{ClusterStatus, MemberStatus, NodeStatus, NodeUsage};
-use chinwag_protocol::credential::TlsMode;
 use chinwag_protocol::staleness::{FreshnessCounts, StaleReads};
+use chinwag_protocol::tls::TlsMode;
 use chinwag_protocol::wire::Response;
 use chinwag_storage::Durability;
 use chinwag_topology::{

@@ -7,8 +7,8 @@ use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use bytes::Bytes;
-use chinwag_protocol::credential::{DialError, certificate_rejection};
 use chinwag_protocol::frame::{CallError, Caller, Frame, FrameReader, FrameSender, ResponseListener, framed};
+use chinwag_protocol::tls::{DialError, certificate_rejection};
 use parking_lot::Mutex;
 use serde::Serialize;
 use tokio::sync::oneshot;

@@ -5,10 +5,10 @@ use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
-use chinwag_protocol::credential::{DialError, NodeTls, TlsMode};
 use chinwag_protocol::ids::{SeededIds, initial_id_provider, is_client_initial_id};
 use chinwag_protocol::socket::{accept_jumbo_datagrams, enable_jumbo_discovery, limit_receive_segments};
-use chinwag_protocol::{ClusterSecret, Credential, CredentialError, Role, TlsEnvironment};
+use chinwag_protocol::tls::{DialError, NodeTls, TlsMode};
+use chinwag_protocol::{ClusterSecret, EndpointKind, TlsEnvironment, TlsError, TlsIdentity};
 use parking_lot::Mutex;
 use quinn::{AckFrequencyConfig, IdleTimeout, Side, TimeSource, VarInt};
 use rand::RngExt;
@@ -31,7 +31,7 @@ pub const DATA_IDLE_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// Identifies one of a node's two endpoints.
 #[derive(Debug, Clone, Copy)]
-pub(crate) enum EndpointKind {
+pub(crate) enum Channel {
     /// Datagrams of the membership protocol.
     Gossip,
     /// Streams for peer requests, anti-entropy exchanges and clients.
@@ -53,20 +53,20 @@ impl CertificateSources {
     }
 }
 
-impl EndpointKind {
-    fn credential(
+impl Channel {
+    fn identity(
         self,
         sources: &CertificateSources,
         tls: &TlsEnvironment,
         now: Duration,
         rng: &mut StdRng,
-    ) -> Result<Credential, CredentialError> {
-        let credential = Credential::mint(&sources.secret, Role::Member, rng.random(), now)?
+    ) -> Result<TlsIdentity, TlsError> {
+        let identity = TlsIdentity::mint(&sources.secret, EndpointKind::Member, rng.random(), now)?
             .with_node_tls(sources.node_tls.as_ref())
             .with_tls(tls.clone());
         Ok(match self {
-            Self::Gossip => credential.for_gossip(),
-            Self::Data => credential,
+            Self::Gossip => identity.for_gossip(),
+            Self::Data => identity,
         })
     }
 
@@ -94,13 +94,13 @@ pub enum EndpointError {
     },
     /// The cluster's certificate cannot be used.
     #[error(transparent)]
-    Credential(#[from] CredentialError),
+    Tls(#[from] TlsError),
 }
 
 /// A listening QUIC endpoint that can also dial peers.
 #[derive(Debug, Clone)]
 pub(crate) struct Endpoint {
-    pub(crate) channel: EndpointKind,
+    pub(crate) channel: Channel,
     pub(crate) quic: quinn::Endpoint,
     /// The runtime for the endpoint's tasks.
     pub(crate) runtime: Arc<dyn quinn::Runtime>,
@@ -135,37 +135,36 @@ impl HandshakeConfig {
 impl Endpoint {
     /// Binds `address` and listens.
     pub(crate) fn open(
-        channel: EndpointKind,
+        channel: Channel,
         name: &str,
         address: SocketAddr,
         sources: &CertificateSources,
         environment: &Environment,
         rng: &mut StdRng,
     ) -> Result<Self, EndpointError> {
-        let credential = channel.credential(sources, &environment.tls, environment.clock.now(), rng)?;
+        let identity = channel.identity(sources, &environment.tls, environment.clock.now(), rng)?;
         let bind = |source| EndpointError::Bind { address, channel: channel.label(), source };
         let runtime = match channel {
-            EndpointKind::Gossip => environment.gossip_runtime.clone(),
-            EndpointKind::Data => environment.runtime.clone(),
+            Channel::Gossip => environment.gossip_runtime.clone(),
+            Channel::Data => environment.runtime.clone(),
         };
         let socket = environment.sockets.bind(address, &*runtime).map_err(bind)?;
 
         let token_key =
             ring::hkdf::Salt::new(ring::hkdf::HKDF_SHA256, &[]).extract(&rng.random::<[u8; 32]>());
-        let mut server = quinn::ServerConfig::new(Arc::new(credential.quic_server()?), Arc::new(token_key));
+        let mut server = quinn::ServerConfig::new(Arc::new(identity.quic_server()?), Arc::new(token_key));
         server.time_source(Arc::new(TokenTime(environment.clock.clone())));
-        let has_jumbos =
-            matches!(channel, EndpointKind::Data) && environment.sockets.may_support_jumbo_frames();
+        let has_jumbos = matches!(channel, Channel::Data) && environment.sockets.may_support_jumbo_frames();
         server.transport_config(Arc::new(transport(channel, Side::Server, has_jumbos)));
         let mut delayed_ack_transport = transport(channel, Side::Server, has_jumbos);
         delayed_ack_transport.ack_frequency_config(None);
         let client_transport = Arc::new(transport(channel, Side::Client, has_jumbos));
-        let client = client_config(&credential, &client_transport, rng)?;
+        let client = client_config(&identity, &client_transport, rng)?;
         let mut config = endpoint_config(channel, name, &sources.secret, rng);
         let socket = match channel {
-            EndpointKind::Gossip => limit_receive_segments(socket, GOSSIP_SEGMENTS_MAX),
-            EndpointKind::Data if has_jumbos => accept_jumbo_datagrams(&mut config, socket),
-            EndpointKind::Data => socket,
+            Channel::Gossip => limit_receive_segments(socket, GOSSIP_SEGMENTS_MAX),
+            Channel::Data if has_jumbos => accept_jumbo_datagrams(&mut config, socket),
+            Channel::Data => socket,
         };
         let quic =
             quinn::Endpoint::new_with_abstract_socket(config, Some(server.clone()), socket, runtime.clone())
@@ -177,7 +176,7 @@ impl Endpoint {
             client,
             client_transport,
             delayed_ack_transport: Arc::new(delayed_ack_transport),
-            expires_at: credential.expiry(),
+            expires_at: identity.expiry(),
         };
         Ok(Self {
             channel,
@@ -196,15 +195,15 @@ impl Endpoint {
         change: impl FnOnce(&mut CertificateSources),
         now: Duration,
         rng: &mut StdRng,
-    ) -> Result<(), CredentialError> {
+    ) -> Result<(), TlsError> {
         let config = &mut *self.handshake_config.lock();
         let mut sources = config.sources.clone();
         change(&mut sources);
-        let credential = self.channel.credential(&sources, &config.tls, now, rng)?;
+        let identity = self.channel.identity(&sources, &config.tls, now, rng)?;
         (config.server.crypto, config.client) =
-            (Arc::new(credential.quic_server()?), client_config(&credential, &config.client_transport, rng)?);
+            (Arc::new(identity.quic_server()?), client_config(&identity, &config.client_transport, rng)?);
         config.sources = sources;
-        config.expires_at = credential.expiry();
+        config.expires_at = identity.expiry();
         self.quic.set_server_config(Some(config.server.clone()));
         Ok(())
     }
@@ -253,7 +252,11 @@ impl Endpoint {
     pub(crate) async fn dial(&self, address: SocketAddr) -> Result<quinn::Connection, DialError> {
         let connecting = self
             .quic
-            .connect_with(self.handshake_config.lock().client.clone(), address, Role::Member.server_name())
+            .connect_with(
+                self.handshake_config.lock().client.clone(),
+                address,
+                EndpointKind::Member.server_name(),
+            )
             .map_err(|error| DialError::Failed(error.to_string()))?;
         connecting.await.map_err(DialError::from)
     }
@@ -261,11 +264,11 @@ impl Endpoint {
 
 /// Returns the settings for outgoing connections.
 fn client_config(
-    credential: &Credential,
+    identity: &TlsIdentity,
     transport: &Arc<quinn::TransportConfig>,
     rng: &mut StdRng,
-) -> Result<quinn::ClientConfig, CredentialError> {
-    let mut client = quinn::ClientConfig::new(Arc::new(credential.quic_client()?));
+) -> Result<quinn::ClientConfig, TlsError> {
+    let mut client = quinn::ClientConfig::new(Arc::new(identity.quic_client()?));
     client.initial_dst_cid_provider(initial_id_provider(rng)).transport_config(transport.clone());
     Ok(client)
 }
@@ -273,7 +276,7 @@ fn client_config(
 /// Returns the endpoint settings. The stateless reset key is fixed per node, so that a restarted node can
 /// reset the connections of its previous process.
 fn endpoint_config(
-    channel: EndpointKind,
+    channel: Channel,
     name: &str,
     secret: &ClusterSecret,
     rng: &mut StdRng,
@@ -295,12 +298,12 @@ impl TimeSource for TokenTime {
     }
 }
 
-fn transport(channel: EndpointKind, side: Side, has_jumbos: bool) -> quinn::TransportConfig {
+fn transport(channel: Channel, side: Side, has_jumbos: bool) -> quinn::TransportConfig {
     let mut transport = quinn::TransportConfig::default();
     // QUIC allocates state for every stream that the other side may open. The only streams are bidirectional
     // ones, which the dialing side of a data connection opens.
     transport.max_concurrent_uni_streams(0_u8.into());
-    if !matches!((channel, side), (EndpointKind::Data, Side::Server)) {
+    if !matches!((channel, side), (Channel::Data, Side::Server)) {
         transport.max_concurrent_bidi_streams(0_u8.into());
     }
     if has_jumbos {
@@ -310,7 +313,7 @@ fn transport(channel: EndpointKind, side: Side, has_jumbos: bool) -> quinn::Tran
     // dial across a lossy or recently healed link would take seconds.
     transport.initial_rtt(Duration::from_millis(100));
     match channel {
-        EndpointKind::Gossip => {
+        Channel::Gossip => {
             // Probes act as the keep-alive. A full buffer drops the oldest datagram, so a small buffer keeps
             // the sent datagrams fresh.
             transport.max_idle_timeout(Some(idle(Duration::from_secs(600))));
@@ -319,7 +322,7 @@ fn transport(channel: EndpointKind, side: Side, has_jumbos: bool) -> quinn::Tran
             // Every gossip datagram fits into QUIC's minimum MTU.
             transport.mtu_discovery_config(None);
         }
-        EndpointKind::Data => {
+        Channel::Data => {
             // Outlast a short network partition, so that service resumes immediately when it heals.
             transport.max_idle_timeout(Some(idle(DATA_IDLE_TIMEOUT)));
             // The default ACK delay of 25 ms would add to the recovery time of every lost packet.

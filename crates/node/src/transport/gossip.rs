@@ -16,8 +16,8 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
-use chinwag_protocol::credential::RemoteParty;
 use chinwag_protocol::socket::canonical;
+use chinwag_protocol::tls::RemoteParty;
 use parking_lot::Mutex;
 use tokio::sync::mpsc;
 use tokio::time::{Instant, sleep, timeout};

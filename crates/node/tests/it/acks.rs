@@ -3,7 +3,7 @@
 use std::net::{Ipv4Addr, SocketAddr};
 use std::sync::Arc;
 
-use chinwag_client::Role;
+use chinwag_client::EndpointKind;
 use chinwag_client::client::quic_config;
 use chinwag_node::storage::MemoryEngine;
 use chinwag_protocol::frame::Caller;
@@ -27,7 +27,8 @@ async fn only_marked_clients_of_a_node_with_many_connections_delay_their_acks() 
     for (config, is_prompt) in
         std::iter::repeat_n((&marked, true), 32).chain([(&marked, false), (&unmarked, true)])
     {
-        let connecting = endpoint.connect_with(config.clone(), node.address(), Role::Member.server_name());
+        let connecting =
+            endpoint.connect_with(config.clone(), node.address(), EndpointKind::Member.server_name());
         let connection = connecting.unwrap().await.unwrap();
         let (send, recv) = connection.open_bi().await.unwrap();
         let (caller, driver) = Caller::new(connection.clone(), send, recv, None);

@@ -7,7 +7,8 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
-use chinwag_client::{Client, ClusterSecret, Consistency, Credential, Role, metrics::Metric};
+use chinwag_client::metrics::Metric;
+use chinwag_client::{Client, ClusterSecret, Consistency, EndpointKind, TlsIdentity};
 use chinwag_node::Node;
 use chinwag_node::membership::{
     self, Generation, Member, MemberRecord, Membership, MonotonicTime, Name, SwimInput, SwimOutput, Tokens,
@@ -53,28 +54,28 @@ async fn until_counted(client: &Client, name: &str, least: u64) {
     }
 }
 
-fn credential(secret: &ClusterSecret, role: Role) -> Credential {
-    Credential::mint(secret, role, [3; 32], wall_time()).unwrap().with_tls(tls())
+fn credential(secret: &ClusterSecret, role: EndpointKind) -> TlsIdentity {
+    TlsIdentity::mint(secret, role, [3; 32], wall_time()).unwrap().with_tls(tls())
 }
 
 /// Returns a QUIC endpoint with a data credential issued from `secret`.
-fn data_endpoint(secret: &ClusterSecret, role: Role) -> quinn::Endpoint {
+fn data_endpoint(secret: &ClusterSecret, role: EndpointKind) -> quinn::Endpoint {
     endpoint(&credential(secret, role))
 }
 
 /// Returns a QUIC endpoint with a gossip credential issued from `secret`.
-fn gossip_endpoint(secret: &ClusterSecret, role: Role) -> quinn::Endpoint {
+fn gossip_endpoint(secret: &ClusterSecret, role: EndpointKind) -> quinn::Endpoint {
     endpoint(&credential(secret, role).for_gossip())
 }
 
-fn endpoint(credential: &Credential) -> quinn::Endpoint {
+fn endpoint(credential: &TlsIdentity) -> quinn::Endpoint {
     let mut endpoint = quinn::Endpoint::client(SocketAddr::from((Ipv4Addr::LOCALHOST, 0))).unwrap();
     endpoint.set_default_client_config(quinn::ClientConfig::new(Arc::new(credential.quic_client().unwrap())));
     endpoint
 }
 
 async fn connect(endpoint: &quinn::Endpoint, to: SocketAddr) -> quinn::Connection {
-    endpoint.connect(to, Role::Member.server_name()).unwrap().await.unwrap()
+    endpoint.connect(to, EndpointKind::Member.server_name()).unwrap().await.unwrap()
 }
 
 /// Starts a cluster of two nodes.
@@ -94,7 +95,7 @@ async fn assert_unharmed(a: &Node, b: &Node) {
 #[tokio::test]
 async fn newest_gossip_connection_replaces_the_previous_one() {
     let (a, b) = pair().await;
-    let insider = gossip_endpoint(&secret(), Role::Member);
+    let insider = gossip_endpoint(&secret(), EndpointKind::Member);
     let first = connect(&insider, a.gossip_address()).await;
     let second = connect(&insider, a.gossip_address()).await;
     let closed = tokio::time::timeout(Duration::from_secs(60), first.closed()).await.unwrap();
@@ -129,7 +130,7 @@ async fn handshake_with_skewed_clock_reports_the_clock_and_not_the_secret() {
     let failure = tokio::time::timeout(Duration::from_secs(60), b.failure()).await.unwrap().to_string();
     assert!(failure.contains("expired or not yet valid") && !failure.contains("secret"), "{failure}");
 
-    let credential = Credential::mint(&secret(), Role::Client, [4; 32], wall_time() + DAYS).unwrap();
+    let credential = TlsIdentity::mint(&secret(), EndpointKind::Client, [4; 32], wall_time() + DAYS).unwrap();
     let client = Client::new(&[a.address()], &credential.with_tls(tls())).unwrap();
     let error = client.put("k", "v").await.unwrap_err();
     assert!(error.to_string().contains("expired or not yet valid"), "{error}");
@@ -141,11 +142,11 @@ async fn handshake_with_wrong_secret_is_rejected() {
     let a = start(quiet_config("a", 1, &[]), Arc::new(MemoryEngine::new())).await;
     let at_a = client(&a);
     let wrong_secret = ClusterSecret::from_bytes([6; 32]);
-    for role in [Role::Member, Role::Client] {
+    for role in [EndpointKind::Member, EndpointKind::Client] {
         let data = data_endpoint(&wrong_secret, role);
         let gossip = gossip_endpoint(&wrong_secret, role);
         for (intruder, address) in [(data, a.address()), (gossip, a.gossip_address())] {
-            let connecting = intruder.connect(address, Role::Member.server_name()).unwrap();
+            let connecting = intruder.connect(address, EndpointKind::Member.server_name()).unwrap();
             // The intruder also rejects the node's certificate, so the node's counters are what this test
             // checks.
             assert!(connecting.await.is_err());
@@ -162,7 +163,7 @@ async fn handshake_with_wrong_secret_is_rejected() {
 #[tokio::test]
 async fn using_the_gossip_address_for_requests_gives_a_clear_error() {
     let a = start(quiet_config("a", 1, &[]), Arc::new(MemoryEngine::new())).await;
-    let client = Client::new(&[a.gossip_address()], &credential(&secret(), Role::Client)).unwrap();
+    let client = Client::new(&[a.gossip_address()], &credential(&secret(), EndpointKind::Client)).unwrap();
     let error = client.put("k", "v").await.unwrap_err();
     assert!(error.to_string().contains("gossip port") && error.nothing_changed(), "{error}");
     let mut config = quiet_config("b", 1, &[]);
@@ -175,7 +176,7 @@ async fn using_the_gossip_address_for_requests_gives_a_clear_error() {
 #[tokio::test]
 async fn clients_cannot_gossip_or_open_exchanges() {
     let (a, b) = pair().await;
-    let connection = connect(&gossip_endpoint(&secret(), Role::Client), a.gossip_address()).await;
+    let connection = connect(&gossip_endpoint(&secret(), EndpointKind::Client), a.gossip_address()).await;
     connection.send_datagram(Bytes::from_static(b"let me in")).ok();
     connection.closed().await;
     let at_a = client(&a);
@@ -183,7 +184,7 @@ async fn clients_cannot_gossip_or_open_exchanges() {
     assert_eq!(MetricValues::of(&at_a).await.get(MALFORMED), 0, "it was not even read");
 
     // A client may not open an anti-entropy exchange either.
-    let connection = connect(&data_endpoint(&secret(), Role::Client), a.address()).await;
+    let connection = connect(&data_endpoint(&secret(), EndpointKind::Client), a.address()).await;
     let (mut send, _recv) = connection.open_bi().await.unwrap();
     send.write_all(&[0; 12]).await.unwrap();
     connection.closed().await;
@@ -195,7 +196,7 @@ async fn clients_cannot_gossip_or_open_exchanges() {
 async fn malformed_gossip_closes_only_the_senders_connection() {
     let (a, b) = pair().await;
     let at_a = client(&a);
-    let insider = gossip_endpoint(&secret(), Role::Member);
+    let insider = gossip_endpoint(&secret(), EndpointKind::Member);
     let malformed: [&[u8]; 4] = [&[], &[GOSSIP_VERSION], &[GOSSIP_VERSION, 2, 3], &[0xff; 1000]];
     for (so_far, bytes) in (1..).zip(malformed) {
         let connection = connect(&insider, a.gossip_address()).await;
@@ -217,7 +218,7 @@ async fn malformed_gossip_closes_only_the_senders_connection() {
 async fn malformed_frame_is_counted_once_and_closes_the_connection() {
     let (a, b) = pair().await;
     let at_a = client(&a);
-    let insider = data_endpoint(&secret(), Role::Member);
+    let insider = data_endpoint(&secret(), EndpointKind::Member);
     // Four cases: a malformed request, a malformed membership message, an oversized frame, and a malformed
     // exchange.
     let request = Bytes::from_static(&[PROTOCOL_VERSION, 0xff, 0xff]);
@@ -270,7 +271,7 @@ async fn large_responses_are_subject_to_backpressure() {
         session: None,
         accept_loss: false,
     });
-    for (role, request) in [(Role::Member, read), (Role::Client, get)] {
+    for (role, request) in [(EndpointKind::Member, read), (EndpointKind::Client, get)] {
         let connection = connect(&data_endpoint(&secret(), role), a.address()).await;
         let (send, recv) = connection.open_bi().await.unwrap();
         let (requests, writing) = frame_writer(send);
@@ -292,7 +293,7 @@ async fn large_responses_are_subject_to_backpressure() {
 async fn gossip_of_another_cluster_is_ignored_without_disconnecting() {
     let (a, b) = pair().await;
     let at_a = client(&a);
-    let insider = gossip_endpoint(&secret(), Role::Member);
+    let insider = gossip_endpoint(&secret(), EndpointKind::Member);
     let connection = connect(&insider, a.gossip_address()).await;
     for _ in 0..100 {
         connection.send_datagram(foreign_gossip()).unwrap();
@@ -341,8 +342,8 @@ async fn replayed_messages_of_an_earlier_generation_are_harmless() {
     let (a, b) = pair().await;
     let at_a = client(&a);
     let (request, goodbye) = messages_of_earlier_generation(&a, &b);
-    let gossip = connect(&gossip_endpoint(&secret(), Role::Member), a.gossip_address()).await;
-    let data = connect(&data_endpoint(&secret(), Role::Member), a.address()).await;
+    let gossip = connect(&gossip_endpoint(&secret(), EndpointKind::Member), a.gossip_address()).await;
+    let data = connect(&data_endpoint(&secret(), EndpointKind::Member), a.address()).await;
     let (send, recv) = data.open_bi().await.unwrap();
     let (caller, driver) = Caller::new(data.clone(), send, recv, None);
     let driving = tokio::spawn(driver);

@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use chinwag_client::client::quic_config;
 use chinwag_client::wire::MemberState;
-use chinwag_client::{Client, ClusterSecret, Credential, Role, TlsEnvironment};
+use chinwag_client::{Client, ClusterSecret, EndpointKind, TlsEnvironment, TlsIdentity};
 use chinwag_node::membership::{Name, ReplicationFactor, Tokens};
 use chinwag_node::storage::Engine;
 use chinwag_node::{Config, Environment, Node, UdpSockets, WallClock};
@@ -126,8 +126,8 @@ pub(crate) fn environment_with(engine: Arc<dyn Engine>) -> Environment {
     }
 }
 
-pub(crate) fn credential() -> Credential {
-    Credential::mint(&secret(), Role::Client, [9; 32], TestClock.now()).unwrap().with_tls(tls())
+pub(crate) fn credential() -> TlsIdentity {
+    TlsIdentity::mint(&secret(), EndpointKind::Client, [9; 32], TestClock.now()).unwrap().with_tls(tls())
 }
 
 /// Returns a client that sends requests only to `node`.

@@ -4,7 +4,7 @@ use std::io;
 use std::process::ExitStatus;
 use std::time::Duration;
 
-use chinwag_client::{CredentialError, RequestError, SetupError, split_hint};
+use chinwag_client::{RequestError, SetupError, TlsError, split_hint};
 use chinwag_history::history::{ConsistencyLevel, OperationKind};
 use chinwag_node::StartError;
 
@@ -95,9 +95,9 @@ pub enum ClusterError {
     /// The client side could not be set up.
     #[error(transparent)]
     Client(#[from] SetupError),
-    /// The client's credential could not be created.
+    /// The client's TLS identity could not be created.
     #[error(transparent)]
-    Credential(#[from] CredentialError),
+    Tls(#[from] TlsError),
     /// The client's socket could not be opened.
     #[error("cannot open a socket for the clients: {0}")]
     Socket(#[from] io::Error),

@@ -11,7 +11,7 @@ use std::sync::atomic::AtomicI64;
 use std::sync::atomic::Ordering::Relaxed;
 use std::time::Duration;
 
-use chinwag_client::{Client, ClusterSecret, Credential, Role, TlsEnvironment, client};
+use chinwag_client::{Client, ClusterSecret, EndpointKind, TlsEnvironment, TlsIdentity, client};
 use chinwag_fuzz_net::{
     ClockOffset, DiskFault, FaultTable, FaultySocket, Scenario, SimNet, SimRuntime, SimSocket,
 };
@@ -215,10 +215,10 @@ impl Testbed {
         addresses: impl Iterator<Item = (&'a String, SocketAddr)>,
         rng: &mut StdRng,
     ) -> Result<BTreeMap<String, Client>, ClusterError> {
-        let credential = Credential::mint(secret, Role::Client, rng.random(), self.true_time.now())?;
-        let (endpoint, credential) = match &self.kind {
+        let identity = TlsIdentity::mint(secret, EndpointKind::Client, rng.random(), self.true_time.now())?;
+        let (endpoint, identity) = match &self.kind {
             TestbedKind::Live { .. } => {
-                (quinn::Endpoint::client(SocketAddr::from((Ipv4Addr::LOCALHOST, 0)))?, credential)
+                (quinn::Endpoint::client(SocketAddr::from((Ipv4Addr::LOCALHOST, 0)))?, identity)
             }
             TestbedKind::Simulated { net, runtime, .. } => {
                 let socket =
@@ -228,11 +228,11 @@ impl Testbed {
                 config.rng_seed(Some(rng.random())).cid_generator(SeededIds::factory(rng));
                 let runtime = runtime.for_node("clients");
                 let endpoint = quinn::Endpoint::new_with_abstract_socket(config, None, socket, runtime)?;
-                (endpoint, credential.with_tls(pinned::tls(rng.random(), SIMULATED_START)))
+                (endpoint, identity.with_tls(pinned::tls(rng.random(), SIMULATED_START)))
             }
         };
         let client = |(name, address): (&String, SocketAddr)| {
-            let mut config = client::quic_config(&credential)?;
+            let mut config = client::quic_config(&identity)?;
             config.initial_dst_cid_provider(initial_id_provider(rng));
             Ok((name.clone(), Client::with_quic(endpoint.clone(), config, &[address])?))
         };

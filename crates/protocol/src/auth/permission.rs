@@ -129,7 +129,7 @@ impl Request {
             Self::Status => ("status", Monitor),
             Self::Metrics => ("metrics", Monitor),
             Self::AntiEntropy { .. } => ("anti-entropy-status", Monitor),
-            Self::Watch { .. } => ("watch-members", Monitor),
+            Self::WatchMembers { .. } => ("watch-members", Monitor),
             // A database number directs the writes of other Redis clients to the bucket.
             Self::CreateBucket(settings) | Self::SetBucket(settings) if settings.db.is_some() => {
                 ("assign-db", Admin)

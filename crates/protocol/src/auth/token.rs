@@ -9,7 +9,7 @@ use rcgen::{KeyPair, PublicKeyData};
 use serde::{Deserialize, Serialize};
 
 use super::{Fingerprint, Identity, is_valid_name};
-use crate::credential::ed25519;
+use crate::tls::ed25519;
 
 /// The prefix of every token, by which secret scanners can recognize one.
 const PREFIX: &str = "chinwag-token-2.";

@@ -2,11 +2,11 @@
 
 use std::net::{Ipv4Addr, SocketAddr};
 
-use chinwag_client::{Client, ClusterSecret, Credential, Role, SetupError};
+use chinwag_client::{Client, ClusterSecret, EndpointKind, SetupError, TlsIdentity};
 use chinwag_gateway::{Authenticator, BearerTokenKey, Gateway, GatewayListener, GatewaySettings};
 use chinwag_node::runtime::SystemClock;
 use chinwag_node::{Node, WallClock};
-use chinwag_protocol::credential::{NodeTls, TlsMode};
+use chinwag_protocol::tls::{NodeTls, TlsMode};
 
 use crate::cli::failure::{CliError, RandomnessError};
 use crate::cli::server::gateway;
@@ -33,7 +33,7 @@ impl NodeGateway {
             // A socket on `[::]` also accepts IPv4, whereas `::1` is missing where IPv6 is disabled.
             address.set_ip(Ipv4Addr::LOCALHOST.into());
         }
-        let register_client = Client::new(&[address], &mint_client_credential(secret, tls)?)?;
+        let register_client = Client::new(&[address], &mint_client_identity(secret, tls)?)?;
         let secret_grants_access = tls.is_none_or(|tls| tls.mode != TlsMode::Require);
         let signing_key = secret_grants_access.then(|| BearerTokenKey::new(secret));
         let gateway = listener.serve(GatewaySettings {
@@ -47,12 +47,12 @@ impl NodeGateway {
         Ok(Self { gateway, register_client })
     }
 
-    /// Rereads the TLS certificate, and renews the client's credential from the current `secret` and `tls`.
+    /// Rereads the TLS certificate, and renews the client's identity from the current `secret` and `tls`.
     pub(super) fn refresh(&self, secret: &ClusterSecret, tls: Option<&NodeTls>) {
         gateway::refresh(&self.gateway, Some(secret));
         let renew =
-            |credential| Ok(self.register_client.set_credential(&credential).map_err(SetupError::from)?);
-        if let Err(error) = mint_client_credential(secret, tls).and_then(renew) {
+            |identity| Ok(self.register_client.set_tls_identity(&identity).map_err(SetupError::from)?);
+        if let Err(error) = mint_client_identity(secret, tls).and_then(renew) {
             tracing::warn!(%error, "cannot renew the gateway's client certificate; keeping the previous one");
         }
     }
@@ -64,10 +64,10 @@ impl NodeGateway {
     }
 }
 
-fn mint_client_credential(secret: &ClusterSecret, tls: Option<&NodeTls>) -> Result<Credential, CliError> {
+fn mint_client_identity(secret: &ClusterSecret, tls: Option<&NodeTls>) -> Result<TlsIdentity, CliError> {
     let mut key_seed = [0; 32];
     getrandom::fill(&mut key_seed).map_err(RandomnessError)?;
-    Ok(Credential::mint(secret, Role::Client, key_seed, SystemClock.now())
+    Ok(TlsIdentity::mint(secret, EndpointKind::Client, key_seed, SystemClock.now())
         .map_err(SetupError::from)?
         .with_node_tls(tls))
 }

@@ -1,8 +1,8 @@
 //! A node's certificates from the operator's own certificate authority, and their reloading.
 
 use chinwag_node::Node;
-use chinwag_protocol::credential::{NodeTls, TlsFiles, TlsMode};
-use chinwag_protocol::{CredentialError, TlsEnvironment, split_hint};
+use chinwag_protocol::tls::{NodeTls, TlsFiles, TlsMode};
+use chinwag_protocol::{TlsEnvironment, TlsError, split_hint};
 use serde::Deserialize;
 
 use super::NodeCommandError;
@@ -53,7 +53,7 @@ impl ReloadableTls {
         }
     }
 
-    fn try_reload(&mut self, node: &Node) -> Result<(), CredentialError> {
+    fn try_reload(&mut self, node: &Node) -> Result<(), TlsError> {
         let certificates = self.files.read_for_node(&TlsEnvironment::default())?;
         if certificates != self.current.certificates {
             let next = NodeTls { certificates, mode: self.current.mode };

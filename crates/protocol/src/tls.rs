@@ -2,7 +2,7 @@
 //!
 //! By default, every holder of the cluster secret derives the same certificate authority and issues its own
 //! Ed25519 certificate. A certificate can also come from the operator's authority ([`TlsFiles`]) or, for a client,
-//! from an access token. A connection to a node verifies the DNS name of [`Role::Member`], so a client's
+//! from an access token. A connection to a node verifies the DNS name of [`EndpointKind::Member`], so a client's
 //! certificate can neither impersonate a node nor use the peer protocol.
 
 mod files;
@@ -49,17 +49,17 @@ pub const VALIDITY: Duration = Duration::from_secs(400 * 24 * 3600);
 /// The maximum clock difference between two machines at which a new certificate is still accepted.
 const CLOCK_SKEW: Duration = Duration::from_secs(24 * 3600);
 
-/// The access that a certificate grants to its holder.
+/// The kind of endpoint that holds a certificate, which determines the protocols that it may use.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Role {
+pub enum EndpointKind {
     /// Full access: gossip, replication and repair, in addition to client requests.
     Member,
     /// Access to the client protocol only: reads and writes through a coordinator.
     Client,
 }
 
-impl Role {
-    /// Returns the DNS name that certificates of this role contain.
+impl EndpointKind {
+    /// Returns the DNS name that certificates of this kind contain.
     pub fn server_name(self) -> &'static str {
         match self {
             Self::Member => "member.chinwag.internal",
@@ -98,16 +98,16 @@ impl Default for TlsEnvironment {
 /// A certificate, its private key and the trusted certificate authorities: everything that either side of a
 /// handshake needs.
 #[derive(Debug)]
-pub struct Credential {
+pub struct TlsIdentity {
     tls: TlsEnvironment,
-    role: Role,
+    kind: EndpointKind,
     protocol: &'static str,
     certificates: TlsCertificates,
 }
 
 /// A certificate could not be issued or used.
 #[derive(Debug, thiserror::Error)]
-pub enum CredentialError {
+pub enum TlsError {
     /// The key seed is all zeros, so the private key would be guessable.
     #[error(
         "the key seed is all zeros\n\
@@ -156,27 +156,27 @@ pub enum CredentialError {
     },
 }
 
-impl Credential {
-    /// Issues a certificate for `role`. It is valid from one day before `now`, the time since the Unix epoch,
+impl TlsIdentity {
+    /// Issues a certificate for `kind`. It is valid from one day before `now`, the time since the Unix epoch,
     /// until [`VALIDITY`] after it.
     ///
     /// `key_seed` becomes the private key, so it must be fresh randomness for each call.
     ///
     /// # Errors
-    /// Returns a [`CredentialError`] if `key_seed` is all zeros, or if `now` cannot be encoded in a
+    /// Returns a [`TlsError`] if `key_seed` is all zeros, or if `now` cannot be encoded in a
     /// certificate.
     pub fn mint(
         secret: &ClusterSecret,
-        role: Role,
+        kind: EndpointKind,
         key_seed: [u8; 32],
         now: Duration,
-    ) -> Result<Self, CredentialError> {
+    ) -> Result<Self, TlsError> {
         if key_seed == [0; 32] {
-            return Err(CredentialError::ZeroSeed);
+            return Err(TlsError::ZeroSeed);
         }
         let authorities =
             secret.accepted().map(|accepted| authority(&accepted)).collect::<Result<Vec<_>, _>>()?;
-        let mut params = CertificateParams::new(vec![role.server_name().to_owned()])?;
+        let mut params = CertificateParams::new(vec![kind.server_name().to_owned()])?;
         params.not_before = to_date_time(now.saturating_sub(CLOCK_SKEW));
         params.not_after = to_date_time(now + VALIDITY);
         // The library's default serial number is a hash of the key, whose encoded length varies.
@@ -187,19 +187,24 @@ impl Credential {
             key: private_key(&key),
             authorities: authorities.iter().map(|it| it.der().clone()).collect(),
         };
-        Ok(Self { tls: TlsEnvironment::default(), role, protocol: ALPN_REQUESTS, certificates })
+        Ok(Self { tls: TlsEnvironment::default(), kind, protocol: ALPN_REQUESTS, certificates })
     }
 
-    /// Returns the credential of a client that has a certificate from the operator's authority.
+    /// Returns the identity of a client that has a certificate from the operator's authority.
     pub fn from_certificates(certificates: TlsCertificates) -> Self {
-        Self { tls: TlsEnvironment::default(), role: Role::Client, protocol: ALPN_CLIENT, certificates }
+        Self {
+            tls: TlsEnvironment::default(),
+            kind: EndpointKind::Client,
+            protocol: ALPN_CLIENT,
+            certificates,
+        }
     }
 
-    /// Returns the credential of a client that has `token`, and trusts the authorities in the PEM file `ca`.
+    /// Returns the identity of a client that has `token`, and trusts the authorities in the PEM file `ca`.
     ///
     /// # Errors
-    /// Returns a [`CredentialError`] if the file cannot be read or contains no certificate.
-    pub fn from_token(token: &AccessToken, ca: &Path) -> Result<Self, CredentialError> {
+    /// Returns a [`TlsError`] if the file cannot be read or contains no certificate.
+    pub fn from_token(token: &AccessToken, ca: &Path) -> Result<Self, TlsError> {
         let mut params = CertificateParams::new([remote::TOKEN_NAME.to_owned()])?;
         params.distinguished_name.push(DnType::CommonName, token.name());
         let key = token.key_pair();
@@ -210,7 +215,7 @@ impl Credential {
         }))
     }
 
-    /// Combines a [minted](Self::mint) credential with a node's certificates from the operator's authority, as
+    /// Combines a [minted](Self::mint) identity with a node's certificates from the operator's authority, as
     /// their [`TlsMode`] prescribes. `None` changes nothing.
     pub fn with_node_tls(mut self, node_tls: Option<&NodeTls>) -> Self {
         let Some(NodeTls { certificates, mode }) = node_tls else { return self };
@@ -221,7 +226,7 @@ impl Credential {
         if *mode != TlsMode::Accept {
             self.certificates.chain.clone_from(&certificates.chain);
             self.certificates.key.clone_from(&certificates.key);
-            if self.role == Role::Client {
+            if self.kind == EndpointKind::Client {
                 self.protocol = ALPN_CLIENT;
             }
         }
@@ -233,31 +238,31 @@ impl Credential {
         self.certificates.expiry()
     }
 
-    /// Replaces the credential's cryptography, randomness and clock. Simulations use this to be
+    /// Replaces the identity's cryptography, randomness and clock. Simulations use this to be
     /// deterministic.
     pub fn with_tls(mut self, tls: TlsEnvironment) -> Self {
         self.tls = tls;
         self
     }
 
-    /// Switches the credential to the gossip protocol. Gossip and requests use different ALPN names, so that
+    /// Switches the identity to the gossip protocol. Gossip and requests use different ALPN names, so that
     /// connecting to the wrong kind of address fails in the handshake.
     pub fn for_gossip(mut self) -> Self {
         self.protocol = ALPN_GOSSIP;
         self
     }
 
-    /// Returns the role that this credential grants.
-    pub fn role(&self) -> Role {
-        self.role
+    /// Returns the kind of endpoint that this identity belongs to.
+    pub fn kind(&self) -> EndpointKind {
+        self.kind
     }
 
     /// Returns a QUIC client configuration that presents this certificate and trusts only this cluster's
     /// certificate authorities.
     ///
     /// # Errors
-    /// Returns a [`CredentialError`] if the TLS library rejects the certificate.
-    pub fn quic_client(&self) -> Result<quinn::crypto::rustls::QuicClientConfig, CredentialError> {
+    /// Returns a [`TlsError`] if the TLS library rejects the certificate.
+    pub fn quic_client(&self) -> Result<quinn::crypto::rustls::QuicClientConfig, TlsError> {
         let mut config =
             rustls::ClientConfig::builder_with_details(self.tls.provider.clone(), self.tls.time.clone())
                 .with_protocol_versions(&[&version::TLS13])?
@@ -268,12 +273,12 @@ impl Credential {
         Ok(config.try_into()?)
     }
 
-    /// Returns a QUIC server configuration that accepts any certificate of this cluster, regardless of role, and
+    /// Returns a QUIC server configuration that accepts any certificate of this cluster, regardless of kind, and
     /// the certificate of any token. The server must check the [`RemoteParty`] before it reads from a connection.
     ///
     /// # Errors
-    /// Returns a [`CredentialError`] if the TLS library rejects the certificate.
-    pub fn quic_server(&self) -> Result<quinn::crypto::rustls::QuicServerConfig, CredentialError> {
+    /// Returns a [`TlsError`] if the TLS library rejects the certificate.
+    pub fn quic_server(&self) -> Result<quinn::crypto::rustls::QuicServerConfig, TlsError> {
         let mut verifier = self.client_verifier()?;
         let mut protocols = Revision::alpn_names(self.protocol);
         if self.protocol == ALPN_REQUESTS {
@@ -290,13 +295,13 @@ impl Credential {
         Ok(config.try_into()?)
     }
 
-    fn client_verifier(&self) -> Result<Arc<dyn ClientCertVerifier>, CredentialError> {
+    fn client_verifier(&self) -> Result<Arc<dyn ClientCertVerifier>, TlsError> {
         let roots = root_store(&self.certificates.authorities)?;
         Ok(WebPkiClientVerifier::builder_with_provider(roots, self.tls.provider.clone()).build()?)
     }
 }
 
-fn root_store(authorities: &[CertificateDer<'static>]) -> Result<Arc<RootCertStore>, CredentialError> {
+fn root_store(authorities: &[CertificateDer<'static>]) -> Result<Arc<RootCertStore>, TlsError> {
     let mut roots = RootCertStore::empty();
     authorities.iter().try_for_each(|authority| roots.add(authority.clone()))?;
     Ok(Arc::new(roots))
@@ -307,7 +312,7 @@ fn private_key(key: &KeyPair) -> Arc<PrivateKeyDer<'static>> {
 }
 
 /// Derives the certificate authority from the secret. All holders of the secret get the same one.
-fn authority(secret: &ClusterSecret) -> Result<CertifiedIssuer<'static, KeyPair>, CredentialError> {
+fn authority(secret: &ClusterSecret) -> Result<CertifiedIssuer<'static, KeyPair>, TlsError> {
     let mut params = CertificateParams::new(Vec::new())?;
     params.distinguished_name.push(DnType::CommonName, DERIVED_AUTHORITY_NAME);
     params.is_ca = IsCa::Ca(BasicConstraints::Unconstrained);
@@ -318,8 +323,8 @@ fn authority(secret: &ClusterSecret) -> Result<CertifiedIssuer<'static, KeyPair>
 /// Returns the certificates of the authorities that are derived from `secret`, in PEM format. They are not secret.
 ///
 /// # Errors
-/// Returns a [`CredentialError`] if a certificate cannot be generated.
-pub fn authorities_pem(secret: &ClusterSecret) -> Result<String, CredentialError> {
+/// Returns a [`TlsError`] if a certificate cannot be generated.
+pub fn authorities_pem(secret: &ClusterSecret) -> Result<String, TlsError> {
     // RFC 7468 prescribes lines of 64 characters.
     const BYTES_PER_LINE: usize = 48;
     let encode = |secret| {
@@ -330,7 +335,7 @@ pub fn authorities_pem(secret: &ClusterSecret) -> Result<String, CredentialError
     secret.accepted().map(encode).collect()
 }
 
-pub(crate) fn ed25519(seed: [u8; 32]) -> Result<KeyPair, CredentialError> {
+pub(crate) fn ed25519(seed: [u8; 32]) -> Result<KeyPair, TlsError> {
     // RFC 8410 section 7: PKCS#8 version 1 around a raw Ed25519 private key.
     const PKCS8_PREFIX: [u8; 16] =
         [0x30, 0x2e, 0x02, 0x01, 0x00, 0x30, 0x05, 0x06, 0x03, 0x2b, 0x65, 0x70, 0x04, 0x22, 0x04, 0x20];
@@ -364,41 +369,42 @@ mod tests {
         }
     }
 
-    fn credential_at(secret: u8, role: Role, now: Duration) -> Credential {
+    fn identity_at(secret: u8, kind: EndpointKind, now: Duration) -> TlsIdentity {
         let secret = ClusterSecret::from_bytes([secret; 32]);
         let tls = TlsEnvironment { time: Arc::new(FixedClock(now)), ..TlsEnvironment::default() };
-        Credential::mint(&secret, role, [3; 32], now).unwrap().with_tls(tls)
+        TlsIdentity::mint(&secret, kind, [3; 32], now).unwrap().with_tls(tls)
     }
 
-    fn credential(secret: u8, role: Role) -> Credential {
-        credential_at(secret, role, NOW)
+    fn identity(secret: u8, kind: EndpointKind) -> TlsIdentity {
+        identity_at(secret, kind, NOW)
     }
 
     #[test]
     fn zero_key_seed_is_rejected() {
-        let minted = Credential::mint(&ClusterSecret::from_bytes([1; 32]), Role::Client, [0; 32], VALIDITY);
-        assert!(matches!(minted, Err(CredentialError::ZeroSeed)));
+        let minted =
+            TlsIdentity::mint(&ClusterSecret::from_bytes([1; 32]), EndpointKind::Client, [0; 32], VALIDITY);
+        assert!(matches!(minted, Err(TlsError::ZeroSeed)));
     }
 
     #[test]
-    fn role_is_read_from_certificate() {
-        let party = |role| RemoteParty::from_certificate(&credential(1, role).certificates.chain[0]);
-        assert_eq!(party(Role::Member), Some(RemoteParty::Member));
-        assert_eq!(party(Role::Client), Some(RemoteParty::Client(Identity::Root)));
+    fn kind_is_read_from_certificate() {
+        let party = |kind| RemoteParty::from_certificate(&identity(1, kind).certificates.chain[0]);
+        assert_eq!(party(EndpointKind::Member), Some(RemoteParty::Member));
+        assert_eq!(party(EndpointKind::Client), Some(RemoteParty::Client(Identity::Root)));
         assert_eq!(RemoteParty::from_certificate(&CertificateDer::from(vec![1, 2, 3])), None);
     }
 
     #[test]
     fn self_signed_certificate_proves_only_its_key_whatever_its_names() {
         let verifier =
-            remote::TokenCertificateVerifier(credential(1, Role::Member).client_verifier().unwrap());
+            remote::TokenCertificateVerifier(identity(1, EndpointKind::Member).client_verifier().unwrap());
         let party = |names: &[&str]| {
             let params = CertificateParams::new(Vec::from_iter(names.iter().map(ToString::to_string)));
             let certificate = params.unwrap().self_signed(&ed25519([4; 32]).unwrap()).unwrap();
             verifier.verify_client_cert(certificate.der(), &[], UnixTime::since_unix_epoch(NOW)).ok()?;
             RemoteParty::from_certificate(certificate.der())
         };
-        for name in [Role::Member, Role::Client].map(Role::server_name) {
+        for name in [EndpointKind::Member, EndpointKind::Client].map(EndpointKind::server_name) {
             assert_eq!(party(&[name]), None);
             for names in [[name, remote::TOKEN_NAME], [name, "*.chinwag.internal"]] {
                 assert!(matches!(party(&names), Some(RemoteParty::Client(Identity::TokenKey(..)))));
@@ -408,9 +414,15 @@ mod tests {
 
     #[test]
     fn same_secret_gives_the_same_authority() {
-        let member = credential(1, Role::Member);
-        assert_eq!(member.certificates.authorities, credential(1, Role::Client).certificates.authorities);
-        assert_ne!(member.certificates.authorities, credential(2, Role::Member).certificates.authorities);
+        let member = identity(1, EndpointKind::Member);
+        assert_eq!(
+            member.certificates.authorities,
+            identity(1, EndpointKind::Client).certificates.authorities
+        );
+        assert_ne!(
+            member.certificates.authorities,
+            identity(2, EndpointKind::Member).certificates.authorities
+        );
         member.quic_client().unwrap();
         member.quic_server().unwrap();
     }
@@ -418,8 +430,8 @@ mod tests {
     #[cfg(feature = "pinned")]
     #[tokio::test]
     async fn real_and_simulated_endpoints_reject_each_other_despite_the_same_secret() {
-        let real = credential(1, Role::Member);
-        let simulated = credential(1, Role::Member).with_tls(crate::pinned::tls([1; 32], NOW));
+        let real = identity(1, EndpointKind::Member);
+        let simulated = identity(1, EndpointKind::Member).with_tls(crate::pinned::tls([1; 32], NOW));
         for (client, server) in [(&real, &simulated), (&simulated, &real)] {
             let error = handshake_error(client, server.quic_server().unwrap()).await;
             assert!(matches!(error, DialError::Rejected(_, HandshakeMismatch::Protocol)), "{error}");
@@ -428,7 +440,7 @@ mod tests {
 
     /// Connects `client` to `server`, and returns the client's error for the rejected handshake.
     async fn handshake_error(
-        client: &Credential,
+        client: &TlsIdentity,
         server: quinn::crypto::rustls::QuicServerConfig,
     ) -> DialError {
         let any_port = SocketAddr::from((Ipv4Addr::LOCALHOST, 0));
@@ -436,7 +448,7 @@ mod tests {
         let server = quinn::Endpoint::server(server, any_port).unwrap();
         let config = quinn::ClientConfig::new(Arc::new(client.quic_client().unwrap()));
         let endpoint = quinn::Endpoint::client(any_port).unwrap();
-        let name = Role::Member.server_name();
+        let name = EndpointKind::Member.server_name();
         let dialling = endpoint.connect_with(config, server.local_addr().unwrap(), name).unwrap();
         let dial = async {
             let connection = match dialling.await {
@@ -452,15 +464,15 @@ mod tests {
 
     #[tokio::test]
     async fn wrong_secret_and_clock_skew_give_distinct_errors() {
-        let client = |now| credential_at(1, Role::Client, now);
+        let client = |now| identity_at(1, EndpointKind::Client, now);
         for (member, mismatch) in [
-            (credential(2, Role::Member), HandshakeMismatch::Secret),
+            (identity(2, EndpointKind::Member), HandshakeMismatch::Secret),
             // First the node rejects the client's certificate as not yet valid, and then the client rejects
             // the node's.
-            (credential_at(1, Role::Member, NOW - 3 * DAY), HandshakeMismatch::Clock),
-            (credential_at(1, Role::Member, NOW + 3 * DAY), HandshakeMismatch::Clock),
+            (identity_at(1, EndpointKind::Member, NOW - 3 * DAY), HandshakeMismatch::Clock),
+            (identity_at(1, EndpointKind::Member, NOW + 3 * DAY), HandshakeMismatch::Clock),
             // The node's certificate has expired.
-            (credential_at(1, Role::Member, NOW - 401 * DAY), HandshakeMismatch::Clock),
+            (identity_at(1, EndpointKind::Member, NOW - 401 * DAY), HandshakeMismatch::Clock),
         ] {
             let error = handshake_error(&client(NOW), member.quic_server().unwrap()).await;
             assert!(matches!(error, DialError::Rejected(_, actual) if actual == mismatch), "{error}");
@@ -469,7 +481,7 @@ mod tests {
 
     #[tokio::test]
     async fn other_protocol_is_reported_as_protocol_mismatch() {
-        let member = credential(1, Role::Member);
+        let member = identity(1, EndpointKind::Member);
         let other = rustls::ServerConfig::builder_with_provider(member.tls.provider.clone())
             .with_protocol_versions(&[&version::TLS13])
             .unwrap()
@@ -478,7 +490,7 @@ mod tests {
         let mut other = other.unwrap();
         other.alpn_protocols = vec![b"h3".to_vec()];
         let other = quinn::crypto::rustls::QuicServerConfig::try_from(other).unwrap();
-        let error = handshake_error(&credential(1, Role::Client), other).await;
+        let error = handshake_error(&identity(1, EndpointKind::Client), other).await;
         assert!(matches!(error, DialError::Rejected(_, HandshakeMismatch::Protocol)), "{error}");
     }
 }

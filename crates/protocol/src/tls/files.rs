@@ -13,8 +13,8 @@ use rustls::sign::CertifiedKey;
 use rustls::{AlertDescription, InconsistentKeys};
 
 use super::{
-    Credential, CredentialError, DERIVED_AUTHORITY_NAME, HandshakeMismatch, RemoteParty, Role,
-    TlsEnvironment, provider, root_store, x509,
+    DERIVED_AUTHORITY_NAME, EndpointKind, HandshakeMismatch, RemoteParty, TlsEnvironment, TlsError,
+    TlsIdentity, provider, root_store, x509,
 };
 use crate::auth::Fingerprint;
 
@@ -75,8 +75,8 @@ impl TlsFiles {
     /// Reads the files.
     ///
     /// # Errors
-    /// Returns a [`CredentialError`] if a file cannot be read, or if the key does not belong to the certificate.
-    pub fn read(&self) -> Result<TlsCertificates, CredentialError> {
+    /// Returns a [`TlsError`] if a file cannot be read, or if the key does not belong to the certificate.
+    pub fn read(&self) -> Result<TlsCertificates, TlsError> {
         let authorities = read_certificates(&self.ca)?;
         let chain = read_certificates(&self.cert)?;
         let key = PrivateKeyDer::from_pem_file(&self.key)
@@ -90,18 +90,19 @@ impl TlsFiles {
     /// at the time of the clock in `tls`.
     ///
     /// # Errors
-    /// The errors of [`TlsFiles::read`], [`CredentialError::DerivedAuthority`], and
-    /// [`CredentialError::Unacceptable`] if the certificate is expired, is
+    /// The errors of [`TlsFiles::read`], [`TlsError::DerivedAuthority`], and
+    /// [`TlsError::Unacceptable`] if the certificate is expired, is
     /// untrusted, or lacks a node's name or key usages.
-    pub fn read_for_node(&self, tls: &TlsEnvironment) -> Result<TlsCertificates, CredentialError> {
+    pub fn read_for_node(&self, tls: &TlsEnvironment) -> Result<TlsCertificates, TlsError> {
         let certificates = self.read()?;
         let mut authority_names = certificates.authorities.iter().filter_map(|it| x509::common_name(it));
         if authority_names.any(|name| name == DERIVED_AUTHORITY_NAME) {
-            return Err(CredentialError::DerivedAuthority(self.ca.clone()));
+            return Err(TlsError::DerivedAuthority(self.ca.clone()));
         }
         let (leaf, intermediates) = certificates.chain.split_first().expect("a chain is never empty");
         let now = tls.time.current_time().ok_or(rustls::Error::FailedToGetCurrentTime)?;
-        let name = ServerName::try_from(Role::Member.server_name()).expect("the constant is a DNS name");
+        let name =
+            ServerName::try_from(EndpointKind::Member.server_name()).expect("the constant is a DNS name");
         WebPkiServerVerifier::builder_with_provider(
             root_store(&certificates.authorities)?,
             tls.provider.clone(),
@@ -109,7 +110,7 @@ impl TlsFiles {
         .build()?
         .verify_server_cert(leaf, intermediates, &name, &[], now)
         .map_err(|error| self.explain(error))?;
-        Credential::from_certificates(certificates.clone())
+        TlsIdentity::from_certificates(certificates.clone())
             .client_verifier()?
             .verify_client_cert(leaf, intermediates, now)
             .map_err(|error| self.explain(error))?;
@@ -121,10 +122,10 @@ impl TlsFiles {
         Ok(certificates)
     }
 
-    fn explain(&self, error: rustls::Error) -> CredentialError {
+    fn explain(&self, error: rustls::Error) -> TlsError {
         match error {
             rustls::Error::InconsistentKeys(InconsistentKeys::KeyMismatch) => {
-                CredentialError::KeyMismatch(self.key.clone(), self.cert.clone())
+                TlsError::KeyMismatch(self.key.clone(), self.cert.clone())
             }
             rustls::Error::InvalidCertificate(error) => {
                 let detail = error.to_string();
@@ -137,22 +138,22 @@ impl TlsFiles {
         }
     }
 
-    fn unacceptable(&self, problem: HandshakeMismatch, detail: String) -> CredentialError {
-        CredentialError::Unacceptable { path: self.cert.clone(), problem, detail }
+    fn unacceptable(&self, problem: HandshakeMismatch, detail: String) -> TlsError {
+        TlsError::Unacceptable { path: self.cert.clone(), problem, detail }
     }
 }
 
 /// Reads at least one certificate from a PEM file.
-pub(super) fn read_certificates(path: &Path) -> Result<Vec<CertificateDer<'static>>, CredentialError> {
+pub(super) fn read_certificates(path: &Path) -> Result<Vec<CertificateDer<'static>>, TlsError> {
     CertificateDer::pem_file_iter(path)
         .and_then(Iterator::collect)
         .and_then(|all: Vec<_>| if all.is_empty() { Err(pem::Error::NoItemsFound) } else { Ok(all) })
         .map_err(|error| pem_error(path, "certificate", error))
 }
 
-fn pem_error(path: &Path, expected: &'static str, error: pem::Error) -> CredentialError {
+fn pem_error(path: &Path, expected: &'static str, error: pem::Error) -> TlsError {
     match error {
-        pem::Error::NoItemsFound => CredentialError::Missing(path.to_owned(), expected),
-        other => CredentialError::Read(path.to_owned(), other),
+        pem::Error::NoItemsFound => TlsError::Missing(path.to_owned(), expected),
+        other => TlsError::Read(path.to_owned(), other),
     }
 }

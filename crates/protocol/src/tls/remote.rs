@@ -11,7 +11,7 @@ use rustls::server::ParsedCertificate;
 use rustls::server::danger::{ClientCertVerified, ClientCertVerifier};
 use rustls::{DigitallySignedStruct, DistinguishedName, SignatureScheme};
 
-use super::{ALPN_CLIENT, Role, x509};
+use super::{ALPN_CLIENT, EndpointKind, x509};
 use crate::auth::{Fingerprint, Identity};
 
 /// The DNS name that marks the self-signed certificate of an access token.
@@ -49,9 +49,9 @@ impl RemoteParty {
         let identity = if has_name(certificate, TOKEN_NAME) {
             let key = ParsedCertificate::try_from(certificate).ok()?.subject_public_key_info();
             Identity::TokenKey(x509::common_name(certificate)?, Fingerprint::of(&key))
-        } else if has_name(certificate, Role::Member.server_name()) {
+        } else if has_name(certificate, EndpointKind::Member.server_name()) {
             return Some(Self::Member);
-        } else if has_name(certificate, Role::Client.server_name()) {
+        } else if has_name(certificate, EndpointKind::Client.server_name()) {
             Identity::Root
         } else {
             Identity::Certificate(x509::common_name(certificate)?)
