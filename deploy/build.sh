@@ -47,7 +47,7 @@ train() {
   "$chinwag" cluster bench --duration 2s --clients 16 --records 100 --value-bytes 65536
   "$chinwag" cluster bench --duration 8s --records 200000 --read-percent 20
   "$chinwag" bucket create registers --kind register
-  token=$("$chinwag" auth token new --expires 1h)
+  token=$("$chinwag" auth credential create training --role read-write)
   for version in --http1.1 --http2; do
     for keys in "$url"/v1/buckets/{default,registers}/keys/"${version#--}-[1-4000]"; do
       request "$version" --request PUT --data value "$keys"

@@ -1,10 +1,9 @@
-//! `chinwag auth`: credentials, roles, the cluster secret and the tokens that are signed with it.
+//! `chinwag auth`: credentials, roles and the cluster secret.
 
 mod credential;
 pub(crate) mod identity;
 mod role;
 pub(crate) mod secret;
-mod token;
 
 use chinwag_client::auth::{AccessPolicy, PolicyChangeReport};
 use chinwag_client::{Client, RequestError};
@@ -24,8 +23,6 @@ pub(crate) enum AuthCommand {
     Role(role::RoleCommand),
     #[command(subcommand)]
     Secret(secret::SecretCommand),
-    #[command(subcommand)]
-    Token(token::TokenCommand),
 }
 
 impl AuthCommand {
@@ -34,7 +31,6 @@ impl AuthCommand {
             Self::Credential(command) => block_on(command.run()),
             Self::Role(command) => block_on(command.run()),
             Self::Secret(command) => command.run(),
-            Self::Token(command) => command.run(),
         }
     }
 }

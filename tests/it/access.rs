@@ -112,7 +112,7 @@ fn quic_key_samples() -> Vec<(Need, Request)> {
     let key = || Bytes::from("eu/k");
     let consistency = Consistency::One;
     let timeout_ms = 5000;
-    let options = RequestOptions { consistency, primaries: false, timeout_ms, trace: None, staleness: false };
+    let options = RequestOptions { consistency, strict: false, timeout_ms, trace: None, staleness: false };
     let get = |accept_loss| Request::Get {
         bucket: bucket(),
         key: key(),

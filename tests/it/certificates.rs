@@ -154,8 +154,6 @@ async fn a_running_cluster_moves_from_the_secret_to_an_authority() {
     // The node's gateway reaches registers over QUIC, now with the node's certificate.
     let url = format!("{}/v1/buckets/locks/keys/k", cluster.url("b"));
     assert_eq!(curl(&url, &["--oauth2-bearer", &token]).await.json()["code"], "no-value");
-    let signed = cluster.run("a", &["auth", "token", "new"]).await;
-    assert_eq!(curl(&url, &["--oauth2-bearer", signed.text().trim()]).await.json()["code"], "unauthorized");
 
     // A holder of the secret is rejected even if it trusts the nodes' authority.
     let files = TlsFiles {

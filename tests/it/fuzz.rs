@@ -28,6 +28,7 @@ use tokio::net::TcpStream;
 use tokio::time::{Instant, timeout};
 
 use crate::cluster::TestCluster;
+use crate::credentials::create_token;
 use crate::http::single_node_with_http;
 use crate::process::resident_mib;
 
@@ -104,7 +105,7 @@ fn mutated(seeds: &[Bytes], rng: &mut StdRng) -> Vec<u8> {
 async fn client_seeds(connection: &mut FuzzConnection) -> Vec<Bytes> {
     let options = RequestOptions {
         consistency: Consistency::One,
-        primaries: false,
+        strict: false,
         timeout_ms: 1000,
         trace: None,
         staleness: true,
@@ -229,7 +230,7 @@ async fn http_seeds(cluster: &TestCluster) -> Vec<Bytes> {
     let mut session = cluster.client(&["a"]).session(Guarantees::CAUSAL);
     let context = session.put("h", "v").await.unwrap().context;
     let session = session.token();
-    let token = cluster.run("a", &["auth", "token", "new", "--bucket", "default"]).await;
+    let token = create_token(cluster, "app", "read-write").await;
     let cursor = cluster.client(&["a"]).watch(KeySelector::One("h".into())).next().await.unwrap().cursor;
     let id = OperationId { created_at_us: 1 << 50, client: 1 };
     let requests = [
@@ -239,7 +240,7 @@ async fn http_seeds(cluster: &TestCluster) -> Vec<Bytes> {
             "",
         ),
         ("PUT /v1/buckets/default/keys/%68", format!("Chinwag-Context: {context}\r\nContent-Length: 1"), "v"),
-        ("GET /v1/buckets/default/keys/h", format!("Authorization: Bearer {}", token.text().trim()), ""),
+        ("GET /v1/buckets/default/keys/h", format!("Authorization: Bearer {token}"), ""),
         ("PUT /v1/buckets/lww/keys/h", "Transfer-Encoding: chunked".to_owned(), "1\r\nv\r\n0\r\n\r\n"),
         ("DELETE /v1/buckets/register/keys/h", format!("If-Match: \"1\"\r\nChinwag-Operation: {id}"), ""),
         ("GET /v1/buckets/lww/keys?prefix=h&after=%68&limit=9", "A: a".to_owned(), ""),

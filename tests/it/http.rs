@@ -142,15 +142,11 @@ async fn standalone_gateway_serves_binary_keys_over_tls_with_a_token() {
         .current_dir(cluster.path(""))
         .env("CHINWAG_LOG", "trace")
         .stderr(std::fs::File::create(cluster.path("gateway.log")).unwrap());
+    let token = create_token(&cluster, "app", "read-write").await;
     let (_gateway, url) = Process::spawn_until_output(&mut command, "serves ").await;
-    let token = cluster.run("a", &["auth", "token", "new", "--bucket", "default"]).await;
     let binary_key_url = format!("{url}/v1/buckets/default/keys/%00%ff/a+b%2F%3F");
     let request = async |arguments: &[&str]| {
-        curl(
-            &binary_key_url,
-            &[&["--cacert", &chain, "--oauth2-bearer", token.text().trim()], arguments].concat(),
-        )
-        .await
+        curl(&binary_key_url, &[&["--cacert", &chain, "--oauth2-bearer", &token], arguments].concat()).await
     };
 
     assert_eq!(curl(&binary_key_url, &["--cacert", &chain]).await.json()["code"], "unauthorized");

@@ -118,6 +118,57 @@ fn node_module_dependencies_match_the_architecture() {
     assert_eq!(used, declared.collect(), "nothing is drawn that is not so");
 }
 
+/// Returns the modules that each module of the gateway uses, as paths such as `http::call`. A module includes
+/// the files in its folder, except tests.
+fn gateway_imports() -> BTreeMap<String, BTreeSet<String>> {
+    let root = Path::new(env!("CARGO_MANIFEST_DIR")).join("crates/gateway/src");
+    let mut imports = BTreeMap::<_, BTreeSet<_>>::new();
+    for path in files(&root).iter().filter(|path| path.extension().is_some_and(|it| it == "rs")) {
+        let stem = path.strip_prefix(&root).unwrap().with_extension("");
+        let parts: Vec<&str> = stem.iter().map(|part| part.to_str().unwrap()).collect();
+        if parts.contains(&"tests") {
+            continue;
+        }
+        let module = parts[..parts.len().min(2)].join("::");
+        let mut text = std::fs::read_to_string(path).unwrap();
+        if parts.len() > 1 {
+            text = text.replace(&"super::".repeat(parts.len() - 1), &format!("crate::{}::", parts[0]));
+        }
+        for rest in text.split("use crate::").skip(1) {
+            let tree: String = rest.split(';').next().unwrap().split_whitespace().collect();
+            let (prefix, names) = tree.trim_end_matches([',', '}']).split_once('{').unwrap_or(("", &tree));
+            let paths = names.split(',').map(|name| format!("{prefix}{name}"));
+            let used = paths.map(|path| Vec::from_iter(path.split("::").take(2)).join("::"));
+            imports.entry(module.clone()).or_default().extend(used.filter(|used| *used != module));
+        }
+    }
+    imports
+}
+
+#[test]
+fn gateway_protocols_are_independent_and_have_no_import_cycles() {
+    let mut imports = gateway_imports();
+    assert!(imports["http::routes"].contains("http::openapi"), "{imports:?}");
+    for (module, used) in imports.iter().filter(|(module, _)| *module != "server") {
+        let folder = module.split("::").next().unwrap();
+        let allowed: &[&str] = match folder {
+            "http" => &["http", "shared", "documents"],
+            "resp" => &["resp", "shared"],
+            _ => &[folder],
+        };
+        for used in used {
+            assert!(allowed.contains(&used.split("::").next().unwrap()), "{module} may not use {used}");
+        }
+    }
+    // Only cycles remain after the modules that use no remaining module are removed one by one.
+    while !imports.is_empty() {
+        let lowest = imports.iter().find(|(_, used)| !used.iter().any(|it| imports.contains_key(it)));
+        let lowest =
+            lowest.unwrap_or_else(|| panic!("these imports contain a cycle: {imports:#?}")).0.clone();
+        imports.remove(&lowest);
+    }
+}
+
 /// The modules of `observer::experiment`, from the lowest layer to the highest. A module may use only the modules
 /// of lower layers.
 const EXPERIMENT_LAYERS: &[&[&str]] = &[

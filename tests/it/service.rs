@@ -10,6 +10,7 @@ use tokio::net::UnixDatagram;
 use tokio::time::timeout;
 
 use crate::cluster::TestCluster;
+use crate::credentials::create_token;
 use crate::http::{HTTP, curl, write_certificate};
 use crate::process::{CommandOutput, Process, WAIT_TIMEOUT, chinwag, satisfied, wait_until};
 
@@ -33,19 +34,17 @@ async fn node_notifies_systemd_and_reloads_files_on_sighup() {
     command.args(["node", "--listen", "127.0.0.1:0", "--http-cert", &chain, "--http-key", &key]).args(HTTP);
     command.envs([("CHINWAG_CONFIG", "a.toml"), ("CHINWAG_NAME", "a"), ("CHINWAG_LOG_FORMAT", "json")]);
     command.env("NOTIFY_SOCKET", cluster.path("notify")).current_dir(cluster.path(""));
-    let (mut node, startup_line) = Process::spawn_until_output(&mut command, "serves ").await;
+    let (mut node, startup_line) = Process::spawn_until_output(&mut command, "listens on ").await;
     let next_notification = async || {
         let mut message = Vec::new();
         timeout(WAIT_TIMEOUT, systemd.recv_buf(&mut message)).await.unwrap().unwrap();
         message
     };
     assert_eq!(next_notification().await, b"READY=1\n");
-    let token = CommandOutput::run(
-        chinwag().args(["auth", "token", "new", "--secret"]).arg(cluster.secret_path()),
-        b"",
-    )
-    .await;
-    let url = startup_line.replace(", data in a (new)", "/metrics");
+    let (address, _) = startup_line.split_once(' ').unwrap();
+    let create = ["auth", "credential", "create", "app", "--role=monitor", "--connect", address];
+    let token = CommandOutput::run(chinwag().args(create).current_dir(cluster.path("")), b"").await;
+    let url = startup_line.split_once("serves ").unwrap().1.replace(", data in a (new)", "/metrics");
     let expires_at = async |expires_secs: u64| {
         let metrics = curl(&url, &["--cacert", &chain, "--oauth2-bearer", token.text().trim()]).await;
         metrics
@@ -83,10 +82,10 @@ async fn secret_rotates_while_nodes_and_clients_run() {
     let mut cluster = TestCluster::start(&["a", "b"], &[&HTTP[..], &["--n", "2"]].concat()).await;
     let client = cluster.client(&["a"]).consistency(Consistency::All);
     let mut context = client.put("k", "v").await.unwrap().context;
-    let token = cluster.run("a", &["auth", "token", "new"]).await;
+    let token = create_token(&cluster, "app", "read-only").await;
     let old = cluster.path("old.secret").display().to_string();
     fs::copy(cluster.secret_path(), &old).unwrap();
-    for (step, accepts_old_token) in [(1, true), (2, true), (3, false)] {
+    for step in 1..=3 {
         assert!(
             cluster.run("a", &["auth", "secret", "rotate"]).await.text().starts_with(&format!("step {step}"))
         );
@@ -98,12 +97,10 @@ async fn secret_rotates_while_nodes_and_clients_run() {
         context = client.put("k", "v").context(context).await.unwrap().context;
         cluster.signal("a", "HUP").await;
         wait_for_log(&cluster, "a", &format!("step={step}")).await;
-        let got = curl(
-            &format!("{}/v1/buckets/default/keys/k", cluster.url("a")),
-            &["--oauth2-bearer", token.text().trim()],
-        )
-        .await;
-        assert_eq!(got.text() == "v", accepts_old_token, "{got:?}");
+        let got =
+            curl(&format!("{}/v1/buckets/default/keys/k", cluster.url("a")), &["--oauth2-bearer", &token])
+                .await;
+        assert_eq!(got.text(), "v", "a rotation does not affect credentials");
     }
     cluster.run("a", &["get", "k", "--secret", &old]).await.assert_failed(2, &["different cluster secrets"]);
     cluster.run("b", &["put", "k", "w", "--context", &context.to_string()]).await.text();

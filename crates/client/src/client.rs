@@ -247,13 +247,6 @@ impl Client {
         Self { strict, ..self.clone() }
     }
 
-    /// The former name of [`Client::strict`].
-    #[doc(hidden)]
-    #[must_use]
-    pub fn primaries(&self, strict: bool) -> Self {
-        self.strict(strict)
-    }
-
     /// Returns a client whose requests use the given consistency level unless they set their own. The default
     /// is [`Consistency::Quorum`].
     #[must_use]
@@ -500,7 +493,7 @@ impl Client {
     fn options(&self) -> RequestOptions {
         RequestOptions {
             consistency: self.consistency,
-            primaries: self.strict,
+            strict: self.strict,
             timeout_ms: to_timeout_ms(self.timeout),
             trace: None,
             staleness: false,

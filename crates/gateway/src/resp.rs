@@ -1,4 +1,4 @@
-//! The Redis-protocol (RESP) front end. It shares the HTTP gateway's certificate, authentication and quotas.
+//! The Redis-protocol (RESP) front end.
 //!
 //! A command passes through these modules:
 //!
@@ -7,40 +7,33 @@
 //! 3. `connection` handles the commands that change a connection: its `login`, its database (`databases`) and
 //!    its `transaction`.
 //! 4. `pipeline` runs the other commands concurrently, but in order for each key.
-//! 5. `execute` runs one command. It uses `backend` for single keys, and `keyspace` for listings.
+//! 5. `execute` runs one command. It uses `backend` for single keys, `multi_key` for several keys, and
+//!    `keyspace` for listings.
 //! 6. `reply` encodes the result or the `error` in RESP2 or RESP3.
 
 mod backend;
 mod commands;
 mod connection;
+mod cursors;
 mod databases;
 mod error;
 mod execute;
 mod glob;
 mod keyspace;
 mod login;
+mod multi_key;
 mod operation;
 mod parser;
 mod pipeline;
 mod reply;
+mod state;
 #[cfg(test)]
 mod tests;
 mod transaction;
 mod transport;
 
-use std::sync::atomic::AtomicU64;
-
 pub(crate) use connection::serve;
-use parking_lot::Mutex;
+pub(crate) use state::RespState;
 
 /// The reply to a connection that exceeds the connection limit. Client libraries recognize this text.
 pub(crate) const TOO_MANY_CLIENTS: &[u8] = b"-ERR max number of clients reached\r\n";
-
-/// The state that all RESP connections of a gateway share.
-#[derive(Debug, Default)]
-pub(crate) struct RespState {
-    databases: databases::DatabaseCache,
-    cursors: Mutex<keyspace::CursorTable>,
-    /// The number of connections so far, from which `CLIENT ID` is derived.
-    accepted: AtomicU64,
-}

@@ -33,7 +33,17 @@ use chinwag_protocol::session::WireSessionToken;
 use chinwag_protocol::wire::{ErrorResponse, GetResponse, RequestOptions};
 use chinwag_storage::{ContextKey, KeyState};
 use chinwag_topology::{Quorum, QuorumRequirement, QuorumRule};
+use error::ReplicaError;
+pub(crate) use get::ClientGet;
+use outcomes::{RequestOutcomes, Responder};
 use parking_lot::Mutex;
+use pending::{
+    CoordinatedRequest, CoordinatorAction, CoordinatorActions, CoordinatorContext, PendingGet, PendingPut,
+    PendingRequests, ReplicaRequest, ReplicaResponse, RequestKind,
+};
+use session::ActiveSession;
+use session_tokens::SessionTokens;
+pub(crate) use staleness::StalenessCounts;
 use tokio::sync::{Notify, Semaphore};
 use tokio::time::{Instant, sleep_until};
 
@@ -48,16 +58,6 @@ use crate::counters::Counter;
 use crate::key_location::KeyLocation;
 use crate::replica::{Replica, ReplicaHandler, ReplicaWriteError};
 use crate::tracer::TraceEvent;
-use error::ReplicaError;
-pub(crate) use get::ClientGet;
-use outcomes::{RequestOutcomes, Responder};
-use pending::{
-    CoordinatedRequest, CoordinatorAction, CoordinatorActions, CoordinatorContext, PendingGet, PendingPut,
-    PendingRequests, ReplicaRequest, ReplicaResponse, RequestKind,
-};
-use session::ActiveSession;
-use session_tokens::SessionTokens;
-pub(crate) use staleness::StalenessCounts;
 
 /// This node in its role as the coordinator of client requests.
 #[derive(Debug)]
@@ -474,7 +474,7 @@ impl Coordinator {
     /// Returns true if the request may use a sloppy quorum. Fallbacks store hints, so this requires hinted
     /// handoff.
     fn is_sloppy(&self, options: RequestOptions) -> bool {
-        !options.primaries && self.config.repair.hinted_handoff
+        !options.strict && self.config.repair.hinted_handoff
     }
 }
 

@@ -108,7 +108,7 @@ mod tests {
             let options = RequestOptions { staleness: false,
 
                 timeout_ms,
-                primaries: true,
+                strict: true,
                 consistency: crate::Consistency::All,
                 trace: Some(timeout_ms.into()),
             };

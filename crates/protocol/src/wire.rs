@@ -36,7 +36,7 @@ pub struct RequestOptions {
     pub consistency: Consistency,
     /// If true, only primaries count (strict quorum). Otherwise a fallback may replace an unreachable primary
     /// (sloppy quorum).
-    pub primaries: bool,
+    pub strict: bool,
     /// How long the coordinator may take before it responds with [`ErrorCode::Unknown`], in milliseconds.
     pub timeout_ms: u32,
     /// A trace id. Nodes that have a request tracer report when this request's messages are sent and

@@ -115,7 +115,8 @@ class Scenario:
         watch("/api/v1/pods?watch=1&resourceVersion=0", self.record_crashes)
         helm(f"{SMALL_PODS},image.tag=old")
         eventually(lambda: check_healthy(4))
-        service = connect("chinwag-http", 8443, chinwag("token new --expires 1d").decode().strip())
+        token = chinwag("auth credential create workload --role read-write").decode().strip()
+        service = connect("chinwag-http", 8443, token)
         self.workload = Workload(service, float(os.environ.get("E2E_RATE", 10)))
         self.workload.start()
 

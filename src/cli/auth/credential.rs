@@ -8,7 +8,6 @@ use chinwag_node::WallClock;
 use chinwag_node::runtime::SystemClock;
 use serde_json::{Value as Json, json};
 
-use super::token::parse_lifetime;
 use super::{PolicyArgs, warn_if_unconfirmed};
 use crate::cli::failure::{CliError, Diagnostic, Exit};
 use crate::cli::output;
@@ -72,6 +71,17 @@ pub(crate) struct CreateCommand {
 
     #[command(flatten)]
     policy: PolicyArgs,
+}
+
+#[derive(Debug, thiserror::Error)]
+#[error("expected a duration from 1s to 100y, such as 30d")]
+struct ParseLifetimeError;
+
+fn parse_lifetime(text: &str) -> Result<Duration, ParseLifetimeError> {
+    let lifetime = humantime::parse_duration(text).ok();
+    lifetime
+        .filter(|duration| (1..=100 * 366 * 86_400).contains(&duration.as_secs()))
+        .ok_or(ParseLifetimeError)
 }
 
 /// A credential may have been created, but its token was not printed.

@@ -169,10 +169,10 @@ fn rotate(path: &Path, fresh: [u8; ClusterSecret::BYTES]) -> Result<(), CliError
         }
         Some(RotationPhase::Switched) => {
             "step 2 of 3: the new secret is in use, and the old one is still accepted.\nCopy the file \
-             again, reissue all signed tokens, and then run this command again.\n"
+             again, and then run this command again.\n"
         }
         None => {
-            "step 3 of 3: the old secret and its signed tokens are no longer accepted.\nCopy the file again. If \
+            "step 3 of 3: the old secret is no longer accepted.\nCopy the file again. If \
              the old secret was leaked, restart the nodes one at a time to close existing connections.\n"
         }
     })

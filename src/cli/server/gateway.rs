@@ -5,16 +5,11 @@ use std::num::NonZeroUsize;
 use std::path::PathBuf;
 
 use chinwag_client::auth::Authorizer;
-use chinwag_client::{ClientIdentity, ClusterSecret};
-use chinwag_gateway::{
-    Authenticator, BearerTokenKey, BindError, Gateway, GatewayListener, GatewaySettings, PolicyFollower,
-    Protocol,
-};
+use chinwag_gateway::{BindError, Gateway, GatewayListener, GatewaySettings, PolicyFollower, Protocol};
 use chinwag_node::WallClock;
 use chinwag_node::runtime::SystemClock;
 use rustix::process::{Resource, getrlimit};
 
-use crate::cli::auth::secret;
 use crate::cli::connection::ConnectionArgs;
 use crate::cli::failure::{CliError, Diagnostic, Exit, SignalError};
 use crate::cli::log::{LogFormat, Logger};
@@ -128,12 +123,8 @@ pub(crate) fn addresses(http: Option<SocketAddr>, resp: Option<SocketAddr>) -> V
     all.into_iter().filter_map(|(protocol, address)| Some((protocol, address?))).collect()
 }
 
-/// Reloads the gateway's TLS certificate from its files. If `secret` is given, also replaces the key that
-/// verifies tokens.
-pub(crate) fn refresh(gateway: &Gateway, secret: Option<&ClusterSecret>) {
-    if let Some(secret) = secret {
-        gateway.set_tokens(BearerTokenKey::new(secret));
-    }
+/// Reloads the gateway's TLS certificate from its files.
+pub(crate) fn refresh(gateway: &Gateway) {
     if let Err(error) = gateway.reload_certificate() {
         tracing::warn!(%error, "cannot reload the TLS certificate; keeping the previous one");
     }
@@ -147,10 +138,6 @@ impl GatewayCommand {
             self.log_format.unwrap_or_default(),
             self.log_file.as_deref(),
         )?;
-        let mut secret_file = match self.connection.identity.identity() {
-            ClientIdentity::Secret(path) => Some(secret::ReloadableSecret::read(&path)?),
-            ClientIdentity::Token { .. } | ClientIdentity::Certificate(_) => None,
-        };
         let addresses = addresses(Some(self.http), self.resp);
         let listener =
             GatewayListener::bind(&addresses, self.http_cert.as_deref().zip(self.http_key.as_deref()))?;
@@ -160,14 +147,13 @@ impl GatewayCommand {
         let authorizer = Authorizer::new(|| SystemClock.now());
         let follower = PolicyFollower::start(self.connection.client()?, authorizer.clone()).await;
         let follower = tokio::spawn(follower.run());
-        let signing_key = secret_file.as_ref().map(|file| BearerTokenKey::new(&file.secret));
         let gateway = listener.serve(GatewaySettings {
             client: client.clone(),
             register_client: client.clone(),
             allowed_hosts: self.http_allow_host,
             connections_max: connection_limit(self.connections_max)?,
             is_embedded: false,
-            authenticator: Authenticator::new(authorizer, signing_key),
+            authorizer,
         });
         output::print(&format!("gateway serves {urls}\n"))?;
         if let Err(error) = client.ready().await {
@@ -179,7 +165,7 @@ impl GatewayCommand {
             {
                 tracing::warn!(%error, "cannot reopen the log file; keeping the previous destination");
             }
-            refresh(&gateway, secret_file.as_mut().and_then(secret::ReloadableSecret::reload));
+            refresh(&gateway);
         }
         gateway.stop().await;
         follower.abort();

@@ -33,7 +33,6 @@ pub(crate) const COMMANDS: &[(&str, &str)] = &[
     ("resolve", "register resolve"),
     ("lock", "register lock"),
     ("secret", "auth secret"),
-    ("token", "auth token"),
     ("backup", "store backup"),
     ("restore", "store restore"),
     ("observe", "experiment run"),

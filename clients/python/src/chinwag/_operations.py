@@ -147,18 +147,18 @@ class BaseClient:
         derived._bucket = name
         return derived
 
-    def consistency(self, level: Consistency, *, strict: bool = False, primaries: bool = False) -> Self:
+    def consistency(self, level: Consistency, *, strict: bool = False) -> Self:
         """Returns a client with this consistency level that shares this client's connections and session.
 
         The default level is "quorum". With `strict`, only primaries count toward the quorum, and no
-        fallback is used in place of an unreachable one. `primaries` is the former name of `strict`.
+        fallback is used in place of an unreachable one.
 
         "local_one" and "local_quorum" count only the replicas in the zone of the gateway that serves the
         request, so all of the client's URLs should be in one zone. "each_quorum" needs a majority in every
         zone.
         """
         derived = copy.copy(self)
-        derived._consistency, derived._strict = level, strict or primaries
+        derived._consistency, derived._strict = level, strict
         return derived
 
     def session(self, guarantee_or_token: str = "causal") -> Self:
@@ -220,7 +220,7 @@ def send(
     query = {**query, "consistency": client._consistency, "timeout": _format_duration(client._timeout)}
     if client._strict and path not in ("keys", "watch"):
         # Every version of the gateway accepts this former name of `strict`.
-        query["primaries"] = "true"
+        query["strict"] = "true"
     query_string = urlencode(_without_none(query), quote_via=quote)
     target = f"/v1/buckets/{_path_segment(client._bucket)}/{path}?{query_string}"
     request_headers = _without_none(

@@ -145,14 +145,8 @@ macro_rules! request_options {
             /// unreachable primary. The default is the [client's setting](Client::strict), initially
             /// false.
             pub fn strict(mut self, strict: bool) -> Self {
-                self.options.primaries = strict;
+                self.options.strict = strict;
                 self
-            }
-
-            /// The former name of [`strict`](Self::strict).
-            #[doc(hidden)]
-            pub fn primaries(self, strict: bool) -> Self {
-                self.strict(strict)
             }
 
             /// Sets how long the coordinator may take, clamped to the range from 1 ms to about 49 days. The

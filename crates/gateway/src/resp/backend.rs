@@ -15,8 +15,9 @@ use super::databases::Database;
 use super::error::{CommandError, CommandResult, ErrorPrefix};
 use super::login::Login;
 use super::operation::{KeyOperation, RegisterDraft};
-use crate::limits::COMMAND_TIMEOUT;
-use crate::server::GatewayState;
+use super::state::RespState;
+use crate::shared::limits::COMMAND_TIMEOUT;
+use crate::shared::state::GatewayState;
 
 /// A request times out this long before its command, so that the coordinator's more precise error can arrive.
 const RESPONSE_MARGIN: Duration = Duration::from_millis(200);
@@ -50,6 +51,7 @@ macro_rules! send {
 #[derive(Clone)]
 pub(super) struct Backend {
     pub(super) gateway: Arc<GatewayState>,
+    pub(super) state: Arc<RespState>,
     pub(super) login: Arc<Login>,
     pub(super) database: Arc<Database>,
     pub(super) deadline: Instant,

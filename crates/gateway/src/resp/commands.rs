@@ -23,7 +23,7 @@ pub(super) use table::{CommandSpec, Translator};
 
 use super::backend::OperationResult;
 use super::error::{CommandError, CommandResult};
-use super::keyspace::KeyspaceCommand;
+use super::glob::Glob;
 use super::operation::KeyOperation;
 use super::reply::Reply;
 
@@ -42,6 +42,16 @@ pub(super) enum DataCommand {
     Keyspace(KeyspaceCommand),
     /// A transaction whose commands use only the given key.
     Atomic(Bytes, Vec<Self>),
+}
+
+/// A command that lists a database's keys.
+#[derive(Debug)]
+pub(super) enum KeyspaceCommand {
+    Scan(ScanOptions),
+    Keys(Glob),
+    Size,
+    Flush,
+    FlushAll,
 }
 
 impl DataCommand {

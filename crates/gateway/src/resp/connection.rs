@@ -18,14 +18,17 @@ use super::error::{CommandError, CommandResult, ErrorPrefix};
 use super::login::Login;
 use super::parser::RawCommand;
 use super::reply::{Reply, RespVersion};
+use super::state::RespState;
 use super::transaction::{Transaction, TransactionPlan};
 use super::transport::RespTransport;
-use crate::connection::ByteStream;
-use crate::limits::{COMMAND_BYTES_MAX, HEAD_TIMEOUT, UNAUTHENTICATED_BYTES_MAX};
-use crate::server::{GatewayState, Protocol};
+use crate::shared::ByteStream;
+use crate::shared::limits::{COMMAND_BYTES_MAX, HEAD_TIMEOUT, UNAUTHENTICATED_BYTES_MAX};
+use crate::shared::settings::Protocol;
+use crate::shared::state::GatewayState;
 
 struct RespConnection {
     gateway: Arc<GatewayState>,
+    state: Arc<RespState>,
     remote: IpAddr,
     transport: RespTransport,
     id: u64,
@@ -41,14 +44,20 @@ struct RespConnection {
 }
 
 /// Serves commands until the connection ends.
-pub(crate) async fn serve(gateway: Arc<GatewayState>, remote: IpAddr, stream: Box<dyn ByteStream>) {
-    let id = gateway.resp.accepted.fetch_add(1, Relaxed) + 1;
+pub(crate) async fn serve(
+    gateway: Arc<GatewayState>,
+    state: Arc<RespState>,
+    remote: IpAddr,
+    stream: Box<dyn ByteStream>,
+) {
+    let id = state.accepted.fetch_add(1, Relaxed) + 1;
     let login = Login::anonymous(&gateway, remote).map(Arc::new);
-    let seed = id.rotate_right(16) ^ gateway.settings.authenticator.authorizer.now_ms();
+    let seed = id.rotate_right(16) ^ gateway.settings.authorizer.now_ms();
     let connection = RespConnection {
         transport: RespTransport::new(gateway.clone(), remote.into(), stream),
-        closing: closing(gateway.clone(), remote, login.clone()),
+        closing: closing(gateway.clone(), login.clone()),
         gateway,
+        state,
         remote,
         id,
         name: None,
@@ -63,10 +72,10 @@ pub(crate) async fn serve(gateway: Arc<GatewayState>, remote: IpAddr, stream: Bo
 
 /// Returns a future that resolves when the gateway stops, the login becomes invalid, or the client has taken too
 /// long to authenticate. There is no idle timeout, because connection pools keep idle connections.
-fn closing(gateway: Arc<GatewayState>, remote: IpAddr, login: Option<Arc<Login>>) -> BoxFuture<'static, ()> {
+fn closing(gateway: Arc<GatewayState>, login: Option<Arc<Login>>) -> BoxFuture<'static, ()> {
     Box::pin(async move {
         match login {
-            Some(login) => gateway.stop.run_until_cancelled(login.invalidated(&gateway, remote)).await,
+            Some(login) => gateway.stop.run_until_cancelled(login.principal.invalidated()).await.map(drop),
             None => gateway.stop.run_until_cancelled(sleep(HEAD_TIMEOUT)).await,
         };
     })
@@ -200,7 +209,7 @@ impl RespConnection {
             GetName => reply = self.name.clone().filter(|name| !name.is_empty()).into(),
             SetName(name) => self.name = Some(name),
             SetInfo => {}
-            Time => reply = commands::time_reply(self.gateway.settings.authenticator.authorizer.now_ms()),
+            Time => reply = commands::time_reply(self.gateway.settings.authorizer.now_ms()),
             Info(sections) => {
                 reply = commands::info_reply(
                     &sections,
@@ -249,17 +258,23 @@ impl RespConnection {
 
     fn set_login(&mut self, login: Option<Login>) {
         self.login = login.map(|login| Arc::new(login.continuing(self.login.as_deref())));
-        self.closing = closing(self.gateway.clone(), self.remote, self.login.clone());
+        self.closing = closing(self.gateway.clone(), self.login.clone());
     }
 
     async fn backend(&mut self) -> CommandResult<Backend> {
         let login = self.login()?.clone();
         let database = self.database().await?;
-        Ok(Backend { gateway: self.gateway.clone(), login, database, deadline: self.transport.deadline() })
+        Ok(Backend {
+            gateway: self.gateway.clone(),
+            state: self.state.clone(),
+            login,
+            database,
+            deadline: self.transport.deadline(),
+        })
     }
 
     async fn database(&mut self) -> CommandResult<Arc<Database>> {
-        let databases = &self.gateway.resp.databases;
+        let databases = &self.state.databases;
         if let Some(database) = databases.get(self.database_number) {
             return Ok(database);
         }

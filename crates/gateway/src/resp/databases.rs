@@ -10,7 +10,7 @@ use parking_lot::Mutex;
 use tokio::time::{Instant, timeout_at};
 
 use super::error::{CommandError, CommandResult, ErrorPrefix};
-use crate::limits::COMMAND_TIMEOUT;
+use crate::shared::limits::COMMAND_TIMEOUT;
 
 /// The bucket that is created when database 0 is used and no bucket has that number.
 const DEFAULT_BUCKET: &str = "redis";

@@ -1,18 +1,15 @@
 //! Executes one command, or one transaction on a single key, within the client's memory quota.
 
 use bytes::Bytes;
-use chinwag_client::typed::{TypedOp, TypedReply};
-use futures_util::{StreamExt, stream};
+use chinwag_client::typed::TypedOp;
 
-use super::backend::{Backend, OperationResult};
-use super::commands::{DataCommand, value_size};
-use super::error::{CommandError, CommandResult, ErrorPrefix};
+use super::backend::Backend;
+use super::commands::DataCommand;
+use super::error::{CommandError, CommandResult};
+use super::multi_key::{apply_each, charge};
 use super::operation::KeyOperation;
 use super::reply::Reply;
-use crate::limits::MemoryCharge;
-
-/// The maximum number of requests in flight for one command with several keys.
-const KEY_CONCURRENCY: usize = 32;
+use crate::shared::limits::MemoryCharge;
 
 /// Executes `command`. `memory` covers the command at first, and the reply afterwards.
 pub(super) async fn execute(
@@ -34,44 +31,6 @@ pub(super) async fn execute(
         }
     };
     if memory.try_set(reply.size()) { Ok(reply) } else { Err(quota_error(is_write)) }
-}
-
-/// Applies each operation to its key. If only some of the writes succeed, the error is `UNKNOWN`.
-pub(super) async fn apply_each(
-    backend: &Backend,
-    operations: Vec<(Bytes, KeyOperation)>,
-    memory: &mut MemoryCharge,
-) -> CommandResult<Vec<TypedReply>> {
-    let is_write = operations.iter().any(|(_, operation)| !operation.is_read());
-    let concurrency = if backend.login.is_ordered { 1 } else { KEY_CONCURRENCY };
-    let mut results =
-        stream::iter(operations).map(|(key, operation)| backend.apply(key, operation)).buffered(concurrency);
-    let mut replies = Vec::new();
-    let mut first_error = None;
-    let mut may_be_applied = false;
-    while let Some(result) = results.next().await {
-        may_be_applied |= result.as_ref().err().is_none_or(|error| error.prefix == ErrorPrefix::Unknown);
-        match result.and_then(|reply| charge(reply, memory)) {
-            Ok(reply) => replies.push(reply),
-            // The other writes must finish before a later command on their keys starts.
-            Err(error) if is_write => first_error = first_error.or(Some(error)),
-            Err(error) => return Err(error),
-        }
-    }
-    match first_error {
-        None => Ok(replies),
-        Some(error) if may_be_applied => Err(error.after_write()),
-        Some(error) => Err(error),
-    }
-}
-
-fn charge(reply: TypedReply, memory: &mut MemoryCharge) -> OperationResult {
-    match &reply {
-        TypedReply::Value(Some(value), _) if !memory.try_add(value_size(value)) => {
-            Err(CommandError::memory_quota())
-        }
-        _ => Ok(reply),
-    }
 }
 
 /// Sends the operations of all `commands` in one request, and divides the results among the commands.

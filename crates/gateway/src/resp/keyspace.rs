@@ -1,35 +1,20 @@
-//! The commands that list a database's keys, and the table of `SCAN` cursors.
-
-use std::collections::BTreeMap;
-use std::mem;
+//! The commands that list a database's keys.
 
 use bytes::Bytes;
 use chinwag_client::typed::{TypedOp, TypedReply};
 use chinwag_client::{KeyPage, PAGE_KEYS_MAX};
-use ring::digest::{SHA256, digest};
 use tokio::time::Instant;
 
 use super::backend::Backend;
-use super::commands::{ScanOptions, type_name};
+use super::commands::{KeyspaceCommand, ScanOptions, type_name};
 use super::error::{CommandError, CommandResult, ErrorPrefix};
-use super::execute::apply_each;
 use super::glob::Glob;
+use super::multi_key::apply_each;
 use super::reply::Reply;
-use crate::limits::{COMMAND_TIMEOUT, MemoryCharge};
+use crate::shared::limits::{COMMAND_TIMEOUT, MemoryCharge};
 
-/// The memory for each of the two generations of cursors.
-const GENERATION_BYTES_MAX: usize = 2 << 20;
 /// The number of keys that `FLUSHDB` deletes within one timeout, unless the connection is ordered.
 const DELETE_BATCH: usize = 32;
-
-#[derive(Debug)]
-pub(super) enum KeyspaceCommand {
-    Scan(ScanOptions),
-    Keys(Glob),
-    Size,
-    Flush,
-    FlushAll,
-}
 
 impl KeyspaceCommand {
     pub(super) async fn execute(
@@ -60,9 +45,7 @@ impl KeyspaceCommand {
             }
             Self::Flush | Self::FlushAll => {
                 let databases = match self {
-                    Self::FlushAll => {
-                        backend.gateway.resp.databases.all(&backend.gateway.settings.client).await?
-                    }
+                    Self::FlushAll => backend.state.databases.all(&backend.gateway.settings.client).await?,
                     _ => vec![backend.database.clone()],
                 };
                 databases.iter().try_for_each(|database| backend.login.require_write(database, b""))?;
@@ -129,7 +112,7 @@ async fn flush(
 }
 
 async fn scan(backend: &Backend, options: ScanOptions, memory: &mut MemoryCharge) -> CommandResult<Reply> {
-    let cursors = &backend.gateway.resp.cursors;
+    let cursors = &backend.state.cursors;
     let scope = format!("{}\0{}\0", backend.login.principal.name(), backend.database.bucket);
     let after = cursors.lock().get(&scope, options.cursor).ok_or_else(|| {
         CommandError::invalid(
@@ -150,60 +133,4 @@ async fn scan(backend: &Backend, options: ScanOptions, memory: &mut MemoryCharge
     }
     let next = page.next.map_or(0, |after| cursors.lock().insert(&scope, &after));
     Ok(Reply::array([Reply::Bulk(next.to_string().into()), Reply::array(page.keys)]))
-}
-
-/// Maps each recent cursor to the key after which its scan continues. Clients require cursors to be integers.
-///
-/// A cursor is a hash of its key and its scope, which names the credential and the bucket. A cursor from another
-/// gateway or an earlier process is therefore either unknown or correct.
-#[derive(Debug, Default)]
-pub(super) struct CursorTable {
-    current: BTreeMap<u64, Bytes>,
-    current_bytes: usize,
-    /// The generation that is dropped when the current one is full.
-    previous: BTreeMap<u64, Bytes>,
-}
-
-impl CursorTable {
-    fn insert(&mut self, scope: &str, after: &[u8]) -> u64 {
-        if self.current_bytes >= GENERATION_BYTES_MAX {
-            *self = Self { previous: mem::take(&mut self.current), ..Self::default() };
-        }
-        let cursor = Self::cursor(scope, after);
-        self.current.insert(cursor, Bytes::copy_from_slice(after));
-        self.current_bytes += size_of::<(u64, Bytes)>() + after.len();
-        cursor
-    }
-
-    fn get(&self, scope: &str, cursor: u64) -> Option<Bytes> {
-        if cursor == 0 {
-            return Some(Bytes::new());
-        }
-        let after = self.current.get(&cursor).or_else(|| self.previous.get(&cursor))?;
-        (Self::cursor(scope, after) == cursor).then(|| after.clone())
-    }
-
-    /// Returns a number from 1 to 2^52, which JavaScript can represent exactly.
-    fn cursor(scope: &str, after: &[u8]) -> u64 {
-        let hash = digest(&SHA256, &[scope.as_bytes(), after].concat());
-        let first = hash.as_ref().first_chunk().expect("a SHA-256 hash has 32 bytes");
-        (u64::from_be_bytes(*first) >> 12) + 1
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn cursor_is_valid_in_its_scope_for_two_generations() {
-        let mut table = CursorTable::default();
-        let cursor = table.insert("alice", b"key");
-        assert_eq!(table.get("bob", cursor), None);
-        for _ in 0..3 {
-            assert_eq!(table.get("alice", cursor), Some("key".into()));
-            table.insert("bob", &vec![0; GENERATION_BYTES_MAX]);
-        }
-        assert_eq!(table.get("alice", cursor), None);
-    }
 }

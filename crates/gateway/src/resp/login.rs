@@ -3,25 +3,20 @@
 //! Connection pools repeat only the parts of a URL when they reconnect, so a setting in a separate command would
 //! be lost silently.
 
-use std::future::pending;
 use std::net::IpAddr;
-use std::time::Duration;
 
 use bytes::Bytes;
 use chinwag_client::admin::BucketKind;
 use chinwag_client::auth::{AccessLevel, Permission, Principal};
 use chinwag_client::{Client, Consistency, Guarantees, RequestError, SessionToken};
 use parking_lot::Mutex;
-use tokio::time::sleep;
 
 use super::databases::Database;
 use super::error::{CommandError, CommandResult, ErrorPrefix};
-use crate::server::GatewayState;
+use crate::shared::state::GatewayState;
 
-/// The common prefix of all token formats.
+/// The prefix that distinguishes a token from a placeholder.
 const TOKEN_PREFIX: &str = "chinwag-token-";
-/// The interval at which a connection's token is verified again. A secret rotation invalidates signed tokens.
-const VERIFY_INTERVAL: Duration = Duration::from_secs(3);
 
 pub(super) struct AuthArguments {
     pub(super) user: Bytes,
@@ -40,7 +35,6 @@ struct UserOptions {
 /// A client's identity and settings. The two clients check each request against the principal's permissions.
 pub(super) struct Login {
     pub(super) principal: Principal,
-    token: Option<String>,
     client: Client,
     register_client: Client,
     /// Whether requests must be sent one at a time.
@@ -52,7 +46,7 @@ pub(super) struct Login {
 impl Login {
     /// Returns the login of a new connection, or `None` if the gateway requires a token.
     pub(super) fn anonymous(gateway: &GatewayState, remote: IpAddr) -> Option<Self> {
-        let principal = (!gateway.needs_token).then(|| gateway.settings.authenticator.anonymous(remote))?;
+        let principal = (!gateway.needs_token).then(|| gateway.anonymous(remote))?;
         Some(Self::with_options(gateway, principal, &UserOptions::default()))
     }
 
@@ -67,19 +61,18 @@ impl Login {
                 "use default, one, quorum or all, optionally followed by +strict, +causal or +ordered",
             )
         })?;
-        let authenticator = &gateway.settings.authenticator;
         let token = String::from_utf8_lossy(&arguments.password).trim().to_owned();
         // Some clients send a user name only with a password, so a port without tokens accepts a placeholder.
         if !gateway.needs_token && !token.starts_with(TOKEN_PREFIX) {
-            return Ok(Self::with_options(gateway, authenticator.anonymous(remote), &options));
+            return Ok(Self::with_options(gateway, gateway.anonymous(remote), &options));
         }
-        let principal = authenticator.authenticate(&token, remote).map_err(|error| match error {
+        let principal = gateway.authenticate(&token, remote).map_err(|error| match error {
             RequestError::Unauthenticated(_) => {
                 CommandError::new(ErrorPrefix::WrongPass, &error).with_hint(error.hint())
             }
             error => error.into(),
         })?;
-        Ok(Self { token: Some(token), ..Self::with_options(gateway, principal, &options) })
+        Ok(Self::with_options(gateway, principal, &options))
     }
 
     fn with_options(gateway: &GatewayState, principal: Principal, options: &UserOptions) -> Self {
@@ -92,7 +85,7 @@ impl Login {
             });
         let session = options.is_causal.then(|| client.session(Guarantees::CAUSAL).token().into());
         let is_ordered = options.is_ordered || options.is_causal;
-        Self { principal, token: None, client, register_client, is_ordered, session }
+        Self { principal, client, register_client, is_ordered, session }
     }
 
     /// Continues the session of the connection's `previous` login. A client may renew its token at any time.
@@ -114,17 +107,6 @@ impl Login {
         let permission = Permission::Keys { level: AccessLevel::Write, bucket: &database.bucket, prefix };
         Ok(self.principal.require("write", permission)?)
     }
-
-    /// Waits until the login's token is no longer accepted.
-    pub(super) async fn invalidated(&self, gateway: &GatewayState, remote: IpAddr) {
-        let Some(token) = &self.token else { return pending().await };
-        let rejected = async {
-            while gateway.settings.authenticator.authenticate(token, remote).is_ok() {
-                sleep(VERIFY_INTERVAL).await;
-            }
-        };
-        tokio::select! { biased; _reason = self.principal.invalidated() => {}, () = rejected => {} }
-    }
 }
 
 impl UserOptions {
@@ -135,7 +117,7 @@ impl UserOptions {
             match (index, part) {
                 (0, "" | "default") => {}
                 (0, level) => options.consistency = level.parse().ok()?,
-                (_, "strict" | "primaries") => options.is_strict = true,
+                (_, "strict") => options.is_strict = true,
                 (_, "causal") => options.is_causal = true,
                 (_, "ordered") => options.is_ordered = true,
                 _ => return None,

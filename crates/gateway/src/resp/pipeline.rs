@@ -18,7 +18,7 @@ use super::commands::DataCommand;
 use super::error::ErrorPrefix;
 use super::execute::execute;
 use super::reply::Reply;
-use crate::limits::{COMMAND_TIMEOUT, MemoryCharge};
+use crate::shared::limits::{COMMAND_TIMEOUT, MemoryCharge};
 
 pub(super) struct Pipeline {
     commands: FuturesOrdered<BoxFuture<'static, FinishedCommand>>,

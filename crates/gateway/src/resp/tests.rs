@@ -5,19 +5,23 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use chinwag_client::admin::{BucketKind, BucketSettings};
-use chinwag_client::auth::Authorizer;
+use chinwag_client::auth::{Authorizer, PolicyChange};
 use chinwag_client::wire::{
     ErrorResponse, GetResponse, PutResponse, Request, RequestHandler, Response, WireSibling,
 };
-use chinwag_client::{Client, ClusterSecret, Consistency};
+use chinwag_client::{Client, Consistency};
 use parking_lot::Mutex;
 use tokio::io::{AsyncBufReadExt, AsyncWriteExt, BufReader, DuplexStream, duplex};
 use tokio::sync::oneshot;
 use tokio::time::{Instant, sleep};
 
-use crate::limits::{BODIES_BYTES_MAX, COMMAND_TIMEOUT, HEAD_TIMEOUT, PIPELINE_MAX, TRANSFER_TIMEOUT};
-use crate::server::GatewayState;
-use crate::{Authenticator, BearerTokenKey, GatewaySettings, TokenGrant};
+use crate::shared::limits::{
+    BODIES_BYTES_MAX, COMMAND_TIMEOUT, HEAD_TIMEOUT, PIPELINE_MAX, TRANSFER_TIMEOUT,
+};
+use crate::shared::metrics::GatewayMetrics;
+use crate::shared::settings::GatewaySettings;
+use crate::shared::state::GatewayState;
+use crate::shared::test_support::{change_policy, create_token};
 
 const LATENCY: Duration = Duration::from_millis(100);
 
@@ -69,10 +73,6 @@ impl RequestHandler for FakeNode {
     }
 }
 
-fn token_key(secret: u8) -> BearerTokenKey {
-    BearerTokenKey::new(&ClusterSecret::from_bytes([secret; 32]))
-}
-
 struct TestConnection {
     node: Arc<FakeNode>,
     gateway: Arc<GatewayState>,
@@ -89,14 +89,11 @@ impl TestConnection {
             allowed_hosts: Vec::new(),
             connections_max: 512,
             is_embedded: false,
-            authenticator: Authenticator::new(
-                Authorizer::new(move || started_at.elapsed()),
-                Some(token_key(1)),
-            ),
+            authorizer: Authorizer::new(move || started_at.elapsed()),
         };
-        let gateway = GatewayState::new(settings, needs_token);
+        let gateway = GatewayState::new(settings, GatewayMetrics::default(), needs_token);
         let (client, server) = duplex(8192);
-        tokio::spawn(super::serve(gateway.clone(), [127, 0, 0, 1].into(), Box::new(server)));
+        tokio::spawn(super::serve(gateway.clone(), Arc::default(), [127, 0, 0, 1].into(), Box::new(server)));
         Self { node, gateway, stream: BufReader::new(client) }
     }
 
@@ -175,13 +172,13 @@ async fn connection_closes_only_after_its_writes_have_replies() {
 async fn user_name_selects_the_level_and_the_session() {
     let mut connection = TestConnection::open(false);
     connection
-        .expect("AUTH alice x; AUTH one+fast x; AUTH chinwag-token-1.x;", &"-WRONGPASS ".repeat(3))
+        .expect("AUTH alice x; AUTH one+fast x; AUTH chinwag-token-2.x;", &"-WRONGPASS ".repeat(3))
         .await;
     connection
         .expect("AUTH all+causal x; SET a 1; AUTH one+strict+causal x; SET b 1;", &"+OK ".repeat(4))
         .await;
     let Some(Request::Put { options, session, .. }) = connection.node.requests.lock().pop() else { panic!() };
-    assert_eq!((options.consistency, options.primaries), (Consistency::One, true));
+    assert_eq!((options.consistency, options.strict), (Consistency::One, true));
     assert_eq!(session.unwrap().sealed, "a");
 }
 
@@ -194,12 +191,15 @@ async fn client_without_a_token_gets_little_time_and_memory() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn connection_closes_when_its_token_expires_or_the_secret_changes() {
-    let token = token_key(1).sign(&TokenGrant { expires_secs: 100, is_read_only: true, buckets: Vec::new() });
-    for (secret, seconds) in [(1, 100), (2, 3)] {
+async fn connection_closes_when_its_credential_expires_or_is_revoked() {
+    for (is_revoked, seconds) in [(false, 100), (true, 0)] {
         let mut connection = TestConnection::open(true);
+        let authorizer = connection.gateway.settings.authorizer.clone();
+        let token = create_token(&authorizer, "app", &["read:*"], 100);
         connection.expect(&format!("AUTH {token}; SET a 1;"), "+OK -NOPERM").await;
-        connection.gateway.settings.authenticator.rotate_signing_key(token_key(secret));
+        if is_revoked {
+            change_policy(&authorizer, PolicyChange::RevokeCredential("app".to_owned()));
+        }
         assert_eq!(connection.expect("", "closed").await.as_secs(), seconds);
     }
 }

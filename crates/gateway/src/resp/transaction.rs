@@ -6,7 +6,7 @@ use chinwag_client::typed::OPERATIONS_MAX;
 use super::commands::{CommandSpec, DataCommand};
 use super::databases::Database;
 use super::error::{CommandError, CommandResult, ErrorPrefix};
-use crate::limits::MemoryCharge;
+use crate::shared::limits::MemoryCharge;
 
 pub(super) struct Transaction {
     commands: Vec<(&'static CommandSpec, DataCommand)>,

@@ -18,11 +18,11 @@ use super::error::CommandError;
 use super::parser::{CommandParser, RawCommand};
 use super::pipeline::Pipeline;
 use super::reply::{Reply, RespVersion};
-use crate::connection::ByteStream;
-use crate::limits::{
+use crate::shared::ByteStream;
+use crate::shared::limits::{
     ClientIp, MemoryCharge, PIPELINE_MAX, SHUTDOWN_GRACE, TRANSFER_TIMEOUT, UNSENT_BYTES_MAX,
 };
-use crate::server::GatewayState;
+use crate::shared::state::GatewayState;
 
 /// The maximum size of one read from the socket.
 const READ_BYTES: usize = 16 << 10;

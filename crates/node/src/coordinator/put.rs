@@ -333,8 +333,7 @@ impl Coordinator {
         responder: Responder,
     ) {
         let consistency = Consistency::Quorum;
-        let options =
-            RequestOptions { consistency, primaries: true, timeout_ms, trace: None, staleness: false };
+        let options = RequestOptions { consistency, strict: true, timeout_ms, trace: None, staleness: false };
         let written = WrittenVersion {
             dot: (dot.actor.0, dot.seq),
             context: Bytes::new(),

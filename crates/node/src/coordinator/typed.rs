@@ -84,11 +84,11 @@ impl Coordinator {
         location: &KeyLocation,
         request: &WriteRequest,
     ) -> bool {
-        let RequestOptions { consistency, primaries, .. } = request.options;
+        let RequestOptions { consistency, strict, .. } = request.options;
         location.bucket.kind.is_typed()
             && (request.session.is_some()
                 || !matches!(consistency, Consistency::One | Consistency::LocalOne)
-                || self.topology.is_complete(view, location.group, primaries) != Ok(true))
+                || self.topology.is_complete(view, location.group, strict) != Ok(true))
     }
 
     /// Starts the read that precedes a typed write. The read may take half of the timeout, so that its failure

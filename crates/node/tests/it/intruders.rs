@@ -261,7 +261,7 @@ async fn large_responses_are_subject_to_backpressure() {
         key: "key".into(),
         options: RequestOptions {
             consistency: Consistency::One,
-            primaries: false,
+            strict: false,
             timeout_ms: 60_000,
             trace: None,
             staleness: false,

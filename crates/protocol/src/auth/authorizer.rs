@@ -9,7 +9,7 @@ use tokio::sync::watch;
 use tokio::time::timeout;
 
 use super::audit::{self, DenialLog};
-use super::policy::{ANONYMOUS, CredentialRecord, ROOT, SIGNED_TOKEN};
+use super::policy::{ANONYMOUS, CredentialRecord, ROOT};
 use super::{AccessLevel, AccessPolicy, CredentialStatus, Fingerprint, Grant, Permission};
 use crate::wire::{ErrorCode, ErrorResponse, Request};
 
@@ -24,13 +24,6 @@ pub enum Identity {
     Root,
     /// The client uses a loopback port that requires no token. It may read and write all keys.
     Anonymous,
-    /// The client has sent a token that is signed with the cluster secret and states its own grants.
-    SignedToken {
-        /// The token's grants.
-        grants: Vec<Grant>,
-        /// The token's expiry, in milliseconds since the Unix epoch.
-        expires_at_ms: u64,
-    },
     /// The client claims this credential, and has sent a secret with this fingerprint.
     TokenSecret(String, Fingerprint),
     /// The client claims this credential, and holds the private key of the public key with this fingerprint.
@@ -124,12 +117,11 @@ impl fmt::Debug for Authorizer {
 }
 
 impl Principal {
-    /// Returns the name of the principal's credential, or else `root`, `anonymous` or `signed-token`.
+    /// Returns the name of the principal's credential, or else `root` or `anonymous`.
     pub fn name(&self) -> &str {
         match &self.0.identity {
             Identity::Root => ROOT,
             Identity::Anonymous => ANONYMOUS,
-            Identity::SignedToken { .. } => SIGNED_TOKEN,
             Identity::TokenSecret(name, _) | Identity::TokenKey(name, _) | Identity::Certificate(name) => {
                 name
             }
@@ -183,10 +175,6 @@ impl Principal {
             Identity::Anonymous if Grant::on_all_buckets(AccessLevel::Write).allows(permission) => Ok(()),
             Identity::Anonymous => Err(unauthenticated("an administrative request requires a token")
                 .with_hint("create a token with `chinwag auth credential create NAME --role admin`")),
-            Identity::SignedToken { expires_at_ms, .. } if *expires_at_ms <= self.0.authorizer.now_ms() => {
-                Err(unauthenticated("the token has expired"))
-            }
-            Identity::SignedToken { grants, .. } => self.check_grants(grants, permission),
             Identity::TokenSecret(..) | Identity::TokenKey(..) | Identity::Certificate(_) => {
                 self.check_credential(permission)
             }
@@ -196,7 +184,7 @@ impl Principal {
     /// Returns the principal's name, unless the name is only the client's claim.
     pub(super) fn verified_name(&self) -> Option<&str> {
         let is_verified = match self.0.identity {
-            Identity::Root | Identity::Anonymous | Identity::SignedToken { .. } => true,
+            Identity::Root | Identity::Anonymous => true,
             Identity::TokenSecret(..) | Identity::TokenKey(..) | Identity::Certificate(_) => {
                 self.0.authorizer.policy().is_ok_and(|policy| self.credential(&policy).is_some())
             }

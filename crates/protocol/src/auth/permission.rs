@@ -215,12 +215,6 @@ impl Grant {
         Self(GrantScope::Keys { level, bucket: None, prefix: String::new() })
     }
 
-    /// Returns the grant of `level` on all keys of one bucket, or `None` if no bucket can have that name.
-    pub fn on_bucket(level: AccessLevel, bucket: &str) -> Option<Self> {
-        let scope = GrantScope::Keys { level, bucket: Some(bucket.to_owned()), prefix: String::new() };
-        is_valid_name(bucket).then_some(Self(scope))
-    }
-
     /// Returns true if this grant confers `permission`. Access to all keys of all buckets includes monitoring.
     pub fn allows(&self, permission: Permission<'_>) -> bool {
         let GrantScope::Keys { level: own_level, bucket: own_bucket, prefix: own_prefix } = &self.0 else {

@@ -28,7 +28,6 @@ static BUILT_IN_ROLES: [(&str, [Grant; 1]); 4] = [
 /// The names of the principals that have no credential.
 pub(super) const ROOT: &str = "root";
 pub(super) const ANONYMOUS: &str = "anonymous";
-pub(super) const SIGNED_TOKEN: &str = "signed-token";
 
 /// The roles and credentials of a cluster. The policy contains no secrets.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -380,7 +379,7 @@ impl AccessPolicy {
         if !is_valid_name(&name) {
             return Err(PolicyError::InvalidName(name));
         }
-        if [ROOT, ANONYMOUS, SIGNED_TOKEN].contains(&name.as_str()) {
+        if [ROOT, ANONYMOUS].contains(&name.as_str()) {
             return Err(PolicyError::BuiltIn(name));
         }
         if let Some(unknown) = roles.iter().find(|role| self.grants(role).is_none()) {

@@ -3,10 +3,10 @@
 use std::net::{Ipv4Addr, SocketAddr};
 
 use chinwag_client::{Client, ClusterSecret, EndpointKind, SetupError, TlsIdentity};
-use chinwag_gateway::{Authenticator, BearerTokenKey, Gateway, GatewayListener, GatewaySettings};
+use chinwag_gateway::{Gateway, GatewayListener, GatewaySettings};
 use chinwag_node::runtime::SystemClock;
 use chinwag_node::{Node, WallClock};
-use chinwag_protocol::tls::{NodeTls, TlsMode};
+use chinwag_protocol::tls::NodeTls;
 
 use crate::cli::failure::{CliError, RandomnessError};
 use crate::cli::server::gateway;
@@ -34,22 +34,20 @@ impl NodeGateway {
             address.set_ip(Ipv4Addr::LOCALHOST.into());
         }
         let register_client = Client::new(&[address], &mint_client_identity(secret, tls)?)?;
-        let secret_grants_access = tls.is_none_or(|tls| tls.mode != TlsMode::Require);
-        let signing_key = secret_grants_access.then(|| BearerTokenKey::new(secret));
         let gateway = listener.serve(GatewaySettings {
             client: Client::in_process(node.in_process()),
             is_embedded: true,
             register_client: register_client.clone(),
             allowed_hosts,
             connections_max,
-            authenticator: Authenticator::new(node.authorizer(), signing_key),
+            authorizer: node.authorizer(),
         });
         Ok(Self { gateway, register_client })
     }
 
     /// Rereads the TLS certificate, and renews the client's identity from the current `secret` and `tls`.
     pub(super) fn refresh(&self, secret: &ClusterSecret, tls: Option<&NodeTls>) {
-        gateway::refresh(&self.gateway, Some(secret));
+        gateway::refresh(&self.gateway);
         let renew =
             |identity| Ok(self.register_client.set_tls_identity(&identity).map_err(SetupError::from)?);
         if let Err(error) = mint_client_identity(secret, tls).and_then(renew) {

@@ -5,9 +5,8 @@ use chinwag_client::typed::ExpiryCondition::{Earlier, Expiring, Later, Persisten
 use chinwag_client::typed::{Expiry, TypedOp, TypedReply, TypedValue};
 
 use super::arguments::TimeFormat;
-use super::{Arguments, DataCommand, any_value};
+use super::{Arguments, DataCommand, KeyspaceCommand, any_value};
 use crate::resp::error::{CommandError, CommandResult};
-use crate::resp::keyspace::KeyspaceCommand;
 use crate::resp::reply::Reply;
 
 pub(in crate::resp) fn type_name(value: &TypedValue) -> &'static str {

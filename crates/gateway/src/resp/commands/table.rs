@@ -3,10 +3,11 @@
 use std::ops::RangeInclusive;
 
 use super::arguments::TimeFormat::{Millis, Seconds, UnixMillis, UnixSeconds};
-use super::{Arguments, ConnectionCommand, DataCommand, hashes, keys, server, sets, strings};
+use super::{
+    Arguments, ConnectionCommand, DataCommand, KeyspaceCommand, hashes, keys, server, sets, strings,
+};
 use crate::resp::databases::Database;
 use crate::resp::error::{CommandError, CommandResult, excerpt};
-use crate::resp::keyspace::KeyspaceCommand;
 use crate::resp::operation::Capability::{
     self, Collections, CompareAndSet, Conditions, Counters, ExpiringWrites, ExpiryChanges, MultiKeyWrites,
 };

@@ -63,7 +63,7 @@ impl<A> PendingGet<A> {
     /// Returns the options of the reads that are sent to the replicas.
     pub(super) fn read_options(&self) -> ReadOptions {
         ReadOptions {
-            is_strict: self.client.options.primaries,
+            is_strict: self.client.options.strict,
             is_session_read: self.session.is_some(),
             requests_repair: self.session.as_ref().is_some_and(|read| read.attempts > 0 && !read.is_local),
         }
@@ -107,7 +107,7 @@ impl<A> PendingGet<A> {
         if self.wait_for_session(request, context, actions) {
             return request.wait_or_finish();
         }
-        if request.all_responded && !self.client.options.primaries && self.session.is_none() {
+        if request.all_responded && !self.client.options.strict && self.session.is_none() {
             self.read_quorum.count_incomplete();
         }
         let has_quorum = self.read_quorum.shortfall().is_none();

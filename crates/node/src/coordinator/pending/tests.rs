@@ -17,7 +17,7 @@ use crate::coordinator::quorum::WriteQuorum;
 const TIMEOUT: Duration = Duration::from_secs(1);
 const OPTIONS: RequestOptions = RequestOptions {
     consistency: Consistency::Quorum,
-    primaries: false,
+    strict: false,
     timeout_ms: 1000,
     trace: None,
     staleness: false,

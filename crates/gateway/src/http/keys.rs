@@ -20,11 +20,12 @@ use hyper::http::header::{ACCEPT, CONTENT_TYPE, ETAG, IF_MATCH, IF_NONE_MATCH};
 use hyper::http::{HeaderMap, HeaderName, HeaderValue, StatusCode};
 use ring::digest;
 use schemars::JsonSchema;
-use serde::Serialize;
+use serde::{Deserialize, Serialize};
 
-use crate::call::{ApiCall, HandlerResult, json};
-use crate::problem::{Code, Problem};
-use crate::typed::{Collection, TtlParameter, remaining_ms};
+use super::call::{ApiCall, HandlerResult};
+use super::problem::{Code, Problem};
+use super::response::json;
+use crate::documents::{Collection, remaining_ms};
 
 const CONTEXT: HeaderName = HeaderName::from_static("chinwag-context");
 pub(crate) const SESSION: HeaderName = HeaderName::from_static("chinwag-session");
@@ -95,17 +96,51 @@ impl FromStr for DurationParameter {
     }
 }
 
+/// A time to live, such as `30m`, or `off`.
+#[derive(Debug, Deserialize)]
+#[serde(try_from = "String")]
+pub(crate) struct TtlParameter(pub(crate) Expiry);
+
+impl FromStr for TtlParameter {
+    type Err = &'static str;
+
+    fn from_str(text: &str) -> Result<Self, Self::Err> {
+        const UNITS_MS: [(&str, u64); 5] =
+            [("ms", 1), ("s", 1000), ("m", 60_000), ("h", 3_600_000), ("d", 86_400_000)];
+        if text == "off" {
+            return Ok(Self(Expiry::Never));
+        }
+        let in_unit = |(unit, unit_ms)| {
+            let count =
+                text.strip_suffix(unit)?.parse().ok().filter(|count| (1..10_u64.pow(13)).contains(count))?;
+            Some(Self(Expiry::After(Duration::from_millis(u64::saturating_mul(count, unit_ms)))))
+        };
+        UNITS_MS
+            .into_iter()
+            .find_map(in_unit)
+            .ok_or("expected a positive whole number with the unit ms, s, m, h or d, such as 30m, or `off`")
+    }
+}
+
+impl TryFrom<String> for TtlParameter {
+    type Error = &'static str;
+
+    fn try_from(text: String) -> Result<Self, Self::Error> {
+        text.parse()
+    }
+}
+
 /// Returns a client for the request's bucket, configured from the query, and the bucket's kind.
 pub(crate) async fn client_for(call: &ApiCall) -> Result<(Client, BucketKind), Problem> {
     let timeout = call.query("timeout")?.map_or(TIMEOUT_DEFAULT, |DurationParameter(duration)| duration);
     let consistency = call.query("consistency")?.unwrap_or_default();
-    let strict = call.flag("strict")? | call.flag("primaries")?;
+    let strict = call.flag("strict")?;
     let settings = &call.gateway.settings;
     let for_bucket = |client: &Client| {
         client.on_behalf_of(call.principal.clone()).bucket(call.bucket()).with_timeout(timeout)
     };
     let client = for_bucket(&settings.client);
-    let kind = call.gateway.bucket_kind(&call.bucket(), &client).await?;
+    let kind = call.bucket_kind(&call.bucket(), &client).await?;
     let client = match kind {
         BucketKind::Siblings | BucketKind::Lww | BucketKind::Typed => client,
         BucketKind::Register => for_bucket(&settings.register_client),
@@ -327,13 +362,8 @@ impl WriteRequest {
             RetryIdentity::None => return problem,
             RetryIdentity::Operation(id) => *id,
             RetryIdentity::Keyed { key, age } => {
-                let first_sent = call
-                    .gateway
-                    .settings
-                    .authenticator
-                    .authorizer
-                    .now()
-                    .saturating_sub(age.unwrap_or_default());
+                let first_sent =
+                    call.gateway.settings.authorizer.now().saturating_sub(age.unwrap_or_default());
                 OperationId {
                     created_at_us: first_sent.as_micros().try_into().unwrap_or(0),
                     client: self.fingerprint(key),

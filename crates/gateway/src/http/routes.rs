@@ -2,194 +2,31 @@
 //! and the OpenAPI document are derived from it.
 
 use std::future::ready;
-use std::pin::Pin;
-use std::sync::Arc;
+use std::sync::{Arc, LazyLock};
 
 use axum_core::extract::Request;
 use axum_core::response::IntoResponse;
 use chinwag_client::admin::ClusterStatus;
-use chinwag_client::auth::{AccessLevel, Permission};
 use chinwag_client::wire::RingInfo;
 use hyper::http::Method;
 use hyper::http::header::ALLOW;
-use schemars::{JsonSchema, Schema, SchemaGenerator};
 
-use crate::call::{ApiCall, HandlerResult, json};
-use crate::limits::ClientIp;
-use crate::problem::{Code, Problem};
-use crate::server::GatewayState;
-use crate::{admin, cluster, credentials, inspect, multi_key, openapi};
+use super::call::{Access, ApiCall, HandlerFuture, HandlerResult};
+use super::parameters::{
+    BUCKET, CONSISTENCY, KEY_IN_QUERY, PREFIX, Parameter, ParameterLocation, STRICT, TEXT_SCHEMA, TIMEOUT,
+    parameter,
+};
+use super::problem::{Code, Problem};
+use super::response::json;
+use super::route::{Handler, MediaType, ResponseSpec, Route, json_of};
+use super::{admin, cluster, credentials, inspect, multi_key, openapi};
+use crate::documents::Data;
+use crate::shared::limits::ClientIp;
+use crate::shared::state::GatewayState;
 
 mod single_key;
 
-/// One method on one path.
-pub(crate) struct Route {
-    pub(crate) id: &'static str,
-    pub(crate) summary: &'static str,
-    pub(crate) method: &'static str,
-    pub(crate) path: &'static str,
-    pub(crate) access: Access,
-    pub(crate) parameters: &'static [Parameter],
-    pub(crate) body: Option<MediaType>,
-    pub(crate) responses: &'static [ResponseSpec],
-    /// The route's error codes, other than those of authorization, validation and resource limits.
-    pub(crate) problems: &'static [Code],
-    pub(crate) handler: Handler,
-}
-
-type Handler = fn(ApiCall) -> HandlerFuture;
-pub(crate) type HandlerFuture = Pin<Box<dyn Future<Output = HandlerResult> + Send>>;
-
-/// The access that a route requires before its handler runs. The handler's client also checks each key.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum Access {
-    Public,
-    /// Read access to the bucket in the path.
-    Read,
-    Write,
-    /// Access to the cluster's status.
-    Cluster,
-    /// Administration of the bucket that the path names.
-    BucketAdmin,
-    Admin,
-}
-
-impl Access {
-    pub(crate) const fn permission(self, bucket: &str) -> Option<Permission<'_>> {
-        match self {
-            Self::Public => None,
-            Self::Read => Some(Permission::SomeKeys(AccessLevel::Read, bucket)),
-            Self::Write => Some(Permission::SomeKeys(AccessLevel::Write, bucket)),
-            Self::Cluster => Some(Permission::Monitor),
-            Self::BucketAdmin => Some(Permission::Keys { level: AccessLevel::Admin, bucket, prefix: &[] }),
-            Self::Admin => Some(Permission::Admin),
-        }
-    }
-}
-
-#[derive(Debug, Clone, Copy, PartialEq, Eq, serde::Serialize)]
-#[serde(rename_all = "lowercase")]
-pub(crate) enum ParameterLocation {
-    Path,
-    Query,
-    Header,
-}
-
-/// A request parameter or a response header.
-#[derive(Clone, Copy)]
-pub(crate) struct Parameter {
-    pub(crate) location: ParameterLocation,
-    pub(crate) name: &'static str,
-    /// A JSON schema.
-    pub(crate) schema: &'static str,
-    pub(crate) description: &'static str,
-    pub(crate) is_required: bool,
-}
-
-/// A media type, with its schema if it is JSON.
-pub(crate) struct MediaType(pub(crate) &'static str, pub(crate) Option<fn(&mut SchemaGenerator) -> Schema>);
-
-/// A documented response: its status, description, bodies and headers.
-pub(crate) struct ResponseSpec(
-    pub(crate) u16,
-    pub(crate) &'static str,
-    pub(crate) &'static [MediaType],
-    pub(crate) &'static [Parameter],
-);
-
-pub(crate) const fn parameter(
-    location: ParameterLocation,
-    name: &'static str,
-    schema: &'static str,
-    description: &'static str,
-) -> Parameter {
-    Parameter {
-        location,
-        name,
-        schema,
-        description,
-        is_required: matches!(location, ParameterLocation::Path),
-    }
-}
-
-pub(crate) const fn json_of<T: JsonSchema>() -> MediaType {
-    MediaType("application/json", Some(SchemaGenerator::subschema_for::<T>))
-}
-
-const RAW: MediaType = MediaType("application/octet-stream", None);
 const PLAIN: &[MediaType] = &[MediaType("text/plain", None)];
-const TEXT_SCHEMA: &str = r#"{"type": "string"}"#;
-pub(crate) const FLAG_SCHEMA: &str = r#"{"type": "boolean", "default": false}"#;
-const ETAG_SCHEMA: &str = r#"{"type": "string", "pattern": "^\"[0-9]{1,19}\"$"}"#;
-
-const BUCKET: Parameter = parameter(
-    ParameterLocation::Path,
-    "bucket",
-    r#"{"type": "string", "minLength": 1, "examples": ["default"]}"#,
-    "The bucket's name. The bucket `default` always exists.",
-);
-const KEY: Parameter = parameter(
-    ParameterLocation::Path,
-    "key",
-    r#"{"type": "string", "minLength": 1, "examples": ["cart"]}"#,
-    "The key: 1 to 4,096 arbitrary bytes, percent-encoded.",
-);
-const KEY_IN_QUERY: Parameter = Parameter {
-    location: ParameterLocation::Query,
-    description: "The key: 1 to 4,096 arbitrary bytes, percent-encoded. Use this form behind a proxy that \
-        normalizes paths.",
-    ..KEY
-};
-const CONSISTENCY: Parameter = parameter(
-    ParameterLocation::Query,
-    "consistency",
-    r#"{"type": "string", "default": "quorum", "enum": ["one", "quorum", "all",
-        "local_one", "local_quorum", "each_quorum",
-        "1", "2", "3", "4", "5", "6", "7", "8", "9", "10", "11", "12", "13", "14", "15"]}"#,
-    "How many replicas must respond. The local levels count only replicas in the gateway's zone. A register always uses a majority.",
-);
-const TIMEOUT: Parameter = parameter(
-    ParameterLocation::Query,
-    "timeout",
-    r#"{"type": "string", "pattern": "^[1-9][0-9]{0,4}m?s$", "default": "5s"}"#,
-    "The request timeout, such as `500ms` or `2s`. A timeout above 60 seconds is reduced to 60 seconds.",
-);
-const STRICT: Parameter = parameter(
-    ParameterLocation::Query,
-    "strict",
-    FLAG_SCHEMA,
-    "Use a strict quorum: count only the key's primary replicas, and use no fallback nodes.",
-);
-const PRIMARIES: Parameter =
-    Parameter { name: "primaries", description: "The former name of `strict`.", ..STRICT };
-pub(crate) const SESSION: Parameter = parameter(
-    ParameterLocation::Header,
-    "Chinwag-Session",
-    TEXT_SCHEMA,
-    "To start a session, send a guarantee such as `causal`. Each response then contains a session token to \
-     send with the next request.",
-);
-pub(crate) const CONTEXT: Parameter = parameter(
-    ParameterLocation::Header,
-    "Chinwag-Context",
-    TEXT_SCHEMA,
-    "The causal context of a read or write. A write with this context replaces only the versions that it \
-     covers. Required for a delete in a siblings bucket.",
-);
-pub(crate) const ETAG: Parameter =
-    parameter(ParameterLocation::Header, "ETag", ETAG_SCHEMA, "A register's version.");
-pub(crate) const STALENESS: Parameter = parameter(
-    ParameterLocation::Header,
-    "Chinwag-Staleness",
-    TEXT_SCHEMA,
-    "The result of the staleness check: `fresh`, `unverified`, or for example `stale;versions=1;age-ms=12`.",
-);
-const PREFIX: Parameter = parameter(
-    ParameterLocation::Query,
-    "prefix",
-    TEXT_SCHEMA,
-    "Select only keys that begin with this prefix (arbitrary bytes, percent-encoded).",
-);
 
 const LIST: Route = Route {
     id: "list",
@@ -278,8 +115,8 @@ const BATCH_GET: Route = Route {
     summary: "Read several keys (not atomically)",
     method: "POST",
     path: "/v1/buckets/{bucket}/batch/get",
-    parameters: &[BUCKET, CONSISTENCY, TIMEOUT, STRICT, PRIMARIES],
-    body: Some(json_of::<multi_key::Batch<multi_key::Data>>()),
+    parameters: &[BUCKET, CONSISTENCY, TIMEOUT, STRICT],
+    body: Some(json_of::<multi_key::Batch<Data>>()),
     responses: &[ResponseSpec(
         200,
         "One result or error per key, in request order.",
@@ -444,9 +281,16 @@ pub(crate) static ROUTES: &[Route] = &[
         "/v1/openapi.json",
         Access::Public,
         &[ResponseSpec(200, "This OpenAPI document", &[json_of::<serde_json::Value>()], &[])],
-        |_| Box::pin(ready(Ok(json(&*openapi::DOCUMENT)))),
+        |_| Box::pin(ready(Ok(json(&*OPENAPI_DOCUMENT)))),
     ),
 ];
+
+static OPENAPI_DOCUMENT: LazyLock<serde_json::Value> = LazyLock::new(|| openapi::document(ROUTES));
+
+/// Returns the names of the routes, in the order of the indices that [`dispatch`] returns.
+pub(crate) fn route_names() -> impl Iterator<Item = &'static str> {
+    ROUTES.iter().map(|route| route.id)
+}
 
 /// Dispatches a request to its route, and also returns the route's index. axum's router is not used, because
 /// it costs more than the handler of a get.
@@ -465,7 +309,8 @@ pub(crate) fn dispatch(
     };
     let route = &ROUTES[index];
     let (head, body) = request.into_parts();
-    let handler_future: HandlerFuture = match ApiCall::admit(gateway.clone(), client_ip, route, head) {
+    let admitted = ApiCall::admit(gateway.clone(), client_ip, head, route.id, route.access, route.parameters);
+    let handler_future: HandlerFuture = match admitted {
         Err(problem) => Box::pin(ready(Err(problem))),
         Ok(call) if route.body.is_none() => (route.handler)(call),
         Ok(mut call) => Box::pin(async move {

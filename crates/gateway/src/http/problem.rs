@@ -10,6 +10,8 @@ use hyper::http::{HeaderValue, StatusCode};
 use schemars::JsonSchema;
 use serde::Serialize;
 
+use super::response::json;
+
 pub(crate) const MEDIA_TYPE: &str = "application/problem+json";
 
 /// The documentation of one error code of the HTTP API.
@@ -212,6 +214,12 @@ impl From<ErrorResponse> for Problem {
     }
 }
 
+impl From<base64::DecodeError> for Problem {
+    fn from(error: base64::DecodeError) -> Self {
+        Self::new(Code::Refused, format!("invalid base64: {error}"))
+    }
+}
+
 /// Capitalizes `hint` and appends a period.
 fn to_sentence(hint: &str) -> String {
     let mut characters = hint.chars();
@@ -221,8 +229,7 @@ fn to_sentence(hint: &str) -> String {
 
 impl IntoResponse for Problem {
     fn into_response(self) -> Response {
-        let mut response =
-            (self.code.status(), [(CONTENT_TYPE, MEDIA_TYPE)], crate::call::json(&self)).into_response();
+        let mut response = (self.code.status(), [(CONTENT_TYPE, MEDIA_TYPE)], json(&self)).into_response();
         let header = match self.code {
             Code::Unauthorized => Some((WWW_AUTHENTICATE, "Bearer")),
             Code::TooMuch | Code::Unavailable | Code::DependencyNotMet => Some((RETRY_AFTER, "1")),

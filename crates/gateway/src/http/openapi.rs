@@ -2,24 +2,23 @@
 //! types.
 
 use std::collections::BTreeMap;
-use std::sync::LazyLock;
 
 use schemars::SchemaGenerator;
 use schemars::generate::SchemaSettings;
 use serde_json::{Value as Json, json};
 
-use crate::problem::{Code, MEDIA_TYPE, Problem};
-use crate::routes::{
-    Access, CONTEXT, ETAG, MediaType, Parameter, ROUTES, ResponseSpec, Route, SESSION, STALENESS,
-};
+use super::call::Access;
+use super::parameters::{CONTEXT, ETAG, Parameter, SESSION, STALENESS};
+use super::problem::{Code, MEDIA_TYPE, Problem};
+use super::route::{MediaType, ResponseSpec, Route};
 
-pub(crate) static DOCUMENT: LazyLock<Json> = LazyLock::new(|| {
+pub(crate) fn document(routes: &[Route]) -> Json {
     let settings = SchemaSettings::draft2020_12()
         .for_serialize()
         .with(|settings| settings.definitions_path = "/components/schemas".into());
     let mut schemas = settings.into_generator();
     let mut paths = json!({});
-    for route in ROUTES {
+    for route in routes {
         paths[route.path.replace('*', "")][route.method.to_lowercase()] = operation(route, &mut schemas);
     }
     json!({
@@ -32,7 +31,7 @@ pub(crate) static DOCUMENT: LazyLock<Json> = LazyLock::new(|| {
                 from `chinwag auth credential create`. Required if the server uses TLS, and for administration." } },
         },
     })
-});
+}
 
 fn operation(route: &Route, schemas: &mut SchemaGenerator) -> Json {
     let parameter = |parameter: &Parameter| {

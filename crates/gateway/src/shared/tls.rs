@@ -9,7 +9,7 @@ use rustls::ServerConfig;
 use rustls::pki_types::pem::PemObject;
 use rustls::pki_types::{CertificateDer, PrivateKeyDer};
 
-use crate::BindError;
+use super::error::BindError;
 
 #[derive(Debug)]
 pub(crate) struct Certificate {

@@ -9,8 +9,9 @@ use hyper::http::header::{CONTENT_SECURITY_POLICY, CONTENT_TYPE};
 use schemars::JsonSchema;
 use serde::Serialize;
 
-use crate::call::{ApiCall, HandlerResult, json};
-use crate::problem::Problem;
+use super::call::{ApiCall, HandlerResult};
+use super::problem::Problem;
+use super::response::json;
 
 /// The membership list of the node that served the request, sorted by name.
 #[derive(Debug, Serialize, JsonSchema)]
@@ -45,7 +46,7 @@ pub(crate) async fn buckets(call: ApiCall) -> HandlerResult {
 
 pub(crate) async fn ring(call: ApiCall) -> HandlerResult {
     let bucket = call.query("bucket")?.unwrap_or_else(|| "default".to_owned());
-    call.gateway.bucket_kind(&bucket, &call.client()).await?;
+    call.bucket_kind(&bucket, &call.client()).await?;
     Ok(json(&call.client().bucket(bucket).ring().await.map_err(Problem::from_read_error)?))
 }
 
@@ -65,8 +66,7 @@ pub(crate) async fn metrics(call: ApiCall) -> HandlerResult {
 
 /// This endpoint needs no token, so it does not reveal why the node is not ready.
 pub(crate) async fn ready(call: ApiCall) -> HandlerResult {
-    let can_authenticate =
-        !call.gateway.needs_token || call.gateway.settings.authenticator.authorizer.policy().is_ok();
+    let can_authenticate = !call.gateway.needs_token || call.gateway.settings.authorizer.policy().is_ok();
     Ok(if can_authenticate && call.client().ready().await.is_ok() {
         "ready\n".into_response()
     } else {

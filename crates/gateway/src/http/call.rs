@@ -4,14 +4,16 @@
 use std::borrow::Cow;
 use std::fmt::Display;
 use std::net::IpAddr;
+use std::pin::Pin;
 use std::str::FromStr;
 use std::sync::Arc;
 
 use axum_core::body::Body;
-use axum_core::response::{IntoResponse, Response};
+use axum_core::response::Response;
 use bytes::Bytes;
 use chinwag_client::Client;
-use chinwag_client::auth::Principal;
+use chinwag_client::admin::BucketKind;
+use chinwag_client::auth::{AccessLevel, Permission, Principal};
 use http_body_util::{BodyExt, LengthLimitError, Limited};
 use hyper::body::Body as HttpBody;
 use hyper::http::HeaderName;
@@ -19,26 +21,53 @@ use hyper::http::header::{AUTHORIZATION, CONTENT_TYPE, HOST};
 use hyper::http::request::Parts;
 use hyper::http::uri::Authority;
 use percent_encoding::{percent_decode, percent_decode_str};
-use serde::Serialize;
 use tokio::time::timeout;
 
-use crate::admin::NAME_SEGMENT;
-use crate::limits::{BODY_BYTES_MAX, ClientIp, QuotaPermit, TRANSFER_TIMEOUT};
-use crate::problem::{Code, Problem};
-use crate::routes::{Access, ParameterLocation, Route};
-use crate::server::GatewayState;
+use super::parameters::{Parameter, ParameterLocation};
+use super::problem::{Code, Problem};
+use crate::shared::limits::{BODY_BYTES_MAX, ClientIp, QuotaPermit, TRANSFER_TIMEOUT};
+use crate::shared::state::GatewayState;
 
 /// The length at which a host name is cut off in an error.
 const HOST_BYTES_MAX: usize = 255;
+/// The position of `{name}` in the paths below `/v1/admin`.
+pub(crate) const NAME_SEGMENT: usize = 4;
 
 pub(crate) type HandlerResult = Result<Response, Problem>;
+pub(crate) type HandlerFuture = Pin<Box<dyn Future<Output = HandlerResult> + Send>>;
+
+/// The access that a route requires before its handler runs. The handler's client also checks each key.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Access {
+    Public,
+    /// Read access to the bucket in the path.
+    Read,
+    Write,
+    /// Access to the cluster's status.
+    Cluster,
+    /// Administration of the bucket that the path names.
+    BucketAdmin,
+    Admin,
+}
+
+impl Access {
+    pub(crate) const fn permission(self, bucket: &str) -> Option<Permission<'_>> {
+        match self {
+            Self::Public => None,
+            Self::Read => Some(Permission::SomeKeys(AccessLevel::Read, bucket)),
+            Self::Write => Some(Permission::SomeKeys(AccessLevel::Write, bucket)),
+            Self::Cluster => Some(Permission::Monitor),
+            Self::BucketAdmin => Some(Permission::Keys { level: AccessLevel::Admin, bucket, prefix: &[] }),
+            Self::Admin => Some(Permission::Admin),
+        }
+    }
+}
 
 /// An authorized request.
 #[derive(Debug)]
 pub(crate) struct ApiCall {
     pub(crate) gateway: Arc<GatewayState>,
     pub(crate) principal: Principal,
-    remote: IpAddr,
     head: Parts,
     /// Empty unless the route takes a body.
     pub(crate) body: Bytes,
@@ -47,24 +76,26 @@ pub(crate) struct ApiCall {
 
 impl ApiCall {
     /// Authorizes a request and validates its query, using only its head. The body is [read](Self::read_body)
-    /// afterwards.
+    /// afterwards. A denial is logged under the name `action`.
     pub(crate) fn admit(
         gateway: Arc<GatewayState>,
         ClientIp(remote): ClientIp,
-        route: &Route,
         head: Parts,
+        action: &str,
+        access: Access,
+        parameters: &[Parameter],
     ) -> Result<Self, Problem> {
-        let principal = if route.access == Access::Public {
-            gateway.settings.authenticator.anonymous(remote)
+        let principal = if access == Access::Public {
+            gateway.anonymous(remote)
         } else {
             Self::authenticate(&gateway, remote, &head)?
         };
-        let call = Self { gateway, remote, principal, head, body: Bytes::new(), _memory: None };
+        let call = Self { gateway, principal, head, body: Bytes::new(), _memory: None };
         let bucket =
-            if route.access == Access::BucketAdmin { call.path_segment(NAME_SEGMENT) } else { call.bucket() };
-        if let Some(permission) = route.access.permission(&bucket) {
-            call.principal.require(route.id, permission)?;
-            call.check_query(route)?;
+            if access == Access::BucketAdmin { call.path_segment(NAME_SEGMENT) } else { call.bucket() };
+        if let Some(permission) = access.permission(&bucket) {
+            call.principal.require(action, permission)?;
+            call.check_query(parameters)?;
         }
         Ok(call)
     }
@@ -74,24 +105,24 @@ impl ApiCall {
         self.gateway.settings.client.on_behalf_of(self.principal.clone())
     }
 
-    /// Verifies the token of a long-running request again, because the cluster secret may have been rotated.
-    pub(crate) fn reauthenticate(&self) -> Result<(), Problem> {
-        Self::authenticate(&self.gateway, self.remote, &self.head).map(drop)
+    /// Returns the kind of `bucket`, which is fetched through `client` unless it is cached.
+    pub(crate) async fn bucket_kind(&self, bucket: &str, client: &Client) -> Result<BucketKind, Problem> {
+        let kind = self.gateway.bucket_kind(bucket, client).await.map_err(Problem::from_read_error)?;
+        kind.ok_or_else(|| Problem::new(Code::NoBucket, format!("bucket {bucket:?} does not exist")))
     }
 
     fn authenticate(gateway: &GatewayState, remote: IpAddr, head: &Parts) -> Result<Principal, Problem> {
-        let authenticator = &gateway.settings.authenticator;
         let header = head.headers.get(AUTHORIZATION);
         if header.is_none() && !gateway.needs_token {
-            return Self::check_host(gateway, remote, head).map(|()| authenticator.anonymous(remote));
+            return Self::check_host(gateway, remote, head).map(|()| gateway.anonymous(remote));
         }
         let (_, token) = header
             .and_then(|header| header.to_str().ok()?.split_once(' '))
             .filter(|(scheme, _)| scheme.eq_ignore_ascii_case("bearer"))
             .ok_or_else(|| {
-                authenticator.authorizer.reject_unidentified(remote, "the request has no bearer token")
+                gateway.settings.authorizer.reject_unidentified(remote, "the request has no bearer token")
             })?;
-        authenticator.authenticate(token.trim(), remote).map_err(Problem::from_read_error)
+        gateway.authenticate(token.trim(), remote).map_err(Problem::from_read_error)
     }
 
     /// Rejects a request that is addressed to an unknown name. A web page can make its own name resolve to
@@ -110,7 +141,7 @@ impl ApiCall {
             "the host name {:?} is not allowed in a request without a token",
             String::from_utf8_lossy(host.get(..HOST_BYTES_MAX).unwrap_or(host))
         );
-        let denial = gateway.settings.authenticator.authorizer.reject_unidentified(remote, &detail);
+        let denial = gateway.settings.authorizer.reject_unidentified(remote, &detail);
         Err(Problem::from(denial).with_hint(
             "use localhost or a loopback address, send a bearer token, or allow the name with \
              --http-allow-host",
@@ -119,10 +150,9 @@ impl ApiCall {
 
     /// Rejects unknown and duplicate query parameters. Otherwise a misspelt parameter could silently change
     /// the consistency level.
-    fn check_query(&self, route: &Route) -> Result<(), Problem> {
+    fn check_query(&self, parameters: &[Parameter]) -> Result<(), Problem> {
         let known = || {
-            route
-                .parameters
+            parameters
                 .iter()
                 .filter(|parameter| parameter.location == ParameterLocation::Query)
                 .map(|parameter| parameter.name)
@@ -290,11 +320,4 @@ fn parse<T: FromStr<Err: Display>>(name: &str, text: &str) -> Result<T, Problem>
 fn is_loopback(authority: &Authority) -> bool {
     let host = authority.host().trim_matches(['[', ']']);
     host.eq_ignore_ascii_case("localhost") || host.parse::<IpAddr>().is_ok_and(|it| it.is_loopback())
-}
-
-/// Returns a response whose body is one line of JSON.
-pub(crate) fn json(body: &impl Serialize) -> Response {
-    let mut text = serde_json::to_vec(body).expect("every map in a response has string keys");
-    text.push(b'\n');
-    ([(CONTENT_TYPE, "application/json")], text).into_response()
 }

@@ -1,15 +1,15 @@
 //! The gateway's metrics.
 
 use std::collections::BTreeMap;
-use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
+use std::sync::atomic::AtomicU64;
+use std::sync::atomic::Ordering::Relaxed;
 use std::time::Duration;
 
 use chinwag_client::metrics::{Histogram, Metric, MetricSample, sample};
 use hyper::http::StatusCode;
 use parking_lot::Mutex;
 
-use crate::routes::ROUTES;
-use crate::server::Protocol;
+use super::settings::Protocol;
 
 chinwag_protocol::describe_metrics! {
     HTTP_REQUESTS = Counter("chinwag_http_requests_total", ["code"]),
@@ -57,8 +57,8 @@ impl LabeledCounter {
 
 #[derive(Debug, Default)]
 pub(crate) struct GatewayMetrics {
-    /// Request latencies, indexed like `ROUTES`.
-    durations: Vec<Histogram>,
+    /// The name and the request latencies of each HTTP route.
+    durations: Vec<(&'static str, Histogram)>,
     statuses: Mutex<BTreeMap<StatusCode, u64>>,
     http_connections: ConnectionCounts,
     resp_connections: ConnectionCounts,
@@ -68,8 +68,9 @@ pub(crate) struct GatewayMetrics {
 }
 
 impl GatewayMetrics {
-    pub(crate) fn new() -> Self {
-        Self { durations: ROUTES.iter().map(|_| Histogram::default()).collect(), ..Self::default() }
+    /// Creates the metrics of a gateway whose HTTP routes have the given names.
+    pub(crate) fn new(routes: impl Iterator<Item = &'static str>) -> Self {
+        Self { durations: routes.map(|route| (route, Histogram::default())).collect(), ..Self::default() }
     }
 
     pub(crate) fn connections(&self, protocol: Protocol) -> &ConnectionCounts {
@@ -82,16 +83,14 @@ impl GatewayMetrics {
     /// Counts a response, and records its latency if the request matched the route with index `route`.
     pub(crate) fn record_response(&self, route: Option<usize>, latency: Duration, status: StatusCode) {
         if let Some(route) = route {
-            self.durations[route].observe(latency);
+            self.durations[route].1.observe(latency);
         }
         *self.statuses.lock().entry(status).or_default() += 1;
     }
 
     pub(crate) fn collect(&self, certificate_expires: Option<u64>) -> Vec<Metric> {
-        let durations = ROUTES
-            .iter()
-            .zip(&self.durations)
-            .flat_map(|(route, histogram)| histogram.samples(&[("handler", route.id)]));
+        let durations =
+            self.durations.iter().flat_map(|(route, histogram)| histogram.samples(&[("handler", route)]));
         let statuses = self
             .statuses
             .lock()

@@ -1,19 +1,12 @@
-//! The authentication of a gateway's clients, and the copy of the access policy that a standalone gateway keeps.
+//! The copy of the access policy that a standalone gateway keeps.
 
 use std::collections::BTreeMap;
 use std::convert::Infallible;
-use std::net::IpAddr;
-use std::sync::Arc;
 use std::time::Duration;
 
-use chinwag_client::auth::{
-    AccessPolicy, AccessToken, Authorizer, Fingerprint, Identity, PolledPolicy, Principal,
-};
+use chinwag_client::auth::{AccessPolicy, Authorizer, Fingerprint, PolledPolicy};
 use chinwag_client::{Client, RequestError};
-use parking_lot::Mutex;
 use tokio::time::{Instant, sleep, timeout};
-
-use crate::token::{BearerTokenKey, TokenGrant};
 
 /// The pause between two polls of the policy, and the timeout of one poll.
 const POLL_INTERVAL: Duration = Duration::from_millis(500);
@@ -23,44 +16,6 @@ const POLL_TIMEOUT: Duration = Duration::from_secs(1);
 const POLICY_AGE_MAX: Duration = Duration::from_secs(3);
 /// The additional pause after the gateway itself was denied the policy, because each denial is logged.
 const DENIED_INTERVAL: Duration = Duration::from_secs(60);
-
-/// Converts the tokens of a gateway's clients to principals. Clones share their state.
-#[derive(Debug, Clone)]
-pub struct Authenticator {
-    pub(crate) authorizer: Authorizer,
-    signing_key: Arc<Mutex<Option<BearerTokenKey>>>,
-}
-
-impl Authenticator {
-    /// Creates an authenticator that accepts the credentials of `authorizer`, and the tokens that were signed with
-    /// `signing_key`.
-    pub fn new(authorizer: Authorizer, signing_key: Option<BearerTokenKey>) -> Self {
-        Self { authorizer, signing_key: Arc::new(signing_key.into()) }
-    }
-
-    /// Replaces the signing key. An authenticator that was created without a key continues to have none.
-    pub(crate) fn rotate_signing_key(&self, key: BearerTokenKey) {
-        if let Some(current) = &mut *self.signing_key.lock() {
-            *current = key;
-        }
-    }
-
-    /// Returns the principal of the client at `remote`, which has sent `token`. Logs a denial.
-    pub(crate) fn authenticate(&self, token: &str, remote: IpAddr) -> Result<Principal, RequestError> {
-        let signed = || self.signing_key.lock().as_ref()?.verify(token).map(TokenGrant::into_identity);
-        let identity =
-            token.parse().ok().map(AccessToken::into_identity).or_else(signed).ok_or_else(|| {
-                self.authorizer
-                    .reject_unidentified(remote, "the token is malformed or is not valid in this cluster")
-            })?;
-        Ok(self.authorizer.authenticate(identity, remote)?)
-    }
-
-    /// Returns the principal of a client without a token, on a port that requires none.
-    pub(crate) fn anonymous(&self, remote: IpAddr) -> Principal {
-        self.authorizer.principal(Identity::Anonymous, remote)
-    }
-}
 
 /// Copies a cluster's access policy to the authorizer of a standalone gateway.
 #[derive(Debug)]
@@ -138,10 +93,12 @@ impl PolicyFollower {
 
 #[cfg(test)]
 mod tests {
+    use std::sync::Arc;
     use std::sync::atomic::{AtomicBool, Ordering};
 
     use chinwag_client::auth::{AccessResponse, CredentialSettings, PolicyChange};
     use chinwag_client::wire::{Request, RequestHandler, Response};
+    use parking_lot::Mutex;
     use tokio::sync::oneshot;
 
     use super::*;

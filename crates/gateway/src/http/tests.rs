@@ -6,9 +6,9 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use chinwag_client::admin::{BucketKind, BucketSettings};
-use chinwag_client::auth::Authorizer;
+use chinwag_client::auth::{AccessToken, Authorizer};
 use chinwag_client::wire::{ErrorResponse, GetResponse, Request, RequestHandler, Response, WireSibling};
-use chinwag_client::{Client, ClusterSecret, OperationId};
+use chinwag_client::{Client, OperationId};
 use h2::client::{ResponseFuture, SendRequest};
 use hyper::http;
 use tokio::io::{AsyncReadExt, AsyncWriteExt, DuplexStream, duplex};
@@ -16,14 +16,16 @@ use tokio::sync::oneshot;
 use tokio::task::JoinHandle;
 use tokio::time::{Instant, sleep, timeout};
 
-use crate::connection::serve;
-use crate::limits::{
+use super::connection::serve;
+use super::routes::{ROUTES, route_names};
+use crate::shared::limits::{
     BODIES_BYTES_MAX, BODY_BYTES_MAX, CANCELLED_MAX, ConnectionClass, HEAD_BYTES_MAX, HEAD_TIMEOUT,
     STREAMS_MAX, TRANSFER_TIMEOUT,
 };
-use crate::routes::ROUTES;
-use crate::server::GatewayState;
-use crate::{Authenticator, BearerTokenKey, GatewaySettings, TokenGrant};
+use crate::shared::metrics::GatewayMetrics;
+use crate::shared::settings::GatewaySettings;
+use crate::shared::state::GatewayState;
+use crate::shared::test_support::create_token;
 
 /// A fake node with the buckets `b` and `r`. Its requests time out, with these exceptions: a get of `large`
 /// succeeds, a get of `never` gets no response, a strict get fails with a hint, and the register `down`
@@ -56,7 +58,7 @@ impl RequestHandler for FakeNode {
                 tokio::spawn(async move { sender.closed().await });
                 return receiver;
             }
-            Request::Get { options, .. } if options.primaries => {
+            Request::Get { options, .. } if options.strict => {
                 Response::Error(ErrorResponse::invalid("the cause").with_hint("the remedy"))
             }
             Request::Register(request) if request.key == "down" => {
@@ -69,10 +71,6 @@ impl RequestHandler for FakeNode {
     }
 }
 
-fn token_key(secret: u8) -> BearerTokenKey {
-    BearerTokenKey::new(&ClusterSecret::from_bytes([secret; 32]))
-}
-
 fn gateway(needs_token: bool) -> Arc<GatewayState> {
     let client = Client::in_process(Arc::new(FakeNode));
     GatewayState::new(
@@ -82,11 +80,9 @@ fn gateway(needs_token: bool) -> Arc<GatewayState> {
             allowed_hosts: vec!["kv.example".to_owned(), "with-port.example:8080".to_owned()],
             connections_max: 512,
             is_embedded: false,
-            authenticator: Authenticator::new(
-                Authorizer::new(|| Duration::from_secs(100)),
-                Some(token_key(1)),
-            ),
+            authorizer: Authorizer::new(|| Duration::from_secs(100)),
         },
+        GatewayMetrics::new(route_names()),
         needs_token,
     )
 }
@@ -125,50 +121,50 @@ async fn send_request(gateway: &Arc<GatewayState>, line: &str, header: &str) -> 
 #[tokio::test(start_paused = true)]
 async fn every_route_enforces_its_access_rule() {
     const ALLOWED: u16 = 0;
-    let token = |secret, expires, is_read_only, buckets: &[&str]| {
-        let grant = TokenGrant {
-            expires_secs: expires,
-            is_read_only,
-            buckets: buckets.iter().map(|&it| it.into()).collect(),
-        };
-        format!("Authorization: Bearer {}", token_key(secret).sign(&grant))
-    };
+    let authorizer = Authorizer::new(|| Duration::ZERO);
+    let bearer = |token: String| format!("Authorization: Bearer {token}");
+    let token = |name, grants: &[&str]| bearer(create_token(&authorizer, name, grants, 101));
+    let reader = token("reader", &["read:*"]);
+    let expired = bearer(create_token(&authorizer, "expired", &["write:*"], 100));
+    let forged = bearer(AccessToken::new("reader".to_owned(), [2; 32]).expose());
     // Columns: whether TLS is on, the header, and the expected statuses of a read, a write and a cluster
     // request.
     let table = [
         (true, "Host: localhost".to_owned(), [401, 401, 401]),
         (true, "Authorization: Bearer nonsense".to_owned(), [401, 401, 401]),
-        (true, token(2, 101, false, &[]), [401, 401, 401]),
-        (true, token(1, 100, false, &[]), [401, 401, 401]),
-        (true, token(1, 101, false, &[]), [ALLOWED, ALLOWED, ALLOWED]),
-        (true, token(1, 101, true, &[]), [ALLOWED, 403, ALLOWED]),
-        (true, token(1, 101, false, &["a", "b"]), [ALLOWED, ALLOWED, 403]),
-        (true, token(1, 101, true, &["b"]), [ALLOWED, 403, 403]),
-        (true, token(1, 101, false, &["bb", ""]), [403, 403, 403]),
+        (true, forged, [401, 401, 401]),
+        (true, expired.clone(), [401, 401, 401]),
+        (true, token("writer", &["write:*"]), [ALLOWED, ALLOWED, ALLOWED]),
+        (true, reader.clone(), [ALLOWED, 403, ALLOWED]),
+        (true, token("b-writer", &["write:a", "write:b"]), [ALLOWED, ALLOWED, 403]),
+        (true, token("b-reader", &["read:b"]), [ALLOWED, 403, 403]),
+        (true, token("other", &["write:bb"]), [403, 403, 403]),
         (false, "Host: 127.0.0.1:8001".to_owned(), [ALLOWED, ALLOWED, ALLOWED]),
         (false, "Host: [::1]:8001".to_owned(), [ALLOWED, ALLOWED, ALLOWED]),
         (false, "Host: KV.example:8080".to_owned(), [ALLOWED, ALLOWED, ALLOWED]),
         (false, "Host: with-port.example:8080".to_owned(), [ALLOWED, ALLOWED, ALLOWED]),
         (true, "Host: kv.example".to_owned(), [401, 401, 401]),
         (false, "Host: elsewhere.example".to_owned(), [401, 401, 401]),
-        (false, token(1, 101, true, &[]), [ALLOWED, 403, ALLOWED]),
-        (false, token(1, 100, false, &[]), [401, 401, 401]),
+        (false, reader, [ALLOWED, 403, ALLOWED]),
+        (false, expired, [401, 401, 401]),
     ];
     for (needs_token, header, [read, write, cluster]) in table {
+        let gateway = gateway(needs_token);
+        gateway.settings.authorizer.set_policy(authorizer.policy().ok());
         for route in ROUTES {
             let expected = match route.id.trim_end_matches("_by_query") {
                 "live" | "ready" | "openapi" => ALLOWED,
                 "get" | "list" | "watch" | "batch_get" | "replicas" => read,
                 "put" | "delete" | "batch_put" | "apply" => write,
                 _ if !route.path.starts_with("/v1/admin/") => cluster,
-                // Neither a signed token nor a loopback port permits administration.
+                // Neither these grants nor a loopback port permit administration.
                 _ if cluster == 401 || header.starts_with("Host") => 401,
                 _ => 403,
             };
             for method in [route.method, &route.method.replace("GET", "HEAD")] {
                 let line =
                     format!("{} {}", method, route.path.replace("{bucket}", "b").replace("{*key}", "k"));
-                let (status, _) = send_request(&gateway(needs_token), &line, &header).await;
+                let (status, _) = send_request(&gateway, &line, &header).await;
                 assert_eq!(
                     if matches!(status, 401 | 403 | 405) { status } else { ALLOWED },
                     expected,
@@ -312,7 +308,6 @@ async fn an_error_names_its_cause_and_has_a_separate_hint() {
         ("DELETE /v1/buckets/b/keys/k", "", "context-required", "requires a causal context", "GET the key"),
         ("PUT /v1/buckets/b/keys/k", "If-Match: \"1\"", "wrong-kind", "not support If-Match", "register"),
         ("GET /v1/buckets/b/keys/k?strict", "", "refused", "the cause", "The remedy."),
-        ("GET /v1/buckets/b/keys/k?primaries", "", "refused", "the cause", "The remedy."),
     ];
     for (line, header, code, detail, hint) in cases {
         let (_, response) = send_request(&gateway(false), line, header).await;
@@ -339,7 +334,7 @@ async fn a_gateway_that_requires_tokens_is_not_ready_without_a_policy() {
     let mut gateway = gateway(true);
     Arc::get_mut(&mut gateway).unwrap().settings.client = Client::in_process(Arc::new(ReadyNode));
     for (policy, status) in [(None, 503), (Some(Arc::default()), 200)] {
-        gateway.settings.authenticator.authorizer.set_policy(policy);
+        gateway.settings.authorizer.set_policy(policy);
         assert_eq!(send_request(&gateway, "GET /health/ready", "A: a").await.0, status);
     }
 }

@@ -10,14 +10,11 @@ use hyper::http::StatusCode;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
-use crate::call::{ApiCall, HandlerResult, json};
-use crate::problem::{Code, Problem};
-use crate::routes::{
-    Access, FLAG_SCHEMA, Parameter, ParameterLocation, ResponseSpec, Route, json_of, parameter,
-};
-
-/// The position of `{name}` in the paths below `/v1/admin`.
-pub(crate) const NAME_SEGMENT: usize = 4;
+use super::call::{Access, ApiCall, HandlerResult, NAME_SEGMENT};
+use super::parameters::{FLAG_SCHEMA, Parameter, ParameterLocation, parameter};
+use super::problem::{Code, Problem};
+use super::response::json;
+use super::route::{ResponseSpec, Route, json_of};
 
 /// The settings of a bucket. A request may omit any field, which keeps the current value or selects the default.
 #[derive(Debug, Serialize, Deserialize, JsonSchema)]

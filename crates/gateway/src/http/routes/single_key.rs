@@ -1,12 +1,14 @@
 //! The routes that read or change one key.
 
-use super::{
-    Access, BUCKET, CONSISTENCY, CONTEXT, ETAG, FLAG_SCHEMA, KEY, KEY_IN_QUERY, MediaType, PRIMARIES,
-    Parameter, ParameterLocation, RAW, ResponseSpec, Route, SESSION, STALENESS, STRICT, TEXT_SCHEMA, TIMEOUT,
-    json_of, parameter,
+use crate::documents::Collection;
+use crate::http::call::Access;
+use crate::http::parameters::{
+    BUCKET, CONSISTENCY, CONTEXT, ETAG, FLAG_SCHEMA, KEY, KEY_IN_QUERY, Parameter, ParameterLocation,
+    SESSION, STALENESS, STRICT, TEXT_SCHEMA, TIMEOUT, parameter,
 };
-use crate::problem::Code;
-use crate::{keys, typed};
+use crate::http::problem::Code;
+use crate::http::route::{MediaType, RAW, ResponseSpec, Route, json_of};
+use crate::http::{keys, typed};
 
 const TTL: Parameter = parameter(
     ParameterLocation::Query,
@@ -34,14 +36,13 @@ const DOT: Parameter = parameter(
     "The dot (version identifier) of the value, which is the same on every replica.",
 );
 
-const fn put_parameters(key: Parameter) -> [Parameter; 14] {
+const fn put_parameters(key: Parameter) -> [Parameter; 13] {
     [
         BUCKET,
         key,
         CONSISTENCY,
         TIMEOUT,
         STRICT,
-        PRIMARIES,
         CONTEXT,
         SESSION,
         parameter(
@@ -83,23 +84,22 @@ const fn put_parameters(key: Parameter) -> [Parameter; 14] {
     ]
 }
 
-const fn delete_parameters(key: Parameter) -> [Parameter; 13] {
+const fn delete_parameters(key: Parameter) -> [Parameter; 12] {
     let [parameters @ .., _ttl] = put_parameters(key);
     parameters
 }
 
-const fn apply_parameters(key: Parameter) -> [Parameter; 7] {
-    [BUCKET, key, CONSISTENCY, TIMEOUT, STRICT, PRIMARIES, SESSION]
+const fn apply_parameters(key: Parameter) -> [Parameter; 6] {
+    [BUCKET, key, CONSISTENCY, TIMEOUT, STRICT, SESSION]
 }
 
-const fn read_parameters(key: Parameter) -> [Parameter; 10] {
+const fn read_parameters(key: Parameter) -> [Parameter; 9] {
     [
         BUCKET,
         key,
         CONSISTENCY,
         TIMEOUT,
         STRICT,
-        PRIMARIES,
         SESSION,
         parameter(
             ParameterLocation::Query,
@@ -158,7 +158,7 @@ pub(super) const GET: Route = Route {
         ResponseSpec(
             200,
             "The key has exactly one value. A set or a hash is returned as JSON.",
-            &[RAW, json_of::<typed::Collection>()],
+            &[RAW, json_of::<Collection>()],
             &[CONTEXT, SESSION, ETAG, STALENESS, DOT, TYPE, TTL_MS],
         ),
         ResponseSpec(

@@ -12,10 +12,11 @@ use hyper::http::StatusCode;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
-use crate::admin::NAME_SEGMENT;
-use crate::call::{ApiCall, HandlerResult, json};
-use crate::problem::{Code, Problem};
-use crate::routes::{Access, ParameterLocation, ResponseSpec, Route, json_of, parameter};
+use super::call::{Access, ApiCall, HandlerResult, NAME_SEGMENT};
+use super::parameters::{ParameterLocation, parameter};
+use super::problem::{Code, Problem};
+use super::response::json;
+use super::route::{ResponseSpec, Route, json_of};
 
 /// The built-in roles, followed by the other roles in the order of their names.
 #[derive(Debug, Serialize, JsonSchema)]
@@ -155,7 +156,7 @@ async fn delete_role(call: ApiCall) -> HandlerResult {
 
 async fn list(call: ApiCall) -> HandlerResult {
     let policy = call.client().access_policy().await.map_err(Problem::from_read_error)?;
-    let now_ms = call.gateway.settings.authenticator.authorizer.now_ms();
+    let now_ms = call.gateway.settings.authorizer.now_ms();
     Ok(json(&Credentials { credentials: policy.credentials(now_ms).collect() }))
 }
 

@@ -11,9 +11,10 @@ use futures_util::future::join_all;
 use schemars::JsonSchema;
 use serde::Serialize;
 
-use crate::call::{ApiCall, HandlerResult, json};
-use crate::keys::{client_for, format_dot};
-use crate::problem::Problem;
+use super::call::{ApiCall, HandlerResult};
+use super::keys::{client_for, format_dot};
+use super::problem::Problem;
+use super::response::json;
 
 /// The timeout for the request to each node.
 const NODE_TIMEOUT: Duration = Duration::from_secs(2);

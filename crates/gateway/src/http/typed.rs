@@ -1,21 +1,17 @@
-//! The handler for `POST` to a key of a typed bucket, and the JSON forms of sets, hashes and expiry times.
+//! The handler for `POST` to a key of a typed bucket.
 
-use std::collections::BTreeMap;
-use std::str::FromStr;
-use std::time::Duration;
-
-use bytes::Bytes;
-use chinwag_client::typed::{Expiry, Ttl, TypedError, TypedOp, TypedReply, TypedValue};
+use chinwag_client::typed::{TypedError, TypedOp, TypedReply};
 use hyper::http::header::{IF_MATCH, IF_NONE_MATCH};
 use schemars::JsonSchema;
 use serde::de::Error as _;
 use serde::{Deserialize, Deserializer, Serialize};
 use serde_json::{Number, Value};
 
-use crate::call::{ApiCall, HandlerResult, json};
-use crate::keys::BucketClient;
-use crate::multi_key::Data;
-use crate::problem::{Code, Problem};
+use super::call::{ApiCall, HandlerResult};
+use super::keys::{BucketClient, TtlParameter};
+use super::problem::{Code, Problem};
+use super::response::json;
+use crate::documents::{Data, HashFields};
 
 /// One operation, or a list of operations that are applied in order and as one write.
 #[derive(Debug, JsonSchema)]
@@ -133,98 +129,6 @@ impl From<Result<TypedReply, TypedError>> for ListedResult {
             Err(error) => Self::Error(error.to_string()),
         }
     }
-}
-
-/// The fields of a hash: an object, or a list of name-value pairs if any name is not valid UTF-8.
-#[derive(Debug, Serialize, Deserialize, JsonSchema)]
-#[serde(untagged, expecting = "expected an object whose values are strings, or a list of name-value pairs")]
-pub(crate) enum HashFields {
-    Object(BTreeMap<String, Data>),
-    Pairs(Vec<[Data; 2]>),
-}
-
-impl HashFields {
-    fn encode(fields: BTreeMap<Bytes, Bytes>) -> Self {
-        let names: Result<Vec<String>, _> =
-            fields.keys().map(|name| String::from_utf8(name.to_vec())).collect();
-        match names {
-            Ok(names) => Self::Object(names.into_iter().zip(fields.into_values().map(Data::from)).collect()),
-            Err(_binary) => {
-                Self::Pairs(fields.into_iter().map(|(name, value)| [name.into(), value.into()]).collect())
-            }
-        }
-    }
-
-    fn decode(self) -> Result<Vec<(Bytes, Bytes)>, Problem> {
-        let pairs = match self {
-            Self::Object(fields) => {
-                fields.into_iter().map(|(name, value)| [Data::Text(name), value]).collect()
-            }
-            Self::Pairs(pairs) => pairs,
-        };
-        pairs.into_iter().map(|[name, value]| Ok((name.into_bytes()?, value.into_bytes()?))).collect()
-    }
-}
-
-/// The contents of a set or a hash.
-#[derive(Debug, Default, Serialize, JsonSchema)]
-pub(crate) struct Collection {
-    /// The members in byte order, if the key is a set.
-    #[serde(skip_serializing_if = "Option::is_none")]
-    members: Option<Vec<Data>>,
-    /// The fields, if the key is a hash.
-    #[serde(skip_serializing_if = "Option::is_none")]
-    fields: Option<HashFields>,
-}
-
-impl From<TypedValue> for Collection {
-    fn from(value: TypedValue) -> Self {
-        match value {
-            TypedValue::String(_) => Self::default(),
-            TypedValue::Set(members) => {
-                Self { members: Some(members.into_iter().map(Data::from).collect()), fields: None }
-            }
-            TypedValue::Hash(fields) => Self { members: None, fields: Some(HashFields::encode(fields)) },
-        }
-    }
-}
-
-/// A time to live, such as `30m`, or `off`.
-#[derive(Debug, Deserialize)]
-#[serde(try_from = "String")]
-pub(crate) struct TtlParameter(pub(crate) Expiry);
-
-impl FromStr for TtlParameter {
-    type Err = &'static str;
-
-    fn from_str(text: &str) -> Result<Self, Self::Err> {
-        const UNITS_MS: [(&str, u64); 5] =
-            [("ms", 1), ("s", 1000), ("m", 60_000), ("h", 3_600_000), ("d", 86_400_000)];
-        if text == "off" {
-            return Ok(Self(Expiry::Never));
-        }
-        let in_unit = |(unit, unit_ms)| {
-            let count =
-                text.strip_suffix(unit)?.parse().ok().filter(|count| (1..10_u64.pow(13)).contains(count))?;
-            Some(Self(Expiry::After(Duration::from_millis(u64::saturating_mul(count, unit_ms)))))
-        };
-        UNITS_MS
-            .into_iter()
-            .find_map(in_unit)
-            .ok_or("expected a positive whole number with the unit ms, s, m, h or d, such as 30m, or `off`")
-    }
-}
-
-impl TryFrom<String> for TtlParameter {
-    type Error = &'static str;
-
-    fn try_from(text: String) -> Result<Self, Self::Error> {
-        text.parse()
-    }
-}
-
-pub(crate) fn remaining_ms(ttl: Ttl) -> u64 {
-    ttl.remaining.as_millis().try_into().unwrap_or(u64::MAX)
 }
 
 /// Applies the operations in the request's body. They are never resent.

@@ -5,9 +5,7 @@ use std::time::Duration;
 
 use axum_core::body::Body;
 use axum_core::response::IntoResponse;
-use base64::Engine as _;
-use base64::engine::general_purpose::STANDARD;
-use bytes::Bytes;
+use chinwag_client::auth::Permission;
 use chinwag_client::{Client, ContextError, CursorError, KeySelector, PAGE_KEYS_MAX, Watch};
 use futures_util::{StreamExt, stream};
 use hyper::http::HeaderName;
@@ -15,10 +13,11 @@ use hyper::http::header::{ACCEPT, CONTENT_TYPE};
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
-use crate::call::{ApiCall, HandlerResult, json};
-use crate::keys::{DurationParameter, SESSION, client_for};
-use crate::problem::{Code, Problem};
-use crate::typed::{Collection, remaining_ms};
+use super::call::{ApiCall, HandlerResult};
+use super::keys::{DurationParameter, SESSION, client_for};
+use super::problem::{Code, Problem};
+use super::response::json;
+use crate::documents::{Collection, Data, remaining_ms};
 
 pub(crate) const EVENT_STREAM: &str = "text/event-stream";
 const LAST_EVENT_ID: HeaderName = HeaderName::from_static("last-event-id");
@@ -32,33 +31,6 @@ const BATCH_KEYS_MAX: usize = 1000;
 const BATCH_GET_CONCURRENCY: usize = 16;
 /// A batch get reads no more keys once the values reach this size.
 const BATCH_GET_BYTES: usize = 4 << 20;
-
-/// Bytes: a string if they are valid UTF-8, and otherwise an object with their base64 encoding.
-#[derive(Debug, Serialize, Deserialize, JsonSchema)]
-#[serde(untagged, deny_unknown_fields, expecting = "expected a string, or an object with the field `base64`")]
-pub(crate) enum Data {
-    Text(String),
-    Binary { base64: String },
-}
-
-impl From<Bytes> for Data {
-    fn from(bytes: Bytes) -> Self {
-        String::from_utf8(bytes.into())
-            .map_or_else(|error| Self::Binary { base64: STANDARD.encode(error.as_bytes()) }, Self::Text)
-    }
-}
-
-impl Data {
-    pub(crate) fn into_bytes(self) -> Result<Bytes, Problem> {
-        match self {
-            Self::Text(text) => Ok(text.into()),
-            Self::Binary { base64 } => STANDARD
-                .decode(base64)
-                .map(Bytes::from)
-                .map_err(|error| Problem::new(Code::Refused, format!("invalid base64: {error}"))),
-        }
-    }
-}
 
 /// One page of a listing: keys that have a value, in byte order.
 #[derive(Debug, Serialize, JsonSchema)]
@@ -300,7 +272,8 @@ async fn poll(call: &ApiCall, watch: &mut Watch, wait: Duration) -> Result<Chang
         denial = call.principal.invalidated() => return Err(denial.into()),
         changes = call.gateway.stop.run_until_cancelled(Box::pin(watch.poll(wait))) => changes,
     };
-    call.reauthenticate()?;
+    // The credential may have expired since the last check of `invalidated`.
+    call.principal.require("watch", Permission::Authenticated)?;
     changes
         .ok_or_else(|| Problem::new(Code::Unavailable, "this gateway is shutting down"))?
         .map(Changes::from)

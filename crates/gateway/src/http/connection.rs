@@ -11,29 +11,24 @@ use axum_core::response::{IntoResponse, Response};
 use bytes::Bytes;
 use futures_util::{FutureExt, StreamExt, stream};
 use http_body_util::BodyExt;
-use hyper::body::Body as HttpBody;
-use hyper::body::Incoming;
+use hyper::body::{Body as HttpBody, Incoming};
 use hyper::http::header::{CACHE_CONTROL, CONNECTION, CONTENT_LENGTH, X_CONTENT_TYPE_OPTIONS};
 use hyper::http::{HeaderValue, Method, Request, StatusCode, Version};
 use hyper::service::service_fn;
 use hyper_util::rt::{TokioExecutor, TokioIo, TokioTimer};
 use hyper_util::server::conn::auto;
 use parking_lot::Mutex;
-use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::time::{Instant, sleep, sleep_until};
 
-use crate::limits::{
+use super::call::HandlerFuture;
+use super::problem::{Code, Problem};
+use super::routes;
+use crate::shared::ByteStream;
+use crate::shared::limits::{
     CANCELLED_MAX, ClientIp, ConnectionClass, HEAD_BYTES_MAX, HEAD_TIMEOUT, QuotaPermit, RESERVED_PATHS,
     SHUTDOWN_GRACE, STREAMS_MAX, TRANSFER_TIMEOUT, UNCHARGED_RESPONSE_BYTES,
 };
-use crate::problem::{Code, Problem};
-use crate::routes::{self, HandlerFuture};
-use crate::server::GatewayState;
-
-/// A byte stream, with or without TLS.
-pub(crate) trait ByteStream: AsyncRead + AsyncWrite + Send + Unpin {}
-
-impl<S: AsyncRead + AsyncWrite + Send + Unpin> ByteStream for S {}
+use crate::shared::state::GatewayState;
 
 /// The state that the requests of one connection share.
 struct HttpConnection {

@@ -1,0 +1,28 @@
+//! The HTTP front end.
+//!
+//! Start reading at `routes`, the table of endpoints, from which `openapi` generates the API document. `route`
+//! defines the table's entries. `connection` serves one connection, and `call` validates each request. The
+//! handlers are in `keys`, `typed`, `multi_key`, `cluster`, `inspect`, `admin` and `credentials`, and `problem`
+//! defines their errors.
+
+mod admin;
+mod call;
+mod cluster;
+mod connection;
+mod credentials;
+mod inspect;
+mod keys;
+mod multi_key;
+mod openapi;
+mod parameters;
+mod problem;
+mod response;
+mod route;
+mod routes;
+#[cfg(test)]
+mod tests;
+mod typed;
+
+pub(crate) use connection::serve;
+pub use problem::{ErrorDescription, error_codes};
+pub(crate) use routes::route_names;

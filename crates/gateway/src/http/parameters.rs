@@ -1,0 +1,106 @@
+//! The descriptions of the parameters and headers that several routes share.
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq, serde::Serialize)]
+#[serde(rename_all = "lowercase")]
+pub(crate) enum ParameterLocation {
+    Path,
+    Query,
+    Header,
+}
+
+/// A request parameter or a response header.
+#[derive(Clone, Copy)]
+pub(crate) struct Parameter {
+    pub(crate) location: ParameterLocation,
+    pub(crate) name: &'static str,
+    /// A JSON schema.
+    pub(crate) schema: &'static str,
+    pub(crate) description: &'static str,
+    pub(crate) is_required: bool,
+}
+
+pub(crate) const fn parameter(
+    location: ParameterLocation,
+    name: &'static str,
+    schema: &'static str,
+    description: &'static str,
+) -> Parameter {
+    Parameter {
+        location,
+        name,
+        schema,
+        description,
+        is_required: matches!(location, ParameterLocation::Path),
+    }
+}
+
+pub(crate) const TEXT_SCHEMA: &str = r#"{"type": "string"}"#;
+pub(crate) const FLAG_SCHEMA: &str = r#"{"type": "boolean", "default": false}"#;
+const ETAG_SCHEMA: &str = r#"{"type": "string", "pattern": "^\"[0-9]{1,19}\"$"}"#;
+
+pub(crate) const BUCKET: Parameter = parameter(
+    ParameterLocation::Path,
+    "bucket",
+    r#"{"type": "string", "minLength": 1, "examples": ["default"]}"#,
+    "The bucket's name. The bucket `default` always exists.",
+);
+pub(crate) const KEY: Parameter = parameter(
+    ParameterLocation::Path,
+    "key",
+    r#"{"type": "string", "minLength": 1, "examples": ["cart"]}"#,
+    "The key: 1 to 4,096 arbitrary bytes, percent-encoded.",
+);
+pub(crate) const KEY_IN_QUERY: Parameter = Parameter {
+    location: ParameterLocation::Query,
+    description: "The key: 1 to 4,096 arbitrary bytes, percent-encoded. Use this form behind a proxy that \
+        normalizes paths.",
+    ..KEY
+};
+pub(crate) const CONSISTENCY: Parameter = parameter(
+    ParameterLocation::Query,
+    "consistency",
+    r#"{"type": "string", "default": "quorum", "enum": ["one", "quorum", "all",
+        "local_one", "local_quorum", "each_quorum",
+        "1", "2", "3", "4", "5", "6", "7", "8", "9", "10", "11", "12", "13", "14", "15"]}"#,
+    "How many replicas must respond. The local levels count only replicas in the gateway's zone. A register always uses a majority.",
+);
+pub(crate) const TIMEOUT: Parameter = parameter(
+    ParameterLocation::Query,
+    "timeout",
+    r#"{"type": "string", "pattern": "^[1-9][0-9]{0,4}m?s$", "default": "5s"}"#,
+    "The request timeout, such as `500ms` or `2s`. A timeout above 60 seconds is reduced to 60 seconds.",
+);
+pub(crate) const STRICT: Parameter = parameter(
+    ParameterLocation::Query,
+    "strict",
+    FLAG_SCHEMA,
+    "Use a strict quorum: count only the key's primary replicas, and use no fallback nodes.",
+);
+pub(crate) const SESSION: Parameter = parameter(
+    ParameterLocation::Header,
+    "Chinwag-Session",
+    TEXT_SCHEMA,
+    "To start a session, send a guarantee such as `causal`. Each response then contains a session token to \
+     send with the next request.",
+);
+pub(crate) const CONTEXT: Parameter = parameter(
+    ParameterLocation::Header,
+    "Chinwag-Context",
+    TEXT_SCHEMA,
+    "The causal context of a read or write. A write with this context replaces only the versions that it \
+     covers. Required for a delete in a siblings bucket.",
+);
+pub(crate) const ETAG: Parameter =
+    parameter(ParameterLocation::Header, "ETag", ETAG_SCHEMA, "A register's version.");
+pub(crate) const STALENESS: Parameter = parameter(
+    ParameterLocation::Header,
+    "Chinwag-Staleness",
+    TEXT_SCHEMA,
+    "The result of the staleness check: `fresh`, `unverified`, or for example `stale;versions=1;age-ms=12`.",
+);
+pub(crate) const PREFIX: Parameter = parameter(
+    ParameterLocation::Query,
+    "prefix",
+    TEXT_SCHEMA,
+    "Select only keys that begin with this prefix (arbitrary bytes, percent-encoded).",
+);
